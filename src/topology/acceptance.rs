@@ -16,6 +16,7 @@ impl Catalog {
         self.revision = self.revision.next();
         self.version = wanted.version;
         self.config_text = wanted.text.to_string();
+        self.access = wanted.access;
         self.balance = wanted.balance;
         self.accept_nodes(wanted);
         let shares = self.shares();

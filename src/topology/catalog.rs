@@ -12,7 +12,7 @@ use std::fmt;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::assignment::TargetRange;
-use super::config::{BalanceConfig, CATALOG_NAME, NodeConfig, ShardSettings, ShardsConfig, check_name};
+use super::config::{AccessConfig, BalanceConfig, CATALOG_NAME, NodeConfig, ShardSettings, ShardsConfig, check_name};
 use super::{
     ClusterId, Epoch, HostPort, Incarnation, Level, LogIndex, NodeName, ReplicaId, Revision, SLOT_COUNT, ShardId,
     ShardName, Slot,
@@ -166,6 +166,9 @@ pub struct Catalog {
     /// Incarnations that acted under some name once and never may again: their disks were replaced, or their nodes removed.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub retired: BTreeSet<Incarnation>,
+    /// What is demanded of connections.
+    #[serde(default, skip_serializing_if = "AccessConfig::is_open")]
+    pub access: AccessConfig,
     /// Where leaders are to be.
     #[serde(default)]
     pub balance: BalanceConfig,
@@ -330,6 +333,7 @@ impl Catalog {
             next_shard,
             next_replica,
             retired,
+            access,
             balance,
             level,
             raised,
@@ -340,7 +344,7 @@ impl Catalog {
             == (&other.cluster, &other.version, &other.config_text, &other.seed, &other.nodes, &other.balance)
             && (shards, targets, retired) == (&other.shards, &other.targets, &other.retired)
             && (next_shard, next_replica) == (&other.next_shard, &other.next_replica)
-            && (level, raised) == (&other.level, &other.raised)
+            && (level, raised, access) == (&other.level, &other.raised, &other.access)
     }
 
     /// The JSON of the catalog's log, snapshots and copies.

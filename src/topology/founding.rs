@@ -36,6 +36,7 @@ impl Catalog {
             next_shard: ShardId::CATALOG,
             next_replica: ReplicaId(1),
             retired: BTreeSet::new(),
+            access: config.access,
             balance: config.balance,
             level: Level::FIRST,
             raised: Revision(0),

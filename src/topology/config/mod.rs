@@ -4,6 +4,7 @@
 //! Invariant: a [`ShardsConfig`] obeys every rule that one file alone can break. What depends on the cluster's present
 //! state (versions, what may change now) is decided by the catalog when it applies a proposal.
 
+mod access;
 mod balance;
 pub mod edit;
 mod error;
@@ -16,6 +17,7 @@ mod shard;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+pub use access::{AccessConfig, ClientPolicy, LinkPolicy};
 pub use balance::BalanceConfig;
 pub use error::{ConfigError, LineColumn};
 pub use redis::{Login, RedisConfig, RedisShard, Remapped, SERVERS_MAX, Secret, Sentinels, SlotRun, listed};
@@ -100,6 +102,14 @@ impl ShardsFile {
         }
     }
 
+    /// What it demands of connections.
+    pub const fn access(&self) -> AccessConfig {
+        match self {
+            Self::Cluster(config) => config.access,
+            Self::Redis(config) => config.access,
+        }
+    }
+
     /// The file of a cluster of nodes.
     ///
     /// # Errors
@@ -139,6 +149,8 @@ pub struct ShardsConfig {
     pub shards: Vec<ShardConfig>,
     /// The nodes of the catalog, where the file names them.
     pub catalog_nodes: Option<Vec<NodeName>>,
+    /// What is demanded of connections.
+    pub access: AccessConfig,
     /// Where leaders are to be.
     pub balance: BalanceConfig,
     /// The level that a cluster must have to take it: that of the newest key in it.
@@ -234,6 +246,9 @@ impl ShardsConfig {
         let theirs: BTreeMap<_, _> = other.shards.iter().map(|s| (&s.name, s)).collect();
         if let Some(name) = first_difference(&ours, &theirs, |a, b| a.same_meaning(b)) {
             return Some(format!("shard `{name}` differs"));
+        }
+        if self.access != other.access {
+            return Some("[access] differs".to_owned());
         }
         if self.balance != other.balance {
             return Some("[balance] differs".to_owned());

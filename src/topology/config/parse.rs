@@ -19,7 +19,8 @@ use super::{
 };
 use crate::topology::{HostPort, Level, NodeName, ShardName};
 
-const ROOT_KEYS: Keys = Keys::of_first_release(&["version", "base", "node", "shard", "catalog", "balance"]);
+const ROOT_KEYS: Keys =
+    Keys { first: &["version", "base", "node", "shard", "catalog", "balance"], later: &[("access", Level(1))] };
 const NODE_KEYS: Keys = Keys::of_first_release(&["name", "addr", "zone", "host", "weight"]);
 const CATALOG_KEYS: Keys = Keys::of_first_release(&["nodes"]);
 /// TOML's own integers end here.
@@ -144,6 +145,7 @@ impl Reader<'_> {
         let (nodes, names) = self.nodes(&root);
         let shards = self.shards(&root, &names);
         let catalog_nodes = self.catalog_nodes(&root, &names);
+        let access = self.access(&root, true);
         let balance = self.balance(&root);
         Some(ShardsConfig {
             text: text.into(),
@@ -152,6 +154,7 @@ impl Reader<'_> {
             nodes,
             shards,
             catalog_nodes,
+            access,
             balance,
             level: self.level,
             beyond: None,

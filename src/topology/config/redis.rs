@@ -15,13 +15,13 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use super::parse::{Definitions, Keys, Reader, Section, shown};
-use super::{LineColumn, SHARDS_MAX};
+use super::{AccessConfig, LineColumn, SHARDS_MAX};
 use crate::topology::assignment::apportion;
 use crate::topology::{HostPort, SLOT_COUNT, ShardName};
 
 /// The most servers of a group, and the most sentinels.
 pub const SERVERS_MAX: usize = 16;
-const ROOT_KEYS: Keys = Keys::of_first_release(&["version", "base", "shard", "remap", "node", "catalog"]);
+const ROOT_KEYS: Keys = Keys::of_first_release(&["version", "base", "shard", "remap", "node", "catalog", "access"]);
 const SHARD_KEYS: Keys = Keys::of_first_release(&[
     "name",
     "kind",
@@ -47,6 +47,8 @@ pub struct RedisConfig {
     pub base: Option<u64>,
     /// Whether the edit may give slots to other groups than before, whose servers do not have their keys.
     pub remap: bool,
+    /// What is demanded of clients' connections.
+    pub access: AccessConfig,
     /// The shards in the order of the file; at least one, names unique, one weight not 0.
     pub shards: Vec<RedisShard>,
     /// Where the file says that its shards are of this kind.
@@ -176,7 +178,7 @@ impl RedisConfig {
 
     /// Whether both files mean the same; versions, comments and the permission to re-map do not count.
     pub fn same_meaning(&self, other: &Self) -> bool {
-        self.shards == other.shards
+        self.shards == other.shards && self.access == other.access
     }
 
     /// Why this file may not follow `current`, if it may not; one that means the same may. With it, what it re-maps.
@@ -264,8 +266,9 @@ impl Reader<'_> {
         let version = self.version(&root);
         let base = self.base(&root, version);
         let remap = root.get("remap").and_then(|value| self.boolean(value, "remap")).unwrap_or(false);
+        let access = self.access(&root, false);
         let shards = self.redis_shards(&root);
-        Some(RedisConfig { text: text.into(), version: version?, base, remap, shards, kind_place })
+        Some(RedisConfig { text: text.into(), version: version?, base, remap, access, shards, kind_place })
     }
 
     fn boolean(&mut self, value: &Spanned<DeValue<'_>>, key: &str) -> Option<bool> {

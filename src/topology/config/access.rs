@@ -1,0 +1,99 @@
+//! What a `shards.toml` demands of connections: `[access]`.
+
+use serde::{Deserialize, Serialize};
+
+use super::parse::{Keys, Reader, Section};
+
+const ACCESS_KEYS: Keys = Keys::of_first_release(&["clients", "links"]);
+
+/// `[access]`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccessConfig {
+    /// How clients have to connect.
+    pub clients: ClientPolicy,
+    /// How proxies, nodes and operators have to connect to nodes.
+    pub links: LinkPolicy,
+}
+
+/// How clients have to connect. A later one demands more.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ClientPolicy {
+    /// With TLS or without.
+    #[default]
+    Any,
+    /// With TLS.
+    Tls,
+    /// With TLS and a certificate of their own.
+    Certificate,
+}
+
+/// How proxies, nodes and operators have to connect to nodes. A later one demands more.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum LinkPolicy {
+    /// With the cluster's secret or without.
+    #[default]
+    Any,
+    /// With the cluster's secret.
+    Secret,
+}
+
+impl AccessConfig {
+    /// Whether it demands nothing, like a file without `[access]`.
+    pub fn is_open(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+impl ClientPolicy {
+    /// Its word in the file.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Any => "any",
+            Self::Tls => "tls",
+            Self::Certificate => "certificate",
+        }
+    }
+}
+
+impl LinkPolicy {
+    /// Its word in the file.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Any => "any",
+            Self::Secret => "secret",
+        }
+    }
+}
+
+impl Reader<'_> {
+    /// A wrong value is not quoted: somebody may have taken `links = "secret"` for the place of the secret.
+    pub(super) fn access(&mut self, root: &Section<'_>, has_nodes: bool) -> AccessConfig {
+        let mut access = AccessConfig::default();
+        let Some(value) = root.get("access") else { return access };
+        let Some(table) = value.get_ref().as_table() else {
+            self.wrong_type(value, "access", "a table, `[access]`");
+            return access;
+        };
+        let section = Section { what: "[access]", known: ACCESS_KEYS, start: value.span().start, table };
+        self.check_keys(&section);
+        if let Some(word) = section.get("clients").and_then(|value| self.word(value, "clients")) {
+            let all = [ClientPolicy::Any, ClientPolicy::Tls, ClientPolicy::Certificate];
+            match all.into_iter().find(|policy| policy.name() == word.text) {
+                Some(policy) => access.clients = policy,
+                None => self.broken(word.start, "`clients` is `any`, `tls` or `certificate`"),
+            }
+        }
+        if let Some(word) = section.get("links").and_then(|value| self.word(value, "links")) {
+            match [LinkPolicy::Any, LinkPolicy::Secret].into_iter().find(|policy| policy.name() == word.text) {
+                Some(LinkPolicy::Secret) if !has_nodes => {
+                    self.broken(word.start, "`links` is about Pontoon's nodes, and a file of Redis shards has none");
+                }
+                Some(policy) => access.links = policy,
+                None => self.broken(word.start, "`links` is the word `any` or the word `secret`"),
+            }
+        }
+        access
+    }
+}
