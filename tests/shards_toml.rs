@@ -283,6 +283,16 @@ const BROKEN: &[(&str, &str, &str)] = &[
         "$V\n$N\n$S\n[catalog]\nnodes = []\n",
         "9:9: `nodes` needs at least one node",
     ),
+    (
+        "access.clients is no policy",
+        "$V\n$N\n$S\n[access]\nclients = \"ssl\"\n",
+        "9:11: `clients` is `any`, `tls` or `certificate`",
+    ),
+    (
+        "access.links has a secret",
+        "$V\n$N\n$S\n[access]\nlinks = \"hunter2\"\n",
+        "9:9: `links` is the word `any` or the word `secret`",
+    ),
     ("balance is no table", "balance = true\n$V\n$N\n$S\n", "1:11: `balance` is a table, `[balance]`, not a boolean"),
     ("balance.auto is a word", "$V\n$N\n$S\n[balance]\nauto = \"yes\"\n", "9:8: `auto` is a boolean, not a string"),
     (

@@ -7,7 +7,9 @@ use std::path::PathBuf;
 use clap::builder::Resettable;
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 
+use super::keys::{KeyFlags, SecretFlag};
 use super::reshard::args::ReshardArgs;
+use super::secret::SecretArgs;
 use crate::frontend::parse_bytes;
 use crate::protocol::frame::ReadLevel;
 use crate::protocol::patience;
@@ -80,6 +82,8 @@ pub enum Command {
     Plan(PlanArgs),
     /// Edit the shards.toml in place: add, remove and resize shards and nodes
     Reshard(ReshardArgs),
+    /// Make the secret by which the cluster's processes know each other, or replace it
+    Secret(SecretArgs),
     /// Let leaders leave a node, for maintenance
     EvictLeaders(EvictArgs),
     /// Spread leaders evenly over hosts, with the fewest transfers
@@ -139,6 +143,8 @@ pub struct DevArgs {
     /// Where metrics and health are served
     #[arg(long, env = "PONTOON_ADMIN_LISTEN", value_parser = listen_address)]
     pub admin_listen: Option<SocketAddr>,
+    #[command(flatten)]
+    pub keys: KeyFlags,
     /// Where everything is kept
     #[arg(long, env = "PONTOON_DATA", default_value = "./pontoon-data")]
     pub data: PathBuf,
@@ -170,6 +176,8 @@ pub struct NodeArgs {
     /// Where metrics and health are served
     #[arg(long, env = "PONTOON_ADMIN_LISTEN", value_parser = listen_address)]
     pub admin_listen: Option<SocketAddr>,
+    #[command(flatten)]
+    pub keys: KeyFlags,
     /// The disk that this node had is lost for good: take its place with an empty data directory, even where a shard has no leader
     /// without it. What only that disk had is given up
     #[arg(long, env = "PONTOON_DISK_LOST")]
@@ -260,6 +268,8 @@ pub struct ProxyArgs {
     /// Where metrics and health are served
     #[arg(long, env = "PONTOON_ADMIN_LISTEN", value_parser = listen_address)]
     pub admin_listen: Option<SocketAddr>,
+    #[command(flatten)]
+    pub keys: KeyFlags,
     /// The zone whose replicas are read first
     #[arg(long, env = "PONTOON_ZONE")]
     pub zone: Option<String>,
@@ -285,6 +295,8 @@ pub struct InitArgs {
     /// The cluster's file
     #[arg(long, env = "PONTOON_CONFIG", default_value = "shards.toml")]
     pub config: PathBuf,
+    #[command(flatten)]
+    pub secret: SecretFlag,
     /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
@@ -296,6 +308,8 @@ pub struct StatusArgs {
     /// The cluster's file
     #[arg(long, env = "PONTOON_CONFIG", default_value = "shards.toml")]
     pub config: PathBuf,
+    #[command(flatten)]
+    pub secret: SecretFlag,
     /// Print the result as JSON; with --watch, a line each time
     #[arg(long)]
     pub json: bool,
@@ -319,6 +333,8 @@ pub struct PlanArgs {
     /// The file whose nodes are asked, when those of FILE are not yet in the cluster
     #[arg(long, env = "PONTOON_CONFIG")]
     pub config: Option<PathBuf>,
+    #[command(flatten)]
+    pub secret: SecretFlag,
     /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
@@ -336,6 +352,8 @@ pub struct UpgradeArgs {
     /// The cluster's file
     #[arg(long, env = "PONTOON_CONFIG", default_value = "shards.toml")]
     pub config: PathBuf,
+    #[command(flatten)]
+    pub secret: SecretFlag,
     /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
@@ -356,6 +374,8 @@ pub struct EvictArgs {
     /// The cluster's file
     #[arg(long, env = "PONTOON_CONFIG", default_value = "shards.toml")]
     pub config: PathBuf,
+    #[command(flatten)]
+    pub secret: SecretFlag,
     /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
@@ -367,6 +387,8 @@ pub struct BalanceArgs {
     /// The cluster's file
     #[arg(long, env = "PONTOON_CONFIG", default_value = "shards.toml")]
     pub config: PathBuf,
+    #[command(flatten)]
+    pub secret: SecretFlag,
     /// Only show where leaders are and which transfers would even them out
     #[arg(long)]
     pub dry_run: bool,
@@ -409,6 +431,8 @@ pub struct WhereArgs {
     /// The cluster's file
     #[arg(long, env = "PONTOON_CONFIG", default_value = "shards.toml")]
     pub config: PathBuf,
+    #[command(flatten)]
+    pub secret: SecretFlag,
     /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
@@ -421,6 +445,8 @@ pub struct VerifyArgs {
     /// The cluster's file
     #[arg(long, env = "PONTOON_CONFIG", default_value = "shards.toml")]
     pub config: PathBuf,
+    #[command(flatten)]
+    pub secret: SecretFlag,
     /// Print the result as JSON
     #[arg(long)]
     pub json: bool,

@@ -16,7 +16,9 @@ use super::args::DevArgs;
 use super::logging::Log;
 use super::{announce, init, signals};
 use crate::cluster_view::config_file;
+use crate::cluster_view::operator::Operator;
 use crate::net::Entropy;
+use crate::net::tls::Keyring;
 use crate::node::engine::EngineOptions;
 use crate::node::{self, IdleSleep, NodeHandle, NodeOptions};
 use crate::proxy::{self, ProxyOptions};
@@ -34,9 +36,10 @@ pub async fn run(args: &DevArgs, log: &Log) -> Result<()> {
     drop(TcpListener::bind(args.listen).with_context(|| format!("cannot listen on {}", args.listen))?);
     let (_lock, path) = open(args)?;
     let config = config_file::load(&path)?;
-    let mut nodes = start_nodes(&config, &path, args, log)?;
-    init::found_if_new(&config, log).await?;
-    let proxy = start_proxy(&config, &path, args, log)?;
+    let keyring = args.keys.watch(&path, &config.clone().into())?;
+    let mut nodes = start_nodes(&config, &path, args, &keyring, log)?;
+    init::found_if_new(&Operator { keyring: keyring.clone(), ..Operator::new("init") }, &config, log).await?;
+    let proxy = start_proxy(&config, &path, args, &keyring, log)?;
     announce(summary(&config, &path, proxy.address(), args)?);
     let ended = stop_or_end(&mut nodes).await;
     tracing::info!("stopping: open requests are answered");
@@ -130,7 +133,13 @@ fn free_ports(count: usize) -> Result<Vec<u16>> {
     Ok(found)
 }
 
-fn start_nodes(config: &ShardsConfig, path: &Path, args: &DevArgs, log: &Log) -> Result<Vec<NodeHandle>> {
+fn start_nodes(
+    config: &ShardsConfig,
+    path: &Path,
+    args: &DevArgs,
+    keyring: &Keyring,
+    log: &Log,
+) -> Result<Vec<NodeHandle>> {
     let (mut nodes, idle_sleep) = (Vec::new(), IdleSleep::together());
     for record in &config.nodes {
         let options = NodeOptions {
@@ -139,6 +148,7 @@ fn start_nodes(config: &ShardsConfig, path: &Path, args: &DevArgs, log: &Log) ->
             listen: None,
             admin_listen: None,
             disk_lost: false,
+            keyring: keyring.clone(),
             config: config.clone(),
             config_path: Some(path.to_path_buf()),
             engine: EngineOptions {
@@ -155,12 +165,19 @@ fn start_nodes(config: &ShardsConfig, path: &Path, args: &DevArgs, log: &Log) ->
     Ok(nodes)
 }
 
-fn start_proxy(config: &ShardsConfig, path: &Path, args: &DevArgs, log: &Log) -> Result<proxy::Proxy> {
+fn start_proxy(
+    config: &ShardsConfig,
+    path: &Path,
+    args: &DevArgs,
+    keyring: &Keyring,
+    log: &Log,
+) -> Result<proxy::Proxy> {
     let mut options = ProxyOptions::new(path.to_path_buf(), config.clone(), args.listen);
     options.process = "dev".to_owned();
     options.admin_listen = args.admin_listen;
     options.reads = args.reads;
     options.workers = 1;
+    options.keyring = keyring.clone();
     options.lost_lines = log.lost();
     Ok(proxy::start(options)?)
 }
@@ -180,6 +197,11 @@ fn summary(config: &ShardsConfig, path: &Path, address: SocketAddr, args: &DevAr
     }
     writeln!(text, "  redis     {address}")?;
     writeln!(text, "  config    {} (edit it: it is watched)", path.display())?;
-    writeln!(text, "Try:  redis-cli -p {} set hello world", address.port())?;
+    let tls = args.keys.tls.as_ref().map(|dir| {
+        let trusted = Some(dir.join("ca.crt")).filter(|path| path.exists()).unwrap_or_else(|| dir.join("tls.crt"));
+        format!(" --tls --cacert {}", trusted.display())
+    });
+    let tls = tls.unwrap_or_default();
+    writeln!(text, "Try:  redis-cli{tls} -p {} set hello world", address.port())?;
     Ok(text)
 }

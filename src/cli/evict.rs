@@ -39,7 +39,7 @@ struct Hindrance {
 
 pub async fn run(args: &EvictArgs) -> anyhow::Result<()> {
     let config = config_file::load_cluster(&args.config)?;
-    let operator = Operator::new("evict-leaders");
+    let operator = args.secret.operator("evict-leaders", &args.config)?;
     let gathered = gather(&operator, &config).await;
     let catalog = catalog_of(&gathered)?;
     let (node, evicted) = (args.node.clone(), !args.undo);

@@ -7,6 +7,7 @@ use tokio::time::timeout;
 
 use super::outlook::SlotUsages;
 use crate::cluster_view::operator::{Operator, OperatorError, Target};
+use crate::cluster_view::security::TlsSurvey;
 use crate::protocol::control::{ControlReply, ControlRequest, NodeReport, ReplicaReport};
 use crate::protocol::frame::Role;
 use crate::topology::{Catalog, NodeName, ShardId, ShardRecord, ShardsConfig};
@@ -75,6 +76,12 @@ impl Gathered {
             }
         }
         usage
+    }
+
+    /// What was told of secrets, certificates and links.
+    pub fn tls_survey(&self) -> TlsSurvey {
+        let access = self.catalog.as_ref().map(|catalog| catalog.access).unwrap_or_default();
+        TlsSurvey::of(access, self.answers.iter().map(|answer| (&answer.target.node, answer.report.as_ref().ok())))
     }
 
     /// The reason of the first node that did not answer.

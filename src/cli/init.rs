@@ -40,8 +40,9 @@ struct Created {
 
 pub async fn run(args: &InitArgs, log: &Log) -> anyhow::Result<()> {
     let config = config_file::load_edit(&args.config)?.cluster(&args.config.display().to_string())?;
-    let incarnations = identify(&config).await?;
-    let cluster = found(&config, &incarnations, Duration::ZERO, log).await?;
+    let operator = &args.secret.operator("init", &args.config)?;
+    let incarnations = identify(operator, &config).await?;
+    let cluster = found(operator, &config, &incarnations, Duration::ZERO, log).await?;
     let created = Created { cluster, version: config.version, nodes: config.nodes.len(), shards: config.shards.len() };
     if args.json {
         return print_json(&created);
@@ -51,17 +52,18 @@ pub async fn run(args: &InitArgs, log: &Log) -> anyhow::Result<()> {
 }
 
 /// Creates the cluster of these nodes, unless one of them belongs to one already; then only waits for its leaders.
-pub async fn found_if_new(config: &ShardsConfig, log: &Log) -> anyhow::Result<()> {
-    for answer in operator().ask_all(&Target::of_config(config), &ControlRequest::Identify).await {
+pub async fn found_if_new(operator: &Operator, config: &ShardsConfig, log: &Log) -> anyhow::Result<()> {
+    for answer in operator.ask_all(&Target::of_config(config), &ControlRequest::Identify).await {
         if let ControlReply::Identity(Welcome { cluster: Some(cluster), .. }) = answer? {
-            return await_leaders(config, cluster, false, QUIET, log).await;
+            return await_leaders(operator, config, cluster, false, QUIET, log).await;
         }
     }
-    let incarnations = identify(config).await?;
-    found(config, &incarnations, QUIET, log).await.map(drop)
+    let incarnations = identify(operator, config).await?;
+    found(operator, config, &incarnations, QUIET, log).await.map(drop)
 }
 
 async fn found(
+    operator: &Operator,
     config: &ShardsConfig,
     incarnations: &BTreeMap<NodeName, Incarnation>,
     quiet: Duration,
@@ -69,20 +71,20 @@ async fn found(
 ) -> anyhow::Result<ClusterId> {
     let entropy = Entropy::system();
     let catalog = Catalog::found(ClusterId(entropy.next_u128()), entropy.next(), config, incarnations);
-    create(config, &catalog).await?;
-    await_leaders(config, catalog.cluster, true, quiet, log).await?;
+    create(operator, config, &catalog).await?;
+    await_leaders(operator, config, catalog.cluster, true, quiet, log).await?;
     // Beside an older node it is one for that node, until `pontoon upgrade --finish`.
-    if let Err(error) = upgrade::finish(&operator(), &Target::of_config(config)).await {
+    if let Err(error) = upgrade::finish(operator, &Target::of_config(config)).await {
         log.say(&format!("the cluster stays at level {}: {error:#}", Level::FIRST));
     }
     Ok(catalog.cluster)
 }
 
 /// The incarnations of all nodes, none of which belongs to a cluster.
-async fn identify(config: &ShardsConfig) -> anyhow::Result<BTreeMap<NodeName, Incarnation>> {
+async fn identify(operator: &Operator, config: &ShardsConfig) -> anyhow::Result<BTreeMap<NodeName, Incarnation>> {
     let targets = Target::of_config(config);
     let mut incarnations = BTreeMap::new();
-    for answer in operator().ask_all(&targets, &ControlRequest::Identify).await {
+    for answer in operator.ask_all(&targets, &ControlRequest::Identify).await {
         let ControlReply::Identity(identity) = answer.context("all nodes must run before the cluster is created")?
         else {
             bail!("a node answered another question");
@@ -103,19 +105,20 @@ async fn identify(config: &ShardsConfig) -> anyhow::Result<BTreeMap<NodeName, In
 }
 
 /// The one act: the first node of the catalog forms it.
-async fn create(config: &ShardsConfig, catalog: &Catalog) -> anyhow::Result<()> {
+async fn create(operator: &Operator, config: &ShardsConfig, catalog: &Catalog) -> anyhow::Result<()> {
     let first = &catalog.catalog_shard().birth[0].node;
     let targets = Target::of_config(config);
     let target =
         targets.iter().find(|target| target.node == *first).context("the catalog's first node is in the file")?;
     let request = ControlRequest::Init { catalog: Box::new(catalog.clone()) };
-    match operator().ask(target, &request).await? {
+    match operator.ask(target, &request).await? {
         ControlReply::Initialized => Ok(()),
         other => bail!("node `{first}` answered another question: {other:?}"),
     }
 }
 
 async fn await_leaders(
+    operator: &Operator,
     config: &ShardsConfig,
     cluster: ClusterId,
     and_voters: bool,
@@ -123,7 +126,7 @@ async fn await_leaders(
     log: &Log,
 ) -> anyhow::Result<()> {
     let mut missing = Vec::new();
-    match timeout(LEADERS_TIMEOUT, watch_leaders(config, and_voters, &mut missing, quiet, log)).await {
+    match timeout(LEADERS_TIMEOUT, watch_leaders(operator, config, and_voters, &mut missing, quiet, log)).await {
         Ok(()) => Ok(()),
         Err(_) => bail!(
             "cluster {cluster} is there, but after {} s it lacks: {}; `pontoon status` shows more",
@@ -134,12 +137,19 @@ async fn await_leaders(
 }
 
 /// Waits until all shards have a leader, a new cluster's also all their voters. After a quiet while tells what is missing, whenever that changes.
-async fn watch_leaders(config: &ShardsConfig, and_voters: bool, missing: &mut Vec<String>, quiet: Duration, log: &Log) {
+async fn watch_leaders(
+    operator: &Operator,
+    config: &ShardsConfig,
+    and_voters: bool,
+    missing: &mut Vec<String>,
+    quiet: Duration,
+    log: &Log,
+) {
     // Without a cluster: some nodes have not heard of it yet.
-    let (operator, clock) = (operator(), Clock::system());
+    let clock = Clock::system();
     let (began, mut last) = (clock.now(), Vec::new());
     loop {
-        let report = StatusReport::of(&gather(&operator, config).await);
+        let report = StatusReport::of(&gather(operator, config).await);
         let leaderless = report.leaderless();
         let mut now: Vec<String> = leaderless.iter().map(|name| format!("a leader of {name}")).collect();
         if report.cluster.is_none() {
@@ -157,8 +167,4 @@ async fn watch_leaders(config: &ShardsConfig, and_voters: bool, missing: &mut Ve
         *missing = now;
         tokio::time::sleep(ASK_INTERVAL).await;
     }
-}
-
-fn operator() -> Operator {
-    Operator::new("init")
 }

@@ -9,7 +9,6 @@ use super::gather::gather;
 use super::report::KeyLocation;
 use super::{print, print_json, redis};
 use crate::cluster_view::accepted::AcceptedFile;
-use crate::cluster_view::operator::Operator;
 use crate::topology::ShardsFile;
 
 pub async fn run(args: &WhereArgs) -> anyhow::Result<()> {
@@ -20,7 +19,7 @@ pub async fn run(args: &WhereArgs) -> anyhow::Result<()> {
             return redis::locate(&config, &String::from_utf8_lossy(bytes), bytes, args.json).await;
         }
     };
-    let operator = Operator::new("where");
+    let operator = args.secret.operator("where", &args.config)?;
     let gathered = gather(&operator, &config).await;
     let Some(catalog) = &gathered.catalog else {
         match gathered.first_problem().filter(|_| gathered.is_silent()) {

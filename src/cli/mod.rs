@@ -15,6 +15,7 @@ mod dev;
 mod evict;
 mod gather;
 mod init;
+mod keys;
 mod locate;
 mod log_output;
 mod logging;
@@ -27,6 +28,7 @@ mod proxy;
 mod redis;
 mod report;
 mod reshard;
+mod secret;
 mod signals;
 mod status;
 mod upgrade;
@@ -80,6 +82,7 @@ fn dispatch(command: Command, log: &Log) -> anyhow::Result<ExitCode> {
         Command::Where(args) => block_on(locate::run(&args)),
         Command::Plan(args) => block_on(plan::run(&args)),
         Command::Reshard(args) => block_on(reshard::run(&args)),
+        Command::Secret(args) => block_on(secret::run(&args)),
         Command::Balance(args) => block_on(balance::run(&args)),
         Command::EvictLeaders(args) => block_on(evict::run(&args)),
         Command::Upgrade(args) => block_on(upgrade::run(&args)),

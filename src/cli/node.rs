@@ -37,6 +37,7 @@ pub async fn run(args: &NodeArgs, log: &Log) -> Result<()> {
         listen: args.listen,
         admin_listen: args.admin_listen,
         disk_lost: args.disk_lost,
+        keyring: args.keys.watch(&args.config, &config.clone().into())?,
         config,
         config_path: Some(args.config.clone()),
         engine,

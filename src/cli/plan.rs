@@ -26,7 +26,7 @@ pub async fn run(args: &PlanArgs) -> anyhow::Result<()> {
             return redis::plan(&file, current.as_ref(), args.json);
         }
     };
-    let operator = Operator::new("plan");
+    let operator = args.secret.operator("plan", args.config.as_ref().unwrap_or(&args.file))?;
     let gathered = match &args.config {
         Some(path) => {
             let current = config_file::load_edit(path)?.cluster(&path.display().to_string())?;

@@ -17,7 +17,9 @@ pub async fn run(args: ProxyArgs, log: &Log) -> anyhow::Result<()> {
             args.config.display()
         );
     }
+    let keyring = args.keys.watch(&args.config, &file)?;
     let mut options = ProxyOptions::new(args.config, file, args.listen);
+    options.keyring = keyring;
     options.accepted = accepted;
     options.name = args.name.unwrap_or_else(|| format!("proxy-{}", std::process::id()));
     options.admin_listen = args.admin_listen;
@@ -33,8 +35,11 @@ pub async fn run(args: ProxyArgs, log: &Log) -> anyhow::Result<()> {
         text += &format!("metrics on http://{address}/metrics\n");
     }
     announce(text);
-    signals::stop().await;
+    let ended = tokio::select! {
+        () = signals::stop() => Ok(()),
+        error = proxy.shut_out() => Err(error.into()),
+    };
     tracing::info!("stopping: no new connections, open requests are answered");
     proxy.drain().await;
-    Ok(())
+    ended
 }

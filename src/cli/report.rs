@@ -14,6 +14,7 @@ use super::membership::{MemberInTransit, StoppedReplica, is_lost};
 use super::progress::ClusterProgress;
 use super::upgrade;
 use crate::cluster_view::reload::{FileStanding, standing};
+use crate::cluster_view::security::TlsSurvey;
 use crate::protocol::control::{NodeReport, ProxyReport, ReplicaReport, TypeReport};
 use crate::protocol::frame::Role;
 use crate::topology::{
@@ -48,6 +49,8 @@ pub struct StatusReport {
     pub proxies: Vec<ProxyReport>,
     /// Files that are not what is accepted, and why that is.
     files: Vec<FileTrouble>,
+    /// Secrets, certificates and links.
+    pub tls: TlsSurvey,
     /// How the leaders lie on the hosts.
     balance: HostLeaders,
     /// What there is to say of an upgrade that is under way.
@@ -161,6 +164,7 @@ impl StatusReport {
             }),
             progress: catalog.map_or_else(ClusterProgress::default, |c| ClusterProgress::of(c, gathered)),
             proxies: proxies(gathered),
+            tls: gathered.tls_survey(),
             files: files(gathered),
             balance: catalog.map_or_else(HostLeaders::default, |c| HostLeaders::of(c, gathered)),
             upgrade: catalog.and_then(|c| upgrade::remark(gathered, c)),

@@ -7,7 +7,7 @@ use super::gather::gather;
 use super::report::StatusReport;
 use super::{print, print_json, redis, watch};
 use crate::cluster_view::accepted::AcceptedFile;
-use crate::cluster_view::operator::Operator;
+use crate::net::Clock;
 use crate::topology::ShardsFile;
 
 pub async fn run(args: &StatusArgs) -> anyhow::Result<()> {
@@ -18,13 +18,14 @@ pub async fn run(args: &StatusArgs) -> anyhow::Result<()> {
         (ShardsFile::Cluster(config), _) => config,
         (ShardsFile::Redis(config), refused) => return redis::status(&config, refused, args.json).await,
     };
-    let operator = Operator::new("status");
+    let operator = args.secret.operator("status", &args.config)?;
     let gathered = gather(&operator, &config).await;
     let report = StatusReport::of(&gathered).beside(&gathered, &config);
     if args.json {
         print_json(&report)?;
     } else {
-        print(&report.table())?;
+        let tls = report.tls.lines(Clock::system().wall().get() / 1000);
+        print(&format!("{}\n{}", report.table(), tls.join("\n")))?;
     }
     if gathered.is_silent() {
         bail!("no node answered");

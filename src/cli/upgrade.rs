@@ -53,7 +53,7 @@ struct Process {
 
 pub async fn run(args: &UpgradeArgs) -> anyhow::Result<()> {
     let config = config_file::load_cluster(&args.config)?;
-    let operator = Operator::new("upgrade");
+    let operator = args.secret.operator("upgrade", &args.config)?;
     let gathered = gather(&operator, &config).await;
     let catalog = catalog_of(&gathered)?;
     if let Some(node) = &args.may_stop {

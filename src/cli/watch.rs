@@ -21,7 +21,7 @@ const COLUMNS_DEFAULT: usize = 80;
 
 pub async fn run(args: &StatusArgs) -> anyhow::Result<()> {
     let config = config_file::load_cluster(&args.config)?;
-    let operator = Operator::new("status");
+    let operator = args.secret.operator("status", &args.config)?;
     let interval = Duration::from_millis(args.interval_ms);
     // Whether the file that the operator has will ever be accepted is not what is waited for.
     watch(&operator, &config, interval, args.json, args.until_settled.then_some(0)).await

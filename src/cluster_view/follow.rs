@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use super::accepted::AcceptedFile;
 use super::watcher::{ConfigWatcher, WatchEvent};
+use crate::net::tls::Keyring;
 use crate::topology::config::listed;
 use crate::topology::{RedisConfig, ShardsFile};
 
@@ -31,6 +32,7 @@ pub struct Follow<F> {
     accepted: AcceptedFile,
     watcher: ConfigWatcher,
     followed: Followed,
+    keyring: Keyring,
     report: F,
 }
 
@@ -40,13 +42,19 @@ impl<F: Fn(&Followed)> Follow<F> {
     ///
     /// # Errors
     /// When the watcher cannot be started.
-    pub fn start(path: &Path, config: Arc<RedisConfig>, accepted: AcceptedFile, report: F) -> std::io::Result<Self> {
+    pub fn start(
+        path: &Path,
+        config: Arc<RedisConfig>,
+        accepted: AcceptedFile,
+        keyring: Keyring,
+        report: F,
+    ) -> std::io::Result<Self> {
         let watcher = ConfigWatcher::start(path, Some(&config.text))?;
         accepted.keep(&config, path);
         let followed = Followed { config, remapped: None, trouble: None };
         report(&followed);
         let (path, file) = (path.to_owned(), path.display().to_string());
-        Ok(Self { path, file, accepted, watcher, followed, report })
+        Ok(Self { path, file, accepted, watcher, followed, keyring, report })
     }
 
     /// Never ends, unless the watcher does.
@@ -74,9 +82,11 @@ impl<F: Fn(&Followed)> Follow<F> {
 
     fn judge(&mut self, config: RedisConfig) {
         let version = config.version;
-        match config.may_follow(&self.followed.config) {
+        let lack = self.keyring.load().report().lack(config.access, "this proxy");
+        match lack.map_or_else(|| config.may_follow(&self.followed.config), Err) {
             Err(reason) => self.refuse(&format!("version {version} is refused: {reason}")),
             Ok(remapped) => {
+                self.keyring.update(|credentials| credentials.access = config.access);
                 if remapped.is_empty() {
                     tracing::info!(version, "{} is followed", self.file);
                 } else {

@@ -11,6 +11,7 @@ pub mod operator;
 pub mod reload;
 pub mod replacement;
 pub mod routing;
+pub mod security;
 pub mod upgrade;
 pub mod watcher;
 

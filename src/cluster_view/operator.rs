@@ -9,15 +9,16 @@
 //!
 //! Deliberately absent: connections that are kept. Questions are rare; each opens its own and closes it.
 
+use std::io::ErrorKind;
 use std::pin::pin;
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::os_reason;
+use super::security::dial;
+use crate::net::tls::{Keyring, LinkKey, Stream};
 use crate::net::{Resolver, connect};
 use crate::protocol::control::{ControlReply, ControlRequest, Hello, Hindrance, PeerRole, Welcome};
 use crate::protocol::frame::{
@@ -186,12 +187,14 @@ pub struct Operator {
     pub cluster: Option<ClusterId>,
     /// Looks up host names.
     pub names: Resolver,
+    /// The secret, and whether nodes have to prove it.
+    pub keyring: Keyring,
 }
 
 impl Operator {
     /// Somebody who knows no cluster yet.
     pub fn new(name: impl Into<String>) -> Self {
-        Self { name: name.into(), cluster: None, names: Resolver::default() }
+        Self { name: name.into(), cluster: None, names: Resolver::default(), keyring: Keyring::default() }
     }
 
     /// Asks one node one question.
@@ -221,11 +224,22 @@ impl Operator {
     }
 
     async fn connect_at(&self, target: Target) -> Result<OperatorConnection, OperatorError> {
+        let credentials = self.keyring.load();
+        dial(&credentials, |key| self.connect_with(target.clone(), key), |reason| target.refused(reason)).await
+    }
+
+    async fn connect_with(&self, target: Target, key: Option<&LinkKey>) -> Result<OperatorConnection, OperatorError> {
         let found = self.names.look_up(&target.addr).await.map_err(|error| target.unreachable(os_reason(&error)))?;
         let stream = match timeout(CONNECT_TIMEOUT, connect(&found)).await {
             Ok(Ok(stream)) => stream,
             Ok(Err(error)) => return Err(target.unreachable(os_reason(&error))),
             Err(_) => return Err(target.unreachable("no connection within 1 s")),
+        };
+        let stream = match timeout(ANSWER_TIMEOUT, Stream::connect(stream, key)).await {
+            Ok(Ok(stream)) => stream,
+            Ok(Err(error)) if error.kind() == ErrorKind::Other => return Err(target.refused(error)),
+            Ok(Err(error)) => return Err(target.unreachable(os_reason(&error))),
+            Err(_) => return Err(target.unreachable("no answer within 5 s")),
         };
         let hello = Hello {
             role: PeerRole::Operator,
@@ -359,7 +373,7 @@ pub struct OperatorConnection {
 }
 
 impl OperatorConnection {
-    async fn open(stream: TcpStream, target: Target, hello: &Hello) -> Result<Self, OperatorError> {
+    async fn open(stream: Stream, target: Target, hello: &Hello) -> Result<Self, OperatorError> {
         let mut channel = Channel { stream, target, received: Received::new() };
         let mut out = PREAMBLE.to_vec();
         put_message(&mut out, Kind::Hello, |out| out.extend(json(hello)));
@@ -399,7 +413,7 @@ impl OperatorConnection {
 
 #[derive(Debug)]
 struct Channel {
-    stream: TcpStream,
+    stream: Stream,
     target: Target,
     received: Received,
 }
@@ -407,7 +421,7 @@ struct Channel {
 impl Channel {
     /// Sends, and waits for the message of this kind, [`ANSWER_TIMEOUT`] at most.
     async fn exchange(&mut self, out: &[u8], kind: Kind) -> Result<Vec<u8>, OperatorError> {
-        let written = self.stream.write_all(out);
+        let written = self.write_all(out);
         match timeout(ANSWER_TIMEOUT, written).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => return Err(self.target.unreachable(os_reason(&error))),
@@ -417,6 +431,16 @@ impl Channel {
             Ok(outcome) => outcome,
             Err(_) => Err(self.target.unreachable("no answer within 5 s")),
         }
+    }
+
+    async fn write_all(&mut self, mut out: &[u8]) -> std::io::Result<()> {
+        while !out.is_empty() {
+            match self.stream.try_write(out) {
+                Err(error) if error.kind() == ErrorKind::WouldBlock => self.stream.writable().await?,
+                sent => out = &out[sent?..],
+            }
+        }
+        Ok(())
     }
 
     /// Other messages, of which a node sends some unasked, are skipped.
@@ -451,9 +475,14 @@ impl Received {
     }
 
     /// Waits for more bytes; zero: there will be none.
-    async fn read(&mut self, stream: &mut TcpStream) -> std::io::Result<usize> {
+    async fn read(&mut self, stream: &mut Stream) -> std::io::Result<usize> {
         self.buffer.reserve(READ_BYTES);
-        stream.read_buf(&mut self.buffer).await
+        loop {
+            match stream.try_read_buf(&mut self.buffer) {
+                Err(error) if error.kind() == ErrorKind::WouldBlock => stream.readable().await?,
+                read => return read,
+            }
+        }
     }
 
     /// The next whole message.
@@ -477,6 +506,7 @@ fn json(value: &impl serde::Serialize) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
     use super::*;
@@ -494,7 +524,7 @@ mod tests {
                 assert_eq!(preamble, PREAMBLE);
                 for (kind, payload) in &answers {
                     while received.next().unwrap().is_none() {
-                        if received.read(&mut stream).await.unwrap() == 0 {
+                        if stream.read_buf(&mut received.buffer).await.unwrap() == 0 {
                             break;
                         }
                     }

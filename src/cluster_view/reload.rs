@@ -18,6 +18,7 @@ use tokio::sync::watch;
 use super::config_file::is_fresh;
 use super::operator::{Operator, Target};
 use super::watcher::{ConfigWatcher, WatchEvent};
+use crate::net::tls::Keyring;
 use crate::topology::{Catalog, CatalogOutcome, ConfigError, ShardsConfig};
 
 /// How long after a proposal that reached no leader it is made again.
@@ -102,6 +103,12 @@ impl<C: Fn() -> Option<Arc<Catalog>>> Reload<C> {
             is_edit: false,
             trouble,
         })
+    }
+
+    /// Proposes with the process's secret.
+    pub fn with_keyring(mut self, keyring: Keyring) -> Self {
+        self.operator.keyring = keyring;
+        self
     }
 
     /// Why the file is not what is accepted, now and later.

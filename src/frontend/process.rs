@@ -10,6 +10,7 @@ use super::server_stats::ServerStats;
 use crate::cluster_view::admin::LostLines;
 use crate::cluster_view::follow::Followed;
 use crate::cluster_view::reload::FileTrouble;
+use crate::net::tls::Keyring;
 use crate::net::usage::{processor_seconds, resident_bytes};
 use crate::net::{Clock, Moment};
 
@@ -22,6 +23,8 @@ pub struct Process {
     pub constant: ServerStats,
     /// How many lines of the process's log were lost.
     pub lost_lines: LostLines,
+    /// Its secrets and its certificate, and what it demands of connections.
+    pub keyring: Keyring,
     clock: Clock,
     started: Moment,
     /// What the counters were when `CONFIG RESETSTAT` last set them back.
@@ -55,7 +58,18 @@ impl Process {
     pub fn new(workers: Vec<Arc<WorkerStats>>, constant: ServerStats, clock: Clock) -> Self {
         let started = clock.now();
         let (lost_lines, baseline, rate, followed, file_trouble) = Default::default();
-        Self { workers, constant, lost_lines, clock, started, baseline, rate, followed, file_trouble }
+        Self {
+            workers,
+            constant,
+            lost_lines,
+            keyring: Keyring::default(),
+            clock,
+            started,
+            baseline,
+            rate,
+            followed,
+            file_trouble,
+        }
     }
 
     /// The clock.

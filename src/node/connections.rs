@@ -11,12 +11,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use slab::Slab;
-use tokio::net::TcpStream;
 
 use super::answers::{Answers, Ticket};
 use super::resp::Clients;
 use super::status_deltas::StatusDeltas;
 use crate::net::Moment;
+use crate::net::tls::Stream;
 use crate::planted::{self, Bug};
 use crate::protocol::control::{ControlReply, ProxyReport};
 use crate::protocol::frame::{Kind, Refusal, RefusalReason, ReplyHead, put_message, put_numbered};
@@ -33,7 +33,7 @@ const KEEP_BYTES_MAX: usize = 1 << 20;
 
 /// A socket and what waits to be written to it.
 #[derive(Debug)]
-pub struct Outlet<S = Rc<TcpStream>> {
+pub struct Outlet<S = Rc<Stream>> {
     /// The socket.
     pub stream: S,
     /// What waits; the first [`written`](Self::flush) bytes are sent.
@@ -158,7 +158,7 @@ pub enum Dialect {
 }
 
 /// An accepted connection.
-pub struct Connection<S = Rc<TcpStream>> {
+pub struct Connection<S = Rc<Stream>> {
     generation: u32,
     /// What waits to be written.
     pub outlet: Outlet<S>,
@@ -182,7 +182,7 @@ pub struct Connection<S = Rc<TcpStream>> {
 }
 
 /// All accepted connections.
-pub struct Connections<S = Rc<TcpStream>> {
+pub struct Connections<S = Rc<Stream>> {
     slab: Slab<Connection<S>>,
     generation: u32,
     dirty: Vec<usize>,
@@ -428,7 +428,7 @@ mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
         let reader = std::net::TcpStream::connect(listener.local_addr().expect("it listens")).expect("it accepts");
         let (stream, _) = listener.accept().await.expect("somebody connected");
-        let mut outlet = Outlet::new(Rc::new(stream));
+        let mut outlet = Outlet::new(Rc::new(Stream::from(stream)));
         outlet.out = vec![0; OUTLET_BYTES_MAX * 2];
         assert!(!outlet.flush().expect("it is there") && outlet.is_clogged());
         drop(reader);

@@ -215,6 +215,7 @@ fn report(node: &Node) -> NodeReport {
         file_trouble: node.file_trouble.reason(catalog.map_or(0, |c| c.version)),
         leaders: node.engine.leaders_report(),
         proxies: proxies(node),
+        tls: if node.engine.level().is_first() { node.keyring().load().report() } else { node.links.table.report() },
         release: Release::own(),
         up_ms: u64::try_from(node.clock.now().since(node.started).as_millis()).unwrap_or(u64::MAX),
     }
@@ -222,7 +223,7 @@ fn report(node: &Node) -> NodeReport {
 
 fn proxies(node: &Node) -> Vec<ProxyReport> {
     let told = node.connections.proxy_reports().into_iter().map(|(key, report)| {
-        let from = node.connections.peek(key).and_then(|connection| connection.outlet.stream.peer_addr().ok());
+        let from = node.connections.peek(key).and_then(|connection| connection.outlet.stream.socket().peer_addr().ok());
         ProxyReport { from: from.map(|address| address.ip().to_string()), ..report.clone() }
     });
     told.collect()

@@ -10,6 +10,7 @@ use super::connections::Dialect;
 use super::proxy_link;
 use super::server::SharedNode;
 use crate::net::descriptors;
+use crate::net::tls::{LinkKey, Stream};
 use crate::protocol::control::{Hello, Welcome};
 use crate::protocol::frame::{Kind, PREAMBLE, put_message};
 use crate::topology::{Incarnation, Level};
@@ -45,7 +46,7 @@ pub async fn first_byte(stream: &TcpStream) -> io::Result<u8> {
 }
 
 /// The accepting end.
-pub async fn accept(shared: &SharedNode, stream: &Rc<TcpStream>) -> io::Result<Accepted> {
+pub async fn accept(shared: &SharedNode, stream: &Rc<Stream>) -> io::Result<Accepted> {
     let (hello, rest) = tokio::time::timeout(PATIENCE, read_greeting(stream, true, Kind::Hello)).await??;
     let hello: Hello = serde_json::from_slice(&hello).map_err(|e| invalid(format!("malformed Hello: {e}")))?;
     let judged = {
@@ -66,6 +67,7 @@ pub async fn accept(shared: &SharedNode, stream: &Rc<TcpStream>) -> io::Result<A
             let json = serde_json::to_vec(&welcome).expect("a greeting is plain data");
             put_message(&mut out, Kind::Welcome, |out| out.extend_from_slice(&json));
             write_all(stream, &out).await?;
+            shared.borrow_mut().links.table.add(stream, Some(&hello));
             let (dialect, level) = (proxy_link::dialect(&hello), hello.release.level);
             Ok(Accepted { dialect, level, incarnation: hello.incarnation, rest })
         }
@@ -79,14 +81,21 @@ pub async fn accept(shared: &SharedNode, stream: &Rc<TcpStream>) -> io::Result<A
     }
 }
 
-/// The connecting end.
-pub async fn connect(shared: &SharedNode, addr: &str, hello: &Hello) -> io::Result<(Rc<TcpStream>, Welcome, Vec<u8>)> {
+/// The connecting end: with this key, or plain.
+pub async fn connect(
+    shared: &SharedNode,
+    addr: &str,
+    hello: &Hello,
+    key: Option<&LinkKey>,
+) -> io::Result<(Rc<Stream>, Welcome, Vec<u8>)> {
     let names = shared.borrow().names.clone();
     let found = names.look_up(addr).await?;
     let stream = tokio::time::timeout(CONNECT_MAX, crate::net::connect(&found)).await??;
-    stream.set_nodelay(true)?;
     descriptors::limit_silence(&stream, UNACKNOWLEDGED_MAX)?;
-    let stream = Rc::new(stream);
+    let peer = stream.peer_addr().ok();
+    let secured = tokio::time::timeout(WELCOME_MAX, Stream::connect(stream, key)).await?;
+    let stream = Rc::new(secured.inspect_err(|error| shared.borrow().keyring().link_failed(peer, error))?);
+    shared.borrow_mut().links.table.add(&stream, None);
     let mut out = PREAMBLE.to_vec();
     let json = serde_json::to_vec(hello).expect("a greeting is plain data");
     put_message(&mut out, Kind::Hello, |out| out.extend_from_slice(&json));
@@ -97,7 +106,7 @@ pub async fn connect(shared: &SharedNode, addr: &str, hello: &Hello) -> io::Resu
     Ok((stream, welcome, rest))
 }
 
-async fn read_greeting(stream: &TcpStream, preamble: bool, kind: Kind) -> io::Result<(Vec<u8>, Vec<u8>)> {
+async fn read_greeting(stream: &Stream, preamble: bool, kind: Kind) -> io::Result<(Vec<u8>, Vec<u8>)> {
     let mut bytes = Vec::new();
     loop {
         stream.readable().await?;
@@ -113,7 +122,7 @@ async fn read_greeting(stream: &TcpStream, preamble: bool, kind: Kind) -> io::Re
 }
 
 /// Writes all of it.
-pub async fn write_all(stream: &TcpStream, mut bytes: &[u8]) -> io::Result<()> {
+pub async fn write_all(stream: &Stream, mut bytes: &[u8]) -> io::Result<()> {
     while !bytes.is_empty() {
         stream.writable().await?;
         match stream.try_write(bytes) {
@@ -126,18 +135,19 @@ pub async fn write_all(stream: &TcpStream, mut bytes: &[u8]) -> io::Result<()> {
 }
 
 /// Ends the sending direction, so that the other end sees what was sent and then the end.
-pub fn shut_down(stream: &TcpStream) {
-    let _ = socket2::SockRef::from(stream).shutdown(std::net::Shutdown::Write);
+pub fn shut_down(stream: &Stream) {
+    stream.shut_down(std::net::Shutdown::Write);
 }
 
 /// Waits for the other end to close.
-pub async fn closed(stream: &TcpStream) {
+pub async fn closed(stream: &Stream) {
     let mut sink = [0; 4096];
     while stream.readable().await.is_ok() {
         match stream.try_read(&mut sink) {
             Err(e) if e.kind() == io::ErrorKind::WouldBlock => {}
             Ok(0) | Err(_) => return,
-            Ok(_) => {}
+            // A socket that is ready does not wait, and who was refused must not keep the node to himself.
+            Ok(_) => tokio::task::yield_now().await,
         }
     }
 }

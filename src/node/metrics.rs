@@ -20,8 +20,10 @@ use super::balance::BalanceStats;
 use super::engine::{Engine, HandOvers};
 use super::log_thread::{SYNC_BUCKETS, SyncTimes};
 use crate::cluster_view::admin::{LOST_LINES, LostLines, MetricsSource};
+use crate::cluster_view::security;
 use crate::keyspace::Holdings;
 use crate::net::Moment;
+use crate::net::tls::Keyring;
 use crate::topology::Revision;
 use rows::{BALANCE_GAUGES, NODE_GAUGES, OfNode, OfReplica, REPLICA_COUNTERS, REPLICA_GAUGES};
 
@@ -36,6 +38,7 @@ pub struct NodeMetrics {
     pub balance: ArcSwapOption<BalanceStats>,
     /// How many lines of the process's log were lost.
     pub lost_lines: LostLines,
+    keyring: Keyring,
     published: ArcSwap<Published>,
 }
 
@@ -67,8 +70,8 @@ fn read<V>(rows: &[(&'static str, &'static str, V)], number: impl Fn(&V) -> u64)
 
 impl NodeMetrics {
     /// Nothing is counted yet but the lines that are lost.
-    pub fn new(lost_lines: LostLines) -> Self {
-        Self { lost_lines, ..Self::default() }
+    pub fn new(lost_lines: LostLines, keyring: Keyring) -> Self {
+        Self { lost_lines, keyring, ..Self::default() }
     }
 
     /// Publishes the present state of the node; whether its file is another one than what is accepted.
@@ -106,6 +109,7 @@ impl MetricsSource for NodeMetrics {
         for (name, help, value) in &published.gauges {
             gauge(registry, name, help, *value);
         }
+        security::register_metrics(registry, &self.keyring);
         // Not every file system tells.
         if let Some(free) = published.disk_free_bytes {
             gauge(registry, "disk_free_bytes", "Bytes that are free on the node's disk", free);

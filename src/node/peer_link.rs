@@ -4,7 +4,7 @@
 //! A link that breaks is made again at once. When that is refused, nobody listens there any more: the followers of the
 //! leaders that lived there need not wait for their election time ([`Engine::peer_lost`]).
 //!
-//! A link that works stays, whatever the cluster accepts, until the node has answered at its new address.
+//! A link that works stays, whatever the cluster accepts, until the node has answered at its new address. The same holds for a new secret.
 
 use std::collections::HashMap;
 use std::io;
@@ -18,6 +18,7 @@ use super::connections::Outlet;
 use super::engine::Engine;
 use super::handshake;
 use super::reach::{self, Reached};
+use super::security::LinkTable;
 use super::server::SharedNode;
 use crate::cluster_view::operator::Target;
 use crate::protocol::control::PeerRole;
@@ -33,11 +34,15 @@ const FAILURES_TOLD: u32 = 6;
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 /// Before a node that is linked elsewhere is tried at its accepted address again.
 const MOVED_RETRY: Duration = Duration::from_secs(2);
+/// Before a node that did not take the secret is offered it again.
+const RENEW_RETRY: Duration = Duration::from_secs(1);
 
 /// The links of a node.
 #[derive(Default)]
 pub struct Links {
     links: HashMap<NodeName, Link>,
+    /// These and all others, by what they have proven.
+    pub table: LinkTable,
 }
 
 struct Link {
@@ -161,9 +166,12 @@ async fn stay(shared: &SharedNode, node: &NodeName, mut reached: Reached, moved:
         up(shared, node, &reached);
         let next = tokio::select! {
             () = handshake::closed(&reached.stream) => return,
-            next = moves(shared, node, &reached.addr, moved) => next,
+            next = moves(shared, node, &reached.addr, moved) => {
+                tracing::info!(%node, from = reached.addr, to = next.addr, "the node answers at its new address");
+                next
+            }
+            next = renewed(shared, node, &reached) => next,
         };
-        tracing::info!(%node, from = reached.addr, to = next.addr, "the node answers at its new address");
         handshake::shut_down(&reached.stream);
         // What was still to be sent there is lost, as when a link breaks.
         down(shared, node, false);
@@ -186,6 +194,22 @@ async fn moves(shared: &SharedNode, node: &NodeName, addr: &str, moved: &Notify)
             }
         }
         tokio::time::sleep(MOVED_RETRY).await;
+    }
+}
+
+/// Ends when the node has proven the secret that this one uses, and the link has another or none.
+async fn renewed(shared: &SharedNode, node: &NodeName, link: &Reached) -> Reached {
+    let keyring = shared.borrow().keyring().clone();
+    loop {
+        let key = keyring.until(|credentials| credentials.renewal(link.stream.key()).cloned()).await;
+        let target = shared.borrow().target(node);
+        if let Some(target) = target
+            && let Ok(next) = reach::connect_with(shared, &target, &link.addr, PeerRole::Node, Some(&key)).await
+        {
+            tracing::info!(%node, secret = %key.fingerprint, "the link is secured");
+            return next;
+        }
+        tokio::time::sleep(RENEW_RETRY).await;
     }
 }
 

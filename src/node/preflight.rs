@@ -19,10 +19,12 @@ use super::answers::{Answers as _, Ticket};
 use super::registration;
 use super::server::{Node, SharedNode};
 use crate::cluster_view::operator::Target;
+use crate::cluster_view::security::TlsSurvey;
 use crate::net::Moment;
-use crate::protocol::control::{ControlReply, ControlRequest};
+use crate::protocol::control::{ControlReply, ControlRequest, Hindrance};
 use crate::protocol::frame::RefusalReason;
-use crate::topology::{CatalogCommand, CatalogOutcome, Level, LogIndex, ShardId, ShardsConfig, ShardsFile};
+use crate::topology::config::{AccessConfig, CATALOG_NAME};
+use crate::topology::{CatalogCommand, CatalogOutcome, Level, LogIndex, ShardId, ShardName, ShardsConfig, ShardsFile};
 use needs::{Found, FoundNodes, Needs};
 
 /// Files that may be looked into at once; who proposes more is told to come again.
@@ -148,9 +150,11 @@ pub fn work(node: &mut Node, shared: &SharedNode) {
         // Each at one address: one that moves has to answer at the right one.
         let asked = inquiry.needs.asked.iter();
         let targets: Vec<Target> = asked.map(|(name, addr)| Target::at(name.clone(), addr.clone())).collect();
+        let access = inquiry.needs.access;
         let (text, operator, shared) = (inquiry.text.clone(), node.operator(), Rc::clone(shared));
         spawn_local(async move {
-            let answers = operator.ask_all_within(&targets, &ControlRequest::Identify, PATIENCE).await;
+            let identities = operator.ask_all_within(&targets, &ControlRequest::Identify, PATIENCE);
+            let (answers, unready) = tokio::join!(identities, access_hindrances(&shared, &text, access));
             let node = &mut *shared.borrow_mut();
             let catalog = node.engine.catalog().map(AsRef::as_ref);
             let found = targets.into_iter().zip(answers);
@@ -158,15 +162,33 @@ pub fn work(node: &mut Node, shared: &SharedNode) {
             let answers: FoundNodes = found.collect();
             if let Some(at) = node.preflight.inquiries.iter().position(|inquiry| inquiry.text == text) {
                 let inquiry = node.preflight.inquiries.swap_remove(at);
-                decide(node, inquiry, &answers);
+                decide(node, inquiry, &answers, unready);
             }
             node.wake.notify_one();
         });
     }
 }
 
-fn decide(node: &mut Node, inquiry: Inquiry, answers: &FoundNodes) {
-    let hindrances = inquiry.needs.hindrances(answers);
+/// Whom a stricter `[access]` would shut out, of a file's nodes and their proxies.
+async fn access_hindrances(
+    shared: &SharedNode,
+    text: &str,
+    access: Option<(AccessConfig, AccessConfig)>,
+) -> Vec<Hindrance> {
+    let Some((now, wanted)) = access else { return Vec::new() };
+    let targets = Target::of_config(&ShardsConfig::parse(text, "shards.toml").expect("its needs were read from it"));
+    let (operator, own) = (shared.borrow().operator(), shared.borrow().name.clone());
+    let answers = operator.ask_all_within(&targets, &ControlRequest::Status, PATIENCE).await;
+    let reports = targets.iter().zip(&answers).map(|(target, answer)| match answer {
+        Ok(ControlReply::Status(report)) => (&target.node, Some(report)),
+        _ => (&target.node, None),
+    });
+    let hindrance = |reason| Hindrance { shard: ShardName::new(CATALOG_NAME), node: Some(own.clone()), reason };
+    TlsSurvey::of(now, reports).hindrances(wanted).into_iter().map(hindrance).collect()
+}
+
+fn decide(node: &mut Node, inquiry: Inquiry, answers: &FoundNodes, unready: Vec<Hindrance>) {
+    let hindrances = [inquiry.needs.hindrances(answers), unready].concat();
     let (proposing, asking): (Vec<_>, Vec<_>) = inquiry.askers.into_iter().partition(|a| a.origin.is_some());
     for asker in asking {
         answer(node, asker.ticket, &ControlReply::Foreseen(hindrances.clone()));

@@ -7,18 +7,18 @@
 use std::io;
 use std::rc::Rc;
 
-use tokio::net::TcpStream;
-
 use super::handshake;
 use super::server::{Node, SharedNode};
 use crate::cluster_view::operator::{Operator, Target, either};
+use crate::cluster_view::security::dial;
+use crate::net::tls::{Keyring, LinkKey, Stream};
 use crate::protocol::control::{Hello, PeerRole, Welcome};
 use crate::topology::{Catalog, NodeName, Release};
 
 /// A connection to the right node.
 pub struct Reached {
     /// The connection.
-    pub stream: Rc<TcpStream>,
+    pub stream: Rc<Stream>,
     /// What the node said of itself.
     pub welcome: Welcome,
     /// What it sent after that.
@@ -55,7 +55,17 @@ impl Node {
 
     /// This node, as one who asks others.
     pub fn operator(&self) -> Operator {
-        Operator { name: self.name.to_string(), cluster: self.data.cluster(), names: self.names.clone() }
+        Operator {
+            name: self.name.to_string(),
+            cluster: self.data.cluster(),
+            names: self.names.clone(),
+            keyring: self.keyring().clone(),
+        }
+    }
+
+    /// Its keys, and what it demands of others.
+    pub const fn keyring(&self) -> &Keyring {
+        &self.links.table.keyring
     }
 
     /// How this node introduces itself.
@@ -90,8 +100,23 @@ pub async fn connect(shared: &SharedNode, target: &Target, role: PeerRole) -> io
 /// # Errors
 /// As [`connect`].
 pub async fn connect_at(shared: &SharedNode, target: &Target, addr: &str, role: PeerRole) -> io::Result<Reached> {
+    let credentials = shared.borrow().keyring().load();
+    dial(&credentials, |key| connect_with(shared, target, addr, role, key), io::Error::other).await
+}
+
+/// The same, with just this key, or plain.
+///
+/// # Errors
+/// As [`connect`].
+pub async fn connect_with(
+    shared: &SharedNode,
+    target: &Target,
+    addr: &str,
+    role: PeerRole,
+    key: Option<&LinkKey>,
+) -> io::Result<Reached> {
     let hello = shared.borrow().hello(role, target.node.clone());
-    let (stream, welcome, rest) = handshake::connect(shared, addr, &hello).await?;
+    let (stream, welcome, rest) = handshake::connect(shared, addr, &hello, key).await?;
     let mut recognized = target.recognize(&welcome);
     // Another directory of the cluster may know more than this node does, and tell it so. It is not who messages are for.
     if let Some(known) = target.incarnation.filter(|known| role == PeerRole::Node && *known != welcome.incarnation) {

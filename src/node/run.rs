@@ -32,6 +32,7 @@ use super::upgrade::Upgrade;
 use crate::cluster_view::admin::{self, LostLines};
 use crate::cluster_view::reload::{FileTrouble, Reload};
 use crate::frontend::{Parameters, ServerState};
+use crate::net::tls::Keyring;
 use crate::net::{Clock, Entropy, Resolver, descriptors};
 use crate::storage::{Disk, LogOptions, SegmentLog, StorageError};
 use crate::topology::{Catalog, NodeName, ShardsConfig};
@@ -71,6 +72,8 @@ pub struct NodeOptions {
     pub lost_lines: LostLines,
     /// Whether it sleeps while neither it nor the others of its process have anything to do.
     pub idle_sleep: IdleSleep,
+    /// Its secrets and its certificate.
+    pub keyring: Keyring,
 }
 
 /// Why a node cannot run.
@@ -92,6 +95,9 @@ pub enum NodeError {
         /// Why not.
         error: std::io::Error,
     },
+    /// It lacks what `[access]` demands.
+    #[error("{0}")]
+    Access(String),
     /// The node stopped by itself, to keep what it promised.
     #[error("{0}")]
     Stopped(String),
@@ -215,7 +221,7 @@ async fn run(
                     let node = &mut *shared.borrow_mut();
                     (node.file_trouble, node.file) = (reload.trouble(), reload.file());
                 }
-                drop(spawn_local(reload.run()));
+                drop(spawn_local(reload.with_keyring(options.keyring).run()));
             }
             Err(error) => tracing::error!(file = %path.display(), "the file cannot be watched: {error}"),
         }
@@ -264,6 +270,7 @@ async fn open(options: &NodeOptions) -> Result<(SharedNode, TcpListener, Option<
     let (clock, entropy) = (Clock::system(), Entropy::system());
     let (mut data, log) = open_data(options, &entropy).await?;
     let catalog = data.catalog()?;
+    check_access(options, catalog.as_ref())?;
     let (listener, listens) = match options.listen {
         Some(addr) => (listen(name, &addr.to_string()).await?, None),
         None => listen_at_addr(options, &record.addr.to_string(), catalog.as_ref()).await.map(|(l, a)| (l, Some(a)))?,
@@ -286,7 +293,7 @@ async fn open(options: &NodeOptions) -> Result<(SharedNode, TcpListener, Option<
         engine.adopt_catalog(Arc::new(catalog));
     }
     replicas.into_iter().for_each(|replica| engine.add_replica(replica));
-    let metrics = Arc::new(NodeMetrics::new(options.lost_lines.clone()));
+    let metrics = Arc::new(NodeMetrics::new(options.lost_lines.clone(), options.keyring.clone()));
     let (log, returned) = start_log(name, log, &clock, &metrics);
     let mut node = Node {
         engine,
@@ -320,10 +327,26 @@ async fn open(options: &NodeOptions) -> Result<(SharedNode, TcpListener, Option<
         ended: Rc::new(Notify::new()),
         catalog_changed: Rc::new(Notify::new()),
     };
+    node.links.table.keyring = options.keyring.clone();
     removal::destroy_leftovers(&mut node, &leftovers);
     let shared = Rc::new(RefCell::new(node));
     spawn_local(take_back(Rc::clone(&shared), returned));
     Ok((shared, listener, admin))
+}
+
+/// Demands from the first connection on what the cluster did when the node last heard of it.
+fn check_access(options: &NodeOptions, catalog: Option<&Catalog>) -> Result<(), NodeError> {
+    let NodeOptions { keyring, config, .. } = options;
+    let lack = |links| keyring.load().report().lack_for_links(links, "this node");
+    match catalog {
+        // The secret may have been turned off while the node was away, and only its file can tell it.
+        Some(old) if old.version < config.version && lack(old.access.links).is_some() => {
+            keyring.demand(config.access, old.version, old.level)
+        }
+        Some(catalog) => keyring.follow(catalog),
+        None => {}
+    }
+    lack(keyring.load().access.links).map_or(Ok(()), |lack| Err(NodeError::Access(lack)))
 }
 
 async fn listen(name: &NodeName, addr: &str) -> Result<TcpListener, NodeError> {

@@ -9,7 +9,6 @@ use std::ops::ControlFlow;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use tokio::io::Interest;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, watch};
 use tokio::task::spawn_local;
@@ -28,10 +27,12 @@ use super::preflight::{self, Preflight};
 use super::registration::{self, Claims};
 use super::removal::{self, Removals};
 use super::resp::sockets::{self, Sockets};
+use super::security::{Admitted, Entrance};
 use super::upgrade::{self, Upgrade};
 use super::{handshake, proxy_link, transfer};
 use crate::cluster_view::reload::FileTrouble;
 use crate::frontend::ServerState;
+use crate::net::tls::Stream;
 use crate::net::{Clock, Moment, Resolver, descriptors};
 use crate::protocol::frame::{
     Assembler, FrameError, Heartbeat, Kind, WholeMessage, put_message, split_frame, split_numbered,
@@ -251,6 +252,7 @@ impl Node {
     }
 
     fn catalog_is(&mut self, catalog: Arc<Catalog>) {
+        self.keyring().follow(&catalog);
         self.connections.catalog = Some(Arc::clone(&catalog));
         self.keep_catalog(&catalog);
         self.catalog_changed.notify_one();
@@ -378,6 +380,7 @@ pub async fn run_turns(shared: SharedNode) {
                     node.engine.disk_has(free);
                 }
                 if ticked % PUBLISH_TICKS == 1 || passed > 1 {
+                    node.links.table.sweep();
                     node.marks.let_go_of_old(now);
                     let refused = node.file_trouble.reason(node.engine.catalog().map_or(0, |c| c.version)).is_some();
                     node.metrics.publish(&node.engine, node.connections.len(), refused, now);
@@ -394,6 +397,7 @@ pub async fn run_turns(shared: SharedNode) {
 
 /// Accepts connections for ever. When the process has no file descriptors left, it waits and goes on.
 pub async fn accept(shared: SharedNode, listener: TcpListener) {
+    let entrance = Rc::new(Entrance::new(shared.borrow().keyring().clone()));
     let most = descriptors::limit().unwrap_or(u64::MAX);
     loop {
         match listener.accept().await {
@@ -406,7 +410,7 @@ pub async fn accept(shared: SharedNode, listener: TcpListener) {
             Ok((stream, _)) => {
                 let _ = stream.set_nodelay(true);
                 let _ = descriptors::notice_death(&stream, SILENT_MAX);
-                spawn_local(serve(Rc::clone(&shared), Rc::new(stream)));
+                spawn_local(serve(Rc::clone(&shared), Rc::clone(&entrance), stream));
             }
             Err(error) => {
                 tracing::warn!("a connection cannot be accepted: {error}");
@@ -416,16 +420,15 @@ pub async fn accept(shared: SharedNode, listener: TcpListener) {
     }
 }
 
-async fn serve(shared: SharedNode, stream: Rc<TcpStream>) {
-    let Ok(first) = handshake::first_byte(&stream).await else { return };
-    if first == 0 {
-        serve_frames(&shared, stream).await;
-    } else {
-        sockets::serve(&shared, stream).await;
+async fn serve(shared: SharedNode, entrance: Rc<Entrance>, socket: TcpStream) {
+    match entrance.admit(socket).await {
+        Some(Admitted::Link(stream)) => serve_frames(&shared, Rc::new(stream)).await,
+        Some(Admitted::Client(stream)) => sockets::serve(&shared, Rc::new(stream)).await,
+        None => {}
     }
 }
 
-async fn serve_frames(shared: &SharedNode, stream: Rc<TcpStream>) {
+async fn serve_frames(shared: &SharedNode, stream: Rc<Stream>) {
     let handshake::Accepted { dialect, level, incarnation, rest } = match handshake::accept(shared, &stream).await {
         Ok(accepted) => accepted,
         Err(error) => return tracing::debug!("handshake: {error}"),
@@ -493,7 +496,7 @@ type Taken = Result<ControlFlow<usize, usize>, String>;
 /// that, or when the connection is to be closed; `tail` is what is left.
 async fn read_until(
     shared: &SharedNode,
-    stream: &TcpStream,
+    stream: &Stream,
     key: usize,
     tail: &mut Vec<u8>,
     take: &mut impl FnMut(&mut Node, &[u8]) -> Taken,
@@ -535,10 +538,6 @@ async fn read_until(
                 tail.drain(..consumed);
                 taken
             };
-            if count < scratch.len() {
-                // All there was. To be told so by another look costs as much as to read.
-                let _ = stream.try_io(Interest::READABLE, || io::Result::<()>::Err(io::ErrorKind::WouldBlock.into()));
-            }
             if tail.is_empty() && tail.capacity() > READ_BYTES {
                 *tail = Vec::new();
             }
@@ -583,7 +582,7 @@ async fn await_room(shared: &SharedNode, key: usize) -> io::Result<()> {
 }
 
 /// Waits until the other end has read some of what it was sent, for so long at most: what waits for it takes memory.
-async fn await_reader(stream: &TcpStream, patience: std::time::Duration) -> io::Result<()> {
+async fn await_reader(stream: &Stream, patience: std::time::Duration) -> io::Result<()> {
     tokio::time::timeout(patience, stream.writable()).await.unwrap_or_else(|_| {
         tracing::warn!("connection closed: the other end reads nothing of what it asked for");
         // Who waits to write to it is woken.
@@ -603,6 +602,7 @@ mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
         let mut reader = std::net::TcpStream::connect(listener.local_addr().expect("it listens")).expect("it accepts");
         let (stream, _) = listener.accept().await.expect("somebody connected");
+        let stream = Stream::from(stream);
         while stream.writable().await.is_ok() && stream.try_write(&[0; 65_536]).is_ok() {}
         let late = await_reader(&stream, Duration::from_millis(20)).await;
         assert_eq!(late.expect_err("nothing was read").kind(), io::ErrorKind::TimedOut);

@@ -10,7 +10,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::task::{spawn_blocking, spawn_local};
 use tokio::time::{sleep, timeout};
@@ -23,6 +22,7 @@ use super::server::{Node, SharedNode};
 use super::{handshake, reach};
 use crate::cluster_view::operator::Target;
 use crate::consensus::{Message, SnapshotPoint, decode_message, encode_message, snapshot_point};
+use crate::net::tls::Stream;
 use crate::protocol::control::PeerRole;
 use crate::protocol::frame::{Kind, put_message, split_frame};
 use crate::storage::{StorageError, snapshot::Replaced};
@@ -161,7 +161,7 @@ async fn stream_out(
 }
 
 /// Takes a state from another node. `header` is the first piece, `unread` what came after it.
-pub async fn receive(shared: &SharedNode, stream: &TcpStream, header: &[u8], unread: Vec<u8>) {
+pub async fn receive(shared: &SharedNode, stream: &Stream, header: &[u8], unread: Vec<u8>) {
     let mut out = Vec::new();
     let received = stream_in(shared, stream, header, unread).await;
     match &received {
@@ -194,7 +194,7 @@ async fn remove(shared: SharedNode, shard: ShardId, replaced: Replaced) {
 /// Returns the shard, and the states of it that are not needed now.
 async fn stream_in(
     shared: &SharedNode,
-    stream: &TcpStream,
+    stream: &Stream,
     header: &[u8],
     mut unread: Vec<u8>,
 ) -> io::Result<(ShardId, Replaced)> {
@@ -246,7 +246,7 @@ enum NotKept {
 }
 
 async fn keep_stream(
-    stream: &TcpStream,
+    stream: &Stream,
     unread: &mut Vec<u8>,
     snapshots: SnapshotDir,
     shard: ShardId,
@@ -265,7 +265,7 @@ async fn keep_stream(
     }
 }
 
-async fn feed(stream: &TcpStream, unread: &mut Vec<u8>, pieces: mpsc::Sender<Vec<u8>>) -> io::Result<()> {
+async fn feed(stream: &Stream, unread: &mut Vec<u8>, pieces: mpsc::Sender<Vec<u8>>) -> io::Result<()> {
     loop {
         let (kind, piece) = timeout(SILENCE_MAX, next_frame(stream, unread)).await??;
         if kind != Kind::Snapshot {
@@ -319,7 +319,7 @@ fn keep_pieces(
     Ok((state, bytes, replaced))
 }
 
-async fn next_frame(stream: &TcpStream, unread: &mut Vec<u8>) -> io::Result<(Kind, Vec<u8>)> {
+async fn next_frame(stream: &Stream, unread: &mut Vec<u8>) -> io::Result<(Kind, Vec<u8>)> {
     loop {
         if let Some(frame) = split_frame(unread).map_err(io::Error::other)? {
             let found = (frame.kind, frame.payload.to_vec());

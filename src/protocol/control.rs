@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::frame::Role;
+use super::tls_report::TlsReport;
 use super::verification::{MarkDigests, MarkId, MarkPlace, SlotKeys, Verdict};
 use crate::topology::config::CATALOG_NAME;
 use crate::topology::{
@@ -305,6 +306,9 @@ pub struct NodeReport {
     /// How long it has been running.
     #[serde(default)]
     pub up_ms: u64,
+    /// Its secrets, its certificate and its links.
+    #[serde(default, skip_serializing_if = "TlsReport::is_empty")]
+    pub tls: TlsReport,
 }
 
 /// A proxy's account of itself: the first that nodes hear of it, and again whenever it changes.
@@ -319,6 +323,9 @@ pub struct ProxyReport {
     pub from: Option<String>,
     /// The port that clients connect to.
     pub port: u16,
+    /// Its secrets and its certificate.
+    #[serde(default, skip_serializing_if = "TlsReport::is_empty")]
+    pub tls: TlsReport,
     /// Why its `shards.toml` is not what is accepted, if it is not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file_trouble: Option<String>,

@@ -201,6 +201,8 @@ pub const BLOCKING_NEEDS_A_PROXY: &str = "ERR blocking commands need a proxy: a 
 pub const EVERY_SHARD_NEEDS_A_PROXY: &str = "ERR this command concerns every shard: ask a proxy";
 /// One connection too many.
 pub const TOO_MANY_CLIENTS: &str = "ERR max number of clients reached";
+/// A client came without TLS where `[access]` demands it.
+pub const TLS_REQUIRED: &str = "ERR this server accepts only TLS connections";
 
 /// The wrong number of arguments for a command, named as the table names it.
 pub fn wrong_arity(command: &str) -> String {

@@ -17,5 +17,6 @@ pub mod request;
 pub mod request_body;
 pub mod request_kind;
 pub mod split;
+pub mod tls_report;
 pub mod transaction;
 pub mod verification;

@@ -13,7 +13,7 @@ use super::redis::RedisShards;
 use crate::cluster_view::routing::NodeIndex;
 use crate::frontend::outbox::Outbox;
 use crate::frontend::{Backend, Frontend};
-use crate::topology::{NodeName, RedisConfig, ShardsConfig};
+use crate::topology::{Catalog, NodeName, RedisConfig, ShardsConfig};
 
 /// Where a worker begins, and what it follows later.
 #[derive(Clone, Debug)]
@@ -42,6 +42,12 @@ pub trait BackendLinks: Backend {
     fn lost(side: &mut Frontend<Self>, link: NodeIndex, reason: &LinkError);
     /// The node that was to be [sounded out](crate::frontend::Action::SoundOut) is at this address.
     fn found_at(_side: &mut Frontend<Self>, _link: NodeIndex, _addr: &str) {}
+    /// A connection is to be made anew, without an error for any client.
+    fn renew(_side: &mut Frontend<Self>, _link: NodeIndex) {}
+    /// The newest catalog, where there is one.
+    fn catalog(_side: &Frontend<Self>) -> Option<&Catalog> {
+        None
+    }
     /// Bytes came.
     fn received(side: &mut Frontend<Self>, link: NodeIndex, bytes: &[u8]);
     /// Where more of a large message is to be read.
@@ -80,6 +86,14 @@ impl BackendLinks for RaftShards {
 
     fn found_at(side: &mut Frontend<Self>, link: NodeIndex, addr: &str) {
         side.node_answers(link, addr);
+    }
+
+    fn renew(side: &mut Frontend<Self>, link: NodeIndex) {
+        side.renew_link(link);
+    }
+
+    fn catalog(side: &Frontend<Self>) -> Option<&Catalog> {
+        side.catalog().map(Arc::as_ref)
     }
 
     #[inline]

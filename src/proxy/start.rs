@@ -26,6 +26,7 @@ use crate::frontend::metrics::WorkerStats;
 use crate::frontend::process::Process;
 use crate::frontend::{Parameters, ServerState, ServerStats, Settings, Shared};
 use crate::net::listen::listen;
+use crate::net::tls::{Credentials, Keyring};
 use crate::net::{Clock, Entropy, descriptors};
 use crate::protocol::frame::ReadLevel;
 use crate::protocol::request::Limits;
@@ -69,6 +70,8 @@ pub struct ProxyOptions {
     pub health: HealthTimes,
     /// How many lines the process could not write to its log.
     pub lost_lines: LostLines,
+    /// Its secrets and its certificate, and what it demands of connections at first.
+    pub keyring: Keyring,
     /// The clock.
     pub clock: Clock,
     /// Where seeds come from.
@@ -92,6 +95,7 @@ impl ProxyOptions {
             limits: WorkerLimits::default(),
             health: HealthTimes::default(),
             lost_lines: LostLines::default(),
+            keyring: Keyring::default(),
             clock: Clock::system(),
             entropy: Entropy::system(),
         }
@@ -117,6 +121,9 @@ pub enum ProxyError {
         /// Why.
         reason: String,
     },
+    /// It lacks what `[access]` demands.
+    #[error("{0}")]
+    Access(String),
     /// A thread or a signal handler cannot be had.
     #[error("the operating system refuses: {0}")]
     System(#[from] std::io::Error),
@@ -151,6 +158,11 @@ impl Proxy {
         self.process.is_ready()
     }
 
+    /// Waits until the cluster turns out to demand what this proxy lacks. It can serve nobody then.
+    pub async fn shut_out(&self) -> ProxyError {
+        self.process.keyring.until(lack).await
+    }
+
     /// Stops accepting, answers what was asked, closes. Takes 5 s at most; returns whether all was answered.
     pub async fn drain(self) -> bool {
         self.tell_all(|| Mail::Drain);
@@ -179,6 +191,9 @@ impl Proxy {
 /// # Errors
 /// [`ProxyError`].
 pub fn start(mut options: ProxyOptions) -> Result<Proxy, ProxyError> {
+    if let Some(lack) = lack(&options.keyring.load()) {
+        return Err(lack);
+    }
     descriptors::raise_limit();
     let wanted = options.limits.connections_max;
     options.limits.connections_max = connections_max(wanted, descriptors_max(), options.workers.max(1));
@@ -198,6 +213,7 @@ pub fn start(mut options: ProxyOptions) -> Result<Proxy, ProxyError> {
     let stats: Vec<_> = (0..count).map(|_| Arc::new(WorkerStats::default())).collect();
     let mut process = Process::new(stats.clone(), server_stats(&options, address), options.clock.clone());
     process.lost_lines = options.lost_lines.clone();
+    process.keyring = options.keyring.clone();
     let process = Arc::new(process);
     let server_state =
         Arc::new(ServerState { parameters: parameters(&options, address, count), ..ServerState::default() });
@@ -231,6 +247,10 @@ pub fn start(mut options: ProxyOptions) -> Result<Proxy, ProxyError> {
     Ok(proxy)
 }
 
+fn lack(credentials: &Credentials) -> Option<ProxyError> {
+    credentials.report().lack(credentials.access, "this proxy").map(ProxyError::Access)
+}
+
 fn spawn_worker<B: BackendLinks>(options: WorkerOptions) -> std::io::Result<JoinHandle<()>> {
     let name = format!("pontoon-proxy-{}", options.number);
     std::thread::Builder::new().name(name).spawn(move || {
@@ -257,7 +277,7 @@ fn follower(
             options.accepted.forget();
             let catalog = catalog.clone();
             let reload = Reload::start(&options.config, config.clone(), &options.name, move || catalog.load_full());
-            let reload = reload.map_err(unwatched)?;
+            let reload = reload.map_err(unwatched)?.with_keyring(options.keyring.clone());
             process.set_file_trouble(reload.trouble());
             let (mut file, workers) = (reload.file(), workers.to_vec());
             let tell = async move {
@@ -276,7 +296,7 @@ fn follower(
         ShardsFile::Redis(config) => {
             let (process, workers) = (process.clone(), workers.to_vec());
             let (config, accepted) = (Arc::new(config.clone()), options.accepted.clone());
-            let follow = Follow::start(&options.config, config, accepted, move |followed| {
+            let follow = Follow::start(&options.config, config, accepted, options.keyring.clone(), move |followed| {
                 process.set_followed(followed.clone());
                 // A worker that ended needs no file.
                 for worker in &workers {

@@ -24,6 +24,7 @@ mod rebuild;
 mod redis_cluster;
 mod reshard;
 mod surroundings;
+mod tls;
 mod upgrade;
 mod values;
 mod verify;

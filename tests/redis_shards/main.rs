@@ -10,4 +10,5 @@ mod failover;
 mod ground;
 mod operators;
 mod pubsub;
+mod tls;
 mod versions;

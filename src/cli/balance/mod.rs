@@ -40,7 +40,7 @@ pub async fn run(args: &BalanceArgs) -> anyhow::Result<()> {
         return redis_cluster::run(args, seed).await;
     }
     let config = config_file::load_cluster(&args.config)?;
-    let operator = Operator::new("balance");
+    let operator = args.secret.operator("balance", &args.config)?;
     let gathered = gather(&operator, &config).await;
     let catalog = catalog_of(&gathered)?.clone();
     let weigh = args.weigh.unwrap_or(catalog.balance.weigh);

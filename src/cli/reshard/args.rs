@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 
 use crate::cli::args::{host_port, name, node_name};
+use crate::cli::keys::SecretFlag;
 use crate::topology::config::edit::Edit;
 use crate::topology::{HostPort, NodeConfig, NodeName, ShardConfig, ShardName, ShardSettings};
 
@@ -25,6 +26,8 @@ pub struct ReshardOptions {
     /// The cluster's file: it is edited in place
     #[arg(long, global = true, env = "PONTOON_CONFIG", default_value = "shards.toml")]
     pub config: PathBuf,
+    #[command(flatten)]
+    pub secret: SecretFlag,
     /// Do not ask
     #[arg(long, short, global = true)]
     pub yes: bool,

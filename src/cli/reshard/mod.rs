@@ -37,7 +37,7 @@ struct Result<'a> {
 
 pub async fn run(args: &ReshardArgs) -> anyhow::Result<()> {
     let options = &args.options;
-    let operator = Operator::new("reshard");
+    let operator = options.secret.operator("reshard", &options.config)?;
     let file = config_file::load(&options.config)?;
     let gathered =
         if options.offline { Gathered { catalog: None, answers: Vec::new() } } else { gather(&operator, &file).await };

@@ -23,7 +23,6 @@ use super::args::VerifyArgs;
 use super::gather::{Gathered, gather};
 use super::{print, print_json};
 use crate::cluster_view::config_file;
-use crate::cluster_view::operator::Operator;
 use crate::net::{Clock, Entropy, Moment};
 use crate::protocol::verification::Verdict;
 use crate::topology::{NodeName, ShardRecord};
@@ -50,7 +49,7 @@ async fn verify(args: &VerifyArgs) -> anyhow::Result<Verdict> {
     let config = config_file::load_cluster(&args.config)?;
     let clock = Clock::system();
     let deadline = clock.now() + Duration::from_millis(args.timeout_ms);
-    let operator = Operator::new("verify");
+    let operator = args.secret.operator("verify", &args.config)?;
     let mut gathered = gather(&operator, &config).await;
     // Nodes under load, or just starting, may need a moment to answer.
     let patience = clock.now() + UNREACHABLE_PATIENCE;

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cluster_view::operator::OperatorError;
 use crate::protocol::control::{ControlReply, Hindrance, Welcome};
-use crate::topology::config::CATALOG_NAME;
+use crate::topology::config::{AccessConfig, CATALOG_NAME};
 use crate::topology::{Catalog, NodeName, ReplicaRecord, ShardName};
 
 /// What a file changes that nodes are needed for.
@@ -16,6 +16,8 @@ use crate::topology::{Catalog, NodeName, ReplicaRecord, ShardName};
 pub struct Needs {
     /// Whom to ask, and where: nodes that move at both addresses.
     pub asked: BTreeSet<(NodeName, String)>,
+    /// `[access]` as it is and as it is to be, where that demands more: all processes have to be ready for it.
+    pub access: Option<(AccessConfig, AccessConfig)>,
     changes: Vec<Change>,
     moves: Vec<Move>,
 }
@@ -93,12 +95,14 @@ impl Needs {
         let members = members.filter_map(|node| Some((node.clone(), addr(node)?)));
         let moved = moves.iter().flat_map(|m| [(m.node.clone(), m.from.clone()), (m.node.clone(), m.to.clone())]);
         let asked = members.chain(moved).collect();
-        Self { asked, changes, moves }
+        let access = Some((before.access, after.access))
+            .filter(|(now, wanted)| wanted.clients > now.clients || wanted.links > now.links);
+        Self { asked, access, changes, moves }
     }
 
     /// Whether the file can be done whoever answers.
     pub const fn is_empty(&self) -> bool {
-        self.changes.is_empty() && self.moves.is_empty()
+        self.changes.is_empty() && self.moves.is_empty() && self.access.is_none()
     }
 
     /// All that hinders the file.

@@ -6,8 +6,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::io::Interest;
-use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::task::spawn_local;
 
@@ -15,6 +13,7 @@ use super::{Clients, NodeFacts, answer_requests, new_clients};
 use crate::frontend::outbox::{Outbox, SLICES_MAX};
 use crate::frontend::{Action, Session};
 use crate::net::Moment;
+use crate::net::tls::Stream;
 use crate::node::engine::Engine;
 use crate::node::handshake;
 use crate::node::server::{Node, SharedNode};
@@ -38,7 +37,7 @@ pub struct Sockets {
 struct Socket {
     /// The client's id.
     id: u64,
-    stream: Rc<TcpStream>,
+    stream: Rc<Stream>,
     /// Wakes the task that reads it.
     go_on: Rc<Notify>,
     /// Whether somebody waits for the socket to take more.
@@ -77,7 +76,7 @@ impl Socket {
 }
 
 /// Serves one client until it goes or is closed.
-pub async fn serve(shared: &SharedNode, stream: Rc<TcpStream>) {
+pub async fn serve(shared: &SharedNode, stream: Rc<Stream>) {
     let go_on = Rc::new(Notify::new());
     let (key, id) = open(&mut shared.borrow_mut(), &stream, &go_on);
     loop {
@@ -103,7 +102,7 @@ pub async fn serve(shared: &SharedNode, stream: Rc<TcpStream>) {
     let _ = tokio::time::timeout(LINGER, handshake::closed(&stream)).await;
 }
 
-fn open(node: &mut Node, stream: &Rc<TcpStream>, go_on: &Rc<Notify>) -> (u32, u64) {
+fn open(node: &mut Node, stream: &Rc<Stream>, go_on: &Rc<Notify>) -> (u32, u64) {
     let (server_state, clock) = (&node.server_state, &node.clock);
     let clients =
         node.connections.clients.get_or_insert_with(|| Box::new(new_clients(Arc::clone(server_state), clock)));
@@ -111,7 +110,7 @@ fn open(node: &mut Node, stream: &Rc<TcpStream>, go_on: &Rc<Notify>) -> (u32, u6
     node.sockets.opened += 1;
     let id = node.sockets.opened;
     let session = Session::new(id, ReadLevel::default(), clock.now());
-    let key = clients.client_opened(session, stream.peer_addr().ok(), stream.local_addr().ok());
+    let key = clients.client_opened(session, stream.socket().peer_addr().ok(), stream.socket().local_addr().ok());
     let (stream, go_on) = (Rc::clone(stream), Rc::clone(go_on));
     node.sockets.put(key, Socket { id, stream, go_on, waits: false });
     (key, id)
@@ -124,7 +123,7 @@ fn wants_input(node: &mut Node, key: u32, id: u64) -> Option<bool> {
 }
 
 /// Takes in what came, and has it carried out.
-fn read(node: &mut Node, stream: &TcpStream, key: u32, id: u64) {
+fn read(node: &mut Node, stream: &Stream, key: u32, id: u64) {
     let Some(clients) = &mut node.connections.clients else { return };
     clients.keep_up(&node.engine, node.clock.now());
     match read_to(stream, clients, key) {
@@ -141,7 +140,7 @@ fn read(node: &mut Node, stream: &TcpStream, key: u32, id: u64) {
 }
 
 /// Reads once, to where the client has room for a large request, or has the bytes taken at once.
-fn read_to(stream: &TcpStream, clients: &mut Clients, key: u32) -> io::Result<usize> {
+fn read_to(stream: &Stream, clients: &mut Clients, key: u32) -> io::Result<usize> {
     thread_local! {
         static SCRATCH: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
     }
@@ -156,10 +155,6 @@ fn read_to(stream: &TcpStream, clients: &mut Clients, key: u32) -> io::Result<us
         let count = stream.try_read(scratch)?;
         if count > 0 {
             clients.client_data(key, &scratch[..count]);
-        }
-        if count < scratch.len() {
-            // All there was. To be told so by another look costs as much as to read.
-            let _ = stream.try_io(Interest::READABLE, || io::Result::<()>::Err(ErrorKind::WouldBlock.into()));
         }
         Ok(count)
     })
@@ -267,7 +262,7 @@ fn flush_one(clients: &mut Clients, sockets: &mut Sockets, key: u32, shared: &Sh
     }
 }
 
-async fn flush_later(shared: SharedNode, stream: Rc<TcpStream>, key: u32, id: u64) {
+async fn flush_later(shared: SharedNode, stream: Rc<Stream>, key: u32, id: u64) {
     let _ = stream.writable().await;
     let node = &mut *shared.borrow_mut();
     let Some(clients) = &mut node.connections.clients else { return };
@@ -279,7 +274,7 @@ async fn flush_later(shared: SharedNode, stream: Rc<TcpStream>, key: u32, id: u6
     }
 }
 
-fn write_once(stream: &TcpStream, output: &Outbox) -> io::Result<usize> {
+fn write_once(stream: &Stream, output: &Outbox) -> io::Result<usize> {
     match output.contiguous() {
         Some([]) => Ok(0),
         Some(bytes) => stream.try_write(bytes),
@@ -301,7 +296,7 @@ mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
         let client = std::net::TcpStream::connect(listener.local_addr().expect("it listens")).expect("it accepts");
         let (stream, _) = listener.accept().await.expect("somebody connected");
-        (client, Socket { id, stream: Rc::new(stream), go_on: Rc::new(Notify::new()), waits: false })
+        (client, Socket { id, stream: Rc::new(stream.into()), go_on: Rc::new(Notify::new()), waits: false })
     }
 
     #[tokio::test]

@@ -43,6 +43,7 @@ use crate::net::Moment;
 use crate::protocol::command::{CommandError, CommandSpec, Merge, Route, resolve, resolve_at};
 use crate::protocol::identity::CancelHow;
 use crate::protocol::request::Args;
+use crate::protocol::tls_report::TlsReport;
 use crate::topology::{Catalog, Level, ShardName, Slot};
 use client::RaftClient;
 use link::Link;
@@ -68,7 +69,7 @@ pub struct RaftShards {
     catalog: Option<(Arc<Catalog>, Vec<u8>)>,
     catalog_sync: catalog_sync::CatalogSync,
     /// What nodes were told of the file.
-    told_trouble: Option<String>,
+    told: (Option<String>, TlsReport),
     links: Vec<Link>,
     /// Where the proxy's own file has the nodes.
     filed: node_addresses::Filed,
@@ -106,7 +107,7 @@ impl Backend for RaftShards {
             routing: RoutingTable::new(settings.zone.clone()),
             catalog: None,
             catalog_sync: catalog_sync::CatalogSync::default(),
-            told_trouble: None,
+            told: Default::default(),
             links: Vec::new(),
             filed: node_addresses::Filed::new(),
             node_stats: Vec::new(),

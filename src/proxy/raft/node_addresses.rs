@@ -108,6 +108,13 @@ impl Frontend<RaftShards> {
         self.actions.push(Action::SoundOut(node, Box::new(target), self.backend.routing.cluster()));
     }
 
+    /// Has a connection made anew, once what the node has is answered.
+    pub fn renew_link(&mut self, node: NodeIndex) {
+        if self.backend.links[node.at()].stage == Stage::Open {
+            self.part_with(node);
+        }
+    }
+
     /// The node answers at this address: if it is still the accepted one, the connection goes there.
     pub fn node_answers(&mut self, node: NodeIndex, addr: &str) {
         let is_elsewhere = self.backend.links[node.at()].place.addr != addr;

@@ -20,7 +20,8 @@ impl Frontend<RaftShards> {
             run_id: server_stats.run_id.clone(),
             from: None,
             port: server_stats.port,
-            file_trouble: self.backend.told_trouble.clone(),
+            file_trouble: self.backend.told.0.clone(),
+            tls: self.process.keyring.load().report(),
             release: Release::own(),
         };
         let json = serde_json::to_vec(&report).expect("a report is plain data");
@@ -37,10 +38,11 @@ impl Frontend<RaftShards> {
             let most = reason.len().min(ProxyReport::REASON_BYTES_MAX);
             reason.truncate((0..=most).rev().find(|at| reason.is_char_boundary(*at)).unwrap_or(0));
         }
-        if trouble == self.backend.told_trouble {
+        let news = (trouble, self.process.keyring.load().report());
+        if news == self.backend.told {
             return;
         }
-        self.backend.told_trouble = trouble;
+        self.backend.told = news;
         for index in 0..self.backend.links.len() as u32 {
             if self.backend.links[index as usize].stage == Stage::Open {
                 self.introduce(NodeIndex(index));

@@ -1,11 +1,12 @@
 //! Clients' sockets: accepted, read, closed.
 //!
-//! What a client sent is read into the one buffer that all share, and an idle one is a descriptor and four flags.
+//! What a client sent is read into the one buffer that all share, and an idle one without TLS is a descriptor and a few flags.
 
 use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
+use super::client_tls::Transport;
 use super::inflow::{Inflow, Inflowing};
 use super::{Socket, Worker};
 use crate::frontend::Session;
@@ -14,6 +15,7 @@ use crate::net::readiness::Ready;
 use crate::protocol::errors;
 use crate::protocol::reply::ReplyWriter;
 use crate::proxy::links::BackendLinks;
+use crate::topology::config::ClientPolicy;
 
 /// How long a client may be silent before it is asked whether it is there: the dead would take elements that others wait for.
 const CLIENT_SILENT_MAX: Duration = Duration::from_secs(300);
@@ -22,14 +24,17 @@ const EXHAUSTED_PAUSE: Duration = Duration::from_millis(100);
 /// Connections that are accepted in one turn, so that a crowd that arrives does not hold up those that are there.
 const ACCEPTED_PER_TURN_MAX: u32 = 64;
 /// Reads of one client in one turn, so that a fast sender cannot hold the others up.
-const READS_PER_TURN_MAX: u32 = 4;
+pub(super) const READS_PER_TURN_MAX: u32 = 4;
 
 /// A client's socket.
 pub struct ClientSocket {
     /// Never used again by this worker.
-    id: u64,
+    pub(super) id: u64,
     pub(super) stream: TcpStream,
     pub(super) inflow: Inflow,
+    pub(super) transport: Transport,
+    /// The strictest policy that it is held to, once its transport is known.
+    pub(super) policy: ClientPolicy,
     /// Whether its send buffer is full.
     pub(super) blocked: bool,
 }
@@ -93,7 +98,7 @@ impl<B: BackendLinks> Worker<B> {
             return;
         }
         let id = self.next_client;
-        self.next_client += self.client_step;
+        self.next_client += self.peers.len() as u64;
         let local = stream.local_addr().ok();
         let key = self.engine.client_opened(Session::new(id, self.reads, self.now), Some(address), local);
         if self.clients.len() <= key as usize {
@@ -105,7 +110,9 @@ impl<B: BackendLinks> Worker<B> {
             self.clients[key as usize] = None;
             return self.engine.client_broke(key);
         }
-        self.clients[key as usize] = Some(ClientSocket { id, stream, inflow: Inflow::default(), blocked: false });
+        let (inflow, transport, policy) = (Inflow::default(), Transport::Unknown, ClientPolicy::Any);
+        self.clients[key as usize] = Some(ClientSocket { id, stream, inflow, transport, policy, blocked: false });
+        self.expect_handshake(key, id);
     }
 
     /// Closes a client's socket, unless its place is another's by now; the engine has forgotten the client.
@@ -133,6 +140,9 @@ impl<B: BackendLinks> Worker<B> {
             let Some(socket) = self.clients.get_mut(key as usize).and_then(Option::as_mut) else { return };
             if !socket.inflow.is_readable() || !self.engine.wants_input(key) {
                 return;
+            }
+            if !matches!(socket.transport, Transport::Plain) {
+                return self.read_tls_client(key);
             }
             match socket.inflow.read_to(&socket.stream, self.engine.client_room(key), &mut self.scratch) {
                 Inflowing::Bytes(count) => {

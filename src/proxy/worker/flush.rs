@@ -7,6 +7,7 @@ use std::io::{ErrorKind, IoSlice, Write};
 use std::net::TcpStream;
 
 use super::Worker;
+use super::client_tls::Transport;
 use crate::cluster_view::os_reason;
 use crate::cluster_view::routing::NodeIndex;
 use crate::frontend::outbox::{Outbox, SLICES_MAX};
@@ -35,6 +36,9 @@ impl<B: BackendLinks> Worker<B> {
 
     fn flush_node(&mut self, node: NodeIndex) -> std::io::Result<()> {
         let Some(link) = self.links.get_mut(node.at()).filter(|link| !link.blocked) else { return Ok(()) };
+        if link.tls.is_some() {
+            return self.flush_tls_link(node);
+        }
         let Some(stream) = &mut link.stream else { return Ok(()) };
         while !link.blocked {
             let output = B::output(&self.engine, node);
@@ -64,6 +68,9 @@ impl<B: BackendLinks> Worker<B> {
     #[inline]
     fn flush_client(&mut self, key: u32) -> std::io::Result<()> {
         let Some(socket) = self.clients.get_mut(key as usize).and_then(Option::as_mut) else { return Ok(()) };
+        if !matches!(socket.transport, Transport::Plain) {
+            return self.flush_tls_client(key);
+        }
         let mut sent_any = false;
         while !socket.blocked {
             let Some(output) = self.engine.client_output(key) else { return Ok(()) };
@@ -82,6 +89,41 @@ impl<B: BackendLinks> Worker<B> {
             }
         }
         Ok(())
+    }
+}
+
+/// A socket as TLS writes to it: one record by `send`, which costs less than `writev`.
+pub struct Sender<'a>(pub &'a TcpStream);
+
+impl Write for Sender<'_> {
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+        send(self.0, bytes)
+    }
+
+    fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> std::io::Result<usize> {
+        if let [only] = slices { self.write(only) } else { self.0.write_vectored(slices) }
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Lends what is to be sent next.
+pub fn with_slices<T>(outbox: &Outbox, write: impl FnOnce(&[IoSlice<'_>]) -> T) -> T {
+    if let Some(bytes) = outbox.contiguous() {
+        return write(&[IoSlice::new(bytes)]);
+    }
+    let mut slices = [IoSlice::new(&[]); SLICES_MAX];
+    let count = outbox.slices(&mut slices);
+    write(&slices[..count])
+}
+
+/// Whether something has to wait for its socket; an error only where it failed.
+pub fn is_blocked(outcome: std::io::Result<()>) -> std::io::Result<bool> {
+    match outcome {
+        Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(true),
+        other => other.map(|()| false),
     }
 }
 

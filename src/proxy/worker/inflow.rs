@@ -8,6 +8,7 @@ use std::io::{Error, ErrorKind};
 use std::os::fd::AsRawFd;
 
 use crate::net::readiness::{Ready, receive, receive_behind};
+use crate::net::tls::TlsSession;
 
 /// So much is read at first of who sent a large message before: the rest of the next goes where it is kept.
 const FIRST_OF_LARGE_BYTES: usize = 4096;
@@ -60,6 +61,26 @@ impl Inflow {
         match room {
             Some(kept) => self.read_on(socket, kept),
             None => self.read(socket, buffer),
+        }
+    }
+
+    /// Somebody else has read the socket, and may have left something.
+    pub const fn look_again(&mut self) {
+        self.readable = true;
+    }
+
+    /// Reads once, and decrypts into the buffer. After [`Inflowing::Nothing`] it may be readable still: half a record gives no bytes.
+    pub fn read_tls(&mut self, socket: &impl AsRawFd, session: &mut TlsSession, buffer: &mut [u8]) -> Inflowing {
+        let read = session.read(|records| receive(socket, records).inspect_err(|_| self.ended = false), buffer);
+        self.readable = !session.is_drained() || self.ended;
+        match read {
+            Ok(0) => {
+                self.readable = false;
+                Inflowing::End
+            }
+            Ok(count) => Inflowing::Bytes(count),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => Inflowing::Nothing,
+            Err(error) => Inflowing::Broken(error),
         }
     }
 

@@ -13,6 +13,7 @@ use crate::cluster_view::operator::{Operator, Target};
 use crate::cluster_view::os_reason;
 use crate::cluster_view::routing::NodeIndex;
 use crate::net::readiness::Ready;
+use crate::net::tls::TlsSession;
 use crate::net::{Moment, connect};
 use crate::protocol::control::{ControlReply, ControlRequest};
 use crate::proxy::links::BackendLinks;
@@ -33,8 +34,12 @@ const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(10);
 pub struct LinkSocket {
     /// The connection, once it stands.
     pub(super) stream: Option<TcpStream>,
+    /// Its TLS, from the beginning of the handshake on.
+    pub(super) tls: Option<Box<TlsSession>>,
+    /// Whether the engine was told that it stands.
+    pub(super) is_open: bool,
     /// Which attempt to connect it is about.
-    attempt: u64,
+    pub(super) attempt: u64,
     /// Connections that are being made: each address is tried beside those before it that are silent.
     tries: Vec<TcpStream>,
     /// When the last of them was begun.
@@ -68,7 +73,7 @@ impl LinkSocket {
                 }
             }
         }
-        Ok(false)
+        Ok(self.stream.is_some())
     }
 }
 
@@ -122,8 +127,9 @@ impl<B: BackendLinks> Worker<B> {
     /// Has a node asked whether it is at an address. Where that cannot be, the engine wants it again.
     pub(super) fn sound_out(&self, node: NodeIndex, target: Target, cluster: Option<ClusterId>) {
         let home = self.peers[self.number].clone();
+        let keyring = self.shared.process.keyring.clone();
         let ask = move || {
-            let operator = Operator { cluster, ..Operator::new("proxy") };
+            let operator = Operator { cluster, keyring, ..Operator::new("proxy") };
             let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else { return };
             let answer = runtime.block_on(operator.ask(&target, &ControlRequest::Identify));
             if let Ok(ControlReply::Identity(welcome)) = answer
@@ -203,10 +209,13 @@ impl<B: BackendLinks> Worker<B> {
 
     pub(super) fn link_ready(&mut self, node: NodeIndex, ready: Ready) {
         let Some(link) = self.links.get_mut(node.at()) else { return };
-        if link.stream.is_none() {
+        if !link.is_open {
             match link.first_connected() {
-                Ok(true) => B::connected(&mut self.engine, node),
-                Ok(false) => return,
+                Ok(true) if self.secure_link(node) => {
+                    self.links[node.at()].is_open = true;
+                    B::connected(&mut self.engine, node);
+                }
+                Ok(_) => return,
                 Err(error) => {
                     self.try_next(node, error);
                     return self.report_failed_links();
@@ -228,10 +237,14 @@ impl<B: BackendLinks> Worker<B> {
         for _ in 0..READS_PER_TURN_MAX {
             let link = &mut self.links[node.at()];
             let Some(stream) = link.stream.as_ref().filter(|_| link.inflow.is_readable()) else { return };
-            match link.inflow.read_to(stream, B::room(&mut self.engine, node), &mut self.scratch) {
+            let found = match &mut link.tls {
+                None => link.inflow.read_to(stream, B::room(&mut self.engine, node), &mut self.scratch),
+                Some(session) => link.inflow.read_tls(stream, session, &mut self.scratch),
+            };
+            match found {
                 Inflowing::Bytes(count) => B::received(&mut self.engine, node, &self.scratch[..count]),
                 Inflowing::More(_) => B::received_in_room(&mut self.engine, node),
-                Inflowing::Nothing => return,
+                Inflowing::Nothing => {}
                 Inflowing::End => return self.link_broke(node, &LinkError::Socket("closed by the node".to_owned())),
                 Inflowing::Broken(error) => return self.link_broke(node, &LinkError::Socket(os_reason(&error))),
             }

@@ -22,6 +22,8 @@ pub enum Mail {
     Resolved(String, std::io::Result<Vec<std::net::SocketAddr>>),
     /// This node answers at this address.
     Answers(NodeIndex, String),
+    /// This node takes a better secret than the link of this attempt has.
+    Renew(NodeIndex, u64),
     /// Close the clients with these ids.
     Kill(Vec<u64>),
     /// Take no requests until then, or only reads.

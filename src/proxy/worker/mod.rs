@@ -4,9 +4,11 @@
 //! sockets that became readable are drained into the engine (`clients`, `links`), then one flush (`flush`) sends what all of them
 //! produced with one write per socket. There is no runtime here: a task per connection cost more than the engine does.
 
+mod client_tls;
 mod clients;
 mod flush;
 mod inflow;
+mod link_tls;
 mod links;
 mod lookups;
 mod mail;
@@ -74,6 +76,8 @@ enum Socket {
     Link(NodeIndex),
     Listener,
     Bell,
+    /// No socket: the queue of clients' handshakes, which takes its turns like one.
+    Handshakes,
 }
 
 impl Socket {
@@ -84,7 +88,7 @@ impl Socket {
             Self::Client(key) => key as u64,
             Self::Link(NodeIndex(node)) => 1 << Self::KIND_SHIFT | node as u64,
             Self::Listener => 2 << Self::KIND_SHIFT,
-            Self::Bell => 3 << Self::KIND_SHIFT,
+            Self::Bell | Self::Handshakes => 3 << Self::KIND_SHIFT,
         }
     }
 
@@ -128,7 +132,7 @@ struct Worker<B: BackendLinks> {
     exhausted_until: Option<Moment>,
     mail: Inbox,
     next_client: u64,
-    client_step: u64,
+    tls: link_tls::WorkerTls,
     next_attempt: u64,
     connections_max: usize,
     reads: ReadLevel,
@@ -180,7 +184,7 @@ impl<B: BackendLinks> Worker<B> {
             exhausted_until: None,
             mail: options.mail,
             next_client: options.number as u64 + 1,
-            client_step: options.settings.workers as u64,
+            tls: link_tls::WorkerTls::default(),
             next_attempt: 0,
             connections_max: options.settings.limits.connections_max,
             reads: options.reads,
@@ -248,11 +252,16 @@ impl<B: BackendLinks> Worker<B> {
         for socket in again {
             self.read(socket);
         }
+        if !self.tls.knows_catalog {
+            self.take_first_catalog();
+        }
         if self.now >= self.next_tick() {
             self.ticked = self.now;
             self.engine.tick(self.now, self.clock.wall());
             self.accept_after_exhaustion();
             self.pass_over_silent();
+            self.end_late_handshakes();
+            self.review_links();
             if self.names.is_waiting() {
                 self.use_last_answers();
                 self.look_up_names();
@@ -269,6 +278,7 @@ impl<B: BackendLinks> Worker<B> {
             Socket::Link(node) => self.link_ready(node, ready),
             Socket::Listener => self.accept(),
             Socket::Bell => self.read_mail(),
+            Socket::Handshakes => self.continue_handshakes(),
         }
     }
 
@@ -278,6 +288,7 @@ impl<B: BackendLinks> Worker<B> {
             Socket::Link(node) => self.read_link(node),
             Socket::Listener => self.accept(),
             Socket::Bell => self.read_mail(),
+            Socket::Handshakes => self.continue_handshakes(),
         }
     }
 
@@ -319,6 +330,10 @@ impl<B: BackendLinks> Worker<B> {
                 Mail::Views(key, id, views) => self.collect(key, id, views),
                 Mail::Resolved(name, found) => self.looked_up(&name, found),
                 Mail::Answers(node, addr) => B::found_at(&mut self.engine, node, &addr),
+                Mail::Renew(node, attempt) if self.links[node.at()].attempt == attempt => {
+                    B::renew(&mut self.engine, node)
+                }
+                Mail::Renew(..) => {}
                 Mail::Kill(ids) => self.engine.kill(&ids),
                 Mail::Pause(until, writes_only) => self.engine.pause(until, writes_only),
                 Mail::Unblock(id, how) => self.engine.unblock(id, how),
@@ -357,6 +372,7 @@ impl<B: BackendLinks> Worker<B> {
     }
 
     fn publish(&self, catalog: &Arc<Catalog>) {
+        self.shared.process.keyring.follow(catalog);
         self.catalog.rcu(|known| match known {
             Some(known) if known.revision >= catalog.revision => Some(known.clone()),
             _ => Some(catalog.clone()),

@@ -1,0 +1,38 @@
+//! The metrics of TLS, which nodes and proxies have in common.
+
+use std::sync::atomic::Ordering;
+
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::registry::Registry;
+
+use crate::net::tls::Keyring;
+
+/// Adds their present values.
+pub fn register_metrics(registry: &mut Registry, keyring: &Keyring) {
+    let (counts, report) = (keyring.counts(), keyring.load().report());
+    for (name, meaning, count) in [
+        ("tls_handshakes", "TLS handshakes of clients that succeeded", &counts.handshakes),
+        ("tls_handshake_failures", "TLS handshakes of clients that failed or took too long", &counts.handshakes_failed),
+        ("plain_clients_refused", "Clients that were refused for coming without TLS", &counts.plain_refused),
+        ("link_handshake_failures", "Links on which the secret was not proven", &counts.links_failed),
+    ] {
+        registry.register(name, meaning, ConstCounter::new(count.load(Ordering::Relaxed)));
+    }
+    let mut gauge =
+        |name: &str, meaning: &str, value: u64| registry.register(name, meaning, ConstGauge::new(value.cast_signed()));
+    gauge("link_secrets", "Secrets that are accepted on links", report.secrets.len() as u64);
+    gauge(
+        "key_files_refused",
+        "Whether the files of the secret or the certificate are not what is used",
+        u64::from(!report.troubles.is_empty()),
+    );
+    // Not zero without a certificate: an alert would take that for one that has expired.
+    if let Some(certificate) = report.certificate {
+        gauge(
+            "certificate_expiry_timestamp_seconds",
+            "When the certificate for clients expires",
+            certificate.expires_unix_seconds,
+        );
+    }
+}

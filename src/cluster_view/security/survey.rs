@@ -1,0 +1,183 @@
+//! The secrets, certificates and links of a whole cluster, by the reports of its nodes: pure.
+//!
+//! `status` prints it. The catalog's leader and `pontoon secret` ask it whether their next step would shut a process out.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Serialize;
+
+use crate::protocol::control::NodeReport;
+use crate::protocol::tls_report::{LinkReport, TlsReport};
+use crate::topology::NodeName;
+use crate::topology::config::{AccessConfig, ClientPolicy, LinkPolicy};
+
+/// So many are named in a line.
+const NAMED_MAX: usize = 8;
+
+/// See the module.
+#[derive(Debug, Default, Serialize)]
+pub struct TlsSurvey {
+    /// What the cluster demands.
+    access: AccessConfig,
+    /// Links from proxies and nodes to the nodes that answered.
+    links: u64,
+    /// Those of them that have proven a secret.
+    links_secured: u64,
+    /// The nodes that answered, and their proxies.
+    processes: Vec<Surveyed>,
+    /// The other nodes.
+    #[serde(skip)]
+    silent: Vec<NodeName>,
+}
+
+#[derive(Debug, Serialize)]
+struct Surveyed {
+    /// Like `node n1`.
+    process: String,
+    #[serde(skip)]
+    is_proxy: bool,
+    #[serde(flatten)]
+    report: TlsReport,
+}
+
+impl TlsSurvey {
+    /// Puts the reports together; a node without one did not answer.
+    pub fn of<'a>(access: AccessConfig, reports: impl Iterator<Item = (&'a NodeName, Option<&'a NodeReport>)>) -> Self {
+        let (mut survey, mut proxies) = (Self { access, ..Self::default() }, BTreeMap::new());
+        for (node, report) in reports {
+            let Some(report) = report else {
+                survey.silent.push(node.clone());
+                continue;
+            };
+            survey.processes.push(Surveyed {
+                process: format!("node {node}"),
+                is_proxy: false,
+                report: report.tls.clone(),
+            });
+            proxies.extend(report.proxies.iter().map(|proxy| ((&proxy.name, &proxy.run_id), &proxy.tls)));
+        }
+        for ((name, _), report) in proxies {
+            survey.processes.push(Surveyed {
+                process: format!("proxy {}", name.escape_debug()),
+                is_proxy: true,
+                report: report.clone(),
+            });
+        }
+        survey.links = survey.all_links().map(|(_, link)| link.count).sum();
+        survey.links_secured =
+            survey.all_links().filter(|(_, link)| link.secret.is_some()).map(|(_, link)| link.count).sum();
+        survey
+    }
+
+    /// Why the cluster cannot demand this yet. What demands no more than now never waits.
+    pub fn hindrances(&self, wanted: AccessConfig) -> Vec<String> {
+        let mut found = Vec::new();
+        if wanted.links > self.access.links {
+            found.extend(self.processes.iter().filter_map(|one| one.report.lack_for_links(wanted.links, &one.process)));
+            let used: BTreeSet<_> = self.processes.iter().filter_map(|one| one.report.secrets.first()).collect();
+            let reason = used.into_iter().find_map(|secret| self.not_accepted(secret)).or_else(|| self.silence());
+            let reason = reason.or_else(|| self.plain_links()).filter(|_| found.is_empty());
+            found.extend(reason.map(|reason| format!("`links = \"secret\"` would shut somebody out: {reason}")));
+        }
+        if wanted.clients > self.access.clients {
+            let proxies = self.processes.iter().filter(|one| one.is_proxy);
+            found.extend(proxies.filter_map(|one| one.report.lack_for_clients(wanted.clients, &one.process)));
+        }
+        found
+    }
+
+    /// Why a secret cannot be used yet.
+    pub fn not_accepted(&self, secret: &str) -> Option<String> {
+        let lacking = self.those(|report| !report.secrets.iter().any(|known| known == secret));
+        lacking.map(|who| format!("secret {secret} is missing on {who}")).or_else(|| self.silence())
+    }
+
+    /// Why a secret cannot be the only one yet.
+    pub fn not_used(&self, secret: &str) -> Option<String> {
+        let others = self.those(|report| report.secrets.first().is_none_or(|first| first != secret));
+        let links = || self.links_where(|link| link.secret.as_ref().is_some_and(|proven| proven != secret));
+        let reason = others.map(|who| format!("secret {secret} is not the first on {who}"));
+        reason
+            .or_else(|| links().map(|links| format!("links still use another secret: {links}")))
+            .or_else(|| self.silence())
+    }
+
+    /// For `status`. Nothing, of a cluster without secrets and certificates.
+    pub fn lines(&self, now_unix_seconds: u64) -> Vec<String> {
+        let mut lines = self.link_lines();
+        let certificates =
+            self.processes.iter().filter_map(|one| Some((&one.process, one.report.certificate.as_ref()?)));
+        if let Some((_, first)) = certificates.clone().min_by_key(|(_, certificate)| certificate.expires_unix_seconds) {
+            let policy = match self.access.clients {
+                ClientPolicy::Any => "with TLS or without",
+                ClientPolicy::Tls => "TLS only",
+                ClientPolicy::Certificate => "TLS with a certificate only",
+            };
+            lines.push(format!("clients: {policy}; certificates are valid until {}", first.expires));
+            let without = self.processes.iter().filter(|one| one.is_proxy && one.report.certificate.is_none());
+            lines.extend(listed(without.map(|one| one.process.clone())).map(|who| format!("no certificate: {who}")));
+        }
+        for (process, certificate) in certificates {
+            lines.extend(
+                certificate.warning(now_unix_seconds).map(|text| format!("the certificate of {process} {text}")),
+            );
+        }
+        for Surveyed { process, report, .. } in &self.processes {
+            lines.extend(report.troubles.iter().map(|trouble| format!("{process} does not use {trouble}")));
+        }
+        lines
+    }
+
+    fn link_lines(&self) -> Vec<String> {
+        let kinds: BTreeSet<&Vec<String>> = self.processes.iter().map(|one| &one.report.secrets).collect();
+        if kinds.iter().all(|secrets| secrets.is_empty()) {
+            return Vec::new();
+        }
+        let policy = match self.access.links {
+            LinkPolicy::Any => "plain links are still allowed",
+            LinkPolicy::Secret => "plain links are refused",
+        };
+        let mut lines = vec![format!("links: {} of {} secured; {policy}", self.links_secured, self.links)];
+        lines.extend(self.plain_links());
+        for secrets in &kinds {
+            let who =
+                self.those(|report| report.secrets == **secrets).filter(|_| kinds.len() > 1 || !self.silent.is_empty());
+            let who = who.unwrap_or_else(|| "all processes".to_owned());
+            lines.push(match secrets.as_slice() {
+                [] => format!("no secret: {who}"),
+                [only] => format!("secret {only}: {who}"),
+                [first, others @ ..] => format!("secret {first}, and {} accepted too: {who}", others.join(", ")),
+            });
+        }
+        lines
+    }
+
+    fn silence(&self) -> Option<String> {
+        listed(self.silent.iter().map(|node| format!("node {node}"))).map(|who| format!("no answer from {who}"))
+    }
+
+    fn plain_links(&self) -> Option<String> {
+        self.links_where(|link| link.secret.is_none()).map(|links| format!("plain links: {links}"))
+    }
+
+    fn those(&self, is: impl Fn(&TlsReport) -> bool) -> Option<String> {
+        listed(self.processes.iter().filter(|one| is(&one.report)).map(|one| one.process.clone()))
+    }
+
+    fn links_where(&self, is: impl Fn(&LinkReport) -> bool) -> Option<String> {
+        listed(self.all_links().filter(|(_, link)| is(link)).map(|(to, link)| format!("{} to {to}", link.from)))
+    }
+
+    fn all_links(&self) -> impl Iterator<Item = (&String, &LinkReport)> {
+        self.processes.iter().flat_map(|one| one.report.links.iter().map(move |link| (&one.process, link)))
+    }
+}
+
+/// On one line; none where there are none.
+fn listed(mut names: impl Iterator<Item = String>) -> Option<String> {
+    let named = names.by_ref().take(NAMED_MAX).reduce(|text, name| text + ", " + &name)?;
+    Some(match names.count() {
+        0 => named,
+        more => format!("{named} and {more} more"),
+    })
+}

@@ -1,0 +1,178 @@
+//! What a process proves itself with and demands of others, as one value that all its threads share.
+//!
+//! It is looked at when a connection begins and at ticks, never for a request. Until a process knows what the cluster has accepted, it
+//! demands what its own file does.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use rustls::ServerConfig;
+use tokio::sync::watch;
+
+use super::{Certificate, Fingerprint, LinkKey, NO_CERTIFICATE};
+use crate::protocol::tls_report::TlsReport;
+use crate::topology::config::{AccessConfig, LinkPolicy};
+use crate::topology::{Catalog, Level};
+
+/// Different complaints that are logged between two calls of [`Keyring::forget_complaints`]: strangers must not fill the log.
+const COMPLAINTS_MAX: usize = 32;
+
+/// The keys and demands of a process at one moment.
+#[derive(Clone, Debug, Default)]
+pub struct Credentials {
+    /// The first is used for links that this process opens. All are accepted.
+    pub keys: Vec<LinkKey>,
+    /// What is shown to clients.
+    pub certificate: Option<Certificate>,
+    /// Why the file of secrets is not what is used.
+    pub secret_trouble: Option<String>,
+    /// Why the files of the certificate are not what is used.
+    pub certificate_trouble: Option<String>,
+    /// What is demanded.
+    pub access: AccessConfig,
+    /// The accepted version that demands it, and the cluster's level.
+    accepted: Option<(u64, Level)>,
+}
+
+impl Credentials {
+    /// The key with which links are opened. The first release leaves a TLS greeting without an answer, so it is not sent one.
+    pub fn link_key(&self) -> Option<&LinkKey> {
+        let may_be_older = self.accepted.is_some_and(|(_, level)| level.is_first()) && self.admits_link(None);
+        self.keys.first().filter(|_| !may_be_older)
+    }
+
+    /// Whether there may be a link that was proven by this key, or by none.
+    pub fn admits_link(&self, proven: Option<Fingerprint>) -> bool {
+        match proven {
+            Some(proven) => self.keys.iter().any(|key| key.fingerprint == proven),
+            None => self.access.links == LinkPolicy::Any,
+        }
+    }
+
+    /// The key with which such a link is to be made anew, if it is.
+    pub fn renewal(&self, proven: Option<Fingerprint>) -> Option<&LinkKey> {
+        self.link_key().filter(|key| Some(key.fingerprint) != proven)
+    }
+
+    pub(super) fn client_config(&self) -> io::Result<Arc<ServerConfig>> {
+        let certificate = self.certificate.as_ref().ok_or_else(|| io::Error::other(NO_CERTIFICATE))?;
+        certificate
+            .config(self.access.clients)
+            .ok_or_else(|| io::Error::other("this process has no ca.crt to check clients by"))
+    }
+
+    /// What operators are told.
+    pub fn report(&self) -> TlsReport {
+        TlsReport {
+            secrets: self.keys.iter().map(|key| key.fingerprint.to_string()).collect(),
+            certificate: self.certificate.as_ref().map(|certificate| certificate.report.clone()),
+            troubles: self.secret_trouble.iter().chain(&self.certificate_trouble).cloned().collect(),
+            ..TlsReport::default()
+        }
+    }
+}
+
+/// What is counted of connections.
+#[derive(Debug, Default)]
+pub struct TlsCounts {
+    /// Handshakes of clients that succeeded.
+    pub handshakes: AtomicU64,
+    /// Handshakes of clients that failed or took too long.
+    pub handshakes_failed: AtomicU64,
+    /// Clients that were refused for coming without TLS.
+    pub plain_refused: AtomicU64,
+    /// Links on which the secret was not proven.
+    pub links_failed: AtomicU64,
+}
+
+/// The handle to a process's [`Credentials`]. The default has none and demands nothing.
+#[derive(Clone, Debug, Default)]
+pub struct Keyring(Arc<Inner>);
+
+#[derive(Debug, Default)]
+struct Inner {
+    credentials: watch::Sender<Arc<Credentials>>,
+    counts: TlsCounts,
+    complaints: Mutex<Vec<String>>,
+}
+
+impl Keyring {
+    /// What holds now.
+    pub fn load(&self) -> Arc<Credentials> {
+        self.0.credentials.borrow().clone()
+    }
+
+    /// Publishes a change.
+    pub fn update(&self, change: impl FnOnce(&mut Credentials)) {
+        self.0.credentials.send_modify(|credentials| change(Arc::make_mut(credentials)));
+    }
+
+    /// Waits until `find` finds something.
+    pub async fn until<T>(&self, find: impl Fn(&Credentials) -> Option<T>) -> T {
+        let mut changes = self.0.credentials.subscribe();
+        loop {
+            if let Some(found) = find(&self.load()) {
+                return found;
+            }
+            changes.changed().await.expect("this handle keeps the sender");
+        }
+    }
+
+    /// Demands what a catalog does.
+    pub fn follow(&self, catalog: &Catalog) {
+        self.demand(catalog.access, catalog.version, catalog.level);
+    }
+
+    /// Demands what a version of the file does, unless a newer one is known.
+    pub fn demand(&self, access: AccessConfig, version: u64, level: Level) {
+        self.0.credentials.send_if_modified(|credentials| {
+            let is_newer = credentials.accepted < Some((version, level));
+            if is_newer {
+                let credentials = Arc::make_mut(credentials);
+                (credentials.access, credentials.accepted) = (access, Some((version, level)));
+            }
+            is_newer
+        });
+    }
+
+    /// What was counted.
+    pub fn counts(&self) -> &TlsCounts {
+        &self.0.counts
+    }
+
+    /// Counts a client's handshake.
+    pub fn handshake_done(&self) {
+        self.counts().handshakes.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Counts and logs one that failed.
+    pub fn handshake_failed(&self, peer: Option<SocketAddr>, error: &io::Error) {
+        self.complain(&self.counts().handshakes_failed, peer, format!("a client's TLS handshake failed: {error}"));
+    }
+
+    /// Counts and logs a client that had to use TLS and did not.
+    pub fn plain_refused(&self, peer: Option<SocketAddr>) {
+        self.complain(&self.counts().plain_refused, peer, "a client without TLS was refused".to_owned());
+    }
+
+    /// Counts and logs a link on which the secret was not proven.
+    pub fn link_failed(&self, peer: Option<SocketAddr>, reason: &dyn std::fmt::Display) {
+        self.complain(&self.counts().links_failed, peer, format!("a link is not secured: {reason}"));
+    }
+
+    /// Lets the same be logged again.
+    pub fn forget_complaints(&self) {
+        self.0.complaints.lock().unwrap_or_else(PoisonError::into_inner).clear();
+    }
+
+    fn complain(&self, count: &AtomicU64, peer: Option<SocketAddr>, text: String) {
+        count.fetch_add(1, Ordering::Relaxed);
+        let mut told = self.0.complaints.lock().unwrap_or_else(PoisonError::into_inner);
+        if told.len() < COMPLAINTS_MAX && !told.contains(&text) {
+            tracing::warn!(peer = peer.map(tracing::field::display), "{text}");
+            told.push(text);
+        }
+    }
+}

@@ -1,0 +1,41 @@
+//! TLS, by rustls: with certificates for clients, and with the cluster's secret for links.
+//!
+//! A **link** is a connection to a node from a proxy, another node or an operator. Plain and encrypted connections share a port, and the
+//! first byte tells them apart.
+//!
+//! `secret` and `certificate` make rustls's configurations from the bytes of files. The `keyring` publishes them to all threads of a
+//! process, with what `[access]` demands. `session` is one connection without its socket, and `stream` one with a tokio socket.
+
+mod certificate;
+mod keyring;
+mod secret;
+mod session;
+mod stream;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::crypto::CryptoProvider;
+
+pub use certificate::{CERTIFICATE_FILES, Certificate, CertificateError};
+pub use keyring::{Credentials, Keyring, TlsCounts};
+pub use secret::{Fingerprint, LinkKey, SECRET_PREFIX, SecretError, new_secret, read_secrets, secret_lines};
+pub use session::{FIRST_READ_BYTES, TlsSession};
+pub use stream::{Stream, TlsGreeting};
+
+/// The first byte of a TLS connection. No RESP client and no plain link begins with it.
+pub const FIRST_BYTE: u8 = 0x16;
+/// How long the connecting end may take for a handshake.
+pub const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
+/// A record with the fatal alert `handshake_failure`: the answer of a process that has no key to go on with.
+pub const REFUSAL: [u8; 7] = [21, 3, 3, 0, 2, 2, 40];
+/// Why such a process refuses a client.
+pub const NO_CERTIFICATE: &str = "this process has no certificate: start it with --tls DIR";
+
+/// Who does the cryptography.
+#[allow(deprecated, reason = "ring has no post-quantum key exchange, which docs/security.md says; see Cargo.toml")]
+fn provider() -> Arc<CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
+}

@@ -1,0 +1,228 @@
+//! A tokio socket, plain or with TLS, that is read and written in the same way.
+//!
+//! Unlike `tokio-rustls` it works through a shared reference and without a task: one task reads a node's socket, and the node's turn writes it.
+
+use std::cell::RefCell;
+use std::io::{self, ErrorKind, IoSlice, Read, Write};
+use std::net::Shutdown;
+use std::sync::Arc;
+
+use rustls::ServerConfig;
+use rustls::server::{Accepted, AcceptedAlert, Acceptor};
+use socket2::SockRef;
+use tokio::io::Interest;
+use tokio::net::TcpStream;
+
+use super::session::{count_handshake, explained};
+use super::{Credentials, Fingerprint, LinkKey, REFUSAL, TlsSession};
+
+/// Bytes that are decrypted behind what a buffer holds, at most.
+const APPENDED_BYTES_MAX: usize = 64 * 1024;
+
+/// See the module. Methods that a [`TcpStream`] has too do the same.
+#[derive(Debug)]
+pub struct Stream {
+    socket: TcpStream,
+    tls: Option<RefCell<Box<TlsSession>>>,
+}
+
+impl From<TcpStream> for Stream {
+    fn from(socket: TcpStream) -> Self {
+        Self { socket, tls: None }
+    }
+}
+
+impl Stream {
+    /// The connecting end of a link: proven by this key, or plain.
+    ///
+    /// # Errors
+    /// Why the handshake failed.
+    pub async fn connect(socket: TcpStream, key: Option<&LinkKey>) -> io::Result<Self> {
+        socket.set_nodelay(true)?;
+        match key {
+            Some(key) => Self::handshake(socket, TlsSession::connect(key)?).await,
+            None => Ok(socket.into()),
+        }
+    }
+
+    /// Takes a handshake to its end.
+    ///
+    /// # Errors
+    /// Why it failed.
+    pub async fn handshake(socket: TcpStream, mut session: Box<TlsSession>) -> io::Result<Self> {
+        loop {
+            match session.handshake(Lent(&socket)) {
+                Ok(()) => return Ok(Self { socket, tls: Some(RefCell::new(session)) }),
+                Err(error) if error.kind() != ErrorKind::WouldBlock => return Err(error),
+                Err(_) if session.has_output() => socket.writable().await?,
+                Err(_) => socket.readable().await?,
+            }
+        }
+    }
+
+    /// The socket, for its addresses.
+    pub const fn socket(&self) -> &TcpStream {
+        &self.socket
+    }
+
+    /// The secret that the other end has proven.
+    pub fn key(&self) -> Option<Fingerprint> {
+        self.tls.as_ref()?.borrow().key()
+    }
+
+    /// Waits until a read may find something. The future holds the socket alone, so it can be sent to another thread.
+    pub fn readable(&self) -> impl Future<Output = io::Result<()>> + Send {
+        let (has_input, socket) = (self.tls.as_ref().is_some_and(|tls| tls.borrow().has_input()), &self.socket);
+        async move { if has_input { Ok(()) } else { socket.readable().await } }
+    }
+
+    /// Waits until a write may succeed.
+    pub fn writable(&self) -> impl Future<Output = io::Result<()>> + Send {
+        self.socket.writable()
+    }
+
+    /// Reads what has come.
+    ///
+    /// # Errors
+    /// `WouldBlock`, or the connection is broken.
+    pub fn try_read(&self, out: &mut [u8]) -> io::Result<usize> {
+        match &self.tls {
+            None => self.receive(out),
+            Some(tls) => tls.borrow_mut().read(|records| self.receive(records), out),
+        }
+    }
+
+    fn receive(&self, out: &mut [u8]) -> io::Result<usize> {
+        let count = self.socket.try_read(out)?;
+        if count < out.len() {
+            // All there was. To be told so by another look costs as much as to read.
+            let _ = self.socket.try_io(Interest::READABLE, || io::Result::<()>::Err(ErrorKind::WouldBlock.into()));
+        }
+        Ok(count)
+    }
+
+    /// Reads behind what a buffer holds. It grows only when it is full.
+    ///
+    /// # Errors
+    /// As [`try_read`](Self::try_read).
+    pub fn try_read_buf(&self, out: &mut Vec<u8>) -> io::Result<usize> {
+        if self.tls.is_none() {
+            return self.socket.try_read_buf(out);
+        }
+        let held = out.len();
+        out.reserve(1);
+        out.resize(out.capacity().min(held + APPENDED_BYTES_MAX), 0);
+        let read = self.try_read(&mut out[held..]);
+        out.truncate(held + read.as_ref().unwrap_or(&0));
+        read
+    }
+
+    /// Writes what the socket takes. After `WouldBlock` the next write has to begin with the same bytes.
+    ///
+    /// # Errors
+    /// As [`try_read`](Self::try_read).
+    pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
+        match &self.tls {
+            None => self.socket.try_write(bytes),
+            Some(_) => self.try_write_vectored(&[IoSlice::new(bytes)]),
+        }
+    }
+
+    /// The same of several buffers.
+    ///
+    /// # Errors
+    /// As [`try_read`](Self::try_read).
+    pub fn try_write_vectored(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        match &self.tls {
+            None => self.socket.try_write_vectored(slices),
+            Some(tls) => tls.borrow_mut().write(Lent(&self.socket), slices),
+        }
+    }
+
+    /// Ends the sending direction, or both. The other end sees what was sent and then the end.
+    pub fn shut_down(&self, how: Shutdown) {
+        if let Some(tls) = &self.tls {
+            tls.borrow_mut().close(Lent(&self.socket));
+        }
+        // It may have ended already.
+        let _ = SockRef::from(&self.socket).shutdown(how);
+    }
+}
+
+/// The first message of a TLS connection to a node, which says whether it is a link or a client.
+pub struct TlsGreeting(Box<Accepted>);
+
+impl TlsGreeting {
+    /// Waits for all of it.
+    ///
+    /// # Errors
+    /// Something else came.
+    pub async fn read(socket: &TcpStream) -> io::Result<Self> {
+        let (mut acceptor, mut bytes) = (Box::<Acceptor>::default(), 0);
+        loop {
+            socket.readable().await?;
+            match acceptor.read_tls(&mut Lent(socket)) {
+                Err(error) if error.kind() == ErrorKind::WouldBlock => continue,
+                read => count_handshake(&mut bytes, read?)?,
+            }
+            if let Some(accepted) = acceptor.accept().map_err(|failed| alert(socket, failed))? {
+                return Ok(Self(Box::new(accepted)));
+            }
+        }
+    }
+
+    /// The secret that a link is about to prove; none of a client.
+    pub fn claimed_key(&self) -> Option<Fingerprint> {
+        self.0.client_hello().alpn()?.find_map(Fingerprint::named_by)
+    }
+
+    /// Computes the answer, which is most of a handshake's work.
+    ///
+    /// # Errors
+    /// There is no key for it, or no cipher in common.
+    pub fn answer(self, socket: &TcpStream, credentials: &Credentials) -> io::Result<Box<TlsSession>> {
+        let (config, key) = self.config(credentials).inspect_err(|_| drop(socket.try_write(&REFUSAL)))?;
+        Ok(TlsSession::new(self.0.into_connection(config).map_err(|failed| alert(socket, failed))?, key))
+    }
+
+    fn config(&self, credentials: &Credentials) -> io::Result<(Arc<ServerConfig>, Option<Fingerprint>)> {
+        let Some(claimed) = self.claimed_key() else { return Ok((credentials.client_config()?, None)) };
+        // With another key the handshake fails, and the other end can say which one it met.
+        let key = credentials.keys.iter().find(|key| key.fingerprint == claimed).or(credentials.keys.first());
+        let key = key.ok_or_else(|| io::Error::other("this node has no secret"))?;
+        Ok((key.accepting.clone(), Some(key.fingerprint)))
+    }
+}
+
+/// Tells the other end why, if it still listens.
+fn alert(socket: &TcpStream, (error, mut alert): (rustls::Error, AcceptedAlert)) -> io::Error {
+    let _ = alert.write_all(&mut Lent(socket));
+    explained(&error)
+}
+
+/// A socket as rustls wants it.
+struct Lent<'a>(&'a TcpStream);
+
+impl Read for Lent<'_> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        self.0.try_read(out)
+    }
+}
+
+impl Write for Lent<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.try_write(bytes)
+    }
+
+    fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        match slices {
+            // `send` costs less than `writev`.
+            [only] => self.write(only),
+            _ => self.0.try_write_vectored(slices),
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

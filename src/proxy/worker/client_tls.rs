@@ -1,0 +1,212 @@
+//! Clients that are not known to be plain: their first bytes, their handshakes, and reading and writing with TLS.
+//!
+//! Handshakes wait in a queue, and a turn computes only a few: a crowd that connects must not hold up those that are there. Invariant: the
+//! engine gets no byte of a client before that has done what `[access]` demands.
+
+use std::collections::VecDeque;
+use std::io::{self, ErrorKind};
+
+use super::clients::{ClientSocket, READS_PER_TURN_MAX};
+use super::flush::{Sender, is_blocked, with_slices};
+use super::inflow::Inflowing;
+use super::{Socket, Worker};
+use crate::net::Moment;
+use crate::net::readiness::send;
+use crate::net::tls::{FIRST_BYTE, FIRST_READ_BYTES, HANDSHAKE_MAX, REFUSAL, TlsSession};
+use crate::protocol::errors;
+use crate::protocol::reply::ReplyWriter;
+use crate::proxy::links::BackendLinks;
+use crate::topology::config::ClientPolicy;
+
+/// Steps of handshakes in one turn.
+const HANDSHAKES_PER_TURN_MAX: usize = 8;
+
+/// What is between a client's socket and its requests.
+pub enum Transport {
+    /// Nothing.
+    Plain,
+    /// Its first byte will tell.
+    Unknown,
+    /// A handshake, and whether it is in the queue.
+    Handshake(Box<TlsSession>, bool),
+    /// TLS.
+    Tls(Box<TlsSession>),
+}
+
+/// The handshakes of a worker's clients, by their places and ids.
+#[derive(Default)]
+pub struct Handshakes {
+    /// Those that can go on.
+    queue: VecDeque<(u32, u64)>,
+    /// When each has to be done, in order.
+    deadlines: VecDeque<(Moment, u32, u64)>,
+}
+
+impl Drop for ClientSocket {
+    fn drop(&mut self) {
+        if let Transport::Tls(session) = &mut self.transport {
+            session.close(Sender(&self.stream));
+        }
+    }
+}
+
+impl<B: BackendLinks> Worker<B> {
+    /// Gives a new client a deadline, unless it may be plain: such a one may be silent for as long as it likes.
+    pub(super) fn expect_handshake(&mut self, key: u32, id: u64) {
+        if self.shared.process.keyring.load().access.clients != ClientPolicy::Any {
+            self.tls.handshakes.deadlines.push_back((self.now + HANDSHAKE_MAX, key, id));
+        }
+    }
+
+    #[inline(never)]
+    pub(super) fn read_tls_client(&mut self, key: u32) {
+        for _ in 0..READS_PER_TURN_MAX {
+            let Some(socket) = &mut self.clients[key as usize] else { return };
+            if !socket.inflow.is_readable() || !self.engine.wants_input(key) {
+                return;
+            }
+            let found = match &mut socket.transport {
+                Transport::Plain => return self.read_client(key),
+                Transport::Unknown => {
+                    socket.inflow.read_to(&socket.stream, None, &mut self.scratch[..FIRST_READ_BYTES])
+                }
+                Transport::Handshake(..) => return self.queue_handshake(key),
+                Transport::Tls(session) => socket.inflow.read_tls(&socket.stream, session, &mut self.scratch),
+            };
+            match found {
+                Inflowing::Bytes(count) | Inflowing::More(count) => {
+                    if matches!(socket.transport, Transport::Unknown) && !self.admit_plain(key, count) {
+                        return;
+                    }
+                    self.client_reads += 1;
+                    self.engine.client_data(key, &self.scratch[..count]);
+                }
+                Inflowing::Nothing => {}
+                Inflowing::End => return self.engine.client_ended(key),
+                Inflowing::Broken(_) => return self.client_broke(key),
+            }
+        }
+        self.again.push(Socket::Client(key));
+    }
+
+    /// Takes a client's first bytes. Whether they are requests; else a handshake begins, or it is refused.
+    fn admit_plain(&mut self, key: u32, count: usize) -> bool {
+        let Some(socket) = &mut self.clients[key as usize] else { return false };
+        let credentials = self.shared.process.keyring.load();
+        socket.policy = credentials.access.clients;
+        if self.scratch[0] == FIRST_BYTE {
+            match TlsSession::accept(&credentials, &self.scratch[..count]) {
+                Ok(session) => {
+                    (socket.transport, socket.policy) =
+                        (Transport::Handshake(session, false), socket.policy.max(ClientPolicy::Tls));
+                    self.tls.handshakes.deadlines.push_back((self.now + HANDSHAKE_MAX, key, socket.id));
+                    self.queue_handshake(key);
+                }
+                Err(error) => {
+                    let _ = send(&socket.stream, &REFUSAL);
+                    self.fail_handshake(key, &error);
+                }
+            }
+        } else if socket.policy == ClientPolicy::Any {
+            socket.transport = Transport::Plain;
+            return true;
+        } else {
+            let mut reply = Vec::new();
+            ReplyWriter::new(&mut reply, false).error(errors::TLS_REQUIRED);
+            self.shared.process.keyring.plain_refused(socket.stream.peer_addr().ok());
+            // A courtesy: whether it arrives or not, the connection is closed.
+            let _ = send(&socket.stream, &reply);
+            self.client_broke(key);
+        }
+        false
+    }
+
+    fn queue_handshake(&mut self, key: u32) {
+        if let Some(ClientSocket { id, transport: Transport::Handshake(_, is_queued @ false), .. }) =
+            &mut self.clients[key as usize]
+        {
+            *is_queued = true;
+            self.tls.handshakes.queue.push_back((key, *id));
+            self.again.push(Socket::Handshakes);
+        }
+    }
+
+    /// Brings the handshakes on whose turn it is.
+    pub(super) fn continue_handshakes(&mut self) {
+        for _ in 0..HANDSHAKES_PER_TURN_MAX {
+            let Some((key, id)) = self.tls.handshakes.queue.pop_front() else { return };
+            let Some(socket) = self.clients[key as usize].as_mut().filter(|socket| socket.id == id) else { continue };
+            let Transport::Handshake(mut session, _) = std::mem::replace(&mut socket.transport, Transport::Unknown)
+            else {
+                unreachable!("only handshakes are queued, each once");
+            };
+            match is_blocked(session.handshake(&socket.stream)) {
+                Ok(true) => {
+                    (socket.blocked, socket.transport) = (session.has_output(), Transport::Handshake(session, false))
+                }
+                Ok(false) => {
+                    (socket.blocked, socket.transport) = (false, Transport::Tls(session));
+                    self.shared.process.keyring.handshake_done();
+                    // Its first requests may have come with the end of the handshake.
+                    socket.inflow.look_again();
+                    self.read_tls_client(key);
+                }
+                Err(error) => self.fail_handshake(key, &error),
+            }
+        }
+        self.again.push(Socket::Handshakes);
+    }
+
+    /// Closes those whose time is over.
+    pub(super) fn end_late_handshakes(&mut self) {
+        while let Some(&(_, key, id)) = self.tls.handshakes.deadlines.front().filter(|(at, ..)| *at <= self.now) {
+            self.tls.handshakes.deadlines.pop_front();
+            let socket = self.clients[key as usize].as_ref().filter(|socket| socket.id == id);
+            if socket.is_some_and(|socket| matches!(socket.transport, Transport::Unknown | Transport::Handshake(..))) {
+                self.fail_handshake(key, &ErrorKind::TimedOut.into());
+            }
+        }
+    }
+
+    fn fail_handshake(&mut self, key: u32, error: &io::Error) {
+        let peer = self.clients[key as usize].as_ref().and_then(|socket| socket.stream.peer_addr().ok());
+        self.shared.process.keyring.handshake_failed(peer, error);
+        self.client_broke(key);
+    }
+
+    /// Closes the clients that were let in with less than this.
+    pub(super) fn close_clients_below(&mut self, policy: ClientPolicy) {
+        for key in 0..self.clients.len() {
+            let is_below =
+                |socket: &ClientSocket| !matches!(socket.transport, Transport::Unknown) && socket.policy < policy;
+            if self.clients[key].as_ref().is_some_and(is_below) {
+                self.client_broke(key as u32);
+            }
+        }
+    }
+
+    #[inline(never)]
+    pub(super) fn flush_tls_client(&mut self, key: u32) -> io::Result<()> {
+        let Some(ClientSocket { transport: Transport::Tls(session), stream, blocked, .. }) =
+            &mut self.clients[key as usize]
+        else {
+            // A handshake may have waited for room.
+            self.queue_handshake(key);
+            self.engine.client_sent(key, 0);
+            return Ok(());
+        };
+        while let Some(output) = self.engine.client_output(key).filter(|_| !*blocked) {
+            let waiting = output.waiting_bytes();
+            match with_slices(output, |slices| session.write(Sender(stream), slices)) {
+                Ok(sent) => {
+                    self.engine.client_sent(key, sent);
+                    if sent == waiting {
+                        break;
+                    }
+                }
+                Err(error) => *blocked = is_blocked(Err(error))?,
+            }
+        }
+        Ok(())
+    }
+}

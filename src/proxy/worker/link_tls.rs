@@ -1,0 +1,137 @@
+//! A worker's links with the cluster's secret: their handshakes, and how they follow the secret while they serve.
+//!
+//! The engine hears of a link when its handshake is done. While plain links are allowed, the attempt after a failed handshake is plain. A
+//! link that is plain, or has an older secret, stays until a probe has shown that its node takes the present one. Then the engine leaves it as
+//! it leaves an old address, which no client notices.
+
+use std::io;
+use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
+
+use super::client_tls::Handshakes;
+use super::flush::{Sender, is_blocked, with_slices};
+use super::{Mail, Worker};
+use crate::cluster_view::os_reason;
+use crate::cluster_view::routing::NodeIndex;
+use crate::net::Moment;
+use crate::net::tls::{LinkKey, TlsSession};
+use crate::proxy::links::BackendLinks;
+use crate::proxy::raft::LinkError;
+
+/// Between two looks at the links, each of which renews one at most.
+const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a probe waits for each of its steps.
+const PROBE_PATIENCE: Duration = Duration::from_secs(1);
+
+/// What a worker keeps for TLS, beside its sockets.
+#[derive(Default)]
+pub struct WorkerTls {
+    pub(super) handshakes: Handshakes,
+    /// Whether the engine has heard what the cluster demands.
+    pub(super) knows_catalog: bool,
+    /// Nodes whose last handshake did not come to its end.
+    unproven: Vec<NodeIndex>,
+    reviewed: Moment,
+    /// The link that was probed last.
+    probed: usize,
+}
+
+impl<B: BackendLinks> Worker<B> {
+    /// Brings a link on whose socket is connected. Whether it can be used.
+    pub(super) fn secure_link(&mut self, node: NodeIndex) -> bool {
+        match is_blocked(self.link_handshake(node)) {
+            Ok(is_blocked) => !is_blocked,
+            Err(error) => {
+                let peer = self.links[node.at()].stream.as_ref().and_then(|stream| stream.peer_addr().ok());
+                self.shared.process.keyring.link_failed(peer, &error);
+                self.link_broke(node, &LinkError::Socket(os_reason(&error)));
+                false
+            }
+        }
+    }
+
+    fn link_handshake(&mut self, node: NodeIndex) -> io::Result<()> {
+        let (link, unproven) = (&mut self.links[node.at()], &mut self.tls.unproven);
+        if link.tls.is_none() {
+            let (credentials, has_failed) = (self.shared.process.keyring.load(), unproven.contains(&node));
+            link.tls = match (credentials.link_key(), credentials.admits_link(None)) {
+                (None, false) => return Err(io::Error::other("this proxy has no secret")),
+                (Some(key), may_be_plain) if !(may_be_plain && has_failed) => Some(TlsSession::connect(key)?),
+                _ => None,
+            };
+            if !has_failed {
+                unproven.push(node);
+            }
+        }
+        if let (Some(session), Some(stream)) = (&mut link.tls, &link.stream) {
+            session.handshake(stream)?;
+        }
+        unproven.retain(|other| *other != node);
+        Ok(())
+    }
+
+    /// Bytes count as sent once they are encrypted: until then the engine may put a heartbeat before them.
+    #[inline(never)]
+    pub(super) fn flush_tls_link(&mut self, node: NodeIndex) -> io::Result<()> {
+        let link = &mut self.links[node.at()];
+        let (Some(session), Some(stream), true) = (&mut link.tls, &link.stream, link.is_open) else { return Ok(()) };
+        loop {
+            link.blocked = is_blocked(session.send(Sender(stream)))?;
+            let output = B::output(&self.engine, node);
+            if link.blocked || output.is_empty() {
+                return Ok(());
+            }
+            let sealed = with_slices(output, |slices| session.seal(slices))?;
+            B::sent(&mut self.engine, node, sealed);
+        }
+    }
+
+    /// The proxy's own file may demand less than the cluster does. Who was let in by it goes, before the engine sends his requests on.
+    pub(super) fn take_first_catalog(&mut self) {
+        if let Some(catalog) = B::catalog(&self.engine) {
+            self.tls.knows_catalog = true;
+            self.shared.process.keyring.follow(catalog);
+            self.close_clients_below(catalog.access.clients);
+        }
+    }
+
+    /// Ends the links that would not be opened now, and has one probed that could have a better secret.
+    pub(super) fn review_links(&mut self) {
+        if self.now.since(self.tls.reviewed) < REVIEW_INTERVAL {
+            return;
+        }
+        self.tls.reviewed = self.now;
+        let (credentials, count, last) = (self.shared.process.keyring.load(), self.links.len(), self.tls.probed);
+        let mut has_probed = false;
+        for at in (1..=count).map(|step| (last + step) % count) {
+            let (node, link) = (NodeIndex(at as u32), &self.links[at]);
+            let Some(stream) = link.stream.as_ref().filter(|_| link.is_open) else { continue };
+            let proven = link.tls.as_ref().and_then(|session| session.key());
+            if !credentials.admits_link(proven) {
+                self.link_broke(node, &LinkError::Socket("it has proven no secret that is accepted now".to_owned()));
+            } else if let Some(key) = credentials.renewal(proven).filter(|_| !has_probed)
+                && let Ok(addr) = stream.peer_addr()
+            {
+                (has_probed, self.tls.probed) = (true, at);
+                self.start_probe(addr, key.clone(), Mail::Renew(node, link.attempt));
+            }
+        }
+    }
+
+    /// Where no thread can be had, a later review tries again.
+    fn start_probe(&self, addr: SocketAddr, key: LinkKey, success: Mail) {
+        let (home, keyring) = (self.peers[self.number].clone(), self.shared.process.keyring.clone());
+        let ask = move || match probe(addr, &key) {
+            Ok(()) => drop(home.send(success)),
+            Err(error) => keyring.link_failed(Some(addr), &error),
+        };
+        drop(std::thread::Builder::new().name("pontoon-probe".to_owned()).spawn(ask));
+    }
+}
+
+fn probe(addr: SocketAddr, key: &LinkKey) -> io::Result<()> {
+    let socket = TcpStream::connect_timeout(&addr, PROBE_PATIENCE)?;
+    socket.set_read_timeout(Some(PROBE_PATIENCE))?;
+    let is_late = is_blocked(TlsSession::connect(key)?.handshake(&socket))?;
+    if is_late { Err(io::ErrorKind::TimedOut.into()) } else { Ok(()) }
+}

@@ -1,0 +1,39 @@
+//! Certificates as operators make them, with `openssl`.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+const NEW_KEY: &str = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
+
+/// An authority in a directory of its own.
+pub struct Authority(tempfile::TempDir);
+
+impl Authority {
+    pub fn new() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        openssl(dir.path(), &format!("req -x509 {NEW_KEY} -subj /CN=authority -keyout ca.key -out ca.crt"));
+        Self(dir)
+    }
+
+    /// A directory for `--tls`, with a certificate for 127.0.0.1. One of 0 days expires within a second.
+    pub fn issue(&self, name: &str, days: u32) -> PathBuf {
+        let dir = self.0.path().join(name);
+        std::fs::create_dir(&dir).unwrap();
+        std::fs::copy(self.0.path().join("ca.crt"), dir.join("ca.crt")).unwrap();
+        std::fs::write(dir.join("names"), "subjectAltName = IP:127.0.0.1").unwrap();
+        openssl(&dir, &format!("req {NEW_KEY} -subj /CN={name} -keyout tls.key -out request"));
+        openssl(
+            &dir,
+            &format!(
+                "x509 -req -in request -CA ca.crt -CAkey ../ca.key -CAcreateserial -extfile names -days {days} -out tls.crt"
+            ),
+        );
+        dir
+    }
+}
+
+/// Runs it in a directory.
+pub fn openssl(dir: &Path, line: &str) {
+    let output = Command::new("openssl").args(line.split(' ')).current_dir(dir).output().expect("openssl is needed");
+    assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+}
