@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::assignment::apportion;
 use super::config::CATALOG_NAME;
 use super::{
-    Catalog, ClusterId, Epoch, Incarnation, Level, LogIndex, NodeName, NodeRecord, ReplicaId, ReplicaRecord, Revision,
+    Catalog, ClusterId, Epoch, Incarnation, LogIndex, NodeName, NodeRecord, ReplicaId, ReplicaRecord, Revision,
     SLOT_COUNT, ShardConfig, ShardId, ShardName, ShardRecord, ShardSettings, ShardsConfig, SlotRange,
 };
 
@@ -17,6 +17,8 @@ impl Catalog {
     ///
     /// The catalog's own group is born with one voter, so that forming it is an act of one node; its other members join
     /// later. Every other shard is born with all of its replicas.
+    ///
+    /// It has the level that the file needs: a process that would overlook a key of the file must never take part.
     pub fn found(
         cluster: ClusterId,
         seed: u64,
@@ -37,7 +39,7 @@ impl Catalog {
             next_replica: ReplicaId(1),
             retired: BTreeSet::new(),
             balance: config.balance,
-            level: Level::FIRST,
+            level: config.level,
             raised: Revision(0),
         };
         for node in &config.nodes {
