@@ -38,6 +38,7 @@ impl Catalog {
             next_shard: ShardId::CATALOG,
             next_replica: ReplicaId(1),
             retired: BTreeSet::new(),
+            access: config.access,
             balance: config.balance,
             level: config.level,
             raised: Revision(0),
