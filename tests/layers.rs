@@ -41,18 +41,21 @@ const FIELDS_MAX_OF: &[(&str, usize)] = &[
     ("Worker", 30),
 ];
 /// How an error for clients begins.
-const ERROR_CODES: [&str; 12] = [
+const ERROR_CODES: [&str; 15] = [
     "BUSYKEY",
     "CROSSSLOT",
     "ERR",
     "EXECABORT",
     "MISCONF",
     "MOVED",
+    "NOAUTH",
+    "NOPERM",
     "NOPROTO",
     "OOM",
     "TIMEOUT",
     "UNAVAILABLE",
     "UNBLOCKED",
+    "WRONGPASS",
     "WRONGTYPE",
 ];
 /// Of an error so much must be in the documentation.

@@ -17,12 +17,14 @@ pub const OPERATIONS: usize = 1_024;
 const KEYS: usize = 10_000;
 /// A value of 100 bytes as a reply.
 const VALUE_BYTES: usize = b"$100\r\n".len() + 100 + 2;
+/// The rules of an application. Its keys match the second pattern.
+const PATTERNS: &str = "%R~prices:* ~key:* +@all -@admin -@dangerous +info";
 
 /// Work that was prepared: `OPERATIONS` of them each time it is called.
 pub type Work = Box<dyn FnMut(&Meter)>;
 type Prepare = fn() -> Work;
 
-pub const CASES: [(&str, Prepare); 18] = [
+pub const CASES: [(&str, Prepare); 21] = [
     ("codec: parse GET", || parsed(get)),
     ("codec: parse SET of 100 bytes", || parsed(set)),
     ("codec: end of a reply of 100 bytes", reply_ends),
@@ -41,6 +43,9 @@ pub const CASES: [(&str, Prepare); 18] = [
     ("proxy over Redis: MGET of 10, one of each of 64 clients", || {
         redis::turns(multi_get, 64, 1, b"*10\r\n".len() + 10 * VALUE_BYTES)
     }),
+    ("proxy over Redis: GET, 32 of a user with all rights", || redis::turns_under("~* &* +@all", get, VALUE_BYTES)),
+    ("proxy over Redis: GET, 32 of a user with key patterns", || redis::turns_under(PATTERNS, get, VALUE_BYTES)),
+    ("proxy over Redis: SET, 32 of a user with key patterns", || redis::turns_under(PATTERNS, set, b"+OK\r\n".len())),
     ("apply: decode and apply SET of 100 bytes", || applied(set)),
     ("apply: decode and apply INCR", || applied(increment)),
     ("apply: decode and apply HSET", || applied(hash_set)),

@@ -27,13 +27,14 @@ struct Proxy {
 }
 
 impl Proxy {
-    fn new(clients: usize) -> Self {
+    fn new(clients: usize, users: &str) -> Self {
         let (engine, now) = (RedisFrontend::new(settings(), shared(), Moment::default()), Moment::default());
         let mut proxy = Self { engine, now, clients: Vec::new(), received: BTreeMap::new() };
         let mut text = "version = 1\n".to_owned();
         for group in 0..GROUPS {
             text += &format!("[[shard]]\nname = 'r{group}'\nkind = 'redis'\nservers = ['h:{}']\n", group + 1);
         }
+        text += users;
         let Ok(ShardsFile::Redis(config)) = ShardsFile::parse(&text, "shards.toml") else { panic!("{text}") };
         proxy.engine.follow(&Arc::new(config));
         let off = Meter { is_on: false };
@@ -92,7 +93,16 @@ impl Proxy {
 
 /// `OPERATIONS` requests of so many clients, of each so many in one piece, with answers of some length.
 pub fn turns(of: fn(usize) -> Vec<u8>, clients: usize, depth: usize, answer_bytes: usize) -> Work {
-    let mut proxy = Proxy::new(clients);
+    turns_of(Proxy::new(clients, ""), of, depth, answer_bytes)
+}
+
+/// The same for one client with 32 requests in one piece, whose user has these rules.
+pub fn turns_under(rules: &str, of: fn(usize) -> Vec<u8>, answer_bytes: usize) -> Work {
+    turns_of(Proxy::new(1, &format!("[[user]]\nname = 'default'\nrules = 'on nopass {rules}'\n")), of, 32, answer_bytes)
+}
+
+fn turns_of(mut proxy: Proxy, of: fn(usize) -> Vec<u8>, depth: usize, answer_bytes: usize) -> Work {
+    let clients = proxy.clients.len();
     let pieces = pieces(of, depth);
     Box::new(move |meter| {
         proxy.received.clear();

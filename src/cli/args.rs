@@ -8,6 +8,7 @@ use clap::builder::Resettable;
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 
 use super::reshard::args::ReshardArgs;
+use super::user::args::UserArgs;
 use crate::frontend::parse_bytes;
 use crate::protocol::frame::ReadLevel;
 use crate::protocol::patience;
@@ -80,6 +81,8 @@ pub enum Command {
     Plan(PlanArgs),
     /// Edit the shards.toml in place: add, remove and resize shards and nodes
     Reshard(ReshardArgs),
+    /// Edit the users in the shards.toml: add and remove them, rotate their passwords
+    User(UserArgs),
     /// Let leaders leave a node, for maintenance
     EvictLeaders(EvictArgs),
     /// Spread leaders evenly over hosts, with the fewest transfers

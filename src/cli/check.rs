@@ -44,7 +44,7 @@ pub fn run(args: &CheckArgs) -> anyhow::Result<()> {
             ShardsFile::Redis(config) => redis::summary(&file, config),
         })?;
     }
-    outcome.map(|_| ()).map_err(Into::into)
+    outcome.map(|config| config_file::warn_if_exposed(&config, &args.file)).map_err(Into::into)
 }
 
 fn valid<'a>(file: &'a str, config: &ShardsConfig) -> Valid<'a> {

@@ -30,6 +30,7 @@ mod reshard;
 mod signals;
 mod status;
 mod upgrade;
+mod user;
 mod verify;
 mod watch;
 
@@ -80,6 +81,7 @@ fn dispatch(command: Command, log: &Log) -> anyhow::Result<ExitCode> {
         Command::Where(args) => block_on(locate::run(&args)),
         Command::Plan(args) => block_on(plan::run(&args)),
         Command::Reshard(args) => block_on(reshard::run(&args)),
+        Command::User(args) => block_on(user::run(&args, log)),
         Command::Balance(args) => block_on(balance::run(&args)),
         Command::EvictLeaders(args) => block_on(evict::run(&args)),
         Command::Upgrade(args) => block_on(upgrade::run(&args)),

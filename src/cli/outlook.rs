@@ -9,6 +9,7 @@ use std::fmt::Write;
 use serde::Serialize;
 
 use super::gather::Gathered;
+use super::user::overview::UsersPlan;
 use crate::protocol::control::{Hindrance, SlotUsage};
 use crate::topology::plan::{Fate, Plan, PlannedMove, PlannedNode, PlannedShard};
 use crate::topology::{CatalogOutcome, NodeName, ShardId, ShardName};
@@ -22,6 +23,9 @@ pub struct Outlook {
     /// What would change.
     #[serde(flatten)]
     pub plan: Plan,
+    /// What would change about users.
+    #[serde(skip_serializing_if = "UsersPlan::is_empty")]
+    pub users: UsersPlan,
     /// Keys and bytes of each of the plan's moves.
     load: Vec<Load>,
     /// Slots, keys and bytes that would move.
@@ -79,6 +83,7 @@ impl Outlook {
             unforeseen: foreseen.as_ref().err().cloned(),
             waits: foreseen.ok(),
             stalls: stalls(&plan, gathered),
+            users: UsersPlan::default(),
             load,
             total,
             plan,
@@ -129,6 +134,7 @@ impl Outlook {
         }
         plan.nodes.iter().for_each(|node| line(node_text(node)));
         plan.shards.iter().for_each(|shard| line(shard_text(shard)));
+        self.users.lines().into_iter().for_each(&mut line);
         for leader in &self.leaders {
             line(format!("leader of {}: leaves {}", leader.shard, leader.node));
         }

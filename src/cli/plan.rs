@@ -5,6 +5,7 @@ use anyhow::bail;
 use super::args::PlanArgs;
 use super::gather::{Gathered, gather};
 use super::outlook::Outlook;
+use super::user::overview::{self, UsersPlan};
 use super::{print, print_json, redis};
 use crate::cluster_view::accepted::AcceptedFile;
 use crate::cluster_view::config_file;
@@ -55,7 +56,9 @@ pub async fn look_ahead(operator: &Operator, gathered: &Gathered, catalog: &Cata
         CatalogOutcome::Accepted { .. } => operator.foresee(&gathered.targets(), &file.text).await,
         _ => Ok(Vec::new()),
     };
-    Outlook::of(plan, gathered, &usage, foreseen.map_err(|error| error.to_string()))
+    let mut outlook = Outlook::of(plan, gathered, &usage, foreseen.map_err(|error| error.to_string()));
+    outlook.users = UsersPlan::of(&catalog.users().unwrap_or_default(), &file.users, overview::usage(gathered));
+    outlook
 }
 
 /// The newest catalog.

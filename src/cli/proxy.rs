@@ -6,11 +6,13 @@ use super::args::ProxyArgs;
 use super::logging::Log;
 use super::{announce, signals};
 use crate::cluster_view::accepted::AcceptedFile;
+use crate::cluster_view::config_file;
 use crate::proxy::{self, ProxyOptions};
 
 pub async fn run(args: ProxyArgs, log: &Log) -> anyhow::Result<()> {
     let accepted = args.accepted.map_or_else(|| AcceptedFile::beside(&args.config), AcceptedFile::at);
     let (file, refused) = accepted.load(&args.config)?;
+    config_file::warn_if_exposed(&file, &args.config);
     if let Some(reason) = refused {
         tracing::warn!(
             "{} is not followed, but {accepted}, which was accepted before: {reason}. To begin anew, delete that",

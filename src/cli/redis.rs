@@ -12,6 +12,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::report::rows_aligned;
+use super::user::overview::{UsersOverview, UsersPlan};
 use super::{print, print_json};
 use crate::cluster_view::os_reason;
 use crate::protocol::reply_scan::{array_elements, integer, is_error, reply_end};
@@ -61,6 +62,7 @@ struct Status {
     refused: Option<String>,
     promise: &'static str,
     shards: Vec<ShardStatus>,
+    logins: UsersOverview,
 }
 
 #[derive(Serialize)]
@@ -112,6 +114,8 @@ struct Plan {
     version: u64,
     refused: Option<String>,
     remapped: Vec<Move>,
+    #[serde(skip_serializing_if = "UsersPlan::is_empty")]
+    users: UsersPlan,
 }
 
 #[derive(Serialize)]
@@ -149,7 +153,7 @@ pub async fn status(config: &RedisConfig, refused: Option<String>, json: bool) -
     if json {
         print_json(&status)?
     } else {
-        print(&status.table())?
+        print(&format!("{}\n{}", status.table().trim_end(), status.logins.lines().join("\n")))?
     }
     if status.shards.iter().all(|shard| shard.servers_seen.iter().all(|server| server.problem.is_some())) {
         bail!("no server answered");
@@ -177,11 +181,18 @@ pub async fn locate(config: &RedisConfig, key: &str, bytes: &[u8], json: bool) -
 /// `pontoon plan`: what a proxy that follows `current` would make of this file.
 pub fn plan(file: &RedisConfig, current: Option<&RedisConfig>, json: bool) -> anyhow::Result<()> {
     let judged = current.map_or(Ok(Vec::new()), |current| file.may_follow(current));
+    let users = current.map(|current| UsersPlan::of(&current.users, &file.users, None)).unwrap_or_default();
     let refused = judged.as_ref().err().cloned();
     if json {
         let remapped = judged.iter().flatten();
         let remapped = remapped.map(|it| Move { from: it.from.clone(), to: it.to.clone(), slots: it.slots }).collect();
-        print_json(&Plan { kind: "redis", version: file.version, refused: refused.clone(), remapped })?;
+        print_json(&Plan {
+            kind: "redis",
+            version: file.version,
+            refused: refused.clone(),
+            remapped,
+            users: users.clone(),
+        })?;
     }
     if let Some(reason) = refused {
         bail!("version {} would be refused: {reason}", file.version);
@@ -199,6 +210,7 @@ pub fn plan(file: &RedisConfig, current: Option<&RedisConfig>, json: bool) -> an
             write!(text, "\nre-maps {what}: their keys are not found any more unless somebody moved them")?;
         }
     }
+    users.lines().iter().try_for_each(|line| write!(text, "\n{line}"))?;
     print(&text)
 }
 
@@ -275,7 +287,14 @@ async fn look(config: &RedisConfig) -> Status {
     for look in looks {
         shards.push(look.await.expect("asking does not panic"));
     }
-    Status { kind: "redis", version: config.version, refused: None, promise: PROMISE, shards }
+    Status {
+        kind: "redis",
+        version: config.version,
+        refused: None,
+        promise: PROMISE,
+        shards,
+        logins: UsersOverview::of(&config.users, None),
+    }
 }
 
 async fn look_at(share: Share, shard: Arc<RedisShard>) -> ShardStatus {

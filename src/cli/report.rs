@@ -13,6 +13,7 @@ use super::gather::Gathered;
 use super::membership::{MemberInTransit, StoppedReplica, is_lost};
 use super::progress::ClusterProgress;
 use super::upgrade;
+use super::user::overview::UsersOverview;
 use crate::cluster_view::reload::{FileStanding, standing};
 use crate::protocol::control::{NodeReport, ProxyReport, ReplicaReport, TypeReport};
 use crate::protocol::frame::Role;
@@ -48,6 +49,8 @@ pub struct StatusReport {
     pub proxies: Vec<ProxyReport>,
     /// Files that are not what is accepted, and why that is.
     files: Vec<FileTrouble>,
+    /// Who may log in, and who did.
+    logins: Option<UsersOverview>,
     /// How the leaders lie on the hosts.
     balance: HostLeaders,
     /// What there is to say of an upgrade that is under way.
@@ -162,6 +165,7 @@ impl StatusReport {
             progress: catalog.map_or_else(ClusterProgress::default, |c| ClusterProgress::of(c, gathered)),
             proxies: proxies(gathered),
             files: files(gathered),
+            logins: UsersOverview::accepted(gathered),
             balance: catalog.map_or_else(HostLeaders::default, |c| HostLeaders::of(c, gathered)),
             upgrade: catalog.and_then(|c| upgrade::remark(gathered, c)),
         }
@@ -240,6 +244,10 @@ impl StatusReport {
         if !hosts.is_empty() {
             line(String::new());
             hosts.into_iter().for_each(&mut line);
+        }
+        if let Some(logins) = &self.logins {
+            line(String::new());
+            logins.lines().into_iter().for_each(&mut line);
         }
         let mut remarks = self.remarks();
         if let Some(summary) = self.progress.summary() {
@@ -357,7 +365,7 @@ fn nodes(gathered: &Gathered) -> Vec<NodeSummary> {
 }
 
 /// The proxies that nodes told of, each once.
-fn proxies(gathered: &Gathered) -> Vec<ProxyReport> {
+pub fn proxies(gathered: &Gathered) -> Vec<ProxyReport> {
     let reports = gathered.answers.iter().filter_map(|answer| answer.report.as_ref().ok());
     let all = reports.flat_map(|report| report.proxies.iter().map(|proxy| (proxy.run_id.clone(), proxy.clone())));
     let mut found: Vec<ProxyReport> = all.collect::<BTreeMap<_, _>>().into_values().collect();

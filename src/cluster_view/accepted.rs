@@ -12,7 +12,7 @@ use std::io;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use super::config_file::{Sight, load_known, look};
+use super::config_file::{Sight, all_may_read, load_known, look};
 use super::os_reason;
 use super::replacement::Replacement;
 use crate::topology::{ConfigError, RedisConfig, ShardsFile};
@@ -88,7 +88,7 @@ impl AcceptedFile {
 
     /// Keeps what is followed from now on.
     pub fn keep(&self, config: &RedisConfig, beside: &Path) {
-        if let Err(reason) = self.write(&config.text, beside) {
+        if let Err(reason) = self.write(config, beside) {
             tracing::warn!(
                 "{} cannot be kept for the next start ({reason}): a proxy that starts then would follow an edit that is refused now. \
                  `--accepted FILE` names a place that can be written",
@@ -106,9 +106,11 @@ impl AcceptedFile {
         }
     }
 
-    fn write(&self, text: &str, beside: &Path) -> Result<(), String> {
+    fn write(&self, config: &RedisConfig, beside: &Path) -> Result<(), String> {
+        let text = &*config.text;
+        let is_public = if config.users.is_empty() { all_may_read(beside) } else { Some(false) };
         // The operator's file may have got passwords since, and been hidden for them.
-        if all_may_read(&self.0) == Some(true) && all_may_read(beside) == Some(false) {
+        if all_may_read(&self.0) == Some(true) && is_public == Some(false) {
             std::fs::set_permissions(&self.0, Permissions::from_mode(0o600)).map_err(|error| os_reason(&error))?;
         }
         let known = match look(&self.0) {
@@ -118,7 +120,9 @@ impl AcceptedFile {
                 return Err("it has something else, which stays".to_owned());
             }
             Sight::Bytes(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
-            Sight::Missing => self.create(beside).map(|()| String::new()).map_err(|error| os_reason(&error))?,
+            Sight::Missing => {
+                self.create(is_public == Some(true)).map(|()| String::new()).map_err(|error| os_reason(&error))?
+            }
             Sight::Unreadable(reason) => return Err(reason),
         };
         let replaced = Replacement::prepare(&self.0, &known, text).and_then(Replacement::finish);
@@ -130,15 +134,10 @@ impl AcceptedFile {
     }
 
     /// An empty file. It will have the passwords of the operator's file, so that only those may read it who may read that one.
-    fn create(&self, beside: &Path) -> io::Result<()> {
-        let mode = if all_may_read(beside) == Some(true) { 0o644 } else { 0o600 };
+    fn create(&self, is_public: bool) -> io::Result<()> {
+        let mode = if is_public { 0o644 } else { 0o600 };
         File::options().write(true).create(true).truncate(false).mode(mode).open(&self.0).map(drop)
     }
-}
-
-/// Whether everybody may read a file; none if there is no telling.
-fn all_may_read(path: &Path) -> Option<bool> {
-    std::fs::metadata(path).ok().map(|file| file.permissions().mode() & 0o004 != 0)
 }
 
 #[cfg(test)]

@@ -1,11 +1,12 @@
 //! Reading an operator's `shards.toml`: one bounded read that no kind of file can blow up, and none that is watched can hang.
 
 use std::io::Read;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
 use super::os_reason;
 use super::watcher::REST;
+use crate::protocol::access::check_names;
 use crate::topology::config::{FILE_BYTES_MAX, text_of};
 use crate::topology::{ConfigError, ShardsConfig, ShardsFile};
 
@@ -45,10 +46,52 @@ pub fn load(path: &Path) -> Result<ShardsConfig, ConfigError> {
 /// # Errors
 /// The one error of the file, or why it cannot be read.
 pub fn load_edit(path: &Path) -> Result<ShardsFile, ConfigError> {
-    let found = read_bounded(path, Kinds::Streams).unwrap_or_else(|error| sight_of(&error));
-    let file = judge(path, found, ShardsFile::parse)?;
-    file.check_room(&path.display().to_string())?;
+    let name = path.display().to_string();
+    let file = ShardsFile::parse(&read_whole(path)?, &name)?;
+    check_edit(&file, &name)?;
     Ok(file)
+}
+
+/// What is asked of an edit beyond what makes a file valid.
+///
+/// # Errors
+/// No edit could follow it, or its users' rules name what does not exist.
+pub fn check_edit(file: &ShardsFile, name: &str) -> Result<(), ConfigError> {
+    file.check_room(name)?;
+    check_names(file, name)
+}
+
+/// The text of a file, or of a pipe, for which it waits.
+///
+/// # Errors
+/// Why it cannot be read.
+pub fn read_whole(path: &Path) -> Result<String, ConfigError> {
+    let found = read_bounded(path, Kinds::Streams).unwrap_or_else(|error| sight_of(&error));
+    judge(path, found, |text, _| Ok(text.to_owned()))
+}
+
+/// Whether everybody may read a file; none if there is no telling.
+pub fn all_may_read(path: &Path) -> Option<bool> {
+    std::fs::metadata(path).ok().map(|file| file.permissions().mode() & 0o004 != 0)
+}
+
+/// Leaves a file to its owner and its group; returns whether others had rights to it.
+///
+/// # Errors
+/// What the system says.
+pub fn hide(path: &Path) -> std::io::Result<bool> {
+    let mode = std::fs::metadata(path)?.permissions().mode();
+    if mode & 0o007 != 0 {
+        std::fs::set_permissions(path, PermissionsExt::from_mode(mode & !0o007))?;
+    }
+    Ok(mode & 0o007 != 0)
+}
+
+/// Warns of a file with hashes of passwords that everybody may read.
+pub fn warn_if_exposed(file: &ShardsFile, path: &Path) {
+    if file.users().iter().any(|user| !user.rules.passwords.is_empty()) && all_may_read(path) == Some(true) {
+        tracing::warn!("everybody can read {0}, which has hashes of passwords: chmod o= {0}", path.display());
+    }
 }
 
 /// Reads what this release knows of a file of either kind. A file that was written for a later release still has the addresses of the
@@ -58,6 +101,10 @@ pub fn load_edit(path: &Path) -> Result<ShardsFile, ConfigError> {
 /// As [`load_edit`].
 pub fn load_known(path: &Path) -> Result<ShardsFile, ConfigError> {
     let file = judge(path, look(path), ShardsFile::parse_known)?;
+    // No catalog will judge it.
+    if matches!(file, ShardsFile::Redis(_)) {
+        check_names(&file, &path.display().to_string())?;
+    }
     if let ShardsFile::Cluster(ShardsConfig { beyond: Some(error), .. }) = &file {
         tracing::warn!("only the addresses are used of a file that this release does not know: {error}");
     }
@@ -72,11 +119,7 @@ pub fn load_cluster(path: &Path) -> Result<ShardsConfig, ConfigError> {
     load_known(path)?.cluster(&path.display().to_string())
 }
 
-fn judge(
-    path: &Path,
-    found: Sight,
-    parse: fn(&str, &str) -> Result<ShardsFile, ConfigError>,
-) -> Result<ShardsFile, ConfigError> {
+fn judge<T>(path: &Path, found: Sight, parse: fn(&str, &str) -> Result<T, ConfigError>) -> Result<T, ConfigError> {
     let file = path.display().to_string();
     match found {
         Sight::Bytes(bytes) => parse(text_of(&bytes, &file)?, &file),

@@ -14,6 +14,9 @@ pub mod routing;
 pub mod upgrade;
 pub mod watcher;
 
+/// The target of the lines of the audit log.
+pub const AUDIT: &str = "pontoon::audit";
+
 /// The operating system's reason in its words, without its number.
 pub fn os_reason(error: &std::io::Error) -> String {
     let text = error.to_string();

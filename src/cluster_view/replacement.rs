@@ -7,7 +7,7 @@
 
 use std::fs::{File, Metadata};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{FileExt, MetadataExt, fchown};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use super::config_file::{Sight, look};
@@ -105,7 +105,7 @@ fn unwritable(path: &Path, error: &io::Error) -> ConfigError {
 fn write_beside(place: &Path, old: &Metadata, text: &str) -> io::Result<PathBuf> {
     let name = place.file_name().unwrap_or_default().to_string_lossy();
     let fresh = place.with_file_name(format!(".{name}.{}", std::process::id()));
-    let file = File::options().write(true).create_new(true).open(&fresh)?;
+    let file = File::options().write(true).create_new(true).mode(0o600).open(&fresh)?;
     let write = || {
         let own = file.metadata()?;
         if (own.uid(), own.gid()) != (old.uid(), old.gid()) {

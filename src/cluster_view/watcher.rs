@@ -153,10 +153,12 @@ impl Judge {
                 }
                 if self.text.as_ref() != Some(bytes) {
                     let parsed = ShardsFile::parse_bytes(bytes, &self.file);
-                    events.push(match parsed.and_then(|file| file.check_room(&self.file).map(|()| file)) {
-                        Ok(config) => WatchEvent::Changed(Box::new(config)),
-                        Err(error) => WatchEvent::Rejected(error),
-                    });
+                    events.push(
+                        match parsed.and_then(|file| super::config_file::check_edit(&file, &self.file).map(|()| file)) {
+                            Ok(config) => WatchEvent::Changed(Box::new(config)),
+                            Err(error) => WatchEvent::Rejected(error),
+                        },
+                    );
                 }
                 self.text = Some(bytes.clone());
             }

@@ -13,6 +13,7 @@ use super::scatter::Cut;
 use super::{Frontend, ServerStats, Settings};
 use crate::cluster_view::routing::ShardIndex;
 use crate::net::Moment;
+use crate::protocol::access::Rights;
 use crate::protocol::command::{CommandError, CommandSpec, Merge};
 use crate::protocol::identity::CancelHow;
 use crate::protocol::request::Args;
@@ -40,6 +41,8 @@ pub trait Backend: Sized + Debug + 'static {
     const TELLS_CLIENTS_APART: bool;
     /// Whether a request with keys of several shards is cut, and the parts sent to each.
     const CUTS_REQUESTS: bool = true;
+    /// Whether what a script calls is held to the rules of its caller.
+    const CHECKS_SCRIPTS: bool = true;
 
     /// One that knows nothing yet.
     fn new(settings: &Settings, now: Moment) -> Self;
@@ -139,6 +142,11 @@ pub trait Backend: Sized + Debug + 'static {
 
     /// What a client watches or queued may have changed.
     fn session_changed(_side: &mut Frontend<Self>, _client: u32) {}
+
+    /// Whether these rights allow all channels that a client listens to.
+    fn may_listen(_side: &Frontend<Self>, _client: u32, _rights: &Rights) -> bool {
+        true
+    }
 
     /// Nobody waits for the answer to a request any more.
     fn withdraw(side: &mut Frontend<Self>, request: RequestKey);

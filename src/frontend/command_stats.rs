@@ -48,8 +48,13 @@ impl CommandStats {
     /// A request could not be resolved.
     pub fn rejected(&self, error: CommandError) {
         if let CommandError::WrongArity(spec) = error {
-            self.commands[spec.id.number()].rejected.add(1);
+            self.refused(spec.id);
         }
+    }
+
+    /// A request was refused before anything of it was done.
+    pub fn refused(&self, command: CommandId) {
+        self.commands[command.number()].rejected.add(1);
     }
 
     /// A request came back from its shards, after so long.

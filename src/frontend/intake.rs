@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 
+use super::access::guard::must_read_first;
 use super::backend::{Backend, Taken};
 use super::client::Client;
 use super::inbox::room_behind;
@@ -14,7 +15,7 @@ use super::metrics::{CommandClass, Counter};
 use super::outbox::{COPY_BYTES_MAX, KEPT_BYTES_MAX, Outbox};
 use super::request::{Answer, RequestKey};
 use super::{Action, Frontend, Session};
-use crate::protocol::request::{Args, Form, Parsed, Span};
+use crate::protocol::request::{Args, Form, Limits, Parsed, Span};
 
 /// Bytes that are read of a blocked client, to wait for its answer.
 const BLOCKED_INPUT_BYTES_MAX: usize = 64 * 1024;
@@ -148,6 +149,7 @@ impl<B: Backend> Frontend<B> {
         if std::mem::take(&mut client.stalled) {
             take_one_off(&self.stats.stalled);
         }
+        self.guard.forget(key, client.id);
         self.transaction_bytes -= client.transaction_bytes;
         let input = std::mem::take(&mut client.input);
         let mut next = client.first.some();
@@ -274,6 +276,7 @@ impl<B: Backend> Frontend<B> {
     fn take_requests(&mut self, key: u32, buffer: &[u8], shared: Option<&Bytes>) -> usize {
         let Parsing { mut spans, mut side } = std::mem::take(&mut self.parsing);
         let limits = self.settings.request_limits;
+        let needs_login = self.guard.users.needs_login;
         let (mut taken, mut is_late) = (0, false);
         while taken < buffer.len() {
             let client = &self.clients[key as usize];
@@ -284,20 +287,23 @@ impl<B: Backend> Frontend<B> {
             if client.blocked.is_some() {
                 break;
             }
-            if !self.has_room(client) {
+            let lacks_login = needs_login && client.session.seat().is_none();
+            if !self.has_room(client) || lacks_login && must_read_first(client) {
                 self.stall(key);
                 break;
             }
             let rest = &buffer[taken..];
             let client = &mut self.clients[key as usize];
             client.draining = false;
-            match client.parser.parse(rest, &limits, &mut spans, &mut side) {
+            let bounds = if lacks_login { &Limits::BEFORE_LOGIN } else { &limits };
+            match client.parser.parse(rest, bounds, &mut spans, &mut side) {
                 Ok(Parsed::Request { consumed, form }) => {
                     let bytes = if form == Form::InPlace { &rest[..consumed] } else { &side };
                     let large = shared.filter(|_| form == Form::InPlace && consumed > COPY_BYTES_MAX);
                     let large = large.map(|shared| shared.slice(taken..taken + consumed));
                     is_late = self.take_request(key, Args::new(bytes, &spans), large) == Taken::Later;
                     if is_late {
+                        self.keep_turn(key);
                         self.stall(key);
                         break;
                     }
@@ -309,6 +315,7 @@ impl<B: Backend> Frontend<B> {
                     break;
                 }
                 Err(error) => {
+                    let error = if lacks_login { error.before_login(rest, &limits) } else { error };
                     self.reply_here(key, |out| error.write(out));
                     self.clients[key as usize].closing = true;
                     self.mark_client(key);

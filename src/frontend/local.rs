@@ -110,6 +110,7 @@ impl<B: Backend> Frontend<B> {
         args: Args<'_>,
         out: &mut Vec<u8>,
     ) -> ConnectionAction {
+        self.audit_command(key, spec);
         let clients = if needs_views(spec) { self.all_views(key, args) } else { Vec::new() };
         let action = self.carry_out_for(key, spec, args, (clients, DatabaseKeys::default()), out);
         // The threshold may have been what changed, and it took less than the clock can tell.
@@ -135,6 +136,8 @@ impl<B: Backend> Frontend<B> {
         let context = Context {
             server_state: &self.server_state,
             process_info: &process_info,
+            users: &self.guard.users,
+            access: &self.process.access,
             connection_info: &connection_info,
             now: self.now,
             wall,
@@ -142,7 +145,7 @@ impl<B: Backend> Frontend<B> {
         answer(spec, args, &mut client.session, &context, out)
     }
 
-    fn wall(&self) -> LogTime {
+    pub(super) fn wall(&self) -> LogTime {
         let (then, read) = self.wall;
         LogTime(then.0.saturating_add(self.now.since(read).as_millis() as u64))
     }
@@ -159,6 +162,7 @@ impl<B: Backend> Frontend<B> {
             }
             ConnectionAction::Pause { until, writes_only } => self.actions.push(Action::Pause(until, writes_only)),
             ConnectionAction::Unblock { id, how } => self.actions.push(Action::Unblock(id, how)),
+            ConnectionAction::LoginFailed(incident) => self.login_failed(key, incident),
             ConnectionAction::Unpause => self.actions.push(Action::Pause(self.now, false)),
             ConnectionAction::ResetStatistics => self.process.reset_statistics(),
         }
@@ -273,6 +277,7 @@ fn is_secret(spec: &CommandSpec, args: Args<'_>) -> bool {
     let secrets = ["requirepass", "masterauth"];
     match spec.id {
         CommandId::Auth | CommandId::Hello => true,
+        CommandId::Acl => matches!(spec.own_name(), "setuser" | "dryrun"),
         CommandId::Config => (2..args.len()).any(|at| secrets.iter().any(|secret| args.is(at, secret))),
         _ => false,
     }
@@ -284,7 +289,7 @@ fn asking<B: Backend>(client: &Client<B>, args: Args<'_>) -> ConnectionInfo {
 }
 
 /// The client's end of a connection.
-fn connection_info<B: Backend>(client: &Client<B>) -> ConnectionInfo {
+pub(super) fn connection_info<B: Backend>(client: &Client<B>) -> ConnectionInfo {
     ConnectionInfo {
         address: text(client.address),
         local_address: text(client.local_address),

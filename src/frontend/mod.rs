@@ -11,6 +11,7 @@
 //!
 //! Invariants: replies leave in the order of the requests; a request is answered exactly once; an idle client owns no buffers.
 
+pub mod access;
 pub mod backend;
 pub mod client;
 pub mod command_stats;
@@ -50,6 +51,7 @@ pub use server_stats::{ClientView, ConnectionInfo, ServerStats};
 pub use session::Session;
 pub use transaction::Transaction;
 
+use self::access::guard::Guard;
 use self::client::Client;
 use self::intake::Parsing;
 use self::limits::WorkerLimits;
@@ -175,6 +177,7 @@ pub struct Frontend<B: Backend> {
     /// Connections of other workers, by the client that asked for them.
     views_for: Vec<(u64, Vec<ClientView>)>,
     pause: ClientPause,
+    guard: Guard,
     /// From when on a request is slow.
     slow_from: Option<Duration>,
     next_deadline_scan: Moment,
@@ -194,6 +197,7 @@ impl<B: Backend> Frontend<B> {
             backend,
             settings,
             stats,
+            guard: Guard::new(process.access.users(), now),
             process,
             slow_from: slow_from(&server_state),
             server_state,
@@ -282,7 +286,7 @@ impl<B: Backend> Frontend<B> {
 
     /// Whether nobody has asked anything for a while, so that ticks may be rare.
     pub fn is_at_rest(&self) -> bool {
-        B::is_at_rest(self)
+        !self.guard.holds_clients() && B::is_at_rest(self)
     }
 
     /// Catches up on what became possible in this turn: waiting requests, clients that may be read again.
@@ -298,6 +302,7 @@ impl<B: Backend> Frontend<B> {
         self.at(now);
         self.wall = (wall, now);
         B::tick(self);
+        self.tick_guard();
         if now >= self.next_deadline_scan {
             self.next_deadline_scan = now + DEADLINE_SCAN;
             B::expire(self);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use super::access::AccessControl;
 use super::command_stats::CommandTotals;
 use super::metrics::{Counter, WorkerStats};
 use super::server_stats::ServerStats;
@@ -22,6 +23,8 @@ pub struct Process {
     pub constant: ServerStats,
     /// How many lines of the process's log were lost.
     pub lost_lines: LostLines,
+    /// Who may use it.
+    pub access: AccessControl,
     clock: Clock,
     started: Moment,
     /// What the counters were when `CONFIG RESETSTAT` last set them back.
@@ -55,7 +58,8 @@ impl Process {
     pub fn new(workers: Vec<Arc<WorkerStats>>, constant: ServerStats, clock: Clock) -> Self {
         let started = clock.now();
         let (lost_lines, baseline, rate, followed, file_trouble) = Default::default();
-        Self { workers, constant, lost_lines, clock, started, baseline, rate, followed, file_trouble }
+        let access = AccessControl::default();
+        Self { workers, constant, lost_lines, access, clock, started, baseline, rate, followed, file_trouble }
     }
 
     /// The clock.
@@ -191,6 +195,7 @@ impl Process {
             ("workers".to_owned(), self.workers.len().to_string()),
             ("stalled_clients".to_owned(), self.sum(|w| &w.stalled).to_string()),
         ]);
+        lines.extend(self.access.lines(self.clock.now()));
         lines.extend(reads.into_iter().map(|((shard, node), n)| (format!("reads_{shard}_{node}"), n.to_string())));
         lines
     }

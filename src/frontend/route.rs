@@ -32,11 +32,18 @@ impl<B: Backend> Frontend<B> {
     pub(super) fn take_request(&mut self, key: u32, args: Args<'_>, large: Option<Bytes>) -> Taken {
         let spec = match self.backend.resolve(args) {
             Ok(spec) => spec,
+            // No server is asked about a command for somebody who is not logged in.
+            Err(error) if self.lacks_login(key) => return self.refuse_unresolved(key, args, error),
             Err(error) => match B::take_unresolved(self, key, args, error) {
                 Ok(spec) => spec,
                 Err(taken) => return taken,
             },
         };
+        if self.clients[key as usize].session.is_checked()
+            && let Some(taken) = self.intercept(key, spec, args)
+        {
+            return taken;
+        }
         if self.is_paused(key, spec) {
             return self.postpone(key);
         }

@@ -26,6 +26,8 @@ pub struct ConnectionInfo {
 pub struct ClientView {
     /// Its id.
     pub id: u64,
+    /// The name of its user.
+    pub user: String,
     /// `ip:port` of the client.
     pub address: String,
     /// `ip:port` that it connected to.

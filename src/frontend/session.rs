@@ -2,11 +2,13 @@
 
 use std::fmt::Write;
 
+use super::access::Seat;
 use super::server_stats::{ClientView, ConnectionInfo};
 use super::transaction::Transaction;
 use crate::net::clock::Moment;
 use crate::protocol::command::CommandSpec;
 use crate::protocol::frame::ReadLevel;
+use crate::topology::config::DEFAULT_USER;
 
 /// One client connection's state.
 #[derive(Debug)]
@@ -21,6 +23,9 @@ pub struct Session {
     reads_at_start: ReadLevel,
     no_evict: bool,
     no_touch: bool,
+    /// Whether its requests need a look: it is nobody yet, or its user has restrictions.
+    is_checked: bool,
+    seat: Option<Box<Seat>>,
     labels: Option<Box<Labels>>,
     transaction: Option<Box<Transaction>>,
 }
@@ -58,6 +63,8 @@ impl Session {
             reads_at_start: reads,
             no_evict: false,
             no_touch: false,
+            is_checked: true,
+            seat: None,
             labels: None,
             transaction: None,
         }
@@ -116,6 +123,33 @@ impl Session {
         self.transaction.iter_mut().for_each(|transaction| transaction.make_broken());
     }
 
+    /// Whether its requests need a look before they are taken.
+    #[inline]
+    pub(super) const fn is_checked(&self) -> bool {
+        self.is_checked
+    }
+
+    /// Whose connection it is, if anybody's yet.
+    #[inline]
+    pub fn seat(&self) -> Option<&Seat> {
+        self.seat.as_deref()
+    }
+
+    #[inline]
+    pub(super) fn seat_mut(&mut self) -> Option<&mut Seat> {
+        self.seat.as_deref_mut()
+    }
+
+    pub(super) fn set_seat(&mut self, seat: Option<Seat>) {
+        self.is_checked = seat.as_ref().is_none_or(|seat| seat.user.is_checked());
+        self.seat = seat.map(Box::new);
+    }
+
+    /// The name of its user.
+    pub fn user_name(&self) -> &str {
+        self.seat().map_or(DEFAULT_USER, |seat| &seat.user.config.name)
+    }
+
     /// What the client called itself; empty if it did not.
     pub fn name(&self) -> &[u8] {
         self.labels.as_ref().map_or(&[], |labels| &labels.name)
@@ -159,7 +193,7 @@ impl Session {
         write!(
             line,
             " age={} idle={} flags={} db=0 sub=0 psub=0 ssub=0 multi={} watch={} qbuf={} qbuf-free=0 argv-mem=0 multi-mem={} \
-             rbs=0 rbp=0 obl=0 oll=0 omem={} tot-mem={} events=r cmd={} user=default redir=-1 resp={} lib-name={} \
+             rbs=0 rbp=0 obl=0 oll=0 omem={} tot-mem={} events=r cmd={} user={} redir=-1 resp={} lib-name={} \
              lib-ver={}",
             now.since(self.created).as_secs(),
             now.since(self.last_request).as_secs(),
@@ -171,13 +205,15 @@ impl Session {
             connection_info.output_bytes,
             connection_info.input_bytes + connection_info.output_bytes + transaction_bytes + size_of::<Self>(),
             self.last_command.map_or("NULL", |spec| spec.name),
+            self.user_name(),
             if self.resp3 { 3 } else { 2 },
             text(labels.map(|labels| &labels.library_name)),
             text(labels.map(|labels| &labels.library_version)),
         )
         .expect("a String takes all text");
         let (address, local_address) = (connection_info.address.clone(), connection_info.local_address.clone());
-        ClientView { id: self.id, address, local_address, is_blocked: connection_info.is_blocked, line }
+        let user = self.user_name().to_owned();
+        ClientView { id: self.id, user, address, local_address, is_blocked: connection_info.is_blocked, line }
     }
 
     fn flags(&self, is_blocked: bool) -> String {
@@ -231,6 +267,7 @@ impl Session {
         self.reads = self.reads_at_start;
         self.no_evict = false;
         self.no_touch = false;
+        self.set_seat(None);
         self.transaction = None;
         if let Some(labels) = &mut self.labels {
             labels.name = Vec::new();
@@ -244,6 +281,6 @@ mod tests {
 
     #[test]
     fn an_idle_session_is_small() {
-        assert!(size_of::<Session>() <= 72, "{} bytes", size_of::<Session>());
+        assert!(size_of::<Session>() <= 88, "{} bytes", size_of::<Session>());
     }
 }

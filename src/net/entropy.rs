@@ -37,6 +37,12 @@ impl Entropy {
         }
     }
 
+    /// At least so many random bits, as hexadecimal digits.
+    pub fn hex(&self, bits: usize) -> String {
+        let words: Vec<String> = (0..bits.div_ceil(64)).map(|_| format!("{:016x}", self.next())).collect();
+        words.concat()[..bits.div_ceil(4)].to_owned()
+    }
+
     /// 128 random bits.
     pub fn next_u128(&self) -> u128 {
         u128::from(self.next()) << 64 | u128::from(self.next())

@@ -215,6 +215,7 @@ fn report(node: &Node) -> NodeReport {
         file_trouble: node.file_trouble.reason(catalog.map_or(0, |c| c.version)),
         leaders: node.engine.leaders_report(),
         proxies: proxies(node),
+        users: node.connections.clients.as_ref().map(|clients| clients.process.access.report(now)).unwrap_or_default(),
         release: Release::own(),
         up_ms: u64::try_from(node.clock.now().since(node.started).as_millis()).unwrap_or(u64::MAX),
     }

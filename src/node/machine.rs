@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use crate::cluster_view::AUDIT;
 use crate::keyspace::{Applied, Entry, Frozen, Garbage, Keyspace, Loader, Read, ReadAt, Served, Usage, level_of};
 use crate::protocol::control::ControlReply;
 use crate::protocol::coverage::SlotRuns;
 use crate::protocol::frame::RefusalReason;
 use crate::protocol::request::Args;
 use crate::protocol::verification::MarkId;
-use crate::topology::{Catalog, CatalogCommand, Level, LogTime, ShardId, Slot, WriteId};
+use crate::topology::{Catalog, CatalogCommand, CatalogOutcome, Level, LogTime, ShardId, Slot, WriteId};
 
 /// Bytes of one piece of a snapshot.
 const PIECE_BYTES: usize = 128 * 1024;
@@ -83,6 +84,11 @@ impl Machine {
             Self::Catalog(catalog) => {
                 let command: CatalogCommand = serde_json::from_slice(data).map_err(|e| unreadable(&e))?;
                 let outcome = Arc::make_mut(catalog).apply(&command);
+                if let (CatalogCommand::ProposeConfig { origin, .. }, CatalogOutcome::Accepted { version }) =
+                    (&command, &outcome)
+                {
+                    tracing::info!(target: AUDIT, version, origin, "edit accepted");
+                }
                 serde_json::to_writer(out, &ControlReply::Decided(outcome)).map_err(|e| unreadable(&e))?;
                 Ok(EntryOutcome::Reply)
             }

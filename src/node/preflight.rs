@@ -18,6 +18,7 @@ use tokio::task::spawn_local;
 use super::answers::{Answers as _, Ticket};
 use super::registration;
 use super::server::{Node, SharedNode};
+use crate::cluster_view::config_file::check_edit;
 use crate::cluster_view::operator::Target;
 use crate::net::Moment;
 use crate::protocol::control::{ControlReply, ControlRequest};
@@ -83,7 +84,7 @@ pub fn take(node: &mut Node, ticket: Ticket, text: String, origin: String) {
     if let Some(outcome) = node.preflight.fresh(&text, node.clock.now()) {
         return answer(node, ticket, &ControlReply::Decided(outcome));
     }
-    if let Some(reason) = crowded(node, &text) {
+    if let Some(reason) = unfit(node, &text) {
         let version = node.engine.catalog().map_or(0, |catalog| catalog.version);
         return answer(node, ticket, &ControlReply::Decided(CatalogOutcome::Refused { version, reason }));
     }
@@ -93,12 +94,12 @@ pub fn take(node: &mut Node, ticket: Ticket, text: String, origin: String) {
     }
 }
 
-/// Why no edit could follow this one, if that is so. Processes of earlier releases propose it all the same.
-fn crowded(node: &Node, text: &str) -> Option<String> {
+/// Why a valid file cannot be the next edit, if that is so. Processes of earlier releases, and those that start with it, propose it all the same.
+fn unfit(node: &Node, text: &str) -> Option<String> {
     let config = ShardsConfig::parse(text, "shards.toml").ok()?;
     let accepted = node.engine.catalog().map_or(0, |catalog| catalog.version);
     let file = Some(config).filter(|config| config.version > accepted).map(ShardsFile::from)?;
-    file.check_room("shards.toml").err().map(|error| error.to_string())
+    check_edit(&file, "shards.toml").err().map(|error| error.to_string())
 }
 
 /// Takes a file of which somebody wants to know what it would wait for.

@@ -251,7 +251,8 @@ mod tests {
         let says = |trouble: Option<&str>| {
             let (name, run_id, port) = ("p".to_owned(), "77".to_owned(), 6379);
             let file_trouble = trouble.map(str::to_owned);
-            let report = ProxyReport { name, run_id, from: None, port, file_trouble, release: Release::own() };
+            let report =
+                ProxyReport { name, run_id, port, file_trouble, release: Release::own(), ..ProxyReport::default() };
             serde_json::to_vec(&report).unwrap()
         };
         for key in &keys[..2] {

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::frame::Role;
+use super::users_report::UsersReport;
 use super::verification::{MarkDigests, MarkId, MarkPlace, SlotKeys, Verdict};
 use crate::topology::config::CATALOG_NAME;
 use crate::topology::{
@@ -299,6 +300,9 @@ pub struct NodeReport {
     /// The proxies that are connected to it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub proxies: Vec<ProxyReport>,
+    /// Who uses its own RESP port.
+    #[serde(default, skip_serializing_if = "UsersReport::is_empty")]
+    pub users: UsersReport,
     /// What it runs.
     #[serde(flatten)]
     pub release: Release,
@@ -319,6 +323,9 @@ pub struct ProxyReport {
     pub from: Option<String>,
     /// The port that clients connect to.
     pub port: u16,
+    /// Who uses it.
+    #[serde(default, skip_serializing_if = "UsersReport::is_empty")]
+    pub users: UsersReport,
     /// Why its `shards.toml` is not what is accepted, if it is not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file_trouble: Option<String>,
@@ -328,8 +335,8 @@ pub struct ProxyReport {
 }
 
 impl ProxyReport {
-    /// The longest one, as JSON.
-    pub const BYTES_MAX: usize = 16 * 1024;
+    /// The longest one, as JSON, with all users that there may be. Nodes of the first release take 16 KiB, and are told of no users.
+    pub const BYTES_MAX: usize = 96 * 1024;
     /// The longest reason; what is longer is cut.
     pub const REASON_BYTES_MAX: usize = 2 * 1024;
 }

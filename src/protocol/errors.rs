@@ -106,6 +106,21 @@ pub const DEBUG_NOT_ALLOWED: &str = "ERR DEBUG command not allowed. If the enabl
 /// AUTH with a password, where none is configured.
 pub const AUTH_WITHOUT_PASSWORD: &str = "ERR AUTH <password> called without any password configured for the default \
     user. Are you sure your configuration is correct?";
+/// A request of a client that has to log in first.
+pub const NO_AUTH: &str = "NOAUTH Authentication required.";
+/// HELLO without AUTH, of such a client.
+pub const HELLO_NO_AUTH: &str = "NOAUTH HELLO must be called with the client already authenticated, otherwise the \
+    HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version \
+    at the same time";
+/// A login that fails, for whichever reason.
+pub const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
+/// A request that needs to know the users, while no catalog is known.
+pub const USERS_UNKNOWN: &str = "UNAVAILABLE the users are not known yet: no node has told of the cluster";
+/// ACL SETUSER and its like.
+pub const USERS_IN_FILE: &str = "ERR users are kept in shards.toml";
+/// A script for Redis servers, of a user who may not do everything.
+pub const UNCHECKED_SCRIPT: &str = "NOPERM scripts on Redis servers are not held to the rules of this user: \
+    `unchecked_scripts = true` in shards.toml allows them all the same";
 /// HELLO with a version that is not 2 or 3.
 pub const NO_PROTOCOL: &str = "NOPROTO unsupported protocol version";
 /// HELLO with a version that is no number.

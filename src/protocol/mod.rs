@@ -1,5 +1,6 @@
 //! Bytes and their meaning, without IO: RESP, the proxy-node frames, the command table, the texts of errors.
 
+pub mod access;
 pub mod command;
 pub mod control;
 pub mod coverage;
@@ -18,4 +19,5 @@ pub mod request_body;
 pub mod request_kind;
 pub mod split;
 pub mod transaction;
+pub mod users_report;
 pub mod verification;

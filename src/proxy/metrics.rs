@@ -17,6 +17,7 @@ use crate::frontend::metrics::{
 };
 use crate::frontend::process::Process;
 use crate::protocol::frame::RefusalReason;
+use crate::protocol::users_report::UserUsage;
 
 /// A process as machines see it; shared with the collector that is made for each look.
 #[derive(Debug)]
@@ -52,6 +53,7 @@ impl Collector for ProxyCollector {
         self.gauges(&mut encoder)?;
         self.counters(&mut encoder)?;
         self.nodes(&mut encoder)?;
+        self.users(&mut encoder)?;
         self.latencies(&mut encoder)
     }
 }
@@ -102,6 +104,19 @@ impl ProxyCollector {
         gauge_family(encoder, "node_connections", "Usable connections to nodes", &up)?;
         gauge_family(encoder, "node_requests_in_flight", "Requests that a node has not answered", &in_flight)?;
         gauge_family(encoder, "node_heartbeat_seconds", "Last round trip of a heartbeat", &round_trips)
+    }
+
+    fn users(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), Error> {
+        let users = self.0.access.users();
+        let by_user = |count: fn(UserUsage) -> u64| -> BTreeMap<Labels, u64> {
+            users.iter().map(|user| (vec![("user", user.config.name.clone())], count(user.usage()))).collect()
+        };
+        gauge_family(encoder, "user_connections", "Connections of a user", &by_user(|it| it.connections))?;
+        let help = "Connections that came by another password than the user's newest";
+        gauge_family(encoder, "user_old_password_connections", help, &by_user(|it| it.old_password))?;
+        family(encoder, "user_rejected", "Logins beyond a user's connections", by_user(|it| it.rejected))?;
+        family(encoder, "user_throttled", "Requests that waited for a user's rate", by_user(|it| it.throttled))?;
+        family(encoder, "user_denied", "Requests that a user's rules do not allow", by_user(|it| it.denied))
     }
 
     fn latencies(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), Error> {

@@ -21,6 +21,7 @@ use crate::cluster_view::follow::Follow;
 use crate::cluster_view::health::HealthTimes;
 use crate::cluster_view::os_reason;
 use crate::cluster_view::reload::Reload;
+use crate::frontend::access::AccessControl;
 use crate::frontend::limits::WorkerLimits;
 use crate::frontend::metrics::WorkerStats;
 use crate::frontend::process::Process;
@@ -198,6 +199,10 @@ pub fn start(mut options: ProxyOptions) -> Result<Proxy, ProxyError> {
     let stats: Vec<_> = (0..count).map(|_| Arc::new(WorkerStats::default())).collect();
     let mut process = Process::new(stats.clone(), server_stats(&options, address), options.clock.clone());
     process.lost_lines = options.lost_lines.clone();
+    process.access = AccessControl::awaiting(options.file.users(), !address.ip().is_loopback());
+    if let ShardsFile::Redis(config) = &options.file {
+        process.access.adopt(config.version, || Some(config.users.clone()));
+    }
     let process = Arc::new(process);
     let server_state =
         Arc::new(ServerState { parameters: parameters(&options, address, count), ..ServerState::default() });

@@ -12,7 +12,9 @@ use std::fmt;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::assignment::TargetRange;
-use super::config::{AccessConfig, BalanceConfig, CATALOG_NAME, NodeConfig, ShardSettings, ShardsConfig, check_name};
+use super::config::{
+    AccessConfig, BalanceConfig, CATALOG_NAME, NodeConfig, ShardSettings, ShardsConfig, UserList, check_name,
+};
 use super::{
     ClusterId, Epoch, HostPort, Incarnation, Level, LogIndex, NodeName, ReplicaId, Revision, SLOT_COUNT, ShardId,
     ShardName, Slot,
@@ -385,6 +387,11 @@ impl Catalog {
     /// The accepted `shards.toml`; none where the rules have changed since.
     pub fn accepted(&self) -> Option<ShardsConfig> {
         ShardsConfig::parse(&self.config_text, "shards.toml").ok()
+    }
+
+    /// The accepted users; none if the text may have some that this release cannot read.
+    pub fn users(&self) -> Option<UserList> {
+        self.accepted().map(|config| config.users).or_else(|| self.level.is_first().then(UserList::default))
     }
 
     fn validate_nodes(&self) -> Result<(), String> {

@@ -11,9 +11,11 @@ mod founding;
 pub mod ids;
 pub mod level;
 mod moving;
+pub mod password;
 pub mod plan;
 mod registration;
 mod reports;
+pub mod rules;
 pub mod slot;
 pub mod slot_table;
 

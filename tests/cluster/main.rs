@@ -25,5 +25,6 @@ mod redis_cluster;
 mod reshard;
 mod surroundings;
 mod upgrade;
+mod users;
 mod values;
 mod verify;

@@ -163,6 +163,7 @@ fn report(name: &NodeName, catalog: Option<&Catalog>) -> NodeReport {
             moves: Vec::new(),
         };
     NodeReport {
+        users: pontoon::protocol::users_report::UsersReport::default(),
         node: name.clone(),
         cluster: catalog.map(|catalog| catalog.cluster),
         incarnation: None,

@@ -4,10 +4,12 @@
 
 #![allow(clippy::disallowed_methods, reason = "an editor writes here, not Pontoon")]
 
+mod acl_oracle;
 mod commands;
 mod edits;
 mod failover;
 mod ground;
 mod operators;
 mod pubsub;
+mod users;
 mod versions;

@@ -42,6 +42,7 @@ fn answered(catalog: &Catalog, node: &str, role: Role, term: u64, applied: u64, 
     };
     let (cluster, revision) = (Some(catalog.cluster), catalog.revision);
     let report = NodeReport {
+        users: crate::protocol::users_report::UsersReport::default(),
         node: name.clone(),
         cluster,
         incarnation: Some(Incarnation(u128::from(node.as_bytes()[1]))),
@@ -257,6 +258,7 @@ fn what_leaves_or_is_kept_away_is_told() {
     gathered.answers[0].report.as_mut().unwrap().file_trouble = Some("version 5 is refused: so it is".to_owned());
     let (name, run_id, from) = ("proxy".to_owned(), "77".to_owned(), Some("10.0.0.9".to_owned()));
     let proxy = ProxyReport {
+        users: crate::protocol::users_report::UsersReport::default(),
         name,
         run_id,
         from,

@@ -122,8 +122,12 @@ pub enum ReshardAction {
         #[arg(long, requires = "addr")]
         zone: Option<String>,
     },
-    /// Print the accepted file
-    Show,
+    /// Print the accepted file, with hashes of passwords cut short
+    Show {
+        /// Write it whole to this file instead
+        #[arg(long, value_name = "FILE")]
+        output: Option<PathBuf>,
+    },
 }
 
 impl ReshardAction {
@@ -141,7 +145,7 @@ impl ReshardAction {
             }
             Self::RemoveNode { name, shrink } => Edit::RemoveNode { name, shrink },
             Self::ReplaceNode { old, new, addr, zone } => Edit::ReplaceNode { old, new, addr, zone },
-            Self::Show => return None,
+            Self::Show { .. } => return None,
         })
     }
 }

@@ -6,9 +6,10 @@
 pub mod args;
 
 use std::io::{BufRead, IsTerminal, Write};
+use std::path::Path;
 
-use anyhow::{Context, bail};
-use args::{ReshardArgs, ReshardOptions};
+use anyhow::{Context, bail, ensure};
+use args::{ReshardAction, ReshardArgs, ReshardOptions};
 use serde::Serialize;
 
 use super::gather::{Gathered, gather};
@@ -19,8 +20,10 @@ use crate::cluster_view::config_file;
 use crate::cluster_view::operator::Operator;
 use crate::cluster_view::reload::{FileStanding, standing};
 use crate::cluster_view::replacement::Replacement;
+use crate::storage::Disk;
 use crate::topology::config::edit::{Edit, edited};
-use crate::topology::{CatalogOutcome, ShardsConfig};
+use crate::topology::password::masked;
+use crate::topology::{Catalog, CatalogOutcome, ShardsConfig};
 
 /// What `--json` prints.
 #[derive(Serialize)]
@@ -41,14 +44,31 @@ pub async fn run(args: &ReshardArgs) -> anyhow::Result<()> {
     let file = config_file::load(&options.config)?;
     let gathered =
         if options.offline { Gathered { catalog: None, answers: Vec::new() } } else { gather(&operator, &file).await };
-    match args.action.edit() {
-        None => show(&gathered),
-        Some(edit) => make(options, &operator, &file, &edit, &gathered).await,
+    match (&args.action, args.action.edit()) {
+        (_, Some(edit)) => make(options, &operator, &file, &edit, &gathered).await,
+        (ReshardAction::Show { output: Some(path) }, _) => save(&catalog_of(&gathered)?.config_text, path),
+        _ => show(catalog_of(&gathered)?),
     }
 }
 
-fn show(gathered: &Gathered) -> anyhow::Result<()> {
-    print(&catalog_of(gathered)?.config_text)
+fn show(catalog: &Catalog) -> anyhow::Result<()> {
+    let (text, shown) = (&catalog.config_text, masked(&catalog.config_text));
+    if shown == *text || catalog.users().is_some_and(|users| users.is_empty()) {
+        return print(text);
+    }
+    tracing::warn!("hashes of passwords are cut short: `--output FILE` writes a file that can be used");
+    print(&shown)
+}
+
+/// Writes the accepted file whole, and not for everybody to read.
+fn save(text: &str, path: &Path) -> anyhow::Result<()> {
+    let unwritable = || format!("{} cannot be written", path.display());
+    if !path.exists() {
+        Disk::system().create(path)?;
+    }
+    ensure!(path.is_file(), "{}: it is no regular file", unwritable());
+    config_file::hide(path).with_context(unwritable)?;
+    Ok(Replacement::prepare(path, &config_file::read_whole(path)?, text)?.finish()?)
 }
 
 async fn make(
@@ -58,11 +78,7 @@ async fn make(
     edit: &Edit,
     gathered: &Gathered,
 ) -> anyhow::Result<()> {
-    if !options.offline && gathered.is_silent() {
-        let problem = gathered.first_problem().unwrap_or("the file has no node");
-        bail!("no node answered: {problem}; `--offline` edits the file all the same");
-    }
-    let accepted = base(gathered, file)?;
+    let accepted = base(gathered, file, options.offline)?;
     let version = file.version.max(accepted) + 1;
     let text = edited(file, edit, version, accepted)?;
     let wanted = ShardsConfig::parse(&text, "the edited file")?;
@@ -74,7 +90,7 @@ async fn make(
         bail!("this would be refused: {reason}");
     }
     if !options.json {
-        print(&changed_lines(&file.text, &text))?;
+        print(&masked(&changed_lines(&file.text, &text)))?;
         print(&outlook.as_ref().map_or_else(|| "there is no cluster to ask".to_owned(), Outlook::text))?;
     }
     if let Some(hindrance) = outlook.as_ref().and_then(|outlook| outlook.waits().first())
@@ -87,11 +103,7 @@ async fn make(
     if go_on {
         // First, so that the cluster does not take what the file cannot.
         let replacement = Replacement::prepare(&options.config, &file.text, &text).context("nothing is changed")?;
-        outcome = propose(operator, gathered, &wanted).await?;
-        replacement.finish().with_context(|| match outcome {
-            Some(_) => format!("the cluster accepted version {version}, which `pontoon reshard show` prints"),
-            None => "nothing is changed".to_owned(),
-        })?;
+        outcome = commit(operator, gathered, replacement, &text, "reshard").await?;
     }
     if options.json {
         let file = options.config.display().to_string();
@@ -109,7 +121,11 @@ async fn make(
 }
 
 /// The version that the edit is made from. A file that is not what the cluster accepted is not the one to edit.
-fn base(gathered: &Gathered, file: &ShardsConfig) -> anyhow::Result<u64> {
+pub fn base(gathered: &Gathered, file: &ShardsConfig, offline: bool) -> anyhow::Result<u64> {
+    if !offline && gathered.is_silent() {
+        let problem = gathered.first_problem().unwrap_or("the file has no node");
+        bail!("no node answered: {problem}; `--offline` edits the file all the same");
+    }
     let Some(catalog) = &gathered.catalog else { return Ok(file.version) };
     let version = file.version;
     match standing(catalog, file) {
@@ -127,15 +143,34 @@ fn base(gathered: &Gathered, file: &ShardsConfig) -> anyhow::Result<u64> {
     }
 }
 
+/// Proposes a text where there is a cluster, then puts it into the file.
+pub async fn commit(
+    operator: &Operator,
+    gathered: &Gathered,
+    replacement: Replacement,
+    text: &str,
+    origin: &str,
+) -> anyhow::Result<Option<CatalogOutcome>> {
+    let outcome = propose(operator, gathered, text, origin).await?;
+    replacement.finish().with_context(|| match &outcome {
+        Some(outcome) => {
+            format!("the cluster accepted version {}, which `pontoon reshard show` prints", outcome.version())
+        }
+        None => "nothing is changed".to_owned(),
+    })?;
+    Ok(outcome)
+}
+
 async fn propose(
     operator: &Operator,
     gathered: &Gathered,
-    wanted: &ShardsConfig,
+    text: &str,
+    origin: &str,
 ) -> anyhow::Result<Option<CatalogOutcome>> {
     if gathered.catalog.is_none() {
         return Ok(None);
     }
-    let outcome = operator.propose(&gathered.targets(), &wanted.text, "reshard").await?;
+    let outcome = operator.propose(&gathered.targets(), text, origin).await?;
     match &outcome {
         CatalogOutcome::Accepted { .. } | CatalogOutcome::Same { .. } => Ok(Some(outcome)),
         CatalogOutcome::Refused { reason, .. } | CatalogOutcome::Unready { reason, .. } => bail!("refused: {reason}"),

@@ -133,7 +133,7 @@ impl Call<'_, '_> {
     }
 
     fn client_kill(&mut self) -> ConnectionAction {
-        let filter = match ClientFilter::of_kill(self.args) {
+        let filter = match ClientFilter::of_kill(self.args, self.context.users) {
             Ok(filter) => filter,
             Err(error) => {
                 self.reply.raw(&error);

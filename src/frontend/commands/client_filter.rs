@@ -1,6 +1,7 @@
 //! Which connections `CLIENT LIST` and `CLIENT KILL` mean.
 
 use super::ClientView;
+use crate::frontend::access::Users;
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::request::Args;
@@ -11,6 +12,7 @@ pub struct ClientFilter {
     ids: Option<Vec<u64>>,
     address: Option<Vec<u8>>,
     local_address: Option<Vec<u8>>,
+    user: Option<Vec<u8>>,
     /// A type of client that there is none of: all are normal.
     nobody: bool,
     /// Whether the asking connection is left out.
@@ -28,6 +30,7 @@ impl ClientFilter {
         let left_out = self.nobody || self.skip_own && client.id == own;
         !left_out
             && self.ids.as_ref().is_none_or(|ids| ids.contains(&client.id))
+            && fits(&self.user, &client.user)
             && fits(&self.address, &client.address)
             && fits(&self.local_address, &client.local_address)
     }
@@ -48,7 +51,7 @@ impl ClientFilter {
     }
 
     /// `CLIENT KILL address`, or `CLIENT KILL option value ...`.
-    pub(super) fn of_kill(args: Args<'_>) -> Result<Self, Refusal> {
+    pub(super) fn of_kill(args: Args<'_>, users: &Users) -> Result<Self, Refusal> {
         if args.len() == 3 {
             return Ok(Self { address: Some(args.get(2).to_vec()), ..Self::default() });
         }
@@ -57,12 +60,12 @@ impl ClientFilter {
             if at + 1 == args.len() {
                 return Err(error(errors::SYNTAX));
             }
-            filter.set_option(args, at, args.get(at + 1))?;
+            filter.set_option(args, at, args.get(at + 1), users)?;
         }
         Ok(filter)
     }
 
-    fn set_option(&mut self, args: Args<'_>, at: usize, value: &[u8]) -> Result<(), Refusal> {
+    fn set_option(&mut self, args: Args<'_>, at: usize, value: &[u8], users: &Users) -> Result<(), Refusal> {
         if args.is(at, "id") {
             let number = parse_i64(value).ok_or_else(|| error("ERR client-id should be greater than 0"))?;
             let id = u64::try_from(number).ok().filter(|id| *id > 0);
@@ -74,9 +77,10 @@ impl ClientFilter {
         } else if args.is(at, "laddr") {
             self.local_address = Some(value.to_vec());
         } else if args.is(at, "user") {
-            if value != b"default" {
+            if users.get(value).is_none() {
                 return Err(quoting("ERR No such user '", value));
             }
+            self.user = Some(value.to_vec());
         } else if args.is(at, "skipme") {
             let word = |text: &str| value.eq_ignore_ascii_case(text.as_bytes());
             if !word("yes") && !word("no") {

@@ -1,11 +1,10 @@
 //! `COMMAND`: the command table, for clients that route, complete and check by it.
 
 use super::{Call, help};
-use crate::protocol::command::{Category, CommandId, CommandSpec, KeyFlag, KeyPlace, KeySpec, all, flags, lookup_full};
+use crate::protocol::command::{Category, CommandSpec, KeyPlace, KeySpec, all, lookup_full};
 use crate::protocol::errors;
 use crate::protocol::glob;
 use crate::protocol::reply::ReplyWriter;
-use crate::protocol::request::Args;
 
 impl Call<'_, '_> {
     pub(super) fn command(&mut self) {
@@ -89,7 +88,7 @@ impl Call<'_, '_> {
         let mut positions = spec.key_positions(inner);
         let mut keys = Vec::new();
         while let Some((position, flags)) = positions.next_with_flags() {
-            keys.push((inner.get(position), exact_flags(spec, request, flags)));
+            keys.push((inner.get(position), spec.exact_flags(inner, flags)));
         }
         if keys.is_empty() {
             return self.reply.error("ERR Invalid arguments specified for command");
@@ -104,20 +103,6 @@ impl Call<'_, '_> {
                 write_set(&mut self.reply, flags.names());
             }
         }
-    }
-}
-
-/// What a request does to its key, where the table says that it depends.
-fn exact_flags(spec: &CommandSpec, request: Args<'_>, flags: flags::KeyFlags) -> flags::KeyFlags {
-    use KeyFlag::{Access, Ow, Ro, Rw, Update};
-    // The request follows `COMMAND GETKEYSANDFLAGS`: its key is at 3.
-    let has = |from: usize, word: &str| (from..request.len()).any(|at| request.is(at, word));
-    match spec.id {
-        CommandId::Set if has(5, "get") => flags::KeyFlags::of(&[Rw, Access, Update]),
-        CommandId::Set => flags::KeyFlags::of(&[Ow, Update]),
-        CommandId::BitField if !has(4, "set") && !has(4, "incrby") => flags::KeyFlags::of(&[Ro, Access]),
-        CommandId::BitField => flags::KeyFlags::of(&[Rw, Access, Update]),
-        _ => flags,
     }
 }
 

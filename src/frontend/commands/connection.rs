@@ -5,7 +5,7 @@ use crate::protocol::errors;
 use crate::protocol::frame::ReadLevel;
 use crate::protocol::numbers::parse_i64;
 
-impl Call<'_, '_> {
+impl<'a> Call<'a, '_> {
     pub(super) fn ping(&mut self) {
         match self.args.len() {
             1 => self.reply.simple("PONG"),
@@ -48,24 +48,22 @@ impl Call<'_, '_> {
         }
     }
 
-    /// There are no users yet. A password that nobody checks would be worse than none, so it is refused.
-    pub(super) fn auth(&mut self) {
-        let error = if self.args.len() <= 3 { errors::AUTH_WITHOUT_PASSWORD } else { errors::SYNTAX };
-        self.reply.error(error);
-    }
-
-    pub(super) fn hello(&mut self) {
+    /// An error is what follows from a refusal, of which the client was told.
+    pub(super) fn hello(&mut self) -> Result<(), ConnectionAction> {
         let mut version = None;
         if self.args.len() > 1 {
-            let Some(number) = self.integer(1, errors::PROTOCOL_NOT_A_NUMBER) else { return };
+            let number = self.integer(1, errors::PROTOCOL_NOT_A_NUMBER).ok_or(ConnectionAction::None)?;
             if !(2..=3).contains(&number) {
-                return self.reply.error(errors::NO_PROTOCOL);
+                return self.refuse_login(errors::NO_PROTOCOL);
             }
             version = Some(number);
         }
-        let Some(options) = self.hello_options() else { return };
-        if options.has_password {
-            return self.reply.error(errors::AUTH_WITHOUT_PASSWORD);
+        let options = self.hello_options().ok_or(ConnectionAction::None)?;
+        if let Some((user, password)) = options.login {
+            self.log_in(user, password)?;
+        }
+        if self.session.seat().is_none() && self.context.users.needs_login {
+            return self.refuse_login(errors::HELLO_NO_AUTH);
         }
         if let Some(name) = options.name {
             self.session.labels_mut().name = name.to_vec();
@@ -75,6 +73,7 @@ impl Call<'_, '_> {
             self.renew_reply();
         }
         self.write_hello();
+        Ok(())
     }
 
     fn write_hello(&mut self) {
@@ -97,14 +96,14 @@ impl Call<'_, '_> {
     }
 
     /// What follows the version; `None` when the client was told what is wrong.
-    fn hello_options(&mut self) -> Option<HelloOptions<'_>> {
+    fn hello_options(&mut self) -> Option<HelloOptions<'a>> {
         let args = self.args;
-        let mut options = HelloOptions { has_password: false, name: None };
+        let mut options = HelloOptions { login: None, name: None };
         let mut at = 2;
         while at < args.len() {
             let behind = args.len() - 1 - at;
             if args.is(at, "auth") && behind >= 2 {
-                options.has_password = true;
+                options.login = Some((args.get(at + 1), args.get(at + 2)));
                 at += 3;
             } else if args.is(at, "setname") && behind >= 1 {
                 options.name = Some(args.get(at + 1));
@@ -153,7 +152,7 @@ impl Call<'_, '_> {
 }
 
 struct HelloOptions<'a> {
-    has_password: bool,
+    login: Option<(&'a [u8], &'a [u8])>,
     name: Option<&'a [u8]>,
 }
 

@@ -4,6 +4,17 @@ use super::Call;
 
 type Help = &'static [(&'static str, &'static str)];
 
+pub(super) const ACL: Help = &[
+    ("CAT [<category>]", "Return the categories, or the commands of one."),
+    ("DRYRUN <username> <command> [<arg> ...]", "Say whether a user may make a request."),
+    ("GENPASS [<bits>]", "Return a random password (default 256 bits)."),
+    ("GETUSER <username>", "Describe a user."),
+    ("LIST", "Return the rules of all users. They are changed in shards.toml."),
+    ("LOG [<count> | RESET]", "Return the latest failed logins and denied requests, or forget them."),
+    ("USERS", "Return the names of all users."),
+    ("WHOAMI", "Return the user of this connection."),
+];
+
 pub(super) const CLIENT: Help = &[
     ("CACHING (YES|NO)", "Follow the keys of the next command, when tracking is on."),
     ("GETNAME", "Return the name of this connection."),

@@ -6,6 +6,7 @@ use std::fmt::{Display, Write};
 use std::sync::Arc;
 
 use super::{Behind, Call, ServerStats};
+use crate::frontend::access::audit::REASONS;
 
 /// A section: its name, its heading, whether it is shown unasked, what writes it.
 struct Section {
@@ -45,6 +46,8 @@ struct Lines {
     text: String,
     /// The servers behind, where those are not Pontoon's own.
     behind: Option<Arc<Behind>>,
+    /// What was refused to clients, by the names of the fields.
+    denied: [(&'static str, u64); REASONS.len()],
 }
 
 impl Lines {
@@ -69,7 +72,8 @@ impl Call<'_, '_> {
         server_stats.last_save = self.last_save_of(&server_stats);
         server_stats.clients_max = server_stats.clients_max.min(self.context.server_state.parameters.clients_max());
         server_stats.pontoon.push(("reads_of_this_connection".into(), self.session.reads().name().into()));
-        let mut lines = Lines { text: String::new(), behind: self.context.server_state.behind.load_full() };
+        let denied = REASONS.map(|(reason, field)| (field, self.context.access.log.total(reason)));
+        let mut lines = Lines { text: String::new(), denied, behind: self.context.server_state.behind.load_full() };
         for section in SECTIONS {
             let shown = all || unasked && section.shown == Shown::Always || asked(section.name);
             if shown {
@@ -160,6 +164,7 @@ fn stats(lines: &mut Lines, server_stats: &ServerStats) {
     lines.put("pubsub_patterns", 0);
     lines.put("migrate_cached_sockets", 0);
     lines.put("total_error_replies", server_stats.errors.iter().map(|(_, count)| count).sum::<u64>());
+    lines.denied.into_iter().for_each(|(field, count)| lines.put(field, count));
 }
 
 fn replication(lines: &mut Lines, server_stats: &ServerStats) {

@@ -6,10 +6,11 @@
 //!
 //! Invariants: no IO and no clock (`Context::now`); [`answer`] writes exactly one reply, or none where `CLIENT REPLY` says so.
 //!
-//! Deliberately absent: commands with keys (the shards'), authentication, pub/sub.
+//! Deliberately absent: commands with keys (the shards'), pub/sub.
 //!
 //! [`Route::Connection`]: crate::protocol::command::Route::Connection
 
+mod acl;
 mod behind;
 mod client;
 mod client_filter;
@@ -28,6 +29,8 @@ mod golden;
 
 use arc_swap::ArcSwapOption;
 
+use super::access::audit::Incident;
+use super::access::{AccessControl, Users};
 use super::{ClientView, ConnectionInfo, ServerStats, Session};
 use crate::net::clock::Moment;
 use crate::protocol::command::{CommandId, CommandSpec};
@@ -86,6 +89,10 @@ pub struct Context<'a> {
     pub server_state: &'a ServerState,
     /// Who knows the rest of the process.
     pub process_info: &'a dyn ProcessInfo,
+    /// The users, as this worker knows them.
+    pub users: &'a Users,
+    /// What all workers share about them.
+    pub access: &'a AccessControl,
     /// The client's end of the connection.
     pub connection_info: &'a ConnectionInfo,
     /// The monotonic clock.
@@ -127,6 +134,8 @@ pub enum ConnectionAction {
         /// What it gets.
         how: CancelHow,
     },
+    /// Take note of a login that failed.
+    LoginFailed(Incident),
     /// End a pause.
     Unpause,
     /// Set the counters behind [`ServerStats`] back to zero.
@@ -168,7 +177,7 @@ impl Call<'_, '_> {
     fn dispatch(&mut self) -> ConnectionAction {
         match self.spec.id {
             CommandId::Acl => self.acl(),
-            CommandId::Auth => self.auth(),
+            CommandId::Auth => return self.auth(),
             CommandId::Client => return self.client(),
             CommandId::Cluster => self.cluster(),
             CommandId::Command => self.command(),
@@ -176,7 +185,7 @@ impl Call<'_, '_> {
             CommandId::Debug => self.debug(),
             CommandId::Echo => self.echo(),
             CommandId::Function => self.function_flush(),
-            CommandId::Hello => self.hello(),
+            CommandId::Hello => return self.hello().err().unwrap_or(ConnectionAction::None),
             CommandId::Info => self.info(),
             CommandId::LastSave => self.last_save(),
             CommandId::Latency => self.latency(),

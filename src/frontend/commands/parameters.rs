@@ -193,7 +193,7 @@ impl Parameters {
     }
 
     /// The value of the parameter of this name.
-    pub(super) fn value(&self, name: &str) -> String {
+    pub(in crate::frontend) fn value(&self, name: &str) -> String {
         self.values(|known| known == name).pop().map(|(_, value)| value).unwrap_or_default()
     }
 

@@ -38,22 +38,6 @@ impl Call<'_, '_> {
         self.reply.error(errors::CLUSTER_DISABLED);
     }
 
-    /// The user of whoever does not say who it is, as Redis has it where nothing else was set.
-    pub(super) fn acl(&mut self) {
-        match self.spec.own_name() {
-            "list" => {
-                self.reply.array(1);
-                self.reply.bulk(b"user default on nopass sanitize-payload ~* &* +@all");
-            }
-            "users" => {
-                self.reply.array(1);
-                self.reply.bulk(b"default");
-            }
-            "whoami" => self.reply.bulk(b"default"),
-            _ => self.subcommand_syntax(),
-        }
-    }
-
     /// There are no functions, so that none are left: test suites start like this.
     pub(super) fn function_flush(&mut self) {
         let args = self.args;

@@ -87,12 +87,16 @@ pub const PROCESS_GAUGES: &[Row] = &[
     ("config_refused",
         "Whether the file is another one than what is accepted, or followed where shards are groups of Redis servers",
         |process| u64::from(process.is_file_refused())),
+    ("open", "Whether somebody gets in without a password", |process| u64::from(!process.access.users().needs_login)),
     ("workers", "Threads that serve clients", |process| process.workers.len() as u64),
     ("ready", "Whether every shard has a leader that can be reached", |process| u64::from(process.is_ready())),
 ];
 
 /// What the process knows as a whole, and only rises.
-pub const PROCESS_COUNTERS: &[Row] = &[(LOST_LINES.0, LOST_LINES.1, |process| process.lost_lines.get())];
+pub const PROCESS_COUNTERS: &[Row] = &[
+    (LOST_LINES.0, LOST_LINES.1, |process| process.lost_lines.get()),
+    ("logins_failed", "Logins with a wrong name or password", |process| process.access.log.total("auth")),
+];
 
 #[cfg(test)]
 mod tests {

@@ -233,6 +233,9 @@ impl Clients {
         backend.level = engine.level();
         if backend.catalog.as_ref().map(|known| known.revision) != engine.catalog().map(|catalog| catalog.revision) {
             backend.catalog = engine.catalog().cloned();
+            if let Some(catalog) = engine.catalog() {
+                self.follow_users(catalog.version, || catalog.users());
+            }
         }
     }
 

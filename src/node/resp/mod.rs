@@ -15,6 +15,7 @@ use std::sync::Arc;
 pub use backend::{Clients, NodeFacts, answer_requests};
 
 use crate::cluster_view::health::HealthTimes;
+use crate::frontend::access::AccessControl;
 use crate::frontend::limits::WorkerLimits;
 use crate::frontend::metrics::WorkerStats;
 use crate::frontend::process::Process;
@@ -29,7 +30,7 @@ const PIPELINE_DEPTH_MAX: u32 = 16_384;
 const OUTPUT_BYTES_MAX: usize = 64 << 20;
 
 /// The side that faces plain RESP clients, before the first of them comes.
-fn new_clients(server_state: Arc<ServerState>, clock: &Clock) -> Clients {
+fn new_clients(server_state: Arc<ServerState>, access: AccessControl, clock: &Clock) -> Clients {
     let stats = Arc::new(WorkerStats::default());
     let constant = ServerStats {
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -37,7 +38,9 @@ fn new_clients(server_state: Arc<ServerState>, clock: &Clock) -> Clients {
         process_id: std::process::id(),
         ..ServerStats::default()
     };
-    let process = Arc::new(Process::new(vec![Arc::clone(&stats)], constant, clock.clone()));
+    let mut process = Process::new(vec![Arc::clone(&stats)], constant, clock.clone());
+    process.access = access;
+    let process = Arc::new(process);
     let limits = WorkerLimits {
         pipeline_depth_max: PIPELINE_DEPTH_MAX,
         output_bytes_max: OUTPUT_BYTES_MAX,

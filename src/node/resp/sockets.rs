@@ -12,6 +12,7 @@ use tokio::sync::Notify;
 use tokio::task::spawn_local;
 
 use super::{Clients, NodeFacts, answer_requests, new_clients};
+use crate::frontend::access::AccessControl;
 use crate::frontend::outbox::{Outbox, SLICES_MAX};
 use crate::frontend::{Action, Session};
 use crate::net::Moment;
@@ -105,8 +106,10 @@ pub async fn serve(shared: &SharedNode, stream: Rc<TcpStream>) {
 
 fn open(node: &mut Node, stream: &Rc<TcpStream>, go_on: &Rc<Notify>) -> (u32, u64) {
     let (server_state, clock) = (&node.server_state, &node.clock);
-    let clients =
-        node.connections.clients.get_or_insert_with(|| Box::new(new_clients(Arc::clone(server_state), clock)));
+    let clients = node.connections.clients.get_or_insert_with(|| {
+        let access = AccessControl::awaiting(&node.file.borrow().users, false);
+        Box::new(new_clients(Arc::clone(server_state), access, clock))
+    });
     clients.at(clock.now());
     node.sockets.opened += 1;
     let id = node.sockets.opened;

@@ -30,7 +30,8 @@ impl Port {
         let catalog = Arc::new(Catalog::found(ClusterId(1), 0, &file, &BTreeMap::new()));
         let mut engine = Engine::new(NodeName::new("n1"), EngineOptions::default(), 0);
         engine.adopt_catalog(catalog.clone());
-        let mut clients = new_clients(Arc::default(), &Clock::system());
+        let mut clients =
+            new_clients(Arc::default(), crate::frontend::access::AccessControl::default(), &Clock::system());
         let client = clients.client_opened(Session::new(1, ReadLevel::Session, Moment::default()), None, None);
         let mut connections = Connections::default();
         (connections.clients, connections.catalog) = (Some(clients.into()), Some(catalog));

@@ -10,6 +10,11 @@ macro_rules! words {
         impl $word {
             const ALL: &[(Self, &str)] = &[$((Self::$variant, $text)),+];
 
+            /// The texts of all words.
+            pub fn names() -> impl ExactSizeIterator<Item = &'static str> {
+                Self::ALL.iter().map(|(_, name)| *name)
+            }
+
             /// The word with this text, in whatever case.
             pub fn named(text: &[u8]) -> Option<Self> {
                 Self::ALL.iter().find(|(_, name)| name.as_bytes().eq_ignore_ascii_case(text)).map(|(word, _)| *word)
@@ -34,6 +39,11 @@ macro_rules! words {
             /// Whether the word is in the set.
             pub const fn has(self, word: $word) -> bool {
                 self.0 >> word as u32 & 1 == 1
+            }
+
+            /// Whether a word is in both sets.
+            pub const fn meets(self, other: Self) -> bool {
+                self.0 & other.0 != 0
             }
 
             /// The texts of the words in the set.

@@ -1,6 +1,7 @@
 //! Where the keys are among the arguments of a request.
 
-use super::flags::KeyFlags;
+use super::flags::{KeyFlag, KeyFlags};
+use super::{CommandId, CommandSpec};
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::request::Args;
 
@@ -79,6 +80,28 @@ impl KeyPlace {
     }
 }
 
+impl CommandSpec {
+    /// What a request does to a key of which the table says `flags`. For some commands that depends on options.
+    pub fn exact_flags(&self, args: Args<'_>, flags: KeyFlags) -> KeyFlags {
+        use KeyFlag::{Access, Ow, Ro, Rw, Update};
+        match self.id {
+            CommandId::Set if !(3..args.len()).any(|at| args.is(at, "get")) => KeyFlags::of(&[Ow, Update]),
+            CommandId::BitField if only_gets_bits(args) => KeyFlags::of(&[Ro, Access]),
+            CommandId::Set | CommandId::BitField => KeyFlags::of(&[Rw, Access, Update]),
+            _ => flags,
+        }
+    }
+}
+
+/// Whether a `BITFIELD` has nothing but `GET` and `OVERFLOW`.
+fn only_gets_bits(args: Args<'_>) -> bool {
+    let mut at = 2;
+    while args.is(at, "get") || args.is(at, "overflow") {
+        at += if args.is(at, "get") { 3 } else { 2 };
+    }
+    at == args.len()
+}
+
 /// One key, or none.
 fn only(target: Option<usize>) -> (usize, usize, usize) {
     (target.unwrap_or(0), target.map_or(0, |target| target + 1), 1)
@@ -86,8 +109,12 @@ fn only(target: Option<usize>) -> (usize, usize, usize) {
 
 /// The position of the key that GEORADIUS stores to.
 fn geo_target(args: Args<'_>, options: usize) -> Option<usize> {
-    let is_store = |at: &usize| args.is(*at, "store") || args.is(*at, "storedist");
-    (options..args.len().saturating_sub(1)).rev().find(is_store).map(|at| at + 1)
+    let (mut rest, mut target) = (options..args.len(), None);
+    // From the front: a key may be called `store`.
+    while rest.any(|at| args.is(at, "store") || args.is(at, "storedist")) {
+        target = rest.next().or(target);
+    }
+    target
 }
 
 /// Where the options of a read of streams begin: a group and a consumer may have the name of an option.

@@ -41,6 +41,11 @@ pub fn all() -> impl ExactSizeIterator<Item = &'static CommandSpec> {
     COMMANDS.iter()
 }
 
+/// All commands and subcommands, also those that only Redis servers know.
+pub fn all_with_foreign() -> impl Iterator<Item = &'static CommandSpec> {
+    all().chain(FOREIGN).flat_map(|spec| std::iter::once(spec).chain(spec.subcommands))
+}
+
 /// The command with this name, in whatever case.
 #[inline]
 pub fn lookup(name: &[u8]) -> Option<&'static CommandSpec> {

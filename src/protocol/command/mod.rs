@@ -13,7 +13,7 @@ pub use blocking::{blocking_timeout, timeout_position};
 pub use flags::{Category, Flag, KeyFlag};
 pub use id::CommandId;
 pub use keys::{KeyPlace, KeyPositions, KeySpec, stream_options};
-pub use lookup::{CommandError, all, lookup, lookup_full, resolve, resolve_at, resolve_with_foreign};
+pub use lookup::{CommandError, all, all_with_foreign, lookup, lookup_full, resolve, resolve_at, resolve_with_foreign};
 
 use crate::protocol::request::Args;
 use crate::topology::Level;

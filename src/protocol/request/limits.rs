@@ -13,6 +13,12 @@ pub struct Limits {
     pub line_bytes_max: u32,
 }
 
+impl Limits {
+    /// For a client that has yet to log in, as in Redis.
+    pub const BEFORE_LOGIN: Self =
+        Self { args_max: 10, bulk_bytes_max: 16 * 1024, request_bytes_max: 192 * 1024, line_bytes_max: 64 * 1024 };
+}
+
 impl Default for Limits {
     /// Somewhat more than a value may have (64 MiB), so that a value that is a little too large gets its own error and
     /// keeps its connection.

@@ -91,9 +91,26 @@ pub enum ProtocolError {
     /// All arguments together are too much.
     #[error("too big request")]
     RequestTooLarge,
+    /// More arguments than [`Limits::BEFORE_LOGIN`] allows.
+    #[error("unauthenticated multibulk length")]
+    MultibulkBeforeLogin,
+    /// A longer argument than that allows.
+    #[error("unauthenticated bulk length")]
+    BulkBeforeLogin,
 }
 
 impl ProtocolError {
+    /// What a client without a login is told of a request, which `limits` would bound after its login.
+    #[cold]
+    #[must_use]
+    pub fn before_login(self, request: &[u8], limits: &Limits) -> Self {
+        match (RequestParser::default().parse(request, limits, &mut Vec::new(), &mut Vec::new()), self) {
+            (Ok(_), Self::InvalidMultibulkLength) => Self::MultibulkBeforeLogin,
+            (Ok(_), Self::InvalidBulkLength) => Self::BulkBeforeLogin,
+            _ => self,
+        }
+    }
+
     /// Appends the error reply, if there is to be one.
     pub fn write(self, out: &mut Vec<u8>) {
         if self == Self::Http {

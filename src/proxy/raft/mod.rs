@@ -43,6 +43,7 @@ use crate::net::Moment;
 use crate::protocol::command::{CommandError, CommandSpec, Merge, Route, resolve, resolve_at};
 use crate::protocol::identity::CancelHow;
 use crate::protocol::request::Args;
+use crate::protocol::users_report::UsersReport;
 use crate::topology::{Catalog, Level, ShardName, Slot};
 use client::RaftClient;
 use link::Link;
@@ -69,6 +70,8 @@ pub struct RaftShards {
     catalog_sync: catalog_sync::CatalogSync,
     /// What nodes were told of the file.
     told_trouble: Option<String>,
+    /// What they were told of users, and when that was looked at.
+    told_users: (UsersReport, Moment),
     links: Vec<Link>,
     /// Where the proxy's own file has the nodes.
     filed: node_addresses::Filed,
@@ -107,6 +110,7 @@ impl Backend for RaftShards {
             catalog: None,
             catalog_sync: catalog_sync::CatalogSync::default(),
             told_trouble: None,
+            told_users: (UsersReport::default(), now),
             links: Vec::new(),
             filed: node_addresses::Filed::new(),
             node_stats: Vec::new(),

@@ -96,6 +96,7 @@ impl Frontend<RaftShards> {
         self.leave_older(catalog.level);
         self.count_new_shards();
         self.follow(changes);
+        self.follow_users(catalog.version, || catalog.users());
         self.recheck = true;
         self.resumable.append(&mut self.postponed);
         self.actions.push(Action::CatalogLearned(catalog.clone()));

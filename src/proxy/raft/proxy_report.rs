@@ -3,6 +3,8 @@
 //! Told after each welcome and again when it changes, over every connection, so that a node that answers an operator knows it, whichever
 //! it is. Nothing is decided by it.
 
+use std::time::Duration;
+
 use super::RaftShards;
 use super::link::Stage;
 use crate::cluster_view::routing::NodeIndex;
@@ -10,6 +12,9 @@ use crate::frontend::Frontend;
 use crate::protocol::control::ProxyReport;
 use crate::protocol::frame::{Kind, put_message};
 use crate::topology::Release;
+
+/// How often it is looked who uses the proxy.
+const RECOUNT: Duration = Duration::from_millis(500);
 
 impl Frontend<RaftShards> {
     /// Says who this is to a node that has just said who it is.
@@ -20,6 +25,7 @@ impl Frontend<RaftShards> {
             run_id: server_stats.run_id.clone(),
             from: None,
             port: server_stats.port,
+            users: self.backend.told_users.0.clone(),
             file_trouble: self.backend.told_trouble.clone(),
             release: Release::own(),
         };
@@ -30,6 +36,16 @@ impl Frontend<RaftShards> {
         self.mark_node(node);
     }
 
+    /// Looks who uses the proxy, if that is due; returns whether it has changed.
+    fn recount_users(&mut self) -> bool {
+        if self.backend.level().is_first() || self.now.since(self.backend.told_users.1) < RECOUNT {
+            return false;
+        }
+        let (before, _) =
+            std::mem::replace(&mut self.backend.told_users, (self.process.access.report(self.now), self.now));
+        before != self.backend.told_users.0
+    }
+
     /// Tells all nodes what has changed since.
     pub(super) fn tell_trouble(&mut self) {
         let mut trouble = self.process.file_trouble();
@@ -37,7 +53,7 @@ impl Frontend<RaftShards> {
             let most = reason.len().min(ProxyReport::REASON_BYTES_MAX);
             reason.truncate((0..=most).rev().find(|at| reason.is_char_boundary(*at)).unwrap_or(0));
         }
-        if trouble == self.backend.told_trouble {
+        if !self.recount_users() && trouble == self.backend.told_trouble {
             return;
         }
         self.backend.told_trouble = trouble;

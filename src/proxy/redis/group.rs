@@ -149,6 +149,7 @@ impl Frontend<RedisShards> {
         self.review_watches();
         self.tell_facts();
         self.end_moved_subscriptions();
+        self.follow_users(config.version, || Some(config.users.clone()));
         self.reroute_parked();
         self.recheck = true;
         self.resumable.append(&mut self.postponed);

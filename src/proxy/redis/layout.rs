@@ -3,16 +3,18 @@
 //! Servers from 7.0 on describe keys exactly, older ones by a range; a command whose keys only its own code can find is marked
 //! as such. Invariant: [`Layout::keys`] is none unless what the server said tells every key of every request.
 
-use crate::protocol::command::{Flag, KeyPlace};
+use crate::protocol::command::{Category, Flag, KeyPlace};
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::reply_scan::{array_elements, integer, is_null};
 use crate::protocol::request::Span;
 
 /// A command as a server describes it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Layout {
     /// What is said of it, as far as that counts here.
     pub flags: Vec<Flag>,
+    /// Its categories in access control, as far as they are known here.
+    pub categories: Vec<Category>,
     /// Whether it is about subscriptions, which change what a connection is.
     pub is_pubsub: bool,
     /// Where its keys are, if that can be told.
@@ -46,7 +48,10 @@ impl Layout {
         } else {
             described.into_iter().map(key_spec).collect()
         };
+        let categories =
+            fields.get(6).and_then(|field| elements(field)).unwrap_or_default().into_iter().filter_map(text);
         Some(Self {
+            categories: categories.filter_map(|word| Category::named(word.strip_prefix(b"@")?)).collect(),
             flags: words.iter().filter_map(|word| Flag::named(word)).collect(),
             is_pubsub: has(b"pubsub"),
             keys,

@@ -200,7 +200,7 @@ impl Frontend<RedisShards> {
             Ok(None) => Lesson::Absent,
             // Something that stands before a server, and does not know the question: modules' names have a dot.
             Err(()) if name.contains(&b'.') => {
-                let layout = Layout { flags: vec![Flag::Write], is_pubsub: false, keys: None, is_container: false };
+                let layout = Layout { flags: vec![Flag::Write], ..Layout::default() };
                 self.backend.learned.conclude(&name, &layout)
             }
             Err(()) => Lesson::Absent,
@@ -240,7 +240,7 @@ impl Learned {
 
     /// A row for the command. One that looks the same is used again, so rows are as many as servers' commands.
     fn row(&mut self, name: &[u8], layout: &Layout) -> &'static CommandSpec {
-        let places = layout.keys.clone().unwrap_or_default();
+        let places = layout.keys.clone().unwrap_or_else(|| vec![KeyPlace::Unknown]);
         let writes = layout.flags.contains(&Flag::Write) || !layout.flags.contains(&Flag::Read);
         let mut flags = vec![if writes { Flag::Write } else { Flag::Read }];
         flags.extend(layout.flags.contains(&Flag::Blocking).then_some(Flag::Blocking));
@@ -252,7 +252,8 @@ impl Learned {
             return row;
         }
         let text = String::from_utf8_lossy(name).into_owned();
-        let row: &'static CommandSpec = Box::leak(Box::new(CommandSpec::learned(text, &flags, &places)));
+        let row: &'static CommandSpec =
+            Box::leak(Box::new(CommandSpec::learned(text, &flags, &layout.categories, &places)));
         self.rows.insert(name.into(), row);
         row
     }

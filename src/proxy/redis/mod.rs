@@ -49,6 +49,7 @@ use crate::frontend::scatter::Cut;
 use crate::frontend::{Backend, Frontend, Settings, Taken};
 use crate::keyspace::Random;
 use crate::net::Moment;
+use crate::protocol::access::Rights;
 use crate::protocol::command::{CommandError, CommandId, CommandSpec, Flag, Merge, resolve_with_foreign};
 use crate::protocol::frame::ReadLevel;
 use crate::protocol::identity::CancelHow;
@@ -59,7 +60,7 @@ use group::{Server, Shard};
 use learned::Learned;
 use link::{AnswerTo, Link, Stage};
 use request::{RedisClient, RedisRequest};
-use subscriptions::Subscriptions;
+use subscriptions::{SubscriptionKind, Subscriptions};
 
 /// No connection.
 const NO_LINK: usize = usize::MAX;
@@ -103,6 +104,7 @@ impl Backend for RedisShards {
 
     const HEARS_OF_OWNERS: bool = false;
     const TELLS_CLIENTS_APART: bool = true;
+    const CHECKS_SCRIPTS: bool = false;
 
     fn new(settings: &Settings, _: Moment) -> Self {
         Self {
@@ -239,6 +241,10 @@ impl Backend for RedisShards {
     fn session_changed(side: &mut RedisFrontend, client: u32) {
         side.settle_own(client);
         side.mark_aside(client);
+    }
+
+    fn may_listen(side: &RedisFrontend, client: u32, rights: &Rights) -> bool {
+        side.topics_of(client).all(|topic| rights.allows_channel(&topic.name, topic.kind == SubscriptionKind::Pattern))
     }
 
     fn withdraw(side: &mut RedisFrontend, request: RequestKey) {

@@ -270,6 +270,17 @@ impl Frontend<RedisShards> {
         self.complain_here(key, |out| out.extend_from_slice(&reply));
     }
 
+    /// What a client listens to, or has asked to.
+    pub(super) fn topics_of(&self, key: u32) -> impl Iterator<Item = &Topic> {
+        let (subscriptions, listening) = (&self.backend.subscriptions, &self.clients[key as usize].backend.listening);
+        let is_own = move |waiting: &&Waiting| {
+            self.requests.find(waiting.request).is_some_and(|request| self.requests[request].client == key)
+        };
+        let asked = subscriptions.waiting.values().flatten().filter(is_own).flat_map(|waiting| &waiting.topics);
+        let heard = listening.iter().flat_map(|listening| listening.shared.iter().chain(&listening.sharded));
+        heard.chain(asked).map(|place| &subscriptions.topics[*place as usize])
+    }
+
     /// A client listens to nothing any more.
     pub(super) fn stop_listening(&mut self, key: u32) {
         let Some(listening) = self.clients[key as usize].backend.listening.take() else { return };

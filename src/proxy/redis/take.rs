@@ -62,8 +62,8 @@ impl Frontend<RedisShards> {
             }
             CommandId::Ping => return self.ping_listener(key, args),
             CommandId::Wait => WAIT_REFUSED.to_owned(),
-            // Who the client is to the proxy, it knows; which users there are is the servers' to say.
-            CommandId::Acl if spec.own_name() != "whoami" => errors::not_through_proxy("acl"),
+            // Who the client is to the proxy, it knows; without users of its own it has no more to tell.
+            CommandId::Acl if spec.own_name() != "whoami" && !self.has_users() => errors::not_through_proxy("acl"),
             CommandId::Save => SAVE_REFUSED.to_owned(),
             CommandId::Foreign => return Some(self.take_subscription(key, spec, args)),
             _ => return None,

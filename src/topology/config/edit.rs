@@ -6,7 +6,7 @@
 use toml_edit::{Array, ArrayOfTables, Decor, DocumentMut, Item, Table, Value};
 
 use super::room::FREE_MAX;
-use super::{CATALOG_NAME, ConfigError, NodeConfig, ShardConfig, ShardsConfig};
+use super::{CATALOG_NAME, ConfigError, NodeConfig, ShardConfig, ShardsConfig, ShardsFile};
 use crate::topology::{HostPort, NodeName, ShardName};
 
 /// What is to change.
@@ -77,22 +77,32 @@ pub enum EditError {
 /// # Errors
 /// [`EditError`]; the file is as good as before.
 pub fn edited(file: &ShardsConfig, edit: &Edit, version: u64, base: u64) -> Result<String, EditError> {
-    let text = file.text.strip_prefix('\u{feff}').unwrap_or(&file.text);
+    rewritten(&file.text, version, base, |document| document.make(file, edit))
+}
+
+/// The same for any change of a file's text.
+pub(super) fn rewritten(
+    whole: &str,
+    version: u64,
+    base: u64,
+    change: impl FnOnce(&mut Document) -> Result<(), EditError>,
+) -> Result<String, EditError> {
+    let text = whole.strip_prefix('\u{feff}').unwrap_or(whole);
     let parsed = text.parse::<DocumentMut>();
     let mut document = Document(parsed.map_err(|error| EditError::Invalid(reason(error.message())))?);
-    document.make(file, edit)?;
+    change(&mut document)?;
     document.set_number("version", version);
-    if file.base.is_some() || version > FREE_MAX {
+    if document.0.contains_key("base") || version > FREE_MAX {
         document.set_number("base", base);
     }
     let mut out = document.0.to_string();
     if text.contains("\r\n") {
         out = out.replace("\r\n", "\n").replace('\n', "\r\n");
     }
-    if text.len() < file.text.len() {
+    if text.len() < whole.len() {
         out.insert(0, '\u{feff}');
     }
-    ShardsConfig::parse(&out, "the edited file").map_err(EditError::Invalid)?;
+    ShardsFile::parse(&out, "the edited file").map_err(EditError::Invalid)?;
     Ok(out)
 }
 
@@ -100,7 +110,7 @@ fn reason(message: &str) -> ConfigError {
     ConfigError::unreadable("the file", message)
 }
 
-struct Document(DocumentMut);
+pub(super) struct Document(pub(super) DocumentMut);
 
 impl Document {
     fn make(&mut self, file: &ShardsConfig, edit: &Edit) -> Result<(), EditError> {
@@ -139,12 +149,12 @@ impl Document {
         set(self.0.as_table_mut(), key, i64::try_from(number).unwrap_or(i64::MAX).into());
     }
 
-    fn tables(&mut self, kind: &'static str) -> Result<&mut ArrayOfTables, EditError> {
+    pub(super) fn tables(&mut self, kind: &'static str) -> Result<&mut ArrayOfTables, EditError> {
         let tables = self.0.get_mut(kind).and_then(Item::as_array_of_tables_mut);
         tables.ok_or(EditError::Form(kind))
     }
 
-    fn table(&mut self, kind: &'static str, name: &str) -> Result<&mut Table, EditError> {
+    pub(super) fn table(&mut self, kind: &'static str, name: &str) -> Result<&mut Table, EditError> {
         let named = |table: &&mut Table| is_named(table, name);
         let table = self.tables(kind)?.iter_mut().find(named);
         table.ok_or_else(|| EditError::Missing(kind, name.to_owned()))
@@ -231,7 +241,7 @@ impl Document {
     }
 
     /// Removes a table; what stands above it and belongs to more than it goes to the table that follows.
-    fn remove(&mut self, kind: &'static str, name: &str) -> Result<(), EditError> {
+    pub(super) fn remove(&mut self, kind: &'static str, name: &str) -> Result<(), EditError> {
         let tables = self.tables(kind)?;
         let index = tables.iter().position(|table| is_named(table, name));
         let index = index.ok_or_else(|| EditError::Missing(kind, name.to_owned()))?;
@@ -282,7 +292,7 @@ fn is_named(table: &Table, name: &str) -> bool {
 }
 
 /// Sets a value and keeps the spaces and the comment around the one that was there.
-fn set(table: &mut Table, key: &str, mut value: Value) {
+pub(super) fn set(table: &mut Table, key: &str, mut value: Value) {
     match table.get_mut(key).and_then(Item::as_value_mut) {
         Some(there) => {
             *value.decor_mut() = there.decor().clone();

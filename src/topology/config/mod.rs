@@ -7,12 +7,14 @@
 mod access;
 mod balance;
 pub mod edit;
+pub mod edit_users;
 mod error;
 mod nearest;
 mod parse;
 mod redis;
 mod room;
 mod shard;
+mod user;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,8 +22,10 @@ use std::sync::Arc;
 pub use access::{AccessConfig, ClientPolicy, LinkPolicy};
 pub use balance::BalanceConfig;
 pub use error::{ConfigError, LineColumn};
+pub use nearest::nearest;
 pub use redis::{Login, RedisConfig, RedisShard, Remapped, SERVERS_MAX, Secret, Sentinels, SlotRun, listed};
 pub use shard::ShardSettings;
+pub use user::{DEFAULT_USER, UserConfig, UserList};
 
 use super::{HostPort, Level, NodeName, ShardName};
 
@@ -110,6 +114,14 @@ impl ShardsFile {
         }
     }
 
+    /// The text.
+    pub fn text(&self) -> &str {
+        match self {
+            Self::Cluster(config) => &config.text,
+            Self::Redis(config) => &config.text,
+        }
+    }
+
     /// The file of a cluster of nodes.
     ///
     /// # Errors
@@ -147,6 +159,8 @@ pub struct ShardsConfig {
     pub nodes: Vec<NodeConfig>,
     /// The shards in the order of the file; at least one, names unique, one weight not 0.
     pub shards: Vec<ShardConfig>,
+    /// Who may log in.
+    pub users: UserList,
     /// The nodes of the catalog, where the file names them.
     pub catalog_nodes: Option<Vec<NodeName>>,
     /// What is demanded of connections.
@@ -246,6 +260,9 @@ impl ShardsConfig {
         let theirs: BTreeMap<_, _> = other.shards.iter().map(|s| (&s.name, s)).collect();
         if let Some(name) = first_difference(&ours, &theirs, |a, b| a.same_meaning(b)) {
             return Some(format!("shard `{name}` differs"));
+        }
+        if let Some(name) = self.users.difference(&other.users) {
+            return Some(format!("user `{name}` differs"));
         }
         if self.access != other.access {
             return Some("[access] differs".to_owned());

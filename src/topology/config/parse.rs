@@ -19,8 +19,10 @@ use super::{
 };
 use crate::topology::{HostPort, Level, NodeName, ShardName};
 
-const ROOT_KEYS: Keys =
-    Keys { first: &["version", "base", "node", "shard", "catalog", "balance"], later: &[("access", Level(1))] };
+const ROOT_KEYS: Keys = Keys {
+    first: &["version", "base", "node", "shard", "catalog", "balance"],
+    later: &[("access", Level(1)), ("user", Level(1))],
+};
 const NODE_KEYS: Keys = Keys::of_first_release(&["name", "addr", "zone", "host", "weight"]);
 const CATALOG_KEYS: Keys = Keys::of_first_release(&["nodes"]);
 /// TOML's own integers end here.
@@ -144,6 +146,7 @@ impl Reader<'_> {
         let base = self.base(&root, version);
         let (nodes, names) = self.nodes(&root);
         let shards = self.shards(&root, &names);
+        let users = self.users(&root);
         let catalog_nodes = self.catalog_nodes(&root, &names);
         let access = self.access(&root, true);
         let balance = self.balance(&root);
@@ -153,6 +156,7 @@ impl Reader<'_> {
             base,
             nodes,
             shards,
+            users,
             catalog_nodes,
             access,
             balance,
@@ -281,7 +285,7 @@ impl Reader<'_> {
         }
     }
 
-    /// The tables of `[[node]]` or `[[shard]]`, of which there is at least one.
+    /// The tables of `[[node]]`, `[[shard]]` or `[[user]]`, of which there is at least one.
     pub(super) fn sections<'a>(
         &mut self,
         root: &Section<'a>,
@@ -289,7 +293,11 @@ impl Reader<'_> {
         known: Keys,
         count_max: usize,
     ) -> Vec<Section<'a>> {
-        let what = if key == "node" { "[[node]]" } else { "[[shard]]" };
+        let what = match key {
+            "node" => "[[node]]",
+            "user" => "[[user]]",
+            _ => "[[shard]]",
+        };
         let Some(value) = root.get(key) else {
             if !self.is_misspelled(root, key) {
                 self.broken(0, format!("at least one {what} is needed"));

@@ -15,13 +15,14 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use super::parse::{Definitions, Keys, Reader, Section, shown};
-use super::{AccessConfig, LineColumn, SHARDS_MAX};
+use super::{AccessConfig, LineColumn, SHARDS_MAX, UserList};
 use crate::topology::assignment::apportion;
 use crate::topology::{HostPort, SLOT_COUNT, ShardName};
 
 /// The most servers of a group, and the most sentinels.
 pub const SERVERS_MAX: usize = 16;
-const ROOT_KEYS: Keys = Keys::of_first_release(&["version", "base", "shard", "remap", "node", "catalog", "access"]);
+const ROOT_KEYS: Keys =
+    Keys::of_first_release(&["version", "base", "shard", "remap", "node", "catalog", "access", "user"]);
 const SHARD_KEYS: Keys = Keys::of_first_release(&[
     "name",
     "kind",
@@ -51,6 +52,8 @@ pub struct RedisConfig {
     pub access: AccessConfig,
     /// The shards in the order of the file; at least one, names unique, one weight not 0.
     pub shards: Vec<RedisShard>,
+    /// Who may log in.
+    pub users: UserList,
     /// Where the file says that its shards are of this kind.
     pub kind_place: LineColumn,
 }
@@ -178,7 +181,7 @@ impl RedisConfig {
 
     /// Whether both files mean the same; versions, comments and the permission to re-map do not count.
     pub fn same_meaning(&self, other: &Self) -> bool {
-        self.shards == other.shards && self.access == other.access
+        self.shards == other.shards && self.access == other.access && self.users == other.users
     }
 
     /// Why this file may not follow `current`, if it may not; one that means the same may. With it, what it re-maps.
@@ -268,10 +271,11 @@ impl Reader<'_> {
         let remap = root.get("remap").and_then(|value| self.boolean(value, "remap")).unwrap_or(false);
         let access = self.access(&root, false);
         let shards = self.redis_shards(&root);
-        Some(RedisConfig { text: text.into(), version: version?, base, remap, access, shards, kind_place })
+        let users = self.users(&root);
+        Some(RedisConfig { text: text.into(), version: version?, base, remap, access, shards, users, kind_place })
     }
 
-    fn boolean(&mut self, value: &Spanned<DeValue<'_>>, key: &str) -> Option<bool> {
+    pub(super) fn boolean(&mut self, value: &Spanned<DeValue<'_>>, key: &str) -> Option<bool> {
         let boolean = value.get_ref().as_bool();
         if boolean.is_none() {
             self.wrong_type(value, key, "true or false");

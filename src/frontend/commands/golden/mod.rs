@@ -71,7 +71,10 @@ impl Client {
             descriptor: 9,
             ..ConnectionInfo::default()
         };
+        let access = crate::frontend::access::AccessControl::default();
         let context = Context {
+            users: &access.users(),
+            access: &access,
             server_state: &self.server_state,
             process_info: &Process,
             connection_info: &connection_info,

@@ -1,6 +1,8 @@
 //! Commands that Redis servers know and Pontoon's shards do not: routed where shards are groups of such servers.
 //!
-//! Only where their keys are counts, and whether they write. `COMMAND` does not tell of them.
+//! What counts is where their keys are, whether they write, and what access control needs. `COMMAND` does not tell of them.
+
+use Category::{Geo, HyperLogLog, PubSub, Scripting, Stream};
 
 use super::*;
 
@@ -10,30 +12,41 @@ const fn foreign(name: &'static str, arity: i8) -> CommandSpec {
 
 /// What makes a connection one that hears messages: the holder of the connection says what becomes of it.
 const fn listen(name: &'static str, arity: i8) -> CommandSpec {
-    command(name, arity).flags(&[NoMulti])
+    command(name, arity).flags(&[NoMulti]).categories(&[PubSub])
 }
 
 const fn write(name: &'static str, arity: i8) -> CommandSpec {
     foreign(name, arity).flags(&[Write])
 }
 
+const fn fast_write(name: &'static str, arity: i8) -> CommandSpec {
+    foreign(name, arity).flags(&[Write, Fast])
+}
+
 const fn read(name: &'static str, arity: i8) -> CommandSpec {
     foreign(name, arity).flags(&[Read])
 }
 
-/// Scripts and functions: what they touch besides the keys that they are given is theirs to know.
-const fn script(name: &'static str, access: Flag) -> CommandSpec {
-    foreign(name, -3).flags(&[access, MovableKeys]).keys(COUNTED)
+/// For leaders, as writes are, though it is none to access control.
+const fn at_leader(name: &'static str, arity: i8, category: Category) -> CommandSpec {
+    write(name, arity).only(&[category, Slow])
 }
 
-const ANY: &[KeySpec] = &[key(1, &[Rw])];
-const ALL: &[KeySpec] = &[key(1, &[Rw]).through(-1, 1)];
-const TWO: &[KeySpec] = &[key(1, &[Rw]).through(1, 1)];
-const SECOND: &[KeySpec] = &[key(2, &[Rw])];
-const COUNTED: &[KeySpec] = &[counted_keys(2, &[Rw])];
-const GEORADIUS: &[KeySpec] = &[key(1, &[Ro]), key(1, &[Ow]).at(KeyPlace::GeoStore { options: 6 })];
-const BY_MEMBER: &[KeySpec] = &[key(1, &[Ro]), key(1, &[Ow]).at(KeyPlace::GeoStore { options: 5 })];
-const STREAMS: &[KeySpec] = &[key(1, &[Ro]).at(KeyPlace::Streams)];
+/// Scripts and functions: what they touch besides the keys that they are given is theirs to know.
+const fn script(name: &'static str, access: Flag) -> CommandSpec {
+    let keys = if matches!(access, Read) { COUNTED_READ } else { COUNTED };
+    foreign(name, -3).flags(&[access, MovableKeys]).keys(keys).only(&[Scripting, Slow])
+}
+
+const READS: &[KeySpec] = &[key(1, &[Ro, Access])];
+const UPDATES: &[KeySpec] = &[key(1, &[Rw, Update])];
+const SECOND_READ: &[KeySpec] = &[key(2, &[Ro, Access])];
+const SECOND: &[KeySpec] = &[key(2, &[Rw, Update])];
+const COUNTED: &[KeySpec] = &[counted_keys(2, &[Rw, Access, Update])];
+const COUNTED_READ: &[KeySpec] = &[counted_keys(2, &[Ro, Access])];
+const GEORADIUS: &[KeySpec] = &[READS[0], key(1, &[Ow, Update]).at(KeyPlace::GeoStore { options: 6 })];
+const BY_MEMBER: &[KeySpec] = &[READS[0], key(1, &[Ow, Update]).at(KeyPlace::GeoStore { options: 5 })];
+const STREAMS: &[KeySpec] = &[READS[0].at(KeyPlace::Streams)];
 
 /// By name.
 #[rustfmt::skip]
@@ -43,44 +56,71 @@ pub(in crate::protocol::command) static FOREIGN: &[CommandSpec] = &[
     // What servers have besides the one that Pontoon's nodes know. All leaders have the same functions, so any may tell of them; these are for
     // leaders as writes are, since replicas hear of functions later.
     command("function", -2).subcommands(&[
-        write("function|delete", 3).every_shard(Merge::AllOk), write("function|dump", 2), write("function|list", -2),
-        write("function|load", -3).every_shard(Merge::AnyOne), write("function|restore", -3).every_shard(Merge::AllOk),
-        write("function|stats", 2),
+        write("function|delete", 3).every_shard(Merge::AllOk).categories(&[Scripting]),
+        at_leader("function|dump", 2, Scripting), at_leader("function|list", -2, Scripting),
+        write("function|load", -3).every_shard(Merge::AnyOne).categories(&[Scripting]),
+        write("function|restore", -3).every_shard(Merge::AllOk).categories(&[Scripting]),
+        at_leader("function|stats", 2, Scripting),
     ]),
-    write("geoadd", -5).keys(ANY), read("geodist", -4).keys(ANY), read("geohash", -2).keys(ANY),
-    read("geopos", -2).keys(ANY), write("georadius", -6).keys(GEORADIUS), read("georadius_ro", -6).keys(ANY),
-    write("georadiusbymember", -5).keys(BY_MEMBER), read("georadiusbymember_ro", -5).keys(ANY),
-    read("geosearch", -7).keys(ANY), write("geosearchstore", -8).keys(TWO),
-    write("pfadd", -2).keys(ANY), read("pfcount", -2).keys(ALL), write("pfmerge", -2).keys(ALL),
-    listen("psubscribe", -2), write("publish", 3),
+    write("geoadd", -5).on(Geo, UPDATES), read("geodist", -4).on(Geo, READS), read("geohash", -2).on(Geo, READS),
+    read("geopos", -2).on(Geo, READS), write("georadius", -6).on(Geo, GEORADIUS), read("georadius_ro", -6).on(Geo, READS),
+    write("georadiusbymember", -5).on(Geo, BY_MEMBER), read("georadiusbymember_ro", -5).on(Geo, READS),
+    read("geosearch", -7).on(Geo, READS), write("geosearchstore", -8).on(Geo, &[key(1, &[Ow, Update]), key(2, &[Ro, Access])]),
+    fast_write("pfadd", -2).on(HyperLogLog, UPDATES), read("pfcount", -2).on(HyperLogLog, &[key(1, &[Ro, Access]).through(-1, 1)]),
+    write("pfmerge", -2).on(HyperLogLog, &[key(1, &[Rw, Access, Insert]), key(2, &[Ro, Access]).through(-1, 1)]),
+    listen("psubscribe", -2), write("publish", 3).only(&[PubSub, Category::Fast]),
     // For leaders, as writes are: replicas do not know who listens there.
     command("pubsub", -2).subcommands(&[
-        write("pubsub|channels", -2), write("pubsub|numpat", 2), write("pubsub|numsub", -2),
-        write("pubsub|shardchannels", -2).every_shard(Merge::Concatenate),
-        write("pubsub|shardnumsub", -2).keys(&[key(2, &[Ro]).through(-1, 1)]),
+        at_leader("pubsub|channels", -2, PubSub), at_leader("pubsub|numpat", 2, PubSub), at_leader("pubsub|numsub", -2, PubSub),
+        at_leader("pubsub|shardchannels", -2, PubSub).every_shard(Merge::Concatenate),
+        at_leader("pubsub|shardnumsub", -2, PubSub).keys(&[key(2, &[Ro]).through(-1, 1)]),
     ]),
     listen("punsubscribe", -1),
     command("script", -2).subcommands(&[
         // For leaders, as writes are: replicas answer for themselves.
-        command("script|exists", -3).flags(&[Write]).every_shard(Merge::Least),
-        command("script|flush", -2).flags(&[Write]).every_shard(Merge::AllOk),
-        command("script|load", 3).flags(&[Write]).every_shard(Merge::AnyOne),
+        at_leader("script|exists", -3, Scripting).every_shard(Merge::Least),
+        at_leader("script|flush", -2, Scripting).every_shard(Merge::AllOk),
+        at_leader("script|load", 3, Scripting).every_shard(Merge::AnyOne),
     ]),
-    write("spublish", 3).keys(ANY), listen("ssubscribe", -2), listen("subscribe", -2), listen("sunsubscribe", -1),
-    listen("unsubscribe", -1),
-    write("xack", -4).keys(ANY), write("xadd", -5).keys(ANY), write("xautoclaim", -6).keys(ANY),
-    write("xclaim", -6).keys(ANY), write("xdel", -3).keys(ANY), write("xgroup", -3).keys(SECOND),
-    read("xinfo", -3).keys(SECOND), read("xlen", 2).keys(ANY), read("xpending", -3).keys(ANY),
-    read("xrange", -4).keys(ANY), foreign("xread", -4).flags(&[Read, Blocking]).keys(STREAMS),
-    foreign("xreadgroup", -7).flags(&[Write, Blocking]).keys(STREAMS),
-    read("xrevrange", -4).keys(ANY), write("xsetid", -3).keys(ANY), write("xtrim", -4).keys(ANY),
+    write("spublish", 3).keys(UPDATES).only(&[PubSub, Category::Fast]),
+    listen("ssubscribe", -2), listen("subscribe", -2), listen("sunsubscribe", -1), listen("unsubscribe", -1),
+    fast_write("xack", -4).on(Stream, UPDATES), fast_write("xadd", -5).on(Stream, UPDATES),
+    fast_write("xautoclaim", -6).on(Stream, UPDATES), fast_write("xclaim", -6).on(Stream, UPDATES),
+    fast_write("xdel", -3).on(Stream, UPDATES),
+    command("xgroup", -2).subcommands(&[
+        write("xgroup|create", -5).on(Stream, SECOND), write("xgroup|createconsumer", 5).on(Stream, SECOND),
+        write("xgroup|delconsumer", 5).on(Stream, SECOND), write("xgroup|destroy", 4).on(Stream, SECOND),
+        at_leader("xgroup|help", 2, Stream), write("xgroup|setid", -5).on(Stream, SECOND),
+    ]),
+    command("xinfo", -2).subcommands(&[
+        read("xinfo|consumers", 4).on(Stream, SECOND_READ), read("xinfo|groups", 3).on(Stream, SECOND_READ),
+        at_leader("xinfo|help", 2, Stream), read("xinfo|stream", -3).on(Stream, SECOND_READ),
+    ]),
+    foreign("xlen", 2).flags(&[Read, Fast]).on(Stream, &[key(1, &[Ro])]),
+    read("xpending", -3).on(Stream, READS), read("xrange", -4).on(Stream, READS),
+    foreign("xread", -4).flags(&[Read, Blocking]).on(Stream, STREAMS).categories(&[Category::Blocking]),
+    foreign("xreadgroup", -7).flags(&[Write, Blocking]).on(Stream, STREAMS).categories(&[Category::Blocking]),
+    read("xrevrange", -4).on(Stream, READS), fast_write("xsetid", -3).on(Stream, UPDATES), write("xtrim", -4).on(Stream, UPDATES),
 ];
 
 impl CommandSpec {
-    /// A command that a server described, whose requests it judges by itself.
-    pub fn learned(name: std::string::String, flags: &[Flag], places: &[KeyPlace]) -> Self {
-        let keys: Vec<KeySpec> = places.iter().map(|place| key(1, &[Rw]).at(*place)).collect();
-        foreign(std::string::String::leak(name), -1).flags(flags).keys(Vec::leak(keys))
+    /// It is about keys of this type.
+    const fn on(self, category: Category, keys: &'static [KeySpec]) -> Self {
+        self.categories(&[category]).keys(keys)
+    }
+
+    /// These categories, and none that follow from its flags.
+    const fn only(mut self, categories: &[Category]) -> Self {
+        self.categories = Categories::of(categories);
+        self
+    }
+
+    /// A command that a server described, whose requests it judges by itself. One that writes is taken to read its keys, too.
+    pub fn learned(name: std::string::String, flags: &[Flag], categories: &[Category], places: &[KeyPlace]) -> Self {
+        let done: &[KeyFlag] = if flags.contains(&Write) { &[Rw, Access, Update] } else { &[Ro, Access] };
+        let keys: Vec<KeySpec> = places.iter().map(|place| key(1, done).at(*place)).collect();
+        let spec = foreign(std::string::String::leak(name), -1).flags(flags).keys(Vec::leak(keys));
+        if categories.is_empty() { spec } else { spec.only(categories) }
     }
 }
 
@@ -116,6 +156,7 @@ mod tests {
             ("GEORADIUS k 1 2 3 km STORE t", &[1, 7][..]),
             ("georadius store 1 2 3 km COUNT 3 any Store s storedist t", &[1, 12]),
             ("GEORADIUS k 1 2 3 km ASC STORE", &[1]),
+            ("GEORADIUS k 1 2 3 km STORE store ASC", &[1, 7]),
             ("GEORADIUS_RO k 1 2 3 km", &[1]),
             ("GEORADIUSBYMEMBER k store 3 km STOREDIST t", &[1, 6]),
             ("GEORADIUSBYMEMBER k store 3 km", &[1]),

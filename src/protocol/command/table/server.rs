@@ -5,10 +5,33 @@ use super::*;
 #[rustfmt::skip]
 pub(super) const SERVER: &[CommandSpec] = &[
     command("acl", -2)
-        .docs(CommandGroup::Server, "6.0.0", "Depends on subcommand.", "Users, of whom there is one.")
+        .docs(CommandGroup::Server, "6.0.0", "Depends on subcommand.", "Looks at users and their rules.")
         .subcommands(&[
+            command("acl|cat", -2).flags(&[NoScript, Loading, Stale])
+                .docs(CommandGroup::Server, "6.0.0", "O(1)", "Returns the categories, or the commands of one."),
+            command("acl|deluser", -3).flags(&[Admin, NoScript, Loading, Stale])
+                .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
+                .docs(CommandGroup::Server, "6.0.0", "O(1)", "Is refused: users are kept in shards.toml."),
+            command("acl|dryrun", -4).flags(&[Admin, NoScript, Loading, Stale])
+                .docs(CommandGroup::Server, "7.0.0", "O(1)", "Says whether a user may make a request."),
+            command("acl|genpass", -2).flags(&[NoScript, Loading, Stale])
+                .docs(CommandGroup::Server, "6.0.0", "O(1)", "Returns a random password."),
+            command("acl|getuser", 3).flags(&[Admin, NoScript, Loading, Stale])
+                .docs(CommandGroup::Server, "6.0.0", "O(N)", "Returns the rules of a user."),
+            command("acl|help", 2).flags(&[Loading, Stale])
+                .docs(CommandGroup::Server, "6.0.0", "O(1)", "Lists the subcommands."),
             command("acl|list", 2).flags(&[Admin, NoScript, Loading, Stale])
                 .docs(CommandGroup::Server, "6.0.0", "O(N)", "Returns the rules of all users."),
+            command("acl|load", 2).flags(&[Admin, NoScript, Loading, Stale])
+                .docs(CommandGroup::Server, "6.0.0", "O(1)", "Is refused: users are kept in shards.toml."),
+            command("acl|log", -2).flags(&[Admin, NoScript, Loading, Stale])
+                .docs(CommandGroup::Server, "6.0.0", "O(N)", "Returns the latest failed logins and denied requests."),
+            command("acl|save", 2).flags(&[Admin, NoScript, Loading, Stale])
+                .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
+                .docs(CommandGroup::Server, "6.0.0", "O(1)", "Is refused: users are kept in shards.toml."),
+            command("acl|setuser", -3).flags(&[Admin, NoScript, Loading, Stale])
+                .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
+                .docs(CommandGroup::Server, "6.0.0", "O(1)", "Is refused: users are kept in shards.toml."),
             command("acl|users", 2).flags(&[Admin, NoScript, Loading, Stale])
                 .docs(CommandGroup::Server, "6.0.0", "O(N)", "Returns the names of all users."),
             command("acl|whoami", 2).flags(&[NoScript, Loading, Stale])

@@ -1,0 +1,126 @@
+//! What each action of `pontoon user` makes of a file's users.
+
+use anyhow::{Context, bail, ensure};
+
+use super::args::{Account, UserAction, UserSettings};
+use crate::cluster_view::config_file::read_whole;
+use crate::net::Entropy;
+use crate::topology::config::{DEFAULT_USER, UserConfig, UserList};
+use crate::topology::password::PasswordHash;
+use crate::topology::rules::UserRules;
+
+/// What client libraries can live with: pools send `PING` and `CLIENT SETNAME`, pipelines `MULTI`, and ioredis waits for `INFO`.
+const APPLICATION: &str = "on +@all -@admin -@dangerous +info";
+/// Hashes are fast and have no salt, so a password has to be beyond guessing.
+const PASSWORD_BITS: usize = 256;
+
+/// The users after an action.
+pub struct ChangedUsers {
+    /// All of them.
+    pub users: Vec<UserConfig>,
+    /// The password that was made.
+    pub password: Option<String>,
+}
+
+impl ChangedUsers {
+    pub fn of(before: &UserList, action: &UserAction) -> anyhow::Result<Self> {
+        // The first user shuts nobody out.
+        let implied = before.is_empty().then(UserConfig::open_default);
+        let (mut users, mut password): (Vec<_>, _) =
+            (implied.into_iter().chain(before.iter().cloned()).collect(), None);
+        match action {
+            UserAction::Add(settings) => {
+                let name = settings.account.name.clone();
+                ensure!(
+                    find(&mut users, &name).is_err(),
+                    "there is a user `{name}` already: `pontoon user set` changes it"
+                );
+                let mut user = UserConfig { name, rules: UserRules::parse(APPLICATION)?, ..UserConfig::default() };
+                password = add(&mut user, settings)?;
+                users.push(user);
+            }
+            UserAction::Set(settings) => password = set(find(&mut users, &settings.account.name)?, settings)?,
+            UserAction::Rotate(account) => {
+                let rules = &mut find(&mut users, &account.name)?.rules;
+                ensure!(!rules.nopass, "user `{0}` has no password: `pontoon user set {0}` makes one", account.name);
+                password = give_password(rules, account)?;
+            }
+            UserAction::DropOld { name } => {
+                let passwords = &mut find(&mut users, name)?.rules.passwords;
+                ensure!(passwords.len() > 1, "user `{name}` has no old password: `pontoon user rotate` comes first");
+                passwords.drain(..passwords.len() - 1);
+            }
+            UserAction::Remove { name } => {
+                ensure!(
+                    name != DEFAULT_USER,
+                    "`default` cannot be removed: `pontoon user set default off` shuts it out"
+                );
+                find(&mut users, name)?;
+                users.retain(|user| user.name != *name);
+            }
+            UserAction::List => {}
+        }
+        Ok(Self { users, password })
+    }
+}
+
+fn find<'a>(users: &'a mut [UserConfig], name: &str) -> anyhow::Result<&'a mut UserConfig> {
+    users.iter_mut().find(|user| user.name == name).with_context(|| format!("there is no user `{name}` in the file"))
+}
+
+/// Without a word about keys a user has all, and without one about channels those that are called like the keys that it may read and write.
+fn add(user: &mut UserConfig, settings: &UserSettings) -> anyhow::Result<Option<String>> {
+    apply(user, settings)?;
+    let words = settings.rules.join(" ").to_ascii_lowercase();
+    let says = |word| words.split_ascii_whitespace().any(|said| said == word || said == "reset");
+    let (rules, account) = (&mut user.rules, &settings.account);
+    rules.root.all_keys |= rules.root.keys.is_empty() && rules.selectors.is_empty() && !says("resetkeys");
+    let root = &mut rules.root;
+    if !root.all_channels && root.channels.is_empty() && !says("resetchannels") {
+        root.all_channels = root.all_keys;
+        root.channels =
+            root.keys.iter().filter(|keys| keys.read && keys.write).map(|keys| keys.pattern.clone()).collect();
+    }
+    let has_own = rules.nopass || !rules.passwords.is_empty();
+    if has_own && account.password_file.is_none() { Ok(None) } else { give_password(rules, account) }
+}
+
+fn set(user: &mut UserConfig, settings: &UserSettings) -> anyhow::Result<Option<String>> {
+    let UserSettings { account, rules, connections, requests_per_second, unchecked_scripts } = settings;
+    apply(user, settings)?;
+    let is_bare = rules.is_empty() && connections.or(*requests_per_second).is_none() && unchecked_scripts.is_none();
+    match (&account.password_file, is_bare) {
+        (Some(_), _) => user.rules.passwords.clear(),
+        (None, false) => return Ok(None),
+        (None, true) if user.rules.passwords.is_empty() => {}
+        (None, true) => {
+            bail!("user `{}` has a password: give rules or limits, or use `pontoon user rotate`", user.name)
+        }
+    }
+    give_password(&mut user.rules, account)
+}
+
+fn apply(user: &mut UserConfig, settings: &UserSettings) -> anyhow::Result<()> {
+    let limit = |given: Option<u64>, before| given.or(before).filter(|limit| *limit > 0);
+    user.rules = user.rules.clone().with(&settings.rules.join(" "))?;
+    user.connections = limit(settings.connections, user.connections);
+    user.requests_per_second = limit(settings.requests_per_second, user.requests_per_second);
+    user.unchecked_scripts = settings.unchecked_scripts.unwrap_or(user.unchecked_scripts);
+    Ok(())
+}
+
+/// Adds a password as the newest; returns it if it was made here.
+fn give_password(rules: &mut UserRules, account: &Account) -> anyhow::Result<Option<String>> {
+    let Some(path) = &account.password_file else {
+        let password = Entropy::system().hex(PASSWORD_BITS);
+        rules.add_password(PasswordHash::of(password.as_bytes()));
+        return Ok(Some(password));
+    };
+    let text = read_whole(path)?;
+    let line = text.trim_start_matches('\u{feff}').lines().next().filter(|line| !line.is_empty());
+    let hash =
+        PasswordHash::of(line.with_context(|| format!("{}: the first line is empty", path.display()))?.as_bytes());
+    rules.passwords.retain(|known| *known != hash);
+    rules.add_password(hash);
+    Ok(None)
+}

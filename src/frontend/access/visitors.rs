@@ -1,0 +1,58 @@
+//! From which addresses clients of some kind came in the last hour: whom an edit would shut out.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use super::locked;
+use crate::net::Moment;
+use crate::protocol::users_report::LastSeen;
+
+const REMEMBERED: Duration = Duration::from_secs(3600);
+/// Of more addresses, those are kept that were seen last.
+const ADDRESSES_MAX: usize = 64;
+
+/// Addresses, and when each was last seen. Shared between threads.
+#[derive(Debug, Default)]
+pub struct Visitors(Mutex<BTreeMap<IpAddr, Moment>>);
+
+impl Visitors {
+    /// Clients from these addresses are here now.
+    pub fn note(&self, addresses: impl IntoIterator<Item = IpAddr>, now: Moment) {
+        let mut seen = locked(&self.0);
+        for address in addresses {
+            seen.insert(address.to_canonical(), now);
+            if seen.len() > ADDRESSES_MAX
+                && let Some((&oldest, &at)) = seen.iter().min_by_key(|(_, at)| **at)
+            {
+                seen.remove(&oldest);
+                // The others would only take each other's places.
+                if at >= now {
+                    return;
+                }
+            }
+        }
+    }
+
+    /// Those of the last hour.
+    pub fn recent(&self, now: Moment) -> LastSeen {
+        let mut seen = locked(&self.0);
+        seen.retain(|_, at| now.since(*at) < REMEMBERED);
+        seen.iter().map(|(address, at)| (*address, now.since(*at).as_secs() / 60)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_newest_addresses_are_kept_for_an_hour() {
+        let (visitors, at) = (Visitors::default(), |seconds| Moment::at(Duration::from_secs(seconds)));
+        let address = |last| IpAddr::from([10, 0, 0, last]);
+        (0..200).for_each(|last| visitors.note([address(last)], at(last.into())));
+        assert_eq!(visitors.recent(at(200)).len(), ADDRESSES_MAX);
+        assert_eq!(visitors.recent(at(3798)), LastSeen::from([(address(199), 59)]));
+    }
+}

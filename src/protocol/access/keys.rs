@@ -1,0 +1,156 @@
+//! Whether a request keeps to the keys that a selector allows.
+//!
+//! Redis looks only at keys that a request names, so a user of `~shop:*` may list and flush the keys of all others. Here a request that
+//! reaches keys without naming them needs the right to all that it could reach. So no reply has to be filtered.
+
+use super::Denial;
+use crate::protocol::command::flags::KeyFlags;
+use crate::protocol::command::{Category, CommandId, CommandSpec, KeyFlag, KeyPlace, KeySpec};
+use crate::protocol::glob;
+use crate::protocol::numbers::parse_i64;
+use crate::protocol::request::Args;
+use crate::topology::rules::KeyRule;
+
+const READ: KeyFlags = KeyFlags::of(&[KeyFlag::Access]);
+const WRITE: KeyFlags = KeyFlags::of(&[KeyFlag::Insert, KeyFlag::Update, KeyFlag::Delete]);
+/// Options that say which keys a request reaches, or what it does to them.
+const OPTIONS: [&str; 9] = ["by", "get", "incrby", "limit", "match", "set", "store", "storedist", "streams"];
+
+/// The keys of a selector that does not have all.
+#[derive(Debug)]
+pub(super) struct KeyRights(Vec<Pattern>);
+
+#[derive(Debug)]
+struct Pattern {
+    glob: Box<[u8]>,
+    /// What stands before the star, of a pattern like `shop:*`.
+    prefix: Option<Box<[u8]>>,
+    /// What may not be done to such keys.
+    forbidden: KeyFlags,
+}
+
+impl KeyRights {
+    pub(super) fn new(rules: &[KeyRule]) -> Self {
+        let pattern = |rule: &KeyRule| {
+            let glob = rule.pattern.as_bytes();
+            let forbidden = match (rule.read, rule.write) {
+                (true, true) => KeyFlags::of(&[]),
+                (true, false) => WRITE,
+                (false, _) => READ,
+            };
+            let prefix = glob.strip_suffix(b"*").filter(|prefix| *prefix == literal_start(glob));
+            Pattern { glob: glob.into(), prefix: prefix.map(Box::from), forbidden }
+        };
+        Self(rules.iter().map(pattern).collect())
+    }
+
+    #[inline]
+    pub(super) fn check(&self, spec: &CommandSpec, args: Args<'_>) -> Result<(), Denial> {
+        // Most requests have one key, to which all may be done that their command ever does.
+        if let [KeySpec { place: KeyPlace::Run { first: 1, last: 0, .. }, flags, .. }] = spec.keys
+            && args.len() > 1
+            && self.allows(args.get(1), *flags)
+        {
+            return Ok(());
+        }
+        self.check_closely(spec, args)
+    }
+
+    #[inline(never)]
+    fn check_closely(&self, spec: &CommandSpec, args: Args<'_>) -> Result<(), Denial> {
+        let mut positions = spec.key_positions(args);
+        while let Some((at, flags)) = positions.next_with_flags() {
+            if !self.allows(args.get(at), spec.exact_flags(args, flags)) {
+                return if miscounts_keys(spec, args) { Ok(()) } else { Err(Denial::Key(at)) };
+            }
+        }
+        let all = |flags| if self.allows_all(flags) { Ok(()) } else { Err(Denial::AllKeys) };
+        match spec.id {
+            _ if hides_option(spec, args) => all(READ).and(all(WRITE)),
+            CommandId::Keys => self.check_listing(args.get(1)),
+            CommandId::Scan => {
+                let option = (2..args.len() - 1).step_by(2).rfind(|at| args.is(*at, "match"));
+                self.check_listing(option.map_or(b"*", |at| args.get(at + 1)))
+            }
+            CommandId::RandomKey => all(READ),
+            _ if spec.keys.is_empty() && spec.is_write() && spec.categories.has(Category::Keyspace) => all(WRITE),
+            _ => match spec.keys.iter().find(|keys| keys.place == KeyPlace::Unknown) {
+                Some(keys) if matches!(spec.name, "sort" | "sort_ro") => all(keys.flags).or_else(|_| check_sort(args)),
+                Some(keys) => all(keys.flags),
+                None => Ok(()),
+            },
+        }
+    }
+
+    /// The patterns that let a command do this.
+    #[inline]
+    fn letting(&self, flags: KeyFlags) -> impl Iterator<Item = &Pattern> {
+        self.0.iter().filter(move |pattern| !pattern.forbidden.meets(flags))
+    }
+
+    #[inline]
+    fn allows(&self, key: &[u8], flags: KeyFlags) -> bool {
+        self.letting(flags).any(|pattern| match &pattern.prefix {
+            Some(prefix) => key.starts_with(prefix),
+            None => glob::matches(&pattern.glob, key),
+        })
+    }
+
+    fn allows_all(&self, flags: KeyFlags) -> bool {
+        self.letting(flags).any(|pattern| *pattern.glob == *b"*")
+    }
+
+    /// Whether all keys may be read that a client's pattern can match.
+    fn check_listing(&self, wanted: &[u8]) -> Result<(), Denial> {
+        let covers = |pattern: &Pattern| {
+            *pattern.glob == *wanted || pattern.prefix.as_ref().is_some_and(|prefix| wanted.starts_with(prefix))
+        };
+        let is_one_key = literal_start(wanted) == wanted && self.allows(wanted, READ);
+        if is_one_key || self.letting(READ).any(covers) { Ok(()) } else { Err(Denial::Listing) }
+    }
+}
+
+/// What stands before the first byte that means something in a glob.
+fn literal_start(glob: &[u8]) -> &[u8] {
+    glob.split(|byte| b"*?[\\".contains(byte)).next().unwrap_or_default()
+}
+
+/// Whether the number of keys is not one that the request can have. Its command refuses it then, and that is the error to tell.
+fn miscounts_keys(spec: &CommandSpec, args: Args<'_>) -> bool {
+    // What servers make of such a request is not known here.
+    spec.id != CommandId::Foreign
+        && spec.keys.iter().any(|keys| {
+            let KeyPlace::Counted { number, .. } = keys.place else { return false };
+            let mut rest = args.from(number.into());
+            rest.next().and_then(parse_i64).is_none_or(|count| count < 1 || count > rest.len() as i64)
+        })
+}
+
+/// Whether an option has a zero byte behind it. Redis stops reading there, and would follow an option that was not seen here.
+fn hides_option(spec: &CommandSpec, args: Args<'_>) -> bool {
+    let is_by_option = |keys: &KeySpec| {
+        keys.flags.has(KeyFlag::VariableFlags) || !matches!(keys.place, KeyPlace::Run { .. } | KeyPlace::Counted { .. })
+    };
+    let is_hidden = |word: &[u8]| {
+        OPTIONS.iter().any(|option| {
+            word.get(option.len()) == Some(&0) && word[..option.len()].eq_ignore_ascii_case(option.as_bytes())
+        })
+    };
+    let options = if spec.id == CommandId::Set { 3 } else { 1 };
+    (spec.id == CommandId::Scan || spec.keys.iter().any(is_by_option)) && args.from(options).any(is_hidden)
+}
+
+/// Whether `SORT` keeps to the keys that it names.
+fn check_sort(args: Args<'_>) -> Result<(), Denial> {
+    let mut at = 2;
+    while at + 1 < args.len() {
+        at += match () {
+            () if args.is(at, "get") => return Err(Denial::SortOption("GET")),
+            () if args.is(at, "by") && args.get(at + 1).contains(&b'*') => return Err(Denial::SortOption("BY")),
+            () if args.is(at, "by") || args.is(at, "store") => 2,
+            () if args.is(at, "limit") => 3,
+            () => 1,
+        };
+    }
+    Ok(())
+}

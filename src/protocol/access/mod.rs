@@ -1,0 +1,230 @@
+//! What a user's rules allow: the same judgement for a client's request, for `ACL DRYRUN`, and for what a script calls.
+//!
+//! All that is known of a command comes from its row in the command table: its categories, where its keys are, and what it does to them.
+//! The verdicts are Redis 7.2's, but for commands that reach keys without naming them (`keys`).
+//!
+//! Invariant: a verdict follows from the rules and the request alone, so replicas agree on it.
+
+mod keys;
+mod names;
+#[cfg(test)]
+mod tests;
+
+pub use names::check_names;
+
+use self::keys::KeyRights;
+use super::command::{self, Category, CommandId, CommandSpec, Flag};
+use super::glob;
+use super::request::Args;
+use crate::topology::rules::{Selector, UserRules, is_or_is_under};
+
+/// What one user may do.
+#[derive(Debug)]
+pub struct Rights {
+    user: String,
+    grants: Vec<Grant>,
+}
+
+/// Why a request is not allowed. Where selectors differ, the greatest is told.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Denial {
+    /// Its command.
+    Command,
+    /// The key at this position.
+    Key(usize),
+    /// The channel at this position.
+    Channel(usize),
+    /// It reaches all keys.
+    AllKeys,
+    /// It lists keys by a pattern that may match those of others.
+    Listing,
+    /// `SORT` reads other keys by this option.
+    SortOption(&'static str),
+}
+
+/// One selector, ready to judge by.
+#[derive(Debug)]
+struct Grant {
+    /// By number, the commands that are allowed whatever follows their name. Others are looked up in `commands`.
+    surely: [bool; CommandId::COUNT],
+    all_commands: bool,
+    commands: Vec<(Subject, bool)>,
+    /// None: all.
+    keys: Option<KeyRights>,
+    /// None: all.
+    channels: Option<Vec<String>>,
+}
+
+/// What a rule about commands is about.
+#[derive(Debug)]
+enum Subject {
+    Category(Category),
+    Name(String),
+}
+
+impl Rights {
+    /// The rights of a user; none if the rules name a category that this release does not know.
+    pub fn new(user: &str, rules: &UserRules) -> Option<Self> {
+        Some(Self { user: user.to_owned(), grants: rules.all_selectors().map(Grant::new).collect::<Option<_>>()? })
+    }
+
+    /// The same rights, faster to judge by. That pays off after some hundred requests.
+    #[must_use]
+    pub fn indexed(mut self) -> Self {
+        self.grants.iter_mut().for_each(Grant::index);
+        self
+    }
+
+    /// A user's name and rights as they go along with a script. They hold no password.
+    pub fn encode(user: &str, rules: &UserRules) -> Vec<u8> {
+        format!("{user} {}", rules.permissions()).into_bytes()
+    }
+
+    /// Reads what [`encode`](Self::encode) wrote. What cannot be read allows nothing.
+    pub fn decode(bytes: &[u8]) -> Self {
+        let (user, rules) = std::str::from_utf8(bytes).ok().and_then(|text| text.split_once(' ')).unwrap_or_default();
+        let rights = UserRules::parse(rules).ok().and_then(|rules| Self::new(user, &rules));
+        rights.unwrap_or_else(|| Self { user: user.to_owned(), grants: Vec::new() })
+    }
+
+    /// Whether every request is allowed, so that none needs a look.
+    pub fn is_unrestricted(&self) -> bool {
+        self.grants.iter().any(|grant| {
+            let all_commands = grant.all_commands && grant.commands.iter().all(|(_, allows)| *allows);
+            all_commands && grant.keys.is_none() && grant.channels.is_none()
+        })
+    }
+
+    /// Judges a request of this command.
+    ///
+    /// # Errors
+    /// It is not allowed.
+    #[inline]
+    pub fn check(&self, spec: &CommandSpec, args: Args<'_>) -> Result<(), Denial> {
+        let mut greatest = Denial::Command;
+        for grant in &self.grants {
+            match grant.check(spec, args) {
+                Ok(()) => return Ok(()),
+                Err(denial) => greatest = greatest.max(denial),
+            }
+        }
+        Err(greatest)
+    }
+
+    /// Whether the user may go on listening to a channel, or to a pattern.
+    pub fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
+        self.grants.iter().any(|grant| grant.allows_channel(name, is_pattern))
+    }
+
+    /// A denial in words, without a key or a channel.
+    pub fn reason(&self, denial: Denial, spec: &CommandSpec) -> String {
+        let (user, name) = (&self.user, spec.name);
+        match denial {
+            Denial::Command => format!("User {user} has no permissions to run the '{name}' command"),
+            Denial::Key(_) => "No permissions to access a key".to_owned(),
+            Denial::Channel(_) => "No permissions to access a channel".to_owned(),
+            Denial::AllKeys => format!("No permissions to access all keys, which '{name}' needs"),
+            Denial::Listing => {
+                format!(
+                    "No permissions to access all keys: give '{name}' a pattern that begins with a prefix that user {user} may read"
+                )
+            }
+            Denial::SortOption(option) => {
+                format!("{option} option of SORT denied due to insufficient ACL permissions.")
+            }
+        }
+    }
+
+    /// The error that a client gets.
+    pub fn error(&self, denial: Denial, spec: &CommandSpec) -> String {
+        let code = if denial.is_of_command() { "ERR" } else { "NOPERM" };
+        format!("{code} {}", self.reason(denial, spec))
+    }
+}
+
+impl Denial {
+    /// Whether in Redis it is an error of the command itself, which neither `ACL DRYRUN` nor `ACL LOG` tells.
+    pub const fn is_of_command(self) -> bool {
+        matches!(self, Self::SortOption(_))
+    }
+
+    /// `reason` and `object` in `ACL LOG`.
+    pub fn object<'a>(self, spec: &CommandSpec, args: Args<'a>) -> (&'static str, &'a [u8]) {
+        match self {
+            Self::Command => ("command", spec.name.as_bytes()),
+            Self::Key(at) => ("key", args.get(at)),
+            Self::Channel(at) => ("channel", args.get(at)),
+            Self::AllKeys | Self::Listing | Self::SortOption(_) => ("key", b"*"),
+        }
+    }
+}
+
+impl Grant {
+    fn new(selector: &Selector) -> Option<Self> {
+        let commands = selector.commands.iter().map(|rule| match rule.name.strip_prefix('@') {
+            Some(category) => Some((Subject::Category(Category::named(category.as_bytes())?), rule.allows)),
+            None => Some((Subject::Name(rule.name.clone()), rule.allows)),
+        });
+        Some(Self {
+            surely: [false; CommandId::COUNT],
+            all_commands: selector.all_commands,
+            commands: commands.collect::<Option<_>>()?,
+            keys: (!selector.all_keys).then(|| KeyRights::new(&selector.keys)),
+            channels: (!selector.all_channels).then(|| selector.channels.clone()),
+        })
+    }
+
+    fn index(&mut self) {
+        for spec in command::all().filter(|spec| spec.subcommands.is_empty()) {
+            let has_exception = self
+                .commands
+                .iter()
+                .any(|rule| matches!(rule, (Subject::Name(name), false) if is_or_is_under(name, spec.name)));
+            self.surely[spec.id.number()] = !has_exception && self.allows_command(spec, None);
+        }
+    }
+
+    #[inline]
+    fn check(&self, spec: &CommandSpec, args: Args<'_>) -> Result<(), Denial> {
+        if !self.surely[spec.id.number()] && !self.allows_command(spec, args.from(1).next()) {
+            return Err(Denial::Command);
+        }
+        // Sharded channels are keys to the table, so that they are routed.
+        if spec.categories.has(Category::PubSub) {
+            return self.check_channels(spec, args);
+        }
+        self.keys.as_ref().map_or(Ok(()), |keys| keys.check(spec, args))
+    }
+
+    /// `first`: the argument behind the name, which a rule like `+select|0` is about.
+    #[inline(never)]
+    fn allows_command(&self, spec: &CommandSpec, first: Option<&[u8]>) -> bool {
+        let is_first = |word: &str| first.is_some_and(|first| first.eq_ignore_ascii_case(word.as_bytes()));
+        let last = self.commands.iter().rfind(|(subject, _)| match subject {
+            Subject::Category(category) => spec.categories.has(*category),
+            Subject::Name(name) => {
+                is_or_is_under(spec.name, name)
+                    || name.strip_prefix(spec.name).and_then(|rest| rest.strip_prefix('|')).is_some_and(is_first)
+            }
+        });
+        last.map_or(self.all_commands, |(_, allows)| *allows) || spec.flags.has(Flag::NoAuth)
+    }
+
+    #[inline(never)]
+    fn check_channels(&self, spec: &CommandSpec, args: Args<'_>) -> Result<(), Denial> {
+        let mut positions = match spec.name {
+            "publish" | "spublish" => 1..2,
+            "subscribe" | "ssubscribe" | "psubscribe" => 1..args.len(),
+            _ => return Ok(()),
+        };
+        let denied = positions.find(|at| !self.allows_channel(args.get(*at), spec.name == "psubscribe"));
+        denied.map_or(Ok(()), |at| Err(Denial::Channel(at)))
+    }
+
+    /// A pattern to listen to has to stand in the rules letter by letter.
+    fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
+        let fits =
+            |rule: &String| if is_pattern { rule.as_bytes() == name } else { glob::matches(rule.as_bytes(), name) };
+        self.channels.as_ref().is_none_or(|rules| rules.iter().any(fits))
+    }
+}

@@ -1,0 +1,52 @@
+//! Whether the commands and categories exist that a file's rules name: `-flushal` must not pass for a ban.
+//!
+//! Whoever reads an operator's file asks this. The catalog does not, since its members may run releases with different commands.
+
+use crate::protocol::command::{Category, all_with_foreign};
+use crate::topology::config::nearest;
+use crate::topology::password::masked;
+use crate::topology::rules::CommandRule;
+use crate::topology::{ConfigError, ShardsFile};
+
+/// Commands of Redis and Valkey that no table here has. Rules that come from there may name them.
+const ELSEWHERE: &str = "asking bgrewriteaof bgsave client|capa commandlog delex delifeq digest failover function|help function|kill migrate \
+    module|help module|load module|loadex module|unload monitor move msetex pfdebug pfselftest psync pubsub|help replconf replicaof \
+    restore-asking script|debug script|help script|kill script|show slaveof sync vadd vcard vdim vemb vgetattr vinfo vismember vlinks \
+    vrandmember vrem vsetattr vsim waitaof xackdel xdelex";
+
+/// Checks the names in the rules of all users. `name` is what errors call the file.
+///
+/// # Errors
+/// The first name that stands for nothing.
+pub fn check_names(file: &ShardsFile, name: &str) -> Result<(), ConfigError> {
+    for (user, place) in file.users().with_places() {
+        let mut rules = user.rules.all_selectors().flat_map(|selector| &selector.commands);
+        if let Some(reason) = rules.find_map(complaint) {
+            return Err(ConfigError::at(name, *place, format!("user `{}`: {}", user.name, masked(&reason))));
+        }
+    }
+    Ok(())
+}
+
+fn commands() -> impl Iterator<Item = &'static str> {
+    all_with_foreign().map(|spec| spec.name).chain(ELSEWHERE.split(' '))
+}
+
+fn complaint(rule: &CommandRule) -> Option<String> {
+    let name = rule.name.as_str();
+    if let Some(category) = name.strip_prefix('@') {
+        let meant = nearest(category, Category::names()).unwrap_or_default();
+        let is_unknown = Category::named(category.as_bytes()).is_none();
+        return is_unknown.then(|| format!("there is no category `{name}`; the nearest is `@{meant}`"));
+    }
+    let is_about_argument = name.split_once('|').is_some_and(|(command, _)| {
+        let is_plain = all_with_foreign().any(|spec| spec.name == command && spec.subcommands.is_empty());
+        // The table has none of the subcommands that `CLUSTER` has in Redis.
+        is_plain && (rule.allows || command == "cluster")
+    });
+    // Commands of modules have a dot.
+    if is_about_argument || name.contains('.') || commands().any(|known| known == name) {
+        return None;
+    }
+    Some(format!("there is no command `{name}`; the nearest is `{}`", nearest(name, commands()).unwrap_or_default()))
+}

@@ -1,0 +1,77 @@
+//! What proxies and nodes tell of who uses them, for `pontoon status` and `pontoon plan`. Nothing is decided by it.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use serde::{Deserialize, Serialize};
+
+/// Addresses of clients, and how many minutes ago each was last seen.
+pub type LastSeen = BTreeMap<IpAddr, u64>;
+
+/// Who uses one process, or several.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct UsersReport {
+    /// By name; users of whom nothing was counted are left out.
+    pub usage: BTreeMap<String, UserUsage>,
+    /// Who came without a login in the last hour.
+    pub without_login: LastSeen,
+}
+
+/// What is counted of one user.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct UserUsage {
+    /// Connections now.
+    pub connections: u64,
+    /// Those of them that came by another password than the newest.
+    pub old_password: u64,
+    /// Logins that were one connection too many.
+    pub rejected: u64,
+    /// Requests that waited because of the rate.
+    pub throttled: u64,
+    /// Requests that the rules do not allow.
+    pub denied: u64,
+}
+
+impl UsersReport {
+    /// Whether there is nothing to tell.
+    pub fn is_empty(&self) -> bool {
+        self.usage.is_empty() && self.without_login.is_empty()
+    }
+
+    /// Adds what another process tells.
+    pub fn add(&mut self, other: &Self) {
+        for (name, usage) in &other.usage {
+            let sum = self.usage.entry(name.clone()).or_default();
+            sum.connections += usage.connections;
+            sum.old_password += usage.old_password;
+            sum.rejected += usage.rejected;
+            sum.throttled += usage.throttled;
+            sum.denied += usage.denied;
+        }
+        for (address, minutes) in &other.without_login {
+            let least = self.without_login.entry(*address).or_insert(*minutes);
+            *least = (*least).min(*minutes);
+        }
+    }
+}
+
+impl UserUsage {
+    /// Whether all counts are zero.
+    pub fn is_nothing(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// The counts with their names.
+    pub const fn fields(&self) -> [(&'static str, u64); 5] {
+        let Self { connections, old_password, rejected, throttled, denied } = *self;
+        [
+            ("connections", connections),
+            ("old_password", old_password),
+            ("rejected", rejected),
+            ("throttled", throttled),
+            ("denied", denied),
+        ]
+    }
+}

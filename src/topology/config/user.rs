@@ -1,0 +1,128 @@
+//! `[[user]]` of a `shards.toml`, of either kind.
+//!
+//! Invariant: a file with users has one called `default`, so that nobody is shut out or let in by silence.
+
+use super::parse::{Definitions, Keys, Reader, Section};
+use super::{LineColumn, ShardsFile};
+use crate::topology::rules::UserRules;
+
+/// Who a client is that does not log in.
+pub const DEFAULT_USER: &str = "default";
+/// The most users. They travel with every revision of the catalog.
+const USERS_MAX: usize = 256;
+/// The longest rules of one user.
+const RULES_BYTES_MAX: usize = 1024;
+const LIMIT_MAX: u64 = 1_000_000_000;
+/// They came together with `user`, which has their level.
+const USER_KEYS: Keys =
+    Keys::of_first_release(&["name", "rules", "connections", "requests_per_second", "unchecked_scripts"]);
+
+/// A `[[user]]`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct UserConfig {
+    /// What clients log in as.
+    pub name: String,
+    /// Passwords, and what is allowed.
+    pub rules: UserRules,
+    /// The most connections at each proxy.
+    pub connections: Option<u64>,
+    /// The most requests at each proxy.
+    pub requests_per_second: Option<u64>,
+    /// Whether the user may run scripts on Redis servers, where the rules do not hold for what these call.
+    pub unchecked_scripts: bool,
+}
+
+impl UserConfig {
+    /// Who everybody is where there are no users.
+    pub fn open_default() -> Self {
+        let rules = UserRules::parse("on nopass ~* &* +@all").expect("these are rules");
+        Self { name: DEFAULT_USER.to_owned(), rules, ..Self::default() }
+    }
+}
+
+/// The users of a file in its order, each with the place of its rules. Equal where they mean the same.
+#[derive(Clone, Debug, Default)]
+pub struct UserList(Vec<(UserConfig, LineColumn)>);
+
+impl UserList {
+    /// Whether the file names no users.
+    pub const fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// All of them.
+    pub fn iter(&self) -> impl Iterator<Item = &UserConfig> {
+        self.0.iter().map(|(user, _)| user)
+    }
+
+    /// All of them, and where their rules stand.
+    pub fn with_places(&self) -> &[(UserConfig, LineColumn)] {
+        &self.0
+    }
+
+    /// The user of this name.
+    pub fn get(&self, name: &str) -> Option<&UserConfig> {
+        self.iter().find(|user| user.name == name)
+    }
+
+    /// Whether clients get in without a login.
+    pub fn is_open(&self) -> bool {
+        self.get(DEFAULT_USER).is_none_or(|user| user.rules.admits(None))
+    }
+
+    /// The name of a user that is not the same in both.
+    pub fn difference<'a>(&'a self, other: &'a Self) -> Option<&'a str> {
+        self.iter().chain(other.iter()).map(|user| user.name.as_str()).find(|name| self.get(name) != other.get(name))
+    }
+}
+
+impl PartialEq for UserList {
+    fn eq(&self, other: &Self) -> bool {
+        self.difference(other).is_none()
+    }
+}
+
+impl ShardsFile {
+    /// Its users.
+    pub const fn users(&self) -> &UserList {
+        match self {
+            Self::Cluster(config) => &config.users,
+            Self::Redis(config) => &config.users,
+        }
+    }
+}
+
+impl Reader<'_> {
+    pub(super) fn users(&mut self, root: &Section<'_>) -> UserList {
+        if root.get("user").is_none() {
+            return UserList::default();
+        }
+        let mut names = Definitions::default();
+        let sections = self.sections(root, "user", USER_KEYS, USERS_MAX);
+        let users = UserList(sections.iter().filter_map(|section| self.user(section, &mut names)).collect());
+        let all_read = !users.is_empty() && users.0.len() == sections.len();
+        if all_read && users.get(DEFAULT_USER).is_none() {
+            let rule = "a file with users needs one called `default`, for clients that do not log in: `rules = \"off\"` \
+                        shuts them out, `rules = \"on nopass ~* &* +@all\"` lets them do everything";
+            self.broken(sections[0].start, rule);
+        }
+        users
+    }
+
+    fn user(&mut self, section: &Section<'_>, names: &mut Definitions) -> Option<(UserConfig, LineColumn)> {
+        self.check_keys(section);
+        let name = self.name(section, "user", names);
+        let [connections, requests_per_second] = ["connections", "requests_per_second"]
+            .map(|key| section.get(key).and_then(|value| self.integer(value, key, 1..=LIMIT_MAX)));
+        let unchecked = section.get("unchecked_scripts").and_then(|value| self.boolean(value, "unchecked_scripts"));
+        let text = self.required_word(section, "rules")?;
+        if text.text.len() > RULES_BYTES_MAX {
+            self.broken(text.start, format!("`rules` has at most {RULES_BYTES_MAX} bytes"));
+            return None;
+        }
+        let rules = UserRules::parse(text.text).map_err(|error| self.broken(text.start, error.to_string())).ok()?;
+        let (name, unchecked_scripts) = (name?.to_owned(), unchecked.unwrap_or(false));
+        let user = UserConfig { name, rules, connections, requests_per_second, unchecked_scripts };
+        Some((user, LineColumn::of(self.text, text.start)))
+    }
+}
