@@ -10,6 +10,7 @@ use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use super::keys::{KeyFlags, SecretFlag};
 use super::reshard::args::ReshardArgs;
 use super::secret::SecretArgs;
+use super::user::args::UserArgs;
 use crate::frontend::parse_bytes;
 use crate::protocol::frame::ReadLevel;
 use crate::protocol::patience;
@@ -84,6 +85,8 @@ pub enum Command {
     Reshard(ReshardArgs),
     /// Make the secret by which the cluster's processes know each other, or replace it
     Secret(SecretArgs),
+    /// Edit the users in the shards.toml: add and remove them, rotate their passwords
+    User(UserArgs),
     /// Let leaders leave a node, for maintenance
     EvictLeaders(EvictArgs),
     /// Spread leaders evenly over hosts, with the fewest transfers

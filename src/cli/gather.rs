@@ -81,7 +81,10 @@ impl Gathered {
     /// What was told of secrets, certificates and links.
     pub fn tls_survey(&self) -> TlsSurvey {
         let access = self.catalog.as_ref().map(|catalog| catalog.access).unwrap_or_default();
-        TlsSurvey::of(access, self.answers.iter().map(|answer| (&answer.target.node, answer.report.as_ref().ok())))
+        TlsSurvey::of(
+            access,
+            self.answers.iter().map(|answer| (&answer.target.node, answer.report.as_ref().map_err(String::as_str))),
+        )
     }
 
     /// The reason of the first node that did not answer.

@@ -8,6 +8,7 @@
 //!
 //! `verify` has codes of its own.
 
+mod access_plan;
 pub mod args;
 mod balance;
 mod check;
@@ -32,6 +33,7 @@ mod secret;
 mod signals;
 mod status;
 mod upgrade;
+mod user;
 mod verify;
 mod watch;
 
@@ -83,6 +85,7 @@ fn dispatch(command: Command, log: &Log) -> anyhow::Result<ExitCode> {
         Command::Plan(args) => block_on(plan::run(&args)),
         Command::Reshard(args) => block_on(reshard::run(&args)),
         Command::Secret(args) => block_on(secret::run(&args)),
+        Command::User(args) => block_on(user::run(&args, log)),
         Command::Balance(args) => block_on(balance::run(&args)),
         Command::EvictLeaders(args) => block_on(evict::run(&args)),
         Command::Upgrade(args) => block_on(upgrade::run(&args)),

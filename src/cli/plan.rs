@@ -2,9 +2,11 @@
 
 use anyhow::bail;
 
+use super::access_plan::AccessPlan;
 use super::args::PlanArgs;
 use super::gather::{Gathered, gather};
 use super::outlook::Outlook;
+use super::user::overview::{self, UsersPlan};
 use super::{print, print_json, redis};
 use crate::cluster_view::accepted::AcceptedFile;
 use crate::cluster_view::config_file;
@@ -55,7 +57,10 @@ pub async fn look_ahead(operator: &Operator, gathered: &Gathered, catalog: &Cata
         CatalogOutcome::Accepted { .. } => operator.foresee(&gathered.targets(), &file.text).await,
         _ => Ok(Vec::new()),
     };
-    Outlook::of(plan, gathered, &usage, foreseen.map_err(|error| error.to_string()))
+    let mut outlook = Outlook::of(plan, gathered, &usage, foreseen.map_err(|error| error.to_string()));
+    outlook.users = UsersPlan::of(&catalog.users().unwrap_or_default(), &file.users, overview::usage(gathered));
+    outlook.access = AccessPlan::of(catalog.access, file.access, Some(gathered.tls_survey().without_tls()));
+    outlook
 }
 
 /// The newest catalog.

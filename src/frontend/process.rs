@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use super::access::AccessControl;
+use super::access::visitors::Visitors;
 use super::command_stats::CommandTotals;
 use super::metrics::{Counter, WorkerStats};
 use super::server_stats::ServerStats;
@@ -13,6 +15,7 @@ use crate::cluster_view::reload::FileTrouble;
 use crate::net::tls::Keyring;
 use crate::net::usage::{processor_seconds, resident_bytes};
 use crate::net::{Clock, Moment};
+use crate::protocol::tls_report::TlsReport;
 
 /// One proxy, as all of its workers see it.
 #[derive(Debug)]
@@ -25,6 +28,10 @@ pub struct Process {
     pub lost_lines: LostLines,
     /// Its secrets and its certificate, and what it demands of connections.
     pub keyring: Keyring,
+    /// Who came without TLS, though there is a certificate.
+    pub without_tls: Visitors,
+    /// Who may use it.
+    pub access: AccessControl,
     clock: Clock,
     started: Moment,
     /// What the counters were when `CONFIG RESETSTAT` last set them back.
@@ -58,11 +65,14 @@ impl Process {
     pub fn new(workers: Vec<Arc<WorkerStats>>, constant: ServerStats, clock: Clock) -> Self {
         let started = clock.now();
         let (lost_lines, baseline, rate, followed, file_trouble) = Default::default();
+        let (access, keyring, without_tls) = Default::default();
         Self {
             workers,
             constant,
             lost_lines,
-            keyring: Keyring::default(),
+            keyring,
+            without_tls,
+            access,
             clock,
             started,
             baseline,
@@ -100,6 +110,17 @@ impl Process {
         }
         let followed = self.followed.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         followed.as_ref().is_some_and(|followed| followed.trouble.is_some())
+    }
+
+    /// What operators are told of its secrets, its certificate, and who does not use that.
+    pub fn tls_report(&self, now: Moment) -> TlsReport {
+        TlsReport { without_tls: self.without_tls.recent(now), ..self.keyring.load().report() }
+    }
+
+    /// Whether somebody gets in without a password, here or as a false proxy at the nodes.
+    pub fn is_open(&self) -> bool {
+        let has_nodes = self.followed.lock().unwrap_or_else(std::sync::PoisonError::into_inner).is_none();
+        !self.access.users().needs_login || has_nodes && self.keyring.load().admits_link(None)
     }
 
     /// The numbers now.
@@ -205,6 +226,8 @@ impl Process {
             ("workers".to_owned(), self.workers.len().to_string()),
             ("stalled_clients".to_owned(), self.sum(|w| &w.stalled).to_string()),
         ]);
+        lines.extend(self.access.lines(self.clock.now()));
+        lines.extend(self.tls_report(self.clock.now()).info_lines());
         lines.extend(reads.into_iter().map(|((shard, node), n)| (format!("reads_{shard}_{node}"), n.to_string())));
         lines
     }

@@ -18,6 +18,7 @@ use tokio::task::spawn_local;
 use super::answers::{Answers as _, Ticket};
 use super::registration;
 use super::server::{Node, SharedNode};
+use crate::cluster_view::config_file::check_edit;
 use crate::cluster_view::operator::Target;
 use crate::cluster_view::security::TlsSurvey;
 use crate::net::Moment;
@@ -85,7 +86,7 @@ pub fn take(node: &mut Node, ticket: Ticket, text: String, origin: String) {
     if let Some(outcome) = node.preflight.fresh(&text, node.clock.now()) {
         return answer(node, ticket, &ControlReply::Decided(outcome));
     }
-    if let Some(reason) = crowded(node, &text) {
+    if let Some(reason) = unfit(node, &text) {
         let version = node.engine.catalog().map_or(0, |catalog| catalog.version);
         return answer(node, ticket, &ControlReply::Decided(CatalogOutcome::Refused { version, reason }));
     }
@@ -95,12 +96,12 @@ pub fn take(node: &mut Node, ticket: Ticket, text: String, origin: String) {
     }
 }
 
-/// Why no edit could follow this one, if that is so. Processes of earlier releases propose it all the same.
-fn crowded(node: &Node, text: &str) -> Option<String> {
+/// Why a valid file cannot be the next edit, if that is so. Processes of earlier releases, and those that start with it, propose it all the same.
+fn unfit(node: &Node, text: &str) -> Option<String> {
     let config = ShardsConfig::parse(text, "shards.toml").ok()?;
     let accepted = node.engine.catalog().map_or(0, |catalog| catalog.version);
     let file = Some(config).filter(|config| config.version > accepted).map(ShardsFile::from)?;
-    file.check_room("shards.toml").err().map(|error| error.to_string())
+    check_edit(&file, "shards.toml").err().map(|error| error.to_string())
 }
 
 /// Takes a file of which somebody wants to know what it would wait for.
@@ -180,8 +181,9 @@ async fn access_hindrances(
     let (operator, own) = (shared.borrow().operator(), shared.borrow().name.clone());
     let answers = operator.ask_all_within(&targets, &ControlRequest::Status, PATIENCE).await;
     let reports = targets.iter().zip(&answers).map(|(target, answer)| match answer {
-        Ok(ControlReply::Status(report)) => (&target.node, Some(report)),
-        _ => (&target.node, None),
+        Ok(ControlReply::Status(report)) => (&target.node, Ok(report)),
+        Ok(_) => (&target.node, Err("it answers another question")),
+        Err(error) => (&target.node, Err(error.reason())),
     });
     let hindrance = |reason| Hindrance { shard: ShardName::new(CATALOG_NAME), node: Some(own.clone()), reason };
     TlsSurvey::of(now, reports).hindrances(wanted).into_iter().map(hindrance).collect()

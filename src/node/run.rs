@@ -200,6 +200,9 @@ async fn run(
     };
     let ended = Rc::clone(&shared.borrow().ended);
     let address = listener.local_addr().unwrap_or(SocketAddr::from(([0, 0, 0, 0], 0)));
+    if !address.ip().is_loopback() && options.keyring.load().admits_link(None) {
+        tracing::warn!(%address, "open: whoever reaches this node is believed to be a proxy, until `links = \"secret\"` is set");
+    }
     spawn_local(server::run_turns(Rc::clone(&shared)));
     let admin_address = admin.as_ref().and_then(|a| a.local_addr().ok());
     if let Some(admin) = admin {

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::users_report::LastSeen;
 use crate::topology::config::{AccessConfig, ClientPolicy, LinkPolicy};
 
 /// So many days before its end a certificate is warned of.
@@ -18,6 +19,9 @@ pub struct TlsReport {
     pub certificate: Option<CertificateReport>,
     /// Why its files are not what it uses.
     pub troubles: Vec<String>,
+    /// Of a proxy with a certificate: who came without TLS in the last hour.
+    #[serde(skip_serializing_if = "LastSeen::is_empty")]
+    pub without_tls: LastSeen,
     /// Of a node: the links that proxies and nodes have opened to it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub links: Vec<LinkReport>,
@@ -49,6 +53,16 @@ impl TlsReport {
     /// Whether there is nothing to tell.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
+    }
+
+    /// For `INFO`, since `status` cannot ask proxies in front of Redis servers.
+    pub fn info_lines(&self) -> Vec<(String, String)> {
+        let Some(certificate) = &self.certificate else { return Vec::new() };
+        let addresses: Vec<String> = self.without_tls.keys().map(ToString::to_string).collect();
+        vec![
+            ("certificate_expires".to_owned(), certificate.expires.clone()),
+            ("without_tls".to_owned(), addresses.join(",")),
+        ]
     }
 
     /// What a proxy lacks to do as `[access]` says; `who` is its name in the sentence.

@@ -26,5 +26,6 @@ mod reshard;
 mod surroundings;
 mod tls;
 mod upgrade;
+mod users;
 mod values;
 mod verify;

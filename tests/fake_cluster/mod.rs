@@ -164,6 +164,7 @@ fn report(name: &NodeName, catalog: Option<&Catalog>) -> NodeReport {
         };
     NodeReport {
         tls: Default::default(),
+        users: pontoon::protocol::users_report::UsersReport::default(),
         node: name.clone(),
         cluster: catalog.map(|catalog| catalog.cluster),
         incarnation: None,

@@ -4,6 +4,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "an editor writes here, not Pontoon")]
 
+mod acl_oracle;
 mod commands;
 mod edits;
 mod failover;
@@ -11,4 +12,5 @@ mod ground;
 mod operators;
 mod pubsub;
 mod tls;
+mod users;
 mod versions;

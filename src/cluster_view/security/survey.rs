@@ -8,6 +8,7 @@ use serde::Serialize;
 
 use crate::protocol::control::NodeReport;
 use crate::protocol::tls_report::{LinkReport, TlsReport};
+use crate::protocol::users_report::LastSeen;
 use crate::topology::NodeName;
 use crate::topology::config::{AccessConfig, ClientPolicy, LinkPolicy};
 
@@ -25,9 +26,9 @@ pub struct TlsSurvey {
     links_secured: u64,
     /// The nodes that answered, and their proxies.
     processes: Vec<Surveyed>,
-    /// The other nodes.
+    /// The other nodes, each with the reason.
     #[serde(skip)]
-    silent: Vec<NodeName>,
+    silent: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -42,12 +43,18 @@ struct Surveyed {
 
 impl TlsSurvey {
     /// Puts the reports together; a node without one did not answer.
-    pub fn of<'a>(access: AccessConfig, reports: impl Iterator<Item = (&'a NodeName, Option<&'a NodeReport>)>) -> Self {
+    pub fn of<'a>(
+        access: AccessConfig,
+        reports: impl Iterator<Item = (&'a NodeName, Result<&'a NodeReport, &'a str>)>,
+    ) -> Self {
         let (mut survey, mut proxies) = (Self { access, ..Self::default() }, BTreeMap::new());
         for (node, report) in reports {
-            let Some(report) = report else {
-                survey.silent.push(node.clone());
-                continue;
+            let report = match report {
+                Ok(report) => report,
+                Err(reason) => {
+                    survey.silent.push(format!("node {node} ({reason})"));
+                    continue;
+                }
             };
             survey.processes.push(Surveyed {
                 process: format!("node {node}"),
@@ -102,7 +109,16 @@ impl TlsSurvey {
             .or_else(|| self.silence())
     }
 
-    /// For `status`. Nothing, of a cluster without secrets and certificates.
+    /// Who came to any proxy without TLS in the last hour.
+    pub fn without_tls(&self) -> LastSeen {
+        let mut seen = LastSeen::new();
+        for (address, minutes) in self.processes.iter().flat_map(|one| &one.report.without_tls) {
+            seen.entry(*address).and_modify(|least| *least = *minutes.min(least)).or_insert(*minutes);
+        }
+        seen
+    }
+
+    /// For `status`.
     pub fn lines(&self, now_unix_seconds: u64) -> Vec<String> {
         let mut lines = self.link_lines();
         let certificates =
@@ -131,7 +147,8 @@ impl TlsSurvey {
     fn link_lines(&self) -> Vec<String> {
         let kinds: BTreeSet<&Vec<String>> = self.processes.iter().map(|one| &one.report.secrets).collect();
         if kinds.iter().all(|secrets| secrets.is_empty()) {
-            return Vec::new();
+            let notice = "open: nodes believe whoever says that he is a proxy; `pontoon secret` begins to end that";
+            return kinds.first().map(|_| notice.to_owned()).into_iter().collect();
         }
         let policy = match self.access.links {
             LinkPolicy::Any => "plain links are still allowed",
@@ -153,7 +170,7 @@ impl TlsSurvey {
     }
 
     fn silence(&self) -> Option<String> {
-        listed(self.silent.iter().map(|node| format!("node {node}"))).map(|who| format!("no answer from {who}"))
+        listed(self.silent.iter().cloned()).map(|who| format!("nothing is known of {who}"))
     }
 
     fn plain_links(&self) -> Option<String> {

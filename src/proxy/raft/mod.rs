@@ -44,6 +44,7 @@ use crate::protocol::command::{CommandError, CommandSpec, Merge, Route, resolve,
 use crate::protocol::identity::CancelHow;
 use crate::protocol::request::Args;
 use crate::protocol::tls_report::TlsReport;
+use crate::protocol::users_report::UsersReport;
 use crate::topology::{Catalog, Level, ShardName, Slot};
 use client::RaftClient;
 use link::Link;
@@ -69,7 +70,11 @@ pub struct RaftShards {
     catalog: Option<(Arc<Catalog>, Vec<u8>)>,
     catalog_sync: catalog_sync::CatalogSync,
     /// What nodes were told of the file.
-    told: (Option<String>, TlsReport),
+    told_trouble: Option<String>,
+    /// What they were told of secrets and the certificate.
+    told_tls: TlsReport,
+    /// What they were told of users, and when that was looked at.
+    told_users: (UsersReport, Moment),
     links: Vec<Link>,
     /// Where the proxy's own file has the nodes.
     filed: node_addresses::Filed,
@@ -107,7 +112,9 @@ impl Backend for RaftShards {
             routing: RoutingTable::new(settings.zone.clone()),
             catalog: None,
             catalog_sync: catalog_sync::CatalogSync::default(),
-            told: Default::default(),
+            told_trouble: None,
+            told_tls: TlsReport::default(),
+            told_users: (UsersReport::default(), now),
             links: Vec::new(),
             filed: node_addresses::Filed::new(),
             node_stats: Vec::new(),

@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
+use std::time::Duration;
 
 use super::clients::{ClientSocket, READS_PER_TURN_MAX};
 use super::flush::{Sender, is_blocked, with_slices};
@@ -18,6 +19,8 @@ use crate::protocol::reply::ReplyWriter;
 use crate::proxy::links::BackendLinks;
 use crate::topology::config::ClientPolicy;
 
+/// Between two notes of the plain clients that are connected.
+const NOTE_INTERVAL: Duration = Duration::from_secs(50);
 /// Steps of handshakes in one turn.
 const HANDSHAKES_PER_TURN_MAX: usize = 8;
 
@@ -109,6 +112,9 @@ impl<B: BackendLinks> Worker<B> {
             }
         } else if socket.policy == ClientPolicy::Any {
             socket.transport = Transport::Plain;
+            if credentials.certificate.is_some() {
+                self.shared.process.without_tls.note([socket.from], self.now);
+            }
             return true;
         } else {
             let mut reply = Vec::new();
@@ -165,6 +171,18 @@ impl<B: BackendLinks> Worker<B> {
             if socket.is_some_and(|socket| matches!(socket.transport, Transport::Unknown | Transport::Handshake(..))) {
                 self.fail_handshake(key, &ErrorKind::TimedOut.into());
             }
+        }
+    }
+
+    /// Notes that plain clients are still here: a pool connects once, and is shut out only when it does again.
+    pub(super) fn note_plain_clients(&mut self) {
+        if self.now.since(self.tls.plain_noted) < NOTE_INTERVAL {
+            return;
+        }
+        self.tls.plain_noted = self.now;
+        if self.shared.process.keyring.load().certificate.is_some() {
+            let plain = self.clients.iter().flatten().filter(|socket| matches!(socket.transport, Transport::Plain));
+            self.shared.process.without_tls.note(plain.map(|socket| socket.from), self.now);
         }
     }
 

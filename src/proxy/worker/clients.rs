@@ -3,7 +3,7 @@
 //! What a client sent is read into the one buffer that all share, and an idle one without TLS is a descriptor and a few flags.
 
 use std::io::ErrorKind;
-use std::net::{SocketAddr, TcpStream};
+use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::time::Duration;
 
 use super::client_tls::Transport;
@@ -31,6 +31,7 @@ pub struct ClientSocket {
     /// Never used again by this worker.
     pub(super) id: u64,
     pub(super) stream: TcpStream,
+    pub(super) from: IpAddr,
     pub(super) inflow: Inflow,
     pub(super) transport: Transport,
     /// The strictest policy that it is held to, once its transport is known.
@@ -111,7 +112,8 @@ impl<B: BackendLinks> Worker<B> {
             return self.engine.client_broke(key);
         }
         let (inflow, transport, policy) = (Inflow::default(), Transport::Unknown, ClientPolicy::Any);
-        self.clients[key as usize] = Some(ClientSocket { id, stream, inflow, transport, policy, blocked: false });
+        self.clients[key as usize] =
+            Some(ClientSocket { id, stream, from: address.ip(), inflow, transport, policy, blocked: false });
         self.expect_handshake(key, id);
     }
 

@@ -32,6 +32,7 @@ pub struct WorkerTls {
     /// Nodes whose last handshake did not come to its end.
     unproven: Vec<NodeIndex>,
     reviewed: Moment,
+    pub(super) plain_noted: Moment,
     /// The link that was probed last.
     probed: usize,
 }

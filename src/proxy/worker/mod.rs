@@ -262,6 +262,7 @@ impl<B: BackendLinks> Worker<B> {
             self.pass_over_silent();
             self.end_late_handshakes();
             self.review_links();
+            self.note_plain_clients();
             if self.names.is_waiting() {
                 self.use_last_answers();
                 self.look_up_names();

@@ -12,7 +12,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 use super::authority::{Authority, openssl};
-use super::{await_status, await_text, demand, save};
+use super::{await_status, await_text, demand, save, says};
 use crate::harness::{Cluster, PATIENCE, Process, free_ports, until};
 use crate::reads::metric;
 
@@ -31,6 +31,7 @@ fn socket(address: &str) -> TcpStream {
 fn client(address: &str, dir: &Path) -> Client {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(dir.join("ca.crt")).unwrap()).unwrap();
+    #[allow(deprecated, reason = "there is only one provider")]
     let config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
     StreamOwned::new(ClientConnection::new(Arc::new(config), Ipv4Addr::LOCALHOST.into()).unwrap(), socket(address))
 }
@@ -106,6 +107,8 @@ fn tls_and_then_certificates_are_demanded_when_all_proxies_can() {
     await_status(&cluster, "no certificate: proxy");
     demand(&cluster, 2, "clients = \"tls\"");
     await_status(&cluster, "`clients = \"tls\"` needs a certificate, and proxy proxy-");
+    let plan = || says(&cluster, &["plan", cluster.config().to_str().unwrap()]);
+    await_text("shuts out who came without TLS in the last hour: 127.0.0.1", plan);
     cluster.proxies[0].kill();
     await_status(&cluster, "clients: TLS only");
     for address in &addresses {

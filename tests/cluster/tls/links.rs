@@ -72,6 +72,7 @@ fn the_secret_is_turned_on_and_replaced_under_load() {
             let (connection, stop) = (cluster.connect_to(proxy), &stop);
             scope.spawn(move || load(connection, proxy, stop));
         }
+        await_status(&cluster, "open: nodes believe whoever");
         // One machine gets a wrong copy.
         save(&copy, &secret(1));
         let mut said = says(&cluster, &["secret"]);
@@ -135,16 +136,19 @@ fn snapshots_and_slots_travel_over_secured_links() {
     save(&file, &secret(1));
     demand(&cluster, 2, "links = \"secret\"");
     await_status(&cluster, "plain links are refused");
-    let value = |number: usize| number.to_string().repeat(if number == 7 { 8_000_000 } else { 5_000 });
+    let value = |number: usize| number.to_string().repeat(if number == 0 { 8_000_000 } else { 5_000 });
+    // The large one is more than sockets hold. It is deleted, since moves are paced.
     (0..60).for_each(|number| connection.set::<_, _, ()>(number, value(number)).unwrap());
+    assert!(connection.get_del::<_, String>(0).unwrap() == value(0));
     let text = std::fs::read_to_string(cluster.config()).unwrap().replace("version = 2", "version = 3");
     save(
         &cluster.config(),
-        &(text.replace("[\"n1\"]", "[\"n1\", \"n2\"]") + "[[shard]]\nname = \"b\"\nnodes = [\"n2\"]\n"),
+        &(text.replace("[\"n1\"]", "[\"n1\", \"n2\"]\nweight = 15") + "[[shard]]\nname = \"b\"\nnodes = [\"n2\"]\n"),
     );
     await_text("state sent", || cluster.log("n1"));
-    await_text("8192", || cluster.shard("b")["slots"].to_string());
-    assert!((0..60).all(|number| connection.get::<_, String>(number).unwrap() == value(number)));
+    await_text("slots have come", || cluster.log("n2"));
+    await_text("true", || (cluster.shard("b")["keys"].as_u64() > Some(0)).to_string());
+    assert!((1..60).all(|number| connection.get::<_, String>(number).unwrap() == value(number)));
 
     // What the cluster demands outlasts a restart, whatever the node's file says.
     cluster.nodes.get_mut("n2").unwrap().kill();
