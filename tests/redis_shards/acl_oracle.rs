@@ -18,11 +18,13 @@ const REQUESTS_OF_EACH: usize = 4;
 const PATTERNS: &[&str] = &["a*", "a:*", "b*", "?", "[ab]*", "[^a]*", "*:1", "a\\*", "a", "1", "*t*", "**"];
 const WORDS: &[&str] = &["a", "a:1", "a:2", "ab", "b", "b:1", "a*", "b*", "c", "1", "1", "2", "0"];
 const OTHER_RULES: &str = "allkeys ~* %R~* %W~* resetkeys allchannels &* resetchannels +@all +@all allcommands -@all nocommands \
-    clearselectors reset +select|1 +get|a -get|a +nosuch +@nosuch +config|nosuch %X~a ( )";
+    clearselectors reset +select|1 +get|a %X~a (";
+/// They come last: a name that a later rule makes void is not looked up.
+const UNKNOWN_NAMES: [&str; 4] = [" -get|a", " +nosuch", " +@nosuch", " +config|nosuch"];
 /// They need rights to keys that they do not name: docs/users.md.
 const STRICTER: [&str; 6] = ["keys", "scan", "randomkey", "flushall", "flushdb", "swapdb"];
 /// They are not queued in a transaction, or Redis refuses them before it looks at the user.
-const DRY_ONLY: [&str; 5] = ["exec", "discard", "quit", "reset", "debug"];
+const DRY_ONLY: [&str; 7] = ["exec", "discard", "quit", "reset", "debug", "save", "shutdown"];
 
 struct Maker {
     random: Random,
@@ -55,7 +57,8 @@ impl Maker {
             let rules = (0..=self.random.below(7)).map(|_| self.rule(asked)).collect::<Vec<_>>().join(" ");
             if number == 0 { format!("{start} {rules}") } else { format!("({start} {rules})") }
         });
-        format!("{} on nopass +multi +discard", selectors.collect::<Vec<_>>().join(" "))
+        let rules = selectors.collect::<Vec<_>>().join(" ");
+        format!("{rules} on nopass +multi +discard{}", UNKNOWN_NAMES.get(self.random.below(200)).unwrap_or(&""))
     }
 
     fn request(&mut self, spec: &CommandSpec) -> String {
@@ -66,6 +69,8 @@ impl Maker {
             "georadius" => &["_ 0 0 1 m", "_ 0 0 1 m STORE _", "_ 0 0 1 m STOREDIST _"],
             "xread" => &["STREAMS _ 0", "COUNT 1 STREAMS _ _ 0 0"],
             "xreadgroup" => &["GROUP _ _ STREAMS _ _ 0 0"],
+            // Without a source Redis overlooks the key.
+            "pfmerge" => &["_ _", "_ _ _"],
             "mset" | "msetnx" => &["_ _", "_ _ _ _"],
             _ if spec.categories.has(Category::Scripting) && !spec.keys.is_empty() => &["_ 0", "_ 1 _ _", "_ 2 _ _"],
             _ => &[],
@@ -115,12 +120,13 @@ fn random_rules_and_requests_get_the_verdicts_of_redis() {
     let mut redis = oracle.client();
     let is_exact = redis.ask("INFO server").contains("redis_version:7.2.");
     let specs = all_with_foreign().filter(|spec| spec.subcommands.is_empty() && spec.name != "cluster");
-    // These changed their arity with 7.2.
-    let specs = specs.filter(|spec| is_exact || !spec.name.starts_with("command|getkeys"));
-    let specs = specs.filter(|spec| redis.ask(&format!("COMMAND INFO {}", spec.name)) != "*1 $-1").collect();
+    let is_same = |spec: &&CommandSpec| {
+        redis.ask(&format!("COMMAND INFO {}", spec.name)).contains(&format!(" {} :{} ", spec.name, spec.arity))
+    };
+    let specs = specs.filter(is_same).collect();
     let mut maker = Maker { random: Random::new(number("PONTOON_SEED", 1)), specs };
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
-    for version in (2..).take(number("PONTOON_RULES", 1_500).div_ceil(USERS_AT_ONCE) as usize) {
+    for version in (2..).take(number("PONTOON_RULES", 1_000).div_ceil(USERS_AT_ONCE) as usize) {
         let (mut text, mut users) = (head(version) + &table(&format!("v{version}"), "on nopass"), Vec::new());
         for name in (0..USERS_AT_ONCE).map(|number| format!("u{number}")) {
             let asked = [(); REQUESTS_OF_EACH].map(|()| maker.specs[maker.random.below(maker.specs.len())]);

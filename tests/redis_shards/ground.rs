@@ -235,7 +235,7 @@ impl Client {
         loop {
             if let Some(end) = reply_end(&self.unread).unwrap() {
                 let reply: Vec<u8> = self.unread.drain(..end).collect();
-                return String::from_utf8(reply).unwrap().trim_end().replace("\r\n", " ");
+                return String::from_utf8_lossy(&reply).trim_end().replace("\r\n", " ");
             }
             let count = self.stream.read(&mut buffer).expect("a reply in time");
             assert!(count > 0, "the connection was closed");

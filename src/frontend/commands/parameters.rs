@@ -93,7 +93,7 @@ const LIMITS: &[(&str, &str)] = &[
     ("min-replicas-max-lag", "how many replicas have a write is the shards' own rule here"),
     ("min-replicas-to-write", "how many replicas have a write is the shards' own rule here"),
     ("proto-max-bulk-len", "keys and values have limits of their own here"),
-    ("protected-mode", "there are no users here: listen on addresses that you trust"),
+    ("protected-mode", "users are kept in shards.toml"),
     ("tcp-keepalive", "clients that are silent are asked after 300 seconds here"),
     ("timeout", "idle clients are not disconnected here, only those that died"),
 ];

@@ -67,7 +67,7 @@ impl KeyRights {
         let all = |flags| if self.allows_all(flags) { Ok(()) } else { Err(Denial::AllKeys) };
         match spec.id {
             _ if hides_option(spec, args) => all(READ).and(all(WRITE)),
-            CommandId::Keys => self.check_listing(args.get(1)),
+            CommandId::Keys => args.from(1).try_for_each(|wanted| self.check_listing(wanted)),
             CommandId::Scan => {
                 let option = (2..args.len() - 1).step_by(2).rfind(|at| args.is(*at, "match"));
                 self.check_listing(option.map_or(b"*", |at| args.get(at + 1)))

@@ -95,7 +95,7 @@ impl Rights {
         })
     }
 
-    /// Judges a request of this command.
+    /// Judges a request of this command, with any number of arguments.
     ///
     /// # Errors
     /// It is not allowed.
@@ -213,7 +213,7 @@ impl Grant {
     #[inline(never)]
     fn check_channels(&self, spec: &CommandSpec, args: Args<'_>) -> Result<(), Denial> {
         let mut positions = match spec.name {
-            "publish" | "spublish" => 1..2,
+            "publish" | "spublish" => 1..args.len().min(2),
             "subscribe" | "ssubscribe" | "psubscribe" => 1..args.len(),
             _ => return Ok(()),
         };

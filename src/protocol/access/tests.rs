@@ -83,3 +83,13 @@ fn rights_that_cannot_be_read_allow_nothing() {
         assert!(!rights.is_unrestricted() && !rights.allows_channel(b"c", false));
     }
 }
+
+/// `redis.acl_check_cmd` asks about such requests, on every replica.
+#[test]
+fn requests_with_too_few_arguments_get_a_verdict() {
+    for spec in command::all_with_foreign() {
+        for line in ["x", "x 1", "x 1 1"] {
+            assert_ne!(verdict_on(Some(spec), "+@all %R~1", line), Err(Denial::Command));
+        }
+    }
+}
