@@ -173,6 +173,8 @@ impl Group {
     /// Takes a message of another replica. A message that makes no sense is dropped, as a lost one would be.
     pub fn step(&mut self, message: Message) {
         let refused = match message.get_msg_type() {
+            // Leaders of the first release send such appends.
+            MessageType::MsgAppend => ready::is_misnumbered(&message),
             MessageType::MsgSnapshot => !self.accepts(&message),
             // To be elected at once: as in `tick`.
             MessageType::MsgTimeoutNow => self.installing.is_some() || self.declines,

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use raft::StateRole;
-use raft::eraftpb::{ConfChange, ConfChangeV2, Entry, EntryType};
+use raft::eraftpb::{ConfChange, ConfChangeV2, Entry, EntryType, MessageType};
 
 use super::super::change::{parsed, revision};
 use super::super::log_window::LogEntry;
@@ -54,12 +54,22 @@ pub struct GroupActions {
     pub leadership_changed: bool,
 }
 
+/// Whether an append's entries do not follow the position that it names.
+///
+/// The library adds entries to an empty append that still waits, even if the leader has gone back in the follower's log since: after a
+/// broken link, or a rejection. A follower would acknowledge entries that it does not have, or panic. So such a message counts as lost.
+pub(super) fn is_misnumbered(message: &Message) -> bool {
+    let follows = |first: &Entry| first.index.checked_sub(1) == Some(message.index);
+    message.get_msg_type() == MessageType::MsgAppend && !message.entries.first().is_none_or(follows)
+}
+
 impl Group {
     /// Moves what is new into `group_actions`. `false`: nothing was.
     pub fn collect(&mut self, group_actions: &mut GroupActions) -> bool {
         if !self.raw.has_ready() {
             return false;
         }
+        self.raw.raft.msgs.retain(|message| !is_misnumbered(message));
         let mut ready = self.raw.ready();
         group_actions.leadership_changed |= ready.ss().is_some();
         group_actions.messages.extend(ready.take_messages());

@@ -128,6 +128,30 @@ impl Trio {
 }
 
 #[test]
+fn a_link_that_breaks_between_a_commit_and_a_write_makes_nobody_acknowledge_what_he_lacks() {
+    let mut trio = Trio::led();
+    // Both followers get an entry, and the leader hears that of one.
+    trio.of(1).propose([WRITE]).unwrap();
+    let mut sent = GroupActions::default();
+    trio.of(1).collect(&mut sent);
+    trio.of(1).persisted(sent.held[0].number);
+    sent.messages.drain(..).for_each(|message| trio.of(message.to).step(message));
+    let acknowledgment = trio.of(2).raw.raft.msgs.pop().unwrap();
+    trio.of(3).raw.raft.msgs.clear();
+    trio.of(1).step(acknowledgment);
+    trio.of(1).report_unreachable(id(3));
+    let (last, _) = trio.of(1).propose([WRITE]).unwrap();
+    let wrong = trio.of(1).raw.raft.msgs.iter().find(|message| ready::is_misnumbered(message)).cloned();
+    trio.of(3).step(wrong.expect("the library makes it"));
+    assert!(trio.of(3).raw.raft.msgs.is_empty(), "it is not answered");
+    trio.of(1).collect(&mut sent);
+    assert!(sent.messages.iter().all(|message| message.to != 3), "it is not sent");
+    trio.of(1).persisted(sent.held[1].number);
+    trio.tick(6);
+    assert_eq!((trio.of(3).last_index(), trio.of(3).committed()), (last, last));
+}
+
+#[test]
 fn replicas_that_stand_for_election_at_the_same_moment_do_not_for_ever() {
     let mut trio = Trio::of_groups((1..=3).map(|number| group_with(number, 24)).collect());
     trio.tick(24);
