@@ -417,7 +417,7 @@ fn stranger(gathered: &Gathered, report: &NodeReport) -> Option<String> {
 /// What there is to say of a node whose disk is nearly full.
 fn full_disk(report: &NodeReport) -> Option<String> {
     let (free, wanted) =
-        (report.disk_free_bytes.filter(|_| report.disk_is_full)? >> 20, report.disk_wanted_bytes >> 20);
+        (report.disk.free_bytes.filter(|_| report.disk.is_full)? >> 20, report.disk.wanted_bytes >> 20);
     Some(format!("its disk is nearly full ({free} MiB are free, {wanted} are needed): it takes no writes that add"))
 }
 

@@ -7,7 +7,7 @@ use super::node_data::NodeDataError;
 use super::server::Node;
 use super::{preflight, registration, upgrade};
 use crate::protocol::control::{
-    ControlReply, ControlRequest, NodeReport, ProxyReport, ReplicaReport, SlotUsage, TypeReport, Welcome,
+    ControlReply, ControlRequest, DiskReport, NodeReport, ProxyReport, ReplicaReport, SlotUsage, TypeReport, Welcome,
 };
 use crate::protocol::frame::{FrameError, Kind, put_numbered, split_numbered};
 use crate::protocol::verification::{MarkDigests, MarkId};
@@ -206,9 +206,11 @@ fn report(node: &Node) -> NodeReport {
         replicas: replicas.collect(),
         memory_bytes: node.engine.memory().used_bytes(),
         memory_limit_bytes: node.engine.memory().limit_bytes(),
-        disk_free_bytes: node.engine.disks().free_bytes(),
-        disk_wanted_bytes: node.engine.disks().wanted_bytes(),
-        disk_is_full: node.engine.disks().room() < Room::Enough,
+        disk: DiskReport {
+            free_bytes: node.engine.disks().free_bytes(),
+            wanted_bytes: node.engine.disks().wanted_bytes(),
+            is_full: node.engine.disks().room() < Room::Enough,
+        },
         clock_off_ms: node.engine.clocks().off_ms(),
         clock_is_far: node.engine.clocks().is_far(),
         move_bytes_per_second: node.engine.move_options().bytes_per_second,

@@ -274,15 +274,9 @@ pub struct NodeReport {
     /// The limit; zero: none.
     #[serde(default)]
     pub memory_limit_bytes: u64,
-    /// What is free on its disk, as far as it knows.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub disk_free_bytes: Option<u64>,
-    /// What must be free there for all writes to go on.
-    #[serde(default)]
-    pub disk_wanted_bytes: u64,
-    /// Whether it has less, so that it takes no writes that add.
-    #[serde(default)]
-    pub disk_is_full: bool,
+    /// Its disk.
+    #[serde(flatten)]
+    pub disk: DiskReport,
     /// How far its clock is ahead of the median of those that it hears of, in milliseconds.
     #[serde(default)]
     pub clock_off_ms: i64,
@@ -313,6 +307,20 @@ pub struct NodeReport {
     /// Its secrets, its certificate and its links.
     #[serde(default, skip_serializing_if = "TlsReport::is_empty")]
     pub tls: TlsReport,
+}
+
+/// The room on a node's disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskReport {
+    /// What is free on its disk, as far as it knows.
+    #[serde(default, skip_serializing_if = "Option::is_none", rename = "disk_free_bytes")]
+    pub free_bytes: Option<u64>,
+    /// What must be free there for all writes to go on.
+    #[serde(default, rename = "disk_wanted_bytes")]
+    pub wanted_bytes: u64,
+    /// Whether it has less, so that it takes no writes that add.
+    #[serde(default, rename = "disk_is_full")]
+    pub is_full: bool,
 }
 
 /// A proxy's account of itself: the first that nodes hear of it, and again whenever it changes.

@@ -27,7 +27,7 @@ use crate::frontend::metrics::WorkerStats;
 use crate::frontend::process::Process;
 use crate::frontend::{Parameters, ServerState, ServerStats, Settings, Shared};
 use crate::net::listen::listen;
-use crate::net::tls::{Credentials, Keyring};
+use crate::net::tls::{Keyring, TlsCredentials};
 use crate::net::{Clock, Entropy, descriptors};
 use crate::protocol::frame::ReadLevel;
 use crate::protocol::request::Limits;
@@ -252,7 +252,7 @@ pub fn start(mut options: ProxyOptions) -> Result<Proxy, ProxyError> {
     Ok(proxy)
 }
 
-fn lack(credentials: &Credentials) -> Option<ProxyError> {
+fn lack(credentials: &TlsCredentials) -> Option<ProxyError> {
     credentials.report().lack(credentials.access, "this proxy").map(ProxyError::Access)
 }
 

@@ -52,9 +52,7 @@ fn answered(catalog: &Catalog, node: &str, role: Role, term: u64, applied: u64, 
         replicas: vec![replica],
         memory_bytes: 1000,
         memory_limit_bytes: 999,
-        disk_free_bytes: None,
-        disk_wanted_bytes: 0,
-        disk_is_full: false,
+        disk: Default::default(),
         clock_off_ms: 0,
         clock_is_far: false,
         move_bytes_per_second: 0,
@@ -114,7 +112,7 @@ fn json_has_the_documented_fields() {
 fn a_node_with_a_full_disk_is_told_of() {
     let mut gathered = gathered();
     let report = gathered.answers[0].report.as_mut().unwrap();
-    (report.disk_free_bytes, report.disk_wanted_bytes, report.disk_is_full) = (Some(9 << 20), 40 << 20, true);
+    (report.disk.free_bytes, report.disk.wanted_bytes, report.disk.is_full) = (Some(9 << 20), 40 << 20, true);
     let table = StatusReport::of(&gathered).table();
     assert!(table.contains("its disk is nearly full (9 MiB are free, 40 are needed)"), "{table}");
 }

@@ -17,7 +17,6 @@ use super::logging::Log;
 use super::{print, print_json, reshard};
 use crate::cluster_view::accepted::AcceptedFile;
 use crate::cluster_view::config_file;
-use crate::cluster_view::operator::Operator;
 use crate::cluster_view::replacement::Replacement;
 use crate::protocol::access::check_names;
 use crate::topology::ShardsFile;

@@ -4,14 +4,14 @@
 //! is said to a node before it has proven the secret.
 
 use crate::cluster_view::operator::either;
-use crate::net::tls::{Credentials, LinkKey};
+use crate::net::tls::{LinkKey, TlsCredentials};
 
 /// Opens a link by `open`: with the key first, and plain where that fails and plain links are allowed.
 ///
 /// # Errors
 /// Why the first way failed, which says more than that a plain link was refused too.
 pub async fn dial<'a, T, E, F: Future<Output = Result<T, E>>>(
-    credentials: &'a Credentials,
+    credentials: &'a TlsCredentials,
     open: impl Fn(Option<&'a LinkKey>) -> F,
     without_secret: impl FnOnce(&'static str) -> E,
 ) -> Result<T, E> {

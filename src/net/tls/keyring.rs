@@ -21,7 +21,7 @@ const COMPLAINTS_MAX: usize = 32;
 
 /// The keys and demands of a process at one moment.
 #[derive(Clone, Debug, Default)]
-pub struct Credentials {
+pub struct TlsCredentials {
     /// The first is used for links that this process opens. All are accepted.
     pub keys: Vec<LinkKey>,
     /// What is shown to clients.
@@ -36,7 +36,7 @@ pub struct Credentials {
     accepted: Option<(u64, Level)>,
 }
 
-impl Credentials {
+impl TlsCredentials {
     /// The key with which links are opened. The first release leaves a TLS greeting without an answer, so it is not sent one.
     pub fn link_key(&self) -> Option<&LinkKey> {
         let may_be_older = self.accepted.is_some_and(|(_, level)| level.is_first()) && self.admits_link(None);
@@ -87,30 +87,30 @@ pub struct TlsCounts {
     pub links_failed: AtomicU64,
 }
 
-/// The handle to a process's [`Credentials`]. The default has none and demands nothing.
+/// The handle to a process's [`TlsCredentials`]. The default has none and demands nothing.
 #[derive(Clone, Debug, Default)]
 pub struct Keyring(Arc<Inner>);
 
 #[derive(Debug, Default)]
 struct Inner {
-    credentials: watch::Sender<Arc<Credentials>>,
+    credentials: watch::Sender<Arc<TlsCredentials>>,
     counts: TlsCounts,
     complaints: Mutex<Vec<String>>,
 }
 
 impl Keyring {
     /// What holds now.
-    pub fn load(&self) -> Arc<Credentials> {
+    pub fn load(&self) -> Arc<TlsCredentials> {
         self.0.credentials.borrow().clone()
     }
 
     /// Publishes a change.
-    pub fn update(&self, change: impl FnOnce(&mut Credentials)) {
+    pub fn update(&self, change: impl FnOnce(&mut TlsCredentials)) {
         self.0.credentials.send_modify(|credentials| change(Arc::make_mut(credentials)));
     }
 
     /// Waits until `find` finds something.
-    pub async fn until<T>(&self, find: impl Fn(&Credentials) -> Option<T>) -> T {
+    pub async fn until<T>(&self, find: impl Fn(&TlsCredentials) -> Option<T>) -> T {
         let mut changes = self.0.credentials.subscribe();
         loop {
             if let Some(found) = find(&self.load()) {

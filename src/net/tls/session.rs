@@ -10,7 +10,7 @@ use std::net::Ipv4Addr;
 
 use rustls::{AlertDescription, CertificateError, ClientConnection, Connection, Error, ServerConnection};
 
-use super::{Credentials, Fingerprint, LinkKey};
+use super::{Fingerprint, LinkKey, TlsCredentials};
 
 /// So many bytes may be read of a connection before it is known to be TLS: rustls takes them at once.
 pub const FIRST_READ_BYTES: usize = 4096;
@@ -71,7 +71,7 @@ impl TlsSession {
     ///
     /// # Errors
     /// The process has no certificate.
-    pub fn accept(credentials: &Credentials, mut first: &[u8]) -> io::Result<Box<Self>> {
+    pub fn accept(credentials: &TlsCredentials, mut first: &[u8]) -> io::Result<Box<Self>> {
         let mut connection = ServerConnection::new(credentials.client_config()?).map_err(|error| explained(&error))?;
         while !first.is_empty() && connection.read_tls(&mut first)? > 0 {}
         Ok(Self::new(connection, None))

@@ -14,7 +14,7 @@ use tokio::io::Interest;
 use tokio::net::TcpStream;
 
 use super::session::{count_handshake, explained};
-use super::{Credentials, Fingerprint, LinkKey, REFUSAL, TlsSession};
+use super::{Fingerprint, LinkKey, REFUSAL, TlsCredentials, TlsSession};
 
 /// Bytes that are decrypted behind what a buffer holds, at most.
 const APPENDED_BYTES_MAX: usize = 64 * 1024;
@@ -180,12 +180,12 @@ impl TlsGreeting {
     ///
     /// # Errors
     /// There is no key for it, or no cipher in common.
-    pub fn answer(self, socket: &TcpStream, credentials: &Credentials) -> io::Result<Box<TlsSession>> {
+    pub fn answer(self, socket: &TcpStream, credentials: &TlsCredentials) -> io::Result<Box<TlsSession>> {
         let (config, key) = self.config(credentials).inspect_err(|_| drop(socket.try_write(&REFUSAL)))?;
         Ok(TlsSession::new(self.0.into_connection(config).map_err(|failed| alert(socket, failed))?, key))
     }
 
-    fn config(&self, credentials: &Credentials) -> io::Result<(Arc<ServerConfig>, Option<Fingerprint>)> {
+    fn config(&self, credentials: &TlsCredentials) -> io::Result<(Arc<ServerConfig>, Option<Fingerprint>)> {
         let Some(claimed) = self.claimed_key() else { return Ok((credentials.client_config()?, None)) };
         // With another key the handshake fails, and the other end can say which one it met.
         let key = credentials.keys.iter().find(|key| key.fingerprint == claimed).or(credentials.keys.first());

@@ -43,8 +43,6 @@ use crate::net::Moment;
 use crate::protocol::command::{CommandError, CommandSpec, Merge, Route, resolve, resolve_at};
 use crate::protocol::identity::CancelHow;
 use crate::protocol::request::Args;
-use crate::protocol::tls_report::TlsReport;
-use crate::protocol::users_report::UsersReport;
 use crate::topology::{Catalog, Level, ShardName, Slot};
 use client::RaftClient;
 use link::Link;
@@ -69,12 +67,7 @@ pub struct RaftShards {
     routing: RoutingTable,
     catalog: Option<(Arc<Catalog>, Vec<u8>)>,
     catalog_sync: catalog_sync::CatalogSync,
-    /// What nodes were told of the file.
-    told_trouble: Option<String>,
-    /// What they were told of secrets and the certificate.
-    told_tls: TlsReport,
-    /// What they were told of users, and when that was looked at.
-    told_users: (UsersReport, Moment),
+    told: proxy_report::LastReport,
     links: Vec<Link>,
     /// Where the proxy's own file has the nodes.
     filed: node_addresses::Filed,
@@ -112,9 +105,7 @@ impl Backend for RaftShards {
             routing: RoutingTable::new(settings.zone.clone()),
             catalog: None,
             catalog_sync: catalog_sync::CatalogSync::default(),
-            told_trouble: None,
-            told_tls: TlsReport::default(),
-            told_users: (UsersReport::default(), now),
+            told: proxy_report::LastReport::default(),
             links: Vec::new(),
             filed: node_addresses::Filed::new(),
             node_stats: Vec::new(),

@@ -9,12 +9,24 @@ use super::RaftShards;
 use super::link::Stage;
 use crate::cluster_view::routing::NodeIndex;
 use crate::frontend::Frontend;
+use crate::net::Moment;
 use crate::protocol::control::ProxyReport;
 use crate::protocol::frame::{Kind, put_message};
+use crate::protocol::tls_report::TlsReport;
+use crate::protocol::users_report::UsersReport;
 use crate::topology::Release;
 
 /// How often it is looked who uses the proxy.
 const RECOUNT: Duration = Duration::from_millis(500);
+
+/// What nodes were told last, of all that changes.
+#[derive(Debug, Default)]
+pub struct LastReport {
+    trouble: Option<String>,
+    tls: TlsReport,
+    /// With when that was looked at.
+    users: (UsersReport, Moment),
+}
 
 impl Frontend<RaftShards> {
     /// Says who this is to a node that has just said who it is.
@@ -26,8 +38,8 @@ impl Frontend<RaftShards> {
             from: None,
             port: server_stats.port,
             tls: self.process.tls_report(self.now),
-            users: self.backend.told_users.0.clone(),
-            file_trouble: self.backend.told_trouble.clone(),
+            users: self.backend.told.users.0.clone(),
+            file_trouble: self.backend.told.trouble.clone(),
             release: Release::own(),
         };
         let json = serde_json::to_vec(&report).expect("a report is plain data");
@@ -39,12 +51,12 @@ impl Frontend<RaftShards> {
 
     /// Looks who uses the proxy, if that is due; returns whether it has changed.
     fn recount_users(&mut self) -> bool {
-        if self.backend.level().is_first() || self.now.since(self.backend.told_users.1) < RECOUNT {
+        if self.backend.level().is_first() || self.now.since(self.backend.told.users.1) < RECOUNT {
             return false;
         }
         let (before, _) =
-            std::mem::replace(&mut self.backend.told_users, (self.process.access.report(self.now), self.now));
-        before != self.backend.told_users.0
+            std::mem::replace(&mut self.backend.told.users, (self.process.access.report(self.now), self.now));
+        before != self.backend.told.users.0
     }
 
     /// Tells all nodes what has changed since.
@@ -55,10 +67,10 @@ impl Frontend<RaftShards> {
             reason.truncate((0..=most).rev().find(|at| reason.is_char_boundary(*at)).unwrap_or(0));
         }
         let tls = self.process.tls_report(self.now);
-        if !self.recount_users() && trouble == self.backend.told_trouble && tls == self.backend.told_tls {
+        if !self.recount_users() && trouble == self.backend.told.trouble && tls == self.backend.told.tls {
             return;
         }
-        (self.backend.told_trouble, self.backend.told_tls) = (trouble, tls);
+        (self.backend.told.trouble, self.backend.told.tls) = (trouble, tls);
         for index in 0..self.backend.links.len() as u32 {
             if self.backend.links[index as usize].stage == Stage::Open {
                 self.introduce(NodeIndex(index));
