@@ -5,7 +5,7 @@ use std::hint::black_box;
 use criterion::{Criterion, criterion_group, criterion_main};
 use pontoon::keyspace::{Entry, Keyspace, ReadAt};
 use pontoon::protocol::request::{Args, parse_array, write_array};
-use pontoon::topology::{Epoch, Level, LogTime, Slot};
+use pontoon::topology::{Epoch, Level, LogTime, Selection, Slot};
 
 const KEYS: u64 = 1_000_000;
 /// Prepared requests; more than any cache of the processor holds of their keys.
@@ -23,8 +23,16 @@ fn scattered(step: usize) -> u64 {
 fn encoded(words: &[&[u8]]) -> Vec<u8> {
     let (mut request, mut entry) = (Vec::new(), Vec::new());
     write_array(&mut request, words.iter().copied());
-    Entry::Write { seen: 0, time: LogTime(1_000), seed: 1, resp3: false, identity: None, request: &request }
-        .encode(Level::FIRST, &mut entry);
+    Entry::Write {
+        seen: 0,
+        time: LogTime(1_000),
+        seed: 1,
+        selection: Selection::DEFAULT,
+        resp3: false,
+        identity: None,
+        request: &request,
+    }
+    .encode(Level::FIRST, &mut entry);
     entry
 }
 
@@ -61,7 +69,7 @@ fn bench_read(criterion: &mut Criterion, keyspace: &Keyspace) {
         requests.push(request);
     }
     let (mut out, mut spans, mut next) = (Vec::new(), Vec::new(), 0);
-    let at = ReadAt { clock: LogTime(2_000), resp3: false };
+    let at = ReadAt { clock: LogTime(2_000), selection: Selection::DEFAULT, resp3: false };
     criterion.bench_function("parse and read GET", |bencher| {
         bencher.iter(|| {
             out.clear();

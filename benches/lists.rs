@@ -6,7 +6,7 @@ use std::hint::black_box;
 use criterion::{Criterion, criterion_group, criterion_main};
 use pontoon::keyspace::{Entry, Keyspace, ReadAt};
 use pontoon::protocol::request::{Args, parse_array, write_array};
-use pontoon::topology::{Epoch, Level, LogTime, Slot};
+use pontoon::topology::{Epoch, Level, LogTime, Selection, Slot};
 
 const LONG: usize = 1_000_000;
 const PAGE_BYTES: u64 = 4096;
@@ -26,8 +26,15 @@ fn request(words: &[&[u8]]) -> Vec<u8> {
 }
 
 fn apply(keyspace: &mut Keyspace, words: &[&[u8]], out: &mut Vec<u8>) {
-    let entry =
-        Entry::Write { seen: 0, time: LogTime(1_000), seed: 1, resp3: false, identity: None, request: &request(words) };
+    let entry = Entry::Write {
+        seen: 0,
+        time: LogTime(1_000),
+        seed: 1,
+        selection: Selection::DEFAULT,
+        resp3: false,
+        identity: None,
+        request: &request(words),
+    };
     keyspace.apply(&entry, out).expect("a good entry");
     out.clear();
 }
@@ -36,8 +43,16 @@ fn apply(keyspace: &mut Keyspace, words: &[&[u8]], out: &mut Vec<u8>) {
 fn bench_turns(criterion: &mut Criterion, keyspace: &mut Keyspace, name: &str, commands: &[&[&[u8]]]) {
     let encode = |words: &&[&[u8]]| {
         let mut entry = Vec::new();
-        Entry::Write { seen: 0, time: LogTime(1_000), seed: 1, resp3: false, identity: None, request: &request(words) }
-            .encode(Level::FIRST, &mut entry);
+        Entry::Write {
+            seen: 0,
+            time: LogTime(1_000),
+            seed: 1,
+            selection: Selection::DEFAULT,
+            resp3: false,
+            identity: None,
+            request: &request(words),
+        }
+        .encode(Level::FIRST, &mut entry);
         entry
     };
     let entries: Vec<Vec<u8>> = commands.iter().map(encode).collect();
@@ -56,7 +71,7 @@ fn bench_turns(criterion: &mut Criterion, keyspace: &mut Keyspace, name: &str, c
 fn bench_read(criterion: &mut Criterion, keyspace: &Keyspace, name: &str, words: &[&[u8]]) {
     let request = request(words);
     let (mut out, mut spans) = (Vec::new(), Vec::new());
-    let at = ReadAt { clock: LogTime(2_000), resp3: false };
+    let at = ReadAt { clock: LogTime(2_000), selection: Selection::DEFAULT, resp3: false };
     criterion.bench_function(name, |bencher| {
         bencher.iter(|| {
             out.clear();

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use pontoon::keyspace::{Entry, ExportEndHow, ExportReader, Keyspace, Next, Step};
 use pontoon::protocol::request::write_array;
-use pontoon::topology::{Epoch, Level, LogTime, MoveId, Revision, ShardId, Slot};
+use pontoon::topology::{Epoch, Level, LogTime, MoveId, Revision, Selection, ShardId, Slot};
 
 const KEYS: u64 = 1_000_000;
 const BATCH_SLOTS: usize = 64;
@@ -55,7 +55,15 @@ struct Steps {
 fn write(keyspace: &mut Keyspace, words: &[&[u8]]) {
     let (mut request, mut out) = (Vec::new(), Vec::new());
     write_array(&mut request, words.iter().copied());
-    let entry = Entry::Write { seen: 0, time: LogTime(1), seed: 0, resp3: false, identity: None, request: &request };
+    let entry = Entry::Write {
+        seen: 0,
+        time: LogTime(1),
+        seed: 0,
+        selection: Selection::DEFAULT,
+        resp3: false,
+        identity: None,
+        request: &request,
+    };
     keyspace.apply(&entry, &mut out).expect("a good entry");
 }
 

@@ -6,7 +6,7 @@ use std::hint::black_box;
 use criterion::{Criterion, criterion_group, criterion_main};
 use pontoon::keyspace::{Entry, Keyspace, ReadAt};
 use pontoon::protocol::request::{Args, parse_array, write_array};
-use pontoon::topology::{Epoch, LogTime, Slot};
+use pontoon::topology::{Epoch, LogTime, Selection, Slot};
 
 const MEMBERS: u64 = 1_000_000;
 /// Commands of one kind with different arguments.
@@ -40,7 +40,15 @@ fn bench_write(criterion: &mut Criterion, keyspace: &mut Keyspace, name: &str, l
         bencher.iter(|| {
             out.clear();
             let request = turns.next().expect("they never end");
-            let entry = Entry::Write { seen: 0, time: LogTime(1_000), seed: 1, resp3: false, identity: None, request };
+            let entry = Entry::Write {
+                seen: 0,
+                time: LogTime(1_000),
+                seed: 1,
+                selection: Selection::DEFAULT,
+                resp3: false,
+                identity: None,
+                request,
+            };
             black_box(keyspace.apply(&entry, &mut out)).expect("a good entry");
         });
     });
@@ -49,7 +57,7 @@ fn bench_write(criterion: &mut Criterion, keyspace: &mut Keyspace, name: &str, l
 fn bench_read(criterion: &mut Criterion, keyspace: &Keyspace, name: &str, line: impl Fn(u64) -> String) {
     let requests: Vec<Vec<u8>> = (0..VARIANTS).map(|number| request(&line(number))).collect();
     let (mut out, mut spans, mut turns) = (Vec::new(), Vec::new(), requests.iter().cycle());
-    let at = ReadAt { clock: LogTime(2_000), resp3: false };
+    let at = ReadAt { clock: LogTime(2_000), selection: Selection::DEFAULT, resp3: false };
     criterion.bench_function(name, |bencher| {
         bencher.iter(|| {
             out.clear();
@@ -67,15 +75,29 @@ fn bench(criterion: &mut Criterion) {
     let mut out = Vec::new();
     for number in 0..MEMBERS {
         let request = request(&format!("ZADD z {} member:{:09}", scattered(number), scattered(number * 7 + 3)));
-        let entry =
-            Entry::Write { seen: 0, time: LogTime(1_000), seed: 1, resp3: false, identity: None, request: &request };
+        let entry = Entry::Write {
+            seen: 0,
+            time: LogTime(1_000),
+            seed: 1,
+            selection: Selection::DEFAULT,
+            resp3: false,
+            identity: None,
+            request: &request,
+        };
         keyspace.apply(&entry, &mut out).expect("a good entry");
         out.clear();
     }
     let full = resident_bytes() - before;
     let request = request("ZCARD z");
-    let entry =
-        Entry::Write { seen: 0, time: LogTime(1_000), seed: 1, resp3: false, identity: None, request: &request };
+    let entry = Entry::Write {
+        seen: 0,
+        time: LogTime(1_000),
+        seed: 1,
+        selection: Selection::DEFAULT,
+        resp3: false,
+        identity: None,
+        request: &request,
+    };
     keyspace.apply(&entry, &mut out).expect("a good entry");
     println!("members {}: {} MiB", String::from_utf8_lossy(&out).trim(), full >> 20);
     println!("by its own account: {} MiB", keyspace.usage().bytes >> 20);
@@ -109,8 +131,15 @@ fn bench(criterion: &mut Criterion) {
     for number in 0..MEMBERS / 100 {
         let members: Vec<String> = (0..100).map(|at| format!("0 member:{:09}", scattered(number * 100 + at))).collect();
         let request = self::request(&format!("ZADD lex {}", members.join(" ")));
-        let entry =
-            Entry::Write { seen: 0, time: LogTime(1_000), seed: 1, resp3: false, identity: None, request: &request };
+        let entry = Entry::Write {
+            seen: 0,
+            time: LogTime(1_000),
+            seed: 1,
+            selection: Selection::DEFAULT,
+            resp3: false,
+            identity: None,
+            request: &request,
+        };
         keyspace.apply(&entry, &mut out).expect("a good entry");
         out.clear();
     }

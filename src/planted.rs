@@ -54,11 +54,17 @@ pub enum Bug {
     ReturnForgotten,
     /// A replica reads a slot though it holds it as it was before it went away and came back.
     EpochNotCompared,
+    /// The flush of a database in a slot that moves is told to the target as one of database 0.
+    FlushNotedForFirst,
+    /// A blocked client that comes from a snapshot or from another shard waits in database 0.
+    WaiterLosesDatabase,
+    /// A read that had to wait is answered from database 0.
+    WaitingReadLosesDatabase,
 }
 
 /// All of them, with their names.
 #[cfg(feature = "planted")]
-pub const ALL: [(Bug, &str); 23] = [
+pub const ALL: &[(Bug, &str)] = &[
     (Bug::AcknowledgedBeforeSync, "acknowledged-before-sync"),
     (Bug::VoteNotSynced, "vote-not-synced"),
     (Bug::AnsweredBeforeMajority, "answered-before-majority"),
@@ -82,6 +88,9 @@ pub const ALL: [(Bug, &str); 23] = [
     (Bug::RepliesStayBehind, "replies-stay-behind"),
     (Bug::ReturnForgotten, "return-forgotten"),
     (Bug::EpochNotCompared, "epoch-not-compared"),
+    (Bug::FlushNotedForFirst, "flush-noted-for-first"),
+    (Bug::WaiterLosesDatabase, "waiter-loses-database"),
+    (Bug::WaitingReadLosesDatabase, "waiting-read-loses-database"),
 ];
 
 /// Whether this one is planted.

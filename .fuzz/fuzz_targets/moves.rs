@@ -14,9 +14,7 @@ use pontoon::keyspace::{Entry, ExportReader, Keyspace, Loader, Next, Step};
 use pontoon::protocol::identity::Identity;
 use pontoon::protocol::moves::{MoveMessage, SlotSeal};
 use pontoon::protocol::request::write_array;
-use pontoon::topology::{
-    Epoch, Level, LogIndex, LogTime, MoveId, Revision, SessionId, ShardId, Slot, SlotEpoch, WriteId,
-};
+use pontoon::topology::{Epoch, Level, LogIndex, LogTime, MoveId, Revision, SessionId, ShardId, Slot, SlotEpoch, WriteId, Selection};
 
 const SEED: u64 = 7;
 /// Smaller values are never patched.
@@ -55,7 +53,7 @@ fn write(keyspace: &mut Keyspace, sequence: u64, line: &str) -> Vec<u8> {
     let (time, request) = (LogTime(1000), request(line));
     let identity = Identity { id: WriteId { session: SessionId(5), sequence }, low: 1, born: time };
     let identity = Some(identity).filter(|_| sequence > 0);
-    apply(keyspace, &Entry::Write { seen: 0, time, seed: 1, resp3: false, identity, request: &request })
+    apply(keyspace, &Entry::Write { seen: 0, time, seed: 1, selection: Selection::DEFAULT, resp3: false, identity, request: &request })
 }
 
 fn step(keyspace: &mut Keyspace, step: Step<'_>) {
@@ -99,7 +97,7 @@ fn story(items: usize, piece_bytes: usize) -> Story {
     fill(&mut source, items);
     let (blocks, time) = (request("BLPOP {t}empty 0"), LogTime(1000));
     let identity = Identity { id: WriteId { session: SessionId(6), sequence: 1 }, low: 1, born: time };
-    apply(&mut source, &Entry::Block { time, seed: 1, resp3: false, identity, seen: 0, request: &blocks });
+    apply(&mut source, &Entry::Block { time, seed: 1, selection: Selection::DEFAULT, resp3: false, identity, seen: 0, request: &blocks });
     let slots = vec![Slot::of_key(b"{t}")];
     step(&mut source, Step::ExportStart { to: ShardId(2), revision: Revision(1), slots });
     let export = source.exports().last().expect("it has begun");

@@ -8,7 +8,7 @@ use pontoon::keyspace::{Entry, Keyspace, ReadAt};
 use pontoon::protocol::command::resolve;
 use pontoon::protocol::reply_scan::{array_elements, reply_end};
 use pontoon::protocol::request::{Args, Limits, Parsed, RequestParser, parse_array, write_array};
-use pontoon::topology::{Catalog, ClusterId, Epoch, Level, LogTime, ShardsConfig, Slot};
+use pontoon::topology::{Catalog, ClusterId, Epoch, Level, LogTime, Selection, ShardsConfig, Slot};
 
 use crate::{Meter, raft, redis};
 
@@ -148,8 +148,16 @@ fn reply_elements() -> Work {
 
 fn entry(request: &[u8]) -> Vec<u8> {
     let mut entry = Vec::new();
-    Entry::Write { seen: 0, time: LogTime(1_000), seed: 1, resp3: false, identity: None, request }
-        .encode(Level::FIRST, &mut entry);
+    Entry::Write {
+        seen: 0,
+        time: LogTime(1_000),
+        seed: 1,
+        selection: Selection::DEFAULT,
+        resp3: false,
+        identity: None,
+        request,
+    }
+    .encode(Level::FIRST, &mut entry);
     entry
 }
 
@@ -180,7 +188,7 @@ fn applied(of: fn(usize) -> Vec<u8>) -> Work {
 fn reads() -> Work {
     let (keyspace, mut out, mut spans) = (filled(), Vec::with_capacity(4096), Vec::with_capacity(16));
     let requests: Vec<Vec<u8>> = (0..OPERATIONS).map(get).collect();
-    let at = ReadAt { clock: LogTime(2_000), resp3: false };
+    let at = ReadAt { clock: LogTime(2_000), selection: Selection::DEFAULT, resp3: false };
     counted(move || {
         for request in &requests {
             out.clear();

@@ -406,6 +406,9 @@ pub struct CheckArgs {
 pub struct WhereArgs {
     /// The key, taken byte for byte
     pub key: OsString,
+    /// The database of the key
+    #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u8).range(..i64::from(crate::topology::DATABASE_NUMBERS)))]
+    pub db: u8,
     /// The cluster's file
     #[arg(long, env = "PONTOON_CONFIG", default_value = "shards.toml")]
     pub config: PathBuf,

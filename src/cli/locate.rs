@@ -28,6 +28,6 @@ pub async fn run(args: &WhereArgs) -> anyhow::Result<()> {
             None => bail!("there is no cluster yet: `pontoon init` creates it"),
         }
     };
-    let place = KeyLocation::of(&gathered, catalog, args.key.as_bytes());
+    let place = KeyLocation::of(&gathered, catalog, args.db, args.key.as_bytes());
     if args.json { print_json(&place) } else { print(&place.text()) }
 }

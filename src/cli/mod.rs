@@ -11,6 +11,7 @@
 pub mod args;
 mod balance;
 mod check;
+mod databases;
 mod dev;
 mod evict;
 mod gather;

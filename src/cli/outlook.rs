@@ -8,6 +8,7 @@ use std::fmt::Write;
 
 use serde::Serialize;
 
+use super::databases::DatabaseStatus;
 use super::gather::Gathered;
 use crate::protocol::control::{Hindrance, SlotUsage};
 use crate::topology::plan::{Fate, Plan, PlannedMove, PlannedNode, PlannedShard};
@@ -40,6 +41,8 @@ pub struct Outlook {
     unforeseen: Option<String>,
     /// Shards whose slots would stand still until they have a leader.
     stalls: Vec<Hindrance>,
+    /// What is wrong with databases.
+    databases: Vec<String>,
 }
 
 /// Keys and their bytes.
@@ -79,6 +82,7 @@ impl Outlook {
             unforeseen: foreseen.as_ref().err().cloned(),
             waits: foreseen.ok(),
             stalls: stalls(&plan, gathered),
+            databases: DatabaseStatus::all(gathered).into_iter().filter_map(|database| database.warning).collect(),
             load,
             total,
             plan,
@@ -146,6 +150,7 @@ impl Outlook {
             line(format!("{} of 16384 slots move, {about}{}{least}", plan.slots(), self.total.text()));
         }
         self.stalls.iter().for_each(|hindrance| line(format!("stands still: {hindrance}")));
+        self.databases.iter().for_each(|warning| line(format!("warning: {warning}")));
         for parting in &plan.parting {
             let parts = parting.parts.iter().map(|(shard, slots)| format!("{slots} in {shard}"));
             line(format!(

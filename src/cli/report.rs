@@ -9,6 +9,7 @@ use std::fmt::Write;
 use serde::Serialize;
 
 use super::balance::HostLeaders;
+use super::databases::DatabaseStatus;
 use super::gather::Gathered;
 use super::membership::{MemberInTransit, StoppedReplica, is_lost};
 use super::progress::ClusterProgress;
@@ -38,6 +39,8 @@ pub struct StatusReport {
     pub shards: Vec<ShardStatus>,
     /// The catalog's own group.
     pub catalog: Option<ShardStatus>,
+    /// The databases that have keys.
+    databases: Vec<DatabaseStatus>,
     /// Replicas that become voters, and voters that leave.
     pub changes: Vec<MemberInTransit>,
     /// Replicas that stopped for good.
@@ -153,6 +156,7 @@ impl StatusReport {
             nodes: nodes(gathered),
             shards: catalog.map_or(Vec::new(), |c| c.data_shards().iter().map(|s| shard(gathered, c, s)).collect()),
             catalog: catalog.map(|c| shard(gathered, c, c.catalog_shard())),
+            databases: DatabaseStatus::all(gathered),
             changes: catalog.map_or_else(Vec::new, |c| {
                 c.shards.iter().flat_map(|s| MemberInTransit::of(s, &reports(gathered, s))).collect()
             }),
@@ -195,6 +199,7 @@ impl StatusReport {
         lost.chain(stopped)
             .chain(self.progress.lines())
             .chain(changes)
+            .chain(self.databases.iter().filter_map(|database| database.warning.clone()))
             .chain(files)
             .chain(self.upgrade.clone())
             .collect()
@@ -236,10 +241,11 @@ impl StatusReport {
             rows.extend(self.catalog.iter().chain(&self.shards).map(ShardStatus::row));
             rows_aligned(&rows).into_iter().for_each(&mut line);
         }
-        let hosts = self.balance.lines();
-        if !hosts.is_empty() {
+        for lines in
+            [DatabaseStatus::lines(&self.databases), self.balance.lines()].into_iter().filter(|it| !it.is_empty())
+        {
             line(String::new());
-            hosts.into_iter().for_each(&mut line);
+            lines.into_iter().for_each(&mut line);
         }
         let mut remarks = self.remarks();
         if let Some(summary) = self.progress.summary() {
@@ -307,8 +313,8 @@ impl ReplicaView {
 
 impl KeyLocation {
     /// Where a key lives.
-    pub fn of(gathered: &Gathered, catalog: &Catalog, key: &[u8]) -> Self {
-        let slot = Slot::of_key(key);
+    pub fn of(gathered: &Gathered, catalog: &Catalog, database: u8, key: &[u8]) -> Self {
+        let slot = catalog.spread.selection(database).database.slot(key);
         let status = shard(gathered, catalog, catalog.owner(slot));
         Self {
             key: String::from_utf8_lossy(key).into_owned(),

@@ -16,7 +16,7 @@ use crate::net::Moment;
 use crate::protocol::command::{CommandError, CommandSpec, Merge};
 use crate::protocol::identity::CancelHow;
 use crate::protocol::request::Args;
-use crate::topology::{ShardName, Slot};
+use crate::topology::{ShardName, Slot, Spread};
 
 /// Whether a request was taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,6 +56,14 @@ pub trait Backend: Sized + Debug + 'static {
     }
     /// What a shard is called.
     fn shard_name(&self, shard: ShardIndex) -> &ShardName;
+    /// Which databases are spread.
+    fn spread(&self) -> Spread {
+        Spread::ALL
+    }
+    /// Whether a request can name another database than number 0 to its shard; none: that is not known yet.
+    fn has_databases(&self) -> Option<bool> {
+        Some(false)
+    }
     /// Whether the shards can say now how many keys they have.
     fn can_count_keys(&self) -> bool;
     /// The command that a request is for.

@@ -11,15 +11,16 @@ use super::commands::{ConnectionAction, Context, ProcessInfo, SlowRequest, answe
 use super::metrics::CommandClass;
 use super::pause::ClientPause;
 use super::process::Process;
-use super::request::{Answer, Request, RequestKey};
+use super::request::{Answer, Request, RequestKey, State};
 use super::scatter::Scatter;
+use super::transaction::ReplyPlan;
 use super::{Action, ClientView, ConnectionInfo, Frontend, ServerStats, Transaction, slow_from};
 use crate::net::Moment;
 use crate::protocol::command::{CommandId, CommandSpec, Merge, lookup, resolve};
 use crate::protocol::identity::CancelHow;
 use crate::protocol::key_counts::DatabaseKeys;
 use crate::protocol::request::{Args, parse_array, write_array};
-use crate::topology::LogTime;
+use crate::topology::{DATABASE_NUMBERS, LogTime};
 
 /// What stands in the slow log for a whole transaction.
 const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
@@ -40,6 +41,10 @@ impl<B: Backend> ProcessInfo for Asked<'_, B> {
 
     fn replicas_acknowledging(&self) -> usize {
         self.backend.replicas_acknowledging()
+    }
+
+    fn databases(&self) -> u8 {
+        if self.backend.has_databases() == Some(true) { DATABASE_NUMBERS } else { 1 }
     }
 
     fn clients(&self) -> Vec<ClientView> {
@@ -89,7 +94,7 @@ impl<B: Backend> Frontend<B> {
     /// Answers a command of the connection.
     pub(super) fn answer_here(&mut self, key: u32, spec: &'static CommandSpec, args: Args<'_>) {
         let mut reply = self.pooled_buffer();
-        let action = self.ask_here(key, spec, args, &mut reply);
+        let action = self.ask_here(key, spec, args, DatabaseKeys::default(), &mut reply);
         self.forget_views(key);
         self.reply_here(key, |out| out.extend_from_slice(&reply));
         self.pool_buffer(reply);
@@ -98,8 +103,15 @@ impl<B: Backend> Frontend<B> {
     }
 
     /// Answers one that was queued in a transaction.
-    pub(super) fn answer_queued(&mut self, key: u32, spec: &'static CommandSpec, args: Args<'_>, out: &mut Vec<u8>) {
-        let action = self.ask_here(key, spec, args, out);
+    pub(super) fn answer_queued(
+        &mut self,
+        key: u32,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+        keys: DatabaseKeys,
+        out: &mut Vec<u8>,
+    ) {
+        let action = self.ask_here(key, spec, args, keys, out);
         self.carry_out(key, action);
     }
 
@@ -108,10 +120,11 @@ impl<B: Backend> Frontend<B> {
         key: u32,
         spec: &'static CommandSpec,
         args: Args<'_>,
+        keys: DatabaseKeys,
         out: &mut Vec<u8>,
     ) -> ConnectionAction {
         let clients = if needs_views(spec) { self.all_views(key, args) } else { Vec::new() };
-        let action = self.carry_out_for(key, spec, args, (clients, DatabaseKeys::default()), out);
+        let action = self.carry_out_for(key, spec, args, (clients, keys), out);
         // The threshold may have been what changed, and it took less than the clock can tell.
         self.slow_from = slow_from(&self.server_state);
         if self.slow_from == Some(Duration::ZERO) && !is_secret(spec, args) {
@@ -207,11 +220,18 @@ impl<B: Backend> Frontend<B> {
     }
 
     /// Lets the shards count their keys first; [`Self::finish_info`] answers.
-    pub(super) fn take_info(&mut self, key: u32, args: Args<'_>) {
+    pub(super) fn take_info(&mut self, key: u32, spec: &CommandSpec, args: Args<'_>) {
+        let whole = self.claim_whole(key, spec, args.bytes().len());
+        self.count_keys_for(whole, args.bytes(), None);
+    }
+
+    /// Lets the shards count their keys for a request. `bytes` is that `INFO`, or what the shard answered to the transaction that has it.
+    pub(super) fn count_keys_for(&mut self, whole: RequestKey, bytes: &[u8], queued_in: Option<Box<ReplyPlan>>) {
         let info = lookup(b"info").expect("INFO is a command");
-        let scatter = Scatter { info: true, ..Scatter::new(Merge::Sum, false) };
-        let whole = self.claim_scatter(key, info, args.bytes().len(), scatter);
-        self.requests[whole].bytes.extend_from_slice(args.bytes());
+        let scatter = Scatter { info: true, queued_in, ..Scatter::new(Merge::Sum, false) };
+        let request = &mut self.requests[whole];
+        request.keep_reply(bytes, None);
+        (request.state, request.answer) = (State::Scattered, Answer::Scatter(Box::new(scatter)));
         self.await_answer(whole);
         let mut command = Vec::new();
         write_array(&mut command, [&b"INFO"[..], b"keyspace"].into_iter());
@@ -219,9 +239,18 @@ impl<B: Backend> Frontend<B> {
     }
 
     /// The shards counted their keys, as far as they could.
-    pub(super) fn finish_info(&mut self, whole: RequestKey, keys: DatabaseKeys, out: &mut Vec<u8>) {
+    pub(super) fn finish_info(
+        &mut self,
+        whole: RequestKey,
+        queued_in: Option<&ReplyPlan>,
+        keys: DatabaseKeys,
+        out: &mut Vec<u8>,
+    ) {
         let key = self.requests[whole].client;
         let request = std::mem::take(&mut self.requests[whole].bytes);
+        if let Some(plan) = queued_in {
+            return self.merge_here(key, plan, &request, &keys, out);
+        }
         let mut spans = Vec::new();
         if parse_array(&request, &mut spans).is_ok()
             && let Ok(spec) = resolve(Args::new(&request, &spans))

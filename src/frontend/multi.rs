@@ -8,16 +8,21 @@
 use super::backend::{Backend, Taken};
 use super::metrics::CommandClass;
 use super::request::Answer;
-use super::route::{Place, slot_of, slots_of};
+use super::route::Place;
 use super::transaction::{Misplaced, ReplyPlan, TransactionStep, next_step};
 use super::{Action, Frontend, Transaction, needs_views};
 use crate::cluster_view::routing::ShardIndex;
 use crate::protocol::command::{CommandSpec, Route, resolve_with_foreign};
 use crate::protocol::errors;
 use crate::protocol::frame::ReadLevel;
+use crate::protocol::key_counts::DatabaseKeys;
 use crate::protocol::reply::ReplyWriter;
 use crate::protocol::request::{Args, parse_array};
+use crate::protocol::transaction::selected;
 use crate::topology::Slot;
+
+/// What a shard would answer to a transaction that has nothing for it.
+const NO_REPLIES: &[u8] = b"*0\r\n";
 
 impl<B: Backend> Frontend<B> {
     /// Takes a request that is about a transaction or goes into one; `None`: it is an ordinary one.
@@ -66,7 +71,8 @@ impl<B: Backend> Frontend<B> {
     }
 
     fn take_watch(&mut self, key: u32, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
-        let slots = args.from(1).map(slot_of);
+        let selection = self.selection(key);
+        let slots = spec.slots(args, selection);
         let shard = match self.shard_with(key, slots.clone()) {
             Ok(shard) => shard.expect("WATCH has a key"),
             Err(Misplaced::SeveralShards) => return self.fail_watch(key, errors::CROSS_SLOT),
@@ -79,7 +85,7 @@ impl<B: Backend> Frontend<B> {
         if let Some(error) = self.too_much(key, added) {
             return self.fail_watch(key, &error);
         }
-        let first = slot_of(args.get(1));
+        let first = selection.database.slot(args.get(1));
         let many = slots.clone().any(|slot| slot != first);
         if many && B::must_wait_for(self, key, slots) {
             return self.postpone(key);
@@ -121,15 +127,18 @@ impl<B: Backend> Frontend<B> {
     }
 
     fn take_queued(&mut self, key: u32, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
-        let is_of_all = matches!(spec.route, Route::EveryShard(_) | Route::Cursor);
+        let queued = self.clients[key as usize].session.transaction().and_then(Transaction::selection);
+        let before = queued.unwrap_or_else(|| self.selection(key));
+        let selection = selected(args, before).filter(|_| self.backend.has_databases() == Some(true)).unwrap_or(before);
+        let is_of_all =
+            matches!(spec.route, Route::EveryShard(_) | Route::Cursor) && !spec.is_about_home(selection.database);
         if is_of_all && self.backend.shards().nth(1).is_some() || B::is_of_servers(spec) {
             return self.refuse_queued(key, &errors::every_shard_in_multi(spec.name));
         }
-        let slots = slots_of(spec, args);
-        match self.shard_with(key, slots.clone()) {
-            Ok(_) => {}
+        match self.shard_with(key, spec.slots(args, selection)) {
+            Ok(_) if !self.selects_too_early(spec, args) => {}
             Err(Misplaced::SeveralShards) => return self.refuse_queued(key, errors::CROSS_SLOT),
-            Err(Misplaced::NoOwner) => {
+            Ok(_) | Err(Misplaced::NoOwner) => {
                 let taken = self.wait_for_owner(key);
                 return if taken == Taken::Yes { self.refuse_queued(key, errors::NO_OWNER) } else { taken };
             }
@@ -138,7 +147,7 @@ impl<B: Backend> Frontend<B> {
         if let Some(error) = self.too_much(key, added) {
             return self.refuse_queued(key, &error);
         }
-        self.clients[key as usize].session.transaction_mut().queue(spec, args, slots);
+        self.clients[key as usize].session.transaction_mut().queue(spec, args, selection);
         self.say_here(key, |reply| reply.simple("QUEUED"))
     }
 
@@ -187,19 +196,25 @@ impl<B: Backend> Frontend<B> {
             return Taken::Later;
         }
         let transaction = self.clients[key as usize].session.take_transaction();
-        let slot = transaction.first_slot();
+        let (slot, selection) = (transaction.first_slot(), transaction.first_selection());
         self.stats.transactions.add(1);
         let mut body = Vec::new();
         let plan = transaction.send(&mut body);
         let Some(shard) = shard else {
+            if plan.any_here(|spec, args| self.wants_keys(spec, args)) {
+                let whole = self.claim_whole(key, spec, 0);
+                self.count_keys_for(whole, NO_REPLIES, Some(Box::new(plan)));
+                return Taken::Yes;
+            }
             let mut reply = Vec::new();
-            self.merge_here(key, &plan, b"*0\r\n", &mut reply);
+            self.merge_here(key, &plan, NO_REPLIES, &DatabaseKeys::default(), &mut reply);
             return self.say_here(key, |out| out.raw(&reply));
         };
         let is_awaited = !plan.is_shards_alone() || B::TELLS_CLIENTS_APART && is_guarded;
         let request_key = self.claim_whole(key, spec, body.len());
         let request = &mut self.requests[request_key];
         (request.write, request.class, request.answer) = (true, CommandClass::Write, Answer::Exec(Box::new(plan)));
+        request.selection = selection;
         B::fill_transaction(request, body);
         if is_awaited {
             self.await_answer(request_key);
@@ -211,13 +226,8 @@ impl<B: Backend> Frontend<B> {
     /// Whether a queued command reports all connections and the other workers are not asked yet; then they are.
     fn must_ask_for_views(&mut self, key: u32) -> bool {
         let client = &self.clients[key as usize];
-        let wanted = client.session.transaction().is_some_and(|transaction| {
-            let mut spans = Vec::new();
-            transaction.here().any(|request| {
-                parse_array(request, &mut spans).is_ok()
-                    && resolve_with_foreign(Args::new(request, &spans)).is_ok_and(needs_views)
-            })
-        });
+        let plan = client.session.transaction().and_then(Transaction::plan);
+        let wanted = plan.is_some_and(|plan| plan.any_here(|spec, _| needs_views(spec)));
         let must = wanted && self.settings.workers > 1 && !self.has_views(key);
         if must {
             self.actions.push(Action::CollectViews(key, client.id));
@@ -225,20 +235,27 @@ impl<B: Backend> Frontend<B> {
         must
     }
 
-    /// The reply to a transaction of which the shard answered its part.
-    pub(super) fn merge_here(&mut self, key: u32, plan: &ReplyPlan, answer: &[u8], reply: &mut Vec<u8>) {
-        plan.merge(answer, |request, out| self.carry_out_here(key, request, out), reply);
+    /// The reply to a transaction of which the shard answered its part. `keys`: what an `INFO` in it tells.
+    pub(super) fn merge_here(
+        &mut self,
+        key: u32,
+        plan: &ReplyPlan,
+        answer: &[u8],
+        keys: &DatabaseKeys,
+        reply: &mut Vec<u8>,
+    ) {
+        plan.merge(answer, |request, out| self.carry_out_here(key, request, keys, out), reply);
         self.forget_views(key);
     }
 
-    fn carry_out_here(&mut self, key: u32, request: &[u8], out: &mut Vec<u8>) {
+    fn carry_out_here(&mut self, key: u32, request: &[u8], keys: &DatabaseKeys, out: &mut Vec<u8>) {
         let mut spans = Vec::new();
         if parse_array(request, &mut spans).is_err() {
             return;
         }
         let args = Args::new(request, &spans);
         match resolve_with_foreign(args) {
-            Ok(spec) => self.answer_queued(key, spec, args, out),
+            Ok(spec) => self.answer_queued(key, spec, args, keys.clone(), out),
             Err(error) => error.write(args, out),
         }
     }

@@ -55,7 +55,11 @@ impl<B: Backend> Frontend<B> {
         let mut reply = Vec::new();
         match std::mem::replace(&mut self.requests[key].answer, Answer::Plain) {
             Answer::Watch(keys) => {
-                self.clients[client_key as usize].session.transaction_mut().watched_at(&keys, answer, &mut reply);
+                let database = self.requests[key].selection.database;
+                self.clients[client_key as usize]
+                    .session
+                    .transaction_mut()
+                    .watched_at(database, &keys, answer, &mut reply);
                 self.weigh_transaction(client_key);
             }
             Answer::Exec(plan) => {
@@ -64,7 +68,10 @@ impl<B: Backend> Frontend<B> {
                 if plan.is_shards_alone() {
                     return self.conclude(key, body, large);
                 }
-                self.merge_here(client_key, &plan, answer, &mut reply);
+                if !is_aborted && plan.any_here(|spec, args| self.wants_keys(spec, args)) {
+                    return self.count_keys_for(key, answer, Some(plan));
+                }
+                self.merge_here(client_key, &plan, answer, &DatabaseKeys::default(), &mut reply);
             }
             Answer::Block => {
                 self.unblock_client(client_key);
@@ -88,7 +95,7 @@ impl<B: Backend> Frontend<B> {
     /// Lets nothing more of a client be taken before the answer to this request.
     pub fn await_answer(&mut self, key: RequestKey) {
         let request = &mut self.requests[key];
-        if !std::mem::replace(&mut request.awaited, true) {
+        if !std::mem::replace(&mut request.delivery.awaited, true) {
             self.clients[request.client as usize].awaited += 1;
         }
     }
@@ -96,7 +103,7 @@ impl<B: Backend> Frontend<B> {
     /// Gives the client an answer, after which it may go on if it had to wait for that.
     fn conclude(&mut self, key: RequestKey, body: &[u8], large: Option<Bytes>) {
         let request = &mut self.requests[key];
-        let (client_key, was_awaited) = (request.client, std::mem::take(&mut request.awaited));
+        let (client_key, was_awaited) = (request.client, std::mem::take(&mut request.delivery.awaited));
         self.clients[client_key as usize].awaited -= u32::from(was_awaited);
         self.deliver(key, body, large);
         if was_awaited {
@@ -116,7 +123,7 @@ impl<B: Backend> Frontend<B> {
         if self.clients[client_key as usize].first != key {
             return request.keep_reply(body, large);
         }
-        if !request.muted {
+        if !request.delivery.muted {
             put_reply(self.output(client_key), body, large);
         }
         self.dismiss_first(client_key);
@@ -130,7 +137,7 @@ impl<B: Backend> Frontend<B> {
             let Some(key) = first.some().filter(|key| self.requests[*key].state == State::Ready) else { break };
             let request = &mut self.requests[key];
             let (bytes, large) = (std::mem::take(&mut request.bytes), request.large.take());
-            if !request.muted {
+            if !request.delivery.muted {
                 put_reply(self.output(client_key), &bytes, large);
             }
             self.requests[key].bytes = bytes;
@@ -156,7 +163,7 @@ impl<B: Backend> Frontend<B> {
         let parts = merged.scatter.parts.iter().map(|part| &self.requests[*part]).filter(|part| counts(part));
         if merged.scatter.info {
             let keys = parts.map(|part| DatabaseKeys::of_info(part.body())).sum();
-            self.finish_info(whole, keys, &mut merged.bytes);
+            self.finish_info(whole, merged.scatter.queued_in.as_deref(), keys, &mut merged.bytes);
         } else {
             let reply = parts.map(|part| PartReply { shard: self.backend.shard_name(part.shard), bytes: part.body() });
             let replies: Vec<PartReply<'_>> = reply.collect();

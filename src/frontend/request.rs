@@ -16,7 +16,7 @@ use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::protocol::command::CommandId;
 use crate::protocol::frame::ReadLevel;
-use crate::topology::Slot;
+use crate::topology::{Selection, Slot};
 
 /// A record's buffer that grew past this is freed with its use.
 const KEPT_BYTES_MAX: usize = 1024;
@@ -72,6 +72,15 @@ pub enum Answer {
     Backend,
 }
 
+/// How a client is answered.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Delivery {
+    /// Whether the client wants no reply.
+    pub muted: bool,
+    /// Whether nothing more of its client is taken before the answer.
+    pub awaited: bool,
+}
+
 /// One request, or one part of one.
 #[derive(Debug)]
 pub struct Request<B: Backend> {
@@ -92,12 +101,12 @@ pub struct Request<B: Backend> {
     pub write: bool,
     /// Whether the client speaks RESP3.
     pub resp3: bool,
+    /// The client's database.
+    pub selection: Selection,
     /// The level, for reads.
     pub level: ReadLevel,
-    /// Whether the client wants no reply.
-    pub muted: bool,
-    /// Whether nothing more of its client is taken before the answer.
-    pub awaited: bool,
+    /// How its client is answered.
+    pub delivery: Delivery,
     /// For metrics.
     pub class: CommandClass,
     /// What is asked.
@@ -129,9 +138,9 @@ impl<B: Backend> Request<B> {
             slot: None,
             write: false,
             resp3: false,
+            selection: Selection::DEFAULT,
             level: ReadLevel::Session,
-            muted: false,
-            awaited: false,
+            delivery: Delivery::default(),
             class: CommandClass::Read,
             command: CommandId::Get,
             born: Moment::default(),
@@ -225,8 +234,7 @@ impl<B: Backend> Requests<B> {
         request.next = RequestKey::NONE;
         request.slot = None;
         request.write = false;
-        request.muted = false;
-        request.awaited = false;
+        request.delivery = Delivery::default();
         request.born = born;
         request.deadline = deadline;
         request.cost_bytes = 0;

@@ -11,10 +11,10 @@ use super::scatter::{Cut, Scatter};
 use super::transaction::Misplaced;
 use super::{Action, Frontend, needs_views, transaction};
 use crate::cluster_view::routing::ShardIndex;
-use crate::protocol::command::{CommandError, CommandGroup, CommandSpec, Merge, Route};
+use crate::protocol::command::{CommandError, CommandGroup, CommandId, CommandSpec, Merge, Route};
 use crate::protocol::errors;
 use crate::protocol::request::Args;
-use crate::topology::Slot;
+use crate::topology::{Selection, Slot};
 
 /// Where a request goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,6 +80,7 @@ impl<B: Backend> Frontend<B> {
             Route::Split(merge) if B::CUTS_REQUESTS => self.take_split(key, spec, args, merge, large),
             Route::Split(_) => self.take_one_shard(key, spec, args, large),
             Route::Connection => self.take_connection(key, spec, args),
+            _ if spec.is_about_home(self.selection(key).database) => self.take_one_shard(key, spec, args, large),
             Route::OneShard | Route::EveryShard(_) | Route::Cursor => B::take(self, key, spec, args),
         }
     }
@@ -90,16 +91,30 @@ impl<B: Backend> Frontend<B> {
             self.actions.push(Action::CollectViews(key, id));
             return Taken::Later;
         }
+        if self.selects_too_early(spec, args) {
+            return self.refuse_without_owner(key);
+        }
         if let Some(taken) = B::take_connection(self, key, spec, args) {
             return taken;
         }
         self.stats.answered_here.add(1);
         if self.wants_keys(spec, args) {
-            self.take_info(key, args)
+            self.take_info(key, spec, args)
         } else {
             self.answer_here(key, spec, args)
         }
         Taken::Yes
+    }
+
+    /// What a client has selected.
+    #[inline]
+    pub fn selection(&self, key: u32) -> Selection {
+        self.backend.spread().selection(self.clients[key as usize].session.database())
+    }
+
+    /// Whether a request selects a database of which it is not known yet whether there is one. A client that is told no gives up.
+    pub(super) fn selects_too_early(&self, spec: &CommandSpec, args: Args<'_>) -> bool {
+        spec.id == CommandId::Select && !args.is(1, "0") && self.backend.has_databases().is_none()
     }
 
     /// Lets a client try again with the next tick.
@@ -120,10 +135,9 @@ impl<B: Backend> Frontend<B> {
     /// # Errors
     /// There is no such shard.
     #[inline]
-    pub fn place(&self, spec: &CommandSpec, args: Args<'_>) -> Result<Place, Misplaced> {
+    pub fn place(&self, spec: &CommandSpec, args: Args<'_>, selection: Selection) -> Result<Place, Misplaced> {
         let mut found: Option<Place> = None;
-        for position in spec.key_positions(args) {
-            let slot = slot_of(args.get(position));
+        for slot in spec.slots(args, selection) {
             let shard = self.backend.owner(slot).ok_or(Misplaced::NoOwner)?;
             match &mut found {
                 None => found = Some(Place { shard, slot: Some(slot), many: false }),
@@ -139,8 +153,11 @@ impl<B: Backend> Frontend<B> {
     /// The same for a request that is taken now; else what became of it.
     #[inline]
     pub fn find_place(&mut self, key: u32, spec: &CommandSpec, args: Args<'_>) -> Result<Place, Taken> {
-        match self.place(spec, args) {
-            Ok(place) if place.many && B::must_wait_for(self, key, slots_of(spec, args)) => Err(self.postpone(key)),
+        let selection = self.selection(key);
+        match self.place(spec, args, selection) {
+            Ok(place) if place.many && B::must_wait_for(self, key, spec.slots(args, selection)) => {
+                Err(self.postpone(key))
+            }
             Ok(place) => Ok(place),
             Err(Misplaced::NoOwner) => Err(self.refuse_without_owner(key)),
             Err(Misplaced::SeveralShards) => Err(self.refuse_cross_slot(key)),
@@ -170,7 +187,8 @@ impl<B: Backend> Frontend<B> {
         if args.len() <= 1 + spec.key_step() {
             return self.take_one_shard(key, spec, args, large);
         }
-        let Some(cut) = Cut::new(args, spec.key_step(), |slot| self.backend.owner(slot)) else {
+        let database = self.selection(key).database;
+        let Some(cut) = Cut::new(args, spec.key_step(), database, |slot| self.backend.owner(slot)) else {
             return self.refuse_without_owner(key);
         };
         let many = !cut.is_of_one_slot();
@@ -214,7 +232,7 @@ impl<B: Backend> Frontend<B> {
         let request_key = self.claim(key, spec, cost_bytes);
         let client = &mut self.clients[key as usize];
         let request = &mut self.requests[request_key];
-        request.muted = !client.session.starts_request();
+        request.delivery.muted = !client.session.starts_request();
         request.cost_bytes = cost_bytes;
         client.enlist(&mut self.requests, request_key);
         request_key
@@ -232,6 +250,7 @@ impl<B: Backend> Frontend<B> {
         request.class = if request.write { CommandClass::Write } else { CommandClass::Read };
         request.command = spec.id;
         request.resp3 = client.session.resp3();
+        request.selection = self.backend.spread().selection(client.session.database());
         request.level = client.session.reads_now();
         request_key
     }
@@ -271,7 +290,7 @@ impl<B: Backend> Frontend<B> {
     }
 
     /// Whether a request without a known owner waited long enough.
-    pub(super) fn wait_for_owner(&mut self, key: u32) -> Taken {
+    pub fn wait_for_owner(&mut self, key: u32) -> Taken {
         let since = *self.clients[key as usize].waits_since.get_or_insert(self.now);
         if B::HEARS_OF_OWNERS && self.now.since(since) < self.settings.limits.request_deadline {
             return self.postpone(key);
@@ -285,15 +304,4 @@ impl<B: Backend> Frontend<B> {
         self.error_here(key, errors::CROSS_SLOT);
         Taken::Yes
     }
-}
-
-/// The slot of a key that a client names. All of them become slots here.
-#[inline]
-pub fn slot_of(key: &[u8]) -> Slot {
-    Slot::of_key(key)
-}
-
-/// The slots of a request's keys.
-pub fn slots_of<'a>(spec: &CommandSpec, args: Args<'a>) -> impl Iterator<Item = Slot> + Clone + use<'a> {
-    spec.key_positions(args).map(move |position| slot_of(args.get(position)))
 }

@@ -5,7 +5,8 @@
 use std::io::Write;
 
 use super::request::RequestKey;
-use super::route::{Place, slot_of};
+use super::route::Place;
+use super::transaction::ReplyPlan;
 use crate::cluster_view::routing::ShardIndex;
 use crate::protocol::command::Merge;
 use crate::protocol::errors;
@@ -14,7 +15,7 @@ use crate::protocol::reply::ReplyWriter;
 use crate::protocol::reply_scan::{array_elements, integer, is_error, is_null, reply_end};
 use crate::protocol::request::Args;
 use crate::protocol::split::put_ordinal;
-use crate::topology::{ShardName, Slot};
+use crate::topology::{Database, ShardName, Slot};
 
 /// A request of which parts are on their way.
 #[derive(Debug)]
@@ -33,12 +34,23 @@ pub struct Scatter {
     pub rng: u64,
     /// Whether the sum goes into the reply to `INFO`, and is not the reply.
     pub info: bool,
+    /// The transaction in which that `INFO` was queued.
+    pub queued_in: Option<Box<ReplyPlan>>,
 }
 
 impl Scatter {
     /// A request that has no parts yet.
     pub const fn new(merge: Merge, write: bool) -> Self {
-        Self { merge, write, missing: 0, parts: Vec::new(), part_of_key: Vec::new(), rng: 0, info: false }
+        Self {
+            merge,
+            write,
+            missing: 0,
+            parts: Vec::new(),
+            part_of_key: Vec::new(),
+            rng: 0,
+            info: false,
+            queued_in: None,
+        }
     }
 
     /// One more part is on its way.
@@ -63,12 +75,17 @@ pub struct Cut {
 
 impl Cut {
     /// Cuts a request whose keys start at argument 1 and stand `step` apart. `owner` may not know a slot's owner.
-    pub fn new(args: Args<'_>, step: usize, owner: impl Fn(Slot) -> Option<ShardIndex>) -> Option<Self> {
+    pub fn new(
+        args: Args<'_>,
+        step: usize,
+        database: Database,
+        owner: impl Fn(Slot) -> Option<ShardIndex>,
+    ) -> Option<Self> {
         let keys = (args.len() - 1).div_ceil(step);
         let (part_of_key, slots) = (Vec::with_capacity(keys), Vec::with_capacity(keys));
         let mut cut = Self { step, part_of_key, slots, ..Self::default() };
         for position in (1..args.len()).step_by(step) {
-            let slot = slot_of(args.get(position));
+            let slot = database.slot(args.get(position));
             let shard = owner(slot)?;
             let part = match cut.parts.iter().position(|p| p.shard == shard) {
                 Some(part) => part,

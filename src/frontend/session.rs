@@ -16,6 +16,7 @@ pub struct Session {
     last_request: Moment,
     last_command: Option<&'static CommandSpec>,
     resp3: bool,
+    database: u8,
     replies: Replies,
     reads: ReadLevel,
     reads_at_start: ReadLevel,
@@ -53,6 +54,7 @@ impl Session {
             last_request: now,
             last_command: None,
             resp3: false,
+            database: 0,
             replies: Replies::On,
             reads,
             reads_at_start: reads,
@@ -71,6 +73,11 @@ impl Session {
     /// Whether the client speaks RESP3.
     pub const fn resp3(&self) -> bool {
         self.resp3
+    }
+
+    /// The number of the database that the client selected.
+    pub const fn database(&self) -> u8 {
+        self.database
     }
 
     /// What the client's reads promise.
@@ -158,12 +165,13 @@ impl Session {
         line.push_str(&text(labels.map(|labels| &labels.name)));
         write!(
             line,
-            " age={} idle={} flags={} db=0 sub=0 psub=0 ssub=0 multi={} watch={} qbuf={} qbuf-free=0 argv-mem=0 multi-mem={} \
+            " age={} idle={} flags={} db={} sub=0 psub=0 ssub=0 multi={} watch={} qbuf={} qbuf-free=0 argv-mem=0 multi-mem={} \
              rbs=0 rbp=0 obl=0 oll=0 omem={} tot-mem={} events=r cmd={} user=default redir=-1 resp={} lib-name={} \
              lib-ver={}",
             now.since(self.created).as_secs(),
             now.since(self.last_request).as_secs(),
             self.flags(connection_info.is_blocked),
+            self.database,
             transaction.and_then(Transaction::queued).map_or(-1, |count| count as i64),
             transaction.map_or(0, Transaction::watched),
             connection_info.input_bytes,
@@ -194,6 +202,10 @@ impl Session {
 
     pub(super) const fn set_resp3(&mut self, resp3: bool) {
         self.resp3 = resp3;
+    }
+
+    pub(super) const fn select(&mut self, number: u8) {
+        self.database = number;
     }
 
     pub(super) const fn set_reads(&mut self, reads: ReadLevel) {
@@ -227,6 +239,7 @@ impl Session {
     /// Back to how the connection started, but for what the client's library said of itself.
     pub(super) fn reset(&mut self) {
         self.resp3 = false;
+        self.database = 0;
         self.replies = Replies::On;
         self.reads = self.reads_at_start;
         self.no_evict = false;

@@ -8,17 +8,17 @@
 //! broken transaction holds no requests; a transaction after a failed `WATCH` is never sent.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::ops::Range;
 
 use super::Session;
-use super::route::slot_of;
-use crate::protocol::command::{CommandError, CommandGroup, CommandId, CommandSpec, Flag, Route};
+use crate::protocol::command::{CommandError, CommandGroup, CommandId, CommandSpec, Flag, Route, resolve_with_foreign};
 use crate::protocol::errors;
 use crate::protocol::reply::ReplyWriter;
 use crate::protocol::reply_scan::{array_elements, integer, is_error, is_null};
-use crate::protocol::request::Args;
-use crate::protocol::transaction::put;
-use crate::topology::Slot;
+use crate::protocol::request::{Args, parse_array};
+use crate::protocol::transaction::{put, put_select};
+use crate::topology::{Database, Selection, Slot};
 
 /// What a queued request or a watched key takes besides its bytes.
 const ITEM_BYTES: usize = 48;
@@ -117,7 +117,7 @@ pub enum Misplaced {
 /// What a client watches and what it queued.
 #[derive(Debug, Default)]
 pub struct Transaction {
-    watched: BTreeMap<Box<[u8]>, u64>,
+    watched: BTreeMap<(Database, Box<[u8]>), u64>,
     watch_failed: bool,
     watch_moved: bool,
     queue: Option<Queue>,
@@ -135,6 +135,10 @@ struct Queue {
     count: usize,
     requests: Vec<u8>,
     plan: ReplyPlan,
+    /// What is selected for the next request, once one is queued.
+    selection: Option<Selection>,
+    /// What is selected for the first of `requests`, and for the last.
+    sent_with: Option<(Selection, Selection)>,
 }
 
 /// Which of the queued requests are the shard's, and what the others are.
@@ -200,30 +204,30 @@ impl Transaction {
             let count = queue.count;
             *queue = Queue { broken: true, count, ..Queue::default() };
             self.is_about_all = false;
-            self.bytes = self.watched.keys().map(|key| key.len() + ITEM_BYTES).sum();
+            self.bytes = self.watched.keys().map(|(_, key)| key.len() + ITEM_BYTES).sum();
         }
     }
 
     /// Notes the versions of keys; those that are watched already stay as they are.
-    fn watch<'a>(&mut self, versions: impl Iterator<Item = (&'a [u8], u64)>) {
+    fn watch<'a>(&mut self, database: Database, versions: impl Iterator<Item = (&'a [u8], u64)>) {
         for (key, version) in versions {
-            if !self.watched.contains_key(key) {
+            if let Entry::Vacant(place) = self.watched.entry((database, key.into())) {
+                place.insert(version);
                 self.bytes = self.bytes_with(key.len());
-                self.watched.insert(key.into(), version);
-                self.note_slot(slot_of(key));
+                self.note_slot(database.slot(key));
             }
         }
     }
 
     /// Takes what the shard answered to `WATCH` of these keys, and appends what the client reads.
-    pub fn watched_at(&mut self, keys: &[Box<[u8]>], answer: &[u8], out: &mut Vec<u8>) {
+    pub fn watched_at(&mut self, database: Database, keys: &[Box<[u8]>], answer: &[u8], out: &mut Vec<u8>) {
         let mut spans = Vec::new();
         let counted = array_elements(answer, &mut spans).ok().flatten();
         let versions = spans.iter().map_while(|s| integer(&answer[s.start as usize..s.end as usize]));
         let versions: Vec<u64> = versions.map(|version| version as u64).collect();
         let mut reply = ReplyWriter::new(out, false);
         if counted == Some(keys.len()) && versions.len() == keys.len() {
-            self.watch(keys.iter().map(|key| &**key).zip(versions));
+            self.watch(database, keys.iter().map(|key| &**key).zip(versions));
             return reply.ok();
         }
         self.watch_failed();
@@ -264,14 +268,24 @@ impl Transaction {
         Ok(shard)
     }
 
-    /// The queued requests that the caller will carry out itself.
-    pub fn here(&self) -> impl Iterator<Item = &[u8]> {
-        self.queue.iter().flat_map(|queue| queue.plan.here())
+    /// Who answers what is queued.
+    pub fn plan(&self) -> Option<&ReplyPlan> {
+        self.queue.as_ref().map(|queue| &queue.plan)
+    }
+
+    /// What is selected for the next request that is queued; none: what the connection has.
+    pub fn selection(&self) -> Option<Selection> {
+        self.queue.as_ref()?.selection
+    }
+
+    /// What the shard is told is selected at the beginning.
+    pub fn first_selection(&self) -> Selection {
+        self.queue.as_ref().and_then(|queue| queue.sent_with).map_or(Selection::DEFAULT, |(first, _)| first)
     }
 
     /// The slot that stands for all: of the first key that the shard gets to see, to which the record of its outcome belongs.
     pub fn first_slot(&self) -> Option<Slot> {
-        let of_key = self.watched.keys().next().map(|key| slot_of(key)).or(self.first_queued);
+        let of_key = self.watched.keys().next().map(|(database, key)| database.slot(key)).or(self.first_queued);
         of_key.or_else(|| Slot::all().next().filter(|_| self.is_about_all))
     }
 
@@ -281,24 +295,30 @@ impl Transaction {
         self.slots.iter().copied().filter(|_| !self.is_about_all).chain(all)
     }
 
-    /// Queues a request whose slots are of the transaction's shard. A broken transaction only counts it.
-    pub fn queue(&mut self, spec: &CommandSpec, args: Args<'_>, slots: impl Iterator<Item = Slot>) {
+    /// Queues a request whose slots are of the transaction's shard. A broken transaction only counts it. `selection` holds for it and
+    /// those behind it.
+    pub fn queue(&mut self, spec: &CommandSpec, args: Args<'_>, selection: Selection) {
         let bytes = self.bytes_with(args.bytes().len());
         let Some(queue) = &mut self.queue else { return };
         queue.count += 1;
+        queue.selection = Some(selection);
         if queue.broken {
             return;
         }
         queue.writes |= spec.is_write();
-        self.is_about_all |= matches!(spec.route, Route::EveryShard(_));
+        self.is_about_all |= spec.is_about_all_slots(selection.database);
         if spec.route == Route::Connection {
             queue.plan.add_here(queue.count - 1, args.bytes());
         } else {
             queue.plan.add_shards();
+            let (_, last) = queue.sent_with.get_or_insert((selection, selection));
+            if std::mem::replace(last, selection) != selection {
+                put_select(&mut queue.requests, selection.database);
+            }
             queue.requests.extend_from_slice(args.bytes());
         }
         self.bytes = bytes;
-        slots.for_each(|slot| {
+        spec.slots(args, selection).for_each(|slot| {
             self.first_queued.get_or_insert(slot);
             self.note_slot(slot);
         });
@@ -313,7 +333,7 @@ impl Transaction {
     /// Appends what the shard gets, and returns what the caller keeps.
     pub fn send(self, out: &mut Vec<u8>) -> ReplyPlan {
         let queue = self.queue.unwrap_or_default();
-        put(out, self.watched.iter().map(|(key, version)| (&**key, *version)), &queue.requests);
+        put(out, self.watched.iter().map(|((database, key), version)| (*database, &**key, *version)), &queue.requests);
         queue.plan
     }
 }
@@ -335,6 +355,15 @@ impl ReplyPlan {
     /// Whether every request is the shard's, so that its reply is the whole reply.
     pub const fn is_shards_alone(&self) -> bool {
         self.places.is_empty()
+    }
+
+    /// Whether `is_it` says so of a request that the caller will carry out itself.
+    pub fn any_here(&self, is_it: impl Fn(&CommandSpec, Args<'_>) -> bool) -> bool {
+        let mut spans = Vec::new();
+        self.here().any(|request| {
+            let args = parse_array(request, &mut spans).map(|_| Args::new(request, &spans));
+            args.is_ok_and(|args| resolve_with_foreign(args).is_ok_and(|spec| is_it(spec, args)))
+        })
     }
 
     fn here(&self) -> impl Iterator<Item = &[u8]> {
@@ -377,7 +406,7 @@ mod tests {
     use crate::net::Moment;
     use crate::protocol::command::resolve;
     use crate::protocol::frame::ReadLevel;
-    use crate::protocol::request::{Span, parse_array, write_array};
+    use crate::protocol::request::{Span, write_array};
     use crate::protocol::transaction::split;
 
     fn session() -> Session {
@@ -398,8 +427,7 @@ mod tests {
         let spec = resolve(args).unwrap();
         let step = next_step(spec, session);
         if step == TransactionStep::Queue {
-            let slots = spec.key_positions(args).map(|at| Slot::of_key(args.get(at)));
-            session.transaction_mut().queue(spec, args, slots);
+            session.transaction_mut().queue(spec, args, Selection::DEFAULT);
         }
         step
     }
@@ -462,8 +490,8 @@ mod tests {
         assert_eq!((step(&mut s, "WATCH a b"), s.reads_now()), (TransactionStep::Watch, ReadLevel::Any));
         let keys = [&b"a"[..], b"b"].map(Box::from);
         let mut out = Vec::new();
-        s.transaction_mut().watched_at(&keys, b"*2\r\n:1\r\n:2\r\n", &mut out);
-        s.transaction_mut().watched_at(&keys[..1], b"*1\r\n:9\r\n", &mut out);
+        s.transaction_mut().watched_at(Database::FIRST, &keys, b"*2\r\n:1\r\n:2\r\n", &mut out);
+        s.transaction_mut().watched_at(Database::FIRST, &keys[..1], b"*1\r\n:9\r\n", &mut out);
         assert_eq!(out, b"+OK\r\n+OK\r\n");
         assert_eq!((s.reads_now(), s.reads()), (ReadLevel::Session, ReadLevel::Any));
         step(&mut s, "MULTI");
@@ -472,7 +500,7 @@ mod tests {
         s.take_transaction().send(&mut sent);
         let mut spans = Vec::new();
         let watched: Vec<_> = split(&sent, &mut spans).unwrap().watched().collect();
-        assert_eq!(watched, [(&b"a"[..], 1), (b"b", 2)]);
+        assert_eq!(watched, [(Database::FIRST, &b"a"[..], 1), (Database::FIRST, b"b", 2)]);
         assert_eq!(s.reads_now(), ReadLevel::Any);
         for end in ["UNWATCH", "DISCARD"] {
             s.transaction_mut().watch_failed();
@@ -487,7 +515,7 @@ mod tests {
             (b"*2\r\n:1\r\n+1\r\n", "-ERR unexpected reply\r\n"),
         ] {
             out.clear();
-            s.transaction_mut().watched_at(&keys, answer, &mut out);
+            s.transaction_mut().watched_at(Database::FIRST, &keys, answer, &mut out);
             assert_eq!(String::from_utf8_lossy(&out), reply);
             step(&mut s, "MULTI");
             assert_eq!(step(&mut s, "EXEC"), TransactionStep::Error(errors::EXEC_UNGUARDED));
@@ -523,7 +551,7 @@ mod tests {
     #[test]
     fn slots_of_several_shards_are_found() {
         let mut s = session();
-        s.transaction_mut().watch([(&b"a"[..], 1)].into_iter());
+        s.transaction_mut().watch(Database::FIRST, [(&b"a"[..], 1)].into_iter());
         let transaction = s.transaction().unwrap();
         let (a, b) = (Slot::of_key(b"a"), Slot::of_key(b"b"));
         let owner = |slot| if slot == a { Some(1) } else { Some(2) };

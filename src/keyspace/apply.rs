@@ -9,6 +9,7 @@ use super::call::{ReadCall, WriteCall};
 use super::entry::Entry;
 use super::error::EntryError;
 use super::exactly_once::record_slot;
+use super::full_key::FullKey;
 use super::random::Random;
 use super::store::Keyspace;
 use super::{dispatch, keys};
@@ -19,7 +20,7 @@ use crate::protocol::identity::Identity;
 use crate::protocol::reply::ReplyWriter;
 use crate::protocol::request::{Args, Span, parse_array};
 use crate::protocol::verification::MarkId;
-use crate::topology::{LogTime, Slot, WriteId};
+use crate::topology::{DATABASES_FROM, LogTime, Selection, Slot, Spread, WriteId};
 
 /// What an entry did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,6 +61,8 @@ pub struct ReadAt {
     pub clock: LogTime,
     /// Whether the client speaks RESP3.
     pub resp3: bool,
+    /// The client's database.
+    pub selection: Selection,
 }
 
 /// What one request, or one transaction, may be answered at most: less than a message of a node can hold. Without a limit a short request
@@ -74,11 +77,11 @@ impl Keyspace {
         self.log_time = self.log_time.max(entry.time());
         self.drop_old_answers();
         let mut spans = std::mem::take(&mut self.spans);
-        self.seen = entry.seen();
+        (self.selection, self.seen) = (entry.selection(), entry.seen());
         self.request_bytes = entry.request_bytes();
         self.reply_end = out.len() + self.written_reply_bytes_max();
         let result = self.apply_one(entry, &mut spans, out);
-        self.seen = u64::MAX;
+        (self.selection, self.seen) = (Selection::DEFAULT, u64::MAX);
         self.spans = spans;
         if self.blocking.has_ready() {
             self.serve_waiters();
@@ -144,15 +147,16 @@ impl Keyspace {
             }
         };
         let clock = at.clock.max(self.log_time);
-        if let Some(slot) = self.foreign_slot(spec, args) {
+        if let Some(slot) = self.foreign_slot(spec, args, at.selection) {
             return Read::NotOwner(slot);
         }
+        let key_at = |position| FullKey::new(at.selection.database, args.get(position));
         let settles = planted::is(Bug::ExpiryByOwnClock);
-        if !settles && spec.key_positions(args).any(|position| self.is_unsettled(args.get(position), clock)) {
+        if !settles && spec.key_positions(args).any(|position| self.is_unsettled(key_at(position), clock)) {
             return Read::Unsettled;
         }
         let most = out.len() + REPLY_BYTES_MAX;
-        self.answer(spec, args, clock, None, ReplyWriter::within(out, at.resp3, most));
+        self.answer(spec, args, at.selection, clock, None, ReplyWriter::within(out, at.resp3, most));
         Read::Answered
     }
 
@@ -167,7 +171,7 @@ impl Keyspace {
     ) -> Result<Applied, EntryError> {
         parse_array(request, spans).map_err(|_| EntryError::Malformed("not one RESP array"))?;
         let args = Args::new(request, spans);
-        let slot = identity.and_then(|_| record_slot(args));
+        let slot = identity.and_then(|_| record_slot(args, self.selection));
         Ok(self.once(identity, slot, out, |keyspace, out| keyspace.apply_parsed(args, seed, resp3, out)))
     }
 
@@ -182,12 +186,12 @@ impl Keyspace {
             }
         };
         let mut reply = ReplyWriter::within(out, resp3, self.reply_end);
-        if let Some(slot) = self.foreign_slot(spec, args) {
+        if let Some(slot) = self.foreign_slot(spec, args, self.selection) {
             return Applied::NotOwner(slot);
         }
         if !spec.is_write() {
             // A read in the log sees exactly its position: its clock is log time.
-            self.answer(spec, args, self.log_time, Some(seed), reply);
+            self.answer(spec, args, self.selection, self.log_time, Some(seed), reply);
             return Applied::Reply;
         }
         let keys = || spec.key_positions(args).map(|position| args.get(position));
@@ -196,7 +200,7 @@ impl Keyspace {
             return Applied::Reply;
         }
         keys().for_each(|key| self.remove_if_expired(key));
-        let time = self.time_of(keys().next(), self.log_time);
+        let time = self.time_of(keys().next().map(|key| self.selected(key)), self.log_time);
         let mut call = WriteCall { keyspace: self, args, reply, random: Random::new(seed), time };
         if let Err(error) = dispatch::write(spec, &mut call) {
             error.write(&mut call.reply);
@@ -206,16 +210,30 @@ impl Keyspace {
     }
 
     /// A slot that a request is about and that is not owned here.
-    pub(super) fn foreign_slot(&self, spec: &CommandSpec, args: Args<'_>) -> Option<Slot> {
-        let of_keys = spec.key_positions(args).map(|position| Slot::of_key(args.get(position)));
-        let of_cursor = if spec.id == CommandId::Scan { keys::scan_slot(args) } else { None };
-        of_keys.chain(of_cursor).find(|&slot| !self.admits(slot))
+    pub(super) fn foreign_slot(&self, spec: &CommandSpec, args: Args<'_>, mut selection: Selection) -> Option<Slot> {
+        if spec.id == CommandId::Scan && !selection.database.is_whole() {
+            return keys::scan_slot(args).filter(|&slot| !self.admits(slot));
+        }
+        if self.level < DATABASES_FROM {
+            // The target of a `COPY` was judged by its hash tag, whatever database was named.
+            selection.spread = Spread::ALL;
+        }
+        spec.slots(args, selection).find(|&slot| !self.admits(slot))
     }
 
-    fn answer(&self, spec: &CommandSpec, args: Args<'_>, clock: LogTime, logged: Option<u64>, reply: ReplyWriter<'_>) {
-        let first = spec.key_positions(args).next().map(|position| args.get(position));
+    fn answer(
+        &self,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        selection: Selection,
+        clock: LogTime,
+        logged: Option<u64>,
+        reply: ReplyWriter<'_>,
+    ) {
+        let first =
+            spec.key_positions(args).next().map(|position| FullKey::new(selection.database, args.get(position)));
         let time = self.time_of(first, clock);
-        let mut call = ReadCall { keyspace: self, args, reply, clock, time, logged };
+        let mut call = ReadCall { keyspace: self, selection, args, reply, clock, time, logged };
         if let Err(error) = dispatch::read(spec, &mut call) {
             error.write(&mut call.reply);
         }

@@ -4,6 +4,7 @@
 use std::borrow::Cow;
 
 use super::blocking::AwaitedType;
+use super::full_key::FullKey;
 use super::random::Random;
 use super::record::Record;
 use super::slot_data::Changed;
@@ -14,7 +15,7 @@ use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::reply::ReplyWriter;
 use crate::protocol::request::Args;
-use crate::topology::LogTime;
+use crate::topology::{LogTime, Selection};
 
 /// The error that a client gets, code first.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -177,6 +178,8 @@ impl WriteCall<'_> {
 pub struct ReadCall<'a> {
     /// The state.
     pub keyspace: &'a Keyspace,
+    /// The client's database.
+    pub selection: Selection,
     /// The arguments.
     pub args: Args<'a>,
     /// The reply.
@@ -197,7 +200,7 @@ impl<'a> ReadCall<'a> {
 
     /// The record of a key, without noting the access.
     pub fn peek(&self, key: &[u8]) -> Option<&'a Record> {
-        self.keyspace.live(key, self.clock)
+        self.keyspace.live(FullKey::new(self.selection.database, key), self.clock)
     }
 
     /// The record of a key.

@@ -19,6 +19,7 @@ use crate::protocol::identity::Identity;
 use crate::protocol::key_counts::KeyCounts;
 use crate::protocol::reply::ReplyWriter;
 use crate::protocol::request::{Args, Span, parse_array};
+use crate::topology::Database;
 
 impl Keyspace {
     /// Answers a command that changes nothing for the wanted slots that are owned here: which they are, then the reply.
@@ -46,26 +47,29 @@ impl Keyspace {
             }
         };
         let clock = at.clock.max(self.log_time());
-        let time = self.time_of(None, clock);
+        let (time, selection) = (self.time_of(None, clock), at.selection);
         let done = match spec.id {
             CommandId::DbSize => {
-                reply.integer(self.key_counts(&covered).all as i64);
+                reply.integer(self.key_counts(&covered, selection.database).all as i64);
                 Ok(())
             }
             // The section about keys: all others are a proxy's.
             CommandId::Info => {
-                reply.bulk(format!("db0:{}", self.key_counts(&covered)).as_bytes());
+                let line =
+                    |database: Database| format!("db{}:{}", database.number(), self.key_counts(&covered, database));
+                let told = selection.spread.databases().filter(|it| it.is_first() || self.keys_of(*it).all > 0);
+                reply.bulk(told.map(line).collect::<Vec<_>>().join("\r\n").as_bytes());
                 Ok(())
             }
             CommandId::Keys => {
-                let mut call = ReadCall { keyspace: self, args, reply, clock, time, logged: None };
+                let mut call = ReadCall { keyspace: self, selection, args, reply, clock, time, logged: None };
                 keys::keys_of(&mut call, covered.slots());
                 call.reply.end(errors::REPLY_TOO_LONG);
                 return Read::Answered;
             }
             CommandId::RandomKey => {
-                let total = self.key_counts(&covered).all;
-                let mut call = ReadCall { keyspace: self, args, reply, clock, time, logged: None };
+                let total = self.key_counts(&covered, selection.database).all;
+                let mut call = ReadCall { keyspace: self, selection, args, reply, clock, time, logged: None };
                 keys::random_key_of(&mut call, total, |slot| covered.contains(slot));
                 return Read::Answered;
             }
@@ -92,21 +96,21 @@ impl Keyspace {
     }
 
     fn cover(&mut self, wanted: &SlotRuns, args: Args<'_>, resp3: bool, out: &mut Vec<u8>) -> Applied {
-        if !resolve(args).is_ok_and(|spec| matches!(spec.id, CommandId::FlushAll | CommandId::FlushDb)) {
+        let Ok(flush @ (CommandId::FlushAll | CommandId::FlushDb)) = resolve(args).map(|spec| spec.id) else {
             // Who asks in the log for what changes nothing gets it as of this position.
-            let at = ReadAt { clock: self.log_time(), resp3 };
+            let at = ReadAt { clock: self.log_time(), resp3, selection: self.selection };
             // At the first level it had no end.
             let most = if self.level().is_first() { usize::MAX } else { self.written_reply_bytes_max() };
             self.read_covering_within(most, wanted, args, at, out);
             return Applied::Reply;
-        }
+        };
         let covered = self.covered(wanted);
         coverage::put(out, &covered);
         let mut reply = ReplyWriter::new(out, resp3);
         let done = keys::check_flush(args);
         if done.is_ok() {
             let occupied: Vec<_> = covered.slots().filter(|slot| self.occupied().contains(*slot)).collect();
-            self.clear(occupied);
+            self.clear(occupied, keys::flushed_by(flush, self.selection.database));
             reply.ok();
         }
         write_error(done, &mut reply);
@@ -118,13 +122,12 @@ impl Keyspace {
         SlotRuns::of(wanted.slots().filter(|slot| self.admits(*slot)))
     }
 
-    fn key_counts(&self, slots: &SlotRuns) -> KeyCounts {
+    fn key_counts(&self, slots: &SlotRuns, database: Database) -> KeyCounts {
         if slots.len() == self.owned().len() {
-            let usage = self.usage();
-            return KeyCounts { all: usage.keys, expiring: usage.expires };
+            return self.keys_of(database);
         }
         let occupied = slots.slots().filter(|slot| self.occupied().contains(*slot));
-        let sums = occupied.filter_map(|slot| self.slot(slot)).map(|data| data.sums());
+        let sums = occupied.filter_map(|slot| self.slot(slot)).map(|data| data.sums(database));
         sums.map(|sums| KeyCounts { all: sums.keys, expiring: sums.expiring }).sum()
     }
 }
@@ -141,7 +144,7 @@ mod tests {
     use super::*;
     use crate::protocol::command::{Route, all};
     use crate::protocol::request::write_array;
-    use crate::topology::{LogTime, Slot};
+    use crate::topology::{LogTime, Selection, Slot};
 
     #[test]
     fn every_command_on_all_shards_can_cover_slots() {
@@ -163,7 +166,8 @@ mod tests {
         let (mut request, mut spans) = (Vec::new(), Vec::new());
         write_array(&mut request, [&b"KEYS"[..], b"*"].into_iter());
         parse_array(&request, &mut spans).unwrap();
-        let (all, at) = (SlotRuns::of(Slot::all()), ReadAt { clock: LogTime(1), resp3: false });
+        let (all, at) =
+            (SlotRuns::of(Slot::all()), ReadAt { clock: LogTime(1), selection: Selection::DEFAULT, resp3: false });
         let reply_within = |most| {
             let mut out = Vec::new();
             keyspace.read_covering_within(most, &all, Args::new(&request, &spans), at, &mut out);

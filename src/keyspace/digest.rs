@@ -12,7 +12,7 @@ use super::snapshot::Frozen;
 use super::store::Keyspace;
 use super::value::{StreamPlace, Value};
 use crate::protocol::verification::{KeyDigest, SlotDigest, SlotKeys, StateDigest};
-use crate::topology::{LogIndex, Slot};
+use crate::topology::{Database, LogIndex, Slot};
 
 /// Values are read in pieces of this size.
 const PIECE_BYTES: usize = 64 * 1024;
@@ -33,7 +33,7 @@ impl Keyspace {
     fn with_waiters(&self, slot: Slot, digest: u64) -> u64 {
         self.waiters_of(slot).fold(digest, |digest, (key, waiters)| {
             let names = waiters.iter().map(|id| (id.session.0.to_le_bytes(), id.sequence.to_le_bytes()));
-            let digest = xxh3_64_with_seed(key, digest);
+            let digest = xxh3_64_with_seed(key.bytes, digest ^ u64::from(key.database.byte()));
             names.fold(digest, |digest, (session, sequence)| {
                 xxh3_64_with_seed(&sequence, xxh3_64_with_seed(&session, digest))
             })
@@ -70,14 +70,13 @@ impl Frozen {
     /// What the keys of a slot are like: `keys_max` at most, after the first `from` in hash order. None: it is not owned.
     pub fn slot_keys(&self, slot: Slot, from: u64, keys_max: usize) -> Option<SlotKeys> {
         let data = self.slot(slot)?;
-        let keys: Vec<KeyDigest> =
-            data.records().iter().skip(from as usize).take(keys_max).map(digest_of_key).collect();
+        let keys: Vec<KeyDigest> = data.records().skip(from as usize).take(keys_max).map(digest_of_key).collect();
         let next = from + keys.len() as u64;
         Some(SlotKeys {
             version: data.version(),
             last_removal_version: data.last_removal_version(),
             keys,
-            next: (next < data.records().len() as u64).then_some(next),
+            next: (next < data.keys()).then_some(next),
         })
     }
 }
@@ -101,11 +100,12 @@ fn add_moves(hash: &mut Xxh3, frozen: &Frozen) {
     frozen.aside().for_each(|data| hash.update(&digest_of_slot(data).to_le_bytes()));
 }
 
-fn digest_of_key(record: &Record) -> KeyDigest {
+fn digest_of_key((database, record): (Database, &Record)) -> KeyDigest {
     let mut hash = Xxh3::new();
     add_value(&mut hash, &record.value, &mut Vec::new());
+    let key = record.key.as_bytes().escape_ascii();
     KeyDigest {
-        key: record.key.as_bytes().escape_ascii().to_string(),
+        key: if database.is_first() { key.to_string() } else { format!("{key} ({database})") },
         kind: record.value.type_name().to_owned(),
         version: record.version,
         expire_at: record.expire_at.map_or(0, |at| at.get()),
@@ -121,13 +121,13 @@ fn digest_of_slot(data: &SlotData) -> u64 {
         hash.update(&data.shift_ms.to_le_bytes());
     }
     let mut piece = Vec::new();
-    data.records().iter().for_each(|record| add_record(&mut hash, record, &mut piece));
+    data.records().for_each(|(database, record)| add_record(&mut hash, database, record, &mut piece));
     hash.digest()
 }
 
-fn add_record(hash: &mut Xxh3, record: &Record, piece: &mut Vec<u8>) {
+fn add_record(hash: &mut Xxh3, database: Database, record: &Record, piece: &mut Vec<u8>) {
     let key = record.key.as_bytes();
-    hash.update(&(key.len() as u64).to_le_bytes());
+    hash.update(&(key.len() as u64 | u64::from(database.byte()) << 32).to_le_bytes());
     hash.update(key);
     hash.update(&record.version.to_le_bytes());
     hash.update(&record.expire_at.map_or(0, |at| at.get()).to_le_bytes());

@@ -2,7 +2,7 @@
 //!
 //! | kind | payload |
 //! | --- | --- |
-//! | 1 write | `u64 seed`, `u8 flags` (1: RESP3, 2: with an identity, 4: with what was seen), identity, `u64 seen`, the request as one RESP array |
+//! | 1 write | `u64 seed`, `u8 flags` (1: RESP3, 2: with an identity, 4: with what was seen, 8: with a selection, from level 1 on), identity, `u64 seen`, [selection](Selection::encode), the request as one RESP array |
 //! | 2 tick | |
 //! | 3 sweep | `u16 slot`, `u32 keys at most` |
 //! | 4 exec | as 1, a [transaction](crate::protocol::transaction) instead of the request |
@@ -27,7 +27,7 @@ use super::moves::{KIND_FIRST, KIND_LAST, Step};
 use crate::protocol::identity::{CancelHow, IDENTITY_BYTES, Identity};
 use crate::protocol::request_kind::{Named, WriteKind};
 use crate::protocol::verification::MarkId;
-use crate::topology::{Level, LogTime, Slot};
+use crate::topology::{Level, LogTime, Selection, Slot};
 
 const KIND_WRITE: u8 = 1;
 const KIND_TICK: u8 = 2;
@@ -44,6 +44,7 @@ const KIND_CLOCK: u8 = 12;
 const FLAG_RESP3: u8 = 1;
 const FLAG_IDENTITY: u8 = 2;
 const FLAG_SEEN: u8 = 4;
+const FLAG_SELECTION: u8 = 8;
 
 /// One entry of a data shard's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,6 +61,8 @@ pub enum Entry<'a> {
         identity: Option<Identity>,
         /// The ownership that the leader had seen.
         seen: u64,
+        /// The client's database.
+        selection: Selection,
         /// The request as one RESP array.
         request: &'a [u8],
     },
@@ -75,6 +78,8 @@ pub enum Entry<'a> {
         identity: Identity,
         /// The ownership that the leader had seen.
         seen: u64,
+        /// The client's database.
+        selection: Selection,
         /// The parts, as a [split command](crate::protocol::split).
         body: &'a [u8],
     },
@@ -90,6 +95,8 @@ pub enum Entry<'a> {
         identity: Option<Identity>,
         /// The ownership that the leader had seen.
         seen: u64,
+        /// The client's database.
+        selection: Selection,
         /// What is watched and the requests, as a [transaction](crate::protocol::transaction).
         body: &'a [u8],
     },
@@ -146,6 +153,8 @@ pub enum Entry<'a> {
         identity: Identity,
         /// The ownership that the leader had seen.
         seen: u64,
+        /// The client's database.
+        selection: Selection,
         /// The request as one RESP array.
         request: &'a [u8],
     },
@@ -161,6 +170,8 @@ pub enum Entry<'a> {
         identity: Option<Identity>,
         /// The ownership that the leader had seen.
         seen: u64,
+        /// The client's database.
+        selection: Selection,
         /// The slots and the request, as a [wish](crate::protocol::coverage).
         body: &'a [u8],
     },
@@ -188,15 +199,31 @@ pub enum Entry<'a> {
 
 impl<'a> Entry<'a> {
     /// What a client's write is in the log. `seen`: the ownership that its leader has seen.
-    pub fn of_write(kind: &WriteKind, bytes: &'a [u8], time: LogTime, seed: u64, resp3: bool, seen: u64) -> Self {
+    pub fn of_write(
+        kind: &WriteKind,
+        bytes: &'a [u8],
+        time: LogTime,
+        seed: u64,
+        resp3: bool,
+        seen: u64,
+        selection: Selection,
+    ) -> Self {
         let name = |named: Option<Named>| named.map(|named| named.identity);
         match *kind {
-            WriteKind::Command(named) => Self::Write { time, seed, resp3, identity: name(named), seen, request: bytes },
-            WriteKind::Transaction(named) => Self::Exec { time, seed, resp3, identity: name(named), seen, body: bytes },
-            WriteKind::Cover(named) => Self::Cover { time, seed, resp3, identity: name(named), seen, body: bytes },
-            WriteKind::Split(Named { identity, .. }) => Self::Split { time, seed, resp3, identity, seen, body: bytes },
+            WriteKind::Command(named) => {
+                Self::Write { time, seed, resp3, identity: name(named), seen, selection, request: bytes }
+            }
+            WriteKind::Transaction(named) => {
+                Self::Exec { time, seed, resp3, identity: name(named), seen, selection, body: bytes }
+            }
+            WriteKind::Cover(named) => {
+                Self::Cover { time, seed, resp3, identity: name(named), seen, selection, body: bytes }
+            }
+            WriteKind::Split(Named { identity, .. }) => {
+                Self::Split { time, seed, resp3, identity, seen, selection, body: bytes }
+            }
             WriteKind::Block(Named { identity, .. }) => {
-                Self::Block { time, seed, resp3, identity, seen, request: bytes }
+                Self::Block { time, seed, resp3, identity, seen, selection, request: bytes }
             }
             WriteKind::Cancel { named: Named { identity, .. }, slot, how } => {
                 Self::Cancel { time, how, resp3, slot, identity }
@@ -228,6 +255,18 @@ impl<'a> Entry<'a> {
             Self::Write { request, .. } | Self::Block { request, .. } => request.len(),
             Self::Exec { body, .. } | Self::Split { body, .. } => body.len(),
             _ => 0,
+        }
+    }
+
+    /// The client's database; the default, where no client asks.
+    pub const fn selection(&self) -> Selection {
+        match self {
+            Self::Write { selection, .. }
+            | Self::Exec { selection, .. }
+            | Self::Split { selection, .. }
+            | Self::Block { selection, .. }
+            | Self::Cover { selection, .. } => *selection,
+            _ => Selection::DEFAULT,
         }
     }
 
@@ -268,14 +307,14 @@ impl<'a> Entry<'a> {
         out.extend_from_slice(&[first_byte(level), kind]);
         out.extend_from_slice(&self.time().get().to_le_bytes());
         match self {
-            Self::Write { seed, resp3, identity, seen, request: bytes, .. }
-            | Self::Exec { seed, resp3, identity, seen, body: bytes, .. }
-            | Self::Cover { seed, resp3, identity, seen, body: bytes, .. } => {
-                put_named(out, *seed, *resp3, identity.as_ref(), *seen, bytes);
+            Self::Write { seed, resp3, identity, seen, selection, request: bytes, .. }
+            | Self::Exec { seed, resp3, identity, seen, selection, body: bytes, .. }
+            | Self::Cover { seed, resp3, identity, seen, selection, body: bytes, .. } => {
+                put_named(out, *seed, *resp3, identity.as_ref(), *seen, *selection, bytes);
             }
-            Self::Split { seed, resp3, identity, seen, body: bytes, .. }
-            | Self::Block { seed, resp3, identity, seen, request: bytes, .. } => {
-                put_named(out, *seed, *resp3, Some(identity), *seen, bytes);
+            Self::Split { seed, resp3, identity, seen, selection, body: bytes, .. }
+            | Self::Block { seed, resp3, identity, seen, selection, request: bytes, .. } => {
+                put_named(out, *seed, *resp3, Some(identity), *seen, *selection, bytes);
             }
             Self::Reject { transaction, identity, parts, .. } => {
                 out.push(u8::from(*transaction));
@@ -313,19 +352,20 @@ impl<'a> Entry<'a> {
             KIND_WRITE | KIND_EXEC | KIND_SPLIT | KIND_BLOCK | KIND_COVER => {
                 let (seed, rest) = take(rest)?;
                 let ([flags], rest) = take(rest)?;
-                if flags & !(FLAG_RESP3 | FLAG_IDENTITY | FLAG_SEEN) != 0 {
+                if flags & !(FLAG_RESP3 | FLAG_IDENTITY | FLAG_SEEN | FLAG_SELECTION) != 0 {
                     return Err(EntryError::Malformed("unknown flags"));
                 }
                 let (identity, rest) = take_identity(rest, flags)?;
-                let (seen, bytes) = take_seen(rest, flags)?;
+                let (seen, rest) = take_seen(rest, flags)?;
+                let (selection, bytes) = take_selection(rest, flags)?;
                 let (seed, resp3) = (u64::from_le_bytes(seed), flags & FLAG_RESP3 != 0);
                 let named = identity.ok_or(EntryError::Malformed("a write that needs a name and has none"));
                 Ok(match *kind {
-                    KIND_EXEC => Self::Exec { time, seed, resp3, identity, seen, body: bytes },
-                    KIND_SPLIT => Self::Split { time, seed, resp3, identity: named?, seen, body: bytes },
-                    KIND_BLOCK => Self::Block { time, seed, resp3, identity: named?, seen, request: bytes },
-                    KIND_COVER => Self::Cover { time, seed, resp3, identity, seen, body: bytes },
-                    _ => Self::Write { time, seed, resp3, identity, seen, request: bytes },
+                    KIND_EXEC => Self::Exec { time, seed, resp3, identity, seen, selection, body: bytes },
+                    KIND_SPLIT => Self::Split { time, seed, resp3, identity: named?, seen, selection, body: bytes },
+                    KIND_BLOCK => Self::Block { time, seed, resp3, identity: named?, seen, selection, request: bytes },
+                    KIND_COVER => Self::Cover { time, seed, resp3, identity, seen, selection, body: bytes },
+                    _ => Self::Write { time, seed, resp3, identity, seen, selection, request: bytes },
                 })
             }
             KIND_REJECT => {
@@ -397,13 +437,25 @@ pub(super) fn rejected(parts: &[u8]) -> impl Iterator<Item = Option<(u32, Slot)>
     })
 }
 
-fn put_named(out: &mut Vec<u8>, seed: u64, resp3: bool, identity: Option<&Identity>, seen: u64, bytes: &[u8]) {
+fn put_named(
+    out: &mut Vec<u8>,
+    seed: u64,
+    resp3: bool,
+    identity: Option<&Identity>,
+    seen: u64,
+    selection: Selection,
+    bytes: &[u8],
+) {
     let flag = |flag, is_set| if is_set { flag } else { 0 };
     out.extend_from_slice(&seed.to_le_bytes());
-    out.push(flag(FLAG_RESP3, resp3) | flag(FLAG_IDENTITY, identity.is_some()) | flag(FLAG_SEEN, seen > 0));
+    let flags = flag(FLAG_RESP3, resp3) | flag(FLAG_IDENTITY, identity.is_some()) | flag(FLAG_SEEN, seen > 0);
+    out.push(flags | flag(FLAG_SELECTION, !selection.is_default()));
     identity.into_iter().for_each(|identity| identity.encode(out));
     if seen > 0 {
         out.extend_from_slice(&seen.to_le_bytes());
+    }
+    if !selection.is_default() {
+        out.extend_from_slice(&selection.encode());
     }
     out.extend_from_slice(bytes);
 }
@@ -428,6 +480,14 @@ fn take_seen(bytes: &[u8], flags: u8) -> Result<(u64, &[u8]), EntryError> {
     }
 }
 
+fn take_selection(bytes: &[u8], flags: u8) -> Result<(Selection, &[u8]), EntryError> {
+    if flags & FLAG_SELECTION == 0 {
+        return Ok((Selection::DEFAULT, bytes));
+    }
+    let (selection, rest) = take(bytes)?;
+    Ok((Selection::decode(selection).ok_or(EntryError::Malformed("no such database"))?, rest))
+}
+
 fn take_resp3(bytes: &[u8]) -> Result<(bool, &[u8]), EntryError> {
     let ([flags], rest) = take(bytes)?;
     if flags & !FLAG_RESP3 != 0 { Err(EntryError::Malformed("unknown flags")) } else { Ok((flags == FLAG_RESP3, rest)) }
@@ -447,41 +507,84 @@ mod tests {
     use super::*;
     use crate::topology::{SessionId, WriteId};
 
-    fn examples() -> [Entry<'static>; 16] {
+    fn examples() -> [Entry<'static>; 17] {
         let id = WriteId { session: SessionId(77), sequence: 3 };
         let identity = Identity { id, low: 2, born: LogTime(5) };
-        let (time, slot) = (LogTime(0x0102_0304), Slot::of_key(b"k"));
+        let (time, slot, selection) = (LogTime(0x0102_0304), Slot::of_key(b"k"), Selection::DEFAULT);
         [
-            Entry::Write { seen: 0, time, seed: 9, resp3: true, identity: None, request: b"*1\r\n$4\r\nINCR\r\n" },
             Entry::Write {
                 seen: 0,
+                selection,
+                time,
+                seed: 9,
+                resp3: true,
+                identity: None,
+                request: b"*1\r\n$4\r\nINCR\r\n",
+            },
+            Entry::Write {
+                seen: 0,
+                selection,
                 time,
                 seed: 9,
                 resp3: true,
                 identity: Some(identity),
                 request: b"*1\r\n$4\r\nINCR\r\n",
             },
-            Entry::Write { seen: 0, time, seed: u64::MAX, resp3: false, identity: None, request: b"" },
-            Entry::Exec { seen: 0, time, seed: 1, resp3: true, identity: None, body: b"\0\0\0\0*1\r\n$4\r\nINCR\r\n" },
-            Entry::Exec { seen: 0, time, seed: 1, resp3: false, identity: Some(identity), body: b"" },
-            Entry::Split { seen: 0, time, seed: 1, resp3: true, identity, body: b"\0\0\0\0*1\r\n$4\r\nINCR\r\n" },
+            Entry::Write { seen: 0, selection, time, seed: u64::MAX, resp3: false, identity: None, request: b"" },
+            Entry::Exec {
+                seen: 0,
+                selection,
+                time,
+                seed: 1,
+                resp3: true,
+                identity: None,
+                body: b"\0\0\0\0*1\r\n$4\r\nINCR\r\n",
+            },
+            Entry::Exec { seen: 0, selection, time, seed: 1, resp3: false, identity: Some(identity), body: b"" },
+            Entry::Split {
+                seen: 0,
+                selection,
+                time,
+                seed: 1,
+                resp3: true,
+                identity,
+                body: b"\0\0\0\0*1\r\n$4\r\nINCR\r\n",
+            },
             Entry::Write {
                 seen: 7,
+                selection,
                 time,
                 seed: 9,
                 resp3: true,
                 identity: Some(identity),
                 request: b"*1\r\n$4\r\nINCR\r\n",
             },
-            Entry::Cover { seen: 1, time, seed: 1, resp3: true, identity: None, body: b"\0\0*1\r\n$8\r\nFLUSHALL\r\n" },
+            Entry::Cover {
+                seen: 1,
+                selection,
+                time,
+                seed: 1,
+                resp3: true,
+                identity: None,
+                body: b"\0\0*1\r\n$8\r\nFLUSHALL\r\n",
+            },
             Entry::Move { time, step: Step::Freeze { number: 3, round: 9 } },
             Entry::Reject { time, transaction: true, identity, parts: b"\x02\0\0\0\x09\0" },
             Entry::Tick { time },
             Entry::Clock { time, distance_ms: -300_000 },
             Entry::Sweep { time, slot, keys_max: 100 },
             Entry::Mark { time, id: MarkId(u64::MAX - 1) },
-            Entry::Block { seen: 0, time, seed: 4, resp3: true, identity, request: b"*0\r\n" },
+            Entry::Block { seen: 0, selection, time, seed: 4, resp3: true, identity, request: b"*0\r\n" },
             Entry::Cancel { time, how: CancelHow::Unblocked, resp3: false, slot, identity },
+            Entry::Write {
+                seen: 0,
+                selection: selection.select(2).unwrap(),
+                time,
+                seed: 9,
+                resp3: false,
+                identity: None,
+                request: b"*0\r\n",
+            },
         ]
     }
 
@@ -500,7 +603,7 @@ mod tests {
         const TIME: &[u8] = b"\x04\x03\x02\x01\0\0\0\0";
         const NAME: &[u8] = b"\x4d\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0";
         type Example = (u8, &'static [u8], &'static [u8], &'static [u8]);
-        let expected: [Example; 16] = [
+        let expected: [Example; 17] = [
             (1, b"\x09\0\0\0\0\0\0\0\x01", b"", b"*1\r\n$4\r\nINCR\r\n"),
             (1, b"\x09\0\0\0\0\0\0\0\x03", NAME, b"*1\r\n$4\r\nINCR\r\n"),
             (1, b"\xff\xff\xff\xff\xff\xff\xff\xff\0", b"", b""),
@@ -517,6 +620,7 @@ mod tests {
             (16, b"\xfe\xff\xff\xff\xff\xff\xff\xff", b"", b""),
             (8, b"\x04\0\0\0\0\0\0\0\x03", NAME, b"*0\r\n"),
             (9, b"\x02\0\x5d\x17", NAME, b""),
+            (1, b"\x09\0\0\0\0\0\0\0\x08", b"", b"\x12\x01\0*0\r\n"),
         ];
         for (entry, (kind, before, name, after)) in examples().into_iter().zip(expected) {
             for (level, first) in [(Level(0), 1), (Level(1), 2)] {

@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use super::tests::{SEED, apply, read};
 use super::*;
 use crate::protocol::request::write_array;
-use crate::topology::{Epoch, Level, LogTime, Slot};
+use crate::topology::{Epoch, Level, LogTime, Selection, Slot};
 
 /// Few slots, so that keys meet in them.
 const TAGS: u32 = 3;
@@ -25,8 +25,16 @@ type Logged = Vec<u8>;
 fn write(time: u64, words: &[String]) -> Logged {
     let (mut request, mut out) = (Vec::new(), Vec::new());
     write_array(&mut request, words.iter().map(String::as_bytes));
-    Entry::Write { seen: 0, time: LogTime(time), seed: 0, resp3: false, identity: None, request: &request }
-        .encode(Level::FIRST, &mut out);
+    Entry::Write {
+        seen: 0,
+        time: LogTime(time),
+        seed: 0,
+        selection: Selection::DEFAULT,
+        resp3: false,
+        identity: None,
+        request: &request,
+    }
+    .encode(Level::FIRST, &mut out);
     out
 }
 

@@ -63,7 +63,8 @@ mod tests {
     use super::super::slot_data::{Changed, SlotData};
     use super::super::value::{Collection, End, Hash, List, Set, SortedSet, Text, Value};
     use super::*;
-    use crate::topology::Epoch;
+    use crate::keyspace::full_key::FullKey;
+    use crate::topology::{Database, Epoch};
 
     const ITEMS: u64 = 1000;
     const ITEM_BYTES: u64 = 20;
@@ -90,21 +91,21 @@ mod tests {
         for value in examples() {
             // The same key every time: what it was before is gone.
             let value_type = value.value_type();
-            slot.put(HashPosition(1), b"k", value, None, 0);
-            let held = slot.sums().held;
+            slot.put(HashPosition(1), FullKey::first(b"k"), value, None, 0);
+            let held = slot.sums(Database::FIRST).held;
             assert_eq!((held.of(value_type).keys, held.iter().map(|(_, h)| h.keys).sum::<u64>()), (1, 1));
             assert_eq!(held.bytes(), held.of(value_type).bytes);
             seen.exchange(&Holdings::default(), &held);
         }
         assert!(seen.iter().all(|(_, held)| held.keys == 1));
-        let before = slot.sums().held;
-        slot.edit(HashPosition(1), b"k", 0, |value| {
+        let before = slot.sums(Database::FIRST).held;
+        slot.edit(HashPosition(1), FullKey::first(b"k"), 0, |value| {
             let sorted = SortedSet::of_mut(value).expect("the last example");
             (Changed::Yes, sorted.put(b"more", 1.0))
         });
-        assert!(slot.sums().held.bytes() > before.bytes());
-        slot.remove(HashPosition(1), b"k");
-        assert_eq!(slot.sums().held, Holdings::default());
+        assert!(slot.sums(Database::FIRST).held.bytes() > before.bytes());
+        slot.remove(HashPosition(1), FullKey::first(b"k"));
+        assert_eq!(slot.sums(Database::FIRST).held, Holdings::default());
     }
 
     #[test]

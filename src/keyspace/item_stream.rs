@@ -1,6 +1,8 @@
 //! A stream of items as bytes that may be cut anywhere: each item `u32 length | bytes`, little endian. What snapshots carry
 //! besides slots.
 
+use super::full_key::FullKey;
+
 const LENGTH_BYTES: usize = 4;
 
 /// What gives items one by one.
@@ -123,6 +125,14 @@ impl<'a> Fields<'a> {
         let (head, rest) = self.0.split_at_checked(length).ok_or("an item shorter than it must be")?;
         self.0 = rest;
         Ok(head)
+    }
+
+    /// A key with its database.
+    ///
+    /// # Errors
+    /// There is none.
+    pub fn key(&mut self) -> Result<FullKey<'a>, &'static str> {
+        FullKey::take(&mut self.0)
     }
 
     /// Whether all of it was read.

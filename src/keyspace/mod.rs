@@ -1,7 +1,7 @@
 //! The state machine of a data shard: log entries in, replies out.
 //!
-//! A [`Keyspace`] holds the slots that its shard owns. A slot is one handle: its records in hash order, the order in
-//! which they expire, its version counter. [`Keyspace::apply`] takes one log entry at a time and reads nothing but the
+//! A [`Keyspace`] holds the slots that its shard owns. A slot is one handle: a table of records for each
+//! database, and its version counter. [`Keyspace::apply`] takes one log entry at a time and reads nothing but the
 //! entry and the state (docs/internals/consistency.md: pure apply, R6), so all replicas, and a replica that went on from a snapshot, are
 //! equal byte for byte; [`Keyspace::digest`] tells whether they are. [`Keyspace::read`] answers what changes nothing. [`Keyspace::freeze`]
 //! takes a copy in no time, which another thread turns into a snapshot while apply goes on.
@@ -12,7 +12,7 @@
 //!
 //! Ownership is judged where an entry is applied (judged at apply, R5): a request with a key of a slot that is not owned changes nothing.
 //!
-//! From the ground up: `chunk_map` (ordered copy-on-write map), `packed` (counted copy-on-write tree) < `value`, `record` < `slot_data` < `store`
+//! From the ground up: `chunk_map` (ordered copy-on-write map), `packed` (counted copy-on-write tree) < `value`, `record` < `table` < `slot_data` < `store`
 //! ([`Keyspace`] and its primitives) < `strings`, `bits`, `keys`, `blocking` (commands) < `dispatch` < `apply`; `snapshot` and `digest` beside.
 //!
 //! Deliberately absent: clocks, files, sockets; duplicates and sessions (named writes, R9), which are judged around this machine;
@@ -24,12 +24,15 @@ mod blocking;
 mod call;
 mod chunk_map;
 mod covering;
+#[cfg(test)]
+mod database_tests;
 mod digest;
 mod dispatch;
 mod element_scan;
 mod entry;
 mod error;
 mod exactly_once;
+mod full_key;
 mod hashes;
 #[cfg(test)]
 mod histories;
@@ -46,6 +49,7 @@ mod random;
 pub mod rdb;
 mod reach;
 mod record;
+mod removals;
 mod reply_cache;
 mod sets;
 mod slot_data;
@@ -55,8 +59,10 @@ mod snapshot;
 mod sorted_sets;
 mod store;
 mod strings;
+mod table;
 #[cfg(test)]
 mod tests;
+mod totals;
 mod transaction;
 mod value;
 
@@ -78,5 +84,6 @@ pub use reply_cache::{CachedAnswer, NEWS_AHEAD_MS, Reply, ReplyCacheUsage};
 pub use slot_set::SlotSet;
 pub use slot_time::SlotTime;
 pub use snapshot::{Frozen, Loader, PIECE_BYTES_MAX, PIECE_BYTES_MIN, Pieces};
-pub use store::{Garbage, Keyspace, Usage};
+pub use store::{Garbage, Keyspace};
+pub use totals::Usage;
 pub use value::ValueType;

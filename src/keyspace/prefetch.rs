@@ -11,13 +11,13 @@ use super::entry::Entry;
 use super::record::Record;
 use super::slot_data::SlotData;
 use crate::protocol::request::second_argument;
-use crate::topology::Slot;
+use crate::topology::{Database, Slot};
 
 /// As many entries are looked at together: what that fetches fits well into the nearest cache.
 pub const PREFETCHED_ENTRIES: usize = 32;
 
 impl Keyspace {
-    /// Fetches what these entries will change, as far as a look at their first bytes tells: a write of one key in a small slot.
+    /// Fetches what these entries will change, as far as a look at their first bytes tells: a write of one key of the first database in a small slot.
     pub fn prefetch<'a>(&self, entries: impl Iterator<Item = &'a [u8]>) {
         let mut numbers: Vec<Slot> = Vec::with_capacity(PREFETCHED_ENTRIES);
         numbers.extend(entries.filter_map(slot_of));
@@ -25,7 +25,7 @@ impl Keyspace {
         slots.extend(numbers.iter().filter_map(|slot| self.slot(*slot)));
         let fetched = slots.iter().fold(0, |sum, data| sum ^ data.fetch());
         // Which record of several chunks it is would have to be searched for.
-        let chunks = slots.iter().filter_map(|data| match data.records().chunks() {
+        let chunks = slots.iter().filter_map(|data| match data.table(Database::FIRST)?.records().chunks() {
             [chunk] => Some(chunk),
             _ => None,
         });
@@ -40,7 +40,9 @@ impl Keyspace {
 
 fn slot_of(entry: &[u8]) -> Option<Slot> {
     match Entry::decode(entry) {
-        Ok(Entry::Write { request, .. }) => second_argument(request).map(Slot::of_key),
+        Ok(Entry::Write { request, selection, .. }) if selection.database.is_first() => {
+            second_argument(request).map(Slot::of_key)
+        }
         _ => None,
     }
 }
@@ -49,14 +51,22 @@ fn slot_of(entry: &[u8]) -> Option<Slot> {
 mod tests {
     use super::*;
     use crate::protocol::request::write_array;
-    use crate::topology::{Epoch, Level, LogTime};
+    use crate::topology::{Epoch, Level, LogTime, Selection};
 
     fn write(args: &[&[u8]]) -> Vec<u8> {
         let (mut request, mut entry) = (Vec::new(), Vec::new());
         write_array(&mut request, args.iter().copied());
         let (time, seed, resp3) = (LogTime(1), 0, false);
-        Entry::Write { time, seed, resp3, identity: None, seen: u64::MAX, request: &request }
-            .encode(Level::FIRST, &mut entry);
+        Entry::Write {
+            time,
+            seed,
+            selection: Selection::DEFAULT,
+            resp3,
+            identity: None,
+            seen: u64::MAX,
+            request: &request,
+        }
+        .encode(Level::FIRST, &mut entry);
         entry
     }
 

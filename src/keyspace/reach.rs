@@ -6,10 +6,12 @@
 
 use super::bits;
 use super::call::{integer, text_of};
+use super::full_key::FullKey;
 use super::record::Record;
 use super::store::Keyspace;
 use crate::protocol::command::{CommandId, resolve};
 use crate::protocol::request::Args;
+use crate::topology::Database;
 
 /// A key that a write makes longer than the write itself is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,10 +26,10 @@ pub struct Reach<'a> {
 
 impl Keyspace {
     /// How far a request reaches, if it is one of those that may reach far.
-    pub fn reach<'a>(&self, args: Args<'a>) -> Option<Reach<'a>> {
+    pub fn reach<'a>(&self, args: Args<'a>, database: Database) -> Option<Reach<'a>> {
         use CommandId as C;
         let spec = resolve(args).ok()?;
-        let bytes_of = |key: &[u8]| self.peek(key).map_or(0, Record::bytes);
+        let bytes_of = |key: &[u8]| self.record(FullKey::new(database, key)).map_or(0, Record::bytes);
         let (place, bytes) = match spec.id {
             C::SetBit => (1, bits::reach_of_setbit(args, self.limits())?),
             C::BitField => (1, bits::reach_of_bitfield(args, self.limits())?),
@@ -37,7 +39,7 @@ impl Keyspace {
                 (1, Some(end).filter(|end| patch > 0 && *end <= u64::from(self.limits().value_bytes_max))?)
             }
             C::BitOp => {
-                let length = |key: &[u8]| Some(text_of(self.peek(key)?).ok()?.len() as u64);
+                let length = |key: &[u8]| Some(text_of(self.record(FullKey::new(database, key))?).ok()?.len() as u64);
                 (2, args.from(3).filter_map(length).max()?)
             }
             C::Copy => (2, bytes_of(args.get(1))),
@@ -46,7 +48,8 @@ impl Keyspace {
             _ => return None,
         };
         let key = args.get(place);
-        let present_bytes = bytes_of(key);
+        // A copy to another database may have the name of its original.
+        let present_bytes = if spec.id == C::Copy && key == args.get(1) { 0 } else { bytes_of(key) };
         (bytes > present_bytes).then_some(Reach { key, bytes, present_bytes })
     }
 }
@@ -86,7 +89,7 @@ mod tests {
             write_array(&mut request, words.into_iter());
             parse_array(&request, &mut spans).unwrap();
             let args = Args::new(&request, &spans);
-            let reach = keyspace.reach(args);
+            let reach = keyspace.reach(args, Database::FIRST);
             let before = keyspace.usage().bytes;
             apply(&mut keyspace, 1, line);
             let grown = keyspace.usage().bytes - before;

@@ -1,16 +1,17 @@
-//! The data of one slot: its records in hash order, the order in which they expire, its version counter.
+//! The data of one slot: a table for each database that has keys there, and its version counter.
 //!
 //! Everything that belongs to a slot is in here, so that a slot can be frozen, moved or dropped as one handle.
 //!
-//! Invariants: `expiries` has exactly the pairs (due, position) that some record has; `held` and `expiring` are
-//! sums over the records; `version` is at least every record's version and `last_removal_version`.
+//! Invariants: `version` is at least every record's version and `last_removal_version`; `others` is in the order of the databases. A table
+//! without records is as good as none.
 
-use super::chunk_map::ChunkMap;
-use super::holdings::Holdings;
+use super::full_key::FullKey;
 use super::record::{ExpireAt, HashPosition, Key, Record};
+use super::removals::LastRemovals;
 use super::slot_time::shifted;
-use super::value::{Collection, Hash, Value, ValueType};
-use crate::topology::{Epoch, LogTime};
+use super::table::{Sums, Table};
+use super::value::{Collection, Hash, Value};
+use crate::topology::{Database, Epoch, LogTime};
 
 /// One slot.
 #[derive(Clone, Debug, Default)]
@@ -19,15 +20,19 @@ pub struct SlotData {
     pub epoch: Epoch,
     /// How far its time is ahead of log time.
     pub shift_ms: i64,
+    /// Of the whole database that lies here, from its first removal on.
+    pub removals: Option<Box<LastRemovals>>,
     version: u64,
     last_removal_version: u64,
-    held: Holdings,
-    expiring: u64,
-    records: ChunkMap<Record>,
-    expiries: ChunkMap<Expiry>,
+    tables: Tables,
 }
 
-type Expiry = (ExpireAt, HashPosition);
+/// The first database is in place: most slots have no other.
+#[derive(Clone, Debug, Default)]
+struct Tables {
+    first: Table,
+    others: Vec<(Database, Table)>,
+}
 
 /// Whether a command changed a value: only then does its version rise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,19 +52,6 @@ pub enum Expired {
     Fields(Key, usize),
 }
 
-/// The sums that the keyspace keeps over its slots.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Sums {
-    /// Keys, those expired and not yet removed included.
-    pub keys: u64,
-    /// Keys and memory by type.
-    pub held: Holdings,
-    /// Keys with an expiry of their own.
-    pub expiring: u64,
-    /// The earliest expiry of a key or a field, by log time.
-    pub next_expiry: Option<ExpireAt>,
-}
-
 impl SlotData {
     /// An empty slot.
     pub fn new(epoch: Epoch) -> Self {
@@ -73,7 +65,7 @@ impl SlotData {
 
     /// Reads from each part that a write changes, so that it is at hand.
     pub fn fetch(&self) -> u64 {
-        self.version ^ self.expiring ^ self.records.len() as u64 ^ self.expiries.len() as u64
+        self.version ^ self.tables.first.fetch() ^ self.tables.others.len() as u64
     }
 
     /// The present here when log time is `clock`.
@@ -86,93 +78,15 @@ impl SlotData {
         self.version
     }
 
-    /// The version that every absent key has.
+    /// The version by which a key was last removed.
     pub const fn last_removal_version(&self) -> u64 {
         self.last_removal_version
     }
 
-    /// The records in hash order.
-    pub const fn records(&self) -> &ChunkMap<Record> {
-        &self.records
-    }
-
-    /// What the slot adds to the keyspace's sums.
-    pub fn sums(&self) -> Sums {
-        Sums {
-            keys: self.records.len() as u64,
-            held: self.held,
-            expiring: self.expiring,
-            next_expiry: self.expiries.first().map(|&(at, _)| shifted(at, self.shift_ms.saturating_neg())),
-        }
-    }
-
-    /// The record of `key`, expired or not.
-    pub fn find(&self, position: HashPosition, key: &[u8]) -> Option<&Record> {
-        self.records.find(|record| record.order(position, key))
-    }
-
-    /// Sets a key, whatever it was before; gives back what it held.
-    pub fn put(
-        &mut self,
-        position: HashPosition,
-        key: &[u8],
-        value: Value,
-        expire_at: Option<ExpireAt>,
-        now_ms: u64,
-    ) -> Option<Value> {
-        self.version += 1;
-        if let Some(record) = self.records.find_mut(|record| record.order(position, key)) {
-            let before = Standing::of(record);
-            let old = std::mem::replace(&mut record.value, value);
-            record.expire_at = expire_at;
-            record.version = self.version;
-            record.touch(now_ms);
-            let after = Standing::of(record);
-            self.account(position, Some(before), Some(after));
-            return Some(old);
-        }
-        let record = Record::new(position, key, value, expire_at, self.version);
-        record.touch(now_ms);
-        self.add(record);
-        None
-    }
-
-    /// Adds a record that is loaded and follows all others in order. Its version is at most the slot's.
-    pub fn load(&mut self, record: Record) {
-        self.account(record.position, None, Some(Standing::of(&record)));
-        self.records.push_last(record);
-    }
-
-    /// All that is to be loaded or taken over has come.
-    pub fn fit(&mut self) {
-        self.records.fit();
-    }
-
-    /// Takes over a record of the same slot elsewhere: versions stay as they are. Gives back the one that it replaces.
-    pub fn take_over(&mut self, record: Record) -> Option<Record> {
-        if self.records.last().is_none_or(|last| last.order(record.position, record.key.as_bytes()).is_lt()) {
-            self.load(record);
-            return None;
-        }
-        let (position, after) = (record.position, Standing::of(&record));
-        match self.records.find_mut(|other| other.order(position, record.key.as_bytes())) {
-            Some(old) => {
-                let old = std::mem::replace(old, record);
-                self.account(position, Some(Standing::of(&old)), Some(after));
-                Some(old)
-            }
-            None => {
-                self.add(record);
-                None
-            }
-        }
-    }
-
-    /// Lets go of a record that is gone elsewhere: versions stay as they are.
-    pub fn let_go(&mut self, position: HashPosition, key: &[u8]) -> Option<Record> {
-        let record = self.records.remove(|record| record.order(position, key))?;
-        self.account(position, Some(Standing::of(&record)), None);
-        Some(record)
+    /// The version of a key that is not there.
+    pub fn absent_version(&self, database: Database, position: HashPosition) -> u64 {
+        let removals = self.removals.as_ref().filter(|_| database.is_whole());
+        removals.map_or(self.last_removal_version, |removals| removals.version(position))
     }
 
     /// Sets the counters, which are those of the same slot elsewhere.
@@ -180,152 +94,191 @@ impl SlotData {
         (self.version, self.last_removal_version) = (version, last_removal_version);
     }
 
+    /// What it holds of a database.
+    #[inline]
+    pub fn table(&self, database: Database) -> Option<&Table> {
+        if database.is_first() {
+            return Some(&self.tables.first);
+        }
+        self.tables.others.iter().find(|(other, _)| *other == database).map(|(_, table)| table)
+    }
+
+    /// The same, for records that have their versions: those that are loaded, or come from the same slot elsewhere.
+    pub fn table_mut(&mut self, database: Database) -> &mut Table {
+        self.tables.of(database)
+    }
+
+    /// The tables that have records, in the order of their databases.
+    pub fn tables(&self) -> impl Iterator<Item = (Database, &Table)> {
+        let others = self.tables.others.iter().map(|(database, table)| (*database, table));
+        std::iter::once((Database::FIRST, &self.tables.first)).chain(others).filter(|(_, table)| table.sums().keys > 0)
+    }
+
+    /// All records: by database, then in hash order.
+    pub fn records(&self) -> impl Iterator<Item = (Database, &Record)> {
+        self.tables().flat_map(|(database, table)| table.records().iter().map(move |record| (database, record)))
+    }
+
+    /// How much it holds of a database.
+    #[inline]
+    pub fn sums(&self, database: Database) -> Sums {
+        self.table(database).map(Table::sums).unwrap_or_default()
+    }
+
+    /// The keys of all databases.
+    pub fn keys(&self) -> u64 {
+        self.tables().map(|(_, table)| table.sums().keys).sum()
+    }
+
+    /// The memory that they take, roughly.
+    pub fn bytes(&self) -> u64 {
+        self.tables().map(|(_, table)| table.sums().held.bytes()).sum()
+    }
+
+    /// The earliest expiry of a key or a field, by log time.
+    #[inline]
+    pub fn next_expiry(&self) -> Option<ExpireAt> {
+        let at = if self.tables.others.is_empty() { self.tables.first.next_expiry()? } else { self.earliest()?.0 };
+        Some(shifted(at, self.shift_ms.saturating_neg()))
+    }
+
+    /// The record of `key`, expired or not.
+    #[inline]
+    pub fn find(&self, position: HashPosition, key: FullKey<'_>) -> Option<&Record> {
+        self.table(key.database)?.find(position, key.bytes)
+    }
+
+    /// Sets a key, whatever it was before; gives back what it held.
+    pub fn put(
+        &mut self,
+        position: HashPosition,
+        key: FullKey<'_>,
+        value: Value,
+        expire_at: Option<ExpireAt>,
+        now_ms: u64,
+    ) -> Option<Value> {
+        self.version += 1;
+        let (table, version) = (self.tables.of(key.database), self.version);
+        let replaced = table.edit(position, key.bytes, value, |record, value| {
+            (record.expire_at, record.version) = (expire_at, version);
+            record.touch(now_ms);
+            std::mem::replace(&mut record.value, value)
+        });
+        let record = match replaced {
+            Ok(old) => return Some(old),
+            Err(value) => Record::new(position, key.bytes, value, expire_at, version),
+        };
+        record.touch(now_ms);
+        table.add(record);
+        None
+    }
+
+    /// All that is to be loaded or taken over has come.
+    pub fn fit(&mut self) {
+        self.tables.first.fit();
+        self.tables.others.iter_mut().for_each(|(_, table)| table.fit());
+    }
+
     /// Changes a value in place, if `change` says that it did: what it says is handed on.
     pub fn edit<R>(
         &mut self,
         position: HashPosition,
-        key: &[u8],
+        key: FullKey<'_>,
         now_ms: u64,
         change: impl FnOnce(&mut Value) -> (Changed, R),
     ) -> Option<R> {
-        let record = self.records.find_mut(|record| record.order(position, key))?;
-        record.touch(now_ms);
-        let before = Standing::of(record);
-        let (changed, result) = change(&mut record.value);
-        if changed == Changed::Yes {
-            self.version += 1;
-            record.version = self.version;
-        }
-        // What is the same to clients may still take another form.
-        let after = Standing::of(record);
-        self.account(position, Some(before), Some(after));
-        Some(result)
+        let edited = self.tables.of(key.database).edit(position, key.bytes, change, |record, change| {
+            record.touch(now_ms);
+            let (changed, result) = change(&mut record.value);
+            if changed == Changed::Yes {
+                self.version += 1;
+                record.version = self.version;
+            }
+            result
+        });
+        edited.ok()
     }
 
     /// Sets or takes away an expiry; false: no such key.
-    pub fn set_expiry(&mut self, position: HashPosition, key: &[u8], expire_at: Option<ExpireAt>) -> bool {
-        let Some(record) = self.records.find_mut(|record| record.order(position, key)) else { return false };
-        self.version += 1;
-        record.version = self.version;
-        let before = Standing::of(record);
-        record.expire_at = expire_at;
-        let after = Standing::of(record);
-        self.account(position, Some(before), Some(after));
-        true
+    pub fn set_expiry(&mut self, position: HashPosition, key: FullKey<'_>, expire_at: Option<ExpireAt>) -> bool {
+        let edited = self.tables.of(key.database).edit(position, key.bytes, expire_at, |record, expire_at| {
+            self.version += 1;
+            (record.expire_at, record.version) = (expire_at, self.version);
+        });
+        edited.is_ok()
     }
 
     /// Removes a key.
-    pub fn remove(&mut self, position: HashPosition, key: &[u8]) -> Option<Record> {
-        let record = self.records.remove(|record| record.order(position, key))?;
+    pub fn remove(&mut self, position: HashPosition, key: FullKey<'_>) -> Option<Record> {
+        let record = self.tables.of(key.database).remove(position, key.bytes)?;
         self.version += 1;
-        self.last_removal_version = self.version;
-        self.account(position, Some(Standing::of(&record)), None);
+        let before = std::mem::replace(&mut self.last_removal_version, self.version);
+        if key.database.is_whole() {
+            self.removals.get_or_insert_with(|| Box::new(LastRemovals::new(before))).note(position, self.version);
+        }
         Some(record)
     }
 
-    /// The key of which something is removed next because it is expired at `log_time_ms`.
-    pub fn first_due(&self, log_time_ms: u64) -> Option<Key> {
-        self.first_due_record(log_time_ms.saturating_add_signed(self.shift_ms)).map(|record| record.key.clone())
+    /// The key of which something is removed next because it is expired at `log_time`.
+    pub fn first_due(&self, log_time: LogTime) -> Option<(Database, &Record)> {
+        let (_, database) = self.earliest()?;
+        Some((database, self.table(database)?.first_due(self.now_ms(log_time))?))
     }
 
-    fn first_due_record(&self, now_ms: u64) -> Option<&Record> {
-        let &(due, position) = self.expiries.first().filter(|(at, _)| at.get() <= now_ms)?;
-        let is_due = |record: &&Record| record.position == position && record.due() == Some(due);
-        self.records.range_from(at_or_after(position)).find(is_due)
+    /// How many keys and fields are expired at `log_time`, as far as `most`.
+    pub fn count_expired(&self, log_time: LogTime, most: usize) -> usize {
+        self.tables().map(|(_, table)| table.count_expired(self.now_ms(log_time), most)).sum::<usize>().min(most)
     }
 
-    /// How many keys and fields are expired at `log_time_ms`, as far as `most`. Of keys that share their place in the index one counts.
-    pub fn count_expired(&self, log_time_ms: u64, most: usize) -> usize {
-        let now_ms = log_time_ms.saturating_add_signed(self.shift_ms);
-        let mut count = 0;
-        for &(due, position) in self.expiries.iter().take_while(|(at, _)| at.get() <= now_ms) {
-            let is_due = |record: &&Record| record.position == position && record.due() == Some(due);
-            let record = self.records.range_from(at_or_after(position)).find(is_due);
-            count += record.map_or(1, |record| record.count_expired(now_ms)).max(1);
-            if count >= most {
-                return most;
-            }
-        }
-        count
-    }
-
-    /// Removes one key that is expired at `log_time_ms`, or at most `fields_max` such fields of a hash. What was removed,
-    /// and whether it was a whole key; none: nothing is due.
-    pub fn remove_one_expired(&mut self, log_time_ms: u64, fields_max: usize) -> Option<Expired> {
-        let now_ms = log_time_ms.saturating_add_signed(self.shift_ms);
-        let record = self.first_due_record(now_ms)?;
-        let (position, key) = (record.position, record.key.clone());
+    /// Removes the key that is [due first](Self::first_due), or at most `fields_max` expired fields of it. None: nothing is due.
+    pub fn remove_one_expired(&mut self, log_time: LogTime, fields_max: usize) -> Option<Expired> {
+        let ((database, record), now_ms) = (self.first_due(log_time)?, self.now_ms(log_time));
+        let (position, bytes) = (record.position, record.key.clone());
+        let key = FullKey::new(database, bytes.as_bytes());
         if record.is_expired(now_ms) {
-            return self.remove(position, key.as_bytes()).map(Expired::Key);
+            return self.remove(position, key).map(Expired::Key);
         }
-        let removed = self.edit(position, key.as_bytes(), log_time_ms, |value| {
+        let removed = self.edit(position, key, log_time.get(), |value| {
             let count = Hash::of_mut(value).map_or(0, |hash| hash.remove_expired(now_ms, fields_max));
             (Changed::Yes, count)
         });
-        removed.map(|count| Expired::Fields(key, count))
+        removed.map(|count| Expired::Fields(bytes, count))
     }
 
-    /// What the slot is after all its keys are gone at once.
-    pub fn emptied(&self) -> Self {
+    /// What the slot is after all keys of some databases are gone at once.
+    pub fn without(&self, goes: impl Fn(Database) -> bool) -> Self {
         let version = self.version + 1;
-        Self::with_versions(self.epoch, version, version)
-    }
-
-    fn add(&mut self, record: Record) {
-        self.account(record.position, None, Some(Standing::of(&record)));
-        let (position, key) = (record.position, record.key.clone());
-        self.records.insert(record, |other| other.order(position, key.as_bytes()));
-    }
-
-    /// Brings sums and index in line with a record that went from `before` to `after`. The record is as it is after.
-    fn account(&mut self, position: HashPosition, before: Option<Standing>, after: Option<Standing>) {
-        if let Some(standing) = before {
-            self.held.take(standing.value_type, standing.bytes);
-            self.expiring -= u64::from(standing.expires);
-        }
-        if let Some(standing) = after {
-            self.held.add(standing.value_type, standing.bytes);
-            self.expiring += u64::from(standing.expires);
-        }
-        let (old, new) = (before.and_then(|b| b.due), after.and_then(|a| a.due));
-        if old != new {
-            self.index_expiry(position, old, new);
-        }
-    }
-
-    /// Two keys may share both position and expiry, and then share their place in the index.
-    fn index_expiry(&mut self, position: HashPosition, old: Option<ExpireAt>, new: Option<ExpireAt>) {
-        if let Some(at) = old {
-            let mut peers = self.records.range_from(at_or_after(position)).take_while(|r| r.position == position);
-            if !peers.any(|record| record.due() == Some(at)) {
-                self.expiries.remove(|item| item.cmp(&(at, position)));
+        let mut rest = Self::with_versions(self.epoch, version, version);
+        for (database, table) in self.tables().filter(|(database, _)| !goes(*database)) {
+            *rest.tables.of(database) = table.clone();
+            rest.shift_ms = self.shift_ms;
+            if database.is_whole() {
+                rest.removals.clone_from(&self.removals);
             }
         }
-        if let Some(at) = new {
-            self.expiries.insert((at, position), |item| item.cmp(&(at, position)));
-        }
+        rest
+    }
+
+    /// The earliest expiry by the slot's time, and in which database.
+    fn earliest(&self) -> Option<(ExpireAt, Database)> {
+        self.tables().filter_map(|(database, table)| Some((table.next_expiry()?, database))).min()
     }
 }
 
-/// What a record adds to its slot's sums and index.
-#[derive(Clone, Copy, Debug)]
-struct Standing {
-    value_type: ValueType,
-    bytes: u64,
-    expires: bool,
-    due: Option<ExpireAt>,
-}
-
-impl Standing {
-    fn of(record: &Record) -> Self {
-        let value_type = record.value.value_type();
-        Self { value_type, bytes: record.bytes(), expires: record.expire_at.is_some(), due: record.due() }
+impl Tables {
+    #[inline]
+    fn of(&mut self, database: Database) -> &mut Table {
+        if database.is_first() { &mut self.first } else { self.other(database) }
     }
-}
 
-/// The order that finds the first record at or after `position`.
-pub fn at_or_after(position: HashPosition) -> impl Fn(&Record) -> std::cmp::Ordering {
-    move |record| record.position.cmp(&position).then(std::cmp::Ordering::Greater)
+    fn other(&mut self, database: Database) -> &mut Table {
+        let at = self.others.binary_search_by_key(&database, |(other, _)| *other).unwrap_or_else(|at| {
+            self.others.reserve_exact(1);
+            self.others.insert(at, (database, Table::default()));
+            at
+        });
+        &mut self.others[at].1
+    }
 }
 
 #[cfg(test)]
@@ -346,11 +299,11 @@ mod tests {
         let mut slot = SlotData::new(Epoch(1));
         let same = HashPosition(7);
         for key in [&b"a"[..], b"b", b"c"] {
-            slot.put(same, key, text(b"1"), at(100), 0);
+            slot.put(same, FullKey::first(key), text(b"1"), at(100), 0);
         }
-        slot.set_expiry(same, b"b", at(200));
-        assert_eq!(slot.sums().next_expiry, at(100));
-        let mut removed = |now_ms| match slot.remove_one_expired(now_ms, 1)? {
+        slot.set_expiry(same, FullKey::first(b"b"), at(200));
+        assert_eq!(slot.next_expiry(), at(100));
+        let mut removed = |now_ms| match slot.remove_one_expired(LogTime(now_ms), 1)? {
             Expired::Key(record) => Some(record.key.as_bytes().to_vec()),
             Expired::Fields(..) => None,
         };
@@ -358,22 +311,25 @@ mod tests {
         assert_eq!(removed(150), Some(b"a".to_vec()));
         assert_eq!(removed(150), Some(b"c".to_vec()));
         assert_eq!(removed(150), None);
-        assert_eq!((slot.sums().next_expiry, slot.sums().expiring, slot.sums().keys), (at(200), 1, 1));
+        assert_eq!(
+            (slot.next_expiry(), slot.sums(Database::FIRST).expiring, slot.sums(Database::FIRST).keys),
+            (at(200), 1, 1)
+        );
     }
 
     #[test]
     fn absent_keys_have_the_version_of_the_last_removal() {
         let mut slot = SlotData::new(Epoch(1));
-        slot.put(HashPosition(1), b"a", text(b"1"), None, 0);
-        slot.put(HashPosition(2), b"b", text(b"1"), None, 0);
+        slot.put(HashPosition(1), FullKey::first(b"a"), text(b"1"), None, 0);
+        slot.put(HashPosition(2), FullKey::first(b"b"), text(b"1"), None, 0);
         assert_eq!((slot.version(), slot.last_removal_version()), (2, 0));
-        slot.remove(HashPosition(1), b"a");
+        slot.remove(HashPosition(1), FullKey::first(b"a"));
         assert_eq!((slot.version(), slot.last_removal_version()), (3, 3));
-        slot.edit(HashPosition(2), b"b", 0, |_| (Changed::Yes, ()));
+        slot.edit(HashPosition(2), FullKey::first(b"b"), 0, |_| (Changed::Yes, ()));
         assert_eq!((slot.version(), slot.last_removal_version()), (4, 3));
-        slot.edit(HashPosition(2), b"b", 0, |_| (Changed::No, ()));
+        slot.edit(HashPosition(2), FullKey::first(b"b"), 0, |_| (Changed::No, ()));
         assert_eq!(slot.version(), 4);
-        assert_eq!(slot.emptied().last_removal_version(), 5);
+        assert_eq!(slot.without(|_| true).last_removal_version(), 5);
     }
 
     #[test]
@@ -383,27 +339,27 @@ mod tests {
         for number in 0..10 {
             hash.put(format!("f{number}").as_bytes(), b"v", at(100 + number));
         }
-        slot.put(HashPosition(1), b"h", hash.into_value(), at(500), 0);
-        assert_eq!((slot.sums().next_expiry, slot.sums().expiring), (at(100), 1));
-        assert!(matches!(slot.remove_one_expired(105, 4), Some(Expired::Fields(_, 4))));
-        assert!(matches!(slot.remove_one_expired(105, 4), Some(Expired::Fields(_, 2))));
-        assert!(slot.remove_one_expired(105, 4).is_none());
-        assert_eq!(slot.sums().next_expiry, at(106));
-        assert!(matches!(slot.remove_one_expired(109, 1), Some(Expired::Key(_))), "all fields are expired");
-        assert_eq!(slot.sums(), Sums::default());
+        slot.put(HashPosition(1), FullKey::first(b"h"), hash.into_value(), at(500), 0);
+        assert_eq!((slot.next_expiry(), slot.sums(Database::FIRST).expiring), (at(100), 1));
+        assert!(matches!(slot.remove_one_expired(LogTime(105), 4), Some(Expired::Fields(_, 4))));
+        assert!(matches!(slot.remove_one_expired(LogTime(105), 4), Some(Expired::Fields(_, 2))));
+        assert!(slot.remove_one_expired(LogTime(105), 4).is_none());
+        assert_eq!(slot.next_expiry(), at(106));
+        assert!(matches!(slot.remove_one_expired(LogTime(109), 1), Some(Expired::Key(_))), "all fields are expired");
+        assert_eq!(slot.sums(Database::FIRST), Sums::default());
     }
 
     #[test]
     fn sums_return_to_zero() {
         let mut slot = SlotData::new(Epoch(1));
-        slot.put(HashPosition(1), b"a", text(&[b'x'; 100]), at(5), 0);
-        slot.put(HashPosition(1), b"a", text(&[b'x'; 5000]), None, 0);
-        slot.edit(HashPosition(1), b"a", 0, |value| {
+        slot.put(HashPosition(1), FullKey::first(b"a"), text(&[b'x'; 100]), at(5), 0);
+        slot.put(HashPosition(1), FullKey::first(b"a"), text(&[b'x'; 5000]), None, 0);
+        slot.edit(HashPosition(1), FullKey::first(b"a"), 0, |value| {
             let Value::String(text) = value else { panic!("a string was put") };
             (Changed::Yes, text.edit(|bytes| bytes.push(b'y')))
         });
-        slot.set_expiry(HashPosition(1), b"a", at(9));
-        slot.remove(HashPosition(1), b"a");
-        assert_eq!(slot.sums(), Sums::default());
+        slot.set_expiry(HashPosition(1), FullKey::first(b"a"), at(9));
+        slot.remove(HashPosition(1), FullKey::first(b"a"));
+        assert_eq!(slot.sums(Database::FIRST), Sums::default());
     }
 }

@@ -8,6 +8,7 @@
 //!
 //! Invariant: no shift is positive, and the time of a slot never goes back, so ids may be made of it.
 
+use super::full_key::FullKey;
 use super::record::ExpireAt;
 use super::store::Keyspace;
 use crate::topology::{LogTime, Slot};
@@ -51,8 +52,8 @@ impl Keyspace {
     }
 
     /// The present in the slot of a key when log time is `clock`. Without a key it is log time.
-    pub(super) fn time_of(&self, key: Option<&[u8]>, clock: LogTime) -> SlotTime {
-        let shift_ms = key.filter(|_| self.has_shifts).map_or(0, |key| self.shift_ms(Slot::of_key(key)));
+    pub(super) fn time_of(&self, key: Option<FullKey<'_>>, clock: LogTime) -> SlotTime {
+        let shift_ms = key.filter(|_| self.has_shifts).map_or(0, |key| self.shift_ms(key.slot()));
         SlotTime { now_ms: clock.get().saturating_add_signed(shift_ms), distance_ms: self.wall_distance_ms - shift_ms }
     }
 
@@ -85,7 +86,7 @@ mod tests {
     use super::super::tests::{apply, read, whole};
     use super::super::{Entry, Keyspace};
     use super::*;
-    use crate::topology::Level;
+    use crate::topology::{Level, Selection};
 
     /// All slots, and a wall clock that was set back by five minutes.
     fn set_back() -> Keyspace {
@@ -132,8 +133,15 @@ mod tests {
             &mut request,
             [&b"RESTORE"[..], b"copy", b"160000", &dumped, b"ABSTTL"].into_iter(),
         );
-        let entry =
-            Entry::Write { seen: 0, time: LogTime(400_000), seed: 0, resp3: false, identity: None, request: &request };
+        let entry = Entry::Write {
+            seen: 0,
+            time: LogTime(400_000),
+            seed: 0,
+            selection: Selection::DEFAULT,
+            resp3: false,
+            identity: None,
+            request: &request,
+        };
         keyspace.apply(&entry, &mut Vec::new()).unwrap();
         assert_eq!(read(&keyspace, 400_000, "HPTTL copy FIELDS 1 f"), "*1\r\n:50000\r\n");
         assert_eq!(read(&keyspace, 400_000, "PTTL copy"), ":60000\r\n");

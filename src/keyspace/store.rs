@@ -1,23 +1,28 @@
 //! [`Keyspace`]: the slots of one shard, the sums over them, and the few primitives that every command is made of.
 //!
-//! Invariants: `owned`, `occupied`, `usage` and `timers` always agree with `slots`; nothing outside of this file
-//! changes a slot. All but `garbage`, `spans`, `request_bytes` and `draws` is replicated state.
+//! Invariants: `owned` and `totals` always agree with `slots`; nothing outside of this file
+//! changes a slot. All but `garbage`, `spans`, `selection`, `request_bytes` and `draws` is replicated state.
+//!
+//! A key that is given as bytes is one of the selected database. Only an entry selects one, so whatever a read may call takes a [`FullKey`].
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use super::blocking::BlockedClients;
-use super::holdings::Holdings;
+use super::full_key::FullKey;
 use super::limits::ValueLimits;
 use super::moves::{Changes, Moves};
 use super::record::{ExpireAt, HashPosition, Record};
 use super::reply_cache::ReplyCache;
 use super::slot_data::{Changed, Expired, SlotData};
 use super::slot_set::SlotSet;
+use super::totals::{Totals, Usage};
 use super::value::{Collection, Hash, Text, Value};
+use crate::planted::{self, Bug};
+use crate::protocol::control::DatabaseReport;
+use crate::protocol::key_counts::KeyCounts;
 use crate::protocol::request::Span;
-use crate::topology::{Epoch, Level, LogTime, SLOT_COUNT, Slot};
+use crate::topology::{Database, Epoch, Level, LogTime, SLOT_COUNT, Selection, Slot};
 
 /// A removed value this large is left for the caller to free off the thread.
 const GARBAGE_VALUE_BYTES_MIN: usize = 64 * 1024;
@@ -41,12 +46,9 @@ pub struct Keyspace {
     pub(super) limits: ValueLimits,
     slots: Box<[Option<Arc<SlotData>>]>,
     owned: SlotSet,
-    occupied: SlotSet,
-    /// When something expires, by log time.
-    timers: BTreeSet<(ExpireAt, Slot)>,
+    totals: Totals,
     /// Whether a slot may have a time that is not log time.
     pub(super) has_shifts: bool,
-    usage: Usage,
     pub(super) garbage: Garbage,
     /// Room for the arguments of the request that is being applied.
     pub(super) spans: Vec<Span>,
@@ -56,6 +58,8 @@ pub struct Keyspace {
     pub(super) reply_cache: ReplyCache,
     /// Slots on their way.
     pub(super) moves: Moves,
+    /// The database of the command that is being applied; the default between entries.
+    pub(super) selection: Selection,
     /// The ownership that the leader of the entry had seen that is being applied; all of it between entries.
     pub(super) seen: u64,
     /// The bytes of the client's request that is being applied, until they are counted as those of a patch.
@@ -69,19 +73,6 @@ pub struct Keyspace {
 /// A key holds a value of another type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OtherType;
-
-/// How much a keyspace holds.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Usage {
-    /// Keys, those expired and not yet removed included.
-    pub keys: u64,
-    /// Memory of keys and values, roughly; the same on every replica.
-    pub bytes: u64,
-    /// Keys with an expiry.
-    pub expires: u64,
-    /// Keys and bytes by type.
-    pub by_type: Holdings,
-}
 
 /// What was removed and takes long to free. Drop it on another thread.
 #[derive(Debug, Default)]
@@ -109,15 +100,14 @@ impl Keyspace {
             limits: ValueLimits::default(),
             slots: vec![None; SLOT_COUNT].into(),
             owned: SlotSet::default(),
-            occupied: SlotSet::default(),
-            timers: BTreeSet::new(),
+            totals: Totals::default(),
             has_shifts: false,
-            usage: Usage::default(),
             garbage: Garbage::default(),
             spans: Vec::new(),
             blocking: BlockedClients::default(),
             reply_cache: ReplyCache::default(),
             moves: Moves::default(),
+            selection: Selection::DEFAULT,
             seen: u64::MAX,
             request_bytes: 0,
             reply_end: usize::MAX,
@@ -176,20 +166,34 @@ impl Keyspace {
 
     /// How much it holds.
     pub const fn usage(&self) -> Usage {
-        self.usage
+        self.totals.usage
+    }
+
+    /// The keys of a database.
+    pub fn keys_of(&self, database: Database) -> KeyCounts {
+        self.totals.keys_of(database)
+    }
+
+    /// The databases of clients that have keys here.
+    pub fn databases(&self) -> Vec<DatabaseReport> {
+        let report = |database: Database| {
+            let bytes = database.home().and_then(|slot| self.slot(slot)).map(|data| data.sums(database).held.bytes());
+            DatabaseReport { database, keys: self.keys_of(database).all, bytes }
+        };
+        Database::all().filter(|it| *it != Database::HIDDEN && self.keys_of(*it).all > 0).map(report).collect()
     }
 
     /// When the next key expires.
     pub fn next_expiry(&self) -> Option<LogTime> {
-        self.timers.first().map(|(at, _)| LogTime(at.get()))
+        self.totals.timers.first().map(|(at, _)| LogTime(at.get()))
     }
 
     /// Slots with keys or fields that are expired at `clock`, the longest due first, and how many of each are to go so that they are at
     /// most `removals_max` together: the leader logs a [`Sweep`](super::Entry::Sweep) for each.
     pub fn due_sweeps(&self, clock: LogTime, removals_max: usize) -> Vec<(Slot, u32)> {
         let (mut left, mut sweeps) = (removals_max, Vec::new());
-        for &(_, slot) in self.timers.iter().take_while(|(at, _)| at.get() <= clock.get()) {
-            let count = self.slot(slot).map_or(0, |data| data.count_expired(clock.get(), left));
+        for &(_, slot) in self.totals.timers.iter().take_while(|(at, _)| at.get() <= clock.get()) {
+            let count = self.slot(slot).map_or(0, |data| data.count_expired(clock, left));
             sweeps.push((slot, count as u32));
             left -= count;
             if left == 0 {
@@ -204,11 +208,25 @@ impl Keyspace {
         (!self.garbage.is_empty()).then(|| std::mem::take(&mut self.garbage))
     }
 
-    /// The version of a key: that of its record, or of the slot's last removal. None: the slot is not owned.
-    pub fn version_of(&self, key: &[u8]) -> Option<u64> {
-        let data = self.slot(Slot::of_key(key))?;
-        let live = self.live(key, self.log_time);
-        Some(live.map_or(data.last_removal_version(), |record| record.version))
+    /// The version of a key: that of its record, or of the last removal that may have been its own. None: the slot is not owned.
+    pub fn version_of(&self, database: Database, key: &[u8]) -> Option<u64> {
+        let data = self.slot(database.slot(key))?;
+        let live = self.live(FullKey::new(database, key), self.log_time);
+        Some(live.map_or_else(|| data.absent_version(database, self.position(key)), |record| record.version))
+    }
+
+    /// A key of the selected database.
+    #[inline]
+    pub(super) const fn selected<'a>(&self, key: &'a [u8]) -> FullKey<'a> {
+        FullKey::new(self.selection.database, key)
+    }
+
+    /// Does something with another database selected.
+    pub(super) fn within<R>(&mut self, database: Database, change: impl FnOnce(&mut Self) -> R) -> R {
+        let before = std::mem::replace(&mut self.selection.database, database);
+        let result = change(self);
+        self.selection.database = before;
+        result
     }
 
     pub(super) fn slot(&self, slot: Slot) -> Option<&SlotData> {
@@ -221,73 +239,81 @@ impl Keyspace {
 
     /// The owned slots that hold keys.
     pub(super) const fn occupied(&self) -> &SlotSet {
-        &self.occupied
+        &self.totals.occupied
+    }
+
+    /// The record of a key of the selected database, expired or not.
+    #[inline]
+    pub(super) fn peek(&self, key: &[u8]) -> Option<&Record> {
+        self.record(self.selected(key))
     }
 
     /// The record of a key, expired or not.
-    pub(super) fn peek(&self, key: &[u8]) -> Option<&Record> {
-        let slot = Slot::of_key(key);
-        if !self.occupied.contains(slot) {
+    pub(super) fn record(&self, key: FullKey<'_>) -> Option<&Record> {
+        let slot = key.slot();
+        if !self.totals.occupied.contains(slot) {
             return None;
         }
-        self.slot(slot)?.find(self.position(key), key)
+        self.slot(slot)?.find(self.position(key.bytes), key)
     }
 
     /// The record of a key, unless it is expired when log time is `clock`.
-    pub(super) fn live(&self, key: &[u8], clock: LogTime) -> Option<&Record> {
-        let record = self.peek(key)?;
+    pub(super) fn live(&self, key: FullKey<'_>, clock: LogTime) -> Option<&Record> {
+        let record = self.record(key)?;
         (!record.is_expired(self.time_of(Some(key), clock).now_ms)).then_some(record)
     }
 
     /// Whether a key, or a field of it, expires after log time and at or before `clock`.
-    pub(super) fn is_unsettled(&self, key: &[u8], clock: LogTime) -> bool {
-        if clock <= self.log_time || self.timers.first().is_none_or(|(at, _)| at.get() > clock.get()) {
+    pub(super) fn is_unsettled(&self, key: FullKey<'_>, clock: LogTime) -> bool {
+        if clock <= self.log_time || !self.totals.is_due(clock) {
             return false;
         }
         let [from_ms, to_ms] = [self.log_time, clock].map(|clock| self.time_of(Some(key), clock).now_ms);
-        self.peek(key).is_some_and(|record| record.expires_between(from_ms, to_ms) && !record.is_expired(from_ms))
+        self.record(key).is_some_and(|record| record.expires_between(from_ms, to_ms) && !record.is_expired(from_ms))
     }
 
     /// Sets a key of an owned slot, whatever it was before.
     pub(super) fn put(&mut self, key: &[u8], value: Value, expire_at: Option<ExpireAt>) {
+        let key = self.selected(key);
+        let (slot, position, now_ms) = (key.slot(), self.position(key.bytes), self.log_time.get());
         self.blocking.note_ready(key);
-        let (slot, position, now_ms) = (Slot::of_key(key), self.position(key), self.log_time.get());
         self.note_replaced(slot, key);
-        let old = self.change(slot, |data| data.put(position, key, value, expire_at, now_ms));
+        let old = self.change(slot, key.database, |data| data.put(position, key, value, expire_at, now_ms));
         old.into_iter().for_each(|value| self.discard(value));
     }
 
     /// Changes a value in place; none: no such key.
     pub(super) fn edit<R>(&mut self, key: &[u8], change: impl FnOnce(&mut Value) -> (Changed, R)) -> Option<R> {
-        let (slot, position, now_ms) = (Slot::of_key(key), self.position(key), self.log_time.get());
+        let key = self.selected(key);
+        let (slot, position, now_ms) = (key.slot(), self.position(key.bytes), self.log_time.get());
         // A slot without keys is not copied.
-        if !self.occupied.contains(slot) {
+        if !self.totals.occupied.contains(slot) {
             return None;
         }
         if !self.moves.notes(slot) {
-            return self.change(slot, |data| data.edit(position, key, now_ms, change));
+            return self.change(slot, key.database, |data| data.edit(position, key, now_ms, change));
         }
         let before = self.note_edit(slot, key)?;
-        let edited = self.change(slot, |data| data.edit(position, key, now_ms, change));
+        let edited = self.change(slot, key.database, |data| data.edit(position, key, now_ms, change));
         self.note_edited(slot, key, before);
         edited
     }
 
     /// Notes that a key is about to be changed in place; how many items it has, if it is there.
     #[cold]
-    fn note_edit(&mut self, slot: Slot, key: &[u8]) -> Option<u64> {
-        let position = self.position(key);
+    fn note_edit(&mut self, slot: Slot, key: FullKey<'_>) -> Option<u64> {
+        let position = self.position(key.bytes);
         let record = self.slots[slot.index()].as_deref()?.find(position, key)?;
         if let Some(changed) = self.moves.changed_mut(slot) {
-            changed.note_edited(record);
+            changed.note_edited(key.database, record);
         }
         Some(record.value.stream_size())
     }
 
     /// Notes how much more there is to say of a key that was changed in place and had so many items before.
     #[cold]
-    fn note_edited(&mut self, slot: Slot, key: &[u8], before: u64) {
-        let Some(now) = self.peek(key).map(|record| record.value.clone()) else { return };
+    fn note_edited(&mut self, slot: Slot, key: FullKey<'_>, before: u64) {
+        let Some(now) = self.record(key).map(|record| record.value.clone()) else { return };
         let items = now.stream_size().abs_diff(before);
         let is_string = matches!(now, Value::String(_));
         let bytes = EDIT_BYTES + items * if is_string { 1 } else { ITEM_BYTES };
@@ -299,7 +325,7 @@ impl Keyspace {
     }
 
     /// Notes that a key is set anew, or removed.
-    fn note_replaced(&mut self, slot: Slot, key: &[u8]) {
+    fn note_replaced(&mut self, slot: Slot, key: FullKey<'_>) {
         let base = self.moves.note_replaced(slot, key);
         base.into_iter().for_each(|value| self.discard(value));
     }
@@ -362,11 +388,12 @@ impl Keyspace {
 
     /// Sets or takes away an expiry; false: no such key.
     pub(super) fn set_expiry(&mut self, key: &[u8], expire_at: Option<ExpireAt>) -> bool {
-        let (slot, position) = (Slot::of_key(key), self.position(key));
+        let key = self.selected(key);
+        let (slot, position) = (key.slot(), self.position(key.bytes));
         if self.moves.notes(slot) {
             self.note_edit(slot, key);
         }
-        self.change(slot, |data| data.set_expiry(position, key, expire_at))
+        self.change(slot, key.database, |data| data.set_expiry(position, key, expire_at))
     }
 
     /// Removes a key; false: there was none.
@@ -378,18 +405,19 @@ impl Keyspace {
     pub(super) fn take(&mut self, key: &[u8]) -> Option<Record> {
         // A slot is not copied for a key that is not there.
         self.peek(key)?;
-        let (slot, position) = (Slot::of_key(key), self.position(key));
+        let key = self.selected(key);
+        let (slot, position) = (key.slot(), self.position(key.bytes));
         self.note_replaced(slot, key);
-        self.change(slot, |data| data.remove(position, key))
+        self.change(slot, key.database, |data| data.remove(position, key))
     }
 
     /// Removes a key if it is expired, or some of its fields that are: commands do not see the others, and sweeps
     /// remove them.
     pub(super) fn remove_if_expired(&mut self, key: &[u8]) {
-        if self.timers.first().is_none_or(|(at, _)| at.get() > self.log_time.get()) {
+        if !self.totals.is_due(self.log_time) {
             return;
         }
-        let now_ms = self.time_of(Some(key), self.log_time).now_ms;
+        let now_ms = self.time_of(Some(self.selected(key)), self.log_time).now_ms;
         let Some(record) = self.peek(key).filter(|record| record.is_due(now_ms)) else { return };
         if record.is_expired(now_ms) {
             self.remove(key);
@@ -402,44 +430,48 @@ impl Keyspace {
 
     /// Removes at most `removals_max` expired keys and fields of a slot.
     pub(super) fn sweep(&mut self, slot: Slot, removals_max: u32) {
-        let now_ms = self.log_time.get();
-        if self.slot(slot).and_then(|data| data.sums().next_expiry).is_none_or(|at| at.get() > now_ms) {
-            return;
-        }
-        let mut left = removals_max as usize;
-        while left > 0 {
-            let due = self.moves.notes(slot).then(|| self.slot(slot)?.first_due(now_ms)).flatten();
-            let before = due.as_ref().and_then(|key| self.note_edit(slot, key.as_bytes()));
-            match self.change(slot, |data| data.remove_one_expired(now_ms, left)) {
+        let (now, mut left) = (self.log_time, removals_max as usize);
+        while left > 0
+            && let Some((database, record)) = self.slot(slot).and_then(|data| data.first_due(now))
+        {
+            let due = self.moves.notes(slot).then(|| record.key.clone());
+            let before = due.and_then(|key| self.note_edit(slot, FullKey::new(database, key.as_bytes())));
+            match self.change(slot, database, |data| data.remove_one_expired(now, left)) {
                 Some(Expired::Key(record)) => {
                     left -= 1;
-                    self.note_replaced(slot, record.key.as_bytes());
+                    self.note_replaced(slot, FullKey::new(database, record.key.as_bytes()));
                     self.discard(record.value);
                 }
                 Some(Expired::Fields(key, count)) => {
                     left -= count.min(left);
-                    before.into_iter().for_each(|before| self.note_edited(slot, key.as_bytes(), before));
+                    let key = FullKey::new(database, key.as_bytes());
+                    before.into_iter().for_each(|before| self.note_edited(slot, key, before));
                 }
                 None => break,
             }
         }
     }
 
-    /// Removes all keys of these slots, as far as they are owned.
-    pub(super) fn clear(&mut self, slots: impl IntoIterator<Item = Slot>) {
+    /// Removes all keys of some databases from these slots, as far as they are owned. A slot without such keys stays as it is.
+    pub(super) fn clear(&mut self, slots: impl IntoIterator<Item = Slot>, goes: impl Fn(Database) -> bool) {
         for slot in slots {
+            if !self.slot(slot).is_some_and(|data| data.tables().any(|(database, _)| goes(database))) {
+                continue;
+            }
             let Some(data) = self.take_out(slot) else { continue };
-            let emptied = data.emptied();
+            self.install(slot, data.without(&goes));
+            for (database, _) in data.tables().filter(|(database, _)| goes(*database)) {
+                let database = if planted::is(Bug::FlushNotedForFirst) { Database::FIRST } else { database };
+                self.garbage.changes.extend(self.moves.note_reset(slot, database));
+            }
             self.garbage.slots.push(data);
-            self.install(slot, emptied);
-            self.garbage.changes.extend(self.moves.note_reset(slot));
         }
     }
 
     /// Takes an owned slot out: it is not served any more.
     pub(super) fn take_out(&mut self, slot: Slot) -> Option<Arc<SlotData>> {
         let data = self.slots[slot.index()].take()?;
-        self.account(slot, &data, true);
+        self.totals.take(slot, &data);
         self.owned.set(slot, false);
         Some(data)
     }
@@ -461,7 +493,7 @@ impl Keyspace {
     /// Makes `data` the data of a slot that is not owned so far.
     pub(super) fn install(&mut self, slot: Slot, data: SlotData) {
         debug_assert!(self.slots[slot.index()].is_none(), "a slot's data is taken out before other data comes in");
-        self.account(slot, &data, false);
+        self.totals.add(slot, &data);
         self.has_shifts |= data.shift_ms != 0;
         self.owned.set(slot, true);
         self.slots[slot.index()] = Some(Arc::new(data));
@@ -473,8 +505,8 @@ impl Keyspace {
         for data in self.slots.iter_mut().flatten().chain(self.moves.frozen_mut()) {
             Arc::make_mut(data).shift_ms += by_ms;
         }
-        let due = |slot| Some((self.slot(slot)?.sums().next_expiry?, slot));
-        self.timers = self.owned.iter().filter_map(due).collect();
+        let due = |slot| Some((self.slot(slot)?.next_expiry()?, slot));
+        self.totals.timers = self.owned.iter().filter_map(due).collect();
     }
 
     /// A number that differs from call to call, for choices that no two replicas need to make alike.
@@ -496,43 +528,18 @@ impl Keyspace {
         }
     }
 
-    /// Changes an owned slot and keeps the sums in line.
-    fn change<R>(&mut self, slot: Slot, change: impl FnOnce(&mut SlotData) -> R) -> R {
+    /// Changes what an owned slot holds of one database, and keeps the totals in line.
+    fn change<R>(&mut self, slot: Slot, database: Database, change: impl FnOnce(&mut SlotData) -> R) -> R {
         let data = self.slots[slot.index()].as_mut().expect("ownership is checked before anything changes");
         let data = Arc::make_mut(data);
-        let before = data.sums();
+        let (before, was_due) = (data.sums(database), data.next_expiry());
         let result = change(data);
-        let after = data.sums();
-        self.usage.keys = self.usage.keys - before.keys + after.keys;
-        self.usage.by_type.exchange(&before.held, &after.held);
-        self.usage.bytes = self.usage.by_type.bytes();
-        self.usage.expires = self.usage.expires - before.expiring + after.expiring;
+        let after = data.sums(database);
+        self.totals.exchange(database, &before, &after);
         if (before.keys == 0) != (after.keys == 0) {
-            self.occupied.set(slot, after.keys > 0);
+            self.totals.occupied.set(slot, after.keys > 0 || data.keys() > 0);
         }
-        if before.next_expiry != after.next_expiry {
-            before.next_expiry.map(|at| self.timers.remove(&(at, slot)));
-            after.next_expiry.map(|at| self.timers.insert((at, slot)));
-        }
+        self.totals.set_timer(slot, was_due, data.next_expiry());
         result
-    }
-
-    /// Adds a whole slot to the sums, or takes it out of them.
-    fn account(&mut self, slot: Slot, data: &SlotData, leaves: bool) {
-        let sums = data.sums();
-        let add = |total: &mut u64, part: u64| *total = if leaves { *total - part } else { *total + part };
-        add(&mut self.usage.keys, sums.keys);
-        let (gone, come) = if leaves { (sums.held, Holdings::default()) } else { (Holdings::default(), sums.held) };
-        self.usage.by_type.exchange(&gone, &come);
-        self.usage.bytes = self.usage.by_type.bytes();
-        add(&mut self.usage.expires, sums.expiring);
-        self.occupied.set(slot, !leaves && sums.keys > 0);
-        if let Some(at) = sums.next_expiry {
-            if leaves {
-                self.timers.remove(&(at, slot))
-            } else {
-                self.timers.insert((at, slot))
-            };
-        }
     }
 }

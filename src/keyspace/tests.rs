@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::protocol::request::{Args, parse_array, write_array};
-use crate::topology::{Epoch, Level, LogTime, Slot};
+use crate::topology::{Database, Epoch, Level, LogTime, Selection, Slot};
 
 pub const SEED: u64 = 7;
 
@@ -23,7 +23,15 @@ fn request(line: &str) -> Vec<u8> {
 /// Applies one request at a time, and says what came of it.
 pub fn try_apply(keyspace: &mut Keyspace, time: u64, line: &str) -> (Applied, String) {
     let (request, mut out, seen) = (request(line), Vec::new(), keyspace.ownership());
-    let entry = Entry::Write { seen, time: LogTime(time), seed: 0, resp3: false, identity: None, request: &request };
+    let entry = Entry::Write {
+        seen,
+        time: LogTime(time),
+        seed: 0,
+        selection: Selection::DEFAULT,
+        resp3: false,
+        identity: None,
+        request: &request,
+    };
     let applied = keyspace.apply(&entry, &mut out).unwrap();
     (applied, String::from_utf8(out).unwrap())
 }
@@ -37,7 +45,7 @@ pub fn apply(keyspace: &mut Keyspace, time: u64, line: &str) -> String {
 pub fn try_read(keyspace: &Keyspace, clock: u64, line: &str) -> (Read, String) {
     let (bytes, mut spans, mut out) = (request(line), Vec::new(), Vec::new());
     parse_array(&bytes, &mut spans).unwrap();
-    let at = ReadAt { clock: LogTime(clock), resp3: false };
+    let at = ReadAt { clock: LogTime(clock), selection: Selection::DEFAULT, resp3: false };
     let read = keyspace.read(Args::new(&bytes, &spans), at, &mut out);
     (read, String::from_utf8(out).unwrap())
 }
@@ -118,8 +126,15 @@ fn a_request_with_a_key_of_a_foreign_slot_changes_nothing() {
 #[test]
 fn bytes_that_are_no_request_stop_the_replica() {
     let mut keyspace = whole();
-    let entry =
-        Entry::Write { seen: 0, time: LogTime(1), seed: 0, resp3: false, identity: None, request: b"*1\r\n$3\r\nGE" };
+    let entry = Entry::Write {
+        seen: 0,
+        time: LogTime(1),
+        seed: 0,
+        selection: Selection::DEFAULT,
+        resp3: false,
+        identity: None,
+        request: b"*1\r\n$3\r\nGE",
+    };
     assert!(matches!(keyspace.apply(&entry, &mut Vec::new()), Err(EntryError::Malformed(_))));
 }
 
@@ -145,10 +160,13 @@ fn a_flush_empties_all_slots_and_leaves_their_data_to_be_freed() {
     for number in 0..100 {
         apply(&mut keyspace, 1, &format!("SET {number} v EX 100"));
     }
-    let version = keyspace.version_of(b"7").unwrap();
+    let version = keyspace.version_of(Database::FIRST, b"7").unwrap();
     assert_eq!(apply(&mut keyspace, 1, "FLUSHALL ASYNC"), "+OK\r\n");
     assert_eq!((keyspace.usage(), keyspace.next_expiry()), (Usage::default(), None));
-    assert!(keyspace.version_of(b"7").unwrap() > version, "absent keys carry the version of the flush");
+    assert!(
+        keyspace.version_of(Database::FIRST, b"7").unwrap() > version,
+        "absent keys carry the version of the flush"
+    );
     assert_eq!(keyspace.owned().len(), 16384);
     assert!(keyspace.take_garbage().is_some_and(|garbage| !garbage.is_empty()));
 }
@@ -156,7 +174,7 @@ fn a_flush_empties_all_slots_and_leaves_their_data_to_be_freed() {
 #[test]
 fn versions_rise_with_every_write_and_removal() {
     let mut keyspace = whole();
-    let mut last = keyspace.version_of(b"k").unwrap();
+    let mut last = keyspace.version_of(Database::FIRST, b"k").unwrap();
     for (line, rises) in [
         ("SET k 1", true),
         ("INCR k", true),
@@ -171,7 +189,7 @@ fn versions_rise_with_every_write_and_removal() {
         ("DEL k", false),
     ] {
         apply(&mut keyspace, 1, line);
-        let version = keyspace.version_of(b"k").unwrap();
+        let version = keyspace.version_of(Database::FIRST, b"k").unwrap();
         assert_eq!(version > last, rises, "{line}");
         last = version;
     }
@@ -194,10 +212,10 @@ fn a_scan_stops_where_the_shard_owns_no_more() {
 #[test]
 fn a_key_that_was_set_and_expired_at_once_is_another_to_those_who_watch_it() {
     let mut keyspace = whole();
-    let before = keyspace.version_of(b"k");
+    let before = keyspace.version_of(Database::FIRST, b"k");
     assert_eq!(apply(&mut keyspace, 5000, "SET k v PXAT 1"), "+OK\r\n");
     assert_eq!(read(&keyspace, 5000, "EXISTS k"), ":0\r\n");
-    assert!(keyspace.version_of(b"k") > before);
+    assert!(keyspace.version_of(Database::FIRST, b"k") > before);
 }
 
 #[test]
@@ -208,7 +226,15 @@ fn replies_to_what_is_in_the_log_end_where_they_can_still_move_with_their_slot()
     for (level, is_whole) in [(Level::FIRST, true), (Level(1), false)] {
         keyspace.rise(level);
         let (mut out, seen) = (Vec::new(), keyspace.ownership());
-        let entry = Entry::Write { seen, time: LogTime(1), seed: 0, resp3: false, identity: None, request: &request };
+        let entry = Entry::Write {
+            seen,
+            time: LogTime(1),
+            seed: 0,
+            selection: Selection::DEFAULT,
+            resp3: false,
+            identity: None,
+            request: &request,
+        };
         assert_eq!(keyspace.apply(&entry, &mut out), Ok(Applied::Reply));
         assert_eq!(out.len() > 9 << 26, is_whole, "{level}");
         assert_eq!(out.starts_with(b"-ERR the reply is too long"), !is_whole, "{level}");

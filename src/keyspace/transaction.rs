@@ -7,15 +7,14 @@
 use super::apply::Applied;
 use super::call::{CommandResult, Commands, Read, ReadCall};
 use super::error::EntryError;
-use super::exactly_once::record_slot;
 use super::random::Random;
 use super::store::Keyspace;
-use crate::protocol::command::{Route, resolve};
+use crate::protocol::command::{resolve, resolve_at};
 use crate::protocol::identity::Identity;
 use crate::protocol::reply::ReplyWriter;
-use crate::protocol::request::{Args, Span};
-use crate::protocol::transaction::{EncodedTransaction, next_request, split};
-use crate::topology::Slot;
+use crate::protocol::request::Span;
+use crate::protocol::transaction::{EncodedTransaction, split};
+use crate::topology::{Selection, Slot};
 
 /// The commands here.
 pub const COMMANDS: Commands = &[("watch", Read(watch))];
@@ -25,7 +24,7 @@ fn watch(call: &mut ReadCall<'_>) -> CommandResult {
     let keys = call.args.from(1);
     call.reply.array(keys.len());
     for key in keys {
-        let version = call.keyspace.version_of(key).unwrap_or_default();
+        let version = call.keyspace.version_of(call.selection.database, key).unwrap_or_default();
         call.reply.integer(version as i64);
     }
     Ok(())
@@ -43,7 +42,7 @@ impl Keyspace {
         out: &mut Vec<u8>,
     ) -> Result<Applied, EntryError> {
         let transaction = split(body, spans).map_err(|_| EntryError::Malformed("not a transaction"))?;
-        let slot = identity.and_then(|_| record_slot_of(&transaction, spans));
+        let slot = identity.and_then(|_| record_slot_of(&transaction, self.selection, spans));
         Ok(self.once(identity, slot, out, |keyspace, out| keyspace.carry_out(&transaction, spans, seed, resp3, out)))
     }
 
@@ -59,59 +58,55 @@ impl Keyspace {
             return Applied::NotOwner(slot);
         }
         // A field that expired has changed its hash.
-        transaction.watched().for_each(|(key, _)| self.remove_if_expired(key));
+        for (database, key, _) in transaction.watched() {
+            self.within(database, |keyspace| keyspace.remove_if_expired(key));
+        }
         let mut reply = ReplyWriter::new(out, resp3);
-        if transaction.watched().any(|(key, version)| self.version_of(key) != Some(version)) {
+        if transaction.watched().any(|(database, key, version)| self.version_of(database, key) != Some(version)) {
             reply.null_array();
             return Applied::Reply;
         }
         reply.array(transaction.count());
-        let (mut rest, mut seeds) = (transaction.requests(), Random::new(seed));
-        while let Some(request) = next_request(&mut rest, spans) {
-            self.apply_parsed(Args::new(request, spans), seeds.next(), resp3, out);
-        }
+        let mut seeds = Random::new(seed);
+        transaction.find_map(self.selection, spans, |args, selection| {
+            self.selection = selection;
+            self.apply_parsed(args, seeds.next(), resp3, out);
+            None::<()>
+        });
         Applied::Reply
     }
 
     fn foreign_slot_of_transaction(&self, transaction: &EncodedTransaction<'_>, spans: &mut Vec<Span>) -> Option<Slot> {
-        let watched = transaction.watched().map(|(key, _)| Slot::of_key(key)).find(|&slot| !self.admits(slot));
+        let watched =
+            transaction.watched().map(|(database, key, _)| database.slot(key)).find(|&slot| !self.admits(slot));
         if watched.is_some() {
             return watched;
         }
-        let mut rest = transaction.requests();
-        while let Some(request) = next_request(&mut rest, spans) {
-            let args = Args::new(request, spans);
+        transaction.find_map(self.selection, spans, |args, selection| {
             // What the table does not know is answered by an error in its place.
-            let foreign = resolve(args).ok().and_then(|spec| match spec.route {
-                // It is about all keys, or it would be about half of them as soon as there is another shard
-                // (docs/internals/consistency.md: each slot once, R15).
-                Route::EveryShard(_) => Slot::all().find(|slot| !self.admits(*slot)),
-                _ => self.foreign_slot(spec, args),
-            });
-            if foreign.is_some() {
-                return foreign;
+            let spec = resolve_at(args, self.level).ok()?;
+            if spec.is_about_all_slots(selection.database) {
+                // Or it would be about half of them as soon as there is another shard (docs/internals/consistency.md: each slot once, R15).
+                return Slot::all().find(|slot| !self.admits(*slot));
             }
-        }
-        None
+            self.foreign_slot(spec, args, selection)
+        })
     }
 }
 
 /// The slot that a transaction's record belongs to: that of the first key that it names; where it names none and is about all keys, the
 /// first of all.
-fn record_slot_of(transaction: &EncodedTransaction<'_>, spans: &mut Vec<Span>) -> Option<Slot> {
-    if let Some((key, _)) = transaction.watched().next() {
-        return Some(Slot::of_key(key));
+fn record_slot_of(transaction: &EncodedTransaction<'_>, selection: Selection, spans: &mut Vec<Span>) -> Option<Slot> {
+    if let Some((database, key, _)) = transaction.watched().next() {
+        return Some(database.slot(key));
     }
-    let (mut rest, mut is_about_all) = (transaction.requests(), false);
-    while let Some(request) = next_request(&mut rest, spans) {
-        let args = Args::new(request, spans);
-        let slot = record_slot(args);
-        if slot.is_some() {
-            return slot;
-        }
-        is_about_all |= resolve(args).is_ok_and(|spec| matches!(spec.route, Route::EveryShard(_)));
-    }
-    Slot::all().next().filter(|_| is_about_all)
+    let mut is_about_all = false;
+    let first = transaction.find_map(selection, spans, |args, selection| {
+        let spec = resolve(args).ok()?;
+        is_about_all |= spec.is_about_all_slots(selection.database);
+        spec.slots(args, selection).next()
+    });
+    first.or_else(|| Slot::all().next().filter(|_| is_about_all))
 }
 
 #[cfg(test)]
@@ -120,7 +115,7 @@ mod tests {
     use super::*;
     use crate::protocol::request::write_array;
     use crate::protocol::transaction::put;
-    use crate::topology::{Epoch, LogTime};
+    use crate::topology::{Database, Epoch, LogTime};
 
     fn keyspace() -> Keyspace {
         let mut keyspace = Keyspace::new(7);
@@ -139,8 +134,20 @@ mod tests {
 
     fn exec_at(keyspace: &mut Keyspace, time: u64, watched: &[(&str, u64)], lines: &[&str]) -> (Applied, String) {
         let (mut body, mut out) = (Vec::new(), Vec::new());
-        put(&mut body, watched.iter().map(|(key, version)| (key.as_bytes(), *version)), &requests(lines));
-        let entry = Entry::Exec { seen: 0, time: LogTime(time), seed: 1, resp3: false, identity: None, body: &body };
+        put(
+            &mut body,
+            watched.iter().map(|(key, version)| (Database::FIRST, key.as_bytes(), *version)),
+            &requests(lines),
+        );
+        let entry = Entry::Exec {
+            seen: 0,
+            time: LogTime(time),
+            seed: 1,
+            selection: Selection::DEFAULT,
+            resp3: false,
+            identity: None,
+            body: &body,
+        };
         let applied = keyspace.apply(&entry, &mut out).unwrap();
         (applied, String::from_utf8(out).unwrap())
     }
@@ -153,8 +160,15 @@ mod tests {
 
     fn set(keyspace: &mut Keyspace, line: &str) {
         let request = requests(&[line]);
-        let entry =
-            Entry::Write { seen: 0, time: LogTime(1), seed: 1, resp3: false, identity: None, request: &request };
+        let entry = Entry::Write {
+            seen: 0,
+            time: LogTime(1),
+            seed: 1,
+            selection: Selection::DEFAULT,
+            resp3: false,
+            identity: None,
+            request: &request,
+        };
         keyspace.apply(&entry, &mut Vec::new()).unwrap();
     }
 
@@ -175,7 +189,10 @@ mod tests {
     fn a_watched_key_that_changed_stops_all_of_it() {
         let mut keyspace = keyspace();
         set(&mut keyspace, "SET a 1");
-        let (a, absent) = (keyspace.version_of(b"a").unwrap(), keyspace.version_of(b"absent").unwrap());
+        let (a, absent) = (
+            keyspace.version_of(Database::FIRST, b"a").unwrap(),
+            keyspace.version_of(Database::FIRST, b"absent").unwrap(),
+        );
         assert_eq!(exec(&mut keyspace, &[("a", a), ("absent", absent)], &["INCR b"]), "*1\r\n:1\r\n");
         set(&mut keyspace, "SET a 1");
         assert_eq!(exec(&mut keyspace, &[("a", a)], &["INCR b"]), "*-1\r\n", "set to the same is set");
@@ -190,10 +207,10 @@ mod tests {
     fn an_expired_key_is_absent_to_those_who_watch_it() {
         let mut keyspace = keyspace();
         set(&mut keyspace, "SET a 1 PX 100");
-        let alive = keyspace.version_of(b"a").unwrap();
+        let alive = keyspace.version_of(Database::FIRST, b"a").unwrap();
         assert_eq!(exec_at(&mut keyspace, 99, &[("a", alive)], &["EXISTS a"]).1, "*1\r\n:1\r\n");
         assert_eq!(exec_at(&mut keyspace, 101, &[("a", alive)], &["SET b 1"]).1, "*-1\r\n");
-        let gone = keyspace.version_of(b"a").unwrap();
+        let gone = keyspace.version_of(Database::FIRST, b"a").unwrap();
         assert_eq!(exec_at(&mut keyspace, 101, &[("a", gone)], &["SET b 1"]).1, "*1\r\n+OK\r\n");
     }
 
@@ -219,7 +236,15 @@ mod tests {
         let mut keyspace = keyspace();
         let mut body = Vec::new();
         put(&mut body, std::iter::empty(), &[&requests(&["SET a 1"])[..], b"*1\r\n"].concat());
-        let entry = Entry::Exec { seen: 0, time: LogTime(1), seed: 1, resp3: false, identity: None, body: &body };
+        let entry = Entry::Exec {
+            seen: 0,
+            time: LogTime(1),
+            seed: 1,
+            selection: Selection::DEFAULT,
+            resp3: false,
+            identity: None,
+            body: &body,
+        };
         assert!(matches!(keyspace.apply(&entry, &mut Vec::new()), Err(EntryError::Malformed(_))));
         assert_eq!(keyspace.usage().keys, 0);
     }

@@ -26,7 +26,7 @@ mod tests {
     use crate::keyspace::{Entry, Keyspace};
     use crate::protocol::identity::Identity;
     use crate::protocol::request_kind::{Named, ReadKind};
-    use crate::topology::{LogTime, SessionId, WriteId};
+    use crate::topology::{LogTime, Selection, SessionId, WriteId};
 
     #[test]
     fn what_is_let_in_can_be_applied_and_what_is_kept_out_cannot() {
@@ -49,7 +49,7 @@ mod tests {
         ] {
             let is_let_in = can_be_logged(&RequestKind::Write(kind), body, &mut Vec::new());
             assert_eq!(is_let_in, expected, "{kind:?} {}", body.escape_ascii());
-            let entry = Entry::of_write(&kind, body, LogTime(1), 0, false, 0);
+            let entry = Entry::of_write(&kind, body, LogTime(1), 0, false, 0, Selection::DEFAULT);
             assert_eq!(Keyspace::new(1).apply(&entry, &mut Vec::new()).is_ok(), expected);
         }
         let read = RequestKind::Read(ReadKind::default());

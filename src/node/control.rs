@@ -187,6 +187,7 @@ fn report(node: &Node) -> NodeReport {
             keys: usage.keys,
             bytes: usage.bytes,
             types: types.collect(),
+            databases: replica.machine.databases(),
             clients_blocked: replica.machine.keyspace().map_or(0, |keyspace| keyspace.waiter_count()),
             slots: replica.machine.slots(),
             readable: status.readable,

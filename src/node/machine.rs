@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::keyspace::{Applied, Entry, Frozen, Garbage, Keyspace, Loader, Read, ReadAt, Served, Usage, level_of};
-use crate::protocol::control::ControlReply;
+use crate::protocol::control::{ControlReply, DatabaseReport};
 use crate::protocol::coverage::SlotRuns;
 use crate::protocol::frame::RefusalReason;
 use crate::protocol::request::Args;
@@ -170,6 +170,11 @@ impl Machine {
             Self::Data(keyspace) => keyspace.usage(),
             Self::Empty | Self::Catalog(_) => Usage::default(),
         }
+    }
+
+    /// The databases that have keys.
+    pub fn databases(&self) -> Vec<DatabaseReport> {
+        self.keyspace().map(Keyspace::databases).unwrap_or_default()
     }
 
     /// How many slots it owns.

@@ -21,7 +21,7 @@ use crate::protocol::request::{Args, Span};
 use crate::protocol::request_body::RequestBody;
 use crate::protocol::request_kind::WriteKind;
 use crate::protocol::split::next_part;
-use crate::topology::Slot;
+use crate::topology::{Selection, Slot};
 
 /// A request's name begins after the number of its arguments.
 const NAME_AT_MAX: usize = 16;
@@ -139,7 +139,14 @@ impl Drop for InFlight {
 }
 
 /// What a write adds beyond its own length, by the state as it is. Nothing is looked at where there is no limit.
-pub fn growth(memory: &Memory, keyspace: &Keyspace, kind: &WriteKind, body: &[u8], spans: &mut Vec<Span>) -> Growth {
+pub fn growth(
+    memory: &Memory,
+    keyspace: &Keyspace,
+    kind: &WriteKind,
+    selection: Selection,
+    body: &[u8],
+    spans: &mut Vec<Span>,
+) -> Growth {
     let mut growth = Growth::default();
     let may_reach_far = match kind {
         _ if memory.limit_bytes() == 0 => false,
@@ -148,8 +155,8 @@ pub fn growth(memory: &Memory, keyspace: &Keyspace, kind: &WriteKind, body: &[u8
         WriteKind::Cover(_) | WriteKind::Split(_) | WriteKind::Block(_) | WriteKind::Cancel { .. } => false,
     };
     if may_reach_far {
-        kind.body(body).any_command(spans, |args| {
-            keyspace.reach(args).into_iter().for_each(|reach| memory.add_reach(reach, &mut growth));
+        kind.body(body).any_selected(selection, spans, |args, selection| {
+            keyspace.reach(args, selection.database).into_iter().for_each(|reach| memory.add_reach(reach, &mut growth));
             false
         });
     }
@@ -181,11 +188,17 @@ pub fn request_adds(kind: &WriteKind, body: &[u8], spans: &mut Vec<Span>) -> boo
 
 /// The parts of a write that has a name, each with the slot that its answer belongs to: what rejects it in the log. `slot`: that of its
 /// first key.
-pub fn rejected_parts(kind: &WriteKind, slot: Option<Slot>, body: &[u8], spans: &mut Vec<Span>) -> Vec<u8> {
+pub fn rejected_parts(
+    kind: &WriteKind,
+    slot: Option<Slot>,
+    selection: Selection,
+    body: &[u8],
+    spans: &mut Vec<Span>,
+) -> Vec<u8> {
     let mut parts = Vec::new();
     if let RequestBody::Split(mut rest) = kind.body(body) {
         while let Some(part) = next_part(&mut rest, spans) {
-            let slot = record_slot(Args::new(part.request, spans));
+            let slot = record_slot(Args::new(part.request, spans), selection);
             slot.into_iter().for_each(|slot| put_rejected(&mut parts, part.ordinal, slot));
         }
     } else {

@@ -22,6 +22,7 @@ use super::log_thread::{SYNC_BUCKETS, SyncTimes};
 use crate::cluster_view::admin::{LOST_LINES, LostLines, MetricsSource};
 use crate::keyspace::Holdings;
 use crate::net::Moment;
+use crate::protocol::control::DatabaseReport;
 use crate::topology::Revision;
 use rows::{BALANCE_GAUGES, NODE_GAUGES, OfNode, OfReplica, REPLICA_COUNTERS, REPLICA_GAUGES};
 
@@ -56,6 +57,7 @@ struct PublishedReplica {
     gauges: Vec<Metric>,
     counters: Vec<Metric>,
     held: Holdings,
+    databases: Vec<DatabaseReport>,
 }
 
 /// A metric's name, its meaning and its value.
@@ -86,6 +88,7 @@ impl NodeMetrics {
                 gauges: read(REPLICA_GAUGES, |value| value(&of)),
                 counters: read(REPLICA_COUNTERS, |value| value(&of)),
                 held: of.usage.by_type,
+                databases: replica.machine.databases(),
             }
         });
         self.published.store(Arc::new(Published {
@@ -101,7 +104,7 @@ impl MetricsSource for NodeMetrics {
     fn metrics(&self) -> String {
         let published = self.published.load();
         let mut root = Registry::default();
-        by_type(root.sub_registry_with_prefix("pontoon_shard"), &published.replicas);
+        holdings(root.sub_registry_with_prefix("pontoon_shard"), &published.replicas);
         let registry = root.sub_registry_with_prefix("pontoon_node");
         for (name, help, value) in &published.gauges {
             gauge(registry, name, help, *value);
@@ -154,7 +157,7 @@ impl MetricsSource for NodeMetrics {
 }
 
 /// Every replica tells of its shard; the leader's numbers are the shard's.
-fn by_type(registry: &mut Registry, replicas: &[PublishedReplica]) {
+fn holdings(registry: &mut Registry, replicas: &[PublishedReplica]) {
     let mut gauges = Vec::new();
     for replica in replicas {
         for (kind, held) in replica.held.iter() {
@@ -165,9 +168,15 @@ fn by_type(registry: &mut Registry, replicas: &[PublishedReplica]) {
                 labels,
             ));
         }
+        for held in &replica.databases {
+            let labels: Labels =
+                vec![("shard", replica.shard.clone()), ("database", held.database.number().to_string())];
+            gauges.push((("database_keys", "Keys by database, as this node's replica has them", held.keys), labels));
+        }
     }
+    // A number whose `spread` changed may have keys from before and from after.
     families(registry, gauges, |family: &Family<Labels, Gauge>, labels, value| {
-        family.get_or_create(labels).set(i64::try_from(value).unwrap_or(i64::MAX));
+        family.get_or_create(labels).inc_by(i64::try_from(value).unwrap_or(i64::MAX));
     });
 }
 
@@ -258,9 +267,10 @@ mod tests {
             gauges: vec![("term", "", 1)],
             counters: vec![("reads", "", 1)],
             held,
+            databases: vec![DatabaseReport { database: crate::topology::Database::FIRST, keys: 1, bytes: None }],
         };
         let mut root = Registry::default();
-        by_type(root.sub_registry_with_prefix("pontoon_shard"), &[replica]);
+        holdings(root.sub_registry_with_prefix("pontoon_shard"), &[replica]);
         let mut text = String::new();
         encode(&mut text, &root).unwrap();
         for line in [

@@ -8,6 +8,7 @@
 //! Every process proposes what its file says, and all have the same. So a text is looked into once, and all who propose it meanwhile get that
 //! answer. `pontoon plan` is told the same beforehand, by the same inquiry ([`foresee`]), of which then nothing is proposed.
 
+mod databases;
 mod needs;
 
 use std::rc::Rc;
@@ -20,7 +21,7 @@ use super::registration;
 use super::server::{Node, SharedNode};
 use crate::cluster_view::operator::Target;
 use crate::net::Moment;
-use crate::protocol::control::{ControlReply, ControlRequest};
+use crate::protocol::control::{ControlReply, ControlRequest, Hindrance};
 use crate::protocol::frame::RefusalReason;
 use crate::topology::{CatalogCommand, CatalogOutcome, Level, LogIndex, ShardId, ShardsConfig, ShardsFile};
 use needs::{Found, FoundNodes, Needs};
@@ -148,9 +149,19 @@ pub fn work(node: &mut Node, shared: &SharedNode) {
         // Each at one address: one that moves has to answer at the right one.
         let asked = inquiry.needs.asked.iter();
         let targets: Vec<Target> = asked.map(|(name, addr)| Target::at(name.clone(), addr.clone())).collect();
-        let (text, operator, shared) = (inquiry.text.clone(), node.operator(), Rc::clone(shared));
+        let (text, hidden) = (inquiry.text.clone(), inquiry.needs.hidden.clone());
+        let counted = if hidden.is_empty() { Vec::new() } else { node.targets() };
+        let (operator, shared) = (node.operator(), Rc::clone(shared));
         spawn_local(async move {
-            let answers = operator.ask_all_within(&targets, &ControlRequest::Identify, PATIENCE).await;
+            let (answers, reports) = tokio::join!(
+                operator.ask_all_within(&targets, &ControlRequest::Identify, PATIENCE),
+                operator.ask_all_within(&counted, &ControlRequest::Status, PATIENCE),
+            );
+            let replicas = reports.into_iter().flat_map(|report| match report {
+                Ok(ControlReply::Status(report)) => report.replicas,
+                _ => Vec::new(),
+            });
+            let replicas: Vec<_> = replicas.collect();
             let node = &mut *shared.borrow_mut();
             let catalog = node.engine.catalog().map(AsRef::as_ref);
             let found = targets.into_iter().zip(answers);
@@ -158,18 +169,19 @@ pub fn work(node: &mut Node, shared: &SharedNode) {
             let answers: FoundNodes = found.collect();
             if let Some(at) = node.preflight.inquiries.iter().position(|inquiry| inquiry.text == text) {
                 let inquiry = node.preflight.inquiries.swap_remove(at);
-                decide(node, inquiry, &answers);
+                let mut hindrances = inquiry.needs.hindrances(&answers);
+                hindrances.extend(catalog.into_iter().flat_map(|it| databases::hindrances(it, &hidden, &replicas)));
+                decide(node, inquiry, &hindrances);
             }
             node.wake.notify_one();
         });
     }
 }
 
-fn decide(node: &mut Node, inquiry: Inquiry, answers: &FoundNodes) {
-    let hindrances = inquiry.needs.hindrances(answers);
+fn decide(node: &mut Node, inquiry: Inquiry, hindrances: &[Hindrance]) {
     let (proposing, asking): (Vec<_>, Vec<_>) = inquiry.askers.into_iter().partition(|a| a.origin.is_some());
     for asker in asking {
-        answer(node, asker.ticket, &ControlReply::Foreseen(hindrances.clone()));
+        answer(node, asker.ticket, &ControlReply::Foreseen(hindrances.to_vec()));
     }
     let Some(origin) = proposing.first().and_then(|asker| asker.origin.clone()) else { return };
     let Some(hindrance) = hindrances.first() else {

@@ -17,7 +17,7 @@ use super::answers::Ticket;
 use crate::consensus::Reign;
 use crate::net::Moment;
 use crate::planted::{self, Bug};
-use crate::topology::{LogIndex, SlotEpoch};
+use crate::topology::{LogIndex, Selection, SlotEpoch};
 
 /// How long an unanswered question stands before it is asked again.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
@@ -35,6 +35,8 @@ pub struct WaitingRead {
     pub request: Vec<u8>,
     /// Whether the client speaks RESP3.
     pub resp3: bool,
+    /// The client's database.
+    pub selection: Selection,
     /// Whether it is about all keys, and the slots that it is for come first.
     pub covers: bool,
     /// The slot of its first key, under the epoch that its proxy knows, where it knows one.
@@ -242,6 +244,7 @@ mod tests {
         WaitingRead {
             ticket,
             request: Vec::new(),
+            selection: Selection::DEFAULT,
             resp3: false,
             covers: false,
             at: None,

@@ -13,8 +13,8 @@ use super::frame::Role;
 use super::verification::{MarkDigests, MarkId, MarkPlace, SlotKeys, Verdict};
 use crate::topology::config::CATALOG_NAME;
 use crate::topology::{
-    Catalog, CatalogCommand, CatalogOutcome, ClusterId, Incarnation, Level, LogIndex, NodeName, Release, ReplicaId,
-    Revision, ShardId, ShardName, Slot, Term,
+    Catalog, CatalogCommand, CatalogOutcome, ClusterId, Database, Incarnation, Level, LogIndex, NodeName, Release,
+    ReplicaId, Revision, ShardId, ShardName, Slot, Term,
 };
 
 /// What the connecting end of a connection is.
@@ -384,6 +384,17 @@ pub struct TypeReport {
     pub bytes: u64,
 }
 
+/// What a replica holds of one database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DatabaseReport {
+    /// Which.
+    pub database: Database,
+    /// Its keys.
+    pub keys: u64,
+    /// Their bytes and those of their values, of one that is whole.
+    pub bytes: Option<u64>,
+}
+
 /// A replica, as its node sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaReport {
@@ -410,6 +421,9 @@ pub struct ReplicaReport {
     /// Of these, by type; types without keys are left out.
     #[serde(default)]
     pub types: BTreeMap<String, TypeReport>,
+    /// And by database, likewise.
+    #[serde(default)]
+    pub databases: Vec<DatabaseReport>,
     /// Clients that wait for its keys.
     #[serde(default)]
     pub clients_blocked: u64,

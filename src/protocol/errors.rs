@@ -84,8 +84,10 @@ pub const NO_LFU: &str = "ERR An LFU maxmemory policy is not selected, access fr
     Please note that when switching between policies at runtime LRU and LFU data will take some time to adjust.";
 /// SCAN with a cursor that is no number.
 pub const INVALID_CURSOR: &str = "ERR invalid cursor";
-/// SELECT, COPY or SWAPDB of a database that is not there.
+/// SELECT, MOVE, COPY or SWAPDB of a database that is not there.
 pub const DB_INDEX: &str = "ERR DB index is out of range";
+/// SWAPDB: slot by slot it would show halves of both.
+pub const SWAPDB_REFUSED: &str = "ERR SWAPDB is not allowed in cluster mode";
 /// SWAPDB with a first argument that is no number.
 pub const SWAPDB_FIRST: &str = "ERR invalid first DB index";
 /// SWAPDB with a second argument that is no number.

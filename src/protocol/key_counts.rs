@@ -13,7 +13,7 @@ pub struct KeyCounts {
     pub expiring: u64,
 }
 
-/// Keys of all databases, by their numbers. Shards on Pontoon's own nodes have number 0 alone.
+/// Keys of all databases, by their numbers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DatabaseKeys(pub BTreeMap<u32, KeyCounts>);
 
@@ -29,7 +29,7 @@ impl DatabaseKeys {
             };
             Some((number.parse().ok()?, KeyCounts { all: count("keys"), expiring: count("expires") }))
         });
-        Self(databases.filter(|(_, counts)| counts.all > 0).collect())
+        databases.collect()
     }
 
     /// How many keys there are in all.
@@ -38,9 +38,9 @@ impl DatabaseKeys {
     }
 }
 
-impl From<KeyCounts> for DatabaseKeys {
-    fn from(counts: KeyCounts) -> Self {
-        Self([(0, counts)].into_iter().filter(|(_, counts)| counts.all > 0).collect())
+impl FromIterator<(u32, KeyCounts)> for DatabaseKeys {
+    fn from_iter<I: IntoIterator<Item = (u32, KeyCounts)>>(databases: I) -> Self {
+        Self(databases.into_iter().filter(|(_, counts)| counts.all > 0).collect())
     }
 }
 
@@ -77,11 +77,17 @@ mod tests {
     #[test]
     fn counts_are_read_as_they_are_told_and_as_redis_tells_them() {
         let counts = KeyCounts { all: 12, expiring: 3 };
-        assert_eq!(DatabaseKeys::of_info(format!("$33\r\ndb0:{counts}\r\n").as_bytes()), counts.into());
+        assert_eq!(
+            DatabaseKeys::of_info(format!("$33\r\ndb0:{counts}\r\n").as_bytes()),
+            DatabaseKeys::from_iter([(0, counts)])
+        );
         let redis = b"$99\r\n# Keyspace\r\ndb0:keys=12,expires=3,avg_ttl=97,subexpiry=0\r\ndb1:keys=7,expires=7,avg_ttl=0\r\n\r\n";
         let both = DatabaseKeys([(0, counts), (1, KeyCounts { all: 7, expiring: 7 })].into());
         assert_eq!(DatabaseKeys::of_info(redis), both);
-        assert_eq!([both.clone(), counts.into()].into_iter().sum::<DatabaseKeys>().all(), 12 + 7 + 12);
+        assert_eq!(
+            [both.clone(), DatabaseKeys::from_iter([(0, counts)])].into_iter().sum::<DatabaseKeys>().all(),
+            12 + 7 + 12
+        );
         for nothing in [&b"$12\r\n# Keyspace\r\n\r\n"[..], b"-ERR no\r\n", b"", b"$5\r\ndb0:,\r\n"] {
             assert_eq!(DatabaseKeys::of_info(nothing), DatabaseKeys::default());
         }

@@ -1,9 +1,9 @@
 //! The commands in a request's bytes, and the slots that they are about. Proxy and node ask here, so that they agree.
 
-use super::command::{Route, resolve};
+use super::command::resolve;
 use super::request::{Args, Span, parse_array};
 use super::{coverage, split, transaction};
-use crate::topology::Slot;
+use crate::topology::{Selection, Slot};
 
 /// The bytes of a request, by what they are. `spans` is room to work in, wherever it is asked for.
 #[derive(Clone, Copy, Debug)]
@@ -31,15 +31,27 @@ impl RequestBody<'_> {
 
     /// Whether `is_it` says so of one of the commands. It sees them in their order, and none behind that one.
     pub fn any_command(self, spans: &mut Vec<Span>, mut is_it: impl FnMut(Args<'_>) -> bool) -> bool {
+        self.any_selected(Selection::DEFAULT, spans, |args, _| is_it(args))
+    }
+
+    /// The same of a request that comes with `selection`. `is_it` is told what is selected for each command.
+    pub fn any_selected(
+        self,
+        selection: Selection,
+        spans: &mut Vec<Span>,
+        mut is_it: impl FnMut(Args<'_>, Selection) -> bool,
+    ) -> bool {
         match self {
-            Self::Command(request) => parse_array(request, spans).is_ok() && is_it(Args::new(request, spans)),
+            Self::Command(request) => {
+                parse_array(request, spans).is_ok() && is_it(Args::new(request, spans), selection)
+            }
             Self::Cover(body) => {
                 let Ok((_, request)) = coverage::split(body) else { return false };
-                parse_array(request, spans).is_ok() && is_it(Args::new(request, spans))
+                parse_array(request, spans).is_ok() && is_it(Args::new(request, spans), selection)
             }
             Self::Split(mut rest) => {
                 while let Some(part) = split::next_part(&mut rest, spans) {
-                    if is_it(Args::new(part.request, spans)) {
+                    if is_it(Args::new(part.request, spans), selection) {
                         return true;
                     }
                 }
@@ -47,43 +59,27 @@ impl RequestBody<'_> {
             }
             Self::Transaction(body) => {
                 let Ok(sent) = transaction::split(body, spans) else { return false };
-                any_queued(sent.requests(), spans, is_it)
+                sent.find_map(selection, spans, |args, selection| is_it(args, selection).then_some(())).is_some()
             }
         }
     }
 
     /// Appends the slots of its keys, first the one that its record belongs to. One may be there several times.
-    pub fn put_slots(self, spans: &mut Vec<Span>, slots: &mut Vec<Slot>) {
-        let Self::Transaction(body) = self else {
-            self.any_command(spans, |args| {
-                put_key_slots(args, slots);
-                false
-            });
-            return;
-        };
-        let Ok(sent) = transaction::split(body, spans) else { return };
-        slots.extend(sent.watched().map(|(key, _)| Slot::of_key(key)));
-        // In a transaction such a command is about all keys, of whatever shard.
-        let is_about_all = any_queued(sent.requests(), spans, |args| {
-            put_key_slots(args, slots);
-            resolve(args).is_ok_and(|spec| matches!(spec.route, Route::EveryShard(_)))
-        });
-        slots.extend(Slot::all().filter(|_| is_about_all));
-    }
-}
-
-fn any_queued(mut rest: &[u8], spans: &mut Vec<Span>, mut is_it: impl FnMut(Args<'_>) -> bool) -> bool {
-    while let Some(request) = transaction::next_request(&mut rest, spans) {
-        if is_it(Args::new(request, spans)) {
-            return true;
+    pub fn put_slots(self, selection: Selection, spans: &mut Vec<Span>, slots: &mut Vec<Slot>) {
+        if let Self::Transaction(body) = self
+            && let Ok(sent) = transaction::split(body, spans)
+        {
+            slots.extend(sent.watched().map(|(database, key, _)| database.slot(key)));
         }
-    }
-    false
-}
-
-fn put_key_slots(args: Args<'_>, slots: &mut Vec<Slot>) {
-    if let Ok(spec) = resolve(args) {
-        slots.extend(spec.key_positions(args).map(|position| Slot::of_key(args.get(position))));
+        let is_about_all = self.any_selected(selection, spans, |args, selection| {
+            let Ok(spec) = resolve(args) else { return false };
+            slots.extend(spec.slots(args, selection));
+            // Alone it is sent for some slots.
+            matches!(self, Self::Transaction(_)) && spec.is_about_all_slots(selection.database)
+        });
+        if is_about_all {
+            slots.extend(Slot::all());
+        }
     }
 }
 
@@ -102,7 +98,7 @@ mod tests {
     fn slots(body: RequestBody<'_>) -> Vec<Slot> {
         let mut slots = Vec::new();
         assert!(body.is_whole(&mut Vec::new()));
-        body.put_slots(&mut Vec::new(), &mut slots);
+        body.put_slots(Selection::DEFAULT, &mut Vec::new(), &mut slots);
         slots
     }
 
@@ -123,11 +119,14 @@ mod tests {
         let exec = |lines: &[&str]| {
             let mut body = Vec::new();
             let requests: Vec<u8> = lines.iter().flat_map(|line| request(line)).collect();
-            transaction::put(&mut body, [(&b"c"[..], 1)].into_iter(), &requests);
+            transaction::put(&mut body, [(Selection::DEFAULT.database, &b"c"[..], 1)].into_iter(), &requests);
             slots(RequestBody::Transaction(&body))
         };
         assert_eq!(exec(&["GET b", "PING", "SET a 1"]), [c, b, a], "what is watched comes first");
         assert_eq!(exec(&["GET b", "DBSIZE"]).len(), 2 + Slot::all().count());
+        let [one, two] = ["db1", "db2"].map(|name| Slot::of_key(name.as_bytes()));
+        assert_eq!(exec(&["SELECT 1", "GET b", "DBSIZE", "MOVE a 0"]), [c, one, one, one, a]);
+        assert_eq!(slots(RequestBody::Command(&request("COPY a b DB 1 REPLACE DB 2"))), [a, two]);
     }
 
     #[test]

@@ -90,7 +90,7 @@ pub struct SlotKeys {
 /// What one key is like.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyDigest {
-    /// The key, with everything escaped that is not printable ASCII.
+    /// The key, with everything escaped that is not printable ASCII. Behind it stands its database, unless that is the first.
     pub key: String,
     /// What `TYPE` says.
     pub kind: String,

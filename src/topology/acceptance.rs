@@ -7,8 +7,10 @@
 
 use std::collections::BTreeSet;
 
-use super::assignment::assign;
-use super::{Catalog, NodeName, NodeRecord, ReplicaRecord, ShardConfig, ShardId, ShardsConfig};
+use super::assignment::assign_keeping;
+use super::{
+    Catalog, DATABASES_FROM, Database, NodeName, NodeRecord, ReplicaRecord, ShardConfig, ShardId, ShardsConfig, Slot,
+};
 
 impl Catalog {
     /// Makes the catalog what the file says.
@@ -17,6 +19,7 @@ impl Catalog {
         self.version = wanted.version;
         self.config_text = wanted.text.to_string();
         self.balance = wanted.balance;
+        self.spread = wanted.spread;
         self.accept_nodes(wanted);
         let shares = self.shares();
         self.accept_shards(wanted);
@@ -24,9 +27,14 @@ impl Catalog {
         let wanted_shares = self.shares();
         // Slots that are on their way go on, unless the shares changed.
         if wanted_shares != shares {
-            self.targets = assign(&self.slots, &wanted_shares);
+            self.targets = assign_keeping(&self.slots, &wanted_shares, &self.homes());
         }
         self.drop_empty_nodes();
+    }
+
+    /// The slots of whole databases. Each may hold more than all others together, so a new shard must not draw one by chance.
+    fn homes(&self) -> Vec<Slot> {
+        self.spread.databases().filter(|_| self.level >= DATABASES_FROM).filter_map(Database::home).collect()
     }
 
     /// The shards that slots are divided over, with their weights.

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{ShardId, SlotRange};
+use super::{ShardId, Slot, SlotRange};
 
 /// A run of slots and the shard that is to own them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,6 +34,11 @@ impl TargetRange {
 /// Where no shard has a weight, all stays where it is. `actual` is in order and names each slot at most once; what comes out is
 /// in order, covers the same slots, and neighbours differ in their shard.
 pub fn assign(actual: &[SlotRange], shards: &[(ShardId, u32)]) -> Vec<TargetRange> {
+    assign_keeping(actual, shards, &[])
+}
+
+/// As [`assign`], and the `heavy` slots are the last that their owners give away. Each may cost two more runs.
+pub fn assign_keeping(actual: &[SlotRange], shards: &[(ShardId, u32)], heavy: &[Slot]) -> Vec<TargetRange> {
     let mut map = Map::of(actual);
     let weights: BTreeMap<ShardId, u32> = shards.iter().copied().collect();
     if weights.values().any(|weight| *weight > 0) {
@@ -45,6 +50,7 @@ pub fn assign(actual: &[SlotRange], shards: &[(ShardId, u32)]) -> Vec<TargetRang
         });
         let mut lacking: BTreeMap<ShardId, u32> = lacking.collect();
         map.release(&counts, &wanted, &lacking);
+        map.take_back(&Map::of(actual), heavy);
         map.hand_to_neighbours(&mut lacking);
         map.hand_to_others(lacking);
     }
@@ -180,6 +186,20 @@ impl Map {
             let freed = if from_front { (run.0, run.0 + take) } else { (run.1 - take, run.1) };
             self.set(freed, Holder::Free);
             *left -= take;
+        }
+    }
+
+    /// Gives each heavy slot that was freed back to its owner, which frees the nearest of its others instead.
+    fn take_back(&mut self, before: &Self, heavy: &[Slot]) {
+        let heavy: BTreeSet<usize> = heavy.iter().map(|slot| slot.index()).collect();
+        for &slot in &heavy {
+            if self.0.get(slot) != Some(&Holder::Free) {
+                continue;
+            }
+            let others = (0..self.0.len()).filter(|other| self.0[*other] == before.0[slot] && !heavy.contains(other));
+            if let Some(other) = others.min_by_key(|other| other.abs_diff(slot)) {
+                self.0.swap(slot, other);
+            }
         }
     }
 
@@ -321,6 +341,14 @@ mod tests {
         };
         let fitting = (0..ways).map(way).filter(|owners| within_one(owners, weights));
         fitting.map(|owners| moved(actual, &owners)).min().expect("there is always one")
+    }
+
+    #[test]
+    fn heavy_slots_stay_while_their_shard_has_others_to_give() {
+        let (actual, heavy) = (ranges(&[1; 12]), [9, 11].map(|number| Slot::new(number).unwrap()));
+        let target = |weights: &[u32]| owners(&assign_keeping(&actual, &weighed(weights), &heavy));
+        assert_eq!(target(&[1, 1]), [1, 1, 1, 1, 1, 2, 2, 2, 2, 1, 2, 1]);
+        assert_eq!(target(&[0, 1]), [2; 12]);
     }
 
     #[test]

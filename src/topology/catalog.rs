@@ -15,7 +15,7 @@ use super::assignment::TargetRange;
 use super::config::{BalanceConfig, CATALOG_NAME, NodeConfig, ShardSettings, ShardsConfig, check_name};
 use super::{
     ClusterId, Epoch, HostPort, Incarnation, Level, LogIndex, NodeName, ReplicaId, Revision, SLOT_COUNT, ShardId,
-    ShardName, Slot,
+    ShardName, Slot, Spread,
 };
 
 /// A node as the catalog knows it.
@@ -169,6 +169,9 @@ pub struct Catalog {
     /// Where leaders are to be.
     #[serde(default)]
     pub balance: BalanceConfig,
+    /// Which databases are spread.
+    #[serde(default, skip_serializing_if = "Spread::is_default")]
+    pub spread: Spread,
     /// What all processes of the cluster understand, and may therefore be logged, sent and stored.
     #[serde(default, skip_serializing_if = "Level::is_first")]
     pub level: Level,
@@ -331,6 +334,7 @@ impl Catalog {
             next_replica,
             retired,
             balance,
+            spread,
             level,
             raised,
             slots: _,
@@ -340,7 +344,7 @@ impl Catalog {
             == (&other.cluster, &other.version, &other.config_text, &other.seed, &other.nodes, &other.balance)
             && (shards, targets, retired) == (&other.shards, &other.targets, &other.retired)
             && (next_shard, next_replica) == (&other.next_shard, &other.next_replica)
-            && (level, raised) == (&other.level, &other.raised)
+            && (spread, level, raised) == (&other.spread, &other.level, &other.raised)
     }
 
     /// The JSON of the catalog's log, snapshots and copies.

@@ -37,6 +37,7 @@ impl Catalog {
             next_replica: ReplicaId(1),
             retired: BTreeSet::new(),
             balance: config.balance,
+            spread: config.spread,
             level: Level::FIRST,
             raised: Revision(0),
         };

@@ -6,6 +6,7 @@ pub mod assignment;
 pub mod balance;
 pub mod catalog;
 pub mod config;
+mod database;
 pub mod decision;
 mod founding;
 pub mod ids;
@@ -23,6 +24,7 @@ pub use catalog::{Catalog, CatalogError, NodeRecord, ReplicaRecord, ShardRecord,
 pub use config::{
     ConfigError, NodeConfig, RedisConfig, RedisShard, ShardConfig, ShardSettings, ShardsConfig, ShardsFile,
 };
+pub use database::{DATABASE_NUMBERS, DATABASES_FROM, Database, Selection, Spread};
 pub use decision::{CatalogCommand, CatalogOutcome};
 pub use ids::{
     ClusterId, Epoch, Incarnation, LogIndex, LogTime, NodeName, ReplicaId, Revision, SessionId, ShardId, ShardName,

@@ -11,6 +11,7 @@ mod addresses;
 mod balance;
 mod blocking;
 mod commands;
+mod databases;
 mod dev;
 mod disk;
 mod failover;

@@ -65,6 +65,11 @@ fn all_types_on_the_same_keys() {
 }
 
 #[test]
+fn several_databases() {
+    run(&generate::DATABASES, 30_000);
+}
+
+#[test]
 fn sort() {
     run(&generate::SORT, 30_000);
 }
@@ -99,6 +104,7 @@ fn run_beside(server: &RedisServer, mix: &'static Mix, commands: usize) {
     while done < commands {
         let resp3 = generator.flip();
         let batch: Vec<Vec<Vec<u8>>> = (0..BATCH_COMMANDS).map(|_| generator.command()).collect();
+        connections[usize::from(resp3)].exchange(&[replay.select()]);
         let theirs = connections[usize::from(resp3)].exchange(&batch);
         let mut apart = false;
         for (command, theirs) in batch.iter().zip(&theirs) {

@@ -36,7 +36,7 @@ impl RedisServer {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let socket = directory.path().join("redis.sock");
         let mut command = Command::new(program);
-        command.args(["--port", "0", "--save", "", "--appendonly", "no", "--databases", "1"]);
+        command.args(["--port", "0", "--save", "", "--appendonly", "no"]);
         // Our limit of a value. Its own cycle of removal would make DBSIZE depend on the moment.
         command.args(["--proto-max-bulk-len", "67108864", "--hz", "1"]);
         command.arg("--unixsocket").arg(&socket).arg("--dir").arg(directory.path());

@@ -5,11 +5,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use pontoon::keyspace::{Applied, Entry, Keyspace, Read, ReadAt};
 use pontoon::protocol::command::lookup;
 use pontoon::protocol::request::{Args, parse_array, write_array};
-use pontoon::protocol::transaction::put;
-use pontoon::topology::{Epoch, Level, LogTime, Slot};
+use pontoon::protocol::transaction::{put, selected};
+use pontoon::topology::{Epoch, Level, LogTime, Selection, Slot, Spread};
 
 pub struct Replay {
     keyspace: Keyspace,
+    selection: Selection,
 }
 
 /// The wall clock that Redis has too.
@@ -22,23 +23,36 @@ impl Replay {
     pub fn new() -> Self {
         let mut keyspace = Keyspace::new(0x5eed);
         Slot::all().for_each(|slot| keyspace.own(slot, Epoch(1)));
-        Self { keyspace }
+        keyspace.rise(Level::NEWEST);
+        // Numbers 0 and 2 are spread.
+        Self { keyspace, selection: Spread(0b101).selection(0) }
+    }
+
+    /// What brings a connection of the other side to the database that is selected here.
+    pub fn select(&self) -> Vec<Vec<u8>> {
+        vec![b"SELECT".to_vec(), self.selection.database.number().to_string().into()]
     }
 
     /// The reply to one command; `logged`: even if it is a read.
     pub fn run(&mut self, command: &[Vec<u8>], resp3: bool, logged: bool) -> Vec<u8> {
         let (mut request, mut out) = (Vec::new(), Vec::new());
         write_array(&mut request, command.iter().map(Vec::as_slice));
-        let time = LogTime(wall_ms());
+        let mut spans = Vec::new();
+        parse_array(&request, &mut spans).expect("a request of our own making");
+        if let Some(selection) = selected(Args::new(&request, &spans), self.selection) {
+            self.selection = selection;
+            return b"+OK\r\n".to_vec();
+        }
+        let (time, selection) = (LogTime(wall_ms()), self.selection);
         if logged || lookup(&command[0]).is_none_or(|spec| spec.is_write()) {
-            let applied =
-                self.apply(Entry::Write { seen: 0, time, seed: 1, resp3, identity: None, request: &request }, &mut out);
+            let applied = self.apply(
+                Entry::Write { seen: 0, selection, time, seed: 1, resp3, identity: None, request: &request },
+                &mut out,
+            );
             assert_eq!(applied, Applied::Reply);
             return out;
         }
-        let mut spans = Vec::new();
-        parse_array(&request, &mut spans).expect("a request of our own making");
-        let at = ReadAt { clock: time, resp3 };
+        let at = ReadAt { clock: time, resp3, selection };
         loop {
             match self.keyspace.read(Args::new(&request, &spans), at, &mut out) {
                 Read::Answered => return out,
@@ -52,8 +66,10 @@ impl Replay {
     pub fn exec(&mut self, watched: &[(&[u8], u64)], commands: &[Vec<Vec<u8>>], resp3: bool) -> Vec<u8> {
         let (mut requests, mut body, mut out) = (Vec::new(), Vec::new(), Vec::new());
         commands.iter().for_each(|command| write_array(&mut requests, command.iter().map(Vec::as_slice)));
-        put(&mut body, watched.iter().copied(), &requests);
-        let entry = Entry::Exec { seen: 0, time: LogTime(wall_ms()), seed: 1, resp3, identity: None, body: &body };
+        let selection = self.selection;
+        put(&mut body, watched.iter().map(|&(key, version)| (selection.database, key, version)), &requests);
+        let entry =
+            Entry::Exec { seen: 0, selection, time: LogTime(wall_ms()), seed: 1, resp3, identity: None, body: &body };
         assert_eq!(self.apply(entry, &mut out), Applied::Reply);
         out
     }
@@ -61,7 +77,7 @@ impl Replay {
     /// The version of a key, at the clock.
     pub fn version_of(&mut self, key: &[u8]) -> u64 {
         self.apply(Entry::Tick { time: LogTime(wall_ms()) }, &mut Vec::new());
-        self.keyspace.version_of(key).expect("every slot is owned")
+        self.keyspace.version_of(self.selection.database, key).expect("every slot is owned")
     }
 
     /// Whether there is no such key.

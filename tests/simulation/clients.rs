@@ -40,6 +40,7 @@ struct Connection {
     proxy: usize,
     session: u64,
     level: Level,
+    database: u8,
     input: Vec<u8>,
     /// The operations under way, and how many replies to each are missing.
     waiting: VecDeque<(Option<u64>, usize)>,
@@ -64,7 +65,7 @@ impl Clients {
     pub fn new(world: &mut World, count: usize, think_max_us: u64) -> Self {
         (0..count).for_each(|client| world.schedule(200_000, Due::Client { client }));
         Self {
-            keys: Keys::new(&mut world.random),
+            keys: Keys::new(&mut world.random, world.catalog.spread == workload::SPREAD),
             clients: (0..count).map(|_| None).collect(),
             operations: Vec::new(),
             sessions: 0,
@@ -133,6 +134,7 @@ impl Clients {
             proxy,
             session: self.sessions,
             level,
+            database: 0,
             input: Vec::new(),
             waiting: [(None, 1)].into(),
             // Who writes waits for a majority, and does not see what goes on without one.
@@ -171,6 +173,11 @@ impl Clients {
         world.tell(|| format!("client {client} session {session} operation {id}: {action:?} of {keys:?}"));
         let names: Vec<&str> = keys.iter().map(|key| self.keys.all[*key].name.as_str()).collect();
         let (request, replies) = action.requests(&names);
+        let database = self.keys.all[keys[0]].database;
+        if std::mem::replace(&mut connection.database, database) != database {
+            bytes.extend(command(&["SELECT", &database.to_string()]));
+            connection.waiting.push_back((None, 1));
+        }
         bytes.extend(request);
         connection.waiting.push_back((Some(id), replies));
         let patience = action.waits_ms() * 1000 + world.deadline_us + GRACE_US;
@@ -208,7 +215,13 @@ impl Clients {
         connection.input.drain(..used);
         let done = connection.waiting.is_empty() && used > 0;
         for (id, answer) in answered {
-            let Some(id) = id else { continue };
+            let Some(id) = id else {
+                assert!(
+                    !matches!(answer, replies::Answer::Error(_)),
+                    "a connection is refused its setting: {answer:?}"
+                );
+                continue;
+            };
             let operation = &self.operations[id as usize - 1];
             // Until then a proxy asks again: its writes have names. A log whose time jumps forgets them early.
             let is_early = workload::says_unknown(&answer)

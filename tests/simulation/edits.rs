@@ -26,6 +26,7 @@ const FOLLOW_TICKS: usize = 6;
 pub struct Draft {
     version: u64,
     names: u64,
+    has_databases: bool,
     shards: Vec<Wanted>,
     /// The shard and the nodes that an edit changed, to be put back.
     regretted: Option<(String, Vec<usize>)>,
@@ -39,14 +40,14 @@ struct Wanted {
 
 impl Draft {
     /// The wishes that the first file has.
-    pub fn new(shards: &[Vec<usize>]) -> Self {
+    pub fn new(shards: &[Vec<usize>], level: Level) -> Self {
         let wanted = |(number, nodes): (usize, &Vec<usize>)| Wanted {
             name: format!("s{number}"),
             nodes: nodes.clone(),
             weight: 1,
         };
         let shards: Vec<Wanted> = shards.iter().enumerate().map(wanted).collect();
-        Self { version: 1, names: shards.len() as u64, shards, regretted: None }
+        Self { version: 1, names: shards.len() as u64, has_databases: level > Level::FIRST, shards, regretted: None }
     }
 
     /// The file.
@@ -60,6 +61,9 @@ impl Draft {
         for Wanted { name, nodes, weight } in &self.shards {
             let nodes: Vec<String> = nodes.iter().map(|node| format!("n{}", node + 1)).collect();
             text += &format!("[[shard]]\nname = \"{name}\"\nnodes = {nodes:?}\nweight = {weight}\n");
+        }
+        if self.has_databases {
+            text += "[databases]\nspread = [0, 2]\n";
         }
         text
     }
@@ -325,6 +329,7 @@ impl World {
 /// The slots of the workload.
 pub fn used_slots() -> Vec<Slot> {
     let mut slots: Vec<Slot> = workload::tags().map(|(_, tag)| Slot::of_key(tag.as_bytes())).collect();
+    slots.extend(workload::SPREAD.selection(1).database.home());
     slots.sort_unstable();
     slots.dedup();
     slots

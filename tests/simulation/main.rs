@@ -36,7 +36,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use pontoon::keyspace::{Read, ReadAt};
 use pontoon::protocol::request::{Args, parse_array};
-use pontoon::topology::Slot;
 
 use self::checkers::history::{Outcome, Reply};
 use self::clients::Clients;
@@ -201,20 +200,21 @@ fn standing(world: &World) -> Vec<String> {
 /// What the replicas hold under a key; they are the same.
 fn look(world: &World, key: &Key) -> Reply {
     let name = key.name.as_str();
-    let list = |name: &str| ask(world, &["LRANGE", name, "0", "-1"]);
+    let list = |name: &str| ask(world, key, &["LRANGE", name, "0", "-1"]);
     match key.kind {
-        Kind::Register | Kind::Counter | Kind::Split | Kind::Fleeting => ask(world, &["GET", name]),
+        Kind::Register | Kind::Counter | Kind::Split | Kind::Fleeting => ask(world, key, &["GET", name]),
         Kind::List | Kind::Queue => list(name),
-        Kind::Set => ask(world, &["SMEMBERS", name]),
+        Kind::Set => ask(world, key, &["SMEMBERS", name]),
         Kind::Bank => {
-            let balances = (0..ACCOUNTS).map(|number| ask(world, &["GET", &format!("{name}:{number}")]));
+            let balances = (0..ACCOUNTS).map(|number| ask(world, key, &["GET", &format!("{name}:{number}")]));
             Reply::List(vec![Reply::List(balances.collect()), list(&format!("{name}:log"))])
         }
     }
 }
 
-fn ask(world: &World, words: &[&str]) -> Reply {
-    let shard = world.catalog.owner(Slot::of_key(words[1].as_bytes())).id;
+fn ask(world: &World, key: &Key, words: &[&str]) -> Reply {
+    let selection = world.catalog.spread.selection(key.database);
+    let shard = world.catalog.owner(selection.database.slot(words[1].as_bytes())).id;
     let node = world.leader(shard).unwrap_or_else(|| world.homes(shard)[0]);
     let replica = world.members[node].running.as_ref().and_then(|running| running.engine.replica(shard));
     let replica = replica.expect("all are up");
@@ -222,7 +222,7 @@ fn ask(world: &World, words: &[&str]) -> Reply {
     let (body, mut spans, mut out) = (command(words), Vec::new(), Vec::new());
     parse_array(&body, &mut spans).expect("a request");
     let clock = replica.status(now, wall).log_time;
-    let read = machine.read(None, Args::new(&body, &spans), ReadAt { clock, resp3: false }, &mut out);
+    let read = machine.read(None, Args::new(&body, &spans), ReadAt { clock, resp3: false, selection }, &mut out);
     if matches!(read, Some(Read::Unsettled)) {
         // Its time is over, and the log has not said so yet.
         return Reply::Nil;

@@ -88,7 +88,7 @@ impl Setting {
 
 /// Shards on neighbouring nodes, which own no more slots than the workload needs.
 fn catalog(nodes: usize, shards: &[Vec<usize>], level: Level) -> Arc<Catalog> {
-    let config = ShardsConfig::parse(&Draft::new(shards).text(nodes), "shards.toml").expect("a valid file");
+    let config = ShardsConfig::parse(&Draft::new(shards, level).text(nodes), "shards.toml").expect("a valid file");
     let incarnations = config.nodes.iter().map(|node| (node.name.clone(), INCARNATION)).collect();
     let mut catalog = Catalog::found(ClusterId(7), 42, &config, &incarnations);
     let slots = used_slots();

@@ -3,6 +3,8 @@
 //! Every written value is unique, so that each read says which writes it has seen. A key is used for so many operations
 //! and then left as it is, with another in its slot taking its place.
 
+use pontoon::topology::Spread;
+
 use super::checkers::append::Append;
 use super::checkers::bank::Bank;
 use super::checkers::counter::Counter;
@@ -18,6 +20,8 @@ use super::replies::Answer;
 const OPERATIONS_PER_KEY: usize = 150;
 const OPERATIONS_PER_REGISTER: usize = 80;
 pub const ACCOUNTS: usize = 3;
+/// Of runs with databases: 0 and 2 are spread, and 1 is whole.
+pub const SPREAD: Spread = Spread(0b101);
 
 /// What is done with a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,6 +86,7 @@ pub struct Key {
     /// Which of the tags.
     pub place: usize,
     pub name: String,
+    pub database: u8,
 }
 
 pub struct Keys {
@@ -110,9 +115,19 @@ pub struct Wish {
 }
 
 impl Keys {
-    pub fn new(random: &mut Random) -> Self {
-        let all: Vec<Key> =
-            tags().enumerate().map(|(place, (kind, tag))| Key { kind, place, name: format!("{{{tag}}}0") }).collect();
+    pub fn new(random: &mut Random, has_databases: bool) -> Self {
+        let key = |(place, (kind, tag))| {
+            // Keys that are written together are of one database.
+            let database = if !has_databases {
+                0
+            } else if kind == Kind::Split {
+                2
+            } else {
+                random.below(3) as u8
+            };
+            Key { kind, place, name: format!("{{{tag}}}0"), database }
+        };
+        let all: Vec<Key> = tags().enumerate().map(key).collect();
         let current = (0..all.len()).map(|key| (key, 0)).collect();
         let count = if random.per_mille(500) { random.within(3, 8) as usize } else { all.len() };
         let hot = (0..count).map(|_| random.below(all.len())).collect();
@@ -144,7 +159,7 @@ impl Keys {
     /// The key that is used at a place now.
     fn take(&mut self, place: usize) -> usize {
         let (key, used) = self.current[place];
-        let Key { kind, ref name, .. } = self.all[key];
+        let Key { kind, ref name, database, .. } = self.all[key];
         let is_register = matches!(kind, Kind::Register | Kind::Split | Kind::Fleeting);
         if used < if is_register { OPERATIONS_PER_REGISTER } else { OPERATIONS_PER_KEY } {
             self.current[place].1 += 1;
@@ -153,7 +168,7 @@ impl Keys {
         let end = name.find('}').expect("a tag");
         let number: usize = name[end + 1..].parse().expect("a number");
         let name = format!("{}{}", &name[..=end], number + 1);
-        self.all.push(Key { kind, place, name });
+        self.all.push(Key { kind, place, name, database });
         self.current[place] = (self.all.len() - 1, 1);
         self.all.len() - 1
     }

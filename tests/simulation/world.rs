@@ -127,7 +127,7 @@ impl World {
             now_us: 0,
             random,
             catalog: Arc::clone(&setting.catalog),
-            draft: Draft::new(&setting.shards),
+            draft: Draft::new(&setting.shards, setting.catalog.level),
             limits: setting.limits,
             deadline_us: setting.deadline_us,
             members,

@@ -31,6 +31,7 @@ fn answered(catalog: &Catalog, node: &str, role: Role, term: u64, applied: u64, 
         keys: applied,
         bytes: applied * 10,
         types: BTreeMap::from([("string".to_owned(), TypeReport { keys: applied, bytes: applied * 10 })]),
+        databases: Vec::new(),
         clients_blocked: 0,
         slots: 16384,
         readable: true,
@@ -338,7 +339,7 @@ fn a_replica_that_is_read_without_a_leader_is_shown_as_an_orphan() {
 #[test]
 fn a_key_is_where_its_slots_owner_is() {
     let gathered = gathered();
-    let place = KeyLocation::of(&gathered, gathered.catalog.as_ref().unwrap(), b"{123456789}x");
+    let place = KeyLocation::of(&gathered, gathered.catalog.as_ref().unwrap(), 0, b"{123456789}x");
     assert_eq!(
         place.text(),
         "slot      14630\nshard     a\nleader    n2 at h2:1\nreplicas  n1 leader (11), n2 leader (1), n3 down\n"

@@ -157,15 +157,22 @@ mod tests {
     use super::*;
     use crate::keyspace::{Entry, Keyspace};
     use crate::protocol::request::write_array;
-    use crate::topology::{Epoch, LogIndex, LogTime};
+    use crate::topology::{Epoch, LogIndex, LogTime, Selection};
 
     const TAG: &[u8] = b"{t}";
 
     fn apply(keyspace: &mut Keyspace, line: &str) {
         let (mut request, mut reply) = (Vec::new(), Vec::new());
         write_array(&mut request, line.split(' ').map(str::as_bytes).collect::<Vec<_>>().into_iter());
-        let entry =
-            Entry::Write { seen: 0, time: LogTime(1000), seed: 0, resp3: false, identity: None, request: &request };
+        let entry = Entry::Write {
+            seen: 0,
+            time: LogTime(1000),
+            seed: 0,
+            selection: Selection::DEFAULT,
+            resp3: false,
+            identity: None,
+            request: &request,
+        };
         keyspace.apply(&entry, &mut reply).unwrap();
         assert!(!reply.starts_with(b"-"), "{line}: {}", reply.escape_ascii());
     }

@@ -32,7 +32,10 @@ impl Call<'_, '_> {
     pub(super) fn select(&mut self) {
         let Some(number) = self.integer(1, errors::NOT_AN_INTEGER) else { return };
         match i32::try_from(number) {
-            Ok(0) => self.reply.ok(),
+            Ok(number) if self.is_database(number) => {
+                self.session.select(number as u8);
+                self.reply.ok();
+            }
             Ok(_) => self.reply.error(errors::DB_INDEX),
             Err(_) => self.reply.error(errors::NOT_32_BITS),
         }
@@ -43,9 +46,16 @@ impl Call<'_, '_> {
         match (number(1), number(2)) {
             (None, _) => self.reply.error(errors::SWAPDB_FIRST),
             (_, None) => self.reply.error(errors::SWAPDB_SECOND),
-            (Some(0), Some(0)) => self.reply.ok(),
-            _ => self.reply.error(errors::DB_INDEX),
+            (Some(first), Some(second)) if !self.is_database(first) || !self.is_database(second) => {
+                self.reply.error(errors::DB_INDEX)
+            }
+            (first, second) if first == second => self.reply.ok(),
+            _ => self.reply.error(errors::SWAPDB_REFUSED),
         }
+    }
+
+    fn is_database(&self, number: i32) -> bool {
+        (0..self.context.process_info.databases().into()).contains(&number)
     }
 
     /// There are no users yet. A password that nobody checks would be worse than none, so it is refused.

@@ -71,6 +71,8 @@ pub trait ProcessInfo {
     fn server_stats(&self) -> ServerStats;
     /// On how many replicas besides its leader an answered write is at least: a majority less one.
     fn replicas_acknowledging(&self) -> usize;
+    /// How many databases a client may select.
+    fn databases(&self) -> u8;
     /// All connections of the process, by id.
     fn clients(&self) -> Vec<ClientView>;
 }

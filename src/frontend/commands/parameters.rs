@@ -32,7 +32,7 @@ const TABLE: &[(&str, &str, ParameterKind)] = &[
     ("client-query-buffer-limit", "1073741824", Bytes(1 << 20)), ("cluster-announce-bus-port", "0", PORT),
     ("cluster-announce-port", "0", PORT), ("cluster-announce-tls-port", "0", PORT), ("cluster-enabled", "no", Fixed),
     ("cluster-node-timeout", "15000", COUNT), ("crash-log-enabled", "yes", Switch), ("daemonize", "no", Fixed),
-    ("databases", "1", Fixed), ("dbfilename", "dump.rdb", Protected), ("dir", "", Protected),
+    ("databases", "16", Fixed), ("dbfilename", "dump.rdb", Protected), ("dir", "", Protected),
     ("dynamic-hz", "yes", Switch), ("enable-debug-command", "no", Fixed), ("hash-max-listpack-entries", "512", COUNT),
     ("hash-max-listpack-value", "64", Bytes(0)), ("hll-sparse-max-bytes", "3000", Bytes(0)), ("hz", "10", INT),
     ("io-threads", "1", Fixed), ("jemalloc-bg-thread", "yes", Switch),

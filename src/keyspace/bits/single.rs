@@ -42,6 +42,7 @@ pub fn reach_of_setbit(args: Args<'_>, limits: ValueLimits) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::super::super::tests::{apply, read, whole};
+    use crate::topology::Database;
 
     #[test]
     fn bits_that_are_as_they_were_leave_the_version_and_the_sums_right() {
@@ -59,9 +60,9 @@ mod tests {
             ("BITFIELD k INCRBY u8 0 1", true),
             ("BITFIELD k SET u8 2000 0", true),
         ] {
-            let before = keyspace.version_of(b"k");
+            let before = keyspace.version_of(Database::FIRST, b"k");
             apply(&mut keyspace, 1, line);
-            assert_eq!(keyspace.version_of(b"k") > before, rises, "{line}");
+            assert_eq!(keyspace.version_of(Database::FIRST, b"k") > before, rises, "{line}");
         }
         assert_eq!(read(&keyspace, 1, "OBJECT ENCODING k"), "$3\r\nraw\r\n");
         apply(&mut keyspace, 1, "DEL k");

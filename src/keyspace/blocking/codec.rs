@@ -7,7 +7,7 @@
 //! | forgotten | `u64 log time` until which sessions were forgotten; first |
 //! | session | session, `u64 low`, `u64 log time` of its last sign of life, `u64 log time` of its latest birth |
 //! | answer | session, `u64 sequence`, `u16 slot` or 65535 for none, `u8` 1 for a reply or 0 for gone, the reply |
-//! | waiter | session, `u64 sequence`, `u8 RESP3`, the request |
+//! | waiter | session, `u64 sequence`, `u8` [mode](Waiter::mode), the request |
 //!
 //! Waiters come in the order of their queues; their keys and what they wait for follow from the request.
 
@@ -90,7 +90,7 @@ impl ItemSource for FrozenBlocked {
         let Some((number, waiter)) = self.waiting.waiter_after(before) else { return false };
         self.at = Place::Waiter(Some(number));
         put_id(item, WAITER, waiter.id);
-        item.push(u8::from(waiter.resp3));
+        item.push(waiter.mode());
         item.extend_from_slice(&waiter.request);
         true
     }
@@ -163,18 +163,18 @@ impl BlockedLoader {
                 self.reply_cache.load_reply(session, Kept { sequence: number, slot, answer })
             }
             WAITER => {
-                let [resp3] = fields.array()?;
-                self.wait(id, resp3 == 1, fields.0)
+                let [mode] = fields.array()?;
+                self.wait(id, mode, fields.0)
             }
             _ => Err("neither a session nor an answer nor a blocked client"),
         }
     }
 
-    fn wait(&mut self, id: WriteId, resp3: bool, request: &[u8]) -> Result<(), &'static str> {
+    fn wait(&mut self, id: WriteId, mode: u8, request: &[u8]) -> Result<(), &'static str> {
         if self.waiting.contains(id) {
             return Err("a blocked client twice");
         }
-        self.waiting.add(Waiter::of(id, resp3, request)?);
+        self.waiting.add(Waiter::of(id, mode, request)?);
         Ok(())
     }
 }

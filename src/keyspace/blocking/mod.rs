@@ -25,6 +25,7 @@ use std::sync::Arc;
 use super::apply::Applied;
 use super::call::WriteCall;
 use super::error::EntryError;
+use super::full_key::{FullKey, OwnedKey};
 use super::random::Random;
 use super::reply_cache::{CacheLookup, CachedAnswer, Reply, ReplyCacheUsage};
 use super::store::Keyspace;
@@ -46,8 +47,8 @@ pub use waiting::{AwaitedType, Waiter};
 pub struct BlockedClients {
     waiting: Arc<WaitQueues>,
     /// Keys that somebody waits for and that got a value in this entry, in order, each once. Empty between entries.
-    ready: Vec<Box<[u8]>>,
-    ready_set: BTreeSet<Box<[u8]>>,
+    ready: Vec<OwnedKey>,
+    ready_set: BTreeSet<OwnedKey>,
     /// Answers of this entry to whom they are for. Not replicated.
     served: Vec<Served>,
     /// Who was let go unanswered, and the slot whose owner they are to ask. Not replicated.
@@ -66,10 +67,9 @@ pub struct Served {
 impl BlockedClients {
     /// Notes that a key got a value that somebody may wait for.
     #[inline]
-    pub fn note_ready(&mut self, key: &[u8]) {
-        if !self.waiting.is_empty() && self.waiting.has_key(key) && !self.ready_set.contains(key) {
+    pub fn note_ready(&mut self, key: FullKey<'_>) {
+        if !self.waiting.is_empty() && self.waiting.has_key(key) && self.ready_set.insert(key.into()) {
             self.ready.push(key.into());
-            self.ready_set.insert(key.into());
         }
     }
 
@@ -106,7 +106,7 @@ impl Keyspace {
     }
 
     /// Those who wait for keys of a slot: each key, and who waits for it in order.
-    pub fn waiters_of(&self, slot: Slot) -> impl Iterator<Item = (&[u8], Vec<WriteId>)> {
+    pub(super) fn waiters_of(&self, slot: Slot) -> impl Iterator<Item = (FullKey<'_>, Vec<WriteId>)> {
         self.blocking.waiting.of_slot(slot)
     }
 
@@ -152,7 +152,7 @@ impl Keyspace {
                 return Ok(Applied::Reply);
             }
         };
-        if let Some(slot) = self.foreign_slot(spec, args) {
+        if let Some(slot) = self.foreign_slot(spec, args, self.selection) {
             return Ok(Applied::NotOwner(slot));
         }
         self.reply_cache.hear(identity, self.log_time);
@@ -163,12 +163,12 @@ impl Keyspace {
             return Ok(known);
         }
         let start = out.len();
-        let slot = spec.key_positions(args).next().map_or(Slot::of_key(b""), |at| Slot::of_key(args.get(at)));
+        let slot = spec.slots(args, self.selection).next().unwrap_or_else(|| Slot::of_key(b""));
         let key_bytes_max = self.limits.key_bytes_max as usize;
         if spec.key_positions(args).any(|position| args.get(position).len() > key_bytes_max) {
             ReplyWriter::new(out, resp3).error(&errors::too_large("the key", key_bytes_max));
         } else if !self.try_to_serve(spec, args, seed, resp3, out) {
-            let waiter = Waiter::new(identity.id, resp3, spec, args, request);
+            let waiter = Waiter::new(identity.id, resp3, self.selection.database, spec, args, request);
             if self.blocking.waiting.has_room_for(&waiter) {
                 Arc::make_mut(&mut self.blocking.waiting).add(waiter);
                 return Ok(Applied::Waits(identity.id));
@@ -216,7 +216,8 @@ impl Keyspace {
         while self.blocking.has_ready() {
             self.blocking.ready_set.clear();
             for key in std::mem::take(&mut self.blocking.ready) {
-                self.serve_key(&key, &mut spans);
+                let key = key.as_key();
+                self.within(key.database, |keyspace| keyspace.serve_key(key.bytes, &mut spans));
             }
         }
         self.spans = spans;
@@ -227,7 +228,7 @@ impl Keyspace {
         loop {
             self.remove_if_expired(key);
             let Some(there) = self.peek(key).and_then(|record| commands::offered(&record.value)) else { return };
-            let Some((number, waiter)) = self.blocking.waiting.next_for(key, after) else { return };
+            let Some((number, waiter)) = self.blocking.waiting.next_for(self.selected(key), after) else { return };
             after = Some(number);
             if waiter.awaited == there {
                 self.serve(&waiter, spans);
@@ -242,7 +243,7 @@ impl Keyspace {
         }
         let args = Args::new(&waiter.request, spans);
         let Ok(spec) = resolve(args) else { return };
-        if let Some(slot) = self.foreign_slot(spec, args) {
+        if let Some(slot) = self.foreign_slot(spec, args, self.selection) {
             return self.let_go(waiter.id, slot);
         }
         let mut reply = Vec::new();

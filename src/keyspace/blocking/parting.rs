@@ -5,27 +5,41 @@ use std::sync::Arc;
 use super::super::store::Keyspace;
 use super::waiting::Waiter;
 use super::{BlockedClients, commands};
+use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandSpec, resolve};
 use crate::protocol::request::{Args, parse_array};
-use crate::topology::{Slot, WriteId};
+use crate::topology::{Database, Slot, WriteId};
 
 impl Waiter {
     /// The client whose request this is.
-    pub fn new(id: WriteId, resp3: bool, spec: &CommandSpec, args: Args<'_>, request: &[u8]) -> Self {
+    pub fn new(
+        id: WriteId,
+        resp3: bool,
+        database: Database,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        request: &[u8],
+    ) -> Self {
         let (awaited, keys) = (commands::special(spec).awaited, commands::awaited_keys(spec, args));
-        Self { id, awaited, resp3, keys, request: request.into() }
+        Self { id, awaited, resp3, database, keys, request: request.into() }
     }
 
     /// The client whose request this is, as another replica or shard has it.
     ///
     /// # Errors
     /// It is none that blocks.
-    pub fn of(id: WriteId, resp3: bool, request: &[u8]) -> Result<Self, &'static str> {
+    pub fn of(id: WriteId, mode: u8, request: &[u8]) -> Result<Self, &'static str> {
         let mut spans = Vec::new();
         parse_array(request, &mut spans).map_err(|_| "a blocked client without a request")?;
         let args = Args::new(request, &spans);
         let spec = resolve(args).ok().filter(|spec| spec.is_blocking()).ok_or("a request that does not block")?;
-        Ok(Self::new(id, resp3, spec, args, request))
+        Ok(Self::new(id, mode & 1 == 1, (mode >> 1).try_into()?, spec, args, request))
+    }
+
+    /// What is written down of its connection: twice its database, and one more if it speaks RESP3.
+    pub fn mode(&self) -> u8 {
+        let database = if planted::is(Bug::WaiterLosesDatabase) { Database::FIRST } else { self.database };
+        database.byte() << 1 | u8::from(self.resp3)
     }
 
     /// The first slot of its request, be it waited for or only put into, that is none of these.
@@ -33,7 +47,8 @@ impl Waiter {
         let mut spans = Vec::new();
         parse_array(&self.request, &mut spans).ok()?;
         let args = Args::new(&self.request, &spans);
-        let mut of_keys = resolve(args).ok()?.key_positions(args).map(|position| Slot::of_key(args.get(position)));
+        let mut of_keys =
+            resolve(args).ok()?.key_positions(args).map(|position| self.database.slot(args.get(position)));
         of_keys.find(|slot| !slots.contains(slot))
     }
 }

@@ -9,7 +9,7 @@ use super::super::value::{Collection, List};
 use super::super::{Applied, Entry, Keyspace, Loader};
 use super::*;
 use crate::protocol::request::write_array;
-use crate::topology::{Epoch, LogTime, SessionId};
+use crate::topology::{Epoch, LogTime, Selection, SessionId};
 
 fn request(line: &str) -> Vec<u8> {
     let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
@@ -26,7 +26,15 @@ fn identity(sequence: u64) -> Identity {
 fn block(keyspace: &mut Keyspace, sequence: u64, line: &str) -> (Applied, String) {
     let (request, mut out) = (request(line), Vec::new());
     let identity = identity(sequence);
-    let entry = Entry::Block { seen: 0, time: LogTime(1), seed: 0, resp3: false, identity, request: &request };
+    let entry = Entry::Block {
+        seen: 0,
+        time: LogTime(1),
+        seed: 0,
+        selection: Selection::DEFAULT,
+        resp3: false,
+        identity,
+        request: &request,
+    };
     let applied = keyspace.apply(&entry, &mut out).unwrap();
     (applied, String::from_utf8(out).unwrap())
 }
@@ -171,8 +179,15 @@ fn several_keys_and_bad_arguments() {
     assert_eq!(try_apply(&mut k, 1, "BLPOP a 0"), (Applied::Reply, "*-1\r\n".to_owned()));
     assert_eq!(try_apply(&mut k, 1, "BRPOPLPUSH a b 0"), (Applied::Reply, "$-1\r\n".to_owned()));
     let text = request("GET a");
-    let entry =
-        Entry::Block { seen: 0, time: LogTime(1), seed: 0, resp3: false, identity: identity(9), request: &text };
+    let entry = Entry::Block {
+        seen: 0,
+        time: LogTime(1),
+        seed: 0,
+        selection: Selection::DEFAULT,
+        resp3: false,
+        identity: identity(9),
+        request: &text,
+    };
     assert!(k.apply(&entry, &mut Vec::new()).is_err());
 }
 
@@ -239,9 +254,17 @@ fn a_transaction_is_over_before_anybody_is_served() {
     let exec = |k: &mut Keyspace, lines: &[&str]| {
         let requests: Vec<u8> = lines.iter().flat_map(|line| request(line)).collect();
         let (mut body, mut out) = (Vec::new(), Vec::new());
-        put(&mut body, std::iter::empty::<(&[u8], u64)>(), &requests);
+        put(&mut body, std::iter::empty(), &requests);
         k.apply(
-            &Entry::Exec { seen: 0, time: LogTime(1), seed: 1, resp3: false, identity: None, body: &body },
+            &Entry::Exec {
+                seen: 0,
+                time: LogTime(1),
+                seed: 1,
+                selection: Selection::DEFAULT,
+                resp3: false,
+                identity: None,
+                body: &body,
+            },
             &mut out,
         )
         .unwrap();
@@ -353,7 +376,7 @@ proptest! {
             // Whoever waits for a key that has elements would have been served.
             for key in 0..4 {
                 let key = format!("k{key}");
-                prop_assert!(elements(&k, &key).is_empty() || !k.blocking.waiting.has_key(key.as_bytes()));
+                prop_assert!(elements(&k, &key).is_empty() || !k.blocking.waiting.has_key(k.selected(key.as_bytes())));
             }
         }
         let pops = answers.iter().filter(|(sequence, reply)| **sequence < 40 && *reply != "*-1\r\n");

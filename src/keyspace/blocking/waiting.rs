@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use crate::topology::{Slot, WriteId};
+use super::super::full_key::FullKey;
+use crate::topology::{Database, Slot, WriteId};
 
 /// Clients that may wait in one shard.
 pub const WAITERS_MAX: usize = 200_000;
@@ -35,6 +36,8 @@ pub struct Waiter {
     pub awaited: AwaitedType,
     /// Whether it speaks RESP3.
     pub resp3: bool,
+    /// The database of its keys.
+    pub database: Database,
     /// Its keys, each once; the first names the slot that its answer belongs to.
     pub keys: Vec<Box<[u8]>>,
     /// Its request.
@@ -50,7 +53,7 @@ impl Waiter {
 
     /// The slot that its answer belongs to.
     pub fn slot(&self) -> Slot {
-        self.keys.first().map_or(Slot::of_key(b""), |key| Slot::of_key(key))
+        self.database.slot(self.keys.first().map_or(&[], |key| key))
     }
 }
 
@@ -62,8 +65,11 @@ pub struct WaitQueues {
     waiters: BTreeMap<u64, Arc<Waiter>>,
     numbers: BTreeMap<WriteId, u64>,
     /// By slot first, so that a slot's waiters are found when it moves.
-    queues: BTreeMap<Slot, BTreeMap<Box<[u8]>, BTreeSet<u64>>>,
+    queues: BTreeMap<(Slot, Database), Queues>,
 }
+
+/// The numbers of those who wait, by key.
+type Queues = BTreeMap<Box<[u8]>, BTreeSet<u64>>;
 
 impl WaitQueues {
     /// How many wait.
@@ -98,13 +104,13 @@ impl WaitQueues {
     }
 
     /// Whether somebody waits for a key.
-    pub fn has_key(&self, key: &[u8]) -> bool {
-        self.queues.get(&Slot::of_key(key)).is_some_and(|queues| queues.contains_key(key))
+    pub fn has_key(&self, key: FullKey<'_>) -> bool {
+        self.queues.get(&(key.slot(), key.database)).is_some_and(|queues| queues.contains_key(key.bytes))
     }
 
     /// The first who waits for a key after the one with this number.
-    pub fn next_for(&self, key: &[u8], after: Option<u64>) -> Option<(u64, Arc<Waiter>)> {
-        let queue = self.queues.get(&Slot::of_key(key))?.get(key)?;
+    pub fn next_for(&self, key: FullKey<'_>, after: Option<u64>) -> Option<(u64, Arc<Waiter>)> {
+        let queue = self.queues.get(&(key.slot(), key.database))?.get(key.bytes)?;
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
         let number = *queue.range((start, Bound::Unbounded)).next()?;
         self.waiters.get(&number).map(|waiter| (number, Arc::clone(waiter)))
@@ -118,8 +124,7 @@ impl WaitQueues {
 
     /// The names of those who wait for keys of a slot, each once, the first come first.
     pub fn names_of_slot(&self, slot: Slot) -> Vec<WriteId> {
-        let numbers: BTreeSet<u64> =
-            self.queues.get(&slot).into_iter().flat_map(BTreeMap::values).flatten().copied().collect();
+        let numbers: BTreeSet<u64> = self.queues_of(slot).flat_map(|(_, queue)| queue).copied().collect();
         numbers.iter().filter_map(|number| Some(self.waiters.get(number)?.id)).collect()
     }
 
@@ -129,7 +134,7 @@ impl WaitQueues {
         let number = self.next_number;
         self.next_number += 1;
         for key in &waiter.keys {
-            let queues = self.queues.entry(Slot::of_key(key)).or_default();
+            let queues = self.queues.entry((waiter.database.slot(key), waiter.database)).or_default();
             queues.entry(key.clone()).or_default().insert(number);
         }
         self.bytes += waiter.bytes();
@@ -143,8 +148,8 @@ impl WaitQueues {
         let waiter = self.waiters.remove(&number)?;
         self.bytes -= waiter.bytes();
         for key in &waiter.keys {
-            let slot = Slot::of_key(key);
-            let Some(queues) = self.queues.get_mut(&slot) else { continue };
+            let place = (waiter.database.slot(key), waiter.database);
+            let Some(queues) = self.queues.get_mut(&place) else { continue };
             if let Some(queue) = queues.get_mut(key) {
                 queue.remove(&number);
                 if queue.is_empty() {
@@ -152,7 +157,7 @@ impl WaitQueues {
                 }
             }
             if queues.is_empty() {
-                self.queues.remove(&slot);
+                self.queues.remove(&place);
             }
         }
         Some(waiter)
@@ -164,9 +169,15 @@ impl WaitQueues {
     }
 
     /// Those who wait for keys of a slot: each key, and who waits for it in order.
-    pub fn of_slot(&self, slot: Slot) -> impl Iterator<Item = (&[u8], Vec<WriteId>)> {
-        let queues = self.queues.get(&slot).into_iter().flatten();
-        queues.map(|(key, queue)| (&**key, queue.iter().filter_map(|n| Some(self.waiters.get(n)?.id)).collect()))
+    pub fn of_slot(&self, slot: Slot) -> impl Iterator<Item = (FullKey<'_>, Vec<WriteId>)> {
+        self.queues_of(slot)
+            .map(|(key, queue)| (key, queue.iter().filter_map(|n| Some(self.waiters.get(n)?.id)).collect()))
+    }
+
+    fn queues_of(&self, slot: Slot) -> impl Iterator<Item = (FullKey<'_>, &BTreeSet<u64>)> {
+        let databases = self.queues.range((slot, Database::FIRST)..=(slot, Database::HIDDEN));
+        databases
+            .flat_map(|((_, database), queues)| queues.iter().map(|(key, queue)| (FullKey::new(*database, key), queue)))
     }
 }
 
@@ -181,7 +192,14 @@ mod tests {
 
     fn waiter(sequence: u64, keys: &[&str]) -> Waiter {
         let keys = keys.iter().map(|key| key.as_bytes().into()).collect();
-        Waiter { id: id(sequence), awaited: AwaitedType::List, resp3: false, keys, request: Box::default() }
+        Waiter {
+            id: id(sequence),
+            awaited: AwaitedType::List,
+            resp3: false,
+            database: Database::FIRST,
+            keys,
+            request: Box::default(),
+        }
     }
 
     #[test]
@@ -192,7 +210,7 @@ mod tests {
         }
         let queue = |waiting: &WaitQueues, key: &str| {
             let (mut found, mut after) = (Vec::new(), None);
-            while let Some((number, waiter)) = waiting.next_for(key.as_bytes(), after) {
+            while let Some((number, waiter)) = waiting.next_for(FullKey::first(key.as_bytes()), after) {
                 found.push(waiter.id.sequence);
                 after = Some(number);
             }
@@ -205,7 +223,11 @@ mod tests {
         assert!(waiting.remove(id(5)).is_none() && !waiting.contains(id(5)));
         assert_eq!((queue(&waiting, "a"), queue(&waiting, "b")), (vec![9], vec![3, 9]));
         waiting.remove(id(9));
-        assert!(!waiting.has_key(b"a") && !waiting.has_key(b"c") && waiting.has_key(b"b"));
+        assert!(
+            !waiting.has_key(FullKey::first(b"a"))
+                && !waiting.has_key(FullKey::first(b"c"))
+                && waiting.has_key(FullKey::first(b"b"))
+        );
         waiting.remove(id(3));
         assert!(waiting.is_empty() && waiting.queues.is_empty() && waiting.waiters().count() == 0);
         assert_eq!(waiting.bytes, 0);

@@ -20,7 +20,7 @@ use crate::protocol::identity::Identity;
 use crate::protocol::reply::ReplyWriter;
 use crate::protocol::request::{Args, Span};
 use crate::protocol::split::{self, SplitPart};
-use crate::topology::{Slot, WriteId};
+use crate::topology::{Selection, Slot, WriteId};
 
 impl Keyspace {
     /// Executes a write whose record belongs to `slot`, unless it was executed before.
@@ -77,7 +77,7 @@ impl Keyspace {
         while let Some(SplitPart { ordinal, request }) = split::next_part(&mut rest, spans) {
             let args = Args::new(request, spans);
             let Ok(spec) = resolve(args) else { continue };
-            if let Some(slot) = self.foreign_slot(spec, args) {
+            if let Some(slot) = self.foreign_slot(spec, args, self.selection) {
                 return Ok(Applied::NotOwner(slot));
             }
             if self.reply_cache.judge(part_of(identity, ordinal), self.log_time) == CacheLookup::Forgotten {
@@ -88,7 +88,8 @@ impl Keyspace {
         let (mut rest, mut seeds, mut all) = (body, Random::new(seed), Applied::Repeated);
         while let Some(SplitPart { ordinal, request }) = split::next_part(&mut rest, spans) {
             let (args, seed) = (Args::new(request, spans), seeds.next());
-            let applied = self.once(Some(part_of(identity, ordinal)), record_slot(args), out, |keyspace, out| {
+            let slot = record_slot(args, self.selection);
+            let applied = self.once(Some(part_of(identity, ordinal)), slot, out, |keyspace, out| {
                 if too_long {
                     // None of the keys is set where one of them cannot be.
                     ReplyWriter::new(out, resp3).error(&errors::too_large("the key", key_bytes_max));
@@ -139,9 +140,8 @@ impl Keyspace {
 }
 
 /// The slot that a request's record belongs to: that of its first key.
-pub fn record_slot(args: Args<'_>) -> Option<Slot> {
-    let first = resolve(args).ok()?.key_positions(args).next()?;
-    Some(Slot::of_key(args.get(first)))
+pub fn record_slot(args: Args<'_>, selection: Selection) -> Option<Slot> {
+    resolve(args).ok()?.slots(args, selection).next()
 }
 
 fn part_of(identity: Identity, ordinal: u32) -> Identity {

@@ -7,7 +7,7 @@ use crate::protocol::identity::Identity;
 use crate::protocol::request::write_array;
 use crate::protocol::split::put_ordinal;
 use crate::protocol::transaction;
-use crate::topology::{Epoch, LogTime, SessionId, Slot, WriteId};
+use crate::topology::{Database, Epoch, LogTime, Selection, SessionId, Slot, WriteId};
 
 const NOW: LogTime = LogTime(1_000_000);
 
@@ -32,7 +32,18 @@ fn write_as(keyspace: &mut Keyspace, identity: Identity, time: LogTime, line: &s
     // Another seed each time: what was drawn the first time counts.
     let seed = keyspace.reply_cache_usage().replies ^ time.get();
     let request = request(line);
-    apply(keyspace, &Entry::Write { seen: 0, time, seed, resp3: false, identity: Some(identity), request: &request })
+    apply(
+        keyspace,
+        &Entry::Write {
+            seen: 0,
+            time,
+            seed,
+            selection: Selection::DEFAULT,
+            resp3: false,
+            identity: Some(identity),
+            request: &request,
+        },
+    )
 }
 
 fn write(keyspace: &mut Keyspace, sequence: u64, line: &str) -> (Applied, String) {
@@ -46,15 +57,41 @@ fn split(keyspace: &mut Keyspace, sequence: u64, parts: &[(u32, &str)]) -> (Appl
         body.extend(request(line));
     }
     let identity = identity(sequence);
-    apply(keyspace, &Entry::Split { seen: 0, time: NOW, seed: 1, resp3: false, identity, body: &body })
+    apply(
+        keyspace,
+        &Entry::Split {
+            seen: 0,
+            time: NOW,
+            seed: 1,
+            selection: Selection::DEFAULT,
+            resp3: false,
+            identity,
+            body: &body,
+        },
+    )
 }
 
 fn exec(keyspace: &mut Keyspace, sequence: u64, watched: &[(&str, u64)], lines: &[&str]) -> (Applied, String) {
     let requests: Vec<u8> = lines.iter().flat_map(|line| request(line)).collect();
     let mut body = Vec::new();
-    transaction::put(&mut body, watched.iter().map(|(key, version)| (key.as_bytes(), *version)), &requests);
+    transaction::put(
+        &mut body,
+        watched.iter().map(|(key, version)| (Database::FIRST, key.as_bytes(), *version)),
+        &requests,
+    );
     let identity = Some(identity(sequence));
-    apply(keyspace, &Entry::Exec { seen: 0, time: NOW, seed: 1, resp3: false, identity, body: &body })
+    apply(
+        keyspace,
+        &Entry::Exec {
+            seen: 0,
+            time: NOW,
+            seed: 1,
+            selection: Selection::DEFAULT,
+            resp3: false,
+            identity,
+            body: &body,
+        },
+    )
 }
 
 fn restored(keyspace: &Keyspace) -> Keyspace {
@@ -68,7 +105,15 @@ fn every_kind_of_write_is_executed_once_and_answered_alike() {
     let mut k = whole();
     for line in ["SET s 1", "RPUSH l a b c d", "SADD set a b c d e f", "ZADD z 1 a 2 b", "HSET h f 1"] {
         k.apply(
-            &Entry::Write { seen: 0, time: NOW, seed: 1, resp3: false, identity: None, request: &request(line) },
+            &Entry::Write {
+                seen: 0,
+                time: NOW,
+                seed: 1,
+                selection: Selection::DEFAULT,
+                resp3: false,
+                identity: None,
+                request: &request(line),
+            },
             &mut Vec::new(),
         )
         .unwrap();
@@ -203,10 +248,10 @@ fn a_transaction_is_executed_once_and_one_that_was_aborted_stays_so() {
     assert_eq!(exec(&mut k, 1, &[], &["INCR a", "LPUSH a x", "SPOP none"]).1.matches(":1\r\n").count(), 1);
     let (first, again) = (exec(&mut k, 2, &[], &["INCR a"]), exec(&mut k, 2, &[], &["INCR a"]));
     assert_eq!((first.0, again), (Applied::Reply, (Applied::Repeated, "*1\r\n:2\r\n".to_owned())));
-    let version = k.version_of(b"a").unwrap();
+    let version = k.version_of(Database::FIRST, b"a").unwrap();
     write(&mut k, 3, "INCR a");
     assert_eq!(exec(&mut k, 4, &[("a", version)], &["INCR b"]).1, "*-1\r\n");
-    let now = k.version_of(b"a").unwrap();
+    let now = k.version_of(Database::FIRST, b"a").unwrap();
     assert_eq!(exec(&mut k, 4, &[("a", now)], &["INCR b"]), (Applied::Repeated, "*-1\r\n".to_owned()));
     assert_eq!(write(&mut k, 5, "GETDEL b").1, "$-1\r\n");
 }
@@ -241,7 +286,15 @@ fn replicas_that_restart_from_snapshots_anywhere_remember_alike() {
             let request = request(&format!("INCRBY n{} {number}", number % 30));
             apply(
                 keyspace,
-                &Entry::Write { seen: 0, time: born, seed, resp3: false, identity: Some(identity), request: &request },
+                &Entry::Write {
+                    seen: 0,
+                    time: born,
+                    seed,
+                    selection: Selection::DEFAULT,
+                    resp3: false,
+                    identity: Some(identity),
+                    request: &request,
+                },
             );
         }
         if number % 97 == 0 {

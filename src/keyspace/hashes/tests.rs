@@ -2,7 +2,7 @@
 
 use super::super::tests::{apply, read, try_read, whole};
 use super::super::*;
-use crate::topology::{LogTime, Slot};
+use crate::topology::{Database, LogTime, Slot};
 
 /// What valkey-server 9.1.2 answered, one command after the other, at a moment that is here 1000 seconds after 1970.
 const NOW_MS: u64 = 1_000_000;
@@ -182,12 +182,12 @@ fn sweeps_remove_fields_in_steps_and_raise_the_version() {
     assert_eq!(keyspace.next_expiry(), Some(LogTime(100)));
     assert_eq!(keyspace.due_sweeps(LogTime(99), 9), []);
     assert_eq!(keyspace.due_sweeps(LogTime(100), 5000), [(slot, 1000)]);
-    let (mut sweeps, mut version) = (0, keyspace.version_of(b"h").unwrap());
+    let (mut sweeps, mut version) = (0, keyspace.version_of(Database::FIRST, b"h").unwrap());
     while let [(slot, keys_max)] = keyspace.due_sweeps(LogTime(100), 300)[..] {
         keyspace.apply(&Entry::Sweep { time: LogTime(100), slot, keys_max }, &mut Vec::new()).unwrap();
         sweeps += 1;
-        assert!(keyspace.version_of(b"h").unwrap() > version);
-        version = keyspace.version_of(b"h").unwrap();
+        assert!(keyspace.version_of(Database::FIRST, b"h").unwrap() > version);
+        version = keyspace.version_of(Database::FIRST, b"h").unwrap();
     }
     assert_eq!(sweeps, 4);
     assert_eq!(keyspace.next_expiry(), None);
@@ -200,7 +200,7 @@ fn what_changes_nothing_does_not_raise_the_version() {
     let mut keyspace = whole();
     apply(&mut keyspace, 1, "HSET h a 1 b 2");
     apply(&mut keyspace, 1, "HEXPIRE h 100 FIELDS 1 b");
-    let version = keyspace.version_of(b"h").unwrap();
+    let version = keyspace.version_of(Database::FIRST, b"h").unwrap();
     for command in [
         "HSETNX h a 2",
         "HDEL h x",
@@ -215,12 +215,12 @@ fn what_changes_nothing_does_not_raise_the_version() {
         "HGETDEL h FIELDS 1 x",
     ] {
         apply(&mut keyspace, 1, command);
-        assert_eq!(keyspace.version_of(b"h"), Some(version), "{command}");
+        assert_eq!(keyspace.version_of(Database::FIRST, b"h"), Some(version), "{command}");
     }
     for command in ["HSET h a 1", "HGETEX h PERSIST FIELDS 1 b", "HEXPIRE h 9 FIELDS 1 b", "HPERSIST h FIELDS 1 b"] {
-        let before = keyspace.version_of(b"h").unwrap();
+        let before = keyspace.version_of(Database::FIRST, b"h").unwrap();
         apply(&mut keyspace, 1, command);
-        assert!(keyspace.version_of(b"h").unwrap() > before, "{command}");
+        assert!(keyspace.version_of(Database::FIRST, b"h").unwrap() > before, "{command}");
     }
 }
 

@@ -132,7 +132,7 @@ mod tests {
     use crate::keyspace::tests::{apply, read, whole};
     use crate::keyspace::{Entry, Keyspace};
     use crate::protocol::request::write_array;
-    use crate::topology::LogTime;
+    use crate::topology::{Database, LogTime, Selection};
 
     fn restore(keyspace: &mut Keyspace, time: u64, ttl: &str, object: &[u8], options: &str) -> String {
         let (mut payload, mut request, mut out) = (object.to_vec(), Vec::new(), Vec::new());
@@ -140,8 +140,15 @@ mod tests {
         let mut words = vec![&b"RESTORE"[..], b"k", ttl.as_bytes(), &payload];
         words.extend(options.split_whitespace().map(str::as_bytes));
         write_array(&mut request, words.into_iter());
-        let entry =
-            Entry::Write { seen: 0, time: LogTime(time), seed: 0, resp3: false, identity: None, request: &request };
+        let entry = Entry::Write {
+            seen: 0,
+            time: LogTime(time),
+            seed: 0,
+            selection: Selection::DEFAULT,
+            resp3: false,
+            identity: None,
+            request: &request,
+        };
         keyspace.apply(&entry, &mut out).unwrap();
         String::from_utf8(out).unwrap()
     }
@@ -181,7 +188,7 @@ mod tests {
     fn what_is_refused_changes_nothing() {
         let mut keyspace = whole();
         apply(&mut keyspace, 1000, "SET k v");
-        let version = keyspace.version_of(b"k");
+        let version = keyspace.version_of(Database::FIRST, b"k");
         for (ttl, object, options, error) in [
             ("0", &b"\0\x01a"[..], "", BUSY_KEY),
             ("x", b"\0\x01a", "", BUSY_KEY),
@@ -198,6 +205,6 @@ mod tests {
             assert_eq!(restore(&mut keyspace, 1000, ttl, object, options), format!("-{error}\r\n"));
         }
         assert_eq!(apply(&mut keyspace, 1000, "RESTORE k 0 tooshort REPLACE"), format!("-{BAD_FOOTER}\r\n"));
-        assert_eq!(keyspace.version_of(b"k"), version);
+        assert_eq!(keyspace.version_of(Database::FIRST, b"k"), version);
     }
 }

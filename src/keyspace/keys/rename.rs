@@ -1,17 +1,20 @@
-//! RENAME, RENAMENX and COPY, within one shard.
+//! RENAME, RENAMENX, COPY and MOVE, within one shard.
 
 use super::super::call::{CommandResult, Commands, ErrorReply, Word, Write, WriteCall, integer};
+use super::super::full_key::FullKey;
 use super::super::record::ExpireAt;
 use super::super::slot_time::shifted;
 use super::super::value::Value;
 use crate::protocol::errors;
+use crate::topology::{DATABASES_FROM, Database};
 
 /// The commands here.
-pub const COMMANDS: Commands = &[("rename", Write(rename)), ("renamenx", Write(renamenx)), ("copy", Write(copy))];
+pub const COMMANDS: Commands =
+    &[("rename", Write(rename)), ("renamenx", Write(renamenx)), ("copy", Write(copy)), ("move", Write(move_key))];
 
 fn rename(call: &mut WriteCall<'_>) -> CommandResult {
     call.find(call.args.get(1)).ok_or(errors::NO_SUCH_KEY)?;
-    move_to_target(call);
+    relocate(call, call.keyspace.selected(call.args.get(2)));
     call.reply.ok();
     Ok(())
 }
@@ -20,21 +23,34 @@ fn renamenx(call: &mut WriteCall<'_>) -> CommandResult {
     call.find(call.args.get(1)).ok_or(errors::NO_SUCH_KEY)?;
     let free = call.keyspace.peek(call.args.get(2)).is_none();
     if free {
-        move_to_target(call);
+        relocate(call, call.keyspace.selected(call.args.get(2)));
     }
     call.reply.integer(i64::from(free));
     Ok(())
 }
 
+fn move_key(call: &mut WriteCall<'_>) -> CommandResult {
+    let to = FullKey::new(database_at(call, 2)?, call.args.get(1));
+    if to.database == call.keyspace.selection.database {
+        return Err(errors::SAME_OBJECT.into());
+    }
+    let goes = call.find(to.bytes).is_some() && is_free(call, to);
+    if goes {
+        relocate(call, to);
+    }
+    call.reply.integer(i64::from(goes));
+    Ok(())
+}
+
 /// A large value is shared by both keys until one of them is changed.
 fn copy(call: &mut WriteCall<'_>) -> CommandResult {
-    let replace = parse_copy_options(call)?;
-    let (from, to) = (call.args.get(1), call.args.get(2));
+    let (database, replace) = parse_copy_options(call)?;
+    let (from, to) = (call.keyspace.selected(call.args.get(1)), FullKey::new(database, call.args.get(2)));
     if from == to {
         return Err(errors::SAME_OBJECT.into());
     }
-    let done = match call.find(from).map(|record| (record.value.clone(), record.expire_at)) {
-        Some((value, expire_at)) if replace || call.keyspace.peek(to).is_none() => {
+    let done = match call.find(from.bytes).map(|record| (record.value.clone(), record.expire_at)) {
+        Some((value, expire_at)) if replace || is_free(call, to) => {
             put_from(call, from, to, value, expire_at);
             true
         }
@@ -44,43 +60,57 @@ fn copy(call: &mut WriteCall<'_>) -> CommandResult {
     Ok(())
 }
 
+/// A key of another database may be expired and still there.
+fn is_free(call: &WriteCall<'_>, key: FullKey<'_>) -> bool {
+    call.keyspace.live(key, call.keyspace.log_time).is_none()
+}
+
 /// The value is moved and never copied, so that it stays the only handle to its bytes.
-fn move_to_target(call: &mut WriteCall<'_>) {
-    let (from, to) = (call.args.get(1), call.args.get(2));
+fn relocate(call: &mut WriteCall<'_>, to: FullKey<'_>) {
+    let from = call.keyspace.selected(call.args.get(1));
     if from != to
-        && let Some(record) = call.keyspace.take(from)
+        && let Some(record) = call.keyspace.take(from.bytes)
     {
         put_from(call, from, to, record.value, record.expire_at);
     }
 }
 
 /// Sets a key to what another had, whose slot may have another time.
-fn put_from(call: &mut WriteCall<'_>, from: &[u8], to: &[u8], mut value: Value, expire_at: Option<ExpireAt>) {
+fn put_from(
+    call: &mut WriteCall<'_>,
+    from: FullKey<'_>,
+    to: FullKey<'_>,
+    mut value: Value,
+    expire_at: Option<ExpireAt>,
+) {
     let [from, at] = [from, to].map(|key| call.keyspace.time_of(Some(key), call.keyspace.log_time).distance_ms);
     let by_ms = from - at;
     if by_ms != 0 {
         value.shift_expiries(by_ms);
     }
-    call.keyspace.put(to, value, expire_at.map(|at| shifted(at, by_ms)));
+    call.keyspace.within(to.database, |keyspace| keyspace.put(to.bytes, value, expire_at.map(|at| shifted(at, by_ms))));
 }
 
-/// Whether REPLACE is given.
-fn parse_copy_options(call: &WriteCall<'_>) -> Result<bool, ErrorReply> {
+/// The database of the copy, and whether REPLACE is given.
+fn parse_copy_options(call: &WriteCall<'_>) -> Result<(Database, bool), ErrorReply> {
     let args = call.args;
-    let (mut replace, mut position) = (false, 3);
+    let (mut database, mut replace, mut position) = (call.keyspace.selection.database, false, 3);
     while position < args.len() {
         match Word::of(args.get(position)).as_slice() {
             b"REPLACE" => replace = true,
             b"DB" if position + 1 < args.len() => {
                 position += 1;
-                let number = i32::try_from(integer(args, position)?).map_err(|_| errors::NOT_AN_INT32)?;
-                if number != 0 {
-                    return Err(errors::DB_INDEX.into());
-                }
+                database = database_at(call, position)?;
             }
             _ => return Err(errors::SYNTAX.into()),
         }
         position += 1;
     }
-    Ok(replace)
+    Ok((database, replace))
+}
+
+fn database_at(call: &WriteCall<'_>, position: usize) -> Result<Database, ErrorReply> {
+    let number = i32::try_from(integer(call.args, position)?).map_err(|_| errors::NOT_AN_INT32)?;
+    let named = call.keyspace.selection.select(number.into()).map(|selection| selection.database);
+    Ok(named.filter(|database| database.is_first() || call.keyspace.level >= DATABASES_FROM).ok_or(errors::DB_INDEX)?)
 }

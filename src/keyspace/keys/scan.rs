@@ -3,11 +3,11 @@
 //! A cursor is `slot << 32 | position`: where the walk goes on, whatever was added or removed meanwhile. All keys of one
 //! position are returned together, so a key that is there during the whole walk is returned exactly once. The walk ends
 //! at the first slot that this shard does not own: the proxy takes the cursor to that slot's owner
-//! (docs/internals/consistency.md: each slot once, R15).
+//! (docs/internals/consistency.md: each slot once, R15). The walk over a whole database begins and ends in its one slot.
 
 use super::super::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Word, integer};
 use super::super::record::{HashPosition, Record};
-use super::super::slot_data::{SlotData, at_or_after};
+use super::super::table::{Table, at_or_after};
 use crate::protocol::request::Args;
 use crate::protocol::{errors, glob};
 use crate::topology::slot::{CURSOR_SLOT_SHIFT, SLOT_COUNT, Slot};
@@ -120,13 +120,17 @@ fn scan(call: &mut ReadCall<'_>) -> CommandResult {
 
 /// Visits about `count` records from `cursor` on; where the walk goes on.
 fn walk<'a>(call: &ReadCall<'a>, cursor: Cursor, count: u64, mut visit: impl FnMut(&'a Record)) -> Cursor {
-    let keyspace = call.keyspace;
-    let end = keyspace.owned().next_out(cursor.slot).map_or(usize::from(u16::MAX), Slot::index);
-    let (mut from, mut visited, mut last) = (cursor, 0, None);
+    let (keyspace, database) = (call.keyspace, call.selection.database);
+    let (mut from, end) = match database.home() {
+        Some(home) => (Cursor { slot: home.index(), ..cursor }, home.index() + 1),
+        None => (cursor, keyspace.owned().next_out(cursor.slot).map_or(SLOT_COUNT, Slot::index)),
+    };
+    let (mut visited, mut last) = (0, None);
     while let Some(slot) = keyspace.occupied().next_in(from.slot).filter(|slot| slot.index() < end) {
         let start = if slot.index() == from.slot { from.position } else { 0 };
         let data = keyspace.slot(slot);
-        let (records, now_ms) = (data.map(SlotData::records), data.map_or(0, |data| data.now_ms(call.clock)));
+        let records = data.and_then(|data| data.table(database)).map(Table::records);
+        let now_ms = data.map_or(0, |data| data.now_ms(call.clock));
         let start = u32::try_from(start).ok().map(HashPosition);
         let rest = records.zip(start).into_iter().flat_map(|(records, start)| records.range_from(at_or_after(start)));
         for record in rest {
@@ -140,5 +144,5 @@ fn walk<'a>(call: &ReadCall<'a>, cursor: Cursor, count: u64, mut visit: impl FnM
         }
         (from, last) = (Cursor { slot: slot.index() + 1, position: 0 }, None);
     }
-    Cursor { slot: end.max(from.slot), position: 0 }
+    Cursor { slot: if database.is_whole() { SLOT_COUNT } else { end.max(from.slot) }, position: 0 }
 }

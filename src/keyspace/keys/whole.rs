@@ -3,14 +3,16 @@
 use super::super::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall};
 use super::super::record::Record;
 use super::super::slot_data::SlotData;
+use super::super::store::Keyspace;
+use crate::protocol::command::CommandId;
 use crate::protocol::request::Args;
 use crate::protocol::{errors, glob};
-use crate::topology::{LogTime, Slot};
+use crate::topology::{Database, LogTime, Slot};
 
 /// The commands here.
 pub const COMMANDS: Commands = &[
-    ("flushall", Write(flush)),
-    ("flushdb", Write(flush)),
+    ("flushall", Write(|call| flush(call, CommandId::FlushAll))),
+    ("flushdb", Write(|call| flush(call, CommandId::FlushDb))),
     ("randomkey", Read(randomkey)),
     ("keys", Read(keys)),
     ("dbsize", Read(dbsize)),
@@ -20,12 +22,25 @@ pub const COMMANDS: Commands = &[
 const DRAWS_MAX: usize = 100;
 
 /// FLUSHALL and FLUSHDB; the data is freed off the thread whatever the client says.
-fn flush(call: &mut WriteCall<'_>) -> CommandResult {
+fn flush(call: &mut WriteCall<'_>, command: CommandId) -> CommandResult {
     check_flush(call.args)?;
-    let slots: Vec<_> = call.keyspace.occupied().iter().filter(|slot| call.keyspace.admits(*slot)).collect();
-    call.keyspace.clear(slots);
+    let selected = call.keyspace.selection.database;
+    let scope = if command == CommandId::FlushDb { selected } else { Database::FIRST };
+    let slots: Vec<_> = occupied(call.keyspace, scope).filter(|slot| call.keyspace.admits(*slot)).collect();
+    call.keyspace.clear(slots, flushed_by(command, selected));
     call.reply.ok();
     Ok(())
+}
+
+/// Which databases a flush empties.
+pub fn flushed_by(command: CommandId, selected: Database) -> impl Fn(Database) -> bool {
+    move |database| if command == CommandId::FlushDb { database == selected } else { database != Database::HIDDEN }
+}
+
+/// The slots that may hold keys of a database.
+fn occupied(keyspace: &Keyspace, database: Database) -> impl Iterator<Item = Slot> {
+    let spread = (!database.is_whole()).then(|| keyspace.occupied().iter());
+    database.home().into_iter().chain(spread.into_iter().flatten())
 }
 
 /// Whether these are arguments of FLUSHALL.
@@ -35,12 +50,12 @@ pub fn check_flush(args: Args<'_>) -> CommandResult {
 }
 
 fn dbsize(call: &mut ReadCall<'_>) -> CommandResult {
-    call.reply.integer(call.keyspace.usage().keys as i64);
+    call.reply.integer(call.keyspace.keys_of(call.selection.database).all as i64);
     Ok(())
 }
 
 fn keys(call: &mut ReadCall<'_>) -> CommandResult {
-    keys_of(call, call.keyspace.owned().iter());
+    keys_of(call, occupied(call.keyspace, call.selection.database));
     Ok(())
 }
 
@@ -50,13 +65,14 @@ pub fn keys_of(call: &mut ReadCall<'_>, slots: impl Iterator<Item = Slot>) {
     let matches = |record: &&Record| glob::matches(pattern, record.key.as_bytes());
     let occupied = slots.filter(|slot| call.keyspace.occupied().contains(*slot));
     let slots = occupied.filter_map(|slot| call.keyspace.slot(slot));
-    let found: Vec<&Record> = slots.flat_map(|data| live(data, call.clock)).filter(matches).collect();
+    let found: Vec<&Record> =
+        slots.flat_map(|data| live(data, call.selection.database, call.clock)).filter(matches).collect();
     call.reply.array(found.len());
     found.iter().for_each(|record| call.reply.bulk(record.key.as_bytes()));
 }
 
 fn randomkey(call: &mut ReadCall<'_>) -> CommandResult {
-    let total = call.keyspace.usage().keys;
+    let total = call.keyspace.keys_of(call.selection.database).all;
     random_key_of(call, total, |_| true);
     Ok(())
 }
@@ -73,12 +89,13 @@ pub fn random_key_of(call: &mut ReadCall<'_>, total: u64, is_wanted: impl Fn(Slo
 fn random_record<'a>(call: &ReadCall<'a>, total: u64, is_wanted: impl Fn(Slot) -> bool) -> Option<&'a Record> {
     let keyspace = call.keyspace;
     let mut random = call.random();
-    let occupied = || keyspace.occupied().iter().filter(|slot| is_wanted(*slot));
+    let occupied = || occupied(keyspace, call.selection.database).filter(|slot| is_wanted(*slot));
     let drawn = (0..DRAWS_MAX.min(total as usize)).find_map(|_| {
         let mut rank = random.next() % total;
         for slot in occupied() {
             let data = keyspace.slot(slot)?;
-            let (records, now_ms) = (data.records(), data.now_ms(call.clock));
+            let Some(table) = data.table(call.selection.database) else { continue };
+            let (records, now_ms) = (table.records(), data.now_ms(call.clock));
             match rank.checked_sub(records.len() as u64) {
                 Some(rest) => rank = rest,
                 None => return records.nth(rank as usize).filter(|record| !record.is_expired(now_ms)),
@@ -88,12 +105,13 @@ fn random_record<'a>(call: &ReadCall<'a>, total: u64, is_wanted: impl Fn(Slot) -
     });
     drawn.or_else(|| {
         let mut slots = occupied().filter_map(|slot| keyspace.slot(slot));
-        slots.find_map(|data| live(data, call.clock).next())
+        slots.find_map(|data| live(data, call.selection.database, call.clock).next())
     })
 }
 
-/// The records of a slot that are not expired when log time is `clock`.
-fn live(data: &SlotData, clock: LogTime) -> impl Iterator<Item = &Record> {
+/// The records of a database in a slot that are not expired when log time is `clock`.
+fn live(data: &SlotData, database: Database, clock: LogTime) -> impl Iterator<Item = &Record> {
     let now_ms = data.now_ms(clock);
-    data.records().iter().filter(move |record| !record.is_expired(now_ms))
+    let records = data.table(database).into_iter().flat_map(|table| table.records().iter());
+    records.filter(move |record| !record.is_expired(now_ms))
 }

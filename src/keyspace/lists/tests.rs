@@ -4,7 +4,7 @@ use super::super::tests::{apply, read, whole};
 use super::super::value::{Collection, List};
 use super::super::{Entry, Keyspace};
 use crate::protocol::request::write_array;
-use crate::topology::LogTime;
+use crate::topology::{Database, LogTime, Selection};
 
 const ELEMENTS: usize = 1_000_000;
 
@@ -17,8 +17,15 @@ fn with_large_list() -> Keyspace {
         let words: Vec<&[u8]> =
             [&b"RPUSH"[..], b"k"].into_iter().chain(elements.iter().map(String::as_bytes)).collect();
         write_array(&mut request, words.into_iter());
-        let entry =
-            Entry::Write { seen: 0, time: LogTime(1), seed: 0, resp3: false, identity: None, request: &request };
+        let entry = Entry::Write {
+            seen: 0,
+            time: LogTime(1),
+            seed: 0,
+            selection: Selection::DEFAULT,
+            resp3: false,
+            identity: None,
+            request: &request,
+        };
         keyspace.apply(&entry, &mut out).unwrap();
     }
     keyspace
@@ -81,9 +88,9 @@ fn a_watcher_sees_the_writes_that_redis_tells_of() {
         ("LREM k 0 a", true),
         ("LPOP k 5", true),
     ] {
-        let before = keyspace.version_of(b"k");
+        let before = keyspace.version_of(Database::FIRST, b"k");
         apply(&mut keyspace, 1, line);
-        assert_eq!(keyspace.version_of(b"k") != before, raises, "{line}");
+        assert_eq!(keyspace.version_of(Database::FIRST, b"k") != before, raises, "{line}");
     }
     assert_eq!(read(&keyspace, 1, "EXISTS k"), ":0\r\n", "an emptied list is no key");
 }

@@ -8,7 +8,7 @@
 //! | 1 state | `u64 last number`, `u64 ownership`, `u8 closing` |
 //! | 2 past | `u16 slot`, `u64` taken, refused, highest, gained, `u8` 1 if it went: `u64 shard`, `u64 epoch` |
 //! | 3 export | `u64` number, target, revision, log time, `u8 frozen`, `u32 round` |
-//! | 4 slot of the export | `u16 slot`, `u64 epoch`, `u8` changed from nothing on, `u8` sent from nothing on |
+//! | 4 slot of the export | `u16 slot`, `u64 epoch`, `u8` changed from nothing on, `u8` sent from nothing on; where that is so of other databases than the first, both again as `u64` with a bit for each |
 //! | 5 keys of that slot | `u8` 0 changed or 1 sent, keys |
 //! | 11 base of a key | `u8` 0 changed or 1 sent, `u64` version, expiry or 0, bytes of a patch, size, `u8 form`, key |
 //! | 12 more of that | bytes of the value's stream |
@@ -18,7 +18,7 @@
 //! | 9 more of either | bytes of the value's stream |
 //! | 13 half a patch of a key | `u16 slot`, `u64` version, expiry or 0, size, items done, items to insert, size so far, `u8` form, form so far, key |
 //! | 14 more of that | bytes of an operation or an item that is not all there |
-//! | 10 waiter of the import | `u128 session`, `u64 sequence`, `u8 RESP3`, request |
+//! | 10 waiter of the import | `u128 session`, `u64 sequence`, `u8` [mode](Waiter::mode), request |
 //!
 //! Invariant: equal states have equal streams, however they came about: nothing here follows how they lie in memory.
 
@@ -26,8 +26,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use super::super::blocking::Waiter;
+use super::super::full_key::OwnedKey;
 use super::super::item_stream::{Fields, ItemPieces, ItemReader, ItemSource, put_bytes, put_numbers};
-use super::super::record::{ExpireAt, Key};
+use super::super::record::ExpireAt;
 use super::super::slot_data::SlotData;
 use super::super::value::{Patcher, Patching, StreamPlace, Value, ValueBuilder};
 use super::changes::{Base, Change, Changes};
@@ -63,13 +64,13 @@ enum Place {
     Keys {
         slot: Slot,
         is_sent: bool,
-        after: Option<Box<[u8]>>,
+        after: Option<OwnedKey>,
     },
     /// The first base of a key after this one.
     Base {
         slot: Slot,
         is_sent: bool,
-        after: Option<Box<[u8]>>,
+        after: Option<OwnedKey>,
     },
     BaseValue(Arc<Base>, StreamPlace),
     Import(MoveId),
@@ -187,7 +188,11 @@ impl FrozenMoves {
             Place::ExportedSlot(SlotEpoch { slot, epoch }) => {
                 let exported = self.moves.exported.get(&slot)?;
                 put_slot(out, 4, slot, &[epoch.get()]);
-                out.extend_from_slice(&[u8::from(exported.changed.is_reset), u8::from(exported.sent.is_reset)]);
+                let resets = [exported.changed.resets, exported.sent.resets];
+                out.extend_from_slice(&resets.map(|bits| bits as u8 & 1));
+                if resets.iter().any(|bits| *bits > 1) {
+                    put_numbers(out, &resets);
+                }
             }
             Place::Keys { slot, is_sent, after } => return self.fill_keys(slot, is_sent, after, out),
             Place::Base { slot, is_sent, after } => return self.fill_base(slot, is_sent, after, out),
@@ -221,7 +226,7 @@ impl FrozenMoves {
                         out.extend_from_slice(&[form, value.stream_form()]);
                     }
                 }
-                put_bytes(out, &half.key);
+                half.key.as_key().put(out);
             }
             Place::HalfItems(id, from) => return self.fill_half(id, from, out),
             Place::HalfRest(id, from) => {
@@ -240,7 +245,7 @@ impl FrozenMoves {
                 out.push(10);
                 out.extend_from_slice(&waiter.id.session.0.to_le_bytes());
                 put_numbers(out, &[waiter.id.sequence]);
-                out.push(u8::from(waiter.resp3));
+                out.push(waiter.mode());
                 put_bytes(out, &waiter.request);
             }
         }
@@ -253,28 +258,29 @@ impl FrozenMoves {
         Some(if is_sent { &exported.sent } else { &exported.changed })
     }
 
-    fn fill_keys(&mut self, slot: Slot, is_sent: bool, after: Option<Box<[u8]>>, out: &mut Vec<u8>) -> Option<()> {
+    fn fill_keys(&mut self, slot: Slot, is_sent: bool, after: Option<OwnedKey>, out: &mut Vec<u8>) -> Option<()> {
         let changes = self.changes(slot, is_sent)?;
-        let keys: Vec<&Key> = changes.after(after.as_deref()).take(KEYS_PER_ITEM).map(|change| &change.key).collect();
-        let last = keys.last()?;
+        let keys: Vec<_> =
+            changes.after(after.as_ref().map(OwnedKey::as_key)).take(KEYS_PER_ITEM).map(Change::key).collect();
+        let last = *keys.last()?;
         out.extend_from_slice(&[5, u8::from(is_sent)]);
-        keys.iter().for_each(|key| put_bytes(out, key.as_bytes()));
-        let after = Some(last.as_bytes().into());
+        keys.iter().for_each(|key| key.put(out));
+        let after = Some(last.into());
         self.next.push_front(Place::Keys { slot, is_sent, after });
         Some(())
     }
 
-    fn fill_base(&mut self, slot: Slot, is_sent: bool, after: Option<Box<[u8]>>, out: &mut Vec<u8>) -> Option<()> {
+    fn fill_base(&mut self, slot: Slot, is_sent: bool, after: Option<OwnedKey>, out: &mut Vec<u8>) -> Option<()> {
         let changes = self.changes(slot, is_sent)?;
         let has_base = |change: &&Change| change.base.is_some();
-        let change = changes.after(after.as_deref()).find(has_base)?;
+        let change = changes.after(after.as_ref().map(OwnedKey::as_key)).find(has_base)?;
         let base = change.base.as_ref()?;
         let expire_at = base.expire_at.map_or(0, |at| at.get());
         out.extend_from_slice(&[11, u8::from(is_sent)]);
         put_numbers(out, &[base.version, expire_at, change.patch_bytes, base.value.stream_size()]);
         out.push(base.value.stream_form());
-        put_bytes(out, change.key.as_bytes());
-        let (base, after) = (Arc::clone(base), Some(change.key.as_bytes().into()));
+        change.key().put(out);
+        let (base, after) = (Arc::clone(base), Some(change.key().into()));
         self.next.push_front(Place::Base { slot, is_sent, after });
         self.next.push_front(Place::BaseValue(base, StreamPlace::default()));
         Some(())
@@ -328,7 +334,7 @@ pub struct MovesLoader {
 #[derive(Debug)]
 struct LoadingBase {
     is_sent: bool,
-    key: Box<[u8]>,
+    key: OwnedKey,
     version: u64,
     expire_at: Option<ExpireAt>,
     patch_bytes: u64,
@@ -376,7 +382,7 @@ impl MovesLoader {
                 let is_sent = fields.array()? == [1];
                 let changes = self.changes(is_sent)?;
                 while !fields.0.is_empty() {
-                    changes.note_replaced(fields.bytes()?);
+                    changes.note_replaced(fields.key()?);
                 }
             }
             [6] => self.take_import(&mut fields)?,
@@ -388,7 +394,7 @@ impl MovesLoader {
             }
             [8] => {
                 let (slot, version, expire_at) = (slot(&mut fields)?, fields.u64()?, ExpireAt::new(fields.u64()?));
-                let (size, [form], key) = (fields.u64()?, fields.array()?, fields.bytes()?.into());
+                let (size, [form], key) = (fields.u64()?, fields.array()?, fields.key()?.into());
                 let value = Growing::New(ValueBuilder::new(form, size)?);
                 self.import()?.half = Some(Half { slot, key, version, expire_at, value });
             }
@@ -396,7 +402,7 @@ impl MovesLoader {
             [11] => {
                 let (is_sent, version) = (fields.array()? == [1], fields.u64()?);
                 let (expire_at, patch_bytes, size) = (ExpireAt::new(fields.u64()?), fields.u64()?, fields.u64()?);
-                let ([form], key) = (fields.array()?, fields.bytes()?.into());
+                let ([form], key) = (fields.array()?, fields.key()?.into());
                 let value = ValueBuilder::new(form, size)?;
                 self.base = Some(LoadingBase { is_sent, key, version, expire_at, patch_bytes, value });
             }
@@ -412,8 +418,8 @@ impl MovesLoader {
             }
             [10] => {
                 let session = SessionId(u128::from_le_bytes(fields.array()?));
-                let (sequence, [resp3]) = (fields.u64()?, fields.array()?);
-                let waiter = Waiter::of(WriteId { session, sequence }, resp3 == 1, fields.bytes()?)?;
+                let (sequence, [mode]) = (fields.u64()?, fields.array()?);
+                let waiter = Waiter::of(WriteId { session, sequence }, mode, fields.bytes()?)?;
                 self.import()?.waiters.push(Arc::new(waiter));
             }
             _ => return Err("no part of a move"),
@@ -434,11 +440,11 @@ impl MovesLoader {
 
     fn take_export_slot(&mut self, fields: &mut Fields<'_>) -> Result<(), Fault> {
         let (slot, epoch) = (slot(fields)?, Epoch(fields.u64()?));
-        let [changed, sent] = fields.array()?.map(|is_reset: u8| {
+        let first = fields.array()?.map(u64::from);
+        let resets = if fields.0.is_empty() { first } else { [fields.u64()?, fields.u64()?] };
+        let [changed, sent] = resets.map(|resets| {
             let mut changes = Changes::default();
-            if is_reset == 1 {
-                changes.reset();
-            }
+            changes.resets = resets;
             changes
         });
         let export = self.export.and_then(|number| self.moves.exports.get_mut(&number)).ok_or("a slot of no export")?;
@@ -469,7 +475,7 @@ impl MovesLoader {
         }
         let LoadingBase { is_sent, key, version, expire_at, patch_bytes, value } = loading;
         let value = value.finish()?;
-        self.changes(is_sent)?.put_base(&key, Base { version, expire_at, value }, patch_bytes);
+        self.changes(is_sent)?.put_base(key.as_key(), Base { version, expire_at, value }, patch_bytes);
         Ok(())
     }
 
@@ -498,7 +504,7 @@ impl MovesLoader {
     fn take_half_patch(&mut self, fields: &mut Fields<'_>) -> Result<(), Fault> {
         let (slot, version, expire_at) = (slot(fields)?, fields.u64()?, ExpireAt::new(fields.u64()?));
         let (size, at, left) = (fields.u64()?, fields.u64()?, fields.u64()?);
-        let (size_before, [form, form_before], key) = (fields.u64()?, fields.array()?, fields.bytes()?.into());
+        let (size_before, [form, form_before], key) = (fields.u64()?, fields.array()?, fields.key()?.into());
         let place = Patching { form, size, at, left: u32::try_from(left).map_err(|_| "a patch of too much")? };
         let value = if size_before == 0 {
             Growing::Patched(Patcher::resume(Value::without_items(form_before)?, place)?)

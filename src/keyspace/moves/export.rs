@@ -99,10 +99,10 @@ impl Keyspace {
         for exported in slots.filter_map(|known| self.moves.exported.get(&known.slot)) {
             for change in exported.changed.after(None).take(keys_max.saturating_sub(sum.keys as usize)) {
                 sum.keys += 1;
-                let key = change.key.as_bytes();
-                let whole = self.peek(key).map_or(0, super::super::record::Record::bytes);
+                let key = change.key();
+                let whole = self.record(key).map_or(0, super::super::record::Record::bytes);
                 let patch = change.base.as_ref().map_or(u64::MAX, |_| change.patch_bytes);
-                sum.bytes += key.len() as u64 + whole.min(patch);
+                sum.bytes += key.bytes.len() as u64 + whole.min(patch);
             }
         }
         sum

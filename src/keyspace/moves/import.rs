@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::super::blocking::Waiter;
+use super::super::full_key::{FullKey, OwnedKey};
 use super::super::record::{ExpireAt, HashPosition, Record};
 use super::super::reply_cache::{Kept, ReplyCache};
 use super::super::slot_data::SlotData;
@@ -14,7 +15,7 @@ use super::super::store::Keyspace;
 use super::super::value::{Patcher, Value, ValueBuilder};
 use super::piece::{self, Fault, Items, KeyHead, PieceItem, record_digest};
 use crate::protocol::moves::SlotSeal;
-use crate::topology::{Epoch, Level, LogTime, MoveId, Slot, SlotEpoch};
+use crate::topology::{Database, Epoch, Level, LogTime, MoveId, Slot, SlotEpoch};
 
 /// A move at its target.
 #[derive(Clone, Debug)]
@@ -45,11 +46,28 @@ pub(super) struct ImportSlot {
     pub version_max: u64,
 }
 
+impl ImportSlot {
+    /// Drops what came of a database; gives back the data as it was.
+    fn reset(&mut self, database: Database) -> Arc<SlotData> {
+        let mut rest = self.data.without(|other| other == database);
+        // A slot that is on its way here gets its versions last.
+        rest.set_versions(0, 0);
+        // A whole database may have millions of keys, so the smaller side is summed up.
+        self.digest = match self.data.table(database).filter(|table| table.sums().keys < rest.keys()) {
+            Some(gone) => {
+                gone.records().iter().map(|it| record_digest(database, it)).fold(self.digest, u64::wrapping_sub)
+            }
+            None => rest.records().map(|(database, it)| record_digest(database, it)).fold(0, u64::wrapping_add),
+        };
+        std::mem::replace(&mut self.data, Arc::new(rest))
+    }
+}
+
 /// A key whose value is not all there yet.
 #[derive(Clone, Debug)]
 pub(super) struct Half {
     pub slot: Slot,
-    pub key: Box<[u8]>,
+    pub key: OwnedKey,
     pub version: u64,
     pub expire_at: Option<ExpireAt>,
     pub value: Growing,
@@ -115,13 +133,13 @@ impl Import {
 
     /// The keys that came so far.
     pub fn keys(&self) -> u64 {
-        self.slots.values().map(|slot| slot.data.sums().keys).sum()
+        self.slots.values().map(|slot| slot.data.keys()).sum()
     }
 
     /// The bytes that they take.
     pub fn bytes(&self) -> u64 {
         let half = self.half.as_ref().map_or(0, |half| half.value.heap_bytes());
-        half + self.slots.values().map(|slot| slot.data.sums().held.bytes()).sum::<u64>()
+        half + self.slots.values().map(|slot| slot.data.bytes()).sum::<u64>()
     }
 }
 
@@ -136,6 +154,7 @@ struct Staging<'a> {
     seed: u64,
     now_ms: u64,
     discarded: Vec<Value>,
+    flushed: Vec<Arc<SlotData>>,
     /// The slot that items are of.
     slot: Option<Slot>,
 }
@@ -177,10 +196,9 @@ impl Staging<'_> {
                     let removed = self.take_staged(slot, key)?;
                     self.discarded.extend(removed.map(|record| record.value));
                 }
-                PieceItem::Reset => {
-                    let imported = self.imported(self.slot)?;
-                    imported.data = Arc::new(SlotData::new(imported.epoch));
-                    imported.digest = 0;
+                PieceItem::Reset(database) => {
+                    let before = self.imported(self.slot)?.reset(database);
+                    self.flushed.push(before);
                 }
                 PieceItem::Session(session) => self.reply_cache.merge_session(session),
                 PieceItem::Answer { id, answer } => {
@@ -189,8 +207,8 @@ impl Staging<'_> {
                 }
                 PieceItem::Shift(shift_ms) => Arc::make_mut(&mut self.imported(self.slot)?.data).shift_ms = shift_ms,
                 PieceItem::Forgotten(until) => self.reply_cache.merge_forgotten_until(until),
-                PieceItem::Waiter { id, resp3, request } => {
-                    let waiter = Waiter::of(id, resp3, request)?;
+                PieceItem::Waiter { id, mode, request } => {
+                    let waiter = Waiter::of(id, mode, request)?;
                     if !self.import.slots.contains_key(&waiter.slot()) {
                         return Err("a blocked client of another slot");
                     }
@@ -205,16 +223,16 @@ impl Staging<'_> {
         slot.and_then(|slot| self.import.slots.get_mut(&slot)).ok_or(OF_ANOTHER_MOVE)
     }
 
-    fn slot_of(&self, key: &[u8]) -> Result<Slot, Fault> {
-        self.slot.filter(|slot| Slot::of_key(key) == *slot).ok_or("a key of another slot")
+    fn slot_of(&self, key: FullKey<'_>) -> Result<Slot, Fault> {
+        self.slot.filter(|slot| key.slot() == *slot).ok_or("a key of another slot")
     }
 
     /// Takes out what has come of a key.
-    fn take_staged(&mut self, slot: Slot, key: &[u8]) -> Result<Option<Record>, Fault> {
-        let position = HashPosition::of_key(key, self.seed);
+    fn take_staged(&mut self, slot: Slot, key: FullKey<'_>) -> Result<Option<Record>, Fault> {
+        let position = HashPosition::of_key(key.bytes, self.seed);
         let imported = self.imported(Some(slot))?;
-        let taken = Arc::make_mut(&mut imported.data).let_go(position, key);
-        imported.digest = imported.digest.wrapping_sub(taken.as_ref().map_or(0, record_digest));
+        let taken = Arc::make_mut(&mut imported.data).table_mut(key.database).remove(position, key.bytes);
+        imported.digest = imported.digest.wrapping_sub(taken.as_ref().map_or(0, |it| record_digest(key.database, it)));
         Ok(taken)
     }
 
@@ -225,25 +243,25 @@ impl Staging<'_> {
             return Ok(());
         }
         let value = half.value.finish()?;
-        self.stage(half.slot, &half.key, half.version, half.expire_at, value)
+        self.stage(half.slot, half.key.as_key(), half.version, half.expire_at, value)
     }
 
     fn stage(
         &mut self,
         slot: Slot,
-        key: &[u8],
+        key: FullKey<'_>,
         version: u64,
         expire_at: Option<ExpireAt>,
         value: Value,
     ) -> Result<(), Fault> {
-        let (position, now_ms) = (HashPosition::of_key(key, self.seed), self.now_ms);
+        let (position, now_ms) = (HashPosition::of_key(key.bytes, self.seed), self.now_ms);
         let imported = self.imported(Some(slot))?;
-        let record = Record::new(position, key, value, expire_at, version);
+        let record = Record::new(position, key.bytes, value, expire_at, version);
         record.touch(now_ms);
         imported.version_max = imported.version_max.max(version);
-        imported.digest = imported.digest.wrapping_add(record_digest(&record));
-        if let Some(old) = Arc::make_mut(&mut imported.data).take_over(record) {
-            imported.digest = imported.digest.wrapping_sub(record_digest(&old));
+        imported.digest = imported.digest.wrapping_add(record_digest(key.database, &record));
+        if let Some(old) = Arc::make_mut(&mut imported.data).table_mut(key.database).take_over(record) {
+            imported.digest = imported.digest.wrapping_sub(record_digest(key.database, &old));
             self.discarded.push(old.value);
         }
         Ok(())
@@ -292,9 +310,11 @@ impl Keyspace {
         import.next += 1;
         import.cursor = cursor.to_vec();
         let (reply_cache, discarded) = (&mut self.reply_cache, Vec::new());
-        let mut staging = Staging { import, reply_cache, seed, now_ms, discarded, slot: None };
+        let mut staging = Staging { import, reply_cache, seed, now_ms, discarded, flushed: Vec::new(), slot: None };
         let result = staging.take(body);
-        staging.discarded.into_iter().for_each(|value| self.discard(value));
+        let Staging { discarded, flushed, .. } = staging;
+        flushed.into_iter().for_each(|data| self.discard_slot(data));
+        discarded.into_iter().for_each(|value| self.discard(value));
         if result.is_err() {
             self.drop_imports(|import| import.id == id);
         }

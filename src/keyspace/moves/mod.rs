@@ -44,13 +44,14 @@ mod tests;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::full_key::FullKey;
 use super::slot_data::SlotData;
 use super::slot_set::SlotSet;
 use super::store::Keyspace;
 use super::value::Value;
 use crate::planted::{self, Bug};
 use crate::protocol::moves::ImportState;
-use crate::topology::{Epoch, MoveId, Slot, SlotEpoch, SlotLocation};
+use crate::topology::{Database, Epoch, MoveId, Slot, SlotEpoch, SlotLocation};
 
 pub use changes::Changes;
 pub use codec::{Aside, MovesLoader, MovesPieces};
@@ -85,13 +86,13 @@ impl Moves {
 
     /// Notes that a key is set anew or removed. What is handed back is not needed any more.
     #[inline]
-    pub fn note_replaced(&mut self, slot: Slot, key: &[u8]) -> Option<Value> {
+    pub fn note_replaced(&mut self, slot: Slot, key: FullKey<'_>) -> Option<Value> {
         if self.notes(slot) { self.changed_mut(slot)?.note_replaced(key) } else { None }
     }
 
-    /// Notes that all keys of a slot are gone at once. What is handed back is not needed any more.
-    pub fn note_reset(&mut self, slot: Slot) -> Option<Changes> {
-        if self.notes(slot) { self.changed_mut(slot).map(Changes::reset) } else { None }
+    /// Notes that all keys of a database in a slot are gone at once. What is handed back is not needed any more.
+    pub fn note_reset(&mut self, slot: Slot, database: Database) -> Option<Changes> {
+        if self.notes(slot) { self.changed_mut(slot).map(|changed| changed.reset(database)) } else { None }
     }
 
     /// Where changes of a slot are noted.
@@ -179,8 +180,7 @@ impl Keyspace {
 
     /// How much there is in an owned slot.
     pub fn size_of_slot(&self, slot: Slot) -> Option<DataSize> {
-        let sums = self.slot(slot)?.sums();
-        Some(DataSize { keys: sums.keys, bytes: sums.held.bytes() })
+        self.slot(slot).map(|data| DataSize { keys: data.keys(), bytes: data.bytes() })
     }
 
     /// The same of all owned slots.
@@ -191,7 +191,7 @@ impl Keyspace {
     /// Bytes of data that is not served: frozen, being imported, or what large values were that changed while they are copied.
     pub fn aside_bytes(&self) -> u64 {
         let exported = self.moves.exported.values();
-        let frozen = exported.clone().filter_map(|slot| slot.frozen.as_ref()).map(|data| data.sums().held.bytes());
+        let frozen = exported.clone().filter_map(|slot| slot.frozen.as_ref()).map(|data| data.bytes());
         let bases = exported.map(|slot| slot.changed.held_bytes() + slot.sent.held_bytes());
         frozen.chain(bases).chain(self.moves.imports.values().map(Import::bytes)).sum()
     }

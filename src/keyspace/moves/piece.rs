@@ -3,16 +3,17 @@
 //! | tag | item |
 //! | --- | --- |
 //! | 1 slot | `u16 slot`: what follows is of this slot |
-//! | 2 key | `u8 form`, `u64 version`, `u64 expiry or 0`, `u32 key length`, key, `u64 value size`, value ([`codec`](super::super::value)); where the piece ends before the value does, the value goes on in the next |
+//! | 2 key | `u8 form`, `u64 version`, `u64 expiry or 0`, [key](FullKey), `u64 value size`, value ([`codec`](super::super::value)); where the piece ends before the value does, the value goes on in the next |
 //! | 3 more | first in a piece: more of the value, or of the patch, that the piece before left unfinished |
-//! | 4 removed | `u32 key length`, key: there is no such key |
-//! | 5 reset | the slot has no keys |
+//! | 4 removed | [key](FullKey): there is no such key |
+//! | 5 reset | the slot has no keys of the first database |
+//! | 12 reset | `u8 database`: nor of this one; from level 1 on |
 //! | 6 session | `u128 session`, `u64 low`, `u64 heard`, `u64 born` |
 //! | 7 answer | `u128 session`, `u64 sequence`, `u8` 1 for a reply or 0 for gone, `u32 length`, reply; of the slot |
 //! | 8 forgotten | `u64 log time` until which sessions were forgotten |
 //! | 10 patch | `u64` version of the value that the target has, then as a key; a patch in the place of the value |
 //! | 11 shift | `i64 milliseconds` by which the slot's time is ahead of its shard's log time, if it is; from level 1 on |
-//! | 9 waiter | `u128 session`, `u64 sequence`, `u8 RESP3`, `u32 length`, request |
+//! | 9 waiter | `u128 session`, `u64 sequence`, `u8` [mode](Waiter::mode), `u32 length`, request |
 //!
 //! An unfinished value is dropped if the next item is not more of it. So is an unfinished patch, together with its key.
 //!
@@ -22,10 +23,12 @@
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::super::blocking::Waiter;
+use super::super::full_key::FullKey;
 use super::super::record::{ExpireAt, Record};
 use super::super::reply_cache::{CachedAnswer, Kept, Reply, SessionState};
 use super::super::value::{StreamPlace, Value};
-use crate::topology::{LogTime, SessionId, Slot, WriteId};
+use crate::topology::{Database, LogTime, SessionId, Slot, WriteId};
 
 const SLOT: u8 = 1;
 const KEY: u8 = 2;
@@ -38,6 +41,7 @@ const FORGOTTEN: u8 = 8;
 const WAITER: u8 = 9;
 const PATCH: u8 = 10;
 const SHIFT: u8 = 11;
+const RESET_OTHER: u8 = 12;
 
 /// What is wrong with a piece.
 pub type Fault = &'static str;
@@ -62,14 +66,14 @@ pub struct KeyHead<'a> {
     /// When it expires.
     pub expire_at: Option<ExpireAt>,
     /// The key.
-    pub key: &'a [u8],
+    pub key: FullKey<'a>,
     /// The size of the value's stream.
     pub size: u64,
 }
 
 impl<'a> KeyHead<'a> {
     /// That of a key with a value.
-    pub fn new(key: &'a [u8], version: u64, expire_at: Option<ExpireAt>, value: &Value) -> Self {
+    pub fn new(key: FullKey<'a>, version: u64, expire_at: Option<ExpireAt>, value: &Value) -> Self {
         Self { form: value.stream_form(), version, expire_at, key, size: value.stream_size() }
     }
 
@@ -77,7 +81,7 @@ impl<'a> KeyHead<'a> {
         out.push(self.form);
         out.extend_from_slice(&self.version.to_le_bytes());
         out.extend_from_slice(&self.expire_at.map_or(0, |at| at.get()).to_le_bytes());
-        put_bytes(out, self.key);
+        self.key.put(out);
         out.extend_from_slice(&self.size.to_le_bytes());
     }
 }
@@ -94,9 +98,9 @@ pub enum PieceItem<'a> {
     /// More of an unfinished value, which is not taken yet.
     More,
     /// There is no such key.
-    Removed(&'a [u8]),
-    /// There are no keys.
-    Reset,
+    Removed(FullKey<'a>),
+    /// There are no keys of this database.
+    Reset(Database),
     /// A session.
     Session(SessionState),
     /// An answer of a session that came before.
@@ -106,7 +110,7 @@ pub enum PieceItem<'a> {
     /// How far the slot's time is ahead of its shard's log time.
     Shift(i64),
     /// A blocked client.
-    Waiter { id: WriteId, resp3: bool, request: &'a [u8] },
+    Waiter { id: WriteId, mode: u8, request: &'a [u8] },
 }
 
 /// Says that what follows is of this slot.
@@ -143,14 +147,14 @@ pub fn put_more_follows(out: &mut Vec<u8>) {
 }
 
 /// Says that there is no such key.
-pub fn put_removed(out: &mut Vec<u8>, key: &[u8]) {
+pub fn put_removed(out: &mut Vec<u8>, key: FullKey<'_>) {
     out.push(REMOVED);
-    put_bytes(out, key);
+    key.put(out);
 }
 
-/// Says that the slot has no keys.
-pub fn put_reset(out: &mut Vec<u8>) {
-    out.push(RESET);
+/// Says that the slot has no keys of a database.
+pub fn put_reset(out: &mut Vec<u8>, database: Database) {
+    if database.is_first() { out.push(RESET) } else { out.extend_from_slice(&[RESET_OTHER, database.byte()]) }
 }
 
 /// Writes what is known of a session.
@@ -187,10 +191,10 @@ pub fn put_shift(out: &mut Vec<u8>, shift_ms: i64) {
 }
 
 /// Writes a blocked client.
-pub fn put_waiter(out: &mut Vec<u8>, id: WriteId, resp3: bool, request: &[u8]) {
-    put_id(out, WAITER, id);
-    out.push(u8::from(resp3));
-    put_bytes(out, request);
+pub fn put_waiter(out: &mut Vec<u8>, waiter: &Waiter) {
+    put_id(out, WAITER, waiter.id);
+    out.push(waiter.mode());
+    put_bytes(out, &waiter.request);
 }
 
 fn put_id(out: &mut Vec<u8>, tag: u8, id: WriteId) {
@@ -221,8 +225,9 @@ impl<'a> Items<'a> {
             KEY => PieceItem::Key(self.head()?),
             PATCH => PieceItem::Patch { base: self.u64()?, head: self.head()? },
             MORE => PieceItem::More,
-            REMOVED => PieceItem::Removed(self.bytes()?),
-            RESET => PieceItem::Reset,
+            REMOVED => PieceItem::Removed(FullKey::take(&mut self.0)?),
+            RESET => PieceItem::Reset(Database::FIRST),
+            RESET_OTHER => PieceItem::Reset(u8::from_le_bytes(self.array()?).try_into()?),
             SESSION => {
                 let id = SessionId(u128::from_le_bytes(self.array()?));
                 let (low, heard, born) = (self.u64()?, LogTime(self.u64()?), LogTime(self.u64()?));
@@ -240,8 +245,8 @@ impl<'a> Items<'a> {
             FORGOTTEN => PieceItem::Forgotten(LogTime(self.u64()?)),
             SHIFT => PieceItem::Shift(i64::from_le_bytes(self.array()?)),
             WAITER => {
-                let (id, [resp3]) = (self.id()?, self.array()?);
-                PieceItem::Waiter { id, resp3: resp3 == 1, request: self.bytes()? }
+                let (id, [mode]) = (self.id()?, self.array()?);
+                PieceItem::Waiter { id, mode, request: self.bytes()? }
             }
             _ => return Err("an item of unknown kind"),
         }))
@@ -249,7 +254,7 @@ impl<'a> Items<'a> {
 
     fn head(&mut self) -> Result<KeyHead<'a>, Fault> {
         let ([form], version) = (self.array()?, self.u64()?);
-        let (expire_at, key) = (ExpireAt::new(self.u64()?), self.bytes()?);
+        let (expire_at, key) = (ExpireAt::new(self.u64()?), FullKey::take(&mut self.0)?);
         Ok(KeyHead { form, version, expire_at, key, size: self.u64()? })
     }
 
@@ -278,11 +283,11 @@ impl<'a> Items<'a> {
 
 /// The digest of a record: of its key and of what is known of it, not of the value's bytes, since a slot never gives the same
 /// version twice. So both ends know it without reading values; those are covered by the checksums of log and frames.
-pub fn record_digest(record: &Record) -> u64 {
+pub fn record_digest(database: Database, record: &Record) -> u64 {
     const ODD: [u64; 4] = [0x9e37_79b9_7f4a_7c15, 0xbf58_476d_1ce4_e5b9, 0x94d0_49bb_1331_11eb, 0xd6e8_feb8_6659_fd93];
     let expire_at = record.expire_at.map_or(0, |at| at.get());
     let known = [record.version, expire_at, u64::from(record.value.stream_form()), record.value.stream_size()];
     let seed =
         known.iter().zip(ODD).fold(0_u64, |seed, (number, odd)| (seed ^ number.wrapping_add(1)).wrapping_mul(odd));
-    xxh3_64_with_seed(record.key.as_bytes(), seed)
+    xxh3_64_with_seed(record.key.as_bytes(), seed ^ u64::from(database.byte()))
 }

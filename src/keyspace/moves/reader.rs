@@ -11,9 +11,10 @@
 //!
 //! With the cursor another leader can go on after any piece. Only the digests are computed again.
 
+use super::super::full_key::{FullKey, OwnedKey};
 use super::super::item_stream::put_numbers;
 use super::super::record::{HashPosition, Record};
-use super::super::slot_data::{SlotData, at_or_after};
+use super::super::slot_data::SlotData;
 use super::super::store::Keyspace;
 use super::super::value::{PatchPlace, StreamPlace, Value};
 use super::changes::{Base, Change};
@@ -41,7 +42,7 @@ pub struct ExportReader {
     place: Place,
     /// The digests that are done, and one that is being summed up: until after which key, and to what.
     seals: Vec<SlotSeal>,
-    sum: (Option<Box<[u8]>>, u64),
+    sum: (Option<OwnedKey>, u64),
     /// The mark of the cursor that went with the last piece.
     last: u64,
 }
@@ -51,7 +52,7 @@ enum Place {
     /// The keys of this slot, after this one; the first slot if none.
     Keys {
         slot: Option<Slot>,
-        after: Option<Box<[u8]>>,
+        after: Option<OwnedKey>,
         half: Option<HalfSent>,
     },
     RoundDone,
@@ -82,7 +83,7 @@ enum Then<'a> {
 }
 
 impl<'a> Then<'a> {
-    fn of(exported: &'a ExportedSlot, record: Option<&'a Record>, key: &'a [u8]) -> Self {
+    fn of(exported: &'a ExportedSlot, record: Option<&'a Record>, key: FullKey<'a>) -> Self {
         match (exported.changed.find(key), record) {
             (Some(Change { base: Some(base), .. }), _) => {
                 Self::Held(KeyHead::new(key, base.version, base.expire_at, &base.value), &base.value)
@@ -280,14 +281,14 @@ impl Keyspace {
         &self,
         round: u32,
         slot: Slot,
-        (after, half): (&mut Option<Box<[u8]>>, &mut Option<HalfSent>),
+        (after, half): (&mut Option<OwnedKey>, &mut Option<HalfSent>),
         pen: &mut Pen,
     ) -> bool {
         let Some(exported) = self.moves.exported.get(&slot) else { return true };
         let Some(data) = exported.frozen.as_deref().or_else(|| self.slot(slot)) else { return true };
         if let Some(sent) = half.take() {
-            let key = after.as_deref().unwrap_or_default();
-            let then = Then::of(exported, data.find(HashPosition::of_key(key, self.seed), key), key);
+            let key = after.as_ref().map(OwnedKey::as_key).unwrap_or_default();
+            let then = Then::of(exported, data.find(HashPosition::of_key(key.bytes, self.seed), key), key);
             let base = exported.sent.find(key).and_then(|change| change.base.as_deref());
             *half = if let Then::Held(head, value) = then { pen.more(sent, head, value, base) } else { None };
             if half.is_some() {
@@ -297,18 +298,18 @@ impl Keyspace {
         if round == 0 {
             return self.read_records(slot, data, exported, (after, half), pen);
         }
-        if exported.sent.is_reset && after.is_none() {
+        for database in exported.sent.reset_databases().filter(|_| after.is_none()) {
             pen.slot(slot);
-            piece::put_reset(&mut pen.out);
+            piece::put_reset(&mut pen.out, database);
         }
         let from = after.clone();
-        for change in exported.sent.after(from.as_deref()) {
+        for change in exported.sent.after(from.as_ref().map(OwnedKey::as_key)) {
             if !pen.go_on() {
                 return false;
             }
-            let key = change.key.as_bytes();
+            let key = change.key();
             *after = Some(key.into());
-            match Then::of(exported, data.find(HashPosition::of_key(key, self.seed), key), key) {
+            match Then::of(exported, data.find(HashPosition::of_key(key.bytes, self.seed), key), key) {
                 Then::Changed => {}
                 Then::Nothing => {
                     pen.slot(slot);
@@ -328,18 +329,18 @@ impl Keyspace {
         slot: Slot,
         data: &SlotData,
         exported: &ExportedSlot,
-        (after, half): (&mut Option<Box<[u8]>>, &mut Option<HalfSent>),
+        (after, half): (&mut Option<OwnedKey>, &mut Option<HalfSent>),
         pen: &mut Pen,
     ) -> bool {
         let mut last = None;
         let mut is_over = true;
-        for record in records_after(data, after.as_deref(), self.seed) {
+        for (key, record) in records_after(data, after.as_ref().map(OwnedKey::as_key), self.seed) {
             if !pen.go_on() {
                 is_over = false;
                 break;
             }
-            last = Some(record);
-            if let Then::Held(head, value) = Then::of(exported, Some(record), record.key.as_bytes()) {
+            last = Some(key);
+            if let Then::Held(head, value) = Then::of(exported, Some(record), key) {
                 pen.slot(slot);
                 *half = pen.whole(head, value);
             }
@@ -349,7 +350,7 @@ impl Keyspace {
             }
         }
         if let Some(last) = last {
-            *after = Some(last.key.as_bytes().into());
+            *after = Some(last.into());
         }
         is_over
     }
@@ -402,7 +403,7 @@ impl Keyspace {
             }
             *after = Some(waiter.id);
             if export.has(waiter.slot()) {
-                piece::put_waiter(&mut pen.out, waiter.id, waiter.resp3, &waiter.request);
+                piece::put_waiter(&mut pen.out, waiter);
             }
         }
         *place = Place::Seals;
@@ -410,12 +411,19 @@ impl Keyspace {
     }
 }
 
-fn records_after<'a>(data: &'a SlotData, after: Option<&[u8]>, seed: u64) -> impl Iterator<Item = &'a Record> {
-    let after = after.map(|key| (HashPosition::of_key(key, seed), key.to_vec()));
-    let start = at_or_after(after.as_ref().map_or(HashPosition(0), |(position, _)| *position));
-    data.records()
-        .range_from(start)
-        .skip_while(move |record| after.as_ref().is_some_and(|(position, key)| record.order(*position, key).is_le()))
+fn records_after<'a>(
+    data: &'a SlotData,
+    after: Option<FullKey<'_>>,
+    seed: u64,
+) -> impl Iterator<Item = (FullKey<'a>, &'a Record)> {
+    let after = after.map(|key| (key.database, HashPosition::of_key(key.bytes, seed), key.bytes));
+    data.tables().flat_map(move |(database, table)| {
+        // What equals the key is before the place that is looked for.
+        let order = move |record: &Record| {
+            Some((database, record.position, record.key.as_bytes())).cmp(&after).then(std::cmp::Ordering::Less)
+        };
+        table.records().range_from(order).map(move |record| (FullKey::new(database, record.key.as_bytes()), record))
+    })
 }
 
 impl ExportReader {
@@ -453,10 +461,7 @@ impl ExportReader {
             Place::Keys { slot, after, half } => {
                 out.push(0);
                 put_option(&mut out, *slot, |out, slot| out.extend_from_slice(&slot.number().to_le_bytes()));
-                put_option(&mut out, after.as_ref(), |out, key| {
-                    out.extend_from_slice(&(key.len() as u32).to_le_bytes());
-                    out.extend_from_slice(key);
-                });
+                put_option(&mut out, after.as_ref(), |out, key| key.as_key().put(out));
                 put_option(&mut out, *half, |out, half| match half {
                     HalfSent::Whole { version, form, size, at } => {
                         let (item, byte) = at.parts();
@@ -492,15 +497,15 @@ impl ExportReader {
         while let Some((_, data)) = frozen.get(self.seals.len()) {
             let (after, mut sum) = std::mem::take(&mut self.sum);
             let mut last = None;
-            for record in records_after(data, after.as_deref(), seed) {
+            for (key, record) in records_after(data, after.as_ref().map(OwnedKey::as_key), seed) {
                 if pen.visits >= VISITS_MAX {
-                    let last = last.map(|record: &Record| record.key.as_bytes().into());
+                    let last = last.map(OwnedKey::from);
                     self.sum = (last.or_else(|| after.clone()), sum);
                     return false;
                 }
                 pen.visits += 1;
-                sum = record_digest(record).wrapping_add(sum);
-                last = Some(record);
+                sum = record_digest(key.database, record).wrapping_add(sum);
+                last = Some(key);
             }
             let (version, last_removal_version) = (data.version(), data.last_removal_version());
             self.seals.push(SlotSeal { version, last_removal_version, digest: sum });
@@ -542,11 +547,8 @@ impl CursorBytes<'_> {
         }
     }
 
-    fn key(&mut self) -> Result<Box<[u8]>, BadCursor> {
-        let length = u32::from_le_bytes(self.array()?) as usize;
-        let (key, rest) = self.0.split_at_checked(length).ok_or(BadCursor)?;
-        self.0 = rest;
-        Ok(key.into())
+    fn key(&mut self) -> Result<OwnedKey, BadCursor> {
+        FullKey::take(&mut self.0).map(OwnedKey::from).map_err(|_| BadCursor)
     }
 
     fn id(&mut self) -> Result<WriteId, BadCursor> {

@@ -3,7 +3,7 @@
 use super::super::tests::{apply, read, whole};
 use super::super::{Entry, Keyspace};
 use crate::protocol::request::write_array;
-use crate::topology::LogTime;
+use crate::topology::{Database, LogTime, Selection};
 
 fn fill(keyspace: &mut Keyspace, key: &str, members: std::ops::Range<u32>) {
     let mut line = format!("SADD {key}");
@@ -17,7 +17,15 @@ fn apply_with_seed(keyspace: &mut Keyspace, seed: u64, line: &str) -> String {
     write_array(&mut request, words.into_iter());
     keyspace
         .apply(
-            &Entry::Write { seen: 0, time: LogTime(1), seed, resp3: false, identity: None, request: &request },
+            &Entry::Write {
+                seen: 0,
+                time: LogTime(1),
+                seed,
+                selection: Selection::DEFAULT,
+                resp3: false,
+                identity: None,
+                request: &request,
+            },
             &mut out,
         )
         .unwrap();
@@ -100,7 +108,9 @@ fn a_command_that_changes_nothing_leaves_the_version() {
         ("SADD {k} a", true, false),
         ("SPOP {k}", true, false),
     ] {
-        let versions = |keyspace: &Keyspace| [keyspace.version_of(b"{k}"), keyspace.version_of(b"{k}2")];
+        let versions = |keyspace: &Keyspace| {
+            [keyspace.version_of(Database::FIRST, b"{k}"), keyspace.version_of(Database::FIRST, b"{k}2")]
+        };
         let before = versions(&keyspace);
         apply(&mut keyspace, 1, line);
         let after = versions(&keyspace);

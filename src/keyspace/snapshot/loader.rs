@@ -6,8 +6,10 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::super::blocking::BlockedLoader;
 use super::super::error::SnapshotError;
+use super::super::full_key::{FullKey, OwnedKey};
 use super::super::moves::{Aside, MovesLoader};
 use super::super::record::{ExpireAt, HashPosition, Record};
+use super::super::removals::LastRemovals;
 use super::super::slot_data::SlotData;
 use super::super::store::Keyspace;
 use super::super::value::ValueBuilder;
@@ -61,7 +63,7 @@ struct LoadingSlot {
 #[derive(Debug)]
 struct Unfinished {
     position: HashPosition,
-    key: Vec<u8>,
+    key: OwnedKey,
     version: u64,
     expire_at: Option<ExpireAt>,
     value: ValueBuilder,
@@ -226,6 +228,9 @@ impl Loading {
         if !self.keyspace.level.is_first() {
             data.shift_ms = i64::from_le_bytes(payload.array()?);
         }
+        if !payload.0.is_empty() {
+            data.removals = Some(Box::new(LastRemovals::read(std::mem::take(&mut payload.0))?));
+        }
         self.slot = Some(LoadingSlot { slot, aside, data, keys_missing, unfinished: None });
         Ok(())
     }
@@ -249,7 +254,7 @@ impl Loading {
         while !payload.0.is_empty() {
             loading.keys_missing = loading.keys_missing.checked_sub(1).ok_or("more keys than announced")?;
             let unfinished = key(payload, seed)?;
-            if Slot::of_key(&unfinished.key) != loading.slot {
+            if unfinished.key.as_key().slot() != loading.slot {
                 return Err(LoadFault::Slot(loading.slot, "a key of another slot"));
             }
             loading.add(unfinished)?;
@@ -287,11 +292,13 @@ impl LoadingSlot {
         if version > self.data.version() && !matches!(self.aside, Some(Aside::Staged(..))) {
             return Err(fault("a key is newer than the slot"));
         }
-        if self.data.records().last().is_some_and(|last| last.order(position, &key).is_ge()) {
+        let key = key.as_key();
+        let table = self.data.table_mut(key.database);
+        if table.records().last().is_some_and(|last| last.order(position, key.bytes).is_ge()) {
             return Err(fault("keys out of order"));
         }
         let value = value.finish().map_err(fault)?;
-        self.data.load(Record::new(position, &key, value, expire_at, version));
+        table.load(Record::new(position, key.bytes, value, expire_at, version));
         Ok(())
     }
 }
@@ -299,23 +306,16 @@ impl LoadingSlot {
 fn key(payload: &mut Payload<'_>, seed: u64) -> Result<Unfinished, LoadFault> {
     let [form] = payload.array()?;
     let (version, expire_at) = (payload.u64()?, ExpireAt::new(payload.u64()?));
-    let length = payload.u32()? as usize;
-    let key = payload.bytes(length)?.to_vec();
+    let key = FullKey::take(&mut payload.0)?;
     let mut value = ValueBuilder::new(form, payload.u64()?)?;
     payload.0 = value.push(payload.0)?;
-    Ok(Unfinished { position: HashPosition::of_key(&key, seed), key, version, expire_at, value })
+    Ok(Unfinished { position: HashPosition::of_key(key.bytes, seed), key: key.into(), version, expire_at, value })
 }
 
 /// The bytes of a record that are not read yet.
 struct Payload<'a>(&'a [u8]);
 
-impl<'a> Payload<'a> {
-    fn bytes(&mut self, count: usize) -> Result<&'a [u8], LoadFault> {
-        let (head, rest) = self.0.split_at_checked(count).ok_or("a record shorter than its kind needs")?;
-        self.0 = rest;
-        Ok(head)
-    }
-
+impl Payload<'_> {
     fn array<const N: usize>(&mut self) -> Result<[u8; N], LoadFault> {
         let (head, rest) = self.0.split_first_chunk().ok_or("a record shorter than its kind needs")?;
         self.0 = rest;

@@ -1,9 +1,9 @@
 //! A frozen keyspace as pieces, each made when it is asked for.
 
-use std::sync::Arc;
-
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::super::chunk_map::ChunkMap;
+use super::super::full_key::FullKey;
 use super::super::record::Record;
 use super::super::slot_data::SlotData;
 use super::super::value::StreamPlace;
@@ -11,7 +11,7 @@ use super::{
     FORMAT_FIRST, FORMAT_LEVELS, Frozen, KIND_BLOCKED, KIND_END, KIND_HEADER, KIND_KEYS, KIND_MOVES, KIND_SLOT,
     KIND_VALUE, MAGIC, RECORD_HEAD_BYTES,
 };
-use crate::topology::{SLOT_COUNT, Slot};
+use crate::topology::{Database, SLOT_COUNT, Slot};
 
 /// The pieces of a snapshot. Each is one or more whole records of the stream.
 #[derive(Debug)]
@@ -32,15 +32,19 @@ enum Place {
     Moves,
     /// The head of the first slot at or after this one.
     Slot(usize),
-    /// A record of a slot; with `value`, the rest of its value from there on.
-    Record {
-        slot: usize,
-        chunk: usize,
-        item: usize,
-        value: Option<StreamPlace>,
-    },
+    /// A record of a slot; with a place in its value, the rest of that.
+    Record(RecordPlace, Option<StreamPlace>),
     End,
     Done,
+}
+
+/// Where a record is.
+#[derive(Clone, Copy, Debug)]
+struct RecordPlace {
+    slot: usize,
+    database: Database,
+    chunk: usize,
+    item: usize,
 }
 
 impl Pieces {
@@ -55,12 +59,12 @@ impl Pieces {
             Place::Blocked => self.blocked(piece),
             Place::Moves => self.moves(piece),
             Place::Slot(from) => self.slot(piece, from),
-            Place::Record { slot, chunk, item, value } => {
-                let data = self.frozen.slots[slot].clone().expect("only slots that are there get records");
+            Place::Record(place, value) => {
+                let data = self.frozen.slots[place.slot].clone().expect("only slots that are there get records");
                 let room = self.piece_bytes.saturating_sub(piece.len());
                 match value {
-                    Some(from) => self.value_rest(piece, &data, (slot, chunk, item), from, room),
-                    None => self.keys(piece, &data, (slot, chunk, item), room),
+                    Some(from) => self.value_rest(piece, &data, place, from, room),
+                    None => self.keys(piece, &data, place, room),
                 }
             }
             Place::End => {
@@ -129,32 +133,27 @@ impl Pieces {
             out.extend_from_slice(&data.epoch.get().to_le_bytes());
             out.extend_from_slice(&data.version().to_le_bytes());
             out.extend_from_slice(&data.last_removal_version().to_le_bytes());
-            out.extend_from_slice(&(data.records().len() as u64).to_le_bytes());
+            out.extend_from_slice(&data.keys().to_le_bytes());
             out.push(u8::from(aside.is_some()));
             if !is_first {
                 out.extend_from_slice(&data.shift_ms.to_le_bytes());
             }
+            data.removals.iter().for_each(|removals| removals.put(out));
         });
-        self.at = after(&data, slot, 0, 0);
+        self.at = first_after(&data, slot, None);
     }
 
     /// As many keys as fit, at least one; the value of the last may stay unfinished.
-    fn keys(&mut self, piece: &mut Vec<u8>, data: &Arc<SlotData>, place: (usize, usize, usize), room: usize) {
-        let (slot, mut chunk, mut item) = place;
+    fn keys(&mut self, piece: &mut Vec<u8>, data: &SlotData, mut place: RecordPlace, room: usize) {
         let mut next = Place::Done;
         self.record(piece, KIND_KEYS, |out| {
             let start = out.len();
             loop {
-                let record = &data.records().chunks()[chunk][item];
                 let room = room.saturating_sub(out.len() - start);
-                let written = write_key(out, record, room);
-                if written.is_some() {
-                    next = Place::Record { slot, chunk, item, value: written };
-                    return;
-                }
-                next = after(data, slot, chunk, item + 1);
+                let rest = write_key(out, place.database, place.record(data), room);
+                next = place.next(data, rest);
                 match next {
-                    Place::Record { chunk: c, item: i, .. } if out.len() - start < room => (chunk, item) = (c, i),
+                    Place::Record(after, None) if out.len() - start < room => place = after,
                     _ => return,
                 }
             }
@@ -162,22 +161,10 @@ impl Pieces {
         self.at = next;
     }
 
-    fn value_rest(
-        &mut self,
-        piece: &mut Vec<u8>,
-        data: &Arc<SlotData>,
-        (slot, chunk, item): (usize, usize, usize),
-        from: StreamPlace,
-        room: usize,
-    ) {
+    fn value_rest(&mut self, piece: &mut Vec<u8>, data: &SlotData, place: RecordPlace, from: StreamPlace, room: usize) {
         let mut rest = None;
-        self.record(piece, KIND_VALUE, |out| {
-            rest = data.records().chunks()[chunk][item].value.write_stream(from, room, out);
-        });
-        self.at = match rest {
-            Some(_) => Place::Record { slot, chunk, item, value: rest },
-            None => after(data, slot, chunk, item + 1),
-        };
+        self.record(piece, KIND_VALUE, |out| rest = place.record(data).value.write_stream(from, room, out));
+        self.at = place.next(data, rest);
     }
 
     /// Appends one record whose payload `fill` writes, and its checksum.
@@ -204,24 +191,45 @@ impl Iterator for Pieces {
     }
 }
 
-/// The place of the record after others of its slot, or what follows the slot.
-fn after(data: &SlotData, slot: usize, chunk: usize, item: usize) -> Place {
-    let chunks = data.records().chunks();
-    match chunks.get(chunk) {
-        Some(items) if item < items.len() => Place::Record { slot, chunk, item, value: None },
-        Some(_) if chunk + 1 < chunks.len() => Place::Record { slot, chunk: chunk + 1, item: 0, value: None },
-        _ => Place::Slot(slot + 1),
+impl RecordPlace {
+    fn records(self, data: &SlotData) -> &ChunkMap<Record> {
+        data.table(self.database).expect("only tables that are there get places").records()
+    }
+
+    fn record(self, data: &SlotData) -> &Record {
+        &self.records(data).chunks()[self.chunk][self.item]
+    }
+
+    /// What follows: the `rest` of this record's value, the next record, or the next slot.
+    fn next(self, data: &SlotData, rest: Option<StreamPlace>) -> Place {
+        let chunks = self.records(data).chunks();
+        if rest.is_some() {
+            Place::Record(self, rest)
+        } else if self.item + 1 < chunks[self.chunk].len() {
+            Place::Record(Self { item: self.item + 1, ..self }, None)
+        } else if self.chunk + 1 < chunks.len() {
+            Place::Record(Self { chunk: self.chunk + 1, item: 0, ..self }, None)
+        } else {
+            first_after(data, self.slot, Some(self.database))
+        }
+    }
+}
+
+/// The first record of a slot after those of a database, or what follows the slot.
+fn first_after(data: &SlotData, slot: usize, written: Option<Database>) -> Place {
+    match data.tables().find(|(database, _)| Some(*database) > written) {
+        Some((database, _)) => Place::Record(RecordPlace { slot, database, chunk: 0, item: 0 }, None),
+        None => Place::Slot(slot + 1),
     }
 }
 
 /// Writes a key and as much of its value as fits into `room`, at least a byte; where the value goes on, if it does.
-fn write_key(out: &mut Vec<u8>, record: &Record, room: usize) -> Option<StreamPlace> {
-    let (start, key) = (out.len(), record.key.as_bytes());
+fn write_key(out: &mut Vec<u8>, database: Database, record: &Record, room: usize) -> Option<StreamPlace> {
+    let start = out.len();
     out.push(record.value.stream_form());
     out.extend_from_slice(&record.version.to_le_bytes());
     out.extend_from_slice(&record.expire_at.map_or(0, |at| at.get()).to_le_bytes());
-    out.extend_from_slice(&(key.len() as u32).to_le_bytes());
-    out.extend_from_slice(key);
+    FullKey::new(database, record.key.as_bytes()).put(out);
     out.extend_from_slice(&record.value.stream_size().to_le_bytes());
     let room = room.saturating_sub(out.len() - start);
     record.value.write_stream(StreamPlace::default(), room, out)

@@ -2,11 +2,12 @@
 //! all replicas.
 
 use crate::keyspace::tests::{apply, read, whole};
+use crate::topology::Database;
 
 #[test]
 fn a_version_rises_only_with_a_change() {
     let mut keyspace = whole();
-    let mut last = keyspace.version_of(b"z").unwrap();
+    let mut last = keyspace.version_of(Database::FIRST, b"z").unwrap();
     for (line, rises) in [
         ("ZADD z XX 1 a", false),
         ("ZADD z 1 a 2 b", true),
@@ -30,7 +31,7 @@ fn a_version_rises_only_with_a_change() {
         ("ZREMRANGEBYRANK z 0 -1", false),
     ] {
         apply(&mut keyspace, 1, line);
-        let version = keyspace.version_of(b"z").unwrap();
+        let version = keyspace.version_of(Database::FIRST, b"z").unwrap();
         assert_eq!(version > last, rises, "{line}");
         last = version;
     }

@@ -9,13 +9,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::cluster_view::operator::OperatorError;
 use crate::protocol::control::{ControlReply, Hindrance, Welcome};
 use crate::topology::config::CATALOG_NAME;
-use crate::topology::{Catalog, NodeName, ReplicaRecord, ShardName};
+use crate::topology::{Catalog, Database, NodeName, ReplicaRecord, ShardName};
 
 /// What a file changes that nodes are needed for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Needs {
     /// Whom to ask, and where: nodes that move at both addresses.
     pub asked: BTreeSet<(NodeName, String)>,
+    /// The databases that have to be empty.
+    pub hidden: Vec<Database>,
     changes: Vec<Change>,
     moves: Vec<Move>,
 }
@@ -93,12 +95,12 @@ impl Needs {
         let members = members.filter_map(|node| Some((node.clone(), addr(node)?)));
         let moved = moves.iter().flat_map(|m| [(m.node.clone(), m.from.clone()), (m.node.clone(), m.to.clone())]);
         let asked = members.chain(moved).collect();
-        Self { asked, changes, moves }
+        Self { asked, hidden: super::databases::hidden(before, after), changes, moves }
     }
 
     /// Whether the file can be done whoever answers.
     pub const fn is_empty(&self) -> bool {
-        self.changes.is_empty() && self.moves.is_empty()
+        self.changes.is_empty() && self.moves.is_empty() && self.hidden.is_empty()
     }
 
     /// All that hinders the file.

@@ -20,7 +20,7 @@ use crate::protocol::coverage;
 use crate::protocol::frame::{ReadLevel, RefusalReason, RequestHead};
 use crate::protocol::request::{Args, Span, parse_array};
 use crate::protocol::request_kind::ReadKind;
-use crate::topology::{LogIndex, LogTime, SlotEpoch};
+use crate::topology::{LogIndex, LogTime, Selection, SlotEpoch};
 
 /// How far `any` reads may be behind (read levels, P3), unless the node is told otherwise.
 pub const MAX_STALENESS: Duration = Duration::from_secs(5);
@@ -62,6 +62,7 @@ const fn line_of(ticket: &Ticket) -> Line {
 struct Asked<'a> {
     body: &'a [u8],
     resp3: bool,
+    selection: Selection,
     covers: bool,
     at: Option<SlotEpoch>,
     ticket: Ticket,
@@ -85,7 +86,7 @@ impl Replica {
         deadline: Moment,
         turn: &mut Turn<'_>,
     ) {
-        let ReadKind { after_writes, covers } = kind;
+        let (ReadKind { after_writes, covers }, selection) = (kind, head.selection);
         let leads = self.group.leads_surely();
         if after_writes && !leads {
             return self.refuse(ticket, RefusalReason::NotLeader, turn);
@@ -114,7 +115,7 @@ impl Replica {
             ReadLevel::Session | ReadLevel::Any => return self.refuse(ticket, RefusalReason::Behind, turn),
         };
         if !wait {
-            let asked = Asked { body, resp3: head.resp3, covers, at: known(head), ticket, deadline };
+            let asked = Asked { body, resp3: head.resp3, selection, covers, at: known(head), ticket, deadline };
             if self.deferred.contains(&line_of(&ticket)) {
                 return self.defer_read(asked, turn);
             }
@@ -128,7 +129,8 @@ impl Replica {
         let (request, resp3, at) = (body.to_vec(), head.resp3, known(head));
         let floor = if head.level == ReadLevel::Any { LogIndex(0) } else { head.floor };
         let came = turn.now;
-        let read = WaitingRead { ticket, request, resp3, covers, at, after_writes, floor, came, deadline };
+        let selection = if planted::is(Bug::WaitingReadLosesDatabase) { Selection::DEFAULT } else { selection };
+        let read = WaitingRead { ticket, request, resp3, selection, covers, at, after_writes, floor, came, deadline };
         match head.level {
             level if after_writes => {
                 // The entry before it is proposed after it came, which proves as much as a question, and a later write has another.
@@ -156,12 +158,12 @@ impl Replica {
 
     /// `false`: it was refused, or is held.
     fn answer_read(&mut self, asked: Asked<'_>, clock: LogTime, turn: &mut Turn<'_>) -> bool {
-        let Asked { body, resp3, covers, ticket, deadline, .. } = asked;
+        let Asked { body, resp3, selection, covers, ticket, deadline, .. } = asked;
         if asked.at.is_some_and(|at| self.is_behind(at)) {
             return self.refuse_read(ticket, RefusalReason::Behind, turn);
         }
         turn.scratch.clear();
-        match self.execute(body, covers, (clock, resp3), turn.spans, turn.scratch) {
+        match self.execute(body, covers, ReadAt { clock, resp3, selection }, turn.spans, turn.scratch) {
             Some(Read::Answered) => {
                 self.counts.reads += 1;
                 turn.answers.reply(ticket, self.state_index, turn.scratch);
@@ -183,14 +185,7 @@ impl Replica {
     }
 
     /// Appends the reply to a read; none: it makes no sense.
-    fn execute(
-        &self,
-        body: &[u8],
-        covers: bool,
-        (clock, resp3): (LogTime, bool),
-        spans: &mut Vec<Span>,
-        out: &mut Vec<u8>,
-    ) -> Option<Read> {
+    fn execute(&self, body: &[u8], covers: bool, at: ReadAt, spans: &mut Vec<Span>, out: &mut Vec<u8>) -> Option<Read> {
         spans.clear();
         let (wanted, body) = if covers {
             let (wanted, body) = coverage::split(body).ok()?;
@@ -199,14 +194,15 @@ impl Replica {
             (None, body)
         };
         parse_array(body, spans).ok()?;
-        self.machine.read(wanted.as_ref(), Args::new(body, spans), ReadAt { clock, resp3 }, out)
+        self.machine.read(wanted.as_ref(), Args::new(body, spans), at, out)
     }
 
     /// Lets a read follow what is about to be proposed.
     fn defer_read(&mut self, asked: Asked<'_>, turn: &Turn<'_>) {
-        let Asked { body, resp3, covers, at, ticket, deadline } = asked;
+        let Asked { body, resp3, selection, covers, at, ticket, deadline } = asked;
         let (request, floor, came) = (body.to_vec(), self.applied(), turn.now);
-        let read = WaitingRead { ticket, request, resp3, covers, at, after_writes: true, floor, came, deadline };
+        let read =
+            WaitingRead { ticket, request, resp3, selection, covers, at, after_writes: true, floor, came, deadline };
         self.reads_after_proposals.push((self.proposals.seal(), read));
     }
 
@@ -236,6 +232,7 @@ impl Replica {
             let asked = Asked {
                 body: &read.request,
                 resp3: read.resp3,
+                selection: read.selection,
                 covers: read.covers,
                 at: read.at,
                 ticket: read.ticket,
@@ -287,11 +284,8 @@ impl Replica {
         let mut replies = Vec::new();
         for read in reads {
             let is_here = !read.after_writes && !read.at.is_some_and(|at| self.is_behind(at));
-            let spans = &mut *turn.spans;
-            if !is_here
-                || self.execute(&read.request, read.covers, (clock, read.resp3), spans, &mut replies)
-                    != Some(Read::Answered)
-            {
+            let (spans, at) = (&mut *turn.spans, ReadAt { clock, resp3: read.resp3, selection: read.selection });
+            if !is_here || self.execute(&read.request, read.covers, at, spans, &mut replies) != Some(Read::Answered) {
                 break;
             }
             ends.push(replies.len());

@@ -30,8 +30,8 @@ use crate::protocol::request::write_array;
 use crate::protocol::request_kind::{Named, ReadKind, RequestKind, WriteKind};
 use crate::storage::WriteBatch;
 use crate::topology::{
-    Catalog, ClusterId, Epoch, Level, LogIndex, LogTime, NodeName, ReplicaId, SessionId, ShardId, ShardsConfig, Slot,
-    SlotLocation, Term, WriteId,
+    Catalog, ClusterId, Epoch, Level, LogIndex, LogTime, NodeName, ReplicaId, Selection, SessionId, ShardId,
+    ShardsConfig, Slot, SlotLocation, Term, WriteId,
 };
 
 const SHARD: ShardId = ShardId(1);
@@ -257,6 +257,7 @@ impl Trio {
             shard: SHARD,
             client: 1,
             generation: 0,
+            selection: Selection::DEFAULT,
             resp3: false,
             level: ReadLevel::Session,
             slot: Some(slot),
@@ -672,7 +673,15 @@ fn r12_a_state_comes_as_a_whole_and_who_waits_for_what_was_before_it_asks_again(
     let (mut request, time) = (Vec::new(), LogTime(born.0 + 7));
     write_array(&mut request, ["INCR", "n"].into_iter().map(str::as_bytes));
     let identity = Some(Identity { id, low: 1, born });
-    let entry = Entry::Write { seen: 0, time, seed: 1, resp3: false, identity, request: &request };
+    let entry = Entry::Write {
+        seen: 0,
+        time,
+        seed: 1,
+        selection: Selection::DEFAULT,
+        resp3: false,
+        identity,
+        request: &request,
+    };
     state.apply(&entry, &mut Vec::new()).unwrap();
     let expected = state.freeze().digest(LogIndex(0));
     let (now, wall) = (trio.now(), trio.wall());

@@ -18,7 +18,7 @@ use crate::protocol::frame::{RefusalReason, RequestHead};
 use crate::protocol::reply::ReplyWriter;
 use crate::protocol::request::Span;
 use crate::protocol::request_kind::{Named, WriteKind};
-use crate::topology::Slot;
+use crate::topology::{Selection, Slot};
 
 impl Replica {
     pub(super) fn write(
@@ -40,7 +40,7 @@ impl Replica {
             if self.moving.is_frozen(slot) {
                 return self.answer_elsewhere(ticket, slot, deadline, turn);
             }
-            if let Some(foreign) = self.foreign_on_arrival(slot, kind, body, turn.spans) {
+            if let Some(foreign) = self.foreign_on_arrival(slot, kind, head.selection, body, turn.spans) {
                 return self.turn_away(ticket, foreign, deadline, turn);
             }
             // One that blocks asks for little and may wait for long.
@@ -54,13 +54,14 @@ impl Replica {
             return self.refuse(ticket, reason, turn);
         }
         let keyspace = self.machine.keyspace();
-        let growth = keyspace.map(|keyspace| memory::growth(&self.memory, keyspace, kind, body, turn.spans));
+        let growth =
+            keyspace.map(|keyspace| memory::growth(&self.memory, keyspace, kind, head.selection, body, turn.spans));
         let growth = growth.unwrap_or_default();
         // One that comes again may have been taken: it must not be told that it was not.
         let is_sure = !kind.is_retried() && !self.was_taken(kind);
         if self.memory.is_full_for(&growth) && is_sure && memory::request_adds(kind, body, turn.spans) {
             let waiting = EntryWaiter { ticket, deadline, _in_flight: None };
-            return self.reject(kind, head.slot, body, waiting, leading, turn);
+            return self.reject(kind, head, body, waiting, leading, turn);
         }
         let time = leading.at(turn.now, turn.wall, self.machine.log_time());
         self.log_distance(time, turn);
@@ -70,7 +71,7 @@ impl Replica {
             return self.refuse(ticket, RefusalReason::Forgotten, turn);
         }
         let seen = self.machine.keyspace().map_or(0, Keyspace::ownership);
-        let entry = Entry::of_write(kind, body, time, turn.seed, head.resp3, seen);
+        let entry = Entry::of_write(kind, body, time, turn.seed, head.resp3, seen, head.selection);
         let mut ticket = Some(ticket);
         if planted::is(Bug::AnsweredBeforeMajority) && body.starts_with(b"*3\r\n$3\r\nSET\r\n") {
             ticket.take().into_iter().for_each(|ticket| turn.answers.reply(ticket, self.state_index, b"+OK\r\n"));
@@ -111,7 +112,14 @@ impl Replica {
     /// now: if the slot is about to come, apply would refuse this one, which was proposed before, and take the next one of
     /// its client, proposed after (in order, R1). A write of several slots that may have been taken is for apply alone: only there
     /// its record is looked up.
-    fn foreign_on_arrival(&self, first: Slot, kind: &WriteKind, body: &[u8], spans: &mut Vec<Span>) -> Option<Slot> {
+    fn foreign_on_arrival(
+        &self,
+        first: Slot,
+        kind: &WriteKind,
+        selection: Selection,
+        body: &[u8],
+        spans: &mut Vec<Span>,
+    ) -> Option<Slot> {
         let keyspace = self.machine.keyspace()?;
         let is_foreign = |slot: &Slot| keyspace.owns(*slot).is_none();
         if is_foreign(&first) {
@@ -122,7 +130,7 @@ impl Replica {
             return None;
         }
         let mut slots = Vec::new();
-        kind.body(body).put_slots(spans, &mut slots);
+        kind.body(body).put_slots(selection, spans, &mut slots);
         slots.into_iter().find(is_foreign)
     }
 
@@ -139,7 +147,7 @@ impl Replica {
     fn reject(
         &mut self,
         kind: &WriteKind,
-        slot: Option<Slot>,
+        head: &RequestHead,
         body: &[u8],
         waiting: EntryWaiter,
         leading: LeaderTime,
@@ -148,7 +156,7 @@ impl Replica {
         self.counts.out_of_memory += 1;
         let transaction = matches!(kind, WriteKind::Transaction(_));
         if let Some(&Named { identity, .. }) = kind.named() {
-            let parts = memory::rejected_parts(kind, slot, body, turn.spans);
+            let parts = memory::rejected_parts(kind, head.slot, head.selection, body, turn.spans);
             if !parts.is_empty() {
                 let time = leading.at(turn.now, turn.wall, self.machine.log_time());
                 let mut data = Vec::with_capacity(64 + parts.len());

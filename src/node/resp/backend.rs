@@ -22,12 +22,12 @@ use crate::protocol::command::{CommandError, CommandId, CommandSpec, Route, reso
 use crate::protocol::errors;
 use crate::protocol::frame::{RefusalReason, RequestHead};
 use crate::protocol::identity::CancelHow;
-use crate::protocol::key_counts::KeyCounts;
+use crate::protocol::key_counts::DatabaseKeys;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::patience;
 use crate::protocol::request::Args;
 use crate::protocol::request_kind::{ReadKind, RequestKind, WriteKind};
-use crate::topology::{Catalog, Epoch, Level, LogIndex, LogTime, ShardId, ShardName, Slot};
+use crate::topology::{Catalog, DATABASES_FROM, Epoch, Level, LogIndex, LogTime, ShardId, ShardName, Slot, Spread};
 
 /// The place of a connection in the tickets of plain RESP clients: no connection has it.
 const NO_CONNECTION: u32 = u32::MAX;
@@ -49,7 +49,7 @@ pub struct OwnReplicas {
 }
 
 /// What `INFO` and `WAIT` tell of the whole node.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub struct NodeFacts {
     /// How long the process has been running.
     pub uptime: Duration,
@@ -62,7 +62,7 @@ pub struct NodeFacts {
     /// The limit; zero: none.
     pub memory_limit_bytes: u64,
     /// Keys of all replicas.
-    pub keys: KeyCounts,
+    pub keys: DatabaseKeys,
     /// On how many replicas besides its leader an answered write is at least, of the shards that the node leads.
     pub replicas_acknowledging: usize,
 }
@@ -108,6 +108,14 @@ impl Backend for OwnReplicas {
         &self.catalog.as_ref().expect("a shard is known").shards[shard.at()].name
     }
 
+    fn spread(&self) -> Spread {
+        self.catalog.as_ref().map_or(Spread::DEFAULT, |catalog| catalog.spread)
+    }
+
+    fn has_databases(&self) -> Option<bool> {
+        Some(self.level >= DATABASES_FROM)
+    }
+
     fn can_count_keys(&self) -> bool {
         false
     }
@@ -146,20 +154,20 @@ impl Backend for OwnReplicas {
     }
 
     fn complete(&self, stats: ServerStats) -> ServerStats {
-        let Some(facts) = self.facts else { return stats };
+        let Some(facts) = &self.facts else { return stats };
         ServerStats {
             uptime: facts.uptime,
             clients: facts.connections,
             data_bytes: facts.data_bytes,
             accounted_bytes: Some(facts.accounted_bytes),
             memory_limit_bytes: facts.memory_limit_bytes,
-            keys: facts.keys.into(),
+            keys: facts.keys.clone(),
             ..stats
         }
     }
 
     fn replicas_acknowledging(&self) -> usize {
-        self.facts.map_or(0, |facts| facts.replicas_acknowledging)
+        self.facts.as_ref().map_or(0, |facts| facts.replicas_acknowledging)
     }
 
     fn fill_transaction(request: &mut Request<Self>, transaction: Vec<u8>) {
@@ -282,6 +290,7 @@ impl Clients {
             client: 0,
             generation: 0,
             resp3: request.resp3,
+            selection: request.selection,
             level: request.level,
             slot: request.slot,
             epoch: Epoch(0),

@@ -19,7 +19,6 @@ use crate::node::engine::Engine;
 use crate::node::handshake;
 use crate::node::server::{Node, SharedNode};
 use crate::protocol::frame::ReadLevel;
-use crate::protocol::key_counts::KeyCounts;
 use crate::topology::ShardId;
 
 /// Bytes that one read takes off a socket. They are worked on before another client's turn; more of a large request is read at once.
@@ -205,16 +204,17 @@ fn carry_out(clients: &mut Clients, sockets: &mut Sockets, action: Action) {
 }
 
 fn count(engine: &Engine, connections: u64, now: Moment) -> NodeFacts {
-    let usage = engine.replicas().map(|replica| replica.machine.usage());
+    let keyspaces = || engine.replicas().filter_map(|replica| replica.machine.keyspace());
     let led = engine.replicas().filter(|replica| replica.shard != ShardId::CATALOG && replica.group.leads());
-    let (all, expiring, data_bytes) = usage.fold((0, 0, 0), |(k, e, b), u| (k + u.keys, e + u.expires, b + u.bytes));
+    let databases = engine.catalog().map(|catalog| catalog.spread).unwrap_or_default().databases();
+    let keys = databases.map(|it| (it.number().into(), keyspaces().map(|keyspace| keyspace.keys_of(it)).sum()));
     NodeFacts {
         uptime: now.since(Moment::default()),
         connections,
-        data_bytes,
+        data_bytes: keyspaces().map(|keyspace| keyspace.usage().bytes).sum(),
         accounted_bytes: engine.memory().used_bytes(),
         memory_limit_bytes: engine.memory().limit_bytes(),
-        keys: KeyCounts { all, expiring },
+        keys: keys.collect(),
         replicas_acknowledging: led.map(|replica| replica.group.members().acknowledging()).min().unwrap_or(0),
     }
 }

@@ -66,7 +66,7 @@ told_apart! {
     Acl Auth Client Cluster Command Config Debug Discard Echo Exec Function Hello Info LastSave Latency Lolwut Memory Module Multi Object
     Ping Quit ReadOnly ReadWrite Reset Role Save Select Shutdown SlowLog SwapDb Time Unwatch Wait Watch
     // By how they name keys and time-outs.
-    BitField BLMove BLMPop BRPopLPush BZMPop MSet MSetNx Set
+    BitField BLMove BLMPop BRPopLPush BZMPop Move MSet MSetNx Set
     // By proxies, which count what they find.
     Get MGet
     // By how long a value they make.

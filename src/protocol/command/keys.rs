@@ -117,7 +117,7 @@ fn sort_target(args: Args<'_>) -> Option<usize> {
 #[derive(Clone, Debug)]
 pub struct KeyPositions<'a> {
     specs: &'static [KeySpec],
-    args: Args<'a>,
+    pub(super) args: Args<'a>,
     next: usize,
     end: usize,
     step: usize,

@@ -7,6 +7,7 @@ pub mod flags;
 mod id;
 mod keys;
 mod lookup;
+mod slots;
 mod table;
 
 pub use blocking::{blocking_timeout, timeout_position};
@@ -14,6 +15,7 @@ pub use flags::{Category, Flag, KeyFlag};
 pub use id::CommandId;
 pub use keys::{KeyPlace, KeyPositions, KeySpec, stream_options};
 pub use lookup::{CommandError, all, lookup, lookup_full, resolve, resolve_at, resolve_with_foreign};
+pub use slots::KeySlots;
 
 use crate::protocol::request::Args;
 use crate::topology::Level;

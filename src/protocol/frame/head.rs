@@ -3,7 +3,7 @@
 use super::{FrameError, u32_at, u64_at};
 use crate::protocol::identity::{CancelHow, IDENTITY_BYTES, Identity};
 use crate::protocol::request_kind::{Named, ReadKind, RequestKind, WriteKind};
-use crate::topology::{Epoch, LogIndex, ShardId, Slot};
+use crate::topology::{Epoch, LogIndex, Selection, ShardId, Slot};
 
 /// The level that a read was asked at (docs/internals/consistency.md: read levels, P3). The numbers are those of frames.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
@@ -48,6 +48,8 @@ pub struct RequestHead {
     pub generation: u32,
     /// Whether the client speaks RESP3.
     pub resp3: bool,
+    /// The client's database.
+    pub selection: Selection,
     /// The level at which the client reads. Writes carry it and the floor too, but only reads are judged by them.
     pub level: ReadLevel,
     /// The slot of the first key; none for requests about a whole shard.
@@ -62,7 +64,7 @@ pub struct RequestHead {
     pub kind: RequestKind,
 }
 
-/// The length of an encoded [`RequestHead`] without a name.
+/// The length of an encoded [`RequestHead`] without a selection and a name.
 pub const REQUEST_HEAD_BYTES: usize = 8 * 5 + 4 + 4 + 2 + 1 + 1;
 const NO_SLOT: u16 = u16::MAX;
 /// Nobody counts that far, and what is next to a sequence is one as well.
@@ -79,6 +81,8 @@ const FLAG_IDENTITY: u8 = 128;
 const WRITE_TRANSACTION: u8 = FLAG_WRITE | FLAG_TRANSACTION;
 const WRITE_SPLIT: u8 = FLAG_WRITE | FLAG_SPLIT;
 const WRITE_COVER: u8 = FLAG_WRITE | FLAG_COVERS;
+/// Beside the level of reads: a selection follows, before the name. From level 1 on.
+const SELECTS: u8 = 8;
 /// In the place of a reason to cancel: a blocking command.
 const BLOCKS: u8 = 8;
 
@@ -127,7 +131,13 @@ impl RequestHead {
         if let Some(named) = named {
             head[50] |= FLAG_IDENTITY | flag(FLAG_RETRIED, named.retried);
         }
-        out.extend_from_slice(&head);
+        if self.selection.is_default() {
+            out.extend_from_slice(&head);
+        } else {
+            head[51] |= SELECTS;
+            out.extend_from_slice(&head);
+            out.extend_from_slice(&self.selection.encode());
+        }
         if let Some(named) = named {
             named.identity.encode(out);
         }
@@ -135,9 +145,10 @@ impl RequestHead {
 
     /// How many bytes the head takes.
     pub const fn encoded_bytes(&self) -> usize {
+        let unnamed = REQUEST_HEAD_BYTES + if self.selection.is_default() { 0 } else { Selection::BYTES };
         match &self.kind {
-            RequestKind::Write(write) if write.named().is_some() => REQUEST_HEAD_BYTES + IDENTITY_BYTES,
-            _ => REQUEST_HEAD_BYTES,
+            RequestKind::Write(write) if write.named().is_some() => unnamed + IDENTITY_BYTES,
+            _ => unnamed,
         }
     }
 
@@ -150,13 +161,17 @@ impl RequestHead {
         let (head, mut body) = payload.split_first_chunk::<REQUEST_HEAD_BYTES>().ok_or(malformed)?;
         let number = u16::from_le_bytes([head[48], head[49]]);
         let slot = if number == NO_SLOT { None } else { Some(Slot::new(number).ok_or(malformed)?) };
-        let level = match head[51] & 0xf {
+        let level = match head[51] & (SELECTS - 1) {
             0 => ReadLevel::Session,
             1 => ReadLevel::Strong,
             2 => ReadLevel::Any,
             _ => return Err(malformed),
         };
-        let (flags, mut named) = (head[50], None);
+        let (flags, mut selection, mut named) = (head[50], Selection::DEFAULT, None);
+        if head[51] & SELECTS != 0 {
+            let (bytes, rest) = body.split_first_chunk().ok_or(malformed)?;
+            (selection, body) = (Selection::decode(*bytes).ok_or(malformed)?, rest);
+        }
         if flags & FLAG_IDENTITY != 0 {
             let (bytes, rest) = body.split_first_chunk::<IDENTITY_BYTES>().ok_or(malformed)?;
             let identity = Identity::decode(bytes);
@@ -177,6 +192,7 @@ impl RequestHead {
             remaining_ms: u32_at(head, 44),
             slot,
             resp3: flags & FLAG_RESP3 != 0,
+            selection,
             level,
             kind: kind_of(flags, head[51] >> 4, slot, named).ok_or(malformed)?,
         };
@@ -252,6 +268,7 @@ mod tests {
             client: 3,
             generation: 4,
             resp3: false,
+            selection: Selection::DEFAULT,
             level: ReadLevel::Session,
             slot: Slot::new(0x0102),
             epoch: Epoch(5),
@@ -264,7 +281,9 @@ mod tests {
     #[test]
     fn a_head_that_is_cut_is_refused_and_what_follows_it_is_the_body() {
         let write = |kind| head(RequestKind::Write(kind));
-        for head in [head(READ), write(WriteKind::Command(None)), write(WriteKind::Split(AGAIN))] {
+        let heads = [head(READ), write(WriteKind::Command(None)), write(WriteKind::Split(AGAIN))];
+        let selection = Selection::DEFAULT.select(3).unwrap();
+        for head in heads.into_iter().flat_map(|head| [head, RequestHead { selection, ..head }]) {
             let mut out = Vec::new();
             head.encode(&mut out);
             assert_eq!(out.len(), head.encoded_bytes());
@@ -360,9 +379,9 @@ mod tests {
         };
         for (flags, last) in (0..=255).flat_map(|flags| (0..=255).map(move |last| (flags, last))) {
             for slot in [[255, 255], [1, 0]] {
-                let mut bytes = [0; REQUEST_HEAD_BYTES + IDENTITY_BYTES];
+                let mut bytes = [0; REQUEST_HEAD_BYTES + Selection::BYTES + IDENTITY_BYTES];
                 bytes[48..52].copy_from_slice(&[slot[0], slot[1], flags, last]);
-                let expected = is_good(flags, last & 15, last >> 4, slot[1] == 0);
+                let expected = is_good(flags, last & 7, last >> 4, slot[1] == 0);
                 assert_eq!(RequestHead::decode(&bytes).is_ok(), expected, "{flags:#b} {last:#x} {slot:?}");
             }
         }

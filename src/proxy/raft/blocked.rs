@@ -23,7 +23,7 @@ use crate::protocol::errors;
 use crate::protocol::frame::RefusalReason;
 use crate::protocol::identity::{CancelHow, Identity};
 use crate::protocol::reply::ReplyWriter;
-use crate::topology::{LogTime, SessionId, Slot, WriteId};
+use crate::topology::{LogTime, Selection, SessionId, Slot, WriteId};
 
 /// A deadline that no blocked client lives to see.
 const FOREVER: Duration = Duration::from_secs(u32::MAX as u64);
@@ -164,7 +164,7 @@ impl Frontend<RaftShards> {
         let request_key = self.requests.claim(key, self.now, self.now + self.settings.limits.request_deadline);
         let request = &mut self.requests[request_key];
         request.answer = Answer::Backend;
-        request.write = true;
+        (request.write, request.selection) = (true, Selection::DEFAULT);
         request.backend.kind = PendingKind::Cancel { slot, how };
         request.backend.identity = Some(identity);
         request.class = CommandClass::Blocking;

@@ -30,7 +30,7 @@ use crate::protocol::frame::ReadLevel;
 use crate::protocol::reply::ReplyWriter;
 use crate::protocol::reply_scan::{is_error, is_null};
 use crate::protocol::request::{Args, write_array};
-use crate::topology::{SLOT_COUNT, Slot};
+use crate::topology::{SLOT_COUNT, Selection, Slot};
 
 /// Slots of which it is asked at one time where they are.
 const PROBES_MAX: usize = 256;
@@ -151,7 +151,8 @@ impl Frontend<RaftShards> {
             if covers {
                 request.backend.kind = PendingKind::Cover;
             } else {
-                request.level = ReadLevel::Strong;
+                // Only in a spread database does a cursor name a slot.
+                (request.level, request.selection) = (ReadLevel::Strong, Selection::DEFAULT);
             }
             launched.push((part, Place { shard, slot, many: false }));
         }

@@ -443,6 +443,7 @@ fn head(
         client,
         generation: queue.generation,
         resp3: request.resp3,
+        selection: request.selection,
         level: if request.backend.strong { ReadLevel::Strong } else { request.level },
         slot: request.slot,
         epoch: request.slot.map_or(Epoch(0), |s| routing.epoch(s)),

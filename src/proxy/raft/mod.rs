@@ -41,9 +41,10 @@ use crate::frontend::{Backend, Frontend, Settings, Taken};
 use crate::keyspace::Random;
 use crate::net::Moment;
 use crate::protocol::command::{CommandError, CommandSpec, Merge, Route, resolve, resolve_at};
+use crate::protocol::errors;
 use crate::protocol::identity::CancelHow;
 use crate::protocol::request::Args;
-use crate::topology::{Catalog, Level, ShardName, Slot};
+use crate::topology::{Catalog, DATABASES_FROM, Level, ShardName, Slot, Spread};
 use client::RaftClient;
 use link::Link;
 pub use nodes::LinkError;
@@ -66,6 +67,8 @@ pub struct RaftShards {
     rng: Random,
     routing: RoutingTable,
     catalog: Option<(Arc<Catalog>, Vec<u8>)>,
+    /// The level whose commands clients may use.
+    offered: Level,
     catalog_sync: catalog_sync::CatalogSync,
     /// What nodes were told of the file.
     told_trouble: Option<String>,
@@ -105,6 +108,7 @@ impl Backend for RaftShards {
             rng: Random::new(settings.seed),
             routing: RoutingTable::new(settings.zone.clone()),
             catalog: None,
+            offered: Level::FIRST,
             catalog_sync: catalog_sync::CatalogSync::default(),
             told_trouble: None,
             links: Vec::new(),
@@ -145,15 +149,34 @@ impl Backend for RaftShards {
         self.routing.owners().next().is_some()
     }
 
-    /// What came with the cluster's level is there when all nodes have heard of that.
+    #[inline]
+    fn spread(&self) -> Spread {
+        self.catalog.as_ref().map_or(Spread::DEFAULT, |(catalog, _)| catalog.spread)
+    }
+
+    fn has_databases(&self) -> Option<bool> {
+        self.offers(DATABASES_FROM)
+    }
+
     #[inline]
     fn resolve(&self, args: Args<'_>) -> Result<&'static CommandSpec, CommandError> {
-        match resolve(args) {
-            Ok(spec) | Err(CommandError::WrongArity(spec)) if spec.level > Level::FIRST => {
-                resolve_at(args, if self.all_know_level() { self.level() } else { Level::FIRST })
-            }
-            resolved => resolved,
+        resolve_at(args, self.offered)
+    }
+
+    /// A command that the cluster may have waits until that is known.
+    fn take_unresolved(
+        side: &mut RaftFrontend,
+        client: u32,
+        args: Args<'_>,
+        error: CommandError,
+    ) -> Result<&'static CommandSpec, Taken> {
+        if !resolve(args).is_ok_and(|spec| side.backend.offers(spec.level).is_none()) {
+            return Err(side.refuse_unresolved(client, args, error));
         }
+        Err(match side.wait_for_owner(client) {
+            Taken::Later => Taken::Later,
+            Taken::Yes => side.refuse_known(client, errors::NO_OWNER),
+        })
     }
 
     fn take(side: &mut RaftFrontend, client: u32, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
@@ -235,6 +258,7 @@ impl Backend for RaftShards {
         let rests = Self::is_at_rest(side);
         side.backend.links.iter_mut().for_each(|link| link.health.rest(rests));
         side.tick_nodes();
+        side.backend.offer_level();
         side.expire_waits();
         side.recheck |= !side.backend.listed.is_empty();
     }

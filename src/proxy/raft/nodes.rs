@@ -76,10 +76,22 @@ impl RaftShards {
         self.catalog.as_ref().map_or(Level::FIRST, |(catalog, _)| catalog.level)
     }
 
-    /// Whether all nodes that this proxy talks to know the cluster's level, so that whoever leads logs by it.
-    pub(super) fn all_know_level(&self) -> bool {
-        let Some((catalog, _)) = &self.catalog else { return false };
-        self.links.iter().filter(|link| link.stage == Stage::Open).all(|link| link.has >= catalog.raised)
+    /// Offers clients what came with the cluster's level, once all nodes that this proxy talks to know that: whoever leads then logs by it.
+    /// It is never taken back, since a node that connects has not said yet what it knows.
+    pub(super) fn offer_level(&mut self) {
+        let Some((catalog, _)) = self.catalog.as_ref().filter(|(catalog, _)| catalog.level > self.offered) else {
+            return;
+        };
+        let open = self.links.iter().filter(|link| link.stage == Stage::Open);
+        if open.map(|link| link.has).min().is_some_and(|has| has >= catalog.raised) {
+            self.offered = catalog.level;
+        }
+    }
+
+    /// Whether clients may use what came with a level; none: that is not known yet, or is about to be so.
+    pub(super) fn offers(&self, level: Level) -> Option<bool> {
+        let is_below = self.catalog.is_some() && self.level() < level;
+        if self.offered >= level { Some(true) } else { is_below.then_some(false) }
     }
 }
 
@@ -331,6 +343,7 @@ impl Frontend<RaftShards> {
             self.backend.node_stats[node.at()].round_trip_us.set(round_trip.as_micros() as u64);
         }
         self.backend.links[node.at()].has = status.revision;
+        self.backend.offer_level();
         self.compare_revisions(node, status);
         let (link, doubts) = (&mut self.backend.links[node.at()], self.backend.routing.doubts());
         if !link.last_status.take(status) {

@@ -73,11 +73,12 @@ impl Frontend<RaftShards> {
         let (write, resp3, level, identity) = (request.write, request.resp3, request.level, request.backend.identity);
         let (hands, maybe_taken, refused) =
             (request.backend.hands, request.backend.maybe_taken, request.backend.refused);
+        let selection = request.selection;
         let part = &mut self.requests[part_key];
         (part.answer, part.class, part.cost_bytes) = (Answer::Part(whole), CommandClass::Multi, cost_bytes);
         (part.write, part.resp3, part.level, part.backend.identity) = (write, resp3, level, identity);
         (part.backend.hands, part.backend.maybe_taken, part.backend.refused) = (hands, maybe_taken, refused);
-        part.shard = piece.shard;
+        (part.shard, part.selection) = (piece.shard, selection);
         fill(part, piece, merge);
         if self.requests[key].backend.holds {
             self.hold(part_key);
@@ -118,7 +119,7 @@ impl Frontend<RaftShards> {
         let args = Args::new(request.body(), &spans);
         let spec = resolve(args).ok()?;
         let Route::Split(merge) = spec.route else { return None };
-        let cut = Cut::new(args, spec.key_step(), |slot| self.backend.routing.owner(slot))?;
+        let cut = Cut::new(args, spec.key_step(), request.selection.database, |slot| self.backend.routing.owner(slot))?;
         let pieces = cut.parts.iter().enumerate().map(|(index, part)| {
             let mut body = Vec::new();
             cut.write_part(args, index, &mut body);
@@ -135,7 +136,7 @@ impl Frontend<RaftShards> {
         let (mut rest, mut spans) = (request.body(), Vec::new());
         while let Some(part) = next_part(&mut rest, &mut spans) {
             let args = Args::new(part.request, &spans);
-            let slot = Some(Slot::of_key(args.get(1)));
+            let slot = Some(request.selection.database.slot(args.get(1)));
             let shard = slot.and_then(|slot| self.backend.routing.owner(slot)).unwrap_or(request.shard);
             let known = pieces.iter().position(|piece| piece.shard == shard);
             let at = known.unwrap_or_else(|| {

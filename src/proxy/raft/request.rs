@@ -212,7 +212,7 @@ impl Request {
             PendingKind::Split(_) => RequestBody::Split(self.body()),
             PendingKind::Transaction => RequestBody::Transaction(self.body()),
         };
-        body.put_slots(spans, slots);
+        body.put_slots(self.selection, spans, slots);
     }
 
     /// Whether its bytes are a transaction.

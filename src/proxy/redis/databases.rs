@@ -24,7 +24,7 @@ const TOO_MANY: &str = "ERR too many databases are in use through this proxy";
 
 /// A database that clients use.
 #[derive(Debug)]
-pub struct Database {
+pub struct UsedDatabase {
     number: u32,
     /// The twin of each group, by the group's place.
     twins: Vec<usize>,
@@ -107,7 +107,7 @@ impl Frontend<RedisShards> {
 
     fn add_database(&mut self, number: u32) -> usize {
         let (twins, clients, used, refusal) = (Vec::new(), 0, self.now, None);
-        let database = self.backend.databases.insert(Database { number, twins, clients, used, refusal });
+        let database = self.backend.databases.insert(UsedDatabase { number, twins, clients, used, refusal });
         self.place_twins(database);
         self.recheck = true;
         database
@@ -182,7 +182,7 @@ impl Frontend<RedisShards> {
     /// Forgets databases that nobody uses any more.
     pub(super) fn forget_databases(&mut self) {
         let now = self.now;
-        let is_unused = |database: &Database| database.clients == 0 && now.since(database.used) >= UNUSED_MAX;
+        let is_unused = |database: &UsedDatabase| database.clients == 0 && now.since(database.used) >= UNUSED_MAX;
         let unused = self.backend.databases.iter().filter(|(_, database)| is_unused(database)).map(|(at, _)| at);
         for database in unused.collect::<Vec<_>>() {
             self.close_twins(database);

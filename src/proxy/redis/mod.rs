@@ -54,7 +54,7 @@ use crate::protocol::frame::ReadLevel;
 use crate::protocol::identity::CancelHow;
 use crate::protocol::request::Args;
 use crate::topology::{SLOT_COUNT, ShardName, Slot};
-use databases::Database;
+use databases::UsedDatabase;
 use group::{Server, Shard};
 use learned::Learned;
 use link::{AnswerTo, Link, Stage};
@@ -89,7 +89,7 @@ pub struct RedisShards {
     /// Clients that speak RESP3 and need a server that does not: place and id.
     misled: Vec<(u32, u64)>,
     subscriptions: Subscriptions,
-    databases: Slab<Database>,
+    databases: Slab<UsedDatabase>,
     /// Whether requests of any client ever went aside: most proxies need not look.
     had_asides: bool,
     next_sequence: u64,

@@ -52,7 +52,7 @@ impl Frontend<RedisShards> {
         while let Some(request) = next_request(&mut rest, &mut spans) {
             let args = Args::new(request, &spans);
             let Some(spec) = self.known_spec(args) else { continue };
-            match self.place(spec, args) {
+            match self.place(spec, args, self.requests[key].selection) {
                 Ok(Place { shard, slot: Some(_), .. }) if found.replace(shard).is_none_or(|other| other == shard) => {}
                 Ok(Place { slot: None, .. }) | Err(Misplaced::NoOwner) => {}
                 _ => return Err(Misplaced::SeveralShards),

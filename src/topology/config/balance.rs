@@ -28,13 +28,7 @@ impl Default for BalanceConfig {
 impl Reader<'_> {
     pub(super) fn balance(&mut self, root: &Section<'_>) -> BalanceConfig {
         let mut balance = BalanceConfig::default();
-        let Some(value) = root.get("balance") else { return balance };
-        let Some(table) = value.get_ref().as_table() else {
-            self.wrong_type(value, "balance", "a table, `[balance]`");
-            return balance;
-        };
-        let section = Section { what: "[balance]", known: BALANCE_KEYS, start: value.span().start, table };
-        self.check_keys(&section);
+        let Some(section) = self.table(root, "balance", "[balance]", BALANCE_KEYS) else { return balance };
         if let Some(value) = section.get("auto") {
             match value.get_ref() {
                 DeValue::Boolean(auto) => balance.auto = *auto,

@@ -5,6 +5,7 @@
 //! state (versions, what may change now) is decided by the catalog when it applies a proposal.
 
 mod balance;
+mod databases;
 pub mod edit;
 mod error;
 mod nearest;
@@ -21,7 +22,7 @@ pub use error::{ConfigError, LineColumn};
 pub use redis::{Login, RedisConfig, RedisShard, Remapped, SERVERS_MAX, Secret, Sentinels, SlotRun, listed};
 pub use shard::ShardSettings;
 
-use super::{HostPort, Level, NodeName, ShardName};
+use super::{HostPort, Level, NodeName, ShardName, Spread};
 
 /// The largest file that is read.
 pub const FILE_BYTES_MAX: usize = 1024 * 1024;
@@ -141,6 +142,8 @@ pub struct ShardsConfig {
     pub catalog_nodes: Option<Vec<NodeName>>,
     /// Where leaders are to be.
     pub balance: BalanceConfig,
+    /// Which databases are spread.
+    pub spread: Spread,
     /// The level that a cluster must have to take it: that of the newest key in it.
     pub level: Level,
     /// The first key that this release does not know. Such a file may still [be read](ShardsFile::parse_known) for its addresses, and is
@@ -237,6 +240,9 @@ impl ShardsConfig {
         }
         if self.balance != other.balance {
             return Some("[balance] differs".to_owned());
+        }
+        if self.spread != other.spread {
+            return Some("[databases] differs".to_owned());
         }
         let named =
             |config: &Self| config.catalog_nodes.as_deref().map(as_set).map(|s| s.into_iter().cloned().collect());

@@ -17,9 +17,12 @@ use super::{
     CATALOG_NAME, ConfigError, FILE_BYTES_MAX, LineColumn, NODES_MAX, NodeConfig, REPLICAS_MAX, SHARDS_MAX,
     ShardConfig, ShardsConfig, ShardsFile, WEIGHT_MAX, check_name,
 };
-use crate::topology::{HostPort, Level, NodeName, ShardName};
+use crate::topology::{DATABASES_FROM, HostPort, Level, NodeName, ShardName};
 
-const ROOT_KEYS: Keys = Keys::of_first_release(&["version", "base", "node", "shard", "catalog", "balance"]);
+const ROOT_KEYS: Keys = Keys {
+    first: &["version", "base", "node", "shard", "catalog", "balance"],
+    later: &[("databases", DATABASES_FROM)],
+};
 const NODE_KEYS: Keys = Keys::of_first_release(&["name", "addr", "zone", "host", "weight"]);
 const CATALOG_KEYS: Keys = Keys::of_first_release(&["nodes"]);
 /// TOML's own integers end here.
@@ -145,6 +148,7 @@ impl Reader<'_> {
         let shards = self.shards(&root, &names);
         let catalog_nodes = self.catalog_nodes(&root, &names);
         let balance = self.balance(&root);
+        let spread = self.spread(&root).unwrap_or_default();
         Some(ShardsConfig {
             text: text.into(),
             version: version?,
@@ -153,6 +157,7 @@ impl Reader<'_> {
             shards,
             catalog_nodes,
             balance,
+            spread,
             level: self.level,
             beyond: None,
         })
@@ -262,13 +267,7 @@ impl Reader<'_> {
     }
 
     fn catalog_nodes(&mut self, root: &Section<'_>, known: &[&str]) -> Option<Vec<NodeName>> {
-        let value = root.get("catalog")?;
-        let Some(table) = value.get_ref().as_table() else {
-            self.wrong_type(value, "catalog", "a table, `[catalog]`");
-            return None;
-        };
-        let section = Section { what: "[catalog]", known: CATALOG_KEYS, start: value.span().start, table };
-        self.check_keys(&section);
+        let section = self.table(root, "catalog", "[catalog]", CATALOG_KEYS)?;
         match section.get("nodes") {
             Some(nodes) => Some(self.members(nodes, known)),
             None => {
@@ -276,6 +275,24 @@ impl Reader<'_> {
                 None
             }
         }
+    }
+
+    /// A table that the file may have once, with its keys checked.
+    pub(super) fn table<'a>(
+        &mut self,
+        root: &Section<'a>,
+        key: &str,
+        what: &'static str,
+        known: Keys,
+    ) -> Option<Section<'a>> {
+        let value = root.get(key)?;
+        let Some(table) = value.get_ref().as_table() else {
+            self.wrong_type(value, key, &format!("a table, `{what}`"));
+            return None;
+        };
+        let section = Section { what, known, start: value.span().start, table };
+        self.check_keys(&section);
+        Some(section)
     }
 
     /// The tables of `[[node]]` or `[[shard]]`, of which there is at least one.

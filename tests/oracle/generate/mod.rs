@@ -4,6 +4,7 @@
 //! coarse and never equal, so that no answer hangs on the millisecond in which a side looked at its clock.
 
 mod bits;
+mod databases;
 mod hashes;
 mod keys;
 mod lists;
@@ -13,6 +14,7 @@ mod sort;
 mod sorted_sets;
 mod strings;
 
+pub use databases::DATABASES;
 pub use hashes::{FIELD_EXPIRIES, HASHES};
 pub use lists::LISTS;
 pub use mixed::MIXED;

@@ -92,7 +92,7 @@ fn a_client_says_hello() {
         -ERR syntax error
         > SELECT 0
         +OK
-        > SELECT 1
+        > SELECT 16
         -ERR DB index is out of range
         > SELECT x
         -ERR value is not an integer or out of range
@@ -101,6 +101,8 @@ fn a_client_says_hello() {
         > SWAPDB 0 0
         +OK
         > SWAPDB 0 1
+        -ERR SWAPDB is not allowed in cluster mode
+        > SWAPDB 0 16
         -ERR DB index is out of range
         > SWAPDB x 1
         -ERR invalid first DB index

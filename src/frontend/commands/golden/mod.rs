@@ -14,13 +14,17 @@ use crate::protocol::request::{Limits, Parsed, RequestParser};
 struct Process;
 
 impl ProcessInfo for Process {
+    fn databases(&self) -> u8 {
+        crate::topology::DATABASE_NUMBERS
+    }
+
     fn server_stats(&self) -> ServerStats {
         ServerStats {
             version: "0.1.0".into(),
             process: "proxy".into(),
             port: 6379,
             clients: 2,
-            keys: KeyCounts { all: 3, expiring: 1 }.into(),
+            keys: [(0, KeyCounts { all: 3, expiring: 1 })].into_iter().collect(),
             last_save: 1_700_000_000,
             resident_bytes: 2048,
             commands: vec![CommandCount { name: "get", calls: 4, microseconds: 10, ..Default::default() }],

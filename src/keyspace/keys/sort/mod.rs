@@ -13,6 +13,7 @@ use std::cmp::Ordering;
 use options::{Get, Pattern, SortOptions};
 
 use super::super::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Write, WriteCall};
+use super::super::full_key::FullKey;
 use super::super::record::Record;
 use super::super::store::Keyspace;
 use super::super::value::{Collection, End, List, Value};
@@ -29,7 +30,7 @@ const RESULT_BYTES_MAX: usize = 512 * 1024 * 1024;
 const RESULT_FRAME_BYTES: usize = 32;
 
 fn sort(call: &mut WriteCall<'_>) -> CommandResult {
-    let options = SortOptions::parse(call.args, true)?;
+    let options = SortOptions::parse(call.args, call.keyspace.selection.database, true)?;
     let WriteCall { keyspace, args, reply, .. } = call;
     let record = keyspace.peek(args.get(1));
     record.into_iter().for_each(|record| record.touch(keyspace.log_time.get()));
@@ -52,7 +53,7 @@ fn sort(call: &mut WriteCall<'_>) -> CommandResult {
 }
 
 fn sort_ro(call: &mut ReadCall<'_>) -> CommandResult {
-    let options = SortOptions::parse(call.args, false)?;
+    let options = SortOptions::parse(call.args, call.selection.database, false)?;
     let record = call.find(call.args.get(1));
     let results = Sorter::new(call.keyspace, &options).run(record)?;
     write_results(&mut call.reply, &results);
@@ -179,7 +180,8 @@ impl<'a, 'o> Sorter<'a, 'o> {
 
     /// What the key that a pattern names for an element holds.
     fn look_up(&mut self, pattern: &Pattern<'_>, element: &[u8]) -> Option<Cow<'a, [u8]>> {
-        let (clock, key) = (self.keyspace.log_time, pattern.key(element, &mut self.name));
+        let key = FullKey::new(self.options.database, pattern.key(element, &mut self.name));
+        let clock = self.keyspace.log_time;
         let (record, now_ms) = (self.keyspace.live(key, clock)?, self.keyspace.time_of(Some(key), clock).now_ms);
         match (&record.value, pattern.field) {
             (Value::String(text), None) => Some(text.as_bytes()),

@@ -6,11 +6,13 @@
 use super::super::super::call::{ErrorReply, Word, integer};
 use crate::protocol::errors;
 use crate::protocol::request::Args;
-use crate::topology::{Slot, hash_tag};
+use crate::topology::{Database, Slot, hash_tag};
 
 /// What a client wants of SORT.
 #[derive(Debug, Default)]
 pub struct SortOptions<'a> {
+    /// The database of all keys.
+    pub database: Database,
     /// From the largest to the smallest.
     pub descending: bool,
     /// By bytes, not by number.
@@ -28,9 +30,10 @@ pub struct SortOptions<'a> {
 
 impl<'a> SortOptions<'a> {
     /// Reads the arguments; only SORT may store.
-    pub fn parse(args: Args<'a>, may_store: bool) -> Result<Self, ErrorReply> {
+    pub fn parse(args: Args<'a>, database: Database, may_store: bool) -> Result<Self, ErrorReply> {
         let slot = Slot::of_key(args.get(1));
-        let (mut options, mut at) = (Self::default(), 2);
+        let may_leave = |pattern: &Pattern<'_>| !database.is_whole() && pattern.slot() != Some(slot);
+        let (mut options, mut at) = (Self { database, ..Self::default() }, 2);
         while at < args.len() {
             let left = args.len() - at - 1;
             match Word::of(args.get(at)).as_slice() {
@@ -48,7 +51,7 @@ impl<'a> SortOptions<'a> {
                 b"BY" if left >= 1 => {
                     at += 1;
                     match Pattern::parse(args.get(at)) {
-                        Some(pattern) if pattern.slot() != Some(slot) => return Err(errors::SORT_BY_SLOTS.into()),
+                        Some(pattern) if may_leave(&pattern) => return Err(errors::SORT_BY_SLOTS.into()),
                         Some(pattern) => options.by = Some(pattern),
                         // As in Redis, one constant is enough, whatever else is said.
                         None => options.unsorted = true,
@@ -58,7 +61,7 @@ impl<'a> SortOptions<'a> {
                     at += 1;
                     let get = Get::parse(args.get(at));
                     if let Get::Of(pattern) = &get
-                        && pattern.slot() != Some(slot)
+                        && may_leave(pattern)
                     {
                         return Err(errors::SORT_GET_SLOTS.into());
                     }

@@ -9,7 +9,7 @@ use super::super::{Applied, Entry, Keyspace, Read};
 use super::*;
 use crate::protocol::identity::Identity;
 use crate::protocol::request::write_array;
-use crate::topology::{Level, LogTime, Revision, SessionId, ShardId, WriteId};
+use crate::topology::{Level, LogTime, Revision, Selection, SessionId, ShardId, WriteId};
 
 pub const SOURCE: ShardId = ShardId(1);
 pub const TARGET: ShardId = ShardId(2);
@@ -210,7 +210,7 @@ fn a_large_value_goes_in_pieces_and_another_leader_goes_on_in_the_middle() {
         }
     }
     freeze(&mut source, number);
-    let digest = source.moves.frozen(source.export(number).unwrap()).next().map(|(_, data)| data.sums().keys);
+    let digest = source.moves.frozen(source.export(number).unwrap()).next().map(|(_, data)| data.keys());
     send(&source, &mut target, number, 700);
     assert_eq!(target.size_of_slot(slot("t")).map(|size| size.keys), digest);
     assert_eq!(read(&target, 1001, "STRLEN {t}large"), ":50004\r\n");
@@ -221,7 +221,15 @@ fn named(keyspace: &mut Keyspace, sequence: u64, low: u64, line: &str) -> (Appli
     write_array(&mut request, line.split(' ').map(str::as_bytes).collect::<Vec<_>>().into_iter());
     let identity = Identity { id: WriteId { session: SessionId(5), sequence }, low, born: LogTime(1000) };
     let (time, seen) = (LogTime(1000), keyspace.ownership());
-    let entry = Entry::Write { time, seed: 0, resp3: false, identity: Some(identity), seen, request: &request };
+    let entry = Entry::Write {
+        time,
+        seed: 0,
+        selection: Selection::DEFAULT,
+        resp3: false,
+        identity: Some(identity),
+        seen,
+        request: &request,
+    };
     let applied = keyspace.apply(&entry, &mut out).unwrap();
     (applied, String::from_utf8(out).unwrap())
 }

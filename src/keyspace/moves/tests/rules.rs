@@ -8,6 +8,7 @@ use crate::keyspace::{CachedAnswer, ReadAt, Served};
 use crate::protocol::coverage::{self, SlotRuns};
 use crate::protocol::identity::CancelHow;
 use crate::protocol::request::{Args, parse_array};
+use crate::topology::Selection;
 
 fn request(line: &str) -> Vec<u8> {
     let mut request = Vec::new();
@@ -17,7 +18,15 @@ fn request(line: &str) -> Vec<u8> {
 
 fn seen(keyspace: &mut Keyspace, seen: u64, line: &str) -> (Applied, String) {
     let (request, mut out, time) = (request(line), Vec::new(), keyspace.log_time());
-    let entry = Entry::Write { time, seed: 0, resp3: false, identity: None, seen, request: &request };
+    let entry = Entry::Write {
+        time,
+        seed: 0,
+        selection: Selection::DEFAULT,
+        resp3: false,
+        identity: None,
+        seen,
+        request: &request,
+    };
     let applied = keyspace.apply(&entry, &mut out).unwrap();
     (applied, String::from_utf8(out).unwrap())
 }
@@ -144,7 +153,10 @@ fn cover(keyspace: &mut Keyspace, sequence: u64, slots: &SlotRuns, line: &str) -
     body.extend_from_slice(&request(line));
     let identity = Some(Identity { id: WriteId { session: SessionId(9), sequence }, low: 1, born: time });
     let seen = keyspace.ownership();
-    let applied = keyspace.apply(&Entry::Cover { time, seed: 0, resp3: false, identity, seen, body: &body }, &mut out);
+    let applied = keyspace.apply(
+        &Entry::Cover { time, seed: 0, selection: Selection::DEFAULT, resp3: false, identity, seen, body: &body },
+        &mut out,
+    );
     let (covered, reply) = coverage::split(&out).unwrap();
     (applied.unwrap(), covered, String::from_utf8(reply.to_vec()).unwrap())
 }
@@ -152,7 +164,7 @@ fn cover(keyspace: &mut Keyspace, sequence: u64, slots: &SlotRuns, line: &str) -
 fn read_covering(keyspace: &Keyspace, slots: &SlotRuns, line: &str) -> (SlotRuns, String) {
     let (bytes, mut spans, mut out) = (request(line), Vec::new(), Vec::new());
     parse_array(&bytes, &mut spans).unwrap();
-    let at = ReadAt { clock: keyspace.log_time(), resp3: false };
+    let at = ReadAt { clock: keyspace.log_time(), selection: Selection::DEFAULT, resp3: false };
     assert_eq!(keyspace.read_covering(slots, Args::new(&bytes, &spans), at, &mut out), Read::Answered);
     let (covered, reply) = coverage::split(&out).unwrap();
     (covered, String::from_utf8(reply.to_vec()).unwrap())
@@ -216,7 +228,8 @@ fn r15_the_record_of_a_flush_moves_with_the_first_slot_that_it_was_wanted_for() 
     body.extend_from_slice(&request("FLUSHALL"));
     let identity = Some(Identity { id: WriteId { session: SessionId(9), sequence: 2 }, low: 1, born: time });
     let seen = source.ownership();
-    let again = Entry::Cover { time, seed: 0, resp3: false, identity, seen, body: &body };
+    let again =
+        Entry::Cover { time, seed: 0, selection: Selection::DEFAULT, resp3: false, identity, seen, body: &body };
     assert_eq!(source.apply(&again, &mut out).unwrap(), Applied::NotOwner(first));
 }
 
@@ -227,7 +240,8 @@ fn id(sequence: u64) -> WriteId {
 fn block(keyspace: &mut Keyspace, sequence: u64, line: &str) -> Applied {
     let (request, time, seen) = (request(line), keyspace.log_time(), keyspace.ownership());
     let identity = Identity { id: id(sequence), low: 1, born: time };
-    let entry = Entry::Block { time, seed: 0, resp3: false, identity, seen, request: &request };
+    let entry =
+        Entry::Block { time, seed: 0, selection: Selection::DEFAULT, resp3: false, identity, seen, request: &request };
     keyspace.apply(&entry, &mut Vec::new()).unwrap()
 }
 

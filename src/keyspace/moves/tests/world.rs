@@ -9,7 +9,7 @@ use super::*;
 use crate::keyspace::Served;
 use crate::protocol::coverage::{self, SlotRuns};
 use crate::protocol::identity::CancelHow;
-use crate::topology::{Level, LogIndex};
+use crate::topology::{Level, LogIndex, Selection, Spread};
 
 /// Few slots, so that moves meet.
 pub const TAGS: u64 = 6;
@@ -22,6 +22,8 @@ pub struct World {
     /// One that never moved anything.
     reference: Keyspace,
     time: u64,
+    /// Of the request that is being sent.
+    selection: Selection,
     /// How far the log time of each shard is ahead of that.
     ahead_ms: BTreeMap<ShardId, u64>,
     /// Messages on their way: the target, and the step for its log.
@@ -34,7 +36,7 @@ pub struct World {
     /// Blocking commands that were sent.
     blocks: u64,
     /// Named writes that were executed: what was answered, and the entry.
-    answered: Vec<(WriteId, Vec<String>, String)>,
+    answered: Vec<(WriteId, Vec<String>, String, Selection)>,
     /// Who owned each slot under which epoch.
     owners: BTreeMap<(Slot, Epoch), ShardId>,
     /// What blocked clients got, and what they would have got had nothing moved.
@@ -44,8 +46,9 @@ pub struct World {
     pub undone: u64,
 }
 
+/// It is also the slot of the whole database of this number.
 pub fn tag_slot(tag: u64) -> Slot {
-    Slot::of_key(tag.to_string().as_bytes())
+    Slot::of_key(format!("db{tag}").as_bytes())
 }
 
 impl World {
@@ -76,6 +79,7 @@ impl World {
             shards: BTreeMap::new(),
             reference: Keyspace::new(SEED),
             time: 1_000_000,
+            selection: Selection::DEFAULT,
             ahead_ms: BTreeMap::new(),
             messages: Vec::new(),
             readers: BTreeMap::new(),
@@ -116,6 +120,13 @@ impl World {
 
     fn draw(&mut self, below: u64) -> u64 {
         self.random.next() % below
+    }
+
+    /// Selects one of the databases that have keys in the slot of a tag: 0 and 15 are spread.
+    fn select(&mut self, tag: u64) -> Selection {
+        let number = [0, 0, 15, tag as u8][self.draw(4) as usize];
+        self.selection = Spread(0x8001).selection(number);
+        self.selection
     }
 
     fn any_shard(&mut self) -> ShardId {
@@ -181,8 +192,8 @@ impl World {
             0..38 => self.command(),
             38..42 => self.block(),
             42..44 => self.cancel(),
-            44 => self.flush(),
-            45..48 => self.sweep(),
+            44..46 => self.flush(),
+            46..48 => self.sweep(),
             48..52 => self.ask_again(),
             52..58 => self.start_export(),
             58..76 => self.drive(),
@@ -202,6 +213,7 @@ impl World {
     /// A random command over keys of one slot, which the reference gets as well if somebody serves the slot.
     fn command(&mut self) {
         let tag = self.draw(TAGS);
+        self.select(tag);
         let words = self.words(tag);
         let Some(shard) = self.owner(tag_slot(tag)) else {
             // Frozen: nobody answers.
@@ -220,7 +232,7 @@ impl World {
         let expected = self.write_reference(&words);
         let (applied, reply) = self.write(shard, Some(identity), &words);
         assert_eq!((applied, &reply), (Applied::Reply, &expected), "{words:?}");
-        self.answered.push((id, words, reply));
+        self.answered.push((id, words, reply, self.selection));
     }
 
     fn entry(&self, shard: Option<ShardId>, identity: Option<Identity>, words: &[String]) -> Vec<u8> {
@@ -229,8 +241,9 @@ impl World {
         write_array(&mut request, words.iter().map(String::as_bytes));
         let seen = shard.map_or(0, |shard| self.leader(shard).ownership());
         // Random choices are those of the entry.
-        let seed = self.time;
-        Entry::Write { time, seed, resp3: false, identity, seen, request: &request }.encode(Level::FIRST, &mut entry);
+        let (seed, selection) = (self.time, self.selection);
+        Entry::Write { time, seed, resp3: false, identity, seen, selection, request: &request }
+            .encode(Level::FIRST, &mut entry);
         entry
     }
 
@@ -270,17 +283,18 @@ impl World {
     fn block(&mut self) {
         let (tag, key) = (self.draw(TAGS), self.draw(7));
         let line = match self.draw(3) {
-            0 => format!("BLPOP {{{tag}}}{key} {{{tag}}}{} 0", self.draw(7)),
-            1 => format!("BLMOVE {{{tag}}}{key} {{{tag}}}{} LEFT RIGHT 0", self.draw(7)),
-            _ => format!("BZPOPMIN {{{tag}}}{key} 0"),
+            0 => format!("BLPOP {{db{tag}}}{key} {{db{tag}}}{} 0", self.draw(7)),
+            1 => format!("BLMOVE {{db{tag}}}{key} {{db{tag}}}{} LEFT RIGHT 0", self.draw(7)),
+            _ => format!("BZPOPMIN {{db{tag}}}{key} 0"),
         };
+        let selection = self.select(tag);
         self.blocks += 1;
         let (sequence, born, mut request) = (self.blocks, LogTime(self.time), Vec::new());
         write_array(&mut request, line.split(' ').map(str::as_bytes).collect::<Vec<_>>().into_iter());
         let identity = Identity { id: WriteId { session: SessionId(77), sequence }, low: 0, born };
         self.apply_both(tag_slot(tag), |keyspace, time| {
             let (mut entry, seen) = (Vec::new(), keyspace.ownership());
-            Entry::Block { time, seed: 0, resp3: false, identity, seen, request: &request }
+            Entry::Block { time, seed: 0, resp3: false, identity, seen, selection, request: &request }
                 .encode(Level::FIRST, &mut entry);
             entry
         });
@@ -303,16 +317,17 @@ impl World {
         });
     }
 
-    /// FLUSHALL of what a shard owns.
+    /// A flush of what a shard owns.
     fn flush(&mut self) {
-        let shard = self.any_shard();
+        let (shard, tag) = (self.any_shard(), self.draw(TAGS));
+        let (selection, command) = (self.select(tag), if self.draw(4) == 0 { "FLUSHALL" } else { "FLUSHDB" });
         let owned = SlotRuns::of(self.leader(shard).owned().iter());
         for wanted in [SlotRuns::all(), owned.clone()] {
             let time = if wanted == owned { LogTime(self.time) } else { self.time_at(shard) };
             let (mut body, mut entry, seen) = (Vec::new(), Vec::new(), u64::MAX);
             coverage::put(&mut body, &wanted);
-            body.extend_from_slice(b"*1\r\n$8\r\nFLUSHALL\r\n");
-            Entry::Cover { time, seed: 0, resp3: false, identity: None, seen, body: &body }
+            write_array(&mut body, [command.as_bytes()].into_iter());
+            Entry::Cover { time, seed: 0, resp3: false, identity: None, seen, selection, body: &body }
                 .encode(Level::FIRST, &mut entry);
             if wanted == owned {
                 self.apply_reference(&entry, &mut Vec::new());
@@ -323,8 +338,8 @@ impl World {
     }
 
     fn words(&mut self, tag: u64) -> Vec<String> {
-        let key = format!("{{{tag}}}{}", self.draw(7));
-        let other = format!("{{{tag}}}{}", self.draw(7));
+        let key = format!("{{db{tag}}}{}", self.draw(7));
+        let other = format!("{{db{tag}}}{}", self.draw(7));
         let item = format!("i{}", self.draw(30));
         let number = self.draw(50).to_string();
         let length = self.draw(600) as usize;
@@ -405,7 +420,8 @@ impl World {
     }
 
     fn ask_for(&mut self, at: usize, shard: ShardId) {
-        let (id, words, reply) = self.answered[at].clone();
+        let (id, words, reply, selection) = self.answered[at].clone();
+        self.selection = selection;
         let identity = Identity { id, low: 0, born: LogTime(self.time) };
         let (applied, again) = self.write(shard, Some(identity), &words);
         match applied {
@@ -614,7 +630,7 @@ impl World {
 fn left_of(keyspace: &Keyspace, slot: Slot, clock: LogTime) -> Vec<(String, u64, Option<i64>)> {
     let data = keyspace.slot(slot).unwrap();
     let left = |at: super::super::super::record::ExpireAt| at.get() as i64 - data.now_ms(clock) as i64;
-    let records = data.records().iter();
+    let records = data.records().map(|(_, record)| record);
     records
         .map(|record| (record.key.as_bytes().escape_ascii().to_string(), record.version, record.due().map(left)))
         .collect()

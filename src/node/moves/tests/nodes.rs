@@ -18,8 +18,8 @@ use crate::protocol::request::write_array;
 use crate::protocol::request_kind::{Named, ReadKind, RequestKind, WriteKind};
 use crate::topology::assignment::TargetRange;
 use crate::topology::{
-    Catalog, ClusterId, Epoch, LogIndex, LogTime, NodeName, ReplicaId, SLOT_COUNT, SessionId, ShardId, ShardsConfig,
-    Slot, SlotLocation, SlotRange, WriteId,
+    Catalog, ClusterId, Epoch, LogIndex, LogTime, NodeName, ReplicaId, SLOT_COUNT, Selection, SessionId, ShardId,
+    ShardsConfig, Slot, SlotLocation, SlotRange, WriteId,
 };
 
 pub(super) const A: ShardId = ShardId(1);
@@ -357,6 +357,7 @@ impl Nodes {
             shard,
             client: 1,
             generation: 0,
+            selection: Selection::DEFAULT,
             resp3: false,
             level: ReadLevel::Session,
             slot: Some(Slot::of_key(words[1].as_bytes())),

@@ -10,7 +10,7 @@ use crate::net::Moment;
 use crate::protocol::moves::{ImportState, MOVE_SLOTS_MAX, MoveBody, MoveMessage};
 use crate::protocol::request::write_array;
 use crate::topology::assignment::TargetRange;
-use crate::topology::{Catalog, ClusterId, Epoch, LogTime, ReplicaId, ShardId, ShardsConfig, Slot};
+use crate::topology::{Catalog, ClusterId, Epoch, LogTime, ReplicaId, Selection, ShardId, ShardsConfig, Slot};
 
 const A: ShardId = ShardId(1);
 const DEAD: ShardId = ShardId(2);
@@ -32,7 +32,18 @@ fn fill(shard: &mut Keyspace, slot: Slot, bytes: usize) {
     let key = (0..).map(|n| format!("{n}")).find(|key| Slot::of_key(key.as_bytes()) == slot).unwrap();
     let (mut request, time) = (Vec::new(), LogTime(1));
     write_array(&mut request, [b"SET", key.as_bytes(), &vec![b'x'; bytes]].into_iter());
-    apply(shard, &Entry::Write { time, seed: 0, resp3: false, identity: None, seen: 0, request: &request });
+    apply(
+        shard,
+        &Entry::Write {
+            time,
+            seed: 0,
+            selection: Selection::DEFAULT,
+            resp3: false,
+            identity: None,
+            seen: 0,
+            request: &request,
+        },
+    );
 }
 
 /// Shard A has everything, and the next `others` shards are to have some slots each.

@@ -75,7 +75,7 @@ pub(super) const CONNECTION: &[CommandSpec] = &[
     command("reset", 1).flags(&[NoScript, Loading, Stale, Fast, NoAuth, AllowBusy]).categories(&[Connection])
         .docs(CommandGroup::Connection, "6.2.0", "O(1)", "Brings the connection back to how it started."),
     command("select", 2).flags(&[Loading, Stale, Fast]).categories(&[Connection])
-        .docs(CommandGroup::Connection, "1.0.0", "O(1)", "Selects a database; there is only number 0."),
+        .docs(CommandGroup::Connection, "1.0.0", "O(1)", "Selects a database."),
     command("wait", 3).categories(&[Connection])
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
         .docs(CommandGroup::Generic, "3.0.0", "O(1)", "Says on how many replicas the writes of the connection are."),

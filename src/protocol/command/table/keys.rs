@@ -33,10 +33,13 @@ pub(super) const KEYS: &[CommandSpec] = &[
         .docs(CommandGroup::Server, "1.0.0", "O(N)", "Deletes all keys."),
     command("flushdb", -1).flags(&[Write]).every_shard(Merge::AllOk).categories(&[Keyspace, Dangerous])
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
-        .docs(CommandGroup::Server, "1.0.0", "O(N)", "Deletes all keys."),
+        .docs(CommandGroup::Server, "1.0.0", "O(N)", "Deletes all keys of the selected database."),
     command("keys", 2).flags(&[Read]).every_shard(Merge::Concatenate).categories(&[Keyspace, Dangerous])
         .tips(&["request_policy:all_shards", "nondeterministic_output_order"])
         .docs(CommandGroup::Generic, "1.0.0", "O(N)", "Returns all keys that match a pattern."),
+    command("move", 3).flags(&[Write, Fast]).level(crate::topology::DATABASES_FROM)
+        .keys(&[key(1, &[Rw, Access, Update])]).one_shard().categories(&[Keyspace])
+        .docs(CommandGroup::Generic, "1.0.0", "O(1)", "Moves a key to another database."),
     command("object", -2)
         .docs(CommandGroup::Generic, "2.2.3", "Depends on subcommand.", "Looks at the object that a key holds.")
         .subcommands(&[
@@ -86,7 +89,7 @@ pub(super) const KEYS: &[CommandSpec] = &[
         .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"])
         .docs(CommandGroup::Generic, "2.8.0", "O(1)", "Goes over all keys, some at a time."),
     command("swapdb", 3).flags(&[Write, Fast]).categories(&[Keyspace, Dangerous])
-        .docs(CommandGroup::Server, "4.0.0", "O(N)", "Exchanges two databases; there is only number 0."),
+        .docs(CommandGroup::Server, "4.0.0", "O(N)", "Exchanges two databases; refused."),
     command("touch", -2).flags(&[Read, Fast])
         .keys(&[key(1, &[Ro]).through(-1, 1)]).split(Merge::Sum).categories(&[Keyspace])
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])

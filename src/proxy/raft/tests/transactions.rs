@@ -9,7 +9,8 @@ fn transaction(got: &Got) -> (Vec<(String, u64)>, Vec<String>) {
     assert!(got.is_transaction() && got.is_write(), "{got:?}");
     let mut spans: Vec<Span> = Vec::new();
     let sent = split(&got.body, &mut spans).unwrap();
-    let watched = sent.watched().map(|(key, version)| (String::from_utf8_lossy(key).into_owned(), version)).collect();
+    let watched =
+        sent.watched().map(|(_, key, version)| (String::from_utf8_lossy(key).into_owned(), version)).collect();
     let (mut rest, mut requests) = (sent.requests(), Vec::new());
     while let Some(request) = next_request(&mut rest, &mut spans) {
         let words = spans.iter().map(|s| String::from_utf8_lossy(&request[s.start as usize..s.end as usize]));

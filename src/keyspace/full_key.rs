@@ -1,0 +1,74 @@
+//! A key together with its database, and how the two are written down.
+//!
+//! In snapshots, pieces of moves and their cursors a key is `u24 length | u8 database | bytes`, little endian. No stored key is near 16 MiB,
+//! so a key of the first database reads as `u32 length | bytes`, which is what the first release knows.
+
+use crate::topology::{Database, Slot};
+
+/// What names one key in a cluster. They are in the order of their databases.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct FullKey<'a> {
+    /// Its database.
+    pub database: Database,
+    /// Its bytes.
+    pub bytes: &'a [u8],
+}
+
+/// A [`FullKey`] that has its own bytes.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct OwnedKey {
+    database: Database,
+    bytes: Box<[u8]>,
+}
+
+impl<'a> FullKey<'a> {
+    /// These bytes in this database.
+    #[inline]
+    pub const fn new(database: Database, bytes: &'a [u8]) -> Self {
+        Self { database, bytes }
+    }
+
+    /// These bytes in the first database.
+    #[cfg(test)]
+    pub const fn first(bytes: &'a [u8]) -> Self {
+        Self::new(Database::FIRST, bytes)
+    }
+
+    /// Its slot.
+    #[inline]
+    pub fn slot(self) -> Slot {
+        self.database.slot(self.bytes)
+    }
+
+    /// Appends it.
+    pub fn put(self, out: &mut Vec<u8>) {
+        let [low, middle, high, _] = (self.bytes.len() as u32).to_le_bytes();
+        out.extend_from_slice(&[low, middle, high, self.database.byte()]);
+        out.extend_from_slice(self.bytes);
+    }
+
+    /// Cuts one off `rest`.
+    ///
+    /// # Errors
+    /// There is none.
+    pub fn take(rest: &mut &'a [u8]) -> Result<Self, &'static str> {
+        const CUT: &str = "a key that is cut";
+        let (&[low, middle, high, database], after) = rest.split_first_chunk().ok_or(CUT)?;
+        let (bytes, after) = after.split_at_checked(u32::from_le_bytes([low, middle, high, 0]) as usize).ok_or(CUT)?;
+        *rest = after;
+        Ok(Self { database: database.try_into()?, bytes })
+    }
+}
+
+impl OwnedKey {
+    /// The same, borrowed.
+    pub fn as_key(&self) -> FullKey<'_> {
+        FullKey::new(self.database, &self.bytes)
+    }
+}
+
+impl From<FullKey<'_>> for OwnedKey {
+    fn from(key: FullKey<'_>) -> Self {
+        Self { database: key.database, bytes: key.bytes.into() }
+    }
+}

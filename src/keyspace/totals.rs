@@ -1,0 +1,98 @@
+//! What is known of all slots of a shard together, without a look at any: how much they hold, which hold keys, when something expires.
+
+use std::collections::BTreeSet;
+
+use super::holdings::Holdings;
+use super::record::ExpireAt;
+use super::slot_data::SlotData;
+use super::slot_set::SlotSet;
+use super::table::Sums;
+use crate::protocol::key_counts::KeyCounts;
+use crate::topology::{Database, LogTime, Slot};
+
+/// How much a keyspace holds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Usage {
+    /// Keys, those expired and not yet removed included.
+    pub keys: u64,
+    /// Memory of keys and values, roughly; the same on every replica.
+    pub bytes: u64,
+    /// Keys with an expiry.
+    pub expires: u64,
+    /// Keys and bytes by type.
+    pub by_type: Holdings,
+}
+
+/// See the module.
+#[derive(Debug)]
+pub struct Totals {
+    /// Of all databases.
+    pub usage: Usage,
+    /// The slots that hold keys.
+    pub occupied: SlotSet,
+    /// When something expires, by log time.
+    pub timers: BTreeSet<(ExpireAt, Slot)>,
+    /// The keys of each database but the first, which has the rest.
+    others: [KeyCounts; Database::COUNT],
+}
+
+impl Default for Totals {
+    fn default() -> Self {
+        let others = [KeyCounts::default(); Database::COUNT];
+        Self { usage: Usage::default(), occupied: SlotSet::default(), timers: BTreeSet::new(), others }
+    }
+}
+
+impl Totals {
+    /// The keys of a database.
+    pub fn keys_of(&self, database: Database) -> KeyCounts {
+        if !database.is_first() {
+            return self.others[usize::from(database.byte())];
+        }
+        let others: KeyCounts = self.others.into_iter().sum();
+        KeyCounts { all: self.usage.keys - others.all, expiring: self.usage.expires - others.expiring }
+    }
+
+    /// Whether something is expired when log time is `clock`.
+    #[inline]
+    pub fn is_due(&self, clock: LogTime) -> bool {
+        self.timers.first().is_some_and(|(at, _)| at.get() <= clock.get())
+    }
+
+    /// What a slot holds of a database has changed.
+    #[inline]
+    pub fn exchange(&mut self, database: Database, before: &Sums, after: &Sums) {
+        self.usage.keys = self.usage.keys - before.keys + after.keys;
+        self.usage.by_type.exchange(&before.held, &after.held);
+        self.usage.bytes = self.usage.by_type.bytes();
+        self.usage.expires = self.usage.expires - before.expiring + after.expiring;
+        if !database.is_first() {
+            let counts = &mut self.others[usize::from(database.byte())];
+            counts.all = counts.all - before.keys + after.keys;
+            counts.expiring = counts.expiring - before.expiring + after.expiring;
+        }
+    }
+
+    /// The next expiry of a slot may have changed.
+    #[inline]
+    pub fn set_timer(&mut self, slot: Slot, before: Option<ExpireAt>, after: Option<ExpireAt>) {
+        if before != after {
+            before.map(|at| self.timers.remove(&(at, slot)));
+            after.map(|at| self.timers.insert((at, slot)));
+        }
+    }
+
+    /// A slot comes.
+    pub fn add(&mut self, slot: Slot, data: &SlotData) {
+        data.tables().for_each(|(database, table)| self.exchange(database, &Sums::default(), &table.sums()));
+        self.occupied.set(slot, data.keys() > 0);
+        self.set_timer(slot, None, data.next_expiry());
+    }
+
+    /// A slot goes.
+    pub fn take(&mut self, slot: Slot, data: &SlotData) {
+        data.tables().for_each(|(database, table)| self.exchange(database, &table.sums(), &Sums::default()));
+        self.occupied.set(slot, false);
+        self.set_timer(slot, data.next_expiry(), None);
+    }
+}

@@ -1,0 +1,70 @@
+//! Which slots a request is about, by its keys and its database. Proxy and apply ask here, so that they agree.
+
+use super::flags::KeyFlags;
+use super::{CommandId, CommandSpec, KeyPlace, KeyPositions, KeySpec, Route};
+use crate::protocol::numbers::parse_i64;
+use crate::protocol::request::Args;
+use crate::topology::{Database, Selection, Slot};
+
+/// `MOVE` is about its key in two databases.
+const MOVED: &[KeySpec] = &[argument(1), argument(1)];
+/// Any bytes have the slot of a whole database, so the command's name stands for all of its keys.
+const ALL_OF_IT: &[KeySpec] = &[argument(0)];
+
+const fn argument(first: u8) -> KeySpec {
+    KeySpec { place: KeyPlace::Run { first, last: 0, step: 1 }, flags: KeyFlags::of(&[]), note: None }
+}
+
+/// The slots of one request, first the one that its record belongs to. One may come several times.
+#[derive(Clone, Debug)]
+pub struct KeySlots<'a> {
+    positions: KeyPositions<'a>,
+    /// Of the next key.
+    database: Database,
+    /// Of the keys after the first.
+    target: Database,
+}
+
+impl CommandSpec {
+    /// The slots that a request is about; none of one that is [about all](Self::is_about_all_slots).
+    #[inline]
+    pub fn slots<'a>(&self, args: Args<'a>, selection: Selection) -> KeySlots<'a> {
+        let database = selection.database;
+        let is_plain = !database.is_whole() && !matches!(self.id, CommandId::Copy | CommandId::Move);
+        let (keys, target) = if is_plain { (self.keys, database) } else { self.keys_and_target(args, selection) };
+        KeySlots { positions: KeyPositions::new(keys, args), database, target }
+    }
+
+    /// Whether it is about all keys of a database that lies in one slot, so that one shard answers it.
+    pub const fn is_about_home(&self, database: Database) -> bool {
+        use CommandId as C;
+        database.is_whole() && matches!(self.id, C::DbSize | C::FlushDb | C::Keys | C::RandomKey | C::Scan)
+    }
+
+    /// Whether it is about the keys of all slots.
+    pub const fn is_about_all_slots(&self, database: Database) -> bool {
+        matches!(self.route, Route::EveryShard(_)) && !self.is_about_home(database)
+    }
+
+    fn keys_and_target(&self, args: Args<'_>, selection: Selection) -> (&'static [KeySpec], Database) {
+        let (keys, number) = match self.id {
+            CommandId::Move => (MOVED, Some(2)),
+            CommandId::Copy => (self.keys, (4..args.len()).rev().find(|at| args.is(at - 1, "db"))),
+            _ if self.is_about_home(selection.database) => (ALL_OF_IT, None),
+            _ => (self.keys, None),
+        };
+        // What is no database gets its error from the command.
+        let target = number.and_then(|at| selection.select(parse_i64(args.get(at))?));
+        (keys, target.unwrap_or(selection).database)
+    }
+}
+
+impl Iterator for KeySlots<'_> {
+    type Item = Slot;
+
+    #[inline]
+    fn next(&mut self) -> Option<Slot> {
+        let position = self.positions.next()?;
+        Some(std::mem::replace(&mut self.database, self.target).slot(self.positions.args.get(position)))
+    }
+}

@@ -1,0 +1,196 @@
+//! Databases: what `SELECT` chooses, and in which slots the keys of each lie.
+//!
+//! A database is *spread* over all slots by the hash tags of its keys, or *whole*: all of it lies in one slot, so that any of its keys work
+//! together on any number of shards. `shards.toml` says which numbers are spread. The spread and the whole database of a number are two
+//! databases to a shard, so what is stored never depends on the file.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Level, Slot};
+
+/// How many databases a client may select.
+pub const DATABASE_NUMBERS: u8 = 16;
+/// The level from which on there are others than number 0.
+pub const DATABASES_FROM: Level = Level(1);
+
+/// The slots of the whole databases, and of the hidden one: those of the keys `db0` to `db16`.
+const HOMES: [u16; DATABASE_NUMBERS as usize + 1] =
+    [871, 13297, 8779, 4829, 1918, 14312, 9810, 5828, 2901, 15299, 5912, 10126, 13876, 1698, 4865, 9111, 12845];
+
+/// A database as shards know it: 0 to 15 are spread, 16 to 31 whole, and 32 is hidden from clients.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(try_from = "u8")]
+pub struct Database(u8);
+
+impl Database {
+    /// Number 0, spread: what is meant where no database is named.
+    pub const FIRST: Self = Self(0);
+    /// What the cluster keeps for itself. It is whole, and no command over all keys sees it.
+    pub const HIDDEN: Self = Self(2 * DATABASE_NUMBERS);
+    /// How many there are.
+    pub const COUNT: usize = Self::HIDDEN.0 as usize + 1;
+
+    /// The one that is written down as this byte.
+    pub const fn from_byte(byte: u8) -> Option<Self> {
+        if byte <= Self::HIDDEN.0 { Some(Self(byte)) } else { None }
+    }
+
+    /// As it is written down.
+    pub const fn byte(self) -> u8 {
+        self.0
+    }
+
+    /// All, in order.
+    pub fn all() -> impl Iterator<Item = Self> {
+        (0..=Self::HIDDEN.0).map(Self)
+    }
+
+    /// What clients call it.
+    pub const fn number(self) -> u8 {
+        self.0 % DATABASE_NUMBERS
+    }
+
+    /// Whether it is [`FIRST`](Self::FIRST).
+    #[inline]
+    pub const fn is_first(&self) -> bool {
+        self.0 == 0
+    }
+
+    /// Whether all of it lies in one slot.
+    #[inline]
+    pub const fn is_whole(self) -> bool {
+        self.0 >= DATABASE_NUMBERS
+    }
+
+    /// The one slot of a whole database.
+    #[inline]
+    pub const fn home(self) -> Option<Slot> {
+        if self.is_whole() { Slot::new(HOMES[(self.0 - DATABASE_NUMBERS) as usize]) } else { None }
+    }
+
+    /// The slot of one of its keys.
+    #[inline]
+    pub fn slot(self, key: &[u8]) -> Slot {
+        self.home().unwrap_or_else(|| Slot::of_key(key))
+    }
+}
+
+impl TryFrom<u8> for Database {
+    type Error = &'static str;
+
+    fn try_from(byte: u8) -> Result<Self, Self::Error> {
+        Self::from_byte(byte).ok_or("no such database")
+    }
+}
+
+impl fmt::Display for Database {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if *self == Self::HIDDEN { f.write_str("the hidden database") } else { write!(f, "database {}", self.number()) }
+    }
+}
+
+/// Which numbers are spread, a bit for each.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Spread(pub u16);
+
+impl Spread {
+    /// Number 0 alone: where the file says nothing.
+    pub const DEFAULT: Self = Self(1);
+    /// All.
+    pub const ALL: Self = Self(u16::MAX);
+
+    /// Whether it is [`DEFAULT`](Self::DEFAULT), which is never written down.
+    pub const fn is_default(&self) -> bool {
+        self.0 == Self::DEFAULT.0
+    }
+
+    /// What a client has selected who said this number, which is below [`DATABASE_NUMBERS`].
+    #[inline]
+    pub const fn selection(self, number: u8) -> Selection {
+        let number = number % DATABASE_NUMBERS;
+        let is_spread = self.0 >> number & 1 == 1;
+        Selection { database: Database(if is_spread { number } else { DATABASE_NUMBERS + number }), spread: self }
+    }
+
+    /// The databases that clients can select.
+    pub fn databases(self) -> impl Iterator<Item = Database> {
+        (0..DATABASE_NUMBERS).map(move |number| self.selection(number).database)
+    }
+
+    /// Whether clients can select this one.
+    pub fn shows(self, database: Database) -> bool {
+        self.selection(database.number()).database == database
+    }
+}
+
+impl Default for Spread {
+    fn default() -> Self {
+        Self::DEFAULT
+    }
+}
+
+/// The database of a request, and what the numbers of others mean. Both go along with it into the log, so that apply needs no catalog for
+/// `MOVE`, or for a `SELECT` within a transaction or a script.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Selection {
+    /// The database.
+    pub database: Database,
+    /// Which numbers are spread.
+    pub spread: Spread,
+}
+
+impl Selection {
+    /// What a request has that says nothing.
+    pub const DEFAULT: Self = Spread::DEFAULT.selection(0);
+    /// The length of an encoded one.
+    pub const BYTES: usize = 3;
+
+    /// Whether it is [`DEFAULT`](Self::DEFAULT), which is never written down.
+    #[inline]
+    pub const fn is_default(self) -> bool {
+        self.database.is_first() && self.spread.is_default()
+    }
+
+    /// What it is after a `SELECT` of this number; none: there is no such database.
+    pub const fn select(self, number: i64) -> Option<Self> {
+        if 0 <= number && number < DATABASE_NUMBERS as i64 { Some(self.spread.selection(number as u8)) } else { None }
+    }
+
+    /// `u8 database`, `u16 spread`, little endian.
+    pub const fn encode(self) -> [u8; Self::BYTES] {
+        let [low, high] = self.spread.0.to_le_bytes();
+        [self.database.0, low, high]
+    }
+
+    /// Reads what [`encode`](Self::encode) wrote of one that is not the default.
+    pub fn decode([database, low, high]: [u8; Self::BYTES]) -> Option<Self> {
+        let (database, spread) = (Database::from_byte(database)?, Spread(u16::from_le_bytes([low, high])));
+        Some(Self { database, spread }).filter(|selection| !selection.is_default())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn each_whole_database_has_a_slot_of_its_own() {
+        let homes: Vec<Slot> = Database::all().filter_map(Database::home).collect();
+        assert!(homes.iter().copied().eq((0..=16).map(|number| Slot::of_key(format!("db{number}").as_bytes()))));
+        assert_eq!(BTreeSet::from_iter(&homes).len(), homes.len());
+    }
+
+    #[test]
+    fn a_number_means_another_database_once_it_is_spread() {
+        let [whole, spread] = [Spread::DEFAULT, Spread(0b11)].map(|spread| spread.selection(1).database);
+        assert_eq!((whole.slot(b"{a}"), spread.slot(b"{a}")), (Slot::of_key(b"db1"), Slot::of_key(b"a")));
+        assert_eq!((whole.number(), spread.number()), (1, 1));
+        assert_eq!([whole, spread, Database::HIDDEN].map(|it| Spread::DEFAULT.shows(it)), [true, false, false]);
+        assert_eq!([-1, 16].map(|number| Selection::DEFAULT.select(number)), [None; 2]);
+    }
+}
