@@ -17,7 +17,7 @@ use super::config::{
 };
 use super::{
     ClusterId, Epoch, HostPort, Incarnation, Level, LogIndex, NodeName, ReplicaId, Revision, SLOT_COUNT, ShardId,
-    ShardName, Slot,
+    ShardName, Slot, Spread,
 };
 
 /// A node as the catalog knows it.
@@ -174,6 +174,9 @@ pub struct Catalog {
     /// Where leaders are to be.
     #[serde(default)]
     pub balance: BalanceConfig,
+    /// Which databases are spread.
+    #[serde(default, skip_serializing_if = "Spread::is_default")]
+    pub spread: Spread,
     /// What all processes of the cluster understand, and may therefore be logged, sent and stored.
     #[serde(default, skip_serializing_if = "Level::is_first")]
     pub level: Level,
@@ -337,6 +340,7 @@ impl Catalog {
             retired,
             access,
             balance,
+            spread,
             level,
             raised,
             slots: _,
@@ -346,7 +350,7 @@ impl Catalog {
             == (&other.cluster, &other.version, &other.config_text, &other.seed, &other.nodes, &other.balance)
             && (shards, targets, retired) == (&other.shards, &other.targets, &other.retired)
             && (next_shard, next_replica) == (&other.next_shard, &other.next_replica)
-            && (level, raised, access) == (&other.level, &other.raised, &other.access)
+            && (spread, level, raised, access) == (&other.spread, &other.level, &other.raised, &other.access)
     }
 
     /// The JSON of the catalog's log, snapshots and copies.

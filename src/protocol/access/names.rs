@@ -10,7 +10,7 @@ use crate::topology::{ConfigError, ShardsFile};
 
 /// Commands of Redis and Valkey that no table here has. Rules that come from there may name them.
 const ELSEWHERE: &str = "asking bgrewriteaof bgsave client|capa commandlog delex delifeq digest failover function|help function|kill migrate \
-    module|help module|load module|loadex module|unload monitor move msetex pfdebug pfselftest psync pubsub|help replconf replicaof \
+    module|help module|load module|loadex module|unload monitor msetex pfdebug pfselftest psync pubsub|help replconf replicaof \
     restore-asking script|debug script|help script|kill script|show slaveof sync vadd vcard vdim vemb vgetattr vinfo vismember vlinks \
     vrandmember vrem vsetattr vsim waitaof xackdel xdelex";
 

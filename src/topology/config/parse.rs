@@ -17,11 +17,11 @@ use super::{
     CATALOG_NAME, ConfigError, FILE_BYTES_MAX, LineColumn, NODES_MAX, NodeConfig, REPLICAS_MAX, SHARDS_MAX,
     ShardConfig, ShardsConfig, ShardsFile, WEIGHT_MAX, check_name,
 };
-use crate::topology::{HostPort, Level, NodeName, ShardName};
+use crate::topology::{DATABASES_FROM, HostPort, Level, NodeName, ShardName};
 
 const ROOT_KEYS: Keys = Keys {
     first: &["version", "base", "node", "shard", "catalog", "balance"],
-    later: &[("access", Level(1)), ("user", Level(1))],
+    later: &[("access", Level(1)), ("databases", DATABASES_FROM), ("user", Level(1))],
 };
 const NODE_KEYS: Keys = Keys::of_first_release(&["name", "addr", "zone", "host", "weight"]);
 const CATALOG_KEYS: Keys = Keys::of_first_release(&["nodes"]);
@@ -150,6 +150,7 @@ impl Reader<'_> {
         let catalog_nodes = self.catalog_nodes(&root, &names);
         let access = self.access(&root, true);
         let balance = self.balance(&root);
+        let spread = self.spread(&root).unwrap_or_default();
         Some(ShardsConfig {
             text: text.into(),
             version: version?,
@@ -160,6 +161,7 @@ impl Reader<'_> {
             catalog_nodes,
             access,
             balance,
+            spread,
             level: self.level,
             beyond: None,
         })
@@ -269,13 +271,7 @@ impl Reader<'_> {
     }
 
     fn catalog_nodes(&mut self, root: &Section<'_>, known: &[&str]) -> Option<Vec<NodeName>> {
-        let value = root.get("catalog")?;
-        let Some(table) = value.get_ref().as_table() else {
-            self.wrong_type(value, "catalog", "a table, `[catalog]`");
-            return None;
-        };
-        let section = Section { what: "[catalog]", known: CATALOG_KEYS, start: value.span().start, table };
-        self.check_keys(&section);
+        let section = self.table(root, "catalog", "[catalog]", CATALOG_KEYS)?;
         match section.get("nodes") {
             Some(nodes) => Some(self.members(nodes, known)),
             None => {
@@ -283,6 +279,24 @@ impl Reader<'_> {
                 None
             }
         }
+    }
+
+    /// A table that the file may have once, with its keys checked.
+    pub(super) fn table<'a>(
+        &mut self,
+        root: &Section<'a>,
+        key: &str,
+        what: &'static str,
+        known: Keys,
+    ) -> Option<Section<'a>> {
+        let value = root.get(key)?;
+        let Some(table) = value.get_ref().as_table() else {
+            self.wrong_type(value, key, &format!("a table, `{what}`"));
+            return None;
+        };
+        let section = Section { what, known, start: value.span().start, table };
+        self.check_keys(&section);
+        Some(section)
     }
 
     /// The tables of `[[node]]`, `[[shard]]` or `[[user]]`, of which there is at least one.
