@@ -3,13 +3,14 @@
 //! Comments cite rules by name and number, as in "in order, R1": `docs/internals/consistency.md` says what each one prevents.
 //!
 //! Folders are layers, and import only from those below them: `cli`, `proxy`, `node`, `frontend`, `cluster_view`, `net` and `storage`,
-//! `consensus`, `keyspace`, `protocol`, `topology`, then `planted` (held by `tests/layers.rs`).
+//! `consensus`, `keyspace`, `protocol`, `topology`, then `lua` and `planted` (held by `tests/layers.rs`).
 
 pub mod cli;
 pub mod cluster_view;
 pub mod consensus;
 pub mod frontend;
 pub mod keyspace;
+pub mod lua;
 pub mod net;
 pub mod node;
 pub mod planted;

@@ -18,7 +18,7 @@ const LAYERS: &[&[&str]] = &[
     &["keyspace"],
     &["protocol"],
     &["topology"],
-    &["planted"],
+    &["lua", "planted"],
 ];
 const FORBIDDEN_NAMES: [&str; 11] =
     ["common", "util", "utils", "helper", "helpers", "manager", "managers", "service", "services", "misc", "types"];

@@ -1,0 +1,123 @@
+//! The register machine: what functions, calls and coroutines are made of, and the code that runs them.
+//!
+//! A call from Lua to Lua takes no native stack. Native code that calls back does, and counts towards `NESTING_MAX`.
+//! An error leaves the frames as they are. Who catches it unwinds them.
+
+mod calls;
+mod errors;
+mod execute;
+mod operators;
+mod straight;
+
+use std::sync::Arc;
+
+use super::state::cut_back;
+use super::{Bytecode, Lua, LuaFunction, LuaHost, LuaResult, LuaTable, LuaThread, LuaValue};
+pub use errors::CallLevel;
+pub use operators::{METAMETHOD_NAMES, Metamethod};
+
+/// Code with its constants as values of this run.
+pub struct LoadedChunk {
+    pub code: Arc<Bytecode>,
+    pub constants: Vec<LuaValue>,
+}
+
+#[derive(Clone, Copy)]
+pub enum Callable {
+    Closure(LuaClosure),
+    /// The code knows what its `state` is the number of.
+    Native {
+        code: NativeCode,
+        state: u32,
+    },
+}
+
+#[derive(Clone, Copy)]
+pub struct LuaClosure {
+    pub chunk: u32,
+    pub prototype: u32,
+    /// Where its row of captures starts.
+    pub captures: u32,
+    pub environment: Option<LuaTable>,
+}
+
+/// A function of a library pushes its results and returns how many they are.
+#[derive(Clone, Copy)]
+pub enum NativeCode {
+    Leaf(fn(&mut Lua) -> LuaResult<usize>),
+    /// May call other functions.
+    Calling(fn(&mut Lua, &mut dyn LuaHost) -> LuaResult<usize>),
+    Host(u16),
+}
+
+#[derive(Clone, Copy)]
+pub enum Upvalue {
+    /// The variable is still in scope.
+    Open {
+        thread: LuaThread,
+        slot: u32,
+    },
+    Closed(LuaValue),
+}
+
+/// A call that has not returned.
+#[derive(Clone, Copy, Default)]
+pub struct CallFrame {
+    pub function: LuaFunction,
+    /// Where on the stack the function was, and its results will be.
+    slot: usize,
+    /// The registers of a closure, or the arguments of native code. The values of `...` lie just below.
+    base: usize,
+    end: usize,
+    /// The next instruction.
+    pc: usize,
+    results_wanted: u16,
+    /// How many calls this one has replaced.
+    tail_calls: u32,
+}
+
+#[derive(Default)]
+pub struct Coroutine {
+    /// The main one has 0.
+    pub id: LuaThread,
+    pub status: CoroutineStatus,
+    /// Never shrinks during a run.
+    pub stack: Vec<LuaValue>,
+    /// The end of what native code has pushed, or of a list of values whose length the compiler did not know.
+    pub top: usize,
+    /// The innermost call; a blank if there is none.
+    pub frame: CallFrame,
+    /// The calls around it, beginning with the blank: so there are as many as calls.
+    pub callers: Vec<CallFrame>,
+    frames_paid: usize,
+    /// Slots and their upvalues. Invariant: in ascending order.
+    open_upvalues: Vec<(u32, u32)>,
+    /// The native depth at which it was resumed. It can yield only from there.
+    pub depth: usize,
+    /// For the chunks that it loads.
+    pub environment: Option<LuaTable>,
+}
+
+#[derive(Clone, Copy, Default, PartialEq)]
+pub enum CoroutineStatus {
+    /// Runs, or has resumed another.
+    #[default]
+    Active,
+    Suspended,
+    Dead,
+}
+
+impl Coroutine {
+    pub fn new(id: LuaThread, function: LuaValue, environment: Option<LuaTable>) -> Self {
+        Self { id, status: CoroutineStatus::Suspended, stack: vec![function], top: 1, environment, ..Self::default() }
+    }
+
+    /// Makes it the main one of a new run.
+    pub fn reset(&mut self) {
+        let Self { mut stack, mut callers, mut open_upvalues, .. } = std::mem::take(self);
+        cut_back(&mut stack, 0);
+        cut_back(&mut callers, 0);
+        cut_back(&mut open_upvalues, 0);
+        (self.stack, self.callers, self.open_upvalues) = (stack, callers, open_upvalues);
+    }
+}

@@ -1,0 +1,186 @@
+//! The budget of a run: steps and memory, and what things cost.
+//!
+//! Where a script is stopped must be the same on all replicas. So prices and sizes are fixed numbers, never `size_of` or a
+//! capacity, and to change one takes a new level of the cluster.
+
+use std::cell::Cell;
+
+use super::{LuaResult, Raised};
+
+/// Steps. An instruction costs 1, and no step should take more than 20 ns: `benches/lua.rs` measures that.
+pub mod price {
+    pub const CALL: usize = 2;
+    /// On top of `CALL`, if native code calls: `pcall`, a metamethod, the order of a sort.
+    pub const NESTED_CALL: usize = 2;
+    pub const ALLOCATION: usize = 4;
+    pub const NEW_KEY: usize = 2;
+    pub const ERROR: usize = 40;
+    pub const RESUME: usize = 8;
+    /// `^`, `math.sin` and the like.
+    pub const TRANSCENDENTAL: usize = 8;
+    pub const CACHE_MISS: usize = 6;
+    pub const COMPILATION: usize = 200;
+    pub const COMPILED_BYTE: usize = 6;
+
+    /// Copied, compared or searched in bulk.
+    pub const BULK_BYTES_PER_STEP: usize = 64;
+    /// New memory has to come from the system and go back to it.
+    pub const NEW_BYTES_PER_STEP: usize = 16;
+    /// Looked at one by one.
+    pub const SCANNED_BYTES_PER_STEP: usize = 8;
+    /// Moved or passed over.
+    pub const VALUES_PER_STEP: usize = 4;
+}
+
+/// Bytes that things count as.
+pub mod size {
+    pub const VALUE: usize = 16;
+    pub const TABLE: usize = 64;
+    pub const TABLE_NODE: usize = 40;
+    pub const FUNCTION: usize = 32;
+    pub const UPVALUE: usize = 24;
+    pub const CAPTURE: usize = 4;
+    pub const FRAME: usize = 48;
+    pub const THREAD: usize = 320;
+    pub const REGION: usize = 32;
+}
+
+/// Places in arenas have 32 bits.
+const MEMORY_BYTES_MAX: usize = 1 << 31;
+/// A run with no more memory than this is taken to fit into the processor's caches.
+const CACHED_BYTES_MAX: usize = 2 << 20;
+const CACHE_BITS: u32 = 12;
+
+#[derive(Clone, Copy, Debug)]
+pub struct LuaLimits {
+    pub steps: u64,
+    pub memory_bytes: usize,
+}
+
+/// Why a run is over, whatever the script does about it.
+#[derive(Clone, Copy)]
+pub enum RunEnd {
+    Steps,
+    Memory,
+    Stopped,
+}
+
+/// A neighbourhood in a run's memory.
+#[derive(Clone, Copy)]
+pub enum MemoryArea {
+    Text(u32),
+    Table(u32),
+    Array(u32, usize),
+    Nodes(u32, usize),
+    Function(u32),
+    Upvalue(u32),
+    Thread(u32),
+}
+
+pub struct StepMeter {
+    steps_given: i64,
+    steps_left: Cell<i64>,
+    memory_bytes: usize,
+    memory_bytes_max: usize,
+    end: Option<RunEnd>,
+    /// A model of a cache: the areas used last. Empty while the run is small.
+    recent: Vec<Cell<u32>>,
+}
+
+impl Default for StepMeter {
+    fn default() -> Self {
+        Self::new(LuaLimits { steps: u64::MAX, memory_bytes: usize::MAX })
+    }
+}
+
+impl StepMeter {
+    pub fn new(limits: LuaLimits) -> Self {
+        let steps = i64::try_from(limits.steps).unwrap_or(i64::MAX);
+        Self {
+            steps_given: steps,
+            steps_left: Cell::new(steps),
+            memory_bytes: 0,
+            memory_bytes_max: limits.memory_bytes.min(MEMORY_BYTES_MAX),
+            end: None,
+            recent: Vec::new(),
+        }
+    }
+
+    /// For work that cannot fail. The next `charge` notices a debt.
+    #[inline]
+    pub fn spend(&self, steps: usize) {
+        self.steps_left.set(self.steps_left.get() - steps as i64);
+    }
+
+    #[inline]
+    pub fn charge(&self, steps: usize) -> LuaResult<()> {
+        self.spend(steps);
+        if self.steps_left.get() < 0 { Err(Raised) } else { Ok(()) }
+    }
+
+    /// Comes before the memory is taken.
+    #[inline]
+    pub fn allocate(&mut self, bytes: usize) -> LuaResult<()> {
+        if bytes > self.memory_bytes_max - self.memory_bytes {
+            return Err(self.finish(RunEnd::Memory));
+        }
+        self.memory_bytes += bytes;
+        if self.memory_bytes > CACHED_BYTES_MAX && self.recent.is_empty() {
+            self.recent = vec![Cell::new(0); 1 << CACHE_BITS];
+        }
+        self.charge(1 + bytes / price::NEW_BYTES_PER_STEP)
+    }
+
+    pub fn release(&mut self, bytes: usize) {
+        self.memory_bytes = self.memory_bytes.saturating_sub(bytes);
+    }
+
+    /// One instruction that waits for memory takes as long as fifty that do not. So a large run pays for jumping around.
+    #[inline]
+    pub fn touch(&self, area: MemoryArea) {
+        if self.recent.is_empty() {
+            return;
+        }
+        let (kind, object, part) = match area {
+            MemoryArea::Text(start) => (1, start / 256, 0),
+            MemoryArea::Table(id) => (2, id / 4, 0),
+            MemoryArea::Array(id, index) => (3, id, index / 16),
+            MemoryArea::Nodes(id, index) => (4, id, index / 4),
+            MemoryArea::Function(id) => (5, id / 4, 0),
+            MemoryArea::Upvalue(id) => (6, id / 8, 0),
+            MemoryArea::Thread(id) => (7, id, 0),
+        };
+        let mixed = ((part as u64) << 32 | u64::from(object) << 3 | kind).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let tag = (mixed >> 24) as u32;
+        if self.recent[(mixed >> (64 - CACHE_BITS)) as usize].replace(tag) != tag {
+            self.spend(price::CACHE_MISS);
+        }
+    }
+
+    #[cold]
+    pub fn finish(&mut self, end: RunEnd) -> Raised {
+        self.end.get_or_insert(end);
+        Raised
+    }
+
+    pub fn end(&self) -> Option<RunEnd> {
+        self.end.or((self.steps_left.get() < 0).then_some(RunEnd::Steps))
+    }
+
+    /// Fails if the run is over. Whoever catches errors asks this first.
+    pub fn check(&self) -> LuaResult<()> {
+        self.end().map_or(Ok(()), |_| Err(Raised))
+    }
+
+    pub fn steps_left(&self) -> u64 {
+        self.steps_left.get().max(0) as u64
+    }
+
+    pub fn steps_taken(&self) -> u64 {
+        self.steps_given.abs_diff(self.steps_left.get())
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        self.memory_bytes
+    }
+}

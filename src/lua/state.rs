@@ -1,0 +1,386 @@
+//! The interpreter as its host sees it: set up once, then one run after the other.
+
+use std::ops::Range;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use super::library::{self, LibraryState};
+use super::machine::{Callable, Coroutine, LoadedChunk, LuaClosure, NativeCode, Upvalue};
+use super::meter::{MemoryArea, RunEnd, StepMeter, price, size};
+use super::strings::StringArena;
+use super::table::TableContents;
+use super::{Bytecode, LuaFunction, LuaLimits, LuaResult, LuaString, LuaTable, LuaValue, Raised, numbers};
+
+/// An arena keeps so much for the next run.
+const SPARE_BYTES_MAX: usize = 256 << 10;
+/// Of numbers that become strings.
+const DIGITS: usize = 14;
+
+pub trait LuaHost {
+    /// A function from [`Lua::host_function`] is called with [`Lua::arguments`]. Returns its result, if it has one.
+    fn call(&mut self, lua: &mut Lua, id: u16) -> LuaResult<Option<LuaValue>>;
+}
+
+#[derive(Debug)]
+pub enum LuaFailure {
+    /// Nothing caught this. `place` is the chunk's name and the line that Redis reports for it.
+    Error {
+        value: LuaValue,
+        place: Option<(String, i32)>,
+    },
+    Steps,
+    Memory,
+    /// By [`Lua::stop`].
+    Stopped,
+}
+
+pub struct Lua {
+    pub(super) meter: StepMeter,
+    pub(super) strings: StringArena,
+    pub(super) tables: Vec<TableContents>,
+    pub(super) functions: Vec<Callable>,
+    /// For each closure a row of places in `upvalues`.
+    pub(super) captures: Vec<u32>,
+    pub(super) upvalues: Vec<Upvalue>,
+    pub(super) chunks: Vec<Rc<LoadedChunk>>,
+    /// The one that runs. Its place in `threads` is empty meanwhile.
+    pub(super) thread: Coroutine,
+    pub(super) threads: Vec<Coroutine>,
+    /// How many calls have gone through native code.
+    pub(super) depth: usize,
+    pub(super) raised: LuaValue,
+    /// The globals of all functions that `setfenv` has not given others.
+    pub(super) environment: LuaTable,
+    pub(super) library: LibraryState,
+    pub(super) sealed: SealedArenas,
+    /// Empty between uses.
+    pub(super) scratch: Vec<u8>,
+}
+
+/// How much of each arena outlives runs. No script can change any of it.
+#[derive(Default)]
+pub struct SealedArenas {
+    strings: usize,
+    pub tables: u32,
+    functions: usize,
+    globals: TableContents,
+}
+
+pub fn cut_back<T>(arena: &mut Vec<T>, len: usize) {
+    arena.truncate(len);
+    arena.shrink_to(len + SPARE_BYTES_MAX / size_of::<T>());
+}
+
+impl Default for Lua {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+/// Setting up.
+impl Lua {
+    /// With all libraries. No limits hold before the first [`begin`](Self::begin).
+    pub fn new() -> Self {
+        let mut lua = Self {
+            meter: StepMeter::default(),
+            strings: StringArena::default(),
+            tables: vec![TableContents::default()],
+            functions: Vec::new(),
+            captures: Vec::new(),
+            upvalues: Vec::new(),
+            chunks: Vec::new(),
+            thread: Coroutine::default(),
+            threads: Vec::new(),
+            depth: 0,
+            raised: LuaValue::Nil,
+            environment: LuaTable::default(),
+            library: LibraryState::default(),
+            sealed: SealedArenas::default(),
+            scratch: Vec::new(),
+        };
+        library::install(&mut lua).expect("no limits hold yet");
+        lua
+    }
+
+    pub fn host_function(&mut self, id: u16) -> LuaValue {
+        self.functions.push(Callable::Native { code: NativeCode::Host(id), state: 0 });
+        LuaFunction(self.functions.len() as u32 - 1).into()
+    }
+
+    /// Makes it an error to read a field that the table lacks, as with the globals.
+    pub fn guard(&mut self, table: LuaTable) {
+        self.tables[table.0 as usize].metatable = Some(self.library.guard);
+    }
+
+    /// Ends the setup, in which no code may be loaded. All that was made stays for ever, and its tables are read-only.
+    pub fn seal(&mut self) {
+        assert!(self.chunks.is_empty(), "closures do not outlive a run");
+        self.sealed = SealedArenas {
+            strings: self.strings.len(),
+            tables: self.tables.len() as u32,
+            functions: self.functions.len(),
+            globals: self.contents(self.globals()).clone(),
+        };
+    }
+}
+
+/// Running.
+impl Lua {
+    /// Starts a run. Nothing is left of the one before. `seed` is that of `math.random`.
+    pub fn begin(&mut self, limits: LuaLimits, seed: i32) {
+        self.end();
+        self.meter = StepMeter::new(limits);
+        self.library.reset(seed);
+    }
+
+    /// Drops all that the run has made.
+    pub fn end(&mut self) {
+        assert!(self.sealed.tables > 0, "`seal` comes before the first run");
+        self.strings.truncate(self.sealed.strings);
+        cut_back(&mut self.tables, self.sealed.tables as usize);
+        cut_back(&mut self.functions, self.sealed.functions);
+        cut_back(&mut self.captures, 0);
+        cut_back(&mut self.upvalues, 0);
+        cut_back(&mut self.chunks, 0);
+        cut_back(&mut self.threads, 0);
+        cut_back(&mut self.scratch, 0);
+        self.thread.reset();
+        self.tables[0].restore(&self.sealed.globals);
+        (self.depth, self.raised, self.environment) = (0, LuaValue::Nil, self.globals());
+    }
+
+    pub fn globals(&self) -> LuaTable {
+        LuaTable(0)
+    }
+
+    /// Works though the globals are read-only. What is set during a run ends with it.
+    pub fn set_global(&mut self, name: &str, value: LuaValue) -> LuaResult<()> {
+        let key = self.string(name.as_bytes())?;
+        self.put(self.globals(), key, value)
+    }
+
+    /// For the rest of the run all functions, old and new, have this table as their globals.
+    pub fn use_globals(&mut self, table: LuaTable) {
+        self.environment = table;
+    }
+
+    /// The chunk as a function.
+    pub fn load(&mut self, code: &Arc<Bytecode>) -> LuaResult<LuaValue> {
+        self.meter.allocate(code.constants.len() * size::VALUE)?;
+        let offset = self.strings.append(&code.text, &mut self.meter)? as u32;
+        let mut constants = code.constants.clone();
+        for constant in &mut constants {
+            if let LuaValue::String(string) = constant {
+                string.start += offset;
+            }
+        }
+        let (chunk, prototype) = (self.chunks.len() as u32, code.prototypes.len() as u32 - 1);
+        self.chunks.push(Rc::new(LoadedChunk { code: Arc::clone(code), constants }));
+        self.function(Callable::Closure(LuaClosure {
+            chunk,
+            prototype,
+            captures: 0,
+            environment: self.thread.environment,
+        }))
+    }
+
+    /// Calls a function and returns its first result. Not for use within [`LuaHost::call`].
+    pub fn run(
+        &mut self,
+        host: &mut dyn LuaHost,
+        function: LuaValue,
+        arguments: &[LuaValue],
+    ) -> Result<LuaValue, LuaFailure> {
+        let result = self.meter.check().and_then(|()| self.call_value(host, function, arguments));
+        result.and_then(|value| self.meter.check().map(|()| value)).map_err(|raised| self.failure(raised))
+    }
+
+    /// What has been raised outside of [`run`](Self::run).
+    pub fn failure(&mut self, _: Raised) -> LuaFailure {
+        let failure = match self.meter.end() {
+            Some(RunEnd::Steps) => LuaFailure::Steps,
+            Some(RunEnd::Memory) => LuaFailure::Memory,
+            Some(RunEnd::Stopped) => LuaFailure::Stopped,
+            None => LuaFailure::Error { value: self.raised, place: self.place_of_error() },
+        };
+        self.unwind(0, 0);
+        failure
+    }
+
+    pub fn charge(&self, steps: u64) -> LuaResult<()> {
+        self.meter.charge(steps.min(self.steps_left() + 1).min(i64::MAX as u64) as usize)
+    }
+
+    pub fn charge_memory(&mut self, bytes: usize) -> LuaResult<()> {
+        self.meter.allocate(bytes)
+    }
+
+    pub fn steps_left(&self) -> u64 {
+        self.meter.steps_left()
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        self.meter.memory_bytes()
+    }
+
+    /// Ends the run. Nothing catches that.
+    pub fn stop(&mut self) -> Raised {
+        self.meter.finish(RunEnd::Stopped)
+    }
+}
+
+/// Strings and tables, without metamethods.
+impl Lua {
+    pub fn string(&mut self, bytes: &[u8]) -> LuaResult<LuaValue> {
+        self.strings.add(bytes, &mut self.meter).map(LuaValue::String)
+    }
+
+    /// Costs no steps: the caller charges for what it does with them.
+    #[inline]
+    pub fn bytes(&self, string: LuaString) -> &[u8] {
+        self.strings.get(string)
+    }
+
+    pub(super) fn substring(&self, string: LuaString, part: Range<usize>) -> LuaValue {
+        self.strings.part(string, part, &self.meter).into()
+    }
+
+    /// A string as it is, and a number as a string.
+    #[inline]
+    pub fn to_text(&mut self, value: LuaValue) -> LuaResult<Option<LuaString>> {
+        match value {
+            LuaValue::String(string) => {
+                self.meter.touch(MemoryArea::Text(string.start));
+                Ok(Some(string))
+            }
+            LuaValue::Number(number) => self.number_text(number).map(Some),
+            _ => Ok(None),
+        }
+    }
+
+    fn number_text(&mut self, number: f64) -> LuaResult<LuaString> {
+        self.meter.spend(numbers::format_steps(number, DIGITS));
+        numbers::format_general(number, DIGITS, &mut self.scratch);
+        let string = self.strings.add(&self.scratch, &mut self.meter);
+        self.scratch.clear();
+        string
+    }
+
+    /// `tostring`, without `__tostring`.
+    pub fn display(&mut self, value: LuaValue) -> LuaResult<LuaString> {
+        let text = match value {
+            LuaValue::String(string) => return Ok(string),
+            LuaValue::Number(number) => return self.number_text(number),
+            LuaValue::Nil => "nil",
+            LuaValue::Boolean(true) => "true",
+            LuaValue::Boolean(false) => "false",
+            LuaValue::Null => "userdata: (nil)",
+            _ => {
+                self.meter.spend(2 * price::ALLOCATION);
+                &format!("{}: 0x{:08x}", value.type_name(), value.identity())
+            }
+        };
+        self.strings.add(text.as_bytes(), &mut self.meter)
+    }
+
+    /// A number as it is, and a string that spells one.
+    #[inline]
+    pub fn to_number(&self, value: LuaValue) -> Option<f64> {
+        match value {
+            LuaValue::Number(number) => Some(number),
+            LuaValue::String(string) => {
+                self.meter.touch(MemoryArea::Text(string.start));
+                self.meter.charge(numbers::parse_steps(self.bytes(string))).ok()?;
+                numbers::parse_number(self.bytes(string))
+            }
+            _ => None,
+        }
+    }
+
+    /// An empty table with room for so many items and other fields.
+    pub fn table(&mut self, array: usize, fields: usize) -> LuaResult<LuaTable> {
+        self.meter.allocate(size::TABLE)?;
+        let table = LuaTable(self.tables.len() as u32);
+        let mut contents = TableContents::new(table);
+        if array > 0 || fields > 0 {
+            contents.resize(array.min(u32::MAX as usize), fields.min(u32::MAX as usize), &mut self.meter)?;
+        }
+        self.tables.push(contents);
+        Ok(table)
+    }
+
+    #[inline]
+    pub(super) fn contents(&self, table: LuaTable) -> &TableContents {
+        &self.tables[table.0 as usize]
+    }
+
+    #[inline]
+    pub fn get(&self, table: LuaTable, key: LuaValue) -> LuaValue {
+        *self.contents(table).get(&key, &self.strings, &self.meter)
+    }
+
+    /// The first has the index 1.
+    pub fn item(&self, table: LuaTable, index: usize) -> LuaValue {
+        self.get(table, LuaValue::Number(index as f64))
+    }
+
+    pub fn field(&self, table: LuaTable, name: &str) -> LuaValue {
+        self.contents(table).field(name.as_bytes(), &self.strings, &self.meter)
+    }
+
+    #[inline]
+    pub fn set(&mut self, table: LuaTable, key: LuaValue, value: LuaValue) -> LuaResult<()> {
+        self.check_writable(table)?;
+        self.put(table, key, value)
+    }
+
+    pub fn set_item(&mut self, table: LuaTable, index: usize, value: LuaValue) -> LuaResult<()> {
+        self.set(table, LuaValue::Number(index as f64), value)
+    }
+
+    pub fn set_field(&mut self, table: LuaTable, name: &str, value: LuaValue) -> LuaResult<()> {
+        let key = self.string(name.as_bytes())?;
+        self.set(table, key, value)
+    }
+
+    #[inline]
+    pub(super) fn check_writable(&mut self, table: LuaTable) -> LuaResult<()> {
+        if table.0 < self.sealed.tables { Err(self.fault("Attempt to modify a readonly table")) } else { Ok(()) }
+    }
+
+    fn put(&mut self, table: LuaTable, key: LuaValue, value: LuaValue) -> LuaResult<()> {
+        let contents = &mut self.tables[table.0 as usize];
+        if let Some(place) = contents.get_mut(&key, &self.strings, &self.meter) {
+            *place = value;
+            return self.meter.charge(1);
+        }
+        match key {
+            LuaValue::Nil => Err(self.fault("table index is nil")),
+            LuaValue::Number(number) if number.is_nan() => Err(self.fault("table index is NaN")),
+            _ => contents.insert(key, value, &self.strings, &mut self.meter),
+        }
+    }
+
+    pub fn length(&self, table: LuaTable) -> usize {
+        self.contents(table).length(&self.strings, &self.meter)
+    }
+
+    /// The key after `key`, and its value. The first comes after nil.
+    pub fn next(&mut self, table: LuaTable, key: LuaValue) -> LuaResult<Option<(LuaValue, LuaValue)>> {
+        let after = || self.contents(table).position(&key, &self.strings, &self.meter).map(|position| position + 1);
+        match if key.is_nil() { Some(0) } else { after() } {
+            Some(mut position) => self.advance(table, &mut position),
+            None => Err(self.fault("invalid key to 'next'")),
+        }
+    }
+
+    /// Walks through a table from position 0 on.
+    #[inline]
+    pub(super) fn advance(&self, table: LuaTable, position: &mut usize) -> LuaResult<Option<(LuaValue, LuaValue)>> {
+        if *position == 0 {
+            self.meter.touch(MemoryArea::Table(table.0));
+            self.meter.touch(MemoryArea::Array(table.0, 0));
+        }
+        self.meter.charge(0).map(|()| self.contents(table).advance(position, &self.meter))
+    }
+}

@@ -1,0 +1,208 @@
+//! The bytes of all strings of a run, in one arena. Bytes that belong to a string never change.
+//!
+//! Strings are not interned, so that code and replies come in by one copy. A part of a string shares its bytes. A string that
+//! keeps growing, as by `s = s .. x`, gets room to grow into: without a collector its copies would soon fill the memory.
+
+use std::cell::Cell;
+use std::cmp::Ordering;
+use std::ops::Range;
+
+use super::meter::{MemoryArea, StepMeter, price, size};
+use super::{LuaResult, LuaString, LuaValue};
+
+/// Short strings are hashed when they are made, and never grow in place.
+const SHORT_BYTES_MAX: usize = 128;
+const REMEMBERED_HASHES: usize = 31;
+
+#[derive(Default)]
+pub struct StringArena {
+    bytes: Vec<u8>,
+    /// Invariant: in ascending order.
+    regions: Vec<Region>,
+    /// Long strings that were keys lately.
+    hashed: [Cell<LuaString>; REMEMBERED_HASHES],
+}
+
+/// Where a long result of `..` lies. What is not `used` of `whole` belongs to no string yet.
+struct Region {
+    whole: Range<usize>,
+    used: Range<usize>,
+}
+
+/// The hash of Redis's Lua. The order of `pairs` follows from it.
+pub fn hash_bytes(bytes: &[u8]) -> u32 {
+    let mix = |hash: u32, byte: &u8| hash ^ (hash << 5).wrapping_add(hash >> 2).wrapping_add(u32::from(*byte));
+    bytes.iter().rev().fold(bytes.len() as u32, mix)
+}
+
+/// As much as C sees of a string.
+pub fn before_nul(bytes: &[u8]) -> &[u8] {
+    &bytes[..memchr::memchr(0, bytes).unwrap_or(bytes.len())]
+}
+
+/// C's `isspace`, which has the vertical tab.
+pub fn is_space(byte: u8) -> bool {
+    matches!(byte, b' ' | b'\t'..=b'\r')
+}
+
+impl StringArena {
+    pub fn len(&self) -> usize {
+        self.bytes.len()
+    }
+
+    pub fn truncate(&mut self, len: usize) {
+        super::state::cut_back(&mut self.bytes, len);
+        super::state::cut_back(&mut self.regions, 0);
+        self.hashed = Default::default();
+    }
+
+    #[inline]
+    pub fn get(&self, string: LuaString) -> &[u8] {
+        &self.bytes[string.range()]
+    }
+
+    pub fn add(&mut self, bytes: &[u8], meter: &mut StepMeter) -> LuaResult<LuaString> {
+        let start = self.append(bytes, meter)?;
+        Ok(self.string_at(start..self.len(), meter))
+    }
+
+    /// Returns where the bytes start.
+    pub fn append(&mut self, bytes: &[u8], meter: &mut StepMeter) -> LuaResult<usize> {
+        meter.allocate(bytes.len())?;
+        self.bytes.extend_from_slice(bytes);
+        Ok(self.len() - bytes.len())
+    }
+
+    pub fn part(&self, string: LuaString, part: Range<usize>, meter: &StepMeter) -> LuaString {
+        let start = string.start as usize;
+        meter.touch(MemoryArea::Text((start + part.start) as u32));
+        self.string_at(start + part.start..start + part.end, meter)
+    }
+
+    pub fn repeat(&mut self, string: LuaString, times: usize, meter: &mut StepMeter) -> LuaResult<LuaString> {
+        let (start, len) = (self.len(), string.len().saturating_mul(times));
+        meter.allocate(len)?;
+        if len > 0 {
+            self.bytes.reserve(len);
+            self.bytes.extend_from_within(string.range());
+        }
+        while self.len() < start + len {
+            let done = self.len() - start;
+            self.bytes.extend_from_within(start..start + done.min(len - done));
+        }
+        Ok(self.string_at(start..start + len, meter))
+    }
+
+    /// Joins those of the values that are strings.
+    pub fn join(&mut self, values: &[LuaValue], meter: &mut StepMeter) -> LuaResult<LuaString> {
+        let parts =
+            values.iter().filter_map(|value| if let LuaValue::String(part) = value { Some(*part) } else { None });
+        let (mut len, mut longest, mut before) = (0, LuaString::default(), 0);
+        for part in parts.clone() {
+            meter.touch(MemoryArea::Text(part.start));
+            if part.len > longest.len {
+                (longest, before) = (part, len);
+            }
+            len += part.len();
+        }
+        meter.spend(values.len());
+        if len == longest.len() {
+            return Ok(longest);
+        }
+        if len <= SHORT_BYTES_MAX {
+            meter.allocate(len)?;
+            parts.for_each(|part| self.bytes.extend_from_within(part.range()));
+            return Ok(self.string_at(self.len() - len..self.len(), meter));
+        }
+        let start = self.make_room(longest, before, len - before - longest.len(), meter)?;
+        let mut at = start;
+        for part in parts {
+            if at != part.start as usize {
+                self.bytes.copy_within(part.range(), at);
+            }
+            at += part.len();
+        }
+        Ok(self.string_at(start..at, meter))
+    }
+
+    /// The start of a place for `core` with so many bytes before and after it: around `core` itself if there is room.
+    fn make_room(&mut self, core: LuaString, before: usize, after: usize, meter: &mut StepMeter) -> LuaResult<usize> {
+        meter.spend(price::ALLOCATION);
+        let (Range { start, end }, len) = (core.range(), before + core.len() + after);
+        let (mut room_before, mut room_after) = (0, 0);
+        let index = self.regions.partition_point(|region| region.whole.end <= start);
+        if let Some(Region { whole, used }) = self.regions.get_mut(index)
+            && (before == 0 || used.start == start)
+            && (after == 0 || used.end == end)
+        {
+            if whole.start + before <= start && end + after <= whole.end {
+                *used = used.start.min(start - before)..used.end.max(end + after);
+                return Ok(start - before);
+            }
+            // The side that does not grow this time keeps its room: the two may take turns.
+            room_before = if before > 0 { len / 2 } else { (used.start - whole.start).min(len / 2) };
+            room_after = if after > 0 { len / 2 } else { (whole.end - used.end).min(len / 2) };
+        }
+        meter.allocate(room_before + len + room_after + size::REGION)?;
+        let start = self.len() + room_before;
+        let whole = self.len()..start + len + room_after;
+        self.bytes.resize(whole.end, 0);
+        self.regions.push(Region { whole, used: start..start + len });
+        Ok(start)
+    }
+
+    #[inline]
+    fn string_at(&self, range: Range<usize>, meter: &StepMeter) -> LuaString {
+        let mut string = LuaString { start: range.start as u32, len: range.len() as u32, hash: 0 };
+        if range.len() <= SHORT_BYTES_MAX {
+            meter.spend(range.len() / price::SCANNED_BYTES_PER_STEP);
+            string.hash = hash_bytes(&self.bytes[range]);
+        }
+        string
+    }
+
+    #[inline]
+    pub fn hash(&self, string: LuaString, meter: &StepMeter) -> u32 {
+        if string.hash != 0 { string.hash } else { self.hash_long(string, meter) }
+    }
+
+    #[cold]
+    fn hash_long(&self, string: LuaString, meter: &StepMeter) -> u32 {
+        let remembered = &self.hashed[string.start as usize % REMEMBERED_HASHES];
+        if remembered.get().range() != string.range() {
+            meter.spend(string.len() / price::SCANNED_BYTES_PER_STEP);
+            remembered.set(LuaString { hash: hash_bytes(self.get(string)), ..string });
+        }
+        remembered.get().hash
+    }
+
+    #[inline]
+    pub fn equal(&self, a: LuaString, b: LuaString, meter: &StepMeter) -> bool {
+        let may_be = a.len == b.len && (a.hash == b.hash || a.hash == 0 || b.hash == 0);
+        may_be && (a.start == b.start || self.compare(a, b, meter).is_eq())
+    }
+
+    pub fn compare(&self, a: LuaString, b: LuaString, meter: &StepMeter) -> Ordering {
+        const PIECE_BYTES: usize = 4 * price::BULK_BYTES_PER_STEP;
+        meter.touch(MemoryArea::Text(a.start));
+        meter.touch(MemoryArea::Text(b.start));
+        let (mut a, mut b) = (self.get(a), self.get(b));
+        // In pieces, so that long strings that differ early are cheap.
+        while a.len().min(b.len()) > PIECE_BYTES && a[..PIECE_BYTES] == b[..PIECE_BYTES] {
+            meter.spend(PIECE_BYTES / price::BULK_BYTES_PER_STEP);
+            (a, b) = (&a[PIECE_BYTES..], &b[PIECE_BYTES..]);
+        }
+        a.cmp(b)
+    }
+
+    /// Equality without metamethods.
+    #[inline]
+    pub fn same(&self, a: &LuaValue, b: &LuaValue, meter: &StepMeter) -> bool {
+        match (a, b) {
+            (LuaValue::Number(a), LuaValue::Number(b)) => a == b,
+            (LuaValue::String(a), LuaValue::String(b)) => self.equal(*a, *b, meter),
+            (LuaValue::Boolean(a), LuaValue::Boolean(b)) => a == b,
+            _ => a.type_index() == b.type_index() && a.identity() == b.identity(),
+        }
+    }
+}
