@@ -7,18 +7,20 @@ use std::cell::Cell;
 
 use super::{LuaResult, Raised};
 
-/// Steps. An instruction costs 1, and no step should take more than 20 ns: `benches/lua.rs` measures that.
+/// Steps. An instruction costs 1, and no step should take more than 20 ns: `benches/lua/main.rs` measures that.
 pub mod price {
     pub const CALL: usize = 2;
     /// On top of `CALL`, if native code calls: `pcall`, a metamethod, the order of a sort.
-    pub const NESTED_CALL: usize = 2;
+    pub const NESTED_CALL: usize = 3;
     pub const ALLOCATION: usize = 4;
     pub const NEW_KEY: usize = 2;
     pub const ERROR: usize = 40;
     pub const RESUME: usize = 8;
     /// `^`, `math.sin` and the like.
     pub const TRANSCENDENTAL: usize = 8;
-    pub const CACHE_MISS: usize = 6;
+    /// Some processors multiply and divide numbers below 1e-308 in microcode.
+    pub const SUBNORMAL: usize = 6;
+    pub const CACHE_MISS: usize = 8;
     pub const COMPILATION: usize = 200;
     pub const COMPILED_BYTE: usize = 6;
 

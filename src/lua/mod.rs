@@ -19,6 +19,8 @@ mod numbers;
 mod state;
 mod strings;
 mod table;
+#[cfg(test)]
+mod tests;
 mod value;
 
 pub use bytecode::Bytecode;

@@ -10,7 +10,7 @@ const TWO_TO_63: f64 = 9_223_372_036_854_775_808.0;
 const ORDINARY: std::ops::Range<f64> = 1e-5..1e38;
 const ORDINARY_DIGITS_MAX: usize = 17;
 /// For a conversion that may need arithmetic with big integers.
-const LONG_CONVERSION_STEPS: usize = 300;
+const LONG_CONVERSION_STEPS: usize = 600;
 
 /// `(long) number`.
 #[inline]

@@ -3,8 +3,9 @@
 //! Strings are not interned, so that code and replies come in by one copy. A part of a string shares its bytes. A string that
 //! keeps growing, as by `s = s .. x`, gets room to grow into: without a collector its copies would soon fill the memory.
 
-use std::cell::Cell;
+use std::cell::RefCell;
 use std::cmp::Ordering;
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::meter::{MemoryArea, StepMeter, price, size};
@@ -12,15 +13,26 @@ use super::{LuaResult, LuaString, LuaValue};
 
 /// Short strings are hashed when they are made, and never grow in place.
 const SHORT_BYTES_MAX: usize = 128;
-const REMEMBERED_HASHES: usize = 31;
+/// Strings up to this length are compared faster than an answer is looked up.
+const COMPARED_BYTES_MAX: usize = 512;
+const ANSWERS_MAX: usize = 1 << 16;
 
 #[derive(Default)]
 pub struct StringArena {
     bytes: Vec<u8>,
     /// Invariant: in ascending order.
     regions: Vec<Region>,
-    /// Long strings that were keys lately.
-    hashed: [Cell<LuaString>; REMEMBERED_HASHES],
+    /// C Lua interns strings, so programs expect that it is cheap to ask again.
+    answers: RefCell<BTreeMap<Question, u32>>,
+}
+
+/// About long strings.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Question {
+    start: u32,
+    len: u32,
+    /// Whether the string that starts there is equal. None asks for the hash.
+    other: Option<u32>,
 }
 
 /// Where a long result of `..` lies. What is not `used` of `whole` belongs to no string yet.
@@ -53,7 +65,7 @@ impl StringArena {
     pub fn truncate(&mut self, len: usize) {
         super::state::cut_back(&mut self.bytes, len);
         super::state::cut_back(&mut self.regions, 0);
-        self.hashed = Default::default();
+        self.answers.get_mut().clear();
     }
 
     #[inline]
@@ -168,22 +180,38 @@ impl StringArena {
 
     #[cold]
     fn hash_long(&self, string: LuaString, meter: &StepMeter) -> u32 {
-        let remembered = &self.hashed[string.start as usize % REMEMBERED_HASHES];
-        if remembered.get().range() != string.range() {
+        self.remembered(Question { start: string.start, len: string.len, other: None }, meter, || {
             meter.spend(string.len() / price::SCANNED_BYTES_PER_STEP);
-            remembered.set(LuaString { hash: hash_bytes(self.get(string)), ..string });
+            hash_bytes(self.get(string))
+        })
+    }
+
+    fn remembered(&self, question: Question, meter: &StepMeter, answer: impl FnOnce() -> u32) -> u32 {
+        let mut answers = self.answers.borrow_mut();
+        if answers.len() == ANSWERS_MAX {
+            answers.clear();
         }
-        remembered.get().hash
+        meter.spend((answers.len() + 1).ilog2() as usize);
+        *answers.entry(question).or_insert_with(answer)
     }
 
     #[inline]
     pub fn equal(&self, a: LuaString, b: LuaString, meter: &StepMeter) -> bool {
         let may_be = a.len == b.len && (a.hash == b.hash || a.hash == 0 || b.hash == 0);
-        may_be && (a.start == b.start || self.compare(a, b, meter).is_eq())
+        may_be && (a.start == b.start || self.have_equal_bytes(a, b, meter))
+    }
+
+    fn have_equal_bytes(&self, a: LuaString, b: LuaString, meter: &StepMeter) -> bool {
+        let is_equal = || self.compare(a, b, meter).is_eq();
+        if a.len() <= COMPARED_BYTES_MAX {
+            return is_equal();
+        }
+        self.remembered(Question { start: a.start, len: a.len, other: Some(b.start) }, meter, || is_equal().into()) == 1
     }
 
     pub fn compare(&self, a: LuaString, b: LuaString, meter: &StepMeter) -> Ordering {
         const PIECE_BYTES: usize = 4 * price::BULK_BYTES_PER_STEP;
+        meter.spend(1);
         meter.touch(MemoryArea::Text(a.start));
         meter.touch(MemoryArea::Text(b.start));
         let (mut a, mut b) = (self.get(a), self.get(b));

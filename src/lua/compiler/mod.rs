@@ -19,7 +19,7 @@ use lexer::{LuaLexer, LuaToken};
 use scopes::{OpenFunction, SymbolMeaning};
 
 /// Compiling is not interrupted, so its time needs a limit.
-pub const SOURCE_BYTES_MAX: usize = 4 << 20;
+pub const SOURCE_BYTES_MAX: usize = 2 << 20;
 
 /// C Lua's text, with the chunk's name and the line. It quotes the source, which need not be UTF-8.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -360,8 +360,16 @@ fn unpack(lua: &mut Lua) -> LuaResult<usize> {
     if count > 0 && !lua.has_room(count) {
         return Err(lua.error("too many results to unpack"));
     }
-    for index in first..last + 1 {
-        lua.push(lua.element(table, index)?)?;
+    let slots = lua.thread.top..lua.thread.top + count;
+    lua.reserve_stack(slots.end)?;
+    if let Some(items) =
+        lua.tables[table.0 as usize].array.get((first - 1) as usize..last as usize).filter(|_| count > 0)
+    {
+        lua.meter.spend(count / price::VALUES_PER_STEP);
+        lua.thread.top = slots.end;
+        lua.thread.stack[slots].copy_from_slice(items);
+    } else {
+        (first..=last).try_for_each(|index| lua.push(lua.element(table, index)?))?;
     }
     Ok(count)
 }

@@ -174,6 +174,7 @@ impl Sorter<'_> {
     }
 
     fn is_before(&mut self, a: LuaValue, b: LuaValue) -> LuaResult<bool> {
+        self.lua.meter.spend(1);
         match self.order {
             Some(order) => Ok(self.lua.call_value(self.host, order, &[a, b])?.is_true()),
             None => self.lua.compare(self.host, Opcode::Less, a, b),

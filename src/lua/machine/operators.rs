@@ -36,12 +36,18 @@ pub const METAMETHOD_NAMES: [&str; 16] = [
 
 #[inline]
 pub fn arithmetic(op: Opcode, a: f64, b: f64, meter: &StepMeter) -> f64 {
+    let priced = |result: f64| {
+        if a.is_subnormal() | b.is_subnormal() | result.is_subnormal() {
+            meter.spend(price::SUBNORMAL);
+        }
+        result
+    };
     match op {
         Opcode::Add => a + b,
         Opcode::Subtract => a - b,
-        Opcode::Multiply => a * b,
-        Opcode::Divide => a / b,
-        Opcode::Modulo => a - (a / b).floor() * b,
+        Opcode::Multiply => priced(a * b),
+        Opcode::Divide => priced(a / b),
+        Opcode::Modulo => a - priced(a / b).floor() * b,
         Opcode::Power => {
             meter.spend(price::TRANSCENDENTAL);
             libm::pow(a, b)
@@ -66,7 +72,7 @@ impl Lua {
     #[inline]
     pub(in crate::lua) fn metamethod(&self, value: LuaValue, which: Metamethod) -> LuaValue {
         let Some(metatable) = self.metatable(value) else { return LuaValue::Nil };
-        self.meter.spend(1);
+        self.meter.spend(2);
         self.get(metatable, self.library.metamethod_names[which as usize])
     }
 
