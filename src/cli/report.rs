@@ -105,6 +105,9 @@ pub struct ShardStatus {
     types: BTreeMap<String, TypeReport>,
     /// Clients that wait for its keys.
     clients_blocked: u64,
+    /// Its scripts, if it has had any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    scripts: Option<crate::protocol::script::ScriptsReport>,
     /// Whether all disks that had its data are gone.
     lost: bool,
     /// How many replicas vote, as its leader knows; unknown without one.
@@ -241,8 +244,11 @@ impl StatusReport {
             rows.extend(self.catalog.iter().chain(&self.shards).map(ShardStatus::row));
             rows_aligned(&rows).into_iter().for_each(&mut line);
         }
-        for lines in
-            [DatabaseStatus::lines(&self.databases), self.balance.lines()].into_iter().filter(|it| !it.is_empty())
+        let scripts =
+            self.shards.iter().filter_map(|it| Some(format!("scripts of shard {}: {}", it.name, it.scripts?)));
+        for lines in [DatabaseStatus::lines(&self.databases), scripts.collect(), self.balance.lines()]
+            .into_iter()
+            .filter(|it| !it.is_empty())
         {
             line(String::new());
             lines.into_iter().for_each(&mut line);
@@ -453,6 +459,7 @@ fn shard(gathered: &Gathered, catalog: &Catalog, record: &ShardRecord) -> ShardS
         types: best.map_or_else(BTreeMap::new, |(_, replica)| replica.types.clone()),
         lost: is_lost(record, &reports),
         clients_blocked: best.map_or(0, |(_, replica)| replica.clients_blocked),
+        scripts: best.and_then(|(_, replica)| replica.scripts),
         voters: leader.map(|(_, replica)| replica.voters.len()),
         replicas_wanted: record.replicas.len(),
         replicas: wanted.chain(leaving).map(view).collect(),

@@ -40,6 +40,8 @@ pub trait Backend: Sized + Debug + 'static {
     const TELLS_CLIENTS_APART: bool;
     /// Whether a request with keys of several shards is cut, and the parts sent to each.
     const CUTS_REQUESTS: bool = true;
+    /// Whether it sends a request again that was refused, so that a call may go without its source at first.
+    const SENDS_AGAIN: bool = false;
 
     /// One that knows nothing yet.
     fn new(settings: &Settings, now: Moment) -> Self;
@@ -53,6 +55,10 @@ pub trait Backend: Sized + Debug + 'static {
     /// The shard for a request that names no keys, so that any will do.
     fn any_shard(&self, _spec: &CommandSpec, _args: Args<'_>) -> Option<ShardIndex> {
         self.shards().next()
+    }
+    /// Whether a call without keys may have to be sent on to another shard, and can be.
+    fn forwards_calls(&self) -> bool {
+        false
     }
     /// What a shard is called.
     fn shard_name(&self, shard: ShardIndex) -> &ShardName;

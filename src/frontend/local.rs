@@ -13,6 +13,7 @@ use super::pause::ClientPause;
 use super::process::Process;
 use super::request::{Answer, Request, RequestKey, State};
 use super::scatter::Scatter;
+use super::scripts::{ScriptAnswer, as_named};
 use super::transaction::ReplyPlan;
 use super::{Action, ClientView, ConnectionInfo, Frontend, ServerStats, Transaction, slow_from};
 use crate::net::Moment;
@@ -155,7 +156,7 @@ impl<B: Backend> Frontend<B> {
         answer(spec, args, &mut client.session, &context, out)
     }
 
-    fn wall(&self) -> LogTime {
+    pub(super) fn wall(&self) -> LogTime {
         let (then, read) = self.wall;
         LogTime(then.0.saturating_add(self.now.since(read).as_millis() as u64))
     }
@@ -276,8 +277,17 @@ impl<B: Backend> Frontend<B> {
         if request.class == CommandClass::Blocking || matches!(request.answer, Answer::Part(_)) {
             return;
         }
-        // The requests of a transaction took their time together.
-        let bytes = if matches!(request.answer, Answer::Exec(_)) { EXEC } else { bytes };
+        let named;
+        let bytes = match &request.answer {
+            // The requests of a transaction took their time together.
+            Answer::Exec(_) => EXEC,
+            Answer::Script(ScriptAnswer::Lookup) => return,
+            Answer::Script(ScriptAnswer::Call(callee)) => {
+                named = as_named(request.command, callee, bytes).unwrap_or_default();
+                &named
+            }
+            _ => bytes,
+        };
         let mut spans = Vec::new();
         if parse_array(bytes, &mut spans).is_ok() {
             self.keep_slow(request.client, Args::new(bytes, &spans), took);

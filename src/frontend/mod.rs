@@ -30,6 +30,7 @@ pub mod route;
 pub mod scatter;
 #[cfg(test)]
 pub mod scripted;
+pub mod scripts;
 pub mod server_stats;
 mod session;
 #[cfg(test)]
@@ -175,6 +176,7 @@ pub struct Frontend<B: Backend> {
     /// Connections of other workers, by the client that asked for them.
     views_for: Vec<(u64, Vec<ClientView>)>,
     pause: ClientPause,
+    registry: scripts::RegistryView,
     /// From when on a request is slow.
     slow_from: Option<Duration>,
     next_deadline_scan: Moment,
@@ -213,6 +215,7 @@ impl<B: Backend> Frontend<B> {
             recheck: false,
             views_for: Vec::new(),
             pause: ClientPause::default(),
+            registry: scripts::RegistryView::default(),
             next_deadline_scan: now,
             actions: Vec::new(),
         }

@@ -12,14 +12,14 @@ use super::route::Place;
 use super::transaction::{Misplaced, ReplyPlan, TransactionStep, next_step};
 use super::{Action, Frontend, Transaction, needs_views};
 use crate::cluster_view::routing::ShardIndex;
-use crate::protocol::command::{CommandSpec, Route, resolve_with_foreign};
+use crate::protocol::command::{CommandSpec, Route, resolve, resolve_with_foreign};
 use crate::protocol::errors;
 use crate::protocol::frame::ReadLevel;
 use crate::protocol::key_counts::DatabaseKeys;
 use crate::protocol::reply::ReplyWriter;
 use crate::protocol::request::{Args, parse_array};
 use crate::protocol::transaction::selected;
-use crate::topology::Slot;
+use crate::topology::{Selection, Slot};
 
 /// What a shard would answer to a transaction that has nothing for it.
 const NO_REPLIES: &[u8] = b"*0\r\n";
@@ -41,6 +41,7 @@ impl<B: Backend> Frontend<B> {
                 self.say_here(key, |reply| reply.error(text))
             }
             TransactionStep::Watch => self.take_watch(key, spec, args),
+            TransactionStep::Queue if spec.route == Route::Script => self.take_of_scripts(key, spec, args),
             TransactionStep::Queue => self.take_queued(key, spec, args),
             TransactionStep::Exec => self.take_exec(key, spec),
             TransactionStep::Changed => {
@@ -126,9 +127,14 @@ impl<B: Backend> Frontend<B> {
         full.then(|| errors::TRANSACTIONS_FULL.to_owned())
     }
 
-    fn take_queued(&mut self, key: u32, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
+    /// What is selected for the next request of a client, by a `SELECT` in its transaction too.
+    pub(super) fn next_selection(&self, key: u32) -> Selection {
         let queued = self.clients[key as usize].session.transaction().and_then(Transaction::selection);
-        let before = queued.unwrap_or_else(|| self.selection(key));
+        queued.unwrap_or_else(|| self.selection(key))
+    }
+
+    pub(super) fn take_queued(&mut self, key: u32, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
+        let before = self.next_selection(key);
         let selection = selected(args, before).filter(|_| self.backend.has_databases() == Some(true)).unwrap_or(before);
         let is_of_all =
             matches!(spec.route, Route::EveryShard(_) | Route::Cursor) && !spec.is_about_home(selection.database);
@@ -148,6 +154,15 @@ impl<B: Backend> Frontend<B> {
             return self.refuse_queued(key, &error);
         }
         self.clients[key as usize].session.transaction_mut().queue(spec, args, selection);
+        self.say_here(key, |reply| reply.simple("QUEUED"))
+    }
+
+    /// Queues a request whose reply is known already.
+    pub(super) fn queue_reply(&mut self, key: u32, reply: &[u8]) -> Taken {
+        if let Some(error) = self.too_much(key, Transaction::default().bytes_with(reply.len())) {
+            return self.refuse_queued(key, &error);
+        }
+        self.clients[key as usize].session.transaction_mut().queue_reply(reply);
         self.say_here(key, |reply| reply.simple("QUEUED"))
     }
 
@@ -251,10 +266,11 @@ impl<B: Backend> Frontend<B> {
     fn carry_out_here(&mut self, key: u32, request: &[u8], keys: &DatabaseKeys, out: &mut Vec<u8>) {
         let mut spans = Vec::new();
         if parse_array(request, &mut spans).is_err() {
-            return;
+            // It was queued as its reply.
+            return out.extend_from_slice(request);
         }
         let args = Args::new(request, &spans);
-        match resolve_with_foreign(args) {
+        match resolve(args).or_else(|_| resolve_with_foreign(args)) {
             Ok(spec) => self.answer_queued(key, spec, args, keys.clone(), out),
             Err(error) => error.write(args, out),
         }

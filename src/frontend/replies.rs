@@ -65,6 +65,9 @@ impl<B: Backend> Frontend<B> {
             Answer::Exec(plan) => {
                 let is_aborted = is_null(answer) || answer.starts_with(b"-EXECABORT ");
                 self.stats.transactions_aborted.add(u64::from(is_aborted));
+                if plan.changes_registry {
+                    self.server_state.scripts.note_change();
+                }
                 if plan.is_shards_alone() {
                     return self.conclude(key, body, large);
                 }
@@ -72,6 +75,12 @@ impl<B: Backend> Frontend<B> {
                     return self.count_keys_for(key, answer, Some(plan));
                 }
                 self.merge_here(client_key, &plan, answer, &DatabaseKeys::default(), &mut reply);
+            }
+            Answer::Script(kind) => {
+                if self.script_answered(key, kind, answer) {
+                    self.conclude(key, body, large);
+                }
+                return;
             }
             Answer::Block => {
                 self.unblock_client(client_key);

@@ -66,6 +66,8 @@ pub enum Answer {
     Watch(Vec<Box<[u8]>>),
     /// Replies to commands of the connection are put between those of the shard.
     Exec(Box<ReplyPlan>),
+    /// It is about scripts.
+    Script(super::scripts::ScriptAnswer),
     /// Its client is blocked until it comes.
     Block,
     /// The backend does something with it first: [`Backend::answered`].

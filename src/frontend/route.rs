@@ -79,6 +79,7 @@ impl<B: Backend> Frontend<B> {
             Route::OneShard if !B::may_block(spec, args) => self.take_one_shard(key, spec, args, large),
             Route::Split(merge) if B::CUTS_REQUESTS => self.take_split(key, spec, args, merge, large),
             Route::Split(_) => self.take_one_shard(key, spec, args, large),
+            Route::Script => self.take_of_scripts(key, spec, args),
             Route::Connection => self.take_connection(key, spec, args),
             _ if spec.is_about_home(self.selection(key).database) => self.take_one_shard(key, spec, args, large),
             Route::OneShard | Route::EveryShard(_) | Route::Cursor => B::take(self, key, spec, args),
@@ -240,7 +241,7 @@ impl<B: Backend> Frontend<B> {
 
     /// `cost_bytes`: what it adds to the unanswered bytes of its client.
     #[inline]
-    fn claim(&mut self, key: u32, spec: &CommandSpec, cost_bytes: usize) -> RequestKey {
+    pub(super) fn claim(&mut self, key: u32, spec: &CommandSpec, cost_bytes: usize) -> RequestKey {
         let client = &self.clients[key as usize];
         let came = client.waits_since.unwrap_or(self.now);
         let patience = self.settings.limits.patience(client.in_flight_bytes + cost_bytes);

@@ -17,6 +17,7 @@ use crate::protocol::errors;
 use crate::protocol::reply::ReplyWriter;
 use crate::protocol::reply_scan::{array_elements, integer, is_error, is_null};
 use crate::protocol::request::{Args, parse_array};
+use crate::protocol::script::is_call;
 use crate::protocol::transaction::{put, put_select};
 use crate::topology::{Database, Selection, Slot};
 
@@ -126,6 +127,7 @@ pub struct Transaction {
     first_queued: Option<Slot>,
     /// Whether a queued request is about all keys, so that all slots are its shard's or it cannot be.
     is_about_all: bool,
+    pub(super) scripts: super::scripts::QueuedScripts,
 }
 
 #[derive(Debug, Default)]
@@ -147,6 +149,8 @@ pub struct ReplyPlan {
     /// For each request: where it lies in `bytes`, or none if the shard answers it. Empty if all are the shard's.
     places: Vec<Option<Range<u32>>>,
     bytes: Vec<u8>,
+    /// Whether the transaction changes libraries or flushes scripts.
+    pub(super) changes_registry: bool,
 }
 
 impl Transaction {
@@ -305,7 +309,7 @@ impl Transaction {
         if queue.broken {
             return;
         }
-        queue.writes |= spec.is_write();
+        queue.writes |= spec.is_write() || is_call(args.bytes());
         self.is_about_all |= spec.is_about_all_slots(selection.database);
         if spec.route == Route::Connection {
             queue.plan.add_here(queue.count - 1, args.bytes());
@@ -324,6 +328,17 @@ impl Transaction {
         });
     }
 
+    /// Queues a request as its reply, which is no array of byte strings.
+    pub(super) fn queue_reply(&mut self, reply: &[u8]) {
+        let bytes = self.bytes_with(reply.len());
+        let Some(queue) = &mut self.queue else { return };
+        queue.count += 1;
+        if !queue.broken {
+            queue.plan.add_here(queue.count - 1, reply);
+            self.bytes = bytes;
+        }
+    }
+
     fn note_slot(&mut self, slot: Slot) {
         if let Err(at) = self.slots.binary_search(&slot) {
             self.slots.insert(at, slot);
@@ -334,7 +349,7 @@ impl Transaction {
     pub fn send(self, out: &mut Vec<u8>) -> ReplyPlan {
         let queue = self.queue.unwrap_or_default();
         put(out, self.watched.iter().map(|((database, key), version)| (*database, &**key, *version)), &queue.requests);
-        queue.plan
+        ReplyPlan { changes_registry: self.scripts.changes_registry, ..queue.plan }
     }
 }
 

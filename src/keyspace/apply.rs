@@ -14,7 +14,7 @@ use super::random::Random;
 use super::store::Keyspace;
 use super::{dispatch, keys};
 use crate::planted::{self, Bug};
-use crate::protocol::command::{CommandId, CommandSpec, resolve, resolve_at};
+use crate::protocol::command::{CommandId, CommandSpec, Route, resolve, resolve_at};
 use crate::protocol::errors;
 use crate::protocol::identity::Identity;
 use crate::protocol::reply::ReplyWriter;
@@ -52,6 +52,8 @@ pub enum Read {
     NotOwner(Slot),
     /// A key expires between log time and the reader's clock: only a new log time can tell; nothing was appended.
     Unsettled,
+    /// It calls a script whose source is not here; nothing was appended.
+    NoSource,
 }
 
 /// Who reads, and when.
@@ -108,6 +110,10 @@ impl Keyspace {
                 self.wall_distance_ms = distance_ms.saturating_sub_unsigned(by_ms);
                 Ok(Applied::Nothing)
             }
+            Entry::Source { replaces_all, source, .. } => {
+                self.apply_source(replaces_all, source);
+                Ok(Applied::Nothing)
+            }
             Entry::Mark { id, .. } => Ok(Applied::Mark(id)),
             Entry::Sweep { slot, keys_max, .. } => {
                 self.sweep(slot, keys_max);
@@ -146,6 +152,18 @@ impl Keyspace {
                 return Read::Answered;
             }
         };
+        self.read_command(spec, args, at, REPLY_BYTES_MAX, out)
+    }
+
+    #[inline]
+    pub(super) fn read_command(
+        &self,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        at: ReadAt,
+        reply_bytes_max: usize,
+        out: &mut Vec<u8>,
+    ) -> Read {
         let clock = at.clock.max(self.log_time);
         if let Some(slot) = self.foreign_slot(spec, args, at.selection) {
             return Read::NotOwner(slot);
@@ -155,7 +173,10 @@ impl Keyspace {
         if !settles && spec.key_positions(args).any(|position| self.is_unsettled(key_at(position), clock)) {
             return Read::Unsettled;
         }
-        let most = out.len() + REPLY_BYTES_MAX;
+        if spec.route == Route::Script {
+            return self.read_scripting(spec, args, ReadAt { clock, ..at }, out);
+        }
+        let most = out.len() + reply_bytes_max;
         self.answer(spec, args, at.selection, clock, None, ReplyWriter::within(out, at.resp3, most));
         Read::Answered
     }
@@ -185,10 +206,26 @@ impl Keyspace {
                 return Applied::Reply;
             }
         };
-        let mut reply = ReplyWriter::within(out, resp3, self.reply_end);
+        self.apply_command(spec, args, seed, resp3, out)
+    }
+
+    #[inline]
+    pub(super) fn apply_command(
+        &mut self,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        seed: u64,
+        resp3: bool,
+        out: &mut Vec<u8>,
+    ) -> Applied {
         if let Some(slot) = self.foreign_slot(spec, args, self.selection) {
             return Applied::NotOwner(slot);
         }
+        if spec.route == Route::Script {
+            self.apply_scripting(spec, args, seed, resp3, out);
+            return Applied::Reply;
+        }
+        let mut reply = ReplyWriter::within(out, resp3, self.reply_end);
         if !spec.is_write() {
             // A read in the log sees exactly its position: its clock is log time.
             self.answer(spec, args, self.selection, self.log_time, Some(seed), reply);

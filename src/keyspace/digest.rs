@@ -5,7 +5,6 @@
 
 use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
-use super::blocking::BlockedPieces;
 use super::record::Record;
 use super::slot_data::SlotData;
 use super::snapshot::Frozen;
@@ -62,7 +61,7 @@ impl Frozen {
             keys: usage.keys,
             bytes: usage.bytes,
             expiring: usage.expires,
-            remembered: digest_of_blocked(self.blocked()),
+            remembered: digest_of_remembered(self),
             slots: owned().map(|(slot, data)| SlotDigest { slot, digest: digest_of_slot(data) }).collect(),
         }
     }
@@ -81,9 +80,11 @@ impl Frozen {
     }
 }
 
-fn digest_of_blocked(mut pieces: BlockedPieces) -> u64 {
+/// Blocked clients, replies to writes, and what scripts have left.
+fn digest_of_remembered(frozen: &Frozen) -> u64 {
+    let (mut pieces, mut scripts) = (frozen.blocked(), frozen.scripts.clone());
     let (mut hash, mut piece) = (Xxh3::new(), Vec::new());
-    while pieces.write(PIECE_BYTES, &mut piece) {
+    while pieces.write(PIECE_BYTES, &mut piece) || scripts.write(PIECE_BYTES, &mut piece) {
         hash.update(&piece);
         piece.clear();
     }

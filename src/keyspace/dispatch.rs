@@ -75,7 +75,7 @@ mod tests {
         let mut wrong = Vec::new();
         for spec in all().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands)) {
             let wanted = match spec.route {
-                Route::Connection => continue,
+                Route::Connection | Route::Script => continue,
                 _ if spec.is_blocking() => "Block",
                 _ if spec.is_write() => "Write",
                 _ => "Read",

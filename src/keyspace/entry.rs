@@ -14,6 +14,7 @@
 //! | 11 pack | no entry, but [several](super::pack) |
 //! | 12 clock | `i64 milliseconds`; from level 1 on |
 //! | 16 mark | `u64 id` |
+//! | 17 source | `u8 replaces all`, the source; from level 1 on |
 //! | 32 to 40 | [steps of moves](super::moves::Step) |
 //!
 //! A client's entry says which [ownership](super::Keyspace::ownership) its leader had seen when it proposed it: what slots
@@ -36,6 +37,7 @@ const KIND_EXEC: u8 = 4;
 const KIND_SPLIT: u8 = 5;
 const KIND_REJECT: u8 = 6;
 const KIND_MARK: u8 = 16;
+const KIND_SOURCE: u8 = 17;
 const KIND_BLOCK: u8 = 8;
 const KIND_CANCEL: u8 = 9;
 const KIND_COVER: u8 = 10;
@@ -141,6 +143,15 @@ pub enum Entry<'a> {
         /// Who asked.
         id: MarkId,
     },
+    /// The source of a script or a library, which later calls name by its SHA.
+    Source {
+        /// The leader's proposal for log time.
+        time: LogTime,
+        /// Whether all earlier ones are dropped.
+        replaces_all: bool,
+        /// The source.
+        source: &'a [u8],
+    },
     /// A blocking command: executed now, or when there is something for it.
     Block {
         /// The leader's proposal for log time.
@@ -244,6 +255,7 @@ impl<'a> Entry<'a> {
             | Self::Block { time, .. }
             | Self::Cancel { time, .. }
             | Self::Cover { time, .. }
+            | Self::Source { time, .. }
             | Self::Move { time, .. }
             | Self::Mark { time, .. } => *time,
         }
@@ -283,6 +295,7 @@ impl<'a> Entry<'a> {
             | Self::Sweep { .. }
             | Self::Reject { .. }
             | Self::Cancel { .. }
+            | Self::Source { .. }
             | Self::Move { .. }
             | Self::Mark { .. } => u64::MAX,
         }
@@ -299,6 +312,7 @@ impl<'a> Entry<'a> {
             Self::Clock { .. } => KIND_CLOCK,
             Self::Sweep { .. } => KIND_SWEEP,
             Self::Mark { .. } => KIND_MARK,
+            Self::Source { .. } => KIND_SOURCE,
             Self::Block { .. } => KIND_BLOCK,
             Self::Cancel { .. } => KIND_CANCEL,
             Self::Cover { .. } => KIND_COVER,
@@ -329,6 +343,10 @@ impl<'a> Entry<'a> {
                 out.extend_from_slice(&keys_max.to_le_bytes());
             }
             Self::Mark { id, .. } => out.extend_from_slice(&id.0.to_le_bytes()),
+            Self::Source { replaces_all, source, .. } => {
+                out.push(u8::from(*replaces_all));
+                out.extend_from_slice(source);
+            }
             Self::Cancel { how, resp3, slot, identity, .. } => {
                 out.extend_from_slice(&[*how as u8, if *resp3 { FLAG_RESP3 } else { 0 }]);
                 out.extend_from_slice(&slot.number().to_le_bytes());
@@ -393,6 +411,10 @@ impl<'a> Entry<'a> {
                 let (id, rest) = take(rest)?;
                 end(rest, Self::Mark { time, id: MarkId(u64::from_le_bytes(id)) })
             }
+            KIND_SOURCE => match take(rest)? {
+                ([flag @ 0..=1], source) => Ok(Self::Source { time, replaces_all: flag == 1, source }),
+                _ => Err(EntryError::Malformed("unknown flags")),
+            },
             KIND_CANCEL => {
                 let ([how], rest) = take(rest)?;
                 let how = CancelHow::from_byte(how).ok_or(EntryError::Malformed("no such reason to cancel"))?;

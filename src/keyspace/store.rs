@@ -1,6 +1,6 @@
 //! [`Keyspace`]: the slots of one shard, the sums over them, and the few primitives that every command is made of.
 //!
-//! Invariants: `owned` and `totals` always agree with `slots`; nothing outside of this file
+//! Invariants: `owned` and `totals` always agree with `slots`; nothing outside of this file and `undo`
 //! changes a slot. All but `garbage`, `spans`, `selection`, `request_bytes` and `draws` is replicated state.
 //!
 //! A key that is given as bytes is one of the selected database. Only an entry selects one, so whatever a read may call takes a [`FullKey`].
@@ -58,6 +58,10 @@ pub struct Keyspace {
     pub(super) reply_cache: ReplyCache,
     /// Slots on their way.
     pub(super) moves: Moves,
+    /// Sources, budget and counts of scripts.
+    pub(super) scripts: super::scripts::Scripts,
+    /// What the entry that is being applied has changed, if that may have to be taken back.
+    pub(super) journal: super::undo::Journal,
     /// The database of the command that is being applied; the default between entries.
     pub(super) selection: Selection,
     /// The ownership that the leader of the entry had seen that is being applied; all of it between entries.
@@ -107,6 +111,8 @@ impl Keyspace {
             blocking: BlockedClients::default(),
             reply_cache: ReplyCache::default(),
             moves: Moves::default(),
+            scripts: Default::default(),
+            journal: Default::default(),
             selection: Selection::DEFAULT,
             seen: u64::MAX,
             request_bytes: 0,
@@ -136,6 +142,11 @@ impl Keyspace {
     /// Whether the slot is owned, and was when the entry that is being applied was proposed (docs/internals/consistency.md: judged at apply, R5).
     pub(super) fn admits(&self, slot: Slot) -> bool {
         self.owned.contains(slot) && !self.moves.is_gained_after(slot, self.seen)
+    }
+
+    /// The same of all slots.
+    pub(super) fn admits_all(&self) -> bool {
+        self.seen >= self.ownership() && self.owned.len() == SLOT_COUNT
     }
 
     /// The slots owned.
@@ -276,6 +287,7 @@ impl Keyspace {
     pub(super) fn put(&mut self, key: &[u8], value: Value, expire_at: Option<ExpireAt>) {
         let key = self.selected(key);
         let (slot, position, now_ms) = (key.slot(), self.position(key.bytes), self.log_time.get());
+        self.keep_for_undo(key);
         self.blocking.note_ready(key);
         self.note_replaced(slot, key);
         let old = self.change(slot, key.database, |data| data.put(position, key, value, expire_at, now_ms));
@@ -290,6 +302,7 @@ impl Keyspace {
         if !self.totals.occupied.contains(slot) {
             return None;
         }
+        self.keep_value_for_undo(key);
         if !self.moves.notes(slot) {
             return self.change(slot, key.database, |data| data.edit(position, key, now_ms, change));
         }
@@ -325,7 +338,7 @@ impl Keyspace {
     }
 
     /// Notes that a key is set anew, or removed.
-    fn note_replaced(&mut self, slot: Slot, key: FullKey<'_>) {
+    pub(super) fn note_replaced(&mut self, slot: Slot, key: FullKey<'_>) {
         let base = self.moves.note_replaced(slot, key);
         base.into_iter().for_each(|value| self.discard(value));
     }
@@ -390,6 +403,7 @@ impl Keyspace {
     pub(super) fn set_expiry(&mut self, key: &[u8], expire_at: Option<ExpireAt>) -> bool {
         let key = self.selected(key);
         let (slot, position) = (key.slot(), self.position(key.bytes));
+        self.keep_expiry_for_undo(key);
         if self.moves.notes(slot) {
             self.note_edit(slot, key);
         }
@@ -407,6 +421,7 @@ impl Keyspace {
         self.peek(key)?;
         let key = self.selected(key);
         let (slot, position) = (key.slot(), self.position(key.bytes));
+        self.keep_for_undo(key);
         self.note_replaced(slot, key);
         self.change(slot, key.database, |data| data.remove(position, key))
     }
@@ -459,6 +474,7 @@ impl Keyspace {
                 continue;
             }
             let Some(data) = self.take_out(slot) else { continue };
+            self.journal.keep_slot(slot, &data);
             self.install(slot, data.without(&goes));
             for (database, _) in data.tables().filter(|(database, _)| goes(*database)) {
                 let database = if planted::is(Bug::FlushNotedForFirst) { Database::FIRST } else { database };
@@ -514,7 +530,7 @@ impl Keyspace {
         xxhash_rust::xxh3::xxh3_64_with_seed(&self.draws.fetch_add(1, Relaxed).to_le_bytes(), self.seed)
     }
 
-    fn position(&self, key: &[u8]) -> HashPosition {
+    pub(super) fn position(&self, key: &[u8]) -> HashPosition {
         HashPosition::of_key(key, self.seed)
     }
 
@@ -529,7 +545,7 @@ impl Keyspace {
     }
 
     /// Changes what an owned slot holds of one database, and keeps the totals in line.
-    fn change<R>(&mut self, slot: Slot, database: Database, change: impl FnOnce(&mut SlotData) -> R) -> R {
+    pub(super) fn change<R>(&mut self, slot: Slot, database: Database, change: impl FnOnce(&mut SlotData) -> R) -> R {
         let data = self.slots[slot.index()].as_mut().expect("ownership is checked before anything changes");
         let data = Arc::make_mut(data);
         let (before, was_due) = (data.sums(database), data.next_expiry());

@@ -9,7 +9,7 @@ use super::call::{CommandResult, Commands, Read, ReadCall};
 use super::error::EntryError;
 use super::random::Random;
 use super::store::Keyspace;
-use crate::protocol::command::{resolve, resolve_at};
+use crate::protocol::command::{Route, resolve, resolve_at};
 use crate::protocol::identity::Identity;
 use crate::protocol::reply::ReplyWriter;
 use crate::protocol::request::Span;
@@ -54,7 +54,8 @@ impl Keyspace {
         resp3: bool,
         out: &mut Vec<u8>,
     ) -> Applied {
-        if let Some(slot) = self.foreign_slot_of_transaction(transaction, spans) {
+        let mut has_scripts = false;
+        if let Some(slot) = self.foreign_slot_of_transaction(transaction, spans, &mut has_scripts) {
             return Applied::NotOwner(slot);
         }
         // A field that expired has changed its hash.
@@ -66,17 +67,30 @@ impl Keyspace {
             reply.null_array();
             return Applied::Reply;
         }
-        reply.array(transaction.count());
         let mut seeds = Random::new(seed);
-        transaction.find_map(self.selection, spans, |args, selection| {
-            self.selection = selection;
-            self.apply_parsed(args, seeds.next(), resp3, out);
-            None::<()>
-        });
+        let mut apply_all = |keyspace: &mut Self, out: &mut Vec<u8>| {
+            ReplyWriter::new(out, resp3).array(transaction.count());
+            transaction.find_map(keyspace.selection, spans, |args, selection| {
+                keyspace.selection = selection;
+                keyspace.apply_parsed(args, seeds.next(), resp3, out);
+                keyspace.scripts.is_stopped().then_some(())
+            });
+        };
+        if has_scripts {
+            self.with_scripts(true, out, apply_all)
+        } else {
+            apply_all(self, out)
+        }
         Applied::Reply
     }
 
-    fn foreign_slot_of_transaction(&self, transaction: &EncodedTransaction<'_>, spans: &mut Vec<Span>) -> Option<Slot> {
+    /// Notes on its way whether there are scripts.
+    fn foreign_slot_of_transaction(
+        &self,
+        transaction: &EncodedTransaction<'_>,
+        spans: &mut Vec<Span>,
+        has_scripts: &mut bool,
+    ) -> Option<Slot> {
         let watched =
             transaction.watched().map(|(database, key, _)| database.slot(key)).find(|&slot| !self.admits(slot));
         if watched.is_some() {
@@ -85,6 +99,7 @@ impl Keyspace {
         transaction.find_map(self.selection, spans, |args, selection| {
             // What the table does not know is answered by an error in its place.
             let spec = resolve_at(args, self.level).ok()?;
+            *has_scripts |= spec.route == Route::Script;
             if spec.is_about_all_slots(selection.database) {
                 // Or it would be about half of them as soon as there is another shard (docs/internals/consistency.md: each slot once, R15).
                 return Slot::all().find(|slot| !self.admits(*slot));

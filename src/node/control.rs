@@ -189,6 +189,7 @@ fn report(node: &Node) -> NodeReport {
             types: types.collect(),
             databases: replica.machine.databases(),
             clients_blocked: replica.machine.keyspace().map_or(0, |keyspace| keyspace.waiter_count()),
+            scripts: replica.machine.keyspace().and_then(|keyspace| keyspace.scripts_report()),
             slots: replica.machine.slots(),
             readable: status.readable,
             voters: replica.group.members().all_voters().collect(),

@@ -194,7 +194,7 @@ impl Machine {
     pub fn freeze(&self) -> Option<FrozenMachine> {
         match self {
             Self::Empty => None,
-            Self::Data(keyspace) => Some(FrozenMachine::Data(keyspace.freeze())),
+            Self::Data(keyspace) => Some(FrozenMachine::Data(Box::new(keyspace.freeze()))),
             Self::Catalog(catalog) => Some(FrozenMachine::Catalog(Arc::clone(catalog))),
         }
     }
@@ -203,7 +203,7 @@ impl Machine {
 /// A state at one index, readable from another thread.
 pub enum FrozenMachine {
     /// A data shard's.
-    Data(Frozen),
+    Data(Box<Frozen>),
     /// The catalog's.
     Catalog(Arc<Catalog>),
 }

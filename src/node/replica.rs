@@ -13,6 +13,7 @@ mod counts;
 mod moving;
 mod proposals;
 mod reading;
+mod scripts;
 mod sweeping;
 mod timing;
 mod writing;
@@ -374,6 +375,7 @@ impl Replica {
                     ProposeError::Full => RefusalReason::Busy,
                 };
                 let refused: Vec<Ticket> = waiting.map(|(_, waiting)| waiting.ticket).collect();
+                self.proposals.sources = scripts::LoggedSources::default();
                 refused.into_iter().for_each(|ticket| self.refuse(ticket, reason, turn));
                 // What was to follow those writes must not be answered without them (in order, R1).
                 for (_, read) in std::mem::take(&mut self.reads_after_proposals) {
@@ -585,6 +587,7 @@ impl Replica {
 
     /// What was not proposed surely takes no effect.
     fn refuse_proposals(&mut self, turn: &mut Turn<'_>) {
+        self.proposals.sources = scripts::LoggedSources::default();
         let refused: Vec<Ticket> = self.proposals.take().1.map(|(_, waiting)| waiting.ticket).collect();
         refused.into_iter().for_each(|ticket| self.refuse(ticket, RefusalReason::NotLeader, turn));
     }

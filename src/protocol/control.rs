@@ -427,6 +427,9 @@ pub struct ReplicaReport {
     /// Clients that wait for its keys.
     #[serde(default)]
     pub clients_blocked: u64,
+    /// Its scripts, if it has had any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scripts: Option<super::script::ScriptsReport>,
     /// How many slots it owns.
     pub slots: u32,
     /// Whether it can serve reads now.

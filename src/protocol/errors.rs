@@ -99,6 +99,8 @@ pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'max
 /// A write that would need more space on disk than there is. Redis says `MISCONF` while it cannot write to its disk.
 pub const DISK_FULL: &str =
     "MISCONF the disks of this shard are nearly full; nothing was changed. Reads and deletions go on";
+/// `FUNCTION FLUSH` with another word.
+pub const FUNCTION_FLUSH_MODE: &str = "ERR FUNCTION FLUSH only supports SYNC|ASYNC option";
 /// Any CLUSTER subcommand.
 pub const CLUSTER_DISABLED: &str = "ERR This instance has cluster support disabled";
 /// DEBUG.

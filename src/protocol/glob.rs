@@ -4,20 +4,41 @@
 //! around, no pattern but `*` and the empty one matches the empty text. Work is
 //! bounded by pattern times text (one star at a time is tried again, which for globs is enough).
 
+use std::cell::Cell;
+
 /// Redis matches a star by recursion, and with more of them nothing.
 const STARS_MAX: usize = 1000;
 
+thread_local! {
+    /// Bytes of patterns that may still be compared, within [`metered`].
+    static ALLOWANCE: Cell<Option<u64>> = const { Cell::new(None) };
+}
+
+/// Lets all matching within `work` compare so many bytes of patterns, and returns how many it did. After that nothing matches. For commands
+/// of scripts, whose patterns could else keep all replicas busy for minutes.
+pub fn metered<R>(allowance: u64, work: impl FnOnce() -> R) -> (R, u64) {
+    ALLOWANCE.set(Some(allowance));
+    let result = work();
+    (result, allowance - ALLOWANCE.take().unwrap_or(0))
+}
+
 /// Whether `pattern` matches all of `text`.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
-    matches_with::<false>(pattern, text)
+    let Some(mut left) = ALLOWANCE.get() else { return matches_with::<false>(pattern, text, |_| true) };
+    let found = matches_with::<false>(pattern, text, |bytes| {
+        left = left.saturating_sub(bytes as u64);
+        left > 0
+    });
+    ALLOWANCE.set(Some(left));
+    found
 }
 
 /// As [`matches()`], where ASCII letters match in either case.
 pub fn matches_nocase(pattern: &[u8], text: &[u8]) -> bool {
-    matches_with::<true>(pattern, text)
+    matches_with::<true>(pattern, text, |_| true)
 }
 
-fn matches_with<const NOCASE: bool>(pattern: &[u8], text: &[u8]) -> bool {
+fn matches_with<const NOCASE: bool>(pattern: &[u8], text: &[u8], mut pay: impl FnMut(usize) -> bool) -> bool {
     if text.is_empty() {
         return pattern.is_empty() || pattern == b"*";
     }
@@ -26,6 +47,9 @@ fn matches_with<const NOCASE: bool>(pattern: &[u8], text: &[u8]) -> bool {
     // What follows the last star, and the text that it was last tried on.
     let mut retry: Option<(&[u8], &[u8])> = None;
     loop {
+        if !pay(if unread.is_empty() || rest.starts_with(b"[") { rest.len() } else { 1 }) {
+            return false;
+        }
         if unread.is_empty() {
             return rest.iter().all(|byte| *byte == b'*');
         }

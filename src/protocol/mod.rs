@@ -16,6 +16,10 @@ pub mod reply_scan;
 pub mod request;
 pub mod request_body;
 pub mod request_kind;
+pub mod script;
 pub mod split;
 pub mod transaction;
 pub mod verification;
+
+/// The Redis whose commands and replies these are.
+pub const REDIS_VERSION: &str = "7.2.6";

@@ -103,6 +103,11 @@ impl<'a> ReplyWriter<'a> {
         self.out.extend_from_slice(b"\r\n");
     }
 
+    /// `$length` alone; the bytes and the end of their line follow.
+    pub fn bulk_head(&mut self, length: usize) {
+        self.number(b'$', length as i64);
+    }
+
     /// The null of a missing byte string.
     pub fn null(&mut self) {
         self.out.extend_from_slice(if self.resp3 { b"_\r\n" } else { b"$-1\r\n" });

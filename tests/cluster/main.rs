@@ -24,6 +24,7 @@ mod reads;
 mod rebuild;
 mod redis_cluster;
 mod reshard;
+mod scripts;
 mod surroundings;
 mod upgrade;
 mod values;

@@ -155,6 +155,7 @@ fn report(name: &NodeName, catalog: Option<&Catalog>) -> NodeReport {
             types: Default::default(),
             databases: Vec::new(),
             clients_blocked: 0,
+            scripts: None,
             slots: 0,
             readable: true,
             voters: shard.replicas.iter().map(|replica| replica.id).collect(),

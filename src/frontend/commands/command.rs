@@ -91,7 +91,7 @@ impl Call<'_, '_> {
         while let Some((position, flags)) = positions.next_with_flags() {
             keys.push((inner.get(position), exact_flags(spec, request, flags)));
         }
-        if keys.is_empty() {
+        if keys.is_empty() && !spec.flags.has(flags::Flag::NoMandatoryKeys) {
             return self.reply.error("ERR Invalid arguments specified for command");
         }
         self.reply.array(keys.len());

@@ -46,6 +46,17 @@ pub(super) const CONFIG: Help = &[
     ("SET <parameter> <value> [<parameter> <value> ...]", "Change parameters of this process."),
 ];
 
+pub(super) const FUNCTION: Help = &[
+    ("DELETE <library>", "Delete a library."),
+    ("DUMP", "Return all libraries as one payload."),
+    ("FLUSH [ASYNC|SYNC]", "Delete all libraries."),
+    ("KILL", "Stop the running function; none runs for long enough."),
+    ("LIST [LIBRARYNAME <pattern>] [WITHCODE]", "Describe libraries and their functions."),
+    ("LOAD [REPLACE] <source>", "Add a library."),
+    ("RESTORE <payload> [APPEND|REPLACE|FLUSH]", "Load the libraries of a payload."),
+    ("STATS", "Count libraries and functions."),
+];
+
 pub(super) const LATENCY: Help = &[
     ("DOCTOR", "Explain latency spikes."),
     ("GRAPH <event>", "Draw the latency spikes of an event."),
@@ -68,6 +79,14 @@ pub(super) const OBJECT: Help = &[
     ("FREQ <key>", "Return how often a key is used."),
     ("IDLETIME <key>", "Return for how many seconds a key was not used."),
     ("REFCOUNT <key>", "Return the number of references to the value of a key."),
+];
+
+pub(super) const SCRIPT: Help = &[
+    ("DEBUG NO", "Switch the debugger; it can only be off."),
+    ("EXISTS <sha1> [<sha1> ...]", "Say which scripts are known."),
+    ("FLUSH [ASYNC|SYNC]", "Forget all scripts."),
+    ("KILL", "Stop the running script; none runs for long enough."),
+    ("LOAD <script>", "Store a script, and return its SHA-1."),
 ];
 
 pub(super) const SLOW_LOG: Help = &[

@@ -45,6 +45,8 @@ struct Lines {
     text: String,
     /// The servers behind, where those are not Pontoon's own.
     behind: Option<Arc<Behind>>,
+    /// How many scripts the process knows, and their bytes.
+    scripts: (usize, usize),
 }
 
 impl Lines {
@@ -69,7 +71,8 @@ impl Call<'_, '_> {
         server_stats.last_save = self.last_save_of(&server_stats);
         server_stats.clients_max = server_stats.clients_max.min(self.context.server_state.parameters.clients_max());
         server_stats.pontoon.push(("reads_of_this_connection".into(), self.session.reads().name().into()));
-        let mut lines = Lines { text: String::new(), behind: self.context.server_state.behind.load_full() };
+        let state = self.context.server_state;
+        let mut lines = Lines { text: String::new(), behind: state.behind.load_full(), scripts: state.scripts.size() };
         for section in SECTIONS {
             let shown = all || unasked && section.shown == Shown::Always || asked(section.name);
             if shown {
@@ -118,6 +121,12 @@ fn memory(lines: &mut Lines, server_stats: &ServerStats) {
     lines.put_bytes("used_memory_peak", server_stats.resident_bytes_peak);
     lines.put("used_memory_dataset", server_stats.data_bytes);
     lines.put_bytes("total_system_memory", server_stats.system_bytes);
+    if lines.behind.is_none() {
+        // Nothing of a run outlives it.
+        lines.put_bytes("used_memory_lua", 0);
+        lines.put_bytes("used_memory_scripts", lines.scripts.1 as u64);
+        lines.put("number_of_cached_scripts", lines.scripts.0);
+    }
     let behind = lines.behind.clone();
     let behind = behind.as_deref();
     let limit =

@@ -30,6 +30,7 @@ use arc_swap::ArcSwapOption;
 
 use super::{ClientView, ConnectionInfo, ServerStats, Session};
 use crate::net::clock::Moment;
+use crate::protocol::REDIS_VERSION;
 use crate::protocol::command::{CommandId, CommandSpec};
 use crate::protocol::errors;
 use crate::protocol::identity::CancelHow;
@@ -43,9 +44,6 @@ pub use parameter_kind::parse_bytes;
 pub use parameters::Parameters;
 pub use slow_log::{SlowLog, SlowRequest};
 
-/// The Redis whose commands and replies these are.
-pub const REDIS_VERSION: &str = "7.2.6";
-
 /// What all connections of a process share, between threads too.
 #[derive(Debug, Default)]
 pub struct ServerState {
@@ -53,6 +51,8 @@ pub struct ServerState {
     pub parameters: Parameters,
     /// What `SLOWLOG` reads.
     pub slow_log: SlowLog,
+    /// What `EVALSHA` finds without asking a shard.
+    pub scripts: super::scripts::ScriptCache,
     /// The servers behind, where those are not Pontoon's own.
     pub behind: ArcSwapOption<Behind>,
 }
@@ -177,7 +177,7 @@ impl Call<'_, '_> {
             CommandId::Config => return self.config(),
             CommandId::Debug => self.debug(),
             CommandId::Echo => self.echo(),
-            CommandId::Function => self.function_flush(),
+            CommandId::Function | CommandId::Script => self.scripting(),
             CommandId::Hello => self.hello(),
             CommandId::Info => self.info(),
             CommandId::LastSave => self.last_save(),

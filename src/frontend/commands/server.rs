@@ -54,13 +54,28 @@ impl Call<'_, '_> {
         }
     }
 
-    /// There are no functions, so that none are left: test suites start like this.
-    pub(super) fn function_flush(&mut self) {
+    /// The subcommands of `SCRIPT` and `FUNCTION` that need no shard.
+    pub(super) fn scripting(&mut self) {
+        match self.spec.name {
+            "function|flush" => self.function_flush(),
+            "function|help" => self.help(help::FUNCTION),
+            "script|help" => self.help(help::SCRIPT),
+            "script|debug" if self.args.is(2, "no") => self.reply.ok(),
+            "script|debug" => {
+                self.reply.error("ERR SCRIPT DEBUG is not supported: a script cannot be halted on all replicas")
+            }
+            // Scripts are stopped by their budget, long before anybody could kill them.
+            _ => self.reply.error("NOTBUSY No scripts in execution right now."),
+        }
+    }
+
+    /// At the first level there are no functions, so that none are left: test suites start like this.
+    fn function_flush(&mut self) {
         let args = self.args;
         match args.len() {
             2 => self.reply.ok(),
             3 if args.is(2, "sync") || args.is(2, "async") => self.reply.ok(),
-            3 => self.reply.error("ERR FUNCTION FLUSH only supports SYNC|ASYNC option"),
+            3 => self.reply.error(errors::FUNCTION_FLUSH_MODE),
             _ => self.subcommand_syntax(),
         }
     }

@@ -75,6 +75,12 @@ pub fn reach_of_bitfield(args: Args<'_>, limits: ValueLimits) -> Option<u64> {
     last_written_bit(&parse(args, limits).ok()?).map(|bit| (bit >> 3) + 1)
 }
 
+/// The bytes that BITFIELD may change.
+pub fn bytes_of_bitfield(args: Args<'_>, limits: ValueLimits) -> Vec<std::ops::Range<u64>> {
+    let fields = parse(args, limits).unwrap_or_default().into_iter().map(|(field, _)| field);
+    fields.map(|field| field.offset >> 3..(field.offset + u64::from(field.bits)).div_ceil(8)).collect()
+}
+
 fn last_written_bit(steps: &[Step]) -> Option<u64> {
     let written = steps.iter().filter(|(_, action)| !matches!(action, Action::Get));
     written.map(|(field, _)| field.offset + u64::from(field.bits) - 1).max()

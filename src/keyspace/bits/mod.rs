@@ -6,7 +6,7 @@ mod offset;
 mod operation;
 mod single;
 
-pub use field::reach_of_bitfield;
+pub use field::{bytes_of_bitfield, reach_of_bitfield};
 pub use single::reach_of_setbit;
 
 use super::call::Commands;

@@ -13,6 +13,7 @@
 
 mod crc64;
 mod element;
+mod functions;
 mod input;
 mod intset;
 mod listpack;
@@ -28,6 +29,7 @@ mod samples;
 mod tests;
 
 use crc64::crc64;
+pub use functions::{decode_libraries, dump_libraries};
 pub use read::decode;
 pub use write::dump;
 

@@ -68,7 +68,7 @@ fn write_strings<'a>(out: &mut Vec<u8>, strings: impl ExactSizeIterator<Item = &
     strings.for_each(|string| write_string(out, string));
 }
 
-fn write_string(out: &mut Vec<u8>, bytes: &[u8]) {
+pub(super) fn write_string(out: &mut Vec<u8>, bytes: &[u8]) {
     match parse_i64(bytes).and_then(|number| i32::try_from(number).ok()) {
         Some(number) => write_number(out, number),
         None => {

@@ -10,12 +10,13 @@ use super::super::full_key::{FullKey, OwnedKey};
 use super::super::moves::{Aside, MovesLoader};
 use super::super::record::{ExpireAt, HashPosition, Record};
 use super::super::removals::LastRemovals;
+use super::super::scripts::ScriptStateLoader;
 use super::super::slot_data::SlotData;
 use super::super::store::Keyspace;
 use super::super::value::ValueBuilder;
 use super::{
-    CHECKSUM_BYTES, FORMAT_FIRST, FORMAT_LEVELS, KIND_BLOCKED, KIND_END, KIND_HEADER, KIND_KEYS, KIND_MOVES, KIND_SLOT,
-    KIND_VALUE, MAGIC, PAYLOAD_BYTES_MAX, RECORD_HEAD_BYTES,
+    CHECKSUM_BYTES, FORMAT_FIRST, FORMAT_LEVELS, KIND_BLOCKED, KIND_END, KIND_HEADER, KIND_KEYS, KIND_MOVES,
+    KIND_SCRIPTS, KIND_SLOT, KIND_VALUE, MAGIC, PAYLOAD_BYTES_MAX, RECORD_HEAD_BYTES,
 };
 use crate::topology::{Epoch, Level, LogTime, Slot};
 
@@ -46,6 +47,7 @@ struct Loading {
     slot: Option<LoadingSlot>,
     /// Blocked clients and moves, until the first slot.
     before: Option<(BlockedLoader, MovesLoader)>,
+    scripts: ScriptStateLoader,
     /// Data aside that is to come.
     aside: VecDeque<Aside>,
 }
@@ -117,7 +119,7 @@ impl Loader {
     fn record_length(&self, bytes: &[u8]) -> Result<Option<usize>, SnapshotError> {
         let Some(head) = bytes.first_chunk::<RECORD_HEAD_BYTES>() else { return Ok(None) };
         let payload = u32::from_le_bytes([head[1], head[2], head[3], head[4]]) as usize;
-        if payload > PAYLOAD_BYTES_MAX || !(KIND_HEADER..=KIND_MOVES).contains(&head[0]) {
+        if payload > PAYLOAD_BYTES_MAX || !(KIND_HEADER..=KIND_SCRIPTS).contains(&head[0]) {
             return Err(self.damaged("not the head of a record"));
         }
         let length = RECORD_HEAD_BYTES + payload + CHECKSUM_BYTES;
@@ -144,6 +146,7 @@ impl Loader {
             (Stage::Header, KIND_HEADER) => self.stage = Stage::Slots(Box::new(header(payload)?)),
             (Stage::Slots(loading), KIND_BLOCKED) => loading.blocked(payload)?,
             (Stage::Slots(loading), KIND_MOVES) => loading.moves(payload)?,
+            (Stage::Slots(loading), KIND_SCRIPTS) => loading.scripts.push(std::mem::take(&mut payload.0))?,
             (Stage::Slots(loading), KIND_SLOT) => loading.begin_slot(payload)?,
             (Stage::Slots(loading), KIND_KEYS) => loading.keys(payload)?,
             (Stage::Slots(loading), KIND_VALUE) => loading.value_rest(payload)?,
@@ -183,7 +186,14 @@ fn header(payload: &mut Payload<'_>) -> Result<Loading, LoadFault> {
         return Err("a level that this release does not know".into());
     }
     let before = Some((BlockedLoader::default(), MovesLoader::default()));
-    Ok(Loading { keyspace, slots_missing, slot: None, before, aside: VecDeque::new() })
+    Ok(Loading {
+        keyspace,
+        slots_missing,
+        slot: None,
+        before,
+        scripts: ScriptStateLoader::default(),
+        aside: VecDeque::new(),
+    })
 }
 
 impl Loading {
@@ -275,6 +285,7 @@ impl Loading {
         if self.slots_missing > 0 || !self.aside.is_empty() || self.keyspace.usage().keys != keys {
             return Err("fewer slots or keys than announced".into());
         }
+        self.keyspace.scripts.state = std::mem::take(&mut self.scripts).finish()?;
         Ok(std::mem::replace(&mut self.keyspace, Keyspace::new(0)))
     }
 }

@@ -12,6 +12,7 @@
 //! | value | more bytes of the value that the record before left unfinished |
 //! | blocked | bytes of the stream of blocked clients and remembered writes (`blocking::codec`); before the first slot |
 //! | moves | bytes of the stream of moves (`moves::codec`); before the first slot |
+//! | scripts | bytes of the stream of `scripts::state`; from version 6 on |
 //! | end | `u64 keys of all slots` |
 //!
 //! First come the slots that are served, in order; then data that is aside, in the order in which the moves have it.
@@ -25,9 +26,11 @@ mod writer;
 use std::sync::Arc;
 
 use super::blocking::BlockedPieces;
+use super::item_stream::ItemPieces;
 use super::limits::ValueLimits;
 use super::moves::{Aside, MovesPieces};
 use super::reply_cache::ReplyCache;
+use super::scripts::ScriptItems;
 use super::slot_data::SlotData;
 use super::store::Keyspace;
 use super::totals::Usage;
@@ -54,6 +57,7 @@ const KIND_VALUE: u8 = 4;
 const KIND_END: u8 = 5;
 const KIND_BLOCKED: u8 = 6;
 const KIND_MOVES: u8 = 7;
+const KIND_SCRIPTS: u8 = 8;
 /// `u8 kind | u32 payload length`.
 const RECORD_HEAD_BYTES: usize = 5;
 const CHECKSUM_BYTES: usize = 8;
@@ -74,6 +78,7 @@ pub struct Frozen {
     aside: Vec<Slot>,
     blocked: Box<BlockedPieces>,
     moves: Box<MovesPieces>,
+    pub(super) scripts: Box<ItemPieces<ScriptItems>>,
 }
 
 impl Keyspace {
@@ -95,6 +100,7 @@ impl Keyspace {
             aside: aside.into_iter().map(Aside::slot).collect(),
             blocked: Box::new(self.blocking.freeze(reply_cache)),
             moves: Box::new(self.moves.clone().pieces()),
+            scripts: Box::new(self.scripts.state.freeze()),
         }
     }
 }

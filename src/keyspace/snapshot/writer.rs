@@ -8,8 +8,8 @@ use super::super::record::Record;
 use super::super::slot_data::SlotData;
 use super::super::value::StreamPlace;
 use super::{
-    FORMAT_FIRST, FORMAT_LEVELS, Frozen, KIND_BLOCKED, KIND_END, KIND_HEADER, KIND_KEYS, KIND_MOVES, KIND_SLOT,
-    KIND_VALUE, MAGIC, RECORD_HEAD_BYTES,
+    FORMAT_FIRST, FORMAT_LEVELS, Frozen, KIND_BLOCKED, KIND_END, KIND_HEADER, KIND_KEYS, KIND_MOVES, KIND_SCRIPTS,
+    KIND_SLOT, KIND_VALUE, MAGIC, RECORD_HEAD_BYTES,
 };
 use crate::topology::{Database, SLOT_COUNT, Slot};
 
@@ -30,6 +30,7 @@ enum Place {
     Blocked,
     /// Moves.
     Moves,
+    Scripts,
     /// The head of the first slot at or after this one.
     Slot(usize),
     /// A record of a slot; with a place in its value, the rest of that.
@@ -58,6 +59,7 @@ impl Pieces {
             Place::Header => self.header(piece),
             Place::Blocked => self.blocked(piece),
             Place::Moves => self.moves(piece),
+            Place::Scripts => self.scripts(piece),
             Place::Slot(from) => self.slot(piece, from),
             Place::Record(place, value) => {
                 let data = self.frozen.slots[place.slot].clone().expect("only slots that are there get records");
@@ -111,6 +113,15 @@ impl Pieces {
         let mut bytes = Vec::new();
         if self.frozen.moves.write(self.piece_bytes.saturating_sub(piece.len()), &mut bytes) {
             self.record(piece, KIND_MOVES, |out| out.extend_from_slice(&bytes));
+        } else {
+            self.at = Place::Scripts;
+        }
+    }
+
+    fn scripts(&mut self, piece: &mut Vec<u8>) {
+        let mut bytes = Vec::new();
+        if self.frozen.scripts.write(self.piece_bytes.saturating_sub(piece.len()), &mut bytes) {
+            self.record(piece, KIND_SCRIPTS, |out| out.extend_from_slice(&bytes));
         } else {
             self.at = Place::Slot(0);
         }

@@ -3,7 +3,7 @@
 use super::super::balance::BalanceStats;
 use super::super::engine::{Engine, Room};
 use super::super::replica::Replica;
-use crate::keyspace::{Keyspace, ReplyCacheUsage, Usage};
+use crate::keyspace::{Keyspace, ReplyCacheUsage, ScriptCounts, Usage};
 use crate::net::Moment;
 use crate::protocol::frame::{ReplicaStatus, Role};
 use crate::protocol::verification::Verdict;
@@ -31,6 +31,7 @@ pub struct OfReplica<'a> {
     pub status: ReplicaStatus,
     pub usage: Usage,
     remembered: ReplyCacheUsage,
+    scripts: ScriptCounts,
     catalog: Option<&'a Catalog>,
 }
 
@@ -38,7 +39,8 @@ impl<'a> OfReplica<'a> {
     pub fn new(replica: &'a Replica, catalog: Option<&'a Catalog>, now: Moment) -> Self {
         let remembered = replica.machine.keyspace().map(Keyspace::reply_cache_usage).unwrap_or_default();
         let (status, usage) = (replica.status(now, LogTime(0)), replica.machine.usage());
-        Self { replica, status, usage, remembered, catalog }
+        let scripts = replica.machine.keyspace().map(Keyspace::script_counts).unwrap_or_default();
+        Self { replica, status, usage, remembered, scripts, catalog }
     }
 }
 
@@ -126,6 +128,10 @@ pub const REPLICA_COUNTERS: &[ReplicaRow] = &[
         |of| of.replica.moving.moved().slots),
     ("moved_keys", "Their keys", |of| of.replica.moving.moved().keys),
     ("moved_bytes", "Bytes sent for them, changes included", |of| of.replica.moving.moved().bytes),
+    ("script_runs", "Calls of scripts and functions that ran here, reads too", |of| of.scripts.runs),
+    ("script_steps", "Steps that they took", |of| of.scripts.steps),
+    ("script_stops_over_budget", "Calls that were stopped for their steps or their memory", |of| of.scripts.over_budget),
+    ("script_stops_foreign_keys", "Calls that were stopped for keys of other shards", |of| of.scripts.foreign_keys),
     ("snapshots_written", "Snapshots written to disk", |of| of.replica.snapshots_written),
     ("snapshots_failed", "Snapshots for which the disk had no space", |of| of.replica.snapshots_failed),
     ("verifications", "Comparisons with the other replicas", |of| of.replica.verifications.0),

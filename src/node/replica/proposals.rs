@@ -42,6 +42,8 @@ pub struct Proposals {
     sealed: Vec<Bytes>,
     pack: Pack,
     waiting: Vec<(Position, EntryWaiter)>,
+    /// Void when entries are taken and not proposed.
+    pub(super) sources: super::scripts::LoggedSources,
 }
 
 impl Proposals {

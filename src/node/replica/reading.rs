@@ -179,6 +179,7 @@ impl Replica {
                 self.defer_read(asked, turn);
             }
             Some(Read::Unsettled) => return self.refuse_read(ticket, RefusalReason::ExpiryUnsettled, turn),
+            Some(Read::NoSource) => return self.refuse_read(ticket, RefusalReason::NoSource, turn),
             None => return self.refuse_read(ticket, RefusalReason::NoReplica, turn),
         }
         true

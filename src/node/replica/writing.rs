@@ -70,6 +70,16 @@ impl Replica {
             self.propose_tick(time);
             return self.refuse(ticket, RefusalReason::Forgotten, turn);
         }
+        let rewritten;
+        let body = if super::scripts::may_call(kind, body) {
+            match self.prepare_calls(kind, body, time, turn.spans) {
+                Ok(other) => rewritten = other,
+                Err(reason) => return self.refuse(ticket, reason, turn),
+            }
+            rewritten.as_deref().unwrap_or(body)
+        } else {
+            body
+        };
         let seen = self.machine.keyspace().map_or(0, Keyspace::ownership);
         let entry = Entry::of_write(kind, body, time, turn.seed, head.resp3, seen, head.selection);
         let mut ticket = Some(ticket);

@@ -2,7 +2,8 @@
 
 use super::table::COMMANDS;
 use super::table::foreign::FOREIGN;
-use super::{CommandId, CommandSpec};
+use super::table::scripting::FLUSH_WITHOUT_FUNCTIONS;
+use super::{CommandGroup, CommandId, CommandSpec};
 use crate::protocol::errors;
 use crate::protocol::reply::ReplyWriter;
 use crate::protocol::request::Args;
@@ -78,8 +79,19 @@ pub fn resolve(args: Args<'_>) -> Result<&'static CommandSpec, CommandError> {
 #[inline]
 pub fn resolve_at(args: Args<'_>, level: Level) -> Result<&'static CommandSpec, CommandError> {
     match resolve(args) {
-        Ok(spec) | Err(CommandError::WrongArity(spec)) if spec.level > level => Err(CommandError::UnknownCommand),
+        Ok(spec) | Err(CommandError::WrongArity(spec)) if spec.level > level => resolve_older(args, level),
+        Err(CommandError::UnknownSubcommand) => resolve_older(args, level),
         resolved => resolved,
+    }
+}
+
+/// What a release of this level makes of a request whose row it lacks.
+#[cold]
+fn resolve_older(args: Args<'_>, level: Level) -> Result<&'static CommandSpec, CommandError> {
+    match lookup(args.name()).filter(|spec| spec.level <= level) {
+        Some(spec) if spec.id == CommandId::Function && args.is(1, "flush") => Ok(&FLUSH_WITHOUT_FUNCTIONS),
+        Some(_) => Err(CommandError::UnknownSubcommand),
+        None => Err(CommandError::UnknownCommand),
     }
 }
 
@@ -87,14 +99,20 @@ pub fn resolve_at(args: Args<'_>, level: Level) -> Result<&'static CommandSpec, 
 #[inline]
 pub fn resolve_with_foreign(args: Args<'_>) -> Result<&'static CommandSpec, CommandError> {
     match lookup(args.name()) {
-        Some(spec) => match checked(spec, args) {
-            // Of some commands servers have more subcommands.
-            Err(CommandError::UnknownSubcommand) => {
-                lookup_foreign(args.name()).map_or(Err(CommandError::UnknownSubcommand), |spec| checked(spec, args))
-            }
-            resolved => resolved,
-        },
+        Some(spec) if spec.group == CommandGroup::Scripting => resolve_scripting(spec, args),
+        Some(spec) => checked(spec, args),
         None => checked(lookup_foreign(args.name()).ok_or(CommandError::UnknownCommand)?, args),
+    }
+}
+
+/// Servers find and keep their scripts themselves, so those are routed in another way than to Pontoon's shards.
+#[cold]
+fn resolve_scripting(spec: &'static CommandSpec, args: Args<'_>) -> Result<&'static CommandSpec, CommandError> {
+    match resolve_at(args, Level::FIRST) {
+        Err(CommandError::UnknownCommand | CommandError::UnknownSubcommand) => {
+            checked(lookup_foreign(args.name()).unwrap_or(spec), args)
+        }
+        resolved => resolved,
     }
 }
 

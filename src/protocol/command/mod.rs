@@ -33,6 +33,8 @@ pub enum Route {
     EveryShard(Merge),
     /// The shard of the slot that the cursor names.
     Cursor,
+    /// One shard, after the process that has the connection has [prepared it](crate::protocol::script).
+    Script,
 }
 
 /// How the replies to the parts of one request become one.

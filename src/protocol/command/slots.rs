@@ -4,6 +4,7 @@ use super::flags::KeyFlags;
 use super::{CommandId, CommandSpec, KeyPlace, KeyPositions, KeySpec, Route};
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::request::Args;
+use crate::protocol::script::home_slot;
 use crate::topology::{Database, Selection, Slot};
 
 /// `MOVE` is about its key in two databases.
@@ -19,20 +20,22 @@ const fn argument(first: u8) -> KeySpec {
 #[derive(Clone, Debug)]
 pub struct KeySlots<'a> {
     positions: KeyPositions<'a>,
-    /// Of the next key.
-    database: Database,
-    /// Of the keys after the first.
-    target: Database,
+    /// Of the next key, unless that goes by its hash tag.
+    home: Option<Slot>,
+    /// The same of the keys after the first.
+    later_home: Option<Slot>,
 }
 
 impl CommandSpec {
     /// The slots that a request is about; none of one that is [about all](Self::is_about_all_slots).
     #[inline]
     pub fn slots<'a>(&self, args: Args<'a>, selection: Selection) -> KeySlots<'a> {
-        let database = selection.database;
-        let is_plain = !database.is_whole() && !matches!(self.id, CommandId::Copy | CommandId::Move);
-        let (keys, target) = if is_plain { (self.keys, database) } else { self.keys_and_target(args, selection) };
-        KeySlots { positions: KeyPositions::new(keys, args), database, target }
+        let is_plain = !selection.database.is_whole()
+            && !matches!(self.id, CommandId::Copy | CommandId::Move)
+            && self.route != Route::Script;
+        let (keys, [home, later_home]) =
+            if is_plain { (self.keys, [None; 2]) } else { self.keys_and_homes(args, selection) };
+        KeySlots { positions: KeyPositions::new(keys, args), home, later_home }
     }
 
     /// Whether it is about all keys of a database that lies in one slot, so that one shard answers it.
@@ -46,7 +49,12 @@ impl CommandSpec {
         matches!(self.route, Route::EveryShard(_)) && !self.is_about_home(database)
     }
 
-    fn keys_and_target(&self, args: Args<'_>, selection: Selection) -> (&'static [KeySpec], Database) {
+    fn keys_and_homes(&self, args: Args<'_>, selection: Selection) -> (&'static [KeySpec], [Option<Slot>; 2]) {
+        if self.route == Route::Script
+            && let Some(home) = home_slot(self, args)
+        {
+            return (ALL_OF_IT, [Some(home); 2]);
+        }
         let (keys, number) = match self.id {
             CommandId::Move => (MOVED, Some(2)),
             CommandId::Copy => (self.keys, (4..args.len()).rev().find(|at| args.is(at - 1, "db"))),
@@ -55,7 +63,7 @@ impl CommandSpec {
         };
         // What is no database gets its error from the command.
         let target = number.and_then(|at| selection.select(parse_i64(args.get(at))?));
-        (keys, target.unwrap_or(selection).database)
+        (keys, [selection.database.home(), target.unwrap_or(selection).database.home()])
     }
 }
 
@@ -65,6 +73,7 @@ impl Iterator for KeySlots<'_> {
     #[inline]
     fn next(&mut self) -> Option<Slot> {
         let position = self.positions.next()?;
-        Some(std::mem::replace(&mut self.database, self.target).slot(self.positions.args.get(position)))
+        std::mem::replace(&mut self.home, self.later_home)
+            .or_else(|| Some(Slot::of_key(self.positions.args.get(position))))
     }
 }

@@ -36,11 +36,13 @@ pub enum RefusalReason {
     Cancelled = 13,
     /// The shard's disks are nearly full. Known from level 1 on.
     DiskFull = 14,
+    /// The replica lacks the source of a script: the call is to be sent with it. Known from level 1 on.
+    NoSource = 15,
 }
 
 impl RefusalReason {
     /// All reasons.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::NotLeader,
         Self::NotOwner,
         Self::Superseded,
@@ -55,6 +57,7 @@ impl RefusalReason {
         Self::Forgotten,
         Self::Cancelled,
         Self::DiskFull,
+        Self::NoSource,
     ];
 
     /// The name in logs and metrics.
@@ -74,6 +77,7 @@ impl RefusalReason {
             Self::Forgotten => "forgotten",
             Self::Cancelled => "cancelled",
             Self::DiskFull => "disk_full",
+            Self::NoSource => "no_source",
         }
     }
 }

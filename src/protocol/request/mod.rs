@@ -13,6 +13,11 @@ pub use canonical::{MalformedRequest, parse_array, parse_first, second_argument,
 pub use limits::Limits;
 pub use parser::{Form, Parsed, ProtocolError, RequestParser};
 
+/// The words of a line by the rules of inline requests; none: its quotes are unbalanced.
+pub fn split_words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
+    inline::split(line).ok()
+}
+
 /// Where one argument lies in the bytes of its request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Span {
@@ -77,6 +82,11 @@ impl<'a> Args<'a> {
     /// Whether the argument at `position` is there and is `word`, in whatever case.
     pub fn is(&self, position: usize, word: &str) -> bool {
         position < self.len() && self.get(position).eq_ignore_ascii_case(word.as_bytes())
+    }
+
+    /// The bytes of the request from the end of the argument at `position` on.
+    pub fn bytes_behind(&self, position: usize) -> &'a [u8] {
+        &self.bytes[self.spans[position].end as usize..]
     }
 
     /// The request as one RESP array.

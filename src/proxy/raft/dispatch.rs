@@ -121,6 +121,10 @@ impl Frontend<RaftShards> {
                 // One that has not heard of it yet: the leader has.
                 self.requests[key].backend.leader_only |= !goes_on;
             }
+            RefusalReason::NoSource => {
+                request.attach_source();
+                goes_on = true;
+            }
             RefusalReason::NotLeader => self.backend.routing.merge_hint(shard, node, refusal.leader),
             RefusalReason::Behind
             | RefusalReason::ExpiryUnsettled

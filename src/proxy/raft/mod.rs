@@ -40,7 +40,7 @@ use crate::frontend::scatter::Cut;
 use crate::frontend::{Backend, Frontend, Settings, Taken};
 use crate::keyspace::Random;
 use crate::net::Moment;
-use crate::protocol::command::{CommandError, CommandSpec, Merge, Route, resolve, resolve_at};
+use crate::protocol::command::{CommandError, CommandId, CommandSpec, Merge, Route, resolve, resolve_at};
 use crate::protocol::errors;
 use crate::protocol::identity::CancelHow;
 use crate::protocol::request::Args;
@@ -102,6 +102,7 @@ impl Backend for RaftShards {
 
     const HEARS_OF_OWNERS: bool = true;
     const TELLS_CLIENTS_APART: bool = false;
+    const SENDS_AGAIN: bool = true;
 
     fn new(settings: &Settings, now: Moment) -> Self {
         Self {
@@ -139,6 +140,11 @@ impl Backend for RaftShards {
 
     fn shards(&self) -> impl Iterator<Item = ShardIndex> {
         self.routing.owners()
+    }
+
+    /// A shard counts before it has slots.
+    fn forwards_calls(&self) -> bool {
+        self.catalog.as_ref().is_none_or(|(catalog, _)| catalog.data_shards().len() > 1)
     }
 
     fn shard_name(&self, shard: ShardIndex) -> &ShardName {
@@ -185,6 +191,12 @@ impl Backend for RaftShards {
             Route::Cursor => side.take_cursor(client, spec, args),
             _ => side.take_blocking(client, spec, args),
         }
+    }
+
+    /// `FUNCTION FLUSH` is answered here only when it is known that the cluster has no functions.
+    fn take_connection(side: &mut RaftFrontend, client: u32, spec: &'static CommandSpec, _: Args<'_>) -> Option<Taken> {
+        let is_early = spec.id == CommandId::Function && side.backend.offers(Level(1)).is_none();
+        is_early.then(|| side.refuse_without_owner(client))
     }
 
     fn must_wait_for(side: &mut RaftFrontend, client: u32, slots: impl Iterator<Item = Slot>) -> bool {

@@ -165,8 +165,8 @@ fn there_are_no_functions_to_flush() {
         -ERR FUNCTION FLUSH only supports SYNC|ASYNC option
         > FUNCTION FLUSH async sync
         -ERR unknown subcommand or wrong number of arguments for 'FLUSH'. Try FUNCTION HELP.
-        > FUNCTION LOAD x
-        -ERR unknown subcommand 'LOAD'. Try FUNCTION HELP.
+        > SCRIPT KILL
+        -NOTBUSY No scripts in execution right now.
         ",
     );
 }

@@ -30,7 +30,7 @@ const RESULT_BYTES_MAX: usize = 512 * 1024 * 1024;
 const RESULT_FRAME_BYTES: usize = 32;
 
 fn sort(call: &mut WriteCall<'_>) -> CommandResult {
-    let options = SortOptions::parse(call.args, call.keyspace.selection.database, true)?;
+    let options = SortOptions::parse(call.args, call.keyspace, call.keyspace.selection.database, true)?;
     let WriteCall { keyspace, args, reply, .. } = call;
     let record = keyspace.peek(args.get(1));
     record.into_iter().for_each(|record| record.touch(keyspace.log_time.get()));
@@ -53,7 +53,7 @@ fn sort(call: &mut WriteCall<'_>) -> CommandResult {
 }
 
 fn sort_ro(call: &mut ReadCall<'_>) -> CommandResult {
-    let options = SortOptions::parse(call.args, call.selection.database, false)?;
+    let options = SortOptions::parse(call.args, call.keyspace, call.selection.database, false)?;
     let record = call.find(call.args.get(1));
     let results = Sorter::new(call.keyspace, &options).run(record)?;
     write_results(&mut call.reply, &results);
@@ -97,10 +97,11 @@ impl<'a, 'o> Sorter<'a, 'o> {
     fn run(mut self, record: Option<&'a Record>) -> Result<Vec<Option<Cow<'a, [u8]>>>, ErrorReply> {
         let value = record.map(|record| &record.value);
         let is_set = matches!(value, Some(Value::Set(_)));
-        let elements = if self.options.unsorted && !(is_set && self.options.store.is_some()) {
+        let needs_order = self.options.store.is_some() || self.keyspace.scripts.is_running();
+        let elements = if self.options.unsorted && !(is_set && needs_order) {
             self.elements_as_they_are(value)?
         } else {
-            // A set has no order that could be stored, so it is sorted after all.
+            // A set has no order that could be stored or given to a script, so it is sorted after all.
             self.sorted(value, self.options.unsorted)?
         };
         if self.options.get.is_empty() {

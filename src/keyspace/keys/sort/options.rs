@@ -4,6 +4,7 @@
 //! with it, and what SORT does follows from the state of one slot.
 
 use super::super::super::call::{ErrorReply, Word, integer};
+use super::Keyspace;
 use crate::protocol::errors;
 use crate::protocol::request::Args;
 use crate::topology::{Database, Slot, hash_tag};
@@ -30,9 +31,11 @@ pub struct SortOptions<'a> {
 
 impl<'a> SortOptions<'a> {
     /// Reads the arguments; only SORT may store.
-    pub fn parse(args: Args<'a>, database: Database, may_store: bool) -> Result<Self, ErrorReply> {
+    pub fn parse(args: Args<'a>, keyspace: &Keyspace, database: Database, may_store: bool) -> Result<Self, ErrorReply> {
         let slot = Slot::of_key(args.get(1));
-        let may_leave = |pattern: &Pattern<'_>| !database.is_whole() && pattern.slot() != Some(slot);
+        // A script may use all keys that its shard happens to have.
+        let has_all_keys = database.is_whole() || keyspace.scripts.is_running() && keyspace.admits_all();
+        let may_leave = |pattern: &Pattern<'_>| !has_all_keys && pattern.slot() != Some(slot);
         let (mut options, mut at) = (Self { database, ..Self::default() }, 2);
         while at < args.len() {
             let left = args.len() - at - 1;

@@ -10,6 +10,7 @@ mod hashes;
 mod keys;
 mod lists;
 mod numbered;
+pub(super) mod scripting;
 mod server;
 mod sets;
 mod sorted_sets;
@@ -36,6 +37,7 @@ const TABLES: &[&[CommandSpec]] = &[
     blocking::BLOCKING,
     keys::KEYS,
     connection::CONNECTION,
+    scripting::SCRIPTING,
     server::SERVER,
     transactions::TRANSACTIONS,
 ];
@@ -220,7 +222,7 @@ mod tests {
             for spec in std::iter::once(spec).chain(spec.subcommands) {
                 assert!(!spec.summary.is_empty() && !spec.since.is_empty(), "{}", spec.name);
                 let to_one_shard = matches!(spec.route, Route::OneShard | Route::Split(_));
-                assert_eq!(to_one_shard, !spec.keys.is_empty(), "{}", spec.name);
+                assert!(spec.route == Route::Script || to_one_shard != spec.keys.is_empty(), "{}", spec.name);
             }
         }
     }

@@ -58,13 +58,6 @@ pub(super) const SERVER: &[CommandSpec] = &[
         ]),
     command("debug", -2).flags(&[Admin, NoScript, Loading, Stale])
         .docs(CommandGroup::Server, "1.0.0", "Depends on subcommand.", "Commands for debugging, which are switched off."),
-    command("function", -2)
-        .docs(CommandGroup::Scripting, "7.0.0", "Depends on subcommand.", "Functions of scripts, of which there are none.")
-        .subcommands(&[
-            command("function|flush", -2).flags(&[Write, NoScript]).categories(&[Category::Scripting])
-                .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
-                .docs(CommandGroup::Scripting, "7.0.0", "O(N)", "Deletes all functions, of which there are none."),
-        ]),
     command("info", -1).flags(&[Loading, Stale]).categories(&[Dangerous])
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
         .docs(CommandGroup::Server, "1.0.0", "O(1)", "Describes the server."),

@@ -1,0 +1,184 @@
+//! The scripts that a process knows: what its clients gave it by `EVAL` or `SCRIPT LOAD`, and what the registry told.
+//!
+//! Workers share it, since clients of one pool give a script on one connection and name it on another. Each worker reads through an index
+//! of its own, so calling a known script takes no lock.
+
+use std::collections::HashMap;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use crate::protocol::script::{ScriptFlags, Sha};
+
+/// Past one of these, the half that was not called for the longest is forgotten. Some programs write their data into their scripts.
+const SCRIPTS_MAX: usize = 10_000;
+const BYTES_MAX: usize = 64 << 20;
+
+/// A script or a function, with all that a call of it needs.
+#[derive(Debug)]
+pub struct Callee {
+    /// Of the source.
+    pub sha: Sha,
+    /// Of the script, or of the function's library.
+    pub source: Arc<[u8]>,
+    /// Its flags.
+    pub flags: ScriptFlags,
+    /// The function's name; empty for a script.
+    pub function: Vec<u8>,
+    /// A `SCRIPT FLUSH` before this date does not concern it.
+    given_ms: AtomicU64,
+    used_ms: AtomicU64,
+}
+
+impl Callee {
+    pub(super) fn new(sha: Sha, source: Arc<[u8]>, flags: ScriptFlags, function: Vec<u8>) -> Self {
+        Self { sha, source, flags, function, given_ms: AtomicU64::new(0), used_ms: AtomicU64::new(0) }
+    }
+
+    pub(super) fn note_given(&self, date_ms: u64) {
+        advance(&self.given_ms, date_ms);
+    }
+
+    pub(super) fn note_used(&self, date_ms: u64) {
+        advance(&self.used_ms, date_ms);
+    }
+}
+
+/// Writes once a millisecond at most, so that workers do not fight over the cache line.
+fn advance(date: &AtomicU64, to_ms: u64) {
+    if date.load(Relaxed) < to_ms {
+        date.fetch_max(to_ms, Relaxed);
+    }
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub struct ScriptCache {
+    scripts: Mutex<Scripts>,
+    /// Counts the times that scripts were forgotten: indexes from before are void.
+    generation: AtomicU64,
+    /// The last `SCRIPT FLUSH` that was heard of.
+    flushed_ms: AtomicU64,
+    /// Counts what this process changed in the registry, which all its workers have to see at once.
+    changes: AtomicU64,
+}
+
+#[derive(Debug, Default)]
+struct Scripts {
+    by_sha: HashMap<Sha, Arc<Callee>>,
+    bytes: usize,
+}
+
+impl ScriptCache {
+    /// How many scripts there are, and their bytes.
+    pub fn size(&self) -> (usize, usize) {
+        let scripts = self.lock();
+        (scripts.by_sha.len(), scripts.bytes)
+    }
+
+    pub(super) fn add(&self, script: Callee) -> Arc<Callee> {
+        let mut scripts = self.lock();
+        if let Some(known) = scripts.by_sha.get(&script.sha) {
+            known.note_given(script.given_ms.into_inner());
+            return Arc::clone(known);
+        }
+        while scripts.by_sha.len() >= SCRIPTS_MAX || scripts.bytes > BYTES_MAX {
+            let age = |script: &Callee| (script.used_ms.load(Relaxed), script.sha);
+            let mut ages: Vec<_> = scripts.by_sha.values().map(|script| age(script)).collect();
+            let middle = *ages.select_nth_unstable(scripts.by_sha.len() / 2).1;
+            self.retain(&mut scripts, |script| age(script) > middle);
+        }
+        scripts.bytes += script.source.len();
+        Arc::clone(scripts.by_sha.entry(script.sha).or_insert(Arc::new(script)))
+    }
+
+    /// A date that is after every flush that was heard of, whatever the clock says.
+    pub(super) fn after_flushes(&self, wall_ms: u64) -> u64 {
+        wall_ms.max(self.flushed_ms.load(SeqCst) + 1)
+    }
+
+    pub(super) fn hear_of_flush(&self, date_ms: u64) {
+        let mut scripts = self.lock();
+        if self.flushed_ms.fetch_max(date_ms, SeqCst) < date_ms {
+            self.retain(&mut scripts, |script| script.given_ms.load(Relaxed) > date_ms);
+        }
+    }
+
+    pub(super) fn clear(&self) {
+        self.retain(&mut self.lock(), |_| false);
+    }
+
+    /// This process has changed the registry, or may have.
+    pub fn note_change(&self) {
+        self.changes.fetch_add(1, SeqCst);
+    }
+
+    pub(super) fn changes(&self) -> u64 {
+        self.changes.load(SeqCst)
+    }
+
+    fn retain(&self, scripts: &mut Scripts, stays: impl Fn(&Callee) -> bool) {
+        scripts.by_sha.retain(|_, script| stays(script));
+        scripts.bytes = scripts.by_sha.values().map(|script| script.source.len()).sum();
+        self.generation.fetch_add(1, SeqCst);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Scripts> {
+        self.scripts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// One worker's way into the cache.
+#[derive(Debug, Default)]
+pub(super) struct CacheIndex {
+    generation: u64,
+    by_sha: std::collections::BTreeMap<Sha, Arc<Callee>>,
+}
+
+impl CacheIndex {
+    pub fn get(&mut self, cache: &ScriptCache, sha: Sha) -> Option<Arc<Callee>> {
+        let generation = cache.generation.load(SeqCst);
+        if std::mem::replace(&mut self.generation, generation) != generation {
+            self.by_sha.clear();
+        }
+        self.by_sha.get(&sha).cloned().or_else(|| {
+            let script = cache.lock().by_sha.get(&sha).cloned()?;
+            Some(Arc::clone(self.by_sha.entry(sha).or_insert(script)))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn add(cache: &ScriptCache, date_ms: u64) -> Arc<Callee> {
+        let source = date_ms.to_le_bytes();
+        let script = Callee::new(Sha::of(&source), source.into(), ScriptFlags::default(), Vec::new());
+        script.note_given(date_ms);
+        script.note_used(date_ms);
+        cache.add(script)
+    }
+
+    #[test]
+    fn a_flush_elsewhere_spares_what_was_given_after_it() {
+        let (cache, mut index) = (ScriptCache::default(), CacheIndex::default());
+        let [before, after] = [10, 30].map(|date_ms| add(&cache, date_ms).sha);
+        assert!(index.get(&cache, before).is_some());
+        cache.hear_of_flush(20);
+        assert!(index.get(&cache, before).is_none() && index.get(&cache, after).is_some());
+        assert_eq!(cache.after_flushes(5), 21);
+    }
+
+    #[test]
+    fn a_flood_of_scripts_leaves_those_in_use() {
+        let cache = ScriptCache::default();
+        let used = add(&cache, 0);
+        for date_ms in 1..2 * SCRIPTS_MAX as u64 {
+            add(&cache, date_ms);
+            used.note_used(date_ms);
+        }
+        assert!(cache.size().0 <= SCRIPTS_MAX);
+        assert!(CacheIndex::default().get(&cache, used.sha).is_some());
+    }
+}

@@ -1,0 +1,197 @@
+//! From `EVAL`, `EVALSHA` and `FCALL` to the call that a shard gets.
+//!
+//! A call without keys goes to the slot that its SHA would have as a key. If the first key that it uses is of another shard it has done
+//! nothing, and is sent there, once. So that nothing overtakes it, and it nothing, it is its client's only request meanwhile.
+
+use std::sync::Arc;
+
+use super::super::Frontend;
+use super::super::backend::{Backend, Taken};
+use super::super::request::{Answer, Request, RequestKey, State};
+use super::super::route::Place;
+use super::{Callee, NotSent, ScriptAnswer};
+use crate::protocol::command::{CommandId, CommandSpec, Flag};
+use crate::protocol::errors;
+use crate::protocol::numbers::parse_i64;
+use crate::protocol::request::{Args, parse_array, write_array};
+use crate::protocol::script::{CallHead, NO_FUNCTION, NO_SCRIPT, SHORT_SOURCE_BYTES_MAX, ScriptFlags, Sha};
+use crate::topology::Slot;
+
+/// Functions are found when their calls are queued, and libraries change only with `EXEC`.
+const CALL_AFTER_CHANGE: &str = "ERR FCALL cannot follow a change of functions in the same transaction";
+
+impl<B: Backend> Frontend<B> {
+    pub(super) fn take_call(&mut self, key: u32, spec: &'static CommandSpec, args: Args<'_>) -> Result<Taken, NotSent> {
+        let is_given = matches!(spec.id, CommandId::Eval | CommandId::Eval_Ro);
+        // Errors come in Redis's order.
+        let (key_count, callee) = if is_given {
+            (key_count(args, errors::NOT_AN_INTEGER)?, self.given_script(key, args.get(1))?)
+        } else if matches!(spec.id, CommandId::FCall | CommandId::FCall_Ro) {
+            if self.clients[key as usize].session.transaction().is_some_and(|it| it.scripts.changes_functions) {
+                return Ok(self.refuse_known(key, CALL_AFTER_CHANGE));
+            }
+            let function = self.named_function(key, args.get(1))?;
+            (key_count(args, "ERR Bad number of keys provided")?, function)
+        } else {
+            let sha = Sha::parse(args.get(1)).ok_or(NO_SCRIPT)?;
+            (key_count(args, errors::NOT_AN_INTEGER)?, self.named_script(key, sha)?)
+        };
+        let (flags, must_only_read) = (callee.flags, spec.flags.has(Flag::Read));
+        if must_only_read && flags.has(ScriptFlags::DECLARED) && !flags.has(ScriptFlags::NO_WRITES) {
+            return Err("ERR Can not execute a script with write flag using *_ro command.".into());
+        }
+        let read_only = must_only_read || flags.has(ScriptFlags::NO_WRITES);
+        let client = &self.clients[key as usize];
+        let (database, in_multi) = (self.next_selection(key).database, client.session.in_multi());
+        let is_unplaced = key_count == 0 && !database.is_whole();
+        // A read that follows writes would be refused when later writes have overtaken it.
+        let can_send_again = B::SENDS_AGAIN && !in_multi && (!read_only || client.is_answered());
+        let has_source = is_given || !can_send_again || callee.source.len() <= SHORT_SOURCE_BYTES_MAX;
+        let head = CallHead {
+            sha: callee.sha,
+            flags,
+            read_only,
+            // In a transaction it runs where the other requests do.
+            home: (key_count == 0 && !(in_multi && is_unplaced)).then(|| database.slot(&callee.sha.hex())),
+            may_move: is_unplaced && !in_multi && self.backend.forwards_calls(),
+            shortage: None,
+            function: &callee.function,
+            rights: &[],
+            source: has_source.then_some(&callee.source),
+        };
+        Ok(if in_multi {
+            self.queue_call(key, spec, args, head)
+        } else {
+            self.send_call(key, spec, args, &head, &callee)
+        })
+    }
+
+    fn named_script(&mut self, key: u32, sha: Sha) -> Result<Arc<Callee>, NotSent> {
+        if let Some(script) = self.known_script(sha) {
+            return self.prefer_fresh(key, &[sha]).map(|()| script);
+        }
+        match self.require_lookup(key, &[sha]) {
+            Err(NotSent::Later) => Err(NotSent::Later),
+            // A node that cannot ask the registry can still run the script if it is given the source.
+            Err(error) if B::SENDS_AGAIN => Err(error),
+            _ => Err(NO_SCRIPT.into()),
+        }
+    }
+
+    fn named_function(&mut self, key: u32, name: &[u8]) -> Result<Arc<Callee>, NotSent> {
+        let functions = &self.registry.functions;
+        let function = functions.get(name).or_else(|| functions.get(&name.to_ascii_lowercase())).cloned();
+        if function.is_none() || self.is_registry_changed() {
+            self.require_lookup(key, &[])?;
+        } else {
+            self.prefer_fresh(key, &[])?;
+        }
+        Ok(function.ok_or(NO_FUNCTION)?)
+    }
+
+    fn queue_call(&mut self, key: u32, spec: &'static CommandSpec, args: Args<'_>, mut head: CallHead<'_>) -> Taken {
+        let is_long = head.source.is_some_and(|source| source.len() > SHORT_SOURCE_BYTES_MAX);
+        if self.clients[key as usize].session.transaction_mut().scripts.sources.contains(&head.sha) {
+            head.source = None;
+        }
+        let (mut call, mut spans) = (Vec::new(), Vec::new());
+        head.write(args, &mut call);
+        parse_array(&call, &mut spans).expect("a call is a request");
+        let taken = self.take_queued(key, spec, Args::new(&call, &spans));
+        if taken == Taken::Yes && is_long {
+            self.clients[key as usize].session.transaction_mut().scripts.sources.insert(head.sha);
+        }
+        taken
+    }
+
+    fn send_call(
+        &mut self,
+        key: u32,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        head: &CallHead<'_>,
+        callee: &Arc<Callee>,
+    ) -> Taken {
+        if self.pause.holds(self.now, || !head.read_only) {
+            return self.postpone(key);
+        }
+        if head.may_move && self.must_drain(key) {
+            return Taken::Later;
+        }
+        let place = match head.home {
+            Some(slot) => self.place_of_slot(slot).ok_or_else(|| self.refuse_without_owner(key)),
+            None => self.find_place(key, spec, args),
+        };
+        let place = match place {
+            Ok(place) => place,
+            Err(taken) => return taken,
+        };
+        let request_key = self.claim_whole(key, spec, args.bytes().len());
+        self.set_write(request_key, !head.read_only);
+        let request = &mut self.requests[request_key];
+        let mut call = std::mem::take(&mut request.bytes);
+        head.write(args, &mut call);
+        request.fill_with(call);
+        request.answer = Answer::Script(ScriptAnswer::Call(Arc::clone(callee)));
+        if head.may_move {
+            self.await_answer(request_key);
+        }
+        self.launch(request_key, place);
+        Taken::Yes
+    }
+
+    fn place_of_slot(&self, slot: Slot) -> Option<Place> {
+        Some(Place { shard: self.backend.owner(slot)?, slot: Some(slot), many: false })
+    }
+
+    /// Sends a call to the slot of the first key that it uses, as a new request.
+    pub(super) fn call_elsewhere(&mut self, key: RequestKey, callee: Arc<Callee>, slot: Slot) {
+        let Some(place) = self.place_of_slot(slot) else {
+            return self.answer_with(key, format!("-{}\r\n", errors::NO_OWNER).into());
+        };
+        self.requests.change_id(key);
+        let request = &mut self.requests[key];
+        request.rewrite_call(|head, args, out| CallHead { home: Some(slot), may_move: false, ..head }.write(args, out));
+        (request.state, request.backend) = (State::Waiting, B::Request::default());
+        request.answer = Answer::Script(ScriptAnswer::Call(callee));
+        self.stats.reroutes.add(1);
+        self.launch(key, place);
+    }
+}
+
+impl<B: Backend> Request<B> {
+    /// Puts its source into a call that a replica refused for want of it.
+    pub fn attach_source(&mut self) {
+        let Answer::Script(ScriptAnswer::Call(callee)) = &self.answer else { return };
+        let source = Arc::clone(&callee.source);
+        self.rewrite_call(|head, args, out| CallHead { source: Some(&source), ..head }.write(args, out));
+    }
+
+    fn rewrite_call(&mut self, write: impl FnOnce(CallHead<'_>, Args<'_>, &mut Vec<u8>)) {
+        let (mut call, mut spans) = (Vec::new(), Vec::new());
+        parse_array(self.body(), &mut spans).expect("a call is a request");
+        let args = Args::new(self.body(), &spans);
+        write(CallHead::of(args).expect("it was written as a call"), args, &mut call);
+        self.bytes.clear();
+        self.fill_with(call);
+    }
+}
+
+fn key_count(args: Args<'_>, no_number: &'static str) -> Result<usize, &'static str> {
+    let count = parse_i64(args.get(2)).ok_or(no_number)?;
+    let count = usize::try_from(count).map_err(|_| "ERR Number of keys can't be negative")?;
+    if count > args.len() - 3 { Err("ERR Number of keys can't be greater than number of args") } else { Ok(count) }
+}
+
+/// A call as its client wrote it, for the slow log.
+pub fn as_named(command: CommandId, callee: &Callee, call: &[u8]) -> Option<Vec<u8>> {
+    let mut spans = Vec::new();
+    parse_array(call, &mut spans).ok()?;
+    let call = Args::new(call, &spans);
+    let (word, name) = (format!("{command:?}").to_ascii_uppercase(), CallHead::of(call)?.name());
+    let name = if matches!(command, CommandId::Eval | CommandId::Eval_Ro) { &callee.source[..] } else { &name };
+    let words: Vec<&[u8]> = [word.as_bytes(), name].into_iter().chain(call.from(2)).collect();
+    let mut request = Vec::new();
+    write_array(&mut request, words.into_iter());
+    Some(request)
+}

@@ -1,0 +1,172 @@
+//! What a worker knows of the registry, and how it asks: one `strong` read at a time, for all its clients together.
+//!
+//! A client whose request needs the answer is not read meanwhile, so nothing overtakes that request. While scripts are called the registry
+//! is asked twice a second beside them. If it does not answer, what is known stays in use: its shard may be down while others serve.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::super::backend::Backend;
+use super::super::request::Answer;
+use super::super::route::Place;
+use super::super::{Frontend, NOBODY};
+use super::cache::{CacheIndex, Callee};
+use super::{NotSent, ScriptAnswer};
+use crate::net::Moment;
+use crate::protocol::command::lookup;
+use crate::protocol::errors;
+use crate::protocol::frame::ReadLevel;
+use crate::protocol::script::{LibraryRecord, LookupReply, ScriptError, ScriptFlags, Sha, registry_slot, write_lookup};
+
+/// How long it may take until what another process changed is seen here.
+const FRESH_FOR: Duration = Duration::from_secs(1);
+/// How long a lookup is waited for by requests that can do without it.
+const PATIENCE: Duration = Duration::from_millis(250);
+
+/// One worker's knowledge.
+#[derive(Debug, Default)]
+pub struct RegistryView {
+    pub(super) scripts: CacheIndex,
+    /// By their names in lower case.
+    pub(super) functions: BTreeMap<Vec<u8>, Arc<Callee>>,
+    /// Of the libraries.
+    version: Option<u64>,
+    /// How many of its process's own changes that includes.
+    changes: u64,
+    /// When the last lookup ended.
+    ended: Option<Moment>,
+    /// The lookup that is on its way: since when, and after how many changes.
+    open: Option<(Moment, u64)>,
+    /// By the clients' ids.
+    waiters: BTreeMap<u64, Waiter>,
+}
+
+#[derive(Debug)]
+struct Waiter {
+    client: u32,
+    stage: Stage,
+}
+
+#[derive(Debug)]
+enum Stage {
+    /// It waits for the next lookup, and wants these scripts.
+    Queued(Vec<Sha>),
+    Asked,
+    Answered(Result<(), ScriptError>),
+}
+
+impl<B: Backend> Frontend<B> {
+    /// Whether this process has changed the registry since this worker heard from it.
+    pub(super) fn is_registry_changed(&self) -> bool {
+        self.registry.changes != self.server_state.scripts.changes()
+    }
+
+    /// Goes on when a lookup is answered that began after the client's request came.
+    pub(super) fn require_lookup(&mut self, client: u32, wanted: &[Sha]) -> Result<(), NotSent> {
+        let id = self.clients[client as usize].id;
+        self.registry.waiters.entry(id).or_insert_with(|| Waiter { client, stage: Stage::Queued(wanted.into()) });
+        if matches!(self.registry.waiters[&id].stage, Stage::Queued(_)) {
+            self.begin_lookup();
+        }
+        match &self.registry.waiters[&id].stage {
+            Stage::Answered(result) => Ok(result.clone()?),
+            Stage::Queued(_) | Stage::Asked => Err(NotSent::Later),
+        }
+    }
+
+    /// Goes on when what is known is fresh, or the registry cannot be reached. `wanted` may turn out to be flushed, and loaded again.
+    pub(super) fn prefer_fresh(&mut self, client: u32, wanted: &[Sha]) -> Result<(), NotSent> {
+        let age = self.registry.ended.map_or(FRESH_FOR, |ended| self.now.since(ended));
+        if age < FRESH_FOR && !self.is_registry_changed() {
+            if age >= FRESH_FOR / 2 {
+                self.begin_lookup();
+            }
+            return Ok(());
+        }
+        let is_overdue = self.registry.open.is_some_and(|(since, _)| self.now.since(since) >= PATIENCE);
+        if is_overdue || !matches!(self.require_lookup(client, wanted), Err(NotSent::Later)) {
+            return Ok(());
+        }
+        self.postpone(client);
+        Err(NotSent::Later)
+    }
+
+    /// A client's request is taken: what it heard says nothing about its next one.
+    pub(super) fn end_lookup_wait(&mut self, id: u64) {
+        self.registry.waiters.remove(&id);
+    }
+
+    fn begin_lookup(&mut self) {
+        if self.registry.open.is_some() {
+            return;
+        }
+        self.registry.open = Some((self.now, self.server_state.scripts.changes()));
+        let mut wanted = Vec::new();
+        for waiter in self.registry.waiters.values_mut() {
+            if let Stage::Queued(shas) = &mut waiter.stage {
+                wanted.append(shas);
+                waiter.stage = Stage::Asked;
+            }
+        }
+        wanted.sort_unstable();
+        wanted.dedup();
+        let slot = registry_slot();
+        let Some(shard) = self.backend.owner(slot) else { return self.end_lookup(&Err(errors::NO_OWNER.into())) };
+        let mut body = Vec::new();
+        write_lookup(self.registry.version, &wanted, &mut body);
+        let key = self.claim(NOBODY, lookup(b"script").expect("SCRIPT is a command"), body.len());
+        let request = &mut self.requests[key];
+        (request.level, request.answer) = (ReadLevel::Strong, Answer::Script(ScriptAnswer::Lookup));
+        request.fill_with(body);
+        self.launch(key, Place { shard, slot: Some(slot), many: false });
+    }
+
+    pub(super) fn lookup_answered(&mut self, answer: &[u8]) {
+        let result = match (LookupReply::read(answer), answer) {
+            (Some(reply), _) => {
+                self.learn(&reply);
+                Ok(())
+            }
+            (None, [b'-', error @ ..]) => Err(ScriptError(error.trim_ascii_end().into())),
+            (None, _) => Err(errors::UNEXPECTED_REPLY.into()),
+        };
+        self.end_lookup(&result);
+    }
+
+    /// All who wait go on. The first of those that came too late for this lookup begins the next.
+    fn end_lookup(&mut self, result: &Result<(), ScriptError>) {
+        (self.registry.open, self.registry.ended) = (None, Some(self.now));
+        self.registry.waiters.retain(|id, waiter| {
+            if matches!(waiter.stage, Stage::Asked) {
+                waiter.stage = Stage::Answered(result.clone());
+            }
+            self.resumable.push((waiter.client, *id));
+            self.clients.get(waiter.client as usize).is_some_and(|client| client.id == *id)
+        });
+    }
+
+    fn learn(&mut self, reply: &LookupReply<'_>) {
+        let (wall_ms, cache, view) = (self.wall().get(), &self.server_state.scripts, &mut self.registry);
+        view.changes = view.open.map_or(view.changes, |(_, changes)| changes);
+        cache.hear_of_flush(reply.flushed_ms);
+        for source in &reply.sources {
+            let flags = ScriptFlags::of_script(source).unwrap_or_default();
+            let script = Callee::new(Sha::of(source), (*source).into(), flags, Vec::new());
+            script.note_given(reply.flushed_ms + 1);
+            script.note_used(wall_ms);
+            cache.add(script);
+        }
+        if view.version.replace(reply.version) == Some(reply.version) {
+            return;
+        }
+        view.functions.clear();
+        for library in reply.libraries.iter().filter_map(|bytes| LibraryRecord::read(bytes)) {
+            let (sha, source) = (Sha::of(library.source), Arc::<[u8]>::from(library.source));
+            for function in library.functions {
+                let callee = Callee::new(sha, Arc::clone(&source), function.flags, function.name);
+                view.functions.insert(callee.function.to_ascii_lowercase(), Arc::new(callee));
+            }
+        }
+    }
+}

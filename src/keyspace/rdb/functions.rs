@@ -1,0 +1,36 @@
+//! The payload of `FUNCTION DUMP` and `FUNCTION RESTORE`: the source of each library behind an opcode, then the footer.
+
+use std::borrow::Cow;
+
+use super::input::Input;
+use super::write::write_string;
+use super::{RdbError, seal, unseal};
+
+const OPCODE_FUNCTION: u8 = 245;
+const VERSION_OF_REDIS_7_0: u16 = 10;
+
+/// The payload with these sources.
+pub fn dump_libraries<'a>(sources: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
+    let mut payload = Vec::new();
+    for source in sources {
+        payload.push(OPCODE_FUNCTION);
+        write_string(&mut payload, source);
+    }
+    seal(&mut payload, VERSION_OF_REDIS_7_0);
+    payload
+}
+
+/// The sources in a payload, which may come to `bytes_max`.
+pub fn decode_libraries(payload: &[u8], bytes_max: usize) -> Result<Vec<Cow<'_, [u8]>>, RdbError> {
+    if payload.len() > bytes_max {
+        return Err(RdbError::TooLarge);
+    }
+    let (mut input, mut sources) = (Input::new(unseal(payload)?, bytes_max, bytes_max), Vec::new());
+    while !input.is_empty() {
+        if input.byte()? != OPCODE_FUNCTION {
+            return Err(RdbError::Malformed("given type is not a function"));
+        }
+        sources.push(input.string()?.into_bytes());
+    }
+    Ok(sources)
+}

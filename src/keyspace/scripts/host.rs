@@ -1,0 +1,290 @@
+//! `redis.call`: what a running script may ask of its shard, and what that costs it.
+//!
+//! A command goes the same way as one that came alone, so blocked clients, watched keys and moves see it.
+
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::super::apply::{Applied, Read, ReadAt};
+use super::super::random::Random;
+use super::super::store::Keyspace;
+use super::Stop;
+use super::api::{self, ApiFunction, raise};
+use super::convert::{error_table, take_arguments, value_of_reply};
+use super::prices::{self, CALL_STEPS, KEPT_KEY_STEPS, MATCHED_BYTES, MEMORY_BYTES_MAX};
+use crate::lua::{Lua, LuaHost, LuaResult, LuaValue, Raised};
+use crate::protocol::command::{CommandError, CommandId, CommandSpec, Flag, Route, lookup, resolve_at};
+use crate::protocol::numbers::parse_i64;
+use crate::protocol::reply::ReplyWriter;
+use crate::protocol::request::{Args, Span};
+use crate::protocol::script::{CallHead, ScriptError, ScriptFlags};
+use crate::protocol::{REDIS_VERSION, errors, glob};
+
+const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
+const UNKNOWN_COMMAND: &str = "ERR Unknown Redis command called from script";
+const WRONG_ARITY: &str = "ERR Wrong number of args calling Redis command from script";
+const READ_ONLY: &str = "ERR Write commands are not allowed from read-only scripts.";
+/// A buffer that grew past this is not kept for the next run.
+const KEPT_BYTES_MAX: usize = 64 << 10;
+
+/// The state, as a script has it.
+pub enum StateAccess<'a> {
+    /// It runs as part of an entry.
+    Logged(&'a mut Keyspace),
+    /// It runs on one replica, as a read.
+    Reading(&'a Keyspace),
+}
+
+/// Room for one command and its reply.
+#[derive(Debug, Default)]
+pub struct CallBuffers {
+    request: Vec<u8>,
+    spans: Vec<Span>,
+    reply: Vec<u8>,
+}
+
+impl CallBuffers {
+    /// For the next run.
+    pub fn kept(self) -> Self {
+        if self.request.capacity().max(self.reply.capacity()) > KEPT_BYTES_MAX { Self::default() } else { self }
+    }
+}
+
+/// One run's side of the shard.
+pub struct ScriptHost<'a> {
+    state: StateAccess<'a>,
+    pub head: CallHead<'a>,
+    /// The clock, the client's protocol, and the database that the script has selected.
+    pub at: ReadAt,
+    pub seeds: Random,
+    /// Whether the script gets its replies in RESP3.
+    pub resp3: bool,
+    /// Why it was stopped, if not by the interpreter.
+    pub stop: Option<Stop>,
+    pub buffers: CallBuffers,
+    has_written: bool,
+    has_used_keys: bool,
+    /// What `TIME` has told.
+    time_us: Option<u64>,
+}
+
+impl LuaHost for ScriptHost<'_> {
+    fn call(&mut self, lua: &mut Lua, id: u16) -> LuaResult<Option<LuaValue>> {
+        let value = match ApiFunction::of(id) {
+            function @ (ApiFunction::Call | ApiFunction::ProtectedCall | ApiFunction::AclCheck) => {
+                let mut buffers = std::mem::take(&mut self.buffers);
+                let result = self.with_command(lua, function, &mut buffers);
+                self.buffers = buffers;
+                result?
+            }
+            ApiFunction::SetResp => {
+                self.resp3 = match api::only_integer(lua, "ERR redis.setresp() requires one argument.")? {
+                    2 => false,
+                    3 => true,
+                    _ => return Err(raise(lua, "ERR RESP version must be 2 or 3.")),
+                };
+                return Ok(None);
+            }
+            ApiFunction::Sha1Hex => api::sha1_hex(lua)?,
+            ApiFunction::ErrorReply => api::reply_table(lua, true)?,
+            ApiFunction::StatusReply => api::reply_table(lua, false)?,
+            ApiFunction::SetRepl => return api::set_repl(lua).map(|()| None),
+            ApiFunction::Log => return api::log(lua).map(|()| None),
+            ApiFunction::Breakpoint => false.into(),
+            ApiFunction::Debug => return Ok(None),
+            ApiFunction::ReplicateCommands => true.into(),
+            ApiFunction::RegisterFunction => {
+                return Err(raise(lua, "ERR redis.register_function can only be called on FUNCTION LOAD command"));
+            }
+        };
+        Ok(Some(value))
+    }
+}
+
+impl<'a> ScriptHost<'a> {
+    pub const fn new(state: StateAccess<'a>, head: CallHead<'a>, at: ReadAt, seed: u64, buffers: CallBuffers) -> Self {
+        let (seeds, stop, time_us) = (Random::new(seed), None, None);
+        Self { state, head, at, seeds, resp3: false, stop, buffers, has_written: false, has_used_keys: false, time_us }
+    }
+
+    pub const fn keyspace(&self) -> &Keyspace {
+        match &self.state {
+            StateAccess::Logged(keyspace) => keyspace,
+            StateAccess::Reading(keyspace) => keyspace,
+        }
+    }
+
+    /// One of the functions whose arguments are a command.
+    fn with_command(&mut self, lua: &mut Lua, function: ApiFunction, buffers: &mut CallBuffers) -> LuaResult<LuaValue> {
+        let CallBuffers { request, spans, reply } = buffers;
+        lua.charge(CALL_STEPS)?;
+        let (value, is_error) = if !take_arguments(lua, request, spans)? {
+            (error_table(lua, b"ERR Lua redis lib command arguments must be strings or integers")?.into(), true)
+        } else if spans.is_empty() {
+            (error_table(lua, b"ERR Please specify at least one argument for this redis lib call")?.into(), true)
+        } else if function == ApiFunction::AclCheck {
+            (self.may_call(lua, Args::new(request, spans))?.into(), false)
+        } else {
+            let args = Args::new(request, spans);
+            reply.clear();
+            match self.admit(args) {
+                Ok(None) => self.publish(reply),
+                Ok(Some(spec)) if spec.route == Route::Connection => self.answer_here(spec, args, reply),
+                Ok(Some(spec)) => self.execute(lua, spec, args, reply)?,
+                Err(error) => error.write(reply),
+            }
+            lua.charge(prices::of_stored_bytes(reply.len() as u64))?;
+            if let StateAccess::Logged(keyspace) = &mut self.state {
+                let sum = &mut keyspace.scripts.state.sum;
+                *sum = xxh3_64_with_seed(reply, xxh3_64_with_seed(request, *sum));
+            }
+            (value_of_reply(lua, &mut &reply[..])?, reply[0] == b'-')
+        };
+        if is_error && function != ApiFunction::ProtectedCall { Err(lua.raise(value)) } else { Ok(value) }
+    }
+
+    /// `redis.acl_check_cmd`.
+    fn may_call(&self, lua: &mut Lua, args: Args<'_>) -> LuaResult<bool> {
+        match resolve_at(args, self.keyspace().level()) {
+            Ok(spec) | Err(CommandError::WrongArity(spec)) => Ok(self.check_rights(spec, args).is_ok()),
+            Err(_) => Err(raise(lua, "ERR Invalid command passed to redis.acl_check_cmd()")),
+        }
+    }
+
+    /// Whether the script's caller may give this command. Rights that this release cannot read allow nothing.
+    fn check_rights(&self, _spec: &CommandSpec, _args: Args<'_>) -> Result<(), ScriptError> {
+        if self.head.rights.is_empty() { Ok(()) } else { Err(NOT_ALLOWED.into()) }
+    }
+
+    /// The command that the script asks for, if it may; none: it publishes a message.
+    fn admit(&mut self, args: Args<'_>) -> Result<Option<&'static CommandSpec>, ScriptError> {
+        let spec = match resolve_at(args, self.keyspace().level()) {
+            Ok(spec) => spec,
+            // Pairs are counted by the command itself.
+            Err(CommandError::WrongArity(spec)) if spec.accepts(args.len()) => {
+                return Err(errors::wrong_arity(spec.name).as_str().into());
+            }
+            Err(CommandError::WrongArity(_)) => return Err(WRONG_ARITY.into()),
+            Err(_) if args.is(0, "publish") || args.is(0, "spublish") => {
+                let error = if args.len() == 3 { self.head.read_only.then_some(READ_ONLY) } else { Some(WRONG_ARITY) };
+                return error.map_or(Ok(None), |error| Err(error.into()));
+            }
+            Err(_) if lookup(args.name()).is_some_and(|spec| spec.id == CommandId::Cluster) => {
+                return Err(NOT_ALLOWED.into());
+            }
+            Err(_) => return Err(UNKNOWN_COMMAND.into()),
+        };
+        // As in Redis 7.0. `BLMPOP` and `BZMPOP` are allowed there, and do not wait.
+        let waits = spec.is_blocking() && !matches!(spec.id, CommandId::BLMPop | CommandId::BZMPop);
+        if waits || spec.flags.has(Flag::NoScript) {
+            return Err(NOT_ALLOWED.into());
+        }
+        self.check_rights(spec, args)?;
+        if spec.is_write() && self.head.read_only {
+            return Err(READ_ONLY.into());
+        }
+        // A script that has begun to write is not stopped half-way.
+        let is_exempt = self.has_written || self.head.flags.has(ScriptFlags::ALLOW_OOM);
+        if let Some(shortage) = self.head.shortage.filter(|_| spec.flags.has(Flag::DenyOom) && !is_exempt) {
+            return Err(shortage.error().into());
+        }
+        self.has_written |= spec.is_write();
+        Ok(Some(spec))
+    }
+
+    /// Nobody can subscribe, so nobody gets the message.
+    fn publish(&self, out: &mut Vec<u8>) {
+        ReplyWriter::new(out, self.resp3).integer(0);
+    }
+
+    /// Of the commands of a connection a script has those that all replicas answer alike.
+    fn answer_here(&mut self, spec: &CommandSpec, args: Args<'_>, out: &mut Vec<u8>) {
+        let mut reply = ReplyWriter::new(out, self.resp3);
+        match (spec.id, args.len()) {
+            (CommandId::Ping, 1) => reply.simple("PONG"),
+            (CommandId::Ping | CommandId::Echo, 2) => reply.bulk(args.get(1)),
+            (CommandId::Ping, _) => reply.error(&errors::wrong_arity(spec.name)),
+            (CommandId::Select, _) => match parse_i64(args.get(1)).map(|number| self.at.selection.select(number)) {
+                Some(Some(selection)) => {
+                    self.at.selection = selection;
+                    reply.ok();
+                }
+                Some(None) => reply.error(errors::DB_INDEX),
+                None => reply.error(errors::NOT_AN_INTEGER),
+            },
+            (CommandId::Time, _) => {
+                let time_us = self.time_us();
+                reply.array(2);
+                [time_us / 1_000_000, time_us % 1_000_000]
+                    .iter()
+                    .for_each(|part| reply.bulk(part.to_string().as_bytes()));
+            }
+            (CommandId::Info, _) => {
+                let text = format!("# Server\r\nredis_version:{REDIS_VERSION}\r\nredis_mode:standalone\r\n");
+                reply.verbatim("txt", text.as_bytes());
+            }
+            _ => reply.error(NOT_ALLOWED),
+        }
+    }
+
+    /// Stands still within a script. Entries share their log time, and rate limiters take the time for a unique member: so the next
+    /// script in the log gets a later one.
+    fn time_us(&mut self) -> u64 {
+        let distance_ms = self.keyspace().wall_distance_ms();
+        *self.time_us.get_or_insert_with(|| {
+            let mut log_time_us = self.at.clock.get().saturating_mul(1000);
+            if let StateAccess::Logged(keyspace) = &mut self.state {
+                log_time_us = log_time_us.max(keyspace.scripts.state.told_time_us.saturating_add(1));
+                keyspace.scripts.state.told_time_us = log_time_us;
+            }
+            log_time_us.saturating_add_signed(distance_ms.saturating_mul(1000))
+        })
+    }
+
+    fn execute(&mut self, lua: &mut Lua, spec: &CommandSpec, args: Args<'_>, out: &mut Vec<u8>) -> LuaResult<()> {
+        let (keyspace, database) = (self.keyspace(), self.at.selection.database);
+        // Any key of this shard is a random key. The others would be about some of the keys without saying so.
+        let is_about_all =
+            matches!(spec.route, Route::EveryShard(_) | Route::Cursor) && spec.id != CommandId::RandomKey;
+        if is_about_all && !spec.is_about_home(database) && !keyspace.admits_all() {
+            return Err(self.halt(lua, Stop::AllKeys));
+        }
+        lua.charge(prices::of_command(keyspace, database, spec, args))?;
+        let (bytes_before, kept_before) = (keyspace.usage().bytes, keyspace.journal.steps());
+        let (done, matched) = glob::metered((lua.steps_left() + 1) * MATCHED_BYTES, || self.carry_out(spec, args, out));
+        done.map_err(|stop| self.halt(lua, stop))?;
+        self.has_used_keys |= !spec.keys.is_empty();
+        let keyspace = self.keyspace();
+        let kept = (keyspace.journal.steps() - kept_before) as u64 * KEPT_KEY_STEPS;
+        lua.charge(matched / MATCHED_BYTES + kept + prices::of_change(spec, bytes_before, keyspace.usage().bytes, out))
+    }
+
+    fn carry_out(&mut self, spec: &CommandSpec, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), Stop> {
+        let at = ReadAt { resp3: self.resp3, ..self.at };
+        let foreign = match &mut self.state {
+            StateAccess::Logged(keyspace) => {
+                (keyspace.selection, keyspace.reply_end) = (at.selection, MEMORY_BYTES_MAX);
+                keyspace.keep_parts_for(spec, args);
+                let applied = keyspace.apply_command(spec, args, self.seeds.next(), at.resp3, out);
+                keyspace.journal.end_command();
+                if let Applied::NotOwner(slot) = applied { Some(slot) } else { None }
+            }
+            StateAccess::Reading(keyspace) => match keyspace.read_command(spec, args, at, MEMORY_BYTES_MAX, out) {
+                Read::NotOwner(slot) => Some(slot),
+                Read::Unsettled => return Err(Stop::Unsettled),
+                Read::Answered | Read::NoSource => None,
+            },
+        };
+        let is = |error: &str| out.strip_prefix(b"-").is_some_and(|text| text.starts_with(error.as_bytes()));
+        match foreign {
+            Some(slot) if self.head.may_move && !self.has_used_keys => Err(Stop::Elsewhere(slot)),
+            Some(_) => Err(Stop::ForeignKey),
+            None if is(errors::REPLY_TOO_LONG) || is(errors::WRITTEN_REPLY_TOO_LONG) => Err(Stop::Memory),
+            None => Ok(()),
+        }
+    }
+
+    fn halt(&mut self, lua: &mut Lua, stop: Stop) -> Raised {
+        self.stop = Some(stop);
+        lua.stop()
+    }
+}

@@ -1,0 +1,118 @@
+//! One run of a script, a function or the body of a library, from bytecode to reply.
+//!
+//! Each thread has one interpreter, since making one takes ten times as long as a short script. No run sees anything of the one before.
+
+use std::cell::RefCell;
+use std::sync::Arc;
+
+use super::Stop;
+use super::api::{self, LibraryTables};
+use super::convert::{ResultWriter, error_of, strings};
+use super::host::ScriptHost;
+use super::library::run_body;
+use super::prices::MEMORY_BYTES_MAX;
+use crate::lua::{Bytecode, Lua, LuaFailure, LuaLimits, LuaResult, LuaValue};
+use crate::protocol::numbers::parse_i64;
+use crate::protocol::request::Args;
+use crate::protocol::script::{CallHead, FunctionRecord, NO_FUNCTION, ScriptError};
+
+thread_local! {
+    static INTERPRETER: RefCell<(Lua, LibraryTables)> = RefCell::new({
+        let mut lua = Lua::new();
+        let tables = api::install(&mut lua).expect("no limits hold before the first run");
+        lua.seal();
+        (lua, tables)
+    });
+}
+
+fn with_run<R>(steps_left: &mut u64, seed: u64, run: impl FnOnce(&mut Lua, LibraryTables) -> R) -> R {
+    INTERPRETER.with_borrow_mut(|(lua, tables)| {
+        lua.begin(LuaLimits { steps: *steps_left, memory_bytes: MEMORY_BYTES_MAX }, seed as i32);
+        let result = run(lua, *tables);
+        *steps_left = lua.steps_left();
+        lua.end();
+        result
+    })
+}
+
+/// Runs a call and appends its reply, which may be the script's own error. After a stop, what was appended is no reply.
+pub fn run_call(
+    host: &mut ScriptHost<'_>,
+    code: &Arc<Bytecode>,
+    args: Args<'_>,
+    steps_left: &mut u64,
+    out: &mut Vec<u8>,
+) -> Result<(), Stop> {
+    with_run(steps_left, host.seeds.next(), |lua, tables| {
+        let written = match result_of(lua, tables, host, code, args) {
+            Ok(value) => ResultWriter { lua, out, resp3: host.at.resp3, has_booleans: host.resp3 }.value(value, 0),
+            Err(LuaFailure::Error { value, place }) => write_error(lua, &host.head, value, place, out),
+            Err(failure) => return Err(host.stop.unwrap_or_else(|| stop_of(&failure))),
+        };
+        written.map_err(|raised| stop_of(&lua.failure(raised)))
+    })
+}
+
+const fn stop_of(failure: &LuaFailure) -> Stop {
+    if matches!(failure, LuaFailure::Memory) { Stop::Memory } else { Stop::Steps }
+}
+
+fn result_of(
+    lua: &mut Lua,
+    tables: LibraryTables,
+    host: &mut ScriptHost<'_>,
+    code: &Arc<Bytecode>,
+    args: Args<'_>,
+) -> Result<LuaValue, LuaFailure> {
+    if host.head.function.is_empty() {
+        let script = keys_and_arguments(lua, args).and_then(|[keys, arguments]| {
+            lua.set_global("KEYS", keys)?;
+            lua.set_global("ARGV", arguments)?;
+            lua.load(code)
+        });
+        let script = script.map_err(|raised| lua.failure(raised))?;
+        return lua.run(host, script, &[]);
+    }
+    let found = run_body(lua, tables, code)?.into_iter().find(|it| lua.bytes(it.name) == host.head.function);
+    let called = match found {
+        Some(function) => keys_and_arguments(lua, args).map(|arguments| (function.callback, arguments)),
+        None => Err(api::raise(lua, NO_FUNCTION)),
+    };
+    let (function, arguments) = called.map_err(|raised| lua.failure(raised))?;
+    lua.run(host, function, &arguments)
+}
+
+fn keys_and_arguments(lua: &mut Lua, args: Args<'_>) -> LuaResult<[LuaValue; 2]> {
+    let count = parse_i64(args.get(2)).and_then(|count| usize::try_from(count).ok()).unwrap_or(0);
+    Ok([strings(lua, args.from(3).take(count))?, strings(lua, args.from(3).skip(count))?])
+}
+
+fn write_error(
+    lua: &mut Lua,
+    head: &CallHead<'_>,
+    raised: LuaValue,
+    place: Option<(String, i32)>,
+    out: &mut Vec<u8>,
+) -> LuaResult<()> {
+    let mut error = error_of(lua, raised)?;
+    if let Some((source, line)) = place {
+        error.0.extend([b" script: ", &head.name()[..], format!(", on {source}:{line}.").as_bytes()].concat());
+    }
+    error.write(out);
+    Ok(())
+}
+
+/// The functions that a library registers.
+pub fn functions_of(code: &Arc<Bytecode>, steps_left: &mut u64) -> Result<Vec<FunctionRecord>, ScriptError> {
+    with_run(steps_left, 0, |lua, tables| {
+        let error = match run_body(lua, tables, code) {
+            Ok(functions) if functions.is_empty() => return Err("ERR No functions registered".into()),
+            Ok(functions) => return Ok(functions.iter().map(|function| function.record(lua)).collect()),
+            Err(LuaFailure::Error { value, .. }) => error_of(lua, value).ok(),
+            Err(LuaFailure::Memory) => Some(Stop::Memory.error().into()),
+            Err(_) => None,
+        };
+        let error = error.unwrap_or_else(|| "ERR FUNCTION LOAD timeout".into());
+        Err(ScriptError::quoting("ERR Error registering functions: ", &error.0, ""))
+    })
+}

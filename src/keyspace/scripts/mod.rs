@@ -1,0 +1,307 @@
+//! Scripts and functions in a shard (docs/internals/scripts.md).
+//!
+//! A call that may write is in the log, and runs on every replica where its entry is applied. It sees nothing but entry and state, and is
+//! stopped by a count of steps, never by a clock (`prices`). A call that only reads runs on one replica, as any read.
+//!
+//! An error of the script leaves what it wrote, as in Redis. Whatever is [stopped](Stop) has changed nothing, and neither has the rest of its
+//! transaction (`undo`).
+//!
+//! `interpreter` runs one call; `api`, `host` and `library` are the table `redis`; `convert` is between RESP and Lua; `registry` has what was
+//! loaded; `sources` and `state` have what a shard keeps.
+
+mod api;
+mod convert;
+mod host;
+mod interpreter;
+mod library;
+mod prices;
+mod registry;
+mod sources;
+mod state;
+#[cfg(test)]
+mod tests;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+pub use sources::SourceKind;
+pub use state::{ScriptItems, ScriptState, ScriptStateLoader};
+
+use self::host::{CallBuffers, ScriptHost, StateAccess};
+use self::prices::{RUN_STEPS, STEPS_MAX};
+use self::sources::CompiledCache;
+use super::apply::{Read, ReadAt};
+use super::store::Keyspace;
+use crate::lua::Bytecode;
+use crate::protocol::command::CommandSpec;
+use crate::protocol::errors;
+use crate::protocol::reply::ReplyWriter;
+use crate::protocol::request::Args;
+use crate::protocol::script::{CallHead, NO_SCRIPT, ScriptError, ScriptFlags, Sha, write_elsewhere};
+use crate::topology::{Database, Slot};
+
+/// Why a script was ended before its time. No `pcall` catches that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stop {
+    Steps,
+    Memory,
+    /// It used a key that is not served here.
+    ForeignKey,
+    /// The same, and it is to be sent to this slot.
+    Elsewhere(Slot),
+    /// It used a command over all keys, of which other shards have some.
+    AllKeys,
+    /// As a read, it met a key that expires between log time and its clock.
+    Unsettled,
+}
+
+impl Stop {
+    const fn error(self) -> &'static str {
+        match self {
+            Self::Steps => "ERR Script ran for too long and was stopped; it has changed nothing",
+            Self::Memory => "ERR Script used more than 64 MiB of memory and was stopped; it has changed nothing",
+            Self::AllKeys => {
+                "ERR Script used a command over all keys of a database that is spread over several shards; it has changed nothing"
+            }
+            Self::ForeignKey | Self::Elsewhere(_) | Self::Unsettled => {
+                "ERR Script attempted to access a non local key in a cluster node; it has changed nothing"
+            }
+        }
+    }
+
+    fn write(self, out: &mut Vec<u8>) {
+        match self {
+            Self::Elsewhere(slot) => write_elsewhere(slot, out),
+            _ => ReplyWriter::new(out, false).error(self.error()),
+        }
+    }
+}
+
+/// What scripts did on one replica, reads too, since its state was made or loaded. It is no part of the state.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ScriptCounts {
+    /// Calls that began.
+    pub runs: u64,
+    /// Steps that they took, and that compiling took.
+    pub steps: u64,
+    /// Calls that were stopped for their steps or their memory.
+    pub over_budget: u64,
+    /// Calls that were stopped for keys of other shards.
+    pub foreign_keys: u64,
+}
+
+/// All that a keyspace has for scripts.
+#[derive(Debug, Default)]
+pub struct Scripts {
+    pub(super) state: ScriptState,
+    budget: Budget,
+    is_running: Cell<bool>,
+    compiled: RefCell<CompiledCache>,
+    buffers: RefCell<CallBuffers>,
+    counts: Cell<ScriptCounts>,
+}
+
+/// Of the entry that is being applied.
+#[derive(Debug, Default)]
+struct Budget {
+    steps_left: u64,
+    /// The sources whose compiling a transaction has paid for, whether it was needed or not.
+    paid: BTreeSet<Sha>,
+    stop: Option<Stop>,
+}
+
+impl Scripts {
+    /// Whether the command that is being carried out is a script's.
+    pub(super) const fn is_running(&self) -> bool {
+        self.is_running.get()
+    }
+
+    /// Whether a script of the entry was stopped, so that the rest of it would be in vain.
+    pub(super) const fn is_stopped(&self) -> bool {
+        self.budget.stop.is_some()
+    }
+
+    fn count(&self, change: impl FnOnce(&mut ScriptCounts)) {
+        let mut counts = self.counts.get();
+        change(&mut counts);
+        self.counts.set(counts);
+    }
+
+    fn code_of(&self, head: &CallHead<'_>, source: &[u8]) -> Result<Arc<Bytecode>, ScriptError> {
+        let mut compiled = self.compiled.borrow_mut();
+        if let Some(known) = compiled.get(head.sha, kind_of(head)) {
+            return Ok(Arc::clone(&known.code));
+        }
+        self.count(|counts| counts.steps += prices::of_source(source));
+        compiled.add(head.sha, kind_of(head), source)
+    }
+}
+
+const fn kind_of(head: &CallHead<'_>) -> SourceKind {
+    if head.function.is_empty() { SourceKind::Script } else { SourceKind::Library }
+}
+
+impl Keyspace {
+    /// What scripts did here.
+    pub const fn script_counts(&self) -> ScriptCounts {
+        self.scripts.counts.get()
+    }
+
+    /// A hash chained over all that logged scripts called, got and returned. It is the same on all replicas at one place of the log.
+    pub const fn script_sum(&self) -> u64 {
+        self.scripts.state.sum
+    }
+
+    /// The source of a call, if this replica happens to have it. Not for apply.
+    pub fn source_for(&self, head: &CallHead<'_>) -> Option<Arc<[u8]>> {
+        let compiled = self.scripts.compiled.borrow().get(head.sha, kind_of(head)).map(|it| Arc::clone(&it.source));
+        compiled.or_else(|| self.scripts.state.sources.get(&head.sha).cloned())
+    }
+
+    /// Applies [`Entry::Source`](super::Entry::Source).
+    pub(super) fn apply_source(&mut self, replaces_all: bool, source: &[u8]) {
+        if replaces_all {
+            self.scripts.state.sources.clear();
+        }
+        self.scripts.state.sources.insert(Sha::of(source), source.into());
+    }
+
+    /// Carries out all of an entry that has scripts, within one budget. If one is stopped, its error stands for the whole reply.
+    pub(super) fn with_scripts(
+        &mut self,
+        is_transaction: bool,
+        out: &mut Vec<u8>,
+        carry_out: impl FnOnce(&mut Self, &mut Vec<u8>),
+    ) {
+        let start = out.len();
+        self.scripts.budget.steps_left = STEPS_MAX;
+        self.journal.open();
+        carry_out(self, out);
+        let stop = std::mem::take(&mut self.scripts.budget).stop;
+        self.close_journal(stop.is_some());
+        if let Some(stop) = stop {
+            out.truncate(start);
+            out.shrink_to(start * 2);
+            if is_transaction {
+                ReplyWriter::new(out, false).error(&errors::exec_abort(stop.error()));
+            } else {
+                stop.write(out);
+            }
+        }
+        self.scripts.state.sum = xxh3_64_with_seed(&out[start..], self.scripts.state.sum);
+    }
+
+    /// Applies a call, or a request to the registry, whose slots are served here.
+    #[inline(never)]
+    pub(super) fn apply_scripting(
+        &mut self,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        seed: u64,
+        resp3: bool,
+        out: &mut Vec<u8>,
+    ) {
+        let is_queued = self.journal.is_open();
+        let carry_out = |keyspace: &mut Self, out: &mut Vec<u8>| {
+            let done = if spec.keys.is_empty() {
+                let mut reply = ReplyWriter::within(out, resp3, keyspace.reply_end);
+                let done = keyspace.within(Database::HIDDEN, |it| it.apply_to_registry(spec, args, &mut reply));
+                reply.end(errors::WRITTEN_REPLY_TOO_LONG);
+                done
+            } else {
+                let at = ReadAt { clock: keyspace.log_time, resp3, selection: keyspace.selection };
+                keyspace.apply_call(args, seed, at, is_queued, out)
+            };
+            done.unwrap_or_else(|error| error.write(out));
+        };
+        if is_queued { carry_out(self, out) } else { self.with_scripts(false, out, carry_out) }
+    }
+
+    fn apply_call(
+        &mut self,
+        args: Args<'_>,
+        seed: u64,
+        at: ReadAt,
+        is_queued: bool,
+        out: &mut Vec<u8>,
+    ) -> Result<(), ScriptError> {
+        let head = CallHead::of(args).ok_or(NO_SCRIPT)?;
+        let is_exempt = head.read_only || head.flags.has(ScriptFlags::ALLOW_OOM);
+        if let Some(shortage) = head.shortage.filter(|_| head.flags.has(ScriptFlags::DECLARED) && !is_exempt) {
+            return Err(shortage.error().into());
+        }
+        let Scripts { state, budget, .. } = &mut self.scripts;
+        let stored = if head.source.is_none() { state.sources.get(&head.sha).cloned() } else { None };
+        let source = head.source.or(stored.as_deref()).ok_or(NO_SCRIPT)?;
+        let compiling = if !is_queued || budget.paid.insert(head.sha) { prices::of_source(source) } else { 0 };
+        let Some(mut steps_left) = budget.steps_left.checked_sub(RUN_STEPS + compiling) else {
+            budget.stop = Some(Stop::Steps);
+            self.scripts.count(|counts| counts.over_budget += 1);
+            return Ok(());
+        };
+        let code = self.scripts.code_of(&head, source)?;
+        let (reply_end, buffers) = (self.reply_end, self.scripts.buffers.take());
+        let ran =
+            run(ScriptHost::new(StateAccess::Logged(self), head, at, seed, buffers), &code, args, &mut steps_left, out);
+        (self.selection, self.reply_end) = (at.selection, reply_end);
+        let budget = &mut self.scripts.budget;
+        budget.steps_left = steps_left;
+        budget.stop = ran.err().or((out.len() > reply_end).then_some(Stop::Memory));
+        Ok(())
+    }
+
+    /// Answers a call that only reads, or such a request to the registry, whose slots are served here.
+    #[inline(never)]
+    pub(super) fn read_scripting(&self, spec: &CommandSpec, args: Args<'_>, at: ReadAt, out: &mut Vec<u8>) -> Read {
+        let read = if spec.keys.is_empty() {
+            self.read_registry(spec, args, &mut ReplyWriter::new(out, at.resp3)).map(|()| Read::Answered)
+        } else {
+            self.read_call(args, at, out)
+        };
+        read.inspect_err(|error| error.write(out)).unwrap_or(Read::Answered)
+    }
+
+    fn read_call(&self, args: Args<'_>, at: ReadAt, out: &mut Vec<u8>) -> Result<Read, ScriptError> {
+        let head = CallHead { read_only: true, ..CallHead::of(args).ok_or(NO_SCRIPT)? };
+        let known = if head.source.is_none() { self.source_for(&head) } else { None };
+        let Some(source) = head.source.or(known.as_deref()) else { return Ok(Read::NoSource) };
+        let (code, start) = (self.scripts.code_of(&head, source)?, out.len());
+        let seed = self.draw() ^ at.clock.get();
+        let host = ScriptHost::new(StateAccess::Reading(self), head, at, seed, self.scripts.buffers.take());
+        if let Err(stop) = run(host, &code, args, &mut STEPS_MAX.saturating_sub(prices::of_source(source)), out) {
+            out.truncate(start);
+            if stop == Stop::Unsettled {
+                return Ok(Read::Unsettled);
+            }
+            stop.write(out);
+        }
+        Ok(Read::Answered)
+    }
+}
+
+/// Runs a call, and counts it.
+fn run(
+    mut host: ScriptHost<'_>,
+    code: &Arc<Bytecode>,
+    args: Args<'_>,
+    steps_left: &mut u64,
+    out: &mut Vec<u8>,
+) -> Result<(), Stop> {
+    let before = *steps_left;
+    host.keyspace().scripts.is_running.set(true);
+    let ran = interpreter::run_call(&mut host, code, args, steps_left, out);
+    let buffers = std::mem::take(&mut host.buffers).kept();
+    let scripts = &host.keyspace().scripts;
+    scripts.is_running.set(false);
+    scripts.buffers.replace(buffers);
+    scripts.count(|counts| {
+        counts.runs += 1;
+        counts.steps += RUN_STEPS + before - *steps_left;
+        counts.over_budget += u64::from(matches!(ran, Err(Stop::Steps | Stop::Memory)));
+        counts.foreign_keys += u64::from(matches!(ran, Err(Stop::ForeignKey | Stop::AllKeys)));
+    });
+    ran
+}

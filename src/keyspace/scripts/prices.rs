@@ -1,0 +1,151 @@
+//! What an entry's scripts may spend, and what their commands cost. A step is about 20 ns at worst.
+//!
+//! Prices follow from request and state alone, so all replicas stop a script at the same place. They are part of what an entry means: other
+//! prices need a new level.
+//!
+//! Every command pays for its arguments, for its reply, and for what it adds. One whose work is more than that pays for it before it
+//! begins. A command that is not `fast` and not listed here pays for all that its keys hold.
+
+use super::super::full_key::FullKey;
+use super::super::store::Keyspace;
+use super::super::value::Value;
+use crate::protocol::command::{CommandId, CommandSpec, Flag};
+use crate::protocol::numbers::parse_i64;
+use crate::protocol::request::Args;
+use crate::topology::{Database, SLOT_COUNT};
+
+/// Of one entry, or one read.
+pub const STEPS_MAX: u64 = 15_000_000;
+/// Of one run.
+pub const MEMORY_BYTES_MAX: usize = 64 << 20;
+/// Beginning a run.
+pub const RUN_STEPS: u64 = 100;
+/// Any command.
+pub const CALL_STEPS: u64 = 30;
+/// A value that is converted, or an item that is passed.
+pub const ITEM_STEPS: u64 = 4;
+/// An item that is looked for, or stored.
+const SEARCH_STEPS: u64 = 20;
+/// A key that is kept for undo, and perhaps put back.
+pub const KEPT_KEY_STEPS: u64 = 100;
+/// Bytes that a pattern is compared with in one step.
+pub const MATCHED_BYTES: u64 = 4;
+
+/// Compiling a source.
+pub const fn of_source(source: &[u8]) -> u64 {
+    source.len() as u64 * 4
+}
+
+/// Bytes that are written to memory which may be new.
+pub const fn of_stored_bytes(bytes: u64) -> u64 {
+    bytes / 16
+}
+
+/// What a command does beyond reading its arguments and writing its reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Work {
+    /// Nothing to speak of.
+    Little,
+    /// It computes with long numbers.
+    Arithmetic,
+    /// It may pass all that its keys hold.
+    Passes,
+    /// It sorts, combines or builds anew what its keys hold.
+    Combines,
+    /// The same, and looks up other keys for each item.
+    Sorts,
+    /// It takes as many items as its third argument says, also more than there are.
+    Draws,
+    /// It passes as many items as `COUNT` says.
+    Scans,
+    /// It compares each byte of a string with each of another.
+    Compares,
+    /// It passes all slots.
+    Slots,
+    /// It passes all keys.
+    Keys,
+}
+
+#[rustfmt::skip]
+const LISTED: &[(Work, &[&str])] = &[
+    (Work::Little, &[
+        "bitfield", "blmpop", "bzmpop", "del", "delifeq", "getrange", "lindex", "lmove", "lmpop", "lrange", "lset", "ltrim", "memory",
+        "mset", "msetnx", "object", "psetex", "rename", "rpoplpush", "set", "setbit", "setex", "setrange", "substr", "zmpop", "zrange",
+        "zrangebylex", "zrangebyscore", "zrangestore", "zremrangebylex", "zremrangebyrank", "zremrangebyscore", "zrevrange",
+        "zrevrangebylex", "zrevrangebyscore",
+    ]),
+    (Work::Arithmetic, &["hincrbyfloat", "incrbyfloat"]),
+    (Work::Passes, &["bitcount", "bitpos", "copy", "hgetall", "hkeys", "hvals", "linsert", "lpos", "lrem", "smembers"]),
+    (Work::Sorts, &["sort", "sort_ro"]),
+    (Work::Draws, &["hrandfield", "srandmember", "zrandmember"]),
+    (Work::Scans, &["hscan", "scan", "sscan", "zscan"]),
+    (Work::Compares, &["lcs"]),
+    (Work::Slots, &["flushall", "flushdb", "randomkey"]),
+    (Work::Keys, &["keys"]),
+];
+
+static WORK: [Option<Work>; CommandId::COUNT] = {
+    let mut work = [None; CommandId::COUNT];
+    let (mut row, mut at) = (0, 0);
+    while row < LISTED.len() {
+        let (kind, names) = LISTED[row];
+        work[CommandId::named(names[at]).number()] = Some(kind);
+        (row, at) = if at + 1 == names.len() { (row + 1, 0) } else { (row, at + 1) };
+    }
+    work
+};
+
+/// What a command pays before it begins.
+pub fn of_command(keyspace: &Keyspace, database: Database, spec: &CommandSpec, args: Args<'_>) -> u64 {
+    let values = || {
+        let records = spec.key_positions(args).filter_map(|at| keyspace.record(FullKey::new(database, args.get(at))));
+        records.map(|record| &record.value)
+    };
+    let held = |per_item: u64, per_kib: u64| {
+        let price = |value| items(value).saturating_mul(per_item) + value.heap_bytes() as u64 * per_kib / 1024;
+        values().map(price).fold(0, u64::saturating_add)
+    };
+    let number = |at: usize| args.from(at).next().and_then(parse_i64);
+    let (count, slots) = (args.len() as u64, if database.is_whole() { 1 } else { SLOT_COUNT as u64 });
+    let keys = || keyspace.keys_of(database).all;
+    let unlisted = if spec.flags.has(Flag::Fast) { Work::Little } else { Work::Combines };
+    let work = match WORK[spec.id.number()].unwrap_or(unlisted) {
+        Work::Little => 0,
+        Work::Arithmetic => 100,
+        Work::Passes => held(1, 16),
+        Work::Combines => held(SEARCH_STEPS + count, 128),
+        Work::Sorts => held(SEARCH_STEPS * count, 128),
+        Work::Draws => {
+            let drawn = number(2).unwrap_or(1);
+            let most = if drawn < 0 { STEPS_MAX } else { held(1, 0) };
+            drawn.unsigned_abs().min(most) * SEARCH_STEPS
+        }
+        Work::Scans => {
+            let asked = (2..args.len()).filter(|at| args.is(*at, "count")).filter_map(|at| number(at + 1)).max();
+            let asked = asked.map_or(10, i64::unsigned_abs).min(STEPS_MAX);
+            if spec.id == CommandId::Scan {
+                // The fewer keys there are, the more slots lie between them.
+                (asked.min(keys()) + slots.min(asked * slots / keys().max(1))) * ITEM_STEPS
+            } else {
+                // A small collection is passed whole.
+                asked.max(512).min(held(1, 0)) * ITEM_STEPS
+            }
+        }
+        Work::Compares => values().map(|value| value.stream_size() + 1).fold(1, u64::saturating_mul) / 2,
+        Work::Slots => SLOT_COUNT as u64 / 16 + keyspace.occupied().len() as u64 * ITEM_STEPS + keys() / 16,
+        Work::Keys => slots + keys() * ITEM_STEPS,
+    };
+    work.saturating_add(SEARCH_STEPS * (count - 1))
+}
+
+/// What a write pays when it is done, by the bytes of all data before and after it.
+pub fn of_change(spec: &CommandSpec, before: u64, after: u64, reply: &[u8]) -> u64 {
+    // These say how many items they removed or stored, one by one.
+    let counts = spec.name.starts_with("zremrange") || spec.name == "zrangestore";
+    let items = if counts { crate::protocol::reply_scan::integer(reply).map_or(0, i64::unsigned_abs) } else { 0 };
+    of_stored_bytes(after.saturating_sub(before)) + items * SEARCH_STEPS
+}
+
+fn items(value: &Value) -> u64 {
+    if matches!(value, Value::String(_)) { 1 } else { value.stream_size() }
+}

@@ -1,0 +1,255 @@
+//! `SCRIPT` and `FUNCTION` at the shard of the hidden database. What they keep is in three ordinary keys there, so it is replicated, snapshot
+//! and moved as any data is.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::super::full_key::FullKey;
+use super::super::rdb::{self, RdbError};
+use super::super::record::Record;
+use super::super::slot_data::Changed;
+use super::super::store::Keyspace;
+use super::super::value::{Collection, Hash, Text, Value};
+use super::interpreter::functions_of;
+use super::prices;
+use super::sources::SourceKind;
+use crate::protocol::command::CommandSpec;
+use crate::protocol::reply::ReplyWriter;
+use crate::protocol::request::Args;
+use crate::protocol::script::{LibraryRecord, LookupReply, ScriptError, ScriptsReport, Sha, library_name};
+use crate::protocol::{errors, glob};
+use crate::topology::Database;
+
+/// A hash from SHA to source.
+const SCRIPTS: &[u8] = b"scripts";
+/// The date of the last `SCRIPT FLUSH`.
+const FLUSHED: &[u8] = b"scripts:flushed";
+/// A hash from name to [`LibraryRecord`].
+const LIBRARIES: &[u8] = b"libraries";
+/// Each worker of each proxy has all libraries, and `FUNCTION RESTORE` compiles them within one entry.
+const LIBRARIES_BYTES_MAX: usize = 3 << 20;
+
+type Done = Result<(), ScriptError>;
+/// Encoded libraries by their names.
+type Libraries = BTreeMap<Vec<u8>, Vec<u8>>;
+
+impl Keyspace {
+    /// Carries out a subcommand that is in the log.
+    pub(super) fn apply_to_registry(
+        &mut self,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        reply: &mut ReplyWriter<'_>,
+    ) -> Done {
+        let has_mode = args.len() == 2 || args.len() == 3 && (args.is(2, "sync") || args.is(2, "async"));
+        match spec.name {
+            "script|load" => {
+                let sha = Sha::of(args.get(2));
+                if self.field(SCRIPTS, &sha.0).is_none() {
+                    self.edit_collection(SCRIPTS, |all: &mut Hash| (Changed::Yes, all.put(&sha.0, args.get(2), None)));
+                }
+                reply.bulk(&sha.hex());
+                return Ok(());
+            }
+            "script|flush" if has_mode => {
+                let date_ms =
+                    self.log_time.get().saturating_add_signed(self.wall_distance_ms).max(self.flushed_ms() + 1);
+                self.put(FLUSHED, Value::String(Text::integer(date_ms.cast_signed())), None);
+                self.remove(SCRIPTS);
+            }
+            "script|flush" => return Err("ERR SCRIPT FLUSH only support SYNC|ASYNC option".into()),
+            "function|flush" if has_mode => drop(self.remove(LIBRARIES)),
+            "function|flush" if args.len() == 3 => return Err(errors::FUNCTION_FLUSH_MODE.into()),
+            "function|delete" => {
+                self.field(LIBRARIES, args.get(2)).ok_or("ERR Library not found")?;
+                self.edit_collection(LIBRARIES, |all: &mut Hash| (Changed::Yes, all.remove(args.get(2))));
+            }
+            "function|load" => return self.load_library(args).map(|name| reply.bulk(&name)),
+            "function|restore" if args.len() <= 4 => self.restore_libraries(args)?,
+            _ => return self.read_registry(spec, args, reply),
+        }
+        reply.ok();
+        Ok(())
+    }
+
+    /// Answers a subcommand that changes nothing.
+    pub(super) fn read_registry(&self, spec: &CommandSpec, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Done {
+        match spec.name {
+            "script|exists" => self.look_up(args).write(reply),
+            "function|list" => self.list_libraries(args, reply)?,
+            "function|dump" => reply.bulk(&rdb::dump_libraries(self.libraries().values().map(|it| it.source))),
+            "function|stats" => write_stats(&self.libraries(), reply),
+            _ => {
+                let mut error = Vec::new();
+                errors::write_subcommand_syntax(&mut error, args);
+                reply.raw(&error);
+            }
+        }
+        Ok(())
+    }
+
+    fn look_up(&self, args: Args<'_>) -> LookupReply<'_> {
+        let version = self.hidden(LIBRARIES).map_or(0, |record| record.version);
+        let is_news = args.get(2) != version.to_le_bytes();
+        let libraries = self.encoded_libraries().take_while(|_| is_news).map(|(_, library)| library).collect();
+        let sources = args.from(3).filter_map(|sha| self.field(SCRIPTS, sha)).collect();
+        LookupReply { flushed_ms: self.flushed_ms(), version, libraries, sources }
+    }
+
+    fn load_library(&mut self, args: Args<'_>) -> Result<Vec<u8>, ScriptError> {
+        let last = args.len() - 1;
+        if let Some(at) = (2..last).find(|at| !args.is(*at, "replace")) {
+            return Err(ScriptError::quoting("ERR Unknown option given: ", args.get(at), ""));
+        }
+        let name = library_name(args.get(last))?;
+        if last == 2 && self.field(LIBRARIES, &name).is_some() {
+            return Err(ScriptError::quoting("ERR Library '", &name, "' already exists"));
+        }
+        let library = self.library_of(args.get(last))?;
+        self.add_libraries(&Libraries::from([(name.clone(), library)]), false)?;
+        Ok(name)
+    }
+
+    fn restore_libraries(&mut self, args: Args<'_>) -> Done {
+        let appends = args.len() == 3 || args.is(3, "append");
+        if !appends && !args.is(3, "replace") && !args.is(3, "flush") {
+            return Err("ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.".into());
+        }
+        let sources = rdb::decode_libraries(args.get(2), LIBRARIES_BYTES_MAX).map_err(|error| match error {
+            RdbError::Footer => "ERR DUMP payload version or checksum are wrong".into(),
+            RdbError::Malformed(_) => "ERR given type is not a function".into(),
+            RdbError::TooLarge => too_large(),
+        })?;
+        let mut new = Libraries::new();
+        for source in &sources {
+            let name = library_name(source)?;
+            if new.contains_key(&name) || appends && self.field(LIBRARIES, &name).is_some() {
+                return Err(ScriptError::quoting("ERR Library ", &name, " already exists"));
+            }
+            new.insert(name, self.library_of(source)?);
+        }
+        self.add_libraries(&new, args.is(3, "flush"))
+    }
+
+    /// Compiles a library and runs its body, at the entry's expense.
+    fn library_of(&mut self, source: &[u8]) -> Result<Vec<u8>, ScriptError> {
+        let before = self.scripts.budget.steps_left;
+        let paid = before.checked_sub(prices::of_source(source) + prices::RUN_STEPS);
+        self.scripts.budget.steps_left = paid.ok_or("ERR FUNCTION LOAD timeout")?;
+        let code = SourceKind::Library.compile(source);
+        let functions = code.and_then(|code| functions_of(&code, &mut self.scripts.budget.steps_left));
+        self.scripts.count(|counts| counts.steps += before - self.scripts.budget.steps_left);
+        Ok(LibraryRecord { source, functions: functions? }.encode())
+    }
+
+    /// Adds all of them, or none.
+    fn add_libraries(&mut self, new: &Libraries, replaces_all: bool) -> Done {
+        let staying = self.encoded_libraries().filter(|(name, _)| !replaces_all && !new.contains_key(*name));
+        let all: Vec<&[u8]> = staying.map(|(_, library)| library).chain(new.values().map(Vec::as_slice)).collect();
+        if all.iter().map(|library| library.len()).sum::<usize>() > LIBRARIES_BYTES_MAX {
+            return Err(too_large());
+        }
+        let mut names = BTreeSet::new();
+        let mut functions = all.into_iter().filter_map(LibraryRecord::read).flat_map(|library| library.functions);
+        if let Some(twice) = functions.find(|function| !names.insert(function.name.to_ascii_lowercase())) {
+            return Err(ScriptError::quoting("ERR Function ", &twice.name, " already exists"));
+        }
+        drop(functions);
+        if replaces_all {
+            self.remove(LIBRARIES);
+        }
+        for (name, library) in new {
+            self.edit_collection(LIBRARIES, |all: &mut Hash| (Changed::Yes, all.put(name, library, None)));
+        }
+        Ok(())
+    }
+
+    fn list_libraries(&self, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Done {
+        let (mut with_code, mut pattern, mut words) = (false, None, args.from(2));
+        while let Some(word) = words.next() {
+            if !with_code && word.eq_ignore_ascii_case(b"withcode") {
+                with_code = true;
+            } else if pattern.is_none() && word.eq_ignore_ascii_case(b"libraryname") {
+                pattern = Some(words.next().ok_or("ERR library name argument was not given")?);
+            } else {
+                return Err(ScriptError::quoting("ERR Unknown argument ", word, ""));
+            }
+        }
+        let mut libraries = self.libraries();
+        libraries.retain(|name, _| pattern.is_none_or(|pattern| glob::matches_nocase(pattern, name)));
+        reply.array(libraries.len());
+        libraries.iter().for_each(|(name, library)| write_library(name, library, with_code, reply));
+        Ok(())
+    }
+
+    fn hidden(&self, key: &[u8]) -> Option<&Record> {
+        self.record(FullKey::new(Database::HIDDEN, key))
+    }
+
+    fn field(&self, key: &[u8], name: &[u8]) -> Option<&[u8]> {
+        Some(Hash::of(&self.hidden(key)?.value)?.get(name)?.value)
+    }
+
+    fn flushed_ms(&self) -> u64 {
+        match self.hidden(FLUSHED).map(|record| &record.value) {
+            Some(Value::String(date)) => date.as_integer().map_or(0, i64::unsigned_abs),
+            _ => 0,
+        }
+    }
+
+    fn encoded_libraries(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+        let all = self.hidden(LIBRARIES).and_then(|record| Hash::of(&record.value));
+        all.into_iter().flat_map(Hash::iter).map(|field| (field.name, field.value))
+    }
+
+    fn libraries(&self) -> BTreeMap<&[u8], LibraryRecord<'_>> {
+        self.encoded_libraries().filter_map(|(name, library)| Some((name, LibraryRecord::read(library)?))).collect()
+    }
+
+    /// What is loaded here and what has run; none if there is nothing to tell.
+    pub fn scripts_report(&self) -> Option<ScriptsReport> {
+        let [loaded, libraries] =
+            [SCRIPTS, LIBRARIES].map(|key| self.hidden(key).map_or(0, |record| record.value.stream_size()));
+        let super::ScriptCounts { runs, over_budget, foreign_keys, .. } = self.script_counts();
+        Some(ScriptsReport { loaded, libraries, runs, over_budget, foreign_keys })
+            .filter(|it| *it != ScriptsReport::default())
+    }
+}
+
+fn too_large() -> ScriptError {
+    errors::too_large("the sum of all libraries", LIBRARIES_BYTES_MAX).as_str().into()
+}
+
+fn write_library(name: &[u8], library: &LibraryRecord<'_>, with_code: bool, reply: &mut ReplyWriter<'_>) {
+    reply.map(3 + usize::from(with_code));
+    [b"library_name", name, b"engine", b"LUA", b"functions"].iter().for_each(|word| reply.bulk(word));
+    reply.array(library.functions.len());
+    for function in &library.functions {
+        reply.map(3);
+        [b"name", &function.name[..], b"description"].iter().for_each(|word| reply.bulk(word));
+        match &function.description {
+            Some(description) => reply.bulk(description),
+            None => reply.null(),
+        }
+        reply.bulk(b"flags");
+        reply.set(function.flags.names().count());
+        function.flags.names().for_each(|name| reply.simple(name));
+    }
+    if with_code {
+        reply.bulk(b"library_code");
+        reply.bulk(library.source);
+    }
+}
+
+fn write_stats(libraries: &BTreeMap<&[u8], LibraryRecord<'_>>, reply: &mut ReplyWriter<'_>) {
+    reply.map(2);
+    reply.bulk(b"running_script");
+    reply.null();
+    reply.bulk(b"engines");
+    reply.map(1);
+    reply.bulk(b"LUA");
+    reply.map(2);
+    reply.bulk(b"libraries_count");
+    reply.integer(libraries.len() as i64);
+    reply.bulk(b"functions_count");
+    reply.integer(libraries.values().map(|library| library.functions.len() as i64).sum());
+}

@@ -1,0 +1,62 @@
+//! Sources of scripts and libraries in a shard, and their bytecode.
+//!
+//! Which sources the state has is decided by the leader's entries alone. Bytecode is a cache: no result and no price depends on it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::lua::{self, Bytecode};
+use crate::protocol::script::{ScriptError, Sha, without_shebang};
+
+const COMPILED_MAX: usize = 1024;
+const COMPILED_BYTES_MAX: usize = 32 << 20;
+
+/// What a source is compiled as.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SourceKind {
+    /// Of `EVAL`.
+    Script,
+    /// Of `FUNCTION LOAD`.
+    Library,
+}
+
+impl SourceKind {
+    /// Compiles a source whose shebang is in order.
+    pub fn compile(self, source: &[u8]) -> Result<Arc<Bytecode>, ScriptError> {
+        let (name, before) = match self {
+            Self::Script => ("@user_script", "ERR Error compiling script (new function): "),
+            Self::Library => ("@user_function", "ERR Error compiling function: "),
+        };
+        lua::compile(without_shebang(source), name).map_err(|error| ScriptError::quoting(before, &error.0, ""))
+    }
+}
+
+/// A source with its bytecode.
+#[derive(Clone, Debug)]
+pub struct Compiled {
+    pub source: Arc<[u8]>,
+    pub code: Arc<Bytecode>,
+}
+
+/// What was compiled lately. When it is full it begins anew: compiling a script costs about as much as a few calls of it.
+#[derive(Debug, Default)]
+pub struct CompiledCache {
+    by_sha: BTreeMap<(Sha, SourceKind), Compiled>,
+    bytes: usize,
+}
+
+impl CompiledCache {
+    pub fn get(&self, sha: Sha, kind: SourceKind) -> Option<&Compiled> {
+        self.by_sha.get(&(sha, kind))
+    }
+
+    pub fn add(&mut self, sha: Sha, kind: SourceKind, source: &[u8]) -> Result<Arc<Bytecode>, ScriptError> {
+        let code = kind.compile(source)?;
+        if self.by_sha.len() >= COMPILED_MAX || self.bytes > COMPILED_BYTES_MAX {
+            *self = Self::default();
+        }
+        self.bytes += source.len() + code.size_bytes();
+        self.by_sha.insert((sha, kind), Compiled { source: source.into(), code: Arc::clone(&code) });
+        Ok(code)
+    }
+}

@@ -1,0 +1,67 @@
+//! What scripts add to a shard's replicated state, and its items in a snapshot: `u64 sum | u64 told time`, then each source. A shard that
+//! never saw a script has no items.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::super::item_stream::{Fields, ItemPieces, ItemReader, ItemSource, put_numbers};
+use crate::protocol::script::Sha;
+
+/// See the module.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ScriptState {
+    /// A hash chained over all that logged scripts called, got and returned. Replicas whose scripts ran differently differ in it.
+    pub(super) sum: u64,
+    /// The last log time that `TIME` has told.
+    pub(super) told_time_us: u64,
+    /// The sources that calls may name.
+    pub(super) sources: BTreeMap<Sha, Arc<[u8]>>,
+}
+
+/// The items of a frozen state.
+#[derive(Clone, Debug)]
+pub struct ScriptItems {
+    numbers: Option<[u64; 2]>,
+    sources: std::vec::IntoIter<Arc<[u8]>>,
+}
+
+impl ScriptState {
+    /// The state as it is now, for a snapshot or a digest.
+    pub fn freeze(&self) -> ItemPieces<ScriptItems> {
+        let numbers = (*self != Self::default()).then_some([self.sum, self.told_time_us]);
+        ItemPieces::new(ScriptItems { numbers, sources: Vec::from_iter(self.sources.values().cloned()).into_iter() })
+    }
+}
+
+impl ItemSource for ScriptItems {
+    fn fill(&mut self, item: &mut Vec<u8>) -> bool {
+        let numbers = self.numbers.take().map(|numbers| put_numbers(item, &numbers));
+        numbers.or_else(|| self.sources.next().map(|source| item.extend_from_slice(&source))).is_some()
+    }
+}
+
+/// Puts the state together again.
+#[derive(Debug, Default)]
+pub struct ScriptStateLoader {
+    reader: ItemReader,
+    state: Option<ScriptState>,
+}
+
+impl ScriptStateLoader {
+    pub fn push(&mut self, bytes: &[u8]) -> Result<(), &'static str> {
+        self.reader.push(bytes, |item| {
+            if let Some(state) = &mut self.state {
+                state.sources.insert(Sha::of(item), item.into());
+                return Ok(());
+            }
+            let mut fields = Fields(item);
+            self.state =
+                Some(ScriptState { sum: fields.u64()?, told_time_us: fields.u64()?, sources: BTreeMap::new() });
+            fields.end()
+        })
+    }
+
+    pub fn finish(self) -> Result<ScriptState, &'static str> {
+        if self.reader.is_cut() { Err("a script that is cut") } else { Ok(self.state.unwrap_or_default()) }
+    }
+}

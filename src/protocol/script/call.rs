@@ -1,0 +1,155 @@
+//! The call of a script or a function as shards get it and logs keep it: `EVALSHA head numkeys key... arg...`, or `EVALSHA_RO`. So its keys are
+//! where the command table says, and it may be part of a transaction like any request.
+//!
+//! The head, little endian: `u8 marks | u8 flags | u16 home | SHA | u32 length, function | u32 length, rights | source`.
+
+use super::{ScriptFlags, Sha};
+use crate::protocol::errors;
+use crate::protocol::reply::ReplyWriter;
+use crate::protocol::request::Args;
+use crate::topology::Slot;
+
+/// A source up to this length is in every call, also in the log. That costs less than keeping track of it.
+pub const SHORT_SOURCE_BYTES_MAX: usize = 256;
+
+const HAS_SOURCE: u8 = 1;
+const MAY_MOVE: u8 = 2;
+const LACKS_MEMORY: u8 = 4;
+const LACKS_DISK: u8 = 8;
+const NO_HOME: u16 = u16::MAX;
+const FIXED_BYTES: usize = 32;
+/// No reply begins so.
+const ELSEWHERE: u8 = b'@';
+
+/// What the leader lacked when it took a call. Apply may not look for itself (docs/internals/consistency.md: pure apply, R6).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Shortage {
+    /// More memory is used than may be.
+    Memory,
+    /// The shard's disks are nearly full.
+    Disk,
+}
+
+impl Shortage {
+    /// What a command that adds data is answered.
+    pub const fn error(self) -> &'static str {
+        match self {
+            Self::Memory => errors::OUT_OF_MEMORY,
+            Self::Disk => errors::DISK_FULL,
+        }
+    }
+}
+
+/// All of a call but its keys and arguments.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CallHead<'a> {
+    /// Of the script, or of the function's library.
+    pub sha: Sha,
+    /// Of the script or the function.
+    pub flags: ScriptFlags,
+    /// Whether it may only read.
+    pub read_only: bool,
+    /// The slot that a call without keys belongs to.
+    pub home: Option<Slot>,
+    /// Whether its sender wants to hear if the first key that it uses is [elsewhere](write_elsewhere).
+    pub may_move: bool,
+    /// The leader's verdict.
+    pub shortage: Option<Shortage>,
+    /// The function's name; empty for a script.
+    pub function: &'a [u8],
+    /// What its caller may do; empty: everything.
+    pub rights: &'a [u8],
+    /// None where the shard has it.
+    pub source: Option<&'a [u8]>,
+}
+
+impl<'a> CallHead<'a> {
+    /// The head of a request, if that is a call.
+    pub fn of(args: Args<'a>) -> Option<Self> {
+        let read_only = args.name() == b"EVALSHA_RO";
+        if args.len() < 3 || !read_only && args.name() != b"EVALSHA" {
+            return None;
+        }
+        let (&[marks, flags, low, high], rest) = args.get(1).split_first_chunk()?;
+        let (sha, rest) = rest.split_first_chunk()?;
+        let (function, rest) = split_sized(rest)?;
+        let (rights, source) = split_sized(rest)?;
+        let shortage = match marks & !(HAS_SOURCE | MAY_MOVE) {
+            0 => None,
+            LACKS_MEMORY => Some(Shortage::Memory),
+            LACKS_DISK => Some(Shortage::Disk),
+            _ => return None,
+        };
+        Some(Self {
+            sha: Sha(*sha),
+            flags: ScriptFlags(flags),
+            read_only,
+            home: Slot::new(u16::from_le_bytes([low, high])),
+            may_move: marks & MAY_MOVE != 0,
+            shortage,
+            function,
+            rights,
+            source: (marks & HAS_SOURCE != 0).then_some(source),
+        })
+    }
+
+    /// Appends a call with this head, and with the keys and arguments of a client's request or of another call.
+    pub fn write(&self, args: Args<'_>, out: &mut Vec<u8>) {
+        let source = self.source.unwrap_or_default();
+        let mut writer = ReplyWriter::new(out, false);
+        writer.array(args.len());
+        writer.raw(if self.read_only { b"$10\r\nEVALSHA_RO\r\n" } else { b"$7\r\nEVALSHA\r\n" });
+        writer.bulk_head(FIXED_BYTES + self.function.len() + self.rights.len() + source.len());
+        let mark = |mark, is_set| if is_set { mark } else { 0 };
+        let marks = mark(HAS_SOURCE, self.source.is_some())
+            | mark(MAY_MOVE, self.may_move)
+            | mark(LACKS_MEMORY, self.shortage == Some(Shortage::Memory))
+            | mark(LACKS_DISK, self.shortage == Some(Shortage::Disk));
+        out.extend_from_slice(&[marks, self.flags.0]);
+        out.extend_from_slice(&self.home.map_or(NO_HOME, Slot::number).to_le_bytes());
+        out.extend_from_slice(&self.sha.0);
+        for part in [self.function, self.rights] {
+            out.extend_from_slice(&(part.len() as u32).to_le_bytes());
+            out.extend_from_slice(part);
+        }
+        out.extend_from_slice(source);
+        out.extend_from_slice(args.bytes_behind(1));
+    }
+
+    /// What clients call it by: the function's name, or the script's SHA.
+    pub fn name(&self) -> Vec<u8> {
+        if self.function.is_empty() { self.sha.hex().into() } else { self.function.into() }
+    }
+}
+
+fn split_sized(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (length, rest) = bytes.split_first_chunk()?;
+    rest.split_at_checked(u32::from_le_bytes(*length) as usize)
+}
+
+/// Whether a canonical request is a call that may write. It is not parsed for that.
+#[inline]
+pub fn is_call(request: &[u8]) -> bool {
+    let name = match request {
+        [_, _, b'\r', b'\n', name @ ..] => name,
+        _ => &request[request.iter().position(|byte| *byte == b'$').unwrap_or(0)..],
+    };
+    name.starts_with(b"$7\r\nEVALSHA")
+}
+
+/// Whether it is worth parsing a transaction for calls.
+pub fn may_have_calls(transaction: &[u8]) -> bool {
+    memchr::memmem::find(transaction, b"\nEVALSHA").is_some()
+}
+
+/// Appends the answer to a call that has done nothing, since the first key that it uses is of this slot. No client gets it.
+pub fn write_elsewhere(slot: Slot, out: &mut Vec<u8>) {
+    out.push(ELSEWHERE);
+    out.extend_from_slice(&slot.number().to_le_bytes());
+}
+
+/// The slot of such an answer.
+pub fn read_elsewhere(answer: &[u8]) -> Option<Slot> {
+    let &[ELSEWHERE, low, high] = answer else { return None };
+    Slot::new(u16::from_le_bytes([low, high]))
+}
