@@ -80,8 +80,8 @@ impl Keyspace {
         self.drop_old_answers();
         let mut spans = std::mem::take(&mut self.spans);
         (self.selection, self.seen) = (entry.selection(), entry.seen());
-        self.request_bytes = entry.request_bytes();
-        self.reply_end = out.len() + self.written_reply_bytes_max();
+        self.sizes.request_bytes = entry.request_bytes();
+        self.sizes.reply_end = out.len() + self.written_reply_bytes_max();
         let result = self.apply_one(entry, &mut spans, out);
         (self.selection, self.seen) = (Selection::DEFAULT, u64::MAX);
         self.spans = spans;
@@ -225,7 +225,7 @@ impl Keyspace {
             self.apply_scripting(spec, args, seed, resp3, out);
             return Applied::Reply;
         }
-        let mut reply = ReplyWriter::within(out, resp3, self.reply_end);
+        let mut reply = ReplyWriter::within(out, resp3, self.sizes.reply_end);
         if !spec.is_write() {
             // A read in the log sees exactly its position: its clock is log time.
             self.answer(spec, args, self.selection, self.log_time, Some(seed), reply);

@@ -60,18 +60,22 @@ pub struct Keyspace {
     pub(super) moves: Moves,
     /// Sources, budget and counts of scripts.
     pub(super) scripts: super::scripts::Scripts,
-    /// What the entry that is being applied has changed, if that may have to be taken back.
-    pub(super) journal: super::undo::Journal,
     /// The database of the command that is being applied; the default between entries.
     pub(super) selection: Selection,
     /// The ownership that the leader of the entry had seen that is being applied; all of it between entries.
     pub(super) seen: u64,
-    /// The bytes of the client's request that is being applied, until they are counted as those of a patch.
-    pub(super) request_bytes: usize,
-    /// Where the reply to the entry that is being applied must end, in its buffer.
-    pub(super) reply_end: usize,
+    pub(super) sizes: EntrySizes,
     /// Counts RANDOMKEY's draws.
     draws: AtomicU64,
+}
+
+/// Of the entry that is being applied.
+#[derive(Debug)]
+pub(super) struct EntrySizes {
+    /// The bytes of the client's request, until they are counted as those of a patch.
+    pub request_bytes: usize,
+    /// Where the reply must end, in its buffer.
+    pub reply_end: usize,
 }
 
 /// A key holds a value of another type.
@@ -112,11 +116,9 @@ impl Keyspace {
             reply_cache: ReplyCache::default(),
             moves: Moves::default(),
             scripts: Default::default(),
-            journal: Default::default(),
             selection: Selection::DEFAULT,
             seen: u64::MAX,
-            request_bytes: 0,
-            reply_end: usize::MAX,
+            sizes: EntrySizes { request_bytes: 0, reply_end: usize::MAX },
             draws: AtomicU64::new(0),
         }
     }
@@ -331,7 +333,7 @@ impl Keyspace {
         let is_string = matches!(now, Value::String(_));
         let bytes = EDIT_BYTES + items * if is_string { 1 } else { ITEM_BYTES };
         // What comes with one request is counted once, however many commands it has.
-        let request = std::mem::take(&mut self.request_bytes) as u64;
+        let request = std::mem::take(&mut self.sizes.request_bytes) as u64;
         if let Some(changed) = self.moves.changed_mut(slot) {
             changed.note_patch(key, bytes + request, &now);
         }
@@ -474,7 +476,7 @@ impl Keyspace {
                 continue;
             }
             let Some(data) = self.take_out(slot) else { continue };
-            self.journal.keep_slot(slot, &data);
+            self.scripts.journal.keep_slot(slot, &data);
             self.install(slot, data.without(&goes));
             for (database, _) in data.tables().filter(|(database, _)| goes(*database)) {
                 let database = if planted::is(Bug::FlushNotedForFirst) { Database::FIRST } else { database };

@@ -110,7 +110,7 @@ impl Keyspace {
     /// A key is about to be replaced or removed.
     #[inline]
     pub(super) fn keep_for_undo(&mut self, key: FullKey<'_>) {
-        if self.journal.is_open {
+        if self.scripts.journal.is_open {
             self.keep_whole(key);
         }
     }
@@ -118,7 +118,7 @@ impl Keyspace {
     /// A key's value is about to be changed in place.
     #[inline]
     pub(super) fn keep_value_for_undo(&mut self, key: FullKey<'_>) {
-        if self.journal.is_open && !self.journal.is_covered {
+        if self.scripts.journal.is_open && !self.scripts.journal.is_covered {
             self.keep_whole(key);
         }
     }
@@ -126,7 +126,7 @@ impl Keyspace {
     /// A key's expiry is about to be changed.
     #[inline]
     pub(super) fn keep_expiry_for_undo(&mut self, key: FullKey<'_>) {
-        if self.journal.is_open && !self.keep_parts(key, &[]) {
+        if self.scripts.journal.is_open && !self.keep_parts(key, &[]) {
             self.keep_whole(key);
         }
     }
@@ -143,12 +143,12 @@ impl Keyspace {
             }
             _ => return,
         };
-        self.journal.is_covered = self.keep_parts(self.selected(args.get(1)), &ranges);
+        self.scripts.journal.is_covered = self.keep_parts(self.selected(args.get(1)), &ranges);
     }
 
     #[inline(never)]
     fn keep_whole(&mut self, key: FullKey<'_>) {
-        if self.journal.wants(key, self.seed) {
+        if self.scripts.journal.wants(key, self.seed) {
             self.keep(key, Before::Whole(self.record(key).cloned()));
         }
     }
@@ -173,13 +173,18 @@ impl Keyspace {
         let data = self.slot(key.slot()).expect("ownership is checked before anything changes");
         let absent = data.removals.as_ref().map(|removals| removals.version(self.position(key.bytes)));
         let counters = Counters { version: data.version(), last_removal: data.last_removal_version(), absent };
-        self.journal.steps.push(Kept::Key { database: key.database, key: Key::new(key.bytes), counters, before });
+        self.scripts.journal.steps.push(Kept::Key {
+            database: key.database,
+            key: Key::new(key.bytes),
+            counters,
+            before,
+        });
     }
 
     /// Closes the journal: what was changed stays, or is taken back.
     pub(super) fn close_journal(&mut self, undoes: bool) {
-        self.journal.is_open = false;
-        while let Some(step) = self.journal.steps.pop() {
+        self.scripts.journal.is_open = false;
+        while let Some(step) = self.scripts.journal.steps.pop() {
             match step {
                 Kept::Key { database, key, counters, before } if undoes => {
                     self.undo_key(FullKey::new(database, key.as_bytes()), &counters, before);
@@ -189,8 +194,8 @@ impl Keyspace {
                 _ => {}
             }
         }
-        self.journal.steps.shrink_to(4 * SEARCHED_MAX);
-        self.journal.later.clear();
+        self.scripts.journal.steps.shrink_to(4 * SEARCHED_MAX);
+        self.scripts.journal.later.clear();
     }
 
     fn undo_key(&mut self, key: FullKey<'_>, counters: &Counters, before: Before) {

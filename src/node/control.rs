@@ -7,7 +7,8 @@ use super::node_data::NodeDataError;
 use super::server::Node;
 use super::{preflight, registration, upgrade};
 use crate::protocol::control::{
-    ControlReply, ControlRequest, NodeReport, ProxyReport, ReplicaReport, SlotUsage, TypeReport, Welcome,
+    ActivityReport, ControlReply, ControlRequest, NodeReport, ProxyReport, ReplicaReport, SlotUsage, TypeReport,
+    Welcome,
 };
 use crate::protocol::frame::{FrameError, Kind, put_numbered, split_numbered};
 use crate::protocol::verification::{MarkDigests, MarkId};
@@ -188,8 +189,10 @@ fn report(node: &Node) -> NodeReport {
             bytes: usage.bytes,
             types: types.collect(),
             databases: replica.machine.databases(),
-            clients_blocked: replica.machine.keyspace().map_or(0, |keyspace| keyspace.waiter_count()),
-            scripts: replica.machine.keyspace().and_then(|keyspace| keyspace.scripts_report()),
+            activity: replica.machine.keyspace().map_or_else(ActivityReport::default, |keyspace| ActivityReport {
+                clients_blocked: keyspace.waiter_count(),
+                scripts: keyspace.scripts_report(),
+            }),
             slots: replica.machine.slots(),
             readable: status.readable,
             voters: replica.group.members().all_voters().collect(),

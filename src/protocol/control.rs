@@ -395,6 +395,17 @@ pub struct DatabaseReport {
     pub bytes: Option<u64>,
 }
 
+/// What the clients of a replica do besides reading and writing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ActivityReport {
+    /// Clients that wait for its keys.
+    #[serde(default)]
+    pub clients_blocked: u64,
+    /// Its scripts, if it has had any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scripts: Option<super::script::ScriptsReport>,
+}
+
 /// A replica, as its node sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaReport {
@@ -424,12 +435,9 @@ pub struct ReplicaReport {
     /// And by database, likewise.
     #[serde(default)]
     pub databases: Vec<DatabaseReport>,
-    /// Clients that wait for its keys.
-    #[serde(default)]
-    pub clients_blocked: u64,
-    /// Its scripts, if it has had any.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub scripts: Option<super::script::ScriptsReport>,
+    /// What its clients do.
+    #[serde(flatten)]
+    pub activity: ActivityReport,
     /// How many slots it owns.
     pub slots: u32,
     /// Whether it can serve reads now.

@@ -7,7 +7,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::super::apply::{Applied, Read, ReadAt};
 use super::super::random::Random;
 use super::super::store::Keyspace;
-use super::Stop;
+use super::ScriptStop;
 use super::api::{self, ApiFunction, raise};
 use super::convert::{error_table, take_arguments, value_of_reply};
 use super::prices::{self, CALL_STEPS, KEPT_KEY_STEPS, MATCHED_BYTES, MEMORY_BYTES_MAX};
@@ -59,7 +59,7 @@ pub struct ScriptHost<'a> {
     /// Whether the script gets its replies in RESP3.
     pub resp3: bool,
     /// Why it was stopped, if not by the interpreter.
-    pub stop: Option<Stop>,
+    pub stop: Option<ScriptStop>,
     pub buffers: CallBuffers,
     has_written: bool,
     has_used_keys: bool,
@@ -246,44 +246,44 @@ impl<'a> ScriptHost<'a> {
         let is_about_all =
             matches!(spec.route, Route::EveryShard(_) | Route::Cursor) && spec.id != CommandId::RandomKey;
         if is_about_all && !spec.is_about_home(database) && !keyspace.admits_all() {
-            return Err(self.halt(lua, Stop::AllKeys));
+            return Err(self.halt(lua, ScriptStop::AllKeys));
         }
         lua.charge(prices::of_command(keyspace, database, spec, args))?;
-        let (bytes_before, kept_before) = (keyspace.usage().bytes, keyspace.journal.steps());
+        let (bytes_before, kept_before) = (keyspace.usage().bytes, keyspace.scripts.journal.steps());
         let (done, matched) = glob::metered((lua.steps_left() + 1) * MATCHED_BYTES, || self.carry_out(spec, args, out));
         done.map_err(|stop| self.halt(lua, stop))?;
         self.has_used_keys |= !spec.keys.is_empty();
         let keyspace = self.keyspace();
-        let kept = (keyspace.journal.steps() - kept_before) as u64 * KEPT_KEY_STEPS;
-        lua.charge(matched / MATCHED_BYTES + kept + prices::of_change(spec, bytes_before, keyspace.usage().bytes, out))
+        let kept = (keyspace.scripts.journal.steps() - kept_before) as u64 * KEPT_KEY_STEPS;
+        lua.charge(matched / MATCHED_BYTES + kept + prices::of_change(keyspace, spec, args, bytes_before, out))
     }
 
-    fn carry_out(&mut self, spec: &CommandSpec, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), Stop> {
+    fn carry_out(&mut self, spec: &CommandSpec, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), ScriptStop> {
         let at = ReadAt { resp3: self.resp3, ..self.at };
         let foreign = match &mut self.state {
             StateAccess::Logged(keyspace) => {
-                (keyspace.selection, keyspace.reply_end) = (at.selection, MEMORY_BYTES_MAX);
+                (keyspace.selection, keyspace.sizes.reply_end) = (at.selection, MEMORY_BYTES_MAX);
                 keyspace.keep_parts_for(spec, args);
                 let applied = keyspace.apply_command(spec, args, self.seeds.next(), at.resp3, out);
-                keyspace.journal.end_command();
+                keyspace.scripts.journal.end_command();
                 if let Applied::NotOwner(slot) = applied { Some(slot) } else { None }
             }
             StateAccess::Reading(keyspace) => match keyspace.read_command(spec, args, at, MEMORY_BYTES_MAX, out) {
                 Read::NotOwner(slot) => Some(slot),
-                Read::Unsettled => return Err(Stop::Unsettled),
+                Read::Unsettled => return Err(ScriptStop::Unsettled),
                 Read::Answered | Read::NoSource => None,
             },
         };
         let is = |error: &str| out.strip_prefix(b"-").is_some_and(|text| text.starts_with(error.as_bytes()));
         match foreign {
-            Some(slot) if self.head.may_move && !self.has_used_keys => Err(Stop::Elsewhere(slot)),
-            Some(_) => Err(Stop::ForeignKey),
-            None if is(errors::REPLY_TOO_LONG) || is(errors::WRITTEN_REPLY_TOO_LONG) => Err(Stop::Memory),
+            Some(slot) if self.head.may_move && !self.has_used_keys => Err(ScriptStop::Elsewhere(slot)),
+            Some(_) => Err(ScriptStop::ForeignKey),
+            None if is(errors::REPLY_TOO_LONG) || is(errors::WRITTEN_REPLY_TOO_LONG) => Err(ScriptStop::Memory),
             None => Ok(()),
         }
     }
 
-    fn halt(&mut self, lua: &mut Lua, stop: Stop) -> Raised {
+    fn halt(&mut self, lua: &mut Lua, stop: ScriptStop) -> Raised {
         self.stop = Some(stop);
         lua.stop()
     }

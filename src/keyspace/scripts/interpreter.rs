@@ -5,7 +5,7 @@
 use std::cell::RefCell;
 use std::sync::Arc;
 
-use super::Stop;
+use super::ScriptStop;
 use super::api::{self, LibraryTables};
 use super::convert::{ResultWriter, error_of, strings};
 use super::host::ScriptHost;
@@ -42,7 +42,7 @@ pub fn run_call(
     args: Args<'_>,
     steps_left: &mut u64,
     out: &mut Vec<u8>,
-) -> Result<(), Stop> {
+) -> Result<(), ScriptStop> {
     with_run(steps_left, host.seeds.next(), |lua, tables| {
         let written = match result_of(lua, tables, host, code, args) {
             Ok(value) => ResultWriter { lua, out, resp3: host.at.resp3, has_booleans: host.resp3 }.value(value, 0),
@@ -53,8 +53,8 @@ pub fn run_call(
     })
 }
 
-const fn stop_of(failure: &LuaFailure) -> Stop {
-    if matches!(failure, LuaFailure::Memory) { Stop::Memory } else { Stop::Steps }
+const fn stop_of(failure: &LuaFailure) -> ScriptStop {
+    if matches!(failure, LuaFailure::Memory) { ScriptStop::Memory } else { ScriptStop::Steps }
 }
 
 fn result_of(
@@ -109,7 +109,7 @@ pub fn functions_of(code: &Arc<Bytecode>, steps_left: &mut u64) -> Result<Vec<Fu
             Ok(functions) if functions.is_empty() => return Err("ERR No functions registered".into()),
             Ok(functions) => return Ok(functions.iter().map(|function| function.record(lua)).collect()),
             Err(LuaFailure::Error { value, .. }) => error_of(lua, value).ok(),
-            Err(LuaFailure::Memory) => Some(Stop::Memory.error().into()),
+            Err(LuaFailure::Memory) => Some(ScriptStop::Memory.error().into()),
             Err(_) => None,
         };
         let error = error.unwrap_or_else(|| "ERR FUNCTION LOAD timeout".into());

@@ -3,7 +3,7 @@
 //! A call that may write is in the log, and runs on every replica where its entry is applied. It sees nothing but entry and state, and is
 //! stopped by a count of steps, never by a clock (`prices`). A call that only reads runs on one replica, as any read.
 //!
-//! An error of the script leaves what it wrote, as in Redis. Whatever is [stopped](Stop) has changed nothing, and neither has the rest of its
+//! An error of the script leaves what it wrote, as in Redis. Whatever is [stopped](ScriptStop) has changed nothing, and neither has the rest of its
 //! transaction (`undo`).
 //!
 //! `interpreter` runs one call; `api`, `host` and `library` are the table `redis`; `convert` is between RESP and Lua; `registry` has what was
@@ -45,7 +45,7 @@ use crate::topology::{Database, Slot};
 
 /// Why a script was ended before its time. No `pcall` catches that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stop {
+pub enum ScriptStop {
     Steps,
     Memory,
     /// It used a key that is not served here.
@@ -58,7 +58,7 @@ pub enum Stop {
     Unsettled,
 }
 
-impl Stop {
+impl ScriptStop {
     const fn error(self) -> &'static str {
         match self {
             Self::Steps => "ERR Script ran for too long and was stopped; it has changed nothing",
@@ -97,6 +97,8 @@ pub struct ScriptCounts {
 #[derive(Debug, Default)]
 pub struct Scripts {
     pub(super) state: ScriptState,
+    /// What the entry that is being applied has changed, if that may have to be taken back.
+    pub(super) journal: super::undo::Journal,
     budget: Budget,
     is_running: Cell<bool>,
     compiled: RefCell<CompiledCache>,
@@ -110,7 +112,7 @@ struct Budget {
     steps_left: u64,
     /// The sources whose compiling a transaction has paid for, whether it was needed or not.
     paid: BTreeSet<Sha>,
-    stop: Option<Stop>,
+    stop: Option<ScriptStop>,
 }
 
 impl Scripts {
@@ -178,7 +180,7 @@ impl Keyspace {
     ) {
         let start = out.len();
         self.scripts.budget.steps_left = STEPS_MAX;
-        self.journal.open();
+        self.scripts.journal.open();
         carry_out(self, out);
         let stop = std::mem::take(&mut self.scripts.budget).stop;
         self.close_journal(stop.is_some());
@@ -204,10 +206,10 @@ impl Keyspace {
         resp3: bool,
         out: &mut Vec<u8>,
     ) {
-        let is_queued = self.journal.is_open();
+        let is_queued = self.scripts.journal.is_open();
         let carry_out = |keyspace: &mut Self, out: &mut Vec<u8>| {
             let done = if spec.keys.is_empty() {
-                let mut reply = ReplyWriter::within(out, resp3, keyspace.reply_end);
+                let mut reply = ReplyWriter::within(out, resp3, keyspace.sizes.reply_end);
                 let done = keyspace.within(Database::HIDDEN, |it| it.apply_to_registry(spec, args, &mut reply));
                 reply.end(errors::WRITTEN_REPLY_TOO_LONG);
                 done
@@ -238,18 +240,18 @@ impl Keyspace {
         let source = head.source.or(stored.as_deref()).ok_or(NO_SCRIPT)?;
         let compiling = if !is_queued || budget.paid.insert(head.sha) { prices::of_source(source) } else { 0 };
         let Some(mut steps_left) = budget.steps_left.checked_sub(RUN_STEPS + compiling) else {
-            budget.stop = Some(Stop::Steps);
+            budget.stop = Some(ScriptStop::Steps);
             self.scripts.count(|counts| counts.over_budget += 1);
             return Ok(());
         };
         let code = self.scripts.code_of(&head, source)?;
-        let (reply_end, buffers) = (self.reply_end, self.scripts.buffers.take());
+        let (reply_end, buffers) = (self.sizes.reply_end, self.scripts.buffers.take());
         let ran =
             run(ScriptHost::new(StateAccess::Logged(self), head, at, seed, buffers), &code, args, &mut steps_left, out);
-        (self.selection, self.reply_end) = (at.selection, reply_end);
+        (self.selection, self.sizes.reply_end) = (at.selection, reply_end);
         let budget = &mut self.scripts.budget;
         budget.steps_left = steps_left;
-        budget.stop = ran.err().or((out.len() > reply_end).then_some(Stop::Memory));
+        budget.stop = ran.err().or((out.len() > reply_end).then_some(ScriptStop::Memory));
         Ok(())
     }
 
@@ -273,7 +275,7 @@ impl Keyspace {
         let host = ScriptHost::new(StateAccess::Reading(self), head, at, seed, self.scripts.buffers.take());
         if let Err(stop) = run(host, &code, args, &mut STEPS_MAX.saturating_sub(prices::of_source(source)), out) {
             out.truncate(start);
-            if stop == Stop::Unsettled {
+            if stop == ScriptStop::Unsettled {
                 return Ok(Read::Unsettled);
             }
             stop.write(out);
@@ -289,7 +291,7 @@ fn run(
     args: Args<'_>,
     steps_left: &mut u64,
     out: &mut Vec<u8>,
-) -> Result<(), Stop> {
+) -> Result<(), ScriptStop> {
     let before = *steps_left;
     host.keyspace().scripts.is_running.set(true);
     let ran = interpreter::run_call(&mut host, code, args, steps_left, out);
@@ -300,8 +302,8 @@ fn run(
     scripts.count(|counts| {
         counts.runs += 1;
         counts.steps += RUN_STEPS + before - *steps_left;
-        counts.over_budget += u64::from(matches!(ran, Err(Stop::Steps | Stop::Memory)));
-        counts.foreign_keys += u64::from(matches!(ran, Err(Stop::ForeignKey | Stop::AllKeys)));
+        counts.over_budget += u64::from(matches!(ran, Err(ScriptStop::Steps | ScriptStop::Memory)));
+        counts.foreign_keys += u64::from(matches!(ran, Err(ScriptStop::ForeignKey | ScriptStop::AllKeys)));
     });
     ran
 }

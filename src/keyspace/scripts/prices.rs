@@ -11,6 +11,7 @@ use super::super::store::Keyspace;
 use super::super::value::Value;
 use crate::protocol::command::{CommandId, CommandSpec, Flag};
 use crate::protocol::numbers::parse_i64;
+use crate::protocol::reply_scan::integer;
 use crate::protocol::request::Args;
 use crate::topology::{Database, SLOT_COUNT};
 
@@ -60,6 +61,8 @@ enum Work {
     Scans,
     /// It compares each byte of a string with each of another.
     Compares,
+    /// It decodes its third argument.
+    Decodes,
     /// It passes all slots.
     Slots,
     /// It passes all keys.
@@ -80,6 +83,7 @@ const LISTED: &[(Work, &[&str])] = &[
     (Work::Draws, &["hrandfield", "srandmember", "zrandmember"]),
     (Work::Scans, &["hscan", "scan", "sscan", "zscan"]),
     (Work::Compares, &["lcs"]),
+    (Work::Decodes, &["restore"]),
     (Work::Slots, &["flushall", "flushdb", "randomkey"]),
     (Work::Keys, &["keys"]),
 ];
@@ -132,18 +136,22 @@ pub fn of_command(keyspace: &Keyspace, database: Database, spec: &CommandSpec, a
             }
         }
         Work::Compares => values().map(|value| value.stream_size() + 1).fold(1, u64::saturating_mul) / 2,
+        Work::Decodes => args.get(3).len() as u64 * ITEM_STEPS,
         Work::Slots => SLOT_COUNT as u64 / 16 + keyspace.occupied().len() as u64 * ITEM_STEPS + keys() / 16,
         Work::Keys => slots + keys() * ITEM_STEPS,
     };
     work.saturating_add(SEARCH_STEPS * (count - 1))
 }
 
-/// What a write pays when it is done, by the bytes of all data before and after it.
-pub fn of_change(spec: &CommandSpec, before: u64, after: u64, reply: &[u8]) -> u64 {
-    // These say how many items they removed or stored, one by one.
-    let counts = spec.name.starts_with("zremrange") || spec.name == "zrangestore";
-    let items = if counts { crate::protocol::reply_scan::integer(reply).map_or(0, i64::unsigned_abs) } else { 0 };
-    of_stored_bytes(after.saturating_sub(before)) + items * SEARCH_STEPS
+/// What a command pays when it is done. `before`: the bytes of all data when it began.
+pub fn of_change(keyspace: &Keyspace, spec: &CommandSpec, args: Args<'_>, before: u64, reply: &[u8]) -> u64 {
+    let built = |value: &Value| items(value) * SEARCH_STEPS + of_stored_bytes(value.heap_bytes() as u64);
+    match spec.name {
+        // What these have built may have replaced as much.
+        "restore" | "zrangestore" => keyspace.peek(args.get(1)).map_or(0, |record| built(&record.value)),
+        name if name.starts_with("zremrange") => integer(reply).map_or(0, i64::unsigned_abs) * SEARCH_STEPS,
+        _ => of_stored_bytes(keyspace.usage().bytes.saturating_sub(before)),
+    }
 }
 
 fn items(value: &Value) -> u64 {

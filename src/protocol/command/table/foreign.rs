@@ -1,4 +1,4 @@
-//! Commands that Redis servers know and Pontoon's shards do not: routed where shards are groups of such servers.
+//! Commands that Redis servers know and Pontoon's shards do not, and scripts: routed where shards are groups of such servers.
 //!
 //! Only where their keys are counts, and whether they write. `COMMAND` does not tell of them.
 
@@ -89,13 +89,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_in_order_and_none_is_ours() {
+    fn names_are_in_order_and_only_scripts_are_ours_too() {
         assert!(FOREIGN.is_sorted_by_key(|spec| spec.name));
         for spec in FOREIGN
             .iter()
             .flat_map(|spec| std::iter::once(spec).filter(|it| it.subcommands.is_empty()).chain(spec.subcommands))
         {
-            assert!(crate::protocol::command::lookup_full(spec.name.as_bytes()).is_none(), "{}", spec.name);
+            let ours = crate::protocol::command::lookup_full(spec.name.as_bytes());
+            assert!(ours.is_none_or(|ours| ours.route == Route::Script), "{}", spec.name);
         }
     }
 
