@@ -180,21 +180,19 @@ impl<'a> LuaLexer<'a> {
         Ok(self.string_within(level + 2))
     }
 
+    /// Lua 5.1 refuses `[[` within `[[...]]`. Redis takes it since its fix of CVE-2025-46819.
     fn long_text(&mut self, level: usize, unfinished: &str) -> SyntaxResult<()> {
         self.take(1);
         self.newline();
         loop {
-            self.take_while(|byte| !matches!(byte, b'[' | b']' | b'\n' | b'\r'));
-            let Some(&byte) = self.rest.first() else { return Err(self.error_near(unfinished, LuaToken::Eof)) };
-            if self.newline() {
+            self.take_while(|byte| !matches!(byte, b']' | b'\n' | b'\r'));
+            if self.rest.is_empty() {
+                return Err(self.error_near(unfinished, LuaToken::Eof));
+            } else if self.newline() {
                 self.text.push(b'\n');
             } else if self.bracket() == Some(level) {
                 self.take(1);
-                if byte == b']' {
-                    return Ok(());
-                } else if level == 0 {
-                    return Err(self.error_near("nesting of [[...]] is deprecated", LuaToken::Char(b'[')));
-                }
+                return Ok(());
             }
         }
     }

@@ -5,13 +5,12 @@ use std::ops::Range;
 use super::{Functions, format, search};
 use crate::lua::machine::NativeCode::{Calling, Leaf};
 use crate::lua::meter::MemoryArea;
-use crate::lua::{Lua, LuaResult, LuaString};
+use crate::lua::{Lua, LuaResult, LuaString, LuaValue};
 
 pub const FUNCTIONS: Functions = &[
     ("byte", Leaf(byte)),
     ("char", Leaf(char)),
-    // Redis loads no bytecode, so a dump would be of no use.
-    ("dump", Leaf(|lua| lua.function_at(1).and_then(|_| Err(lua.error("unable to dump given function"))))),
+    ("dump", Leaf(dump)),
     ("find", Leaf(search::find)),
     ("format", Leaf(format::format)),
     ("gmatch", Leaf(search::gmatch)),
@@ -58,6 +57,14 @@ fn changed(lua: &mut Lua, change: fn(&mut [u8])) -> LuaResult<usize> {
     lua.append(&mut out, string)?;
     change(&mut out.bytes);
     lua.give_built(out)
+}
+
+/// Only the signature of C Lua's bytecode. Redis loads no dump, so the rest would be of no use.
+fn dump(lua: &mut Lua) -> LuaResult<usize> {
+    match lua.function_at(1)? {
+        LuaValue::Function(function) if lua.closure(function).is_some() => lua.give_bytes(b"\x1bLuaQ"),
+        _ => Err(lua.error("unable to dump given function")),
+    }
 }
 
 fn rep(lua: &mut Lua) -> LuaResult<usize> {

@@ -121,6 +121,19 @@ fn functions_can_have_globals_of_their_own() {
 }
 
 #[test]
+fn a_dump_cannot_be_loaded() {
+    assert_eq!(
+        eval("return loadstring(string.dump(function() end), '=dump')"),
+        "nil, dump:1: unexpected symbol near 'char(27)'"
+    );
+}
+
+#[test]
+fn a_long_string_may_hold_its_opening_bracket() {
+    assert_eq!(eval("return [[a[[b]] --[[ [[ ]]"), "a[[b");
+}
+
+#[test]
 fn every_nan_looks_the_same() {
     let source = "local a, b = 0 / 0, struct.unpack('d', '\\1\\0\\0\\0\\0\\0\\248\\127')
         return -a, ('%f'):format(b), struct.pack('df', a, a) == struct.pack('df', b, b), cmsgpack.pack(a) == cmsgpack.pack(b), bit.tobit(b)";
