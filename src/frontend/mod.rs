@@ -31,6 +31,7 @@ pub mod route;
 pub mod scatter;
 #[cfg(test)]
 pub mod scripted;
+pub mod scripts;
 pub mod server_stats;
 mod session;
 #[cfg(test)]
@@ -178,6 +179,7 @@ pub struct Frontend<B: Backend> {
     views_for: Vec<(u64, Vec<ClientView>)>,
     pause: ClientPause,
     guard: Guard,
+    registry: scripts::RegistryView,
     /// From when on a request is slow.
     slow_from: Option<Duration>,
     next_deadline_scan: Moment,
@@ -217,6 +219,7 @@ impl<B: Backend> Frontend<B> {
             recheck: false,
             views_for: Vec::new(),
             pause: ClientPause::default(),
+            registry: scripts::RegistryView::default(),
             next_deadline_scan: now,
             actions: Vec::new(),
         }

@@ -1,6 +1,6 @@
 //! [`Keyspace`]: the slots of one shard, the sums over them, and the few primitives that every command is made of.
 //!
-//! Invariants: `owned` and `totals` always agree with `slots`; nothing outside of this file
+//! Invariants: `owned` and `totals` always agree with `slots`; nothing outside of this file and `undo`
 //! changes a slot. All but `garbage`, `spans`, `selection`, `request_bytes` and `draws` is replicated state.
 //!
 //! A key that is given as bytes is one of the selected database. Only an entry selects one, so whatever a read may call takes a [`FullKey`].
@@ -58,16 +58,24 @@ pub struct Keyspace {
     pub(super) reply_cache: ReplyCache,
     /// Slots on their way.
     pub(super) moves: Moves,
+    /// Sources, budget and counts of scripts.
+    pub(super) scripts: super::scripts::Scripts,
     /// The database of the command that is being applied; the default between entries.
     pub(super) selection: Selection,
     /// The ownership that the leader of the entry had seen that is being applied; all of it between entries.
     pub(super) seen: u64,
-    /// The bytes of the client's request that is being applied, until they are counted as those of a patch.
-    pub(super) request_bytes: usize,
-    /// Where the reply to the entry that is being applied must end, in its buffer.
-    pub(super) reply_end: usize,
+    pub(super) sizes: EntrySizes,
     /// Counts RANDOMKEY's draws.
     draws: AtomicU64,
+}
+
+/// Of the entry that is being applied.
+#[derive(Debug)]
+pub(super) struct EntrySizes {
+    /// The bytes of the client's request, until they are counted as those of a patch.
+    pub request_bytes: usize,
+    /// Where the reply must end, in its buffer.
+    pub reply_end: usize,
 }
 
 /// A key holds a value of another type.
@@ -107,10 +115,10 @@ impl Keyspace {
             blocking: BlockedClients::default(),
             reply_cache: ReplyCache::default(),
             moves: Moves::default(),
+            scripts: Default::default(),
             selection: Selection::DEFAULT,
             seen: u64::MAX,
-            request_bytes: 0,
-            reply_end: usize::MAX,
+            sizes: EntrySizes { request_bytes: 0, reply_end: usize::MAX },
             draws: AtomicU64::new(0),
         }
     }
@@ -136,6 +144,11 @@ impl Keyspace {
     /// Whether the slot is owned, and was when the entry that is being applied was proposed (docs/internals/consistency.md: judged at apply, R5).
     pub(super) fn admits(&self, slot: Slot) -> bool {
         self.owned.contains(slot) && !self.moves.is_gained_after(slot, self.seen)
+    }
+
+    /// The same of all slots.
+    pub(super) fn admits_all(&self) -> bool {
+        self.seen >= self.ownership() && self.owned.len() == SLOT_COUNT
     }
 
     /// The slots owned.
@@ -276,6 +289,7 @@ impl Keyspace {
     pub(super) fn put(&mut self, key: &[u8], value: Value, expire_at: Option<ExpireAt>) {
         let key = self.selected(key);
         let (slot, position, now_ms) = (key.slot(), self.position(key.bytes), self.log_time.get());
+        self.keep_for_undo(key);
         self.blocking.note_ready(key);
         self.note_replaced(slot, key);
         let old = self.change(slot, key.database, |data| data.put(position, key, value, expire_at, now_ms));
@@ -290,6 +304,7 @@ impl Keyspace {
         if !self.totals.occupied.contains(slot) {
             return None;
         }
+        self.keep_value_for_undo(key);
         if !self.moves.notes(slot) {
             return self.change(slot, key.database, |data| data.edit(position, key, now_ms, change));
         }
@@ -318,14 +333,14 @@ impl Keyspace {
         let is_string = matches!(now, Value::String(_));
         let bytes = EDIT_BYTES + items * if is_string { 1 } else { ITEM_BYTES };
         // What comes with one request is counted once, however many commands it has.
-        let request = std::mem::take(&mut self.request_bytes) as u64;
+        let request = std::mem::take(&mut self.sizes.request_bytes) as u64;
         if let Some(changed) = self.moves.changed_mut(slot) {
             changed.note_patch(key, bytes + request, &now);
         }
     }
 
     /// Notes that a key is set anew, or removed.
-    fn note_replaced(&mut self, slot: Slot, key: FullKey<'_>) {
+    pub(super) fn note_replaced(&mut self, slot: Slot, key: FullKey<'_>) {
         let base = self.moves.note_replaced(slot, key);
         base.into_iter().for_each(|value| self.discard(value));
     }
@@ -390,6 +405,7 @@ impl Keyspace {
     pub(super) fn set_expiry(&mut self, key: &[u8], expire_at: Option<ExpireAt>) -> bool {
         let key = self.selected(key);
         let (slot, position) = (key.slot(), self.position(key.bytes));
+        self.keep_expiry_for_undo(key);
         if self.moves.notes(slot) {
             self.note_edit(slot, key);
         }
@@ -407,6 +423,7 @@ impl Keyspace {
         self.peek(key)?;
         let key = self.selected(key);
         let (slot, position) = (key.slot(), self.position(key.bytes));
+        self.keep_for_undo(key);
         self.note_replaced(slot, key);
         self.change(slot, key.database, |data| data.remove(position, key))
     }
@@ -459,6 +476,7 @@ impl Keyspace {
                 continue;
             }
             let Some(data) = self.take_out(slot) else { continue };
+            self.scripts.journal.keep_slot(slot, &data);
             self.install(slot, data.without(&goes));
             for (database, _) in data.tables().filter(|(database, _)| goes(*database)) {
                 let database = if planted::is(Bug::FlushNotedForFirst) { Database::FIRST } else { database };
@@ -514,7 +532,7 @@ impl Keyspace {
         xxhash_rust::xxh3::xxh3_64_with_seed(&self.draws.fetch_add(1, Relaxed).to_le_bytes(), self.seed)
     }
 
-    fn position(&self, key: &[u8]) -> HashPosition {
+    pub(super) fn position(&self, key: &[u8]) -> HashPosition {
         HashPosition::of_key(key, self.seed)
     }
 
@@ -529,7 +547,7 @@ impl Keyspace {
     }
 
     /// Changes what an owned slot holds of one database, and keeps the totals in line.
-    fn change<R>(&mut self, slot: Slot, database: Database, change: impl FnOnce(&mut SlotData) -> R) -> R {
+    pub(super) fn change<R>(&mut self, slot: Slot, database: Database, change: impl FnOnce(&mut SlotData) -> R) -> R {
         let data = self.slots[slot.index()].as_mut().expect("ownership is checked before anything changes");
         let data = Arc::make_mut(data);
         let (before, was_due) = (data.sums(database), data.next_expiry());

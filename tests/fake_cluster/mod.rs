@@ -154,7 +154,7 @@ fn report(name: &NodeName, catalog: Option<&Catalog>) -> NodeReport {
             bytes: 0,
             types: Default::default(),
             databases: Vec::new(),
-            clients_blocked: 0,
+            activity: Default::default(),
             slots: 0,
             readable: true,
             voters: shard.replicas.iter().map(|replica| replica.id).collect(),

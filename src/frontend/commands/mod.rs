@@ -33,6 +33,7 @@ use super::access::audit::Incident;
 use super::access::{AccessControl, Users};
 use super::{ClientView, ConnectionInfo, ServerStats, Session};
 use crate::net::clock::Moment;
+use crate::protocol::REDIS_VERSION;
 use crate::protocol::command::{CommandId, CommandSpec};
 use crate::protocol::errors;
 use crate::protocol::identity::CancelHow;
@@ -46,9 +47,6 @@ pub use parameter_kind::parse_bytes;
 pub use parameters::Parameters;
 pub use slow_log::{SlowLog, SlowRequest};
 
-/// The Redis whose commands and replies these are.
-pub const REDIS_VERSION: &str = "7.2.6";
-
 /// What all connections of a process share, between threads too.
 #[derive(Debug, Default)]
 pub struct ServerState {
@@ -56,6 +54,8 @@ pub struct ServerState {
     pub parameters: Parameters,
     /// What `SLOWLOG` reads.
     pub slow_log: SlowLog,
+    /// What `EVALSHA` finds without asking a shard.
+    pub scripts: super::scripts::ScriptCache,
     /// The servers behind, where those are not Pontoon's own.
     pub behind: ArcSwapOption<Behind>,
 }
@@ -186,7 +186,7 @@ impl Call<'_, '_> {
             CommandId::Config => return self.config(),
             CommandId::Debug => self.debug(),
             CommandId::Echo => self.echo(),
-            CommandId::Function => self.function_flush(),
+            CommandId::Function | CommandId::Script => self.scripting(),
             CommandId::Hello => return self.hello().err().unwrap_or(ConnectionAction::None),
             CommandId::Info => self.info(),
             CommandId::LastSave => self.last_save(),
