@@ -148,3 +148,37 @@ fn a_blocked_client_stays_while_its_keys_are_allowed() {
     stays.join().unwrap().unwrap();
     cluster.end();
 }
+
+#[test]
+fn scripts_run_with_the_rights_of_their_caller_on_every_replica() {
+    const CALL: &str = "return(redis.call(unpack(ARGV))) 1 shop:a";
+    let cluster = closed_cluster(&[1, 2, 3], "~shop:* %R~prices &shop:* +@all -del");
+    let mut shop = log_in(&cluster.proxies[0].address, "one");
+    let library = "#!lua name=l\nredis.register_function('f', function(_, args) return redis.call(unpack(args)) end)";
+    redis::cmd("FUNCTION").arg("LOAD").arg(library).exec(&mut shop).unwrap();
+    for (request, denial) in [
+        ("SET shop:b 1", None),
+        ("GET prices", None),
+        ("PUBLISH shop:c m", None),
+        ("SET prices 0", Some("a key")),
+        ("PUBLISH news m", Some("a channel")),
+        ("KEYS *", Some("all keys")),
+        ("DEL shop:a", Some("User shop has no permissions to run the 'del' command")),
+    ] {
+        for line in [format!("EVAL {CALL} {request}"), format!("FCALL f 0 {request}")] {
+            match (ask(&mut shop, &line), denial) {
+                (Ok(_), None) => {}
+                (Err(error), Some(denial)) if error.contains("ACL failure in script") && error.contains(denial) => {}
+                (reply, _) => panic!("{line}: {reply:?}"),
+            }
+        }
+        let may = ask(&mut shop, &format!("EVAL return(redis.acl_check_cmd(unpack(ARGV))) 0 {request}"));
+        assert_eq!(may, Ok(denial.map_or(Value::Int(1), |_| Value::Nil)), "{request}");
+    }
+    let logged = format!("{:?}", ask(&mut shop, "ACL LOG 1"));
+    assert!(logged.contains("lua") && logged.contains("del"), "{logged}");
+    assert!(ask(&mut shop, &format!("EVAL_RO {CALL} GET other")).unwrap_err().contains("ACL failure"));
+    let queued = redis::pipe().atomic().cmd("EVAL").arg("redis.pcall('SET', 'prices', 0)").arg(0).exec(&mut shop);
+    assert_eq!((queued.is_ok(), ask(&mut shop, "GET prices")), (true, Ok(Value::Nil)));
+    cluster.end();
+}

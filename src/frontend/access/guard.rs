@@ -12,7 +12,7 @@ use crate::frontend::client::Client;
 use crate::frontend::local::connection_info;
 use crate::frontend::{Backend, Frontend, Taken};
 use crate::net::Moment;
-use crate::protocol::access::Denial;
+use crate::protocol::access::{Denial, denial_in_script};
 use crate::protocol::command::{Category, CommandId, CommandSpec, Flag, Route};
 use crate::protocol::errors;
 use crate::protocol::request::{Args, parse_array};
@@ -151,6 +151,17 @@ impl<B: Backend> Frontend<B> {
         }
         self.clients[key as usize].session.drop_transaction();
         self.refuse_known(key, &errors::exec_abort(error))
+    }
+
+    /// A client's script ended with this error, which may be that of a denial.
+    #[cold]
+    pub(in crate::frontend) fn script_failed(&self, key: u32, reply: &[u8]) {
+        if let (Some(seat), Some((reason, object))) =
+            (self.clients[key as usize].session.seat(), denial_in_script(reply))
+        {
+            seat.user.count_denial();
+            self.record(key, Incident::new(reason, "lua", object, seat.user.config.name.as_bytes()));
+        }
     }
 
     /// A client gave a wrong name or password.

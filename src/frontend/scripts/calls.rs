@@ -47,6 +47,7 @@ impl<B: Backend> Frontend<B> {
         // A read that follows writes would be refused when later writes have overtaken it.
         let can_send_again = B::SENDS_AGAIN && !in_multi && (!read_only || client.is_answered());
         let has_source = is_given || !can_send_again || callee.source.len() <= SHORT_SOURCE_BYTES_MAX;
+        let user = client.session.seat().filter(|_| client.session.is_checked()).map(|seat| Arc::clone(&seat.user));
         let head = CallHead {
             sha: callee.sha,
             flags,
@@ -56,7 +57,7 @@ impl<B: Backend> Frontend<B> {
             may_move: is_unplaced && !in_multi && self.backend.forwards_calls(),
             shortage: None,
             function: &callee.function,
-            rights: &[],
+            rights: user.as_ref().map_or(&[], |user| &user.script_rights),
             source: has_source.then_some(&callee.source),
         };
         Ok(if in_multi {

@@ -177,6 +177,9 @@ impl<B: Backend> Frontend<B> {
         let client = self.requests[key].client;
         match kind {
             ScriptAnswer::Call(callee) => {
+                if is_error(answer) {
+                    self.script_failed(client, answer);
+                }
                 let Some(slot) = read_elsewhere(answer) else { return true };
                 self.call_elsewhere(key, callee, slot);
                 false

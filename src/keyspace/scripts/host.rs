@@ -12,7 +12,10 @@ use super::api::{self, ApiFunction, raise};
 use super::convert::{error_table, take_arguments, value_of_reply};
 use super::prices::{self, CALL_STEPS, KEPT_KEY_STEPS, MATCHED_BYTES, MEMORY_BYTES_MAX};
 use crate::lua::{Lua, LuaHost, LuaResult, LuaValue, Raised};
-use crate::protocol::command::{CommandError, CommandId, CommandSpec, Flag, Route, lookup, resolve_at};
+use crate::protocol::access::{Denial, Rights};
+use crate::protocol::command::{
+    CommandError, CommandId, CommandSpec, Flag, Route, lookup, resolve_at, resolve_with_foreign,
+};
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::reply::ReplyWriter;
 use crate::protocol::request::{Args, Span};
@@ -53,6 +56,8 @@ impl CallBuffers {
 pub struct ScriptHost<'a> {
     state: StateAccess<'a>,
     pub head: CallHead<'a>,
+    /// What its caller may do; none: everything.
+    rights: Option<Rights>,
     /// The clock, the client's protocol, and the database that the script has selected.
     pub at: ReadAt,
     pub seeds: Random,
@@ -101,9 +106,22 @@ impl LuaHost for ScriptHost<'_> {
 }
 
 impl<'a> ScriptHost<'a> {
-    pub const fn new(state: StateAccess<'a>, head: CallHead<'a>, at: ReadAt, seed: u64, buffers: CallBuffers) -> Self {
+    pub fn new(state: StateAccess<'a>, head: CallHead<'a>, at: ReadAt, seed: u64, buffers: CallBuffers) -> Self {
         let (seeds, stop, time_us) = (Random::new(seed), None, None);
-        Self { state, head, at, seeds, resp3: false, stop, buffers, has_written: false, has_used_keys: false, time_us }
+        let rights = (!head.rights.is_empty()).then(|| Rights::decode(head.rights));
+        Self {
+            state,
+            head,
+            rights,
+            at,
+            seeds,
+            resp3: false,
+            stop,
+            buffers,
+            has_written: false,
+            has_used_keys: false,
+            time_us,
+        }
     }
 
     pub const fn keyspace(&self) -> &Keyspace {
@@ -116,7 +134,7 @@ impl<'a> ScriptHost<'a> {
     /// One of the functions whose arguments are a command.
     fn with_command(&mut self, lua: &mut Lua, function: ApiFunction, buffers: &mut CallBuffers) -> LuaResult<LuaValue> {
         let CallBuffers { request, spans, reply } = buffers;
-        lua.charge(CALL_STEPS)?;
+        lua.charge(CALL_STEPS + self.head.rights.len() as u64 / MATCHED_BYTES)?;
         let (value, is_error) = if !take_arguments(lua, request, spans)? {
             (error_table(lua, b"ERR Lua redis lib command arguments must be strings or integers")?.into(), true)
         } else if spans.is_empty() {
@@ -144,15 +162,18 @@ impl<'a> ScriptHost<'a> {
 
     /// `redis.acl_check_cmd`.
     fn may_call(&self, lua: &mut Lua, args: Args<'_>) -> LuaResult<bool> {
-        match resolve_at(args, self.keyspace().level()) {
-            Ok(spec) | Err(CommandError::WrongArity(spec)) => Ok(self.check_rights(spec, args).is_ok()),
-            Err(_) => Err(raise(lua, "ERR Invalid command passed to redis.acl_check_cmd()")),
-        }
+        let resolved =
+            if is_message(args) { resolve_with_foreign(args) } else { resolve_at(args, self.keyspace().level()) };
+        let (Ok(spec) | Err(CommandError::WrongArity(spec))) = resolved else {
+            return Err(raise(lua, "ERR Invalid command passed to redis.acl_check_cmd()"));
+        };
+        Ok(self.rights.as_ref().and_then(|rights| rights.check(spec, args).err()).is_none_or(Denial::is_of_command))
     }
 
-    /// Whether the script's caller may give this command. Rights that this release cannot read allow nothing.
-    fn check_rights(&self, _spec: &CommandSpec, _args: Args<'_>) -> Result<(), ScriptError> {
-        if self.head.rights.is_empty() { Ok(()) } else { Err(NOT_ALLOWED.into()) }
+    /// Whether the script's caller may give this command.
+    fn check_rights(&self, spec: &CommandSpec, args: Args<'_>) -> Result<(), ScriptError> {
+        let Some(rights) = &self.rights else { return Ok(()) };
+        rights.check(spec, args).map_err(|denial| ScriptError(rights.script_error(denial, spec).into()))
     }
 
     /// The command that the script asks for, if it may; none: it publishes a message.
@@ -164,9 +185,9 @@ impl<'a> ScriptHost<'a> {
                 return Err(errors::wrong_arity(spec.name).as_str().into());
             }
             Err(CommandError::WrongArity(_)) => return Err(WRONG_ARITY.into()),
-            Err(_) if args.is(0, "publish") || args.is(0, "spublish") => {
-                let error = if args.len() == 3 { self.head.read_only.then_some(READ_ONLY) } else { Some(WRONG_ARITY) };
-                return error.map_or(Ok(None), |error| Err(error.into()));
+            Err(_) if is_message(args) => {
+                self.check_rights(resolve_with_foreign(args).map_err(|_| WRONG_ARITY)?, args)?;
+                return if self.head.read_only { Err(READ_ONLY.into()) } else { Ok(None) };
             }
             Err(_) if lookup(args.name()).is_some_and(|spec| spec.id == CommandId::Cluster) => {
                 return Err(NOT_ALLOWED.into());
@@ -287,4 +308,9 @@ impl<'a> ScriptHost<'a> {
         self.stop = Some(stop);
         lua.stop()
     }
+}
+
+/// Whether a request publishes a message.
+fn is_message(args: Args<'_>) -> bool {
+    args.is(0, "publish") || args.is(0, "spublish")
 }

@@ -18,6 +18,9 @@ use super::glob;
 use super::request::Args;
 use crate::topology::rules::{Selector, UserRules, is_or_is_under};
 
+/// How the error begins that a script gets.
+const IN_SCRIPT: &str = "ERR ACL failure in script: ";
+
 /// What one user may do.
 #[derive(Debug)]
 pub struct Rights {
@@ -139,6 +142,24 @@ impl Rights {
     pub fn error(&self, denial: Denial, spec: &CommandSpec) -> String {
         let code = if denial.is_of_command() { "ERR" } else { "NOPERM" };
         format!("{code} {}", self.reason(denial, spec))
+    }
+
+    /// The error that a script gets.
+    pub fn script_error(&self, denial: Denial, spec: &CommandSpec) -> String {
+        if denial.is_of_command() {
+            self.error(denial, spec)
+        } else {
+            format!("{IN_SCRIPT}{}", self.reason(denial, spec))
+        }
+    }
+}
+
+/// As [`Denial::object`], from the reply of a script that a denial ended. That names no key and no channel.
+pub fn denial_in_script(reply: &[u8]) -> Option<(&'static str, &[u8])> {
+    let reason = reply.strip_prefix(b"-")?.strip_prefix(IN_SCRIPT.as_bytes())?;
+    match reason.strip_prefix(b"No permissions to access ") {
+        Some(what) => Some((if what.starts_with(b"a channel") { "channel" } else { "key" }, b"")),
+        None => Some(("command", reason.split(|byte| *byte == b'\'').nth(1)?)),
     }
 }
 

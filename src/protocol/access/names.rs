@@ -9,9 +9,9 @@ use crate::topology::rules::CommandRule;
 use crate::topology::{ConfigError, ShardsFile};
 
 /// Commands of Redis and Valkey that no table here has. Rules that come from there may name them.
-const ELSEWHERE: &str = "asking bgrewriteaof bgsave client|capa commandlog delex delifeq digest failover function|help function|kill migrate \
+const ELSEWHERE: &str = "asking bgrewriteaof bgsave client|capa commandlog delex delifeq digest failover migrate \
     module|help module|load module|loadex module|unload monitor msetex pfdebug pfselftest psync pubsub|help replconf replicaof \
-    restore-asking script|debug script|help script|kill script|show slaveof sync vadd vcard vdim vemb vgetattr vinfo vismember vlinks \
+    restore-asking script|show slaveof sync vadd vcard vdim vemb vgetattr vinfo vismember vlinks \
     vrandmember vrem vsetattr vsim waitaof xackdel xdelex";
 
 /// Checks the names in the rules of all users. `name` is what errors call the file.
