@@ -1,7 +1,7 @@
 //! `COMMAND`: the command table, for clients that route, complete and check by it.
 
 use super::{Call, help};
-use crate::protocol::command::{Category, CommandSpec, KeyPlace, KeySpec, all, lookup_full};
+use crate::protocol::command::{Category, CommandSpec, Flag, KeyPlace, KeySpec, all, lookup_full};
 use crate::protocol::errors;
 use crate::protocol::glob;
 use crate::protocol::reply::ReplyWriter;
@@ -90,7 +90,7 @@ impl Call<'_, '_> {
         while let Some((position, flags)) = positions.next_with_flags() {
             keys.push((inner.get(position), spec.exact_flags(inner, flags)));
         }
-        if keys.is_empty() && !spec.flags.has(flags::Flag::NoMandatoryKeys) {
+        if keys.is_empty() && !spec.flags.has(Flag::NoMandatoryKeys) {
             return self.reply.error("ERR Invalid arguments specified for command");
         }
         self.reply.array(keys.len());
