@@ -57,6 +57,7 @@ impl Replay {
             match self.keyspace.read(Args::new(&request, &spans), at, &mut out) {
                 Read::Answered => return out,
                 Read::Unsettled => drop(self.apply(Entry::Tick { time }, &mut out)),
+                Read::NoSource => unreachable!("calls carry their sources"),
                 Read::NotOwner(slot) => panic!("slot {slot} is owned"),
             }
         }
