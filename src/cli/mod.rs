@@ -12,6 +12,7 @@ mod access_plan;
 pub mod args;
 mod balance;
 mod check;
+mod databases;
 mod dev;
 mod evict;
 mod gather;

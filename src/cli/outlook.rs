@@ -9,6 +9,7 @@ use std::fmt::Write;
 use serde::Serialize;
 
 use super::access_plan::AccessPlan;
+use super::databases::DatabaseStatus;
 use super::gather::Gathered;
 use super::user::overview::UsersPlan;
 use crate::protocol::control::{Hindrance, SlotUsage};
@@ -48,6 +49,8 @@ pub struct Outlook {
     unforeseen: Option<String>,
     /// Shards whose slots would stand still until they have a leader.
     stalls: Vec<Hindrance>,
+    /// What is wrong with databases.
+    databases: Vec<String>,
 }
 
 /// Keys and their bytes.
@@ -89,6 +92,7 @@ impl Outlook {
             stalls: stalls(&plan, gathered),
             users: UsersPlan::default(),
             access: None,
+            databases: DatabaseStatus::all(gathered).into_iter().filter_map(|database| database.warning).collect(),
             load,
             total,
             plan,
@@ -158,6 +162,7 @@ impl Outlook {
             line(format!("{} of 16384 slots move, {about}{}{least}", plan.slots(), self.total.text()));
         }
         self.stalls.iter().for_each(|hindrance| line(format!("stands still: {hindrance}")));
+        self.databases.iter().for_each(|warning| line(format!("warning: {warning}")));
         for parting in &plan.parting {
             let parts = parting.parts.iter().map(|(shard, slots)| format!("{slots} in {shard}"));
             line(format!(

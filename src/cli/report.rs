@@ -9,6 +9,7 @@ use std::fmt::Write;
 use serde::Serialize;
 
 use super::balance::HostLeaders;
+use super::databases::DatabaseStatus;
 use super::gather::Gathered;
 use super::membership::{MemberInTransit, StoppedReplica, is_lost};
 use super::progress::ClusterProgress;
@@ -40,6 +41,8 @@ pub struct StatusReport {
     pub shards: Vec<ShardStatus>,
     /// The catalog's own group.
     pub catalog: Option<ShardStatus>,
+    /// The databases that have keys.
+    databases: Vec<DatabaseStatus>,
     /// Replicas that become voters, and voters that leave.
     pub changes: Vec<MemberInTransit>,
     /// Replicas that stopped for good.
@@ -108,6 +111,9 @@ pub struct ShardStatus {
     types: BTreeMap<String, TypeReport>,
     /// Clients that wait for its keys.
     clients_blocked: u64,
+    /// Its scripts, if it has had any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    scripts: Option<crate::protocol::script::ScriptsReport>,
     /// Whether all disks that had its data are gone.
     lost: bool,
     /// How many replicas vote, as its leader knows; unknown without one.
@@ -159,6 +165,7 @@ impl StatusReport {
             nodes: nodes(gathered),
             shards: catalog.map_or(Vec::new(), |c| c.data_shards().iter().map(|s| shard(gathered, c, s)).collect()),
             catalog: catalog.map(|c| shard(gathered, c, c.catalog_shard())),
+            databases: DatabaseStatus::all(gathered),
             changes: catalog.map_or_else(Vec::new, |c| {
                 c.shards.iter().flat_map(|s| MemberInTransit::of(s, &reports(gathered, s))).collect()
             }),
@@ -203,6 +210,7 @@ impl StatusReport {
         lost.chain(stopped)
             .chain(self.progress.lines())
             .chain(changes)
+            .chain(self.databases.iter().filter_map(|database| database.warning.clone()))
             .chain(files)
             .chain(self.upgrade.clone())
             .collect()
@@ -244,10 +252,14 @@ impl StatusReport {
             rows.extend(self.catalog.iter().chain(&self.shards).map(ShardStatus::row));
             rows_aligned(&rows).into_iter().for_each(&mut line);
         }
-        let hosts = self.balance.lines();
-        if !hosts.is_empty() {
+        let scripts =
+            self.shards.iter().filter_map(|it| Some(format!("scripts of shard {}: {}", it.name, it.scripts?)));
+        for lines in [DatabaseStatus::lines(&self.databases), scripts.collect(), self.balance.lines()]
+            .into_iter()
+            .filter(|it| !it.is_empty())
+        {
             line(String::new());
-            hosts.into_iter().for_each(&mut line);
+            lines.into_iter().for_each(&mut line);
         }
         if let Some(logins) = &self.logins {
             line(String::new());
@@ -319,8 +331,8 @@ impl ReplicaView {
 
 impl KeyLocation {
     /// Where a key lives.
-    pub fn of(gathered: &Gathered, catalog: &Catalog, key: &[u8]) -> Self {
-        let slot = Slot::of_key(key);
+    pub fn of(gathered: &Gathered, catalog: &Catalog, database: u8, key: &[u8]) -> Self {
+        let slot = catalog.spread.selection(database).database.slot(key);
         let status = shard(gathered, catalog, catalog.owner(slot));
         Self {
             key: String::from_utf8_lossy(key).into_owned(),
@@ -458,7 +470,8 @@ fn shard(gathered: &Gathered, catalog: &Catalog, record: &ShardRecord) -> ShardS
         bytes: best.map_or(0, |(_, replica)| replica.bytes),
         types: best.map_or_else(BTreeMap::new, |(_, replica)| replica.types.clone()),
         lost: is_lost(record, &reports),
-        clients_blocked: best.map_or(0, |(_, replica)| replica.clients_blocked),
+        clients_blocked: best.map_or(0, |(_, replica)| replica.activity.clients_blocked),
+        scripts: best.and_then(|(_, replica)| replica.activity.scripts),
         voters: leader.map(|(_, replica)| replica.voters.len()),
         replicas_wanted: record.replicas.len(),
         replicas: wanted.chain(leaving).map(view).collect(),

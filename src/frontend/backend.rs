@@ -17,7 +17,7 @@ use crate::protocol::access::Rights;
 use crate::protocol::command::{CommandError, CommandSpec, Merge};
 use crate::protocol::identity::CancelHow;
 use crate::protocol::request::Args;
-use crate::topology::{ShardName, Slot};
+use crate::topology::{ShardName, Slot, Spread};
 
 /// Whether a request was taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,6 +43,8 @@ pub trait Backend: Sized + Debug + 'static {
     const CUTS_REQUESTS: bool = true;
     /// Whether what a script calls is held to the rules of its caller.
     const CHECKS_SCRIPTS: bool = true;
+    /// Whether it sends a request again that was refused, so that a call may go without its source at first.
+    const SENDS_AGAIN: bool = false;
 
     /// One that knows nothing yet.
     fn new(settings: &Settings, now: Moment) -> Self;
@@ -57,8 +59,20 @@ pub trait Backend: Sized + Debug + 'static {
     fn any_shard(&self, _spec: &CommandSpec, _args: Args<'_>) -> Option<ShardIndex> {
         self.shards().next()
     }
+    /// Whether a call without keys may have to be sent on to another shard, and can be.
+    fn forwards_calls(&self) -> bool {
+        false
+    }
     /// What a shard is called.
     fn shard_name(&self, shard: ShardIndex) -> &ShardName;
+    /// Which databases are spread.
+    fn spread(&self) -> Spread {
+        Spread::ALL
+    }
+    /// Whether a request can name another database than number 0 to its shard; none: that is not known yet.
+    fn has_databases(&self) -> Option<bool> {
+        Some(false)
+    }
     /// Whether the shards can say now how many keys they have.
     fn can_count_keys(&self) -> bool;
     /// The command that a request is for.

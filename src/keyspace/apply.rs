@@ -9,17 +9,18 @@ use super::call::{ReadCall, WriteCall};
 use super::entry::Entry;
 use super::error::EntryError;
 use super::exactly_once::record_slot;
+use super::full_key::FullKey;
 use super::random::Random;
 use super::store::Keyspace;
 use super::{dispatch, keys};
 use crate::planted::{self, Bug};
-use crate::protocol::command::{CommandId, CommandSpec, resolve, resolve_at};
+use crate::protocol::command::{CommandId, CommandSpec, Route, resolve, resolve_at};
 use crate::protocol::errors;
 use crate::protocol::identity::Identity;
 use crate::protocol::reply::ReplyWriter;
 use crate::protocol::request::{Args, Span, parse_array};
 use crate::protocol::verification::MarkId;
-use crate::topology::{LogTime, Slot, WriteId};
+use crate::topology::{DATABASES_FROM, LogTime, Selection, Slot, Spread, WriteId};
 
 /// What an entry did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,6 +52,8 @@ pub enum Read {
     NotOwner(Slot),
     /// A key expires between log time and the reader's clock: only a new log time can tell; nothing was appended.
     Unsettled,
+    /// It calls a script whose source is not here; nothing was appended.
+    NoSource,
 }
 
 /// Who reads, and when.
@@ -60,6 +63,8 @@ pub struct ReadAt {
     pub clock: LogTime,
     /// Whether the client speaks RESP3.
     pub resp3: bool,
+    /// The client's database.
+    pub selection: Selection,
 }
 
 /// What one request, or one transaction, may be answered at most: less than a message of a node can hold. Without a limit a short request
@@ -74,11 +79,11 @@ impl Keyspace {
         self.log_time = self.log_time.max(entry.time());
         self.drop_old_answers();
         let mut spans = std::mem::take(&mut self.spans);
-        self.seen = entry.seen();
-        self.request_bytes = entry.request_bytes();
-        self.reply_end = out.len() + self.written_reply_bytes_max();
+        (self.selection, self.seen) = (entry.selection(), entry.seen());
+        self.sizes.request_bytes = entry.request_bytes();
+        self.sizes.reply_end = out.len() + self.written_reply_bytes_max();
         let result = self.apply_one(entry, &mut spans, out);
-        self.seen = u64::MAX;
+        (self.selection, self.seen) = (Selection::DEFAULT, u64::MAX);
         self.spans = spans;
         if self.blocking.has_ready() {
             self.serve_waiters();
@@ -103,6 +108,10 @@ impl Keyspace {
                 // Log time may have been set forward after it was proposed.
                 let by_ms = self.log_time.get().saturating_sub(time.get());
                 self.wall_distance_ms = distance_ms.saturating_sub_unsigned(by_ms);
+                Ok(Applied::Nothing)
+            }
+            Entry::Source { replaces_all, source, .. } => {
+                self.apply_source(replaces_all, source);
                 Ok(Applied::Nothing)
             }
             Entry::Mark { id, .. } => Ok(Applied::Mark(id)),
@@ -143,16 +152,32 @@ impl Keyspace {
                 return Read::Answered;
             }
         };
+        self.read_command(spec, args, at, REPLY_BYTES_MAX, out)
+    }
+
+    #[inline]
+    pub(super) fn read_command(
+        &self,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        at: ReadAt,
+        reply_bytes_max: usize,
+        out: &mut Vec<u8>,
+    ) -> Read {
         let clock = at.clock.max(self.log_time);
-        if let Some(slot) = self.foreign_slot(spec, args) {
+        if let Some(slot) = self.foreign_slot(spec, args, at.selection) {
             return Read::NotOwner(slot);
         }
+        let key_at = |position| FullKey::new(at.selection.database, args.get(position));
         let settles = planted::is(Bug::ExpiryByOwnClock);
-        if !settles && spec.key_positions(args).any(|position| self.is_unsettled(args.get(position), clock)) {
+        if !settles && spec.key_positions(args).any(|position| self.is_unsettled(key_at(position), clock)) {
             return Read::Unsettled;
         }
-        let most = out.len() + REPLY_BYTES_MAX;
-        self.answer(spec, args, clock, None, ReplyWriter::within(out, at.resp3, most));
+        if spec.route == Route::Script {
+            return self.read_scripting(spec, args, ReadAt { clock, ..at }, out);
+        }
+        let most = out.len() + reply_bytes_max;
+        self.answer(spec, args, at.selection, clock, None, ReplyWriter::within(out, at.resp3, most));
         Read::Answered
     }
 
@@ -167,7 +192,7 @@ impl Keyspace {
     ) -> Result<Applied, EntryError> {
         parse_array(request, spans).map_err(|_| EntryError::Malformed("not one RESP array"))?;
         let args = Args::new(request, spans);
-        let slot = identity.and_then(|_| record_slot(args));
+        let slot = identity.and_then(|_| record_slot(args, self.selection));
         Ok(self.once(identity, slot, out, |keyspace, out| keyspace.apply_parsed(args, seed, resp3, out)))
     }
 
@@ -181,13 +206,29 @@ impl Keyspace {
                 return Applied::Reply;
             }
         };
-        let mut reply = ReplyWriter::within(out, resp3, self.reply_end);
-        if let Some(slot) = self.foreign_slot(spec, args) {
+        self.apply_command(spec, args, seed, resp3, out)
+    }
+
+    #[inline]
+    pub(super) fn apply_command(
+        &mut self,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        seed: u64,
+        resp3: bool,
+        out: &mut Vec<u8>,
+    ) -> Applied {
+        if let Some(slot) = self.foreign_slot(spec, args, self.selection) {
             return Applied::NotOwner(slot);
         }
+        if spec.route == Route::Script {
+            self.apply_scripting(spec, args, seed, resp3, out);
+            return Applied::Reply;
+        }
+        let mut reply = ReplyWriter::within(out, resp3, self.sizes.reply_end);
         if !spec.is_write() {
             // A read in the log sees exactly its position: its clock is log time.
-            self.answer(spec, args, self.log_time, Some(seed), reply);
+            self.answer(spec, args, self.selection, self.log_time, Some(seed), reply);
             return Applied::Reply;
         }
         let keys = || spec.key_positions(args).map(|position| args.get(position));
@@ -196,7 +237,7 @@ impl Keyspace {
             return Applied::Reply;
         }
         keys().for_each(|key| self.remove_if_expired(key));
-        let time = self.time_of(keys().next(), self.log_time);
+        let time = self.time_of(keys().next().map(|key| self.selected(key)), self.log_time);
         let mut call = WriteCall { keyspace: self, args, reply, random: Random::new(seed), time };
         if let Err(error) = dispatch::write(spec, &mut call) {
             error.write(&mut call.reply);
@@ -206,16 +247,30 @@ impl Keyspace {
     }
 
     /// A slot that a request is about and that is not owned here.
-    pub(super) fn foreign_slot(&self, spec: &CommandSpec, args: Args<'_>) -> Option<Slot> {
-        let of_keys = spec.key_positions(args).map(|position| Slot::of_key(args.get(position)));
-        let of_cursor = if spec.id == CommandId::Scan { keys::scan_slot(args) } else { None };
-        of_keys.chain(of_cursor).find(|&slot| !self.admits(slot))
+    pub(super) fn foreign_slot(&self, spec: &CommandSpec, args: Args<'_>, mut selection: Selection) -> Option<Slot> {
+        if spec.id == CommandId::Scan && !selection.database.is_whole() {
+            return keys::scan_slot(args).filter(|&slot| !self.admits(slot));
+        }
+        if self.level < DATABASES_FROM {
+            // The target of a `COPY` was judged by its hash tag, whatever database was named.
+            selection.spread = Spread::ALL;
+        }
+        spec.slots(args, selection).find(|&slot| !self.admits(slot))
     }
 
-    fn answer(&self, spec: &CommandSpec, args: Args<'_>, clock: LogTime, logged: Option<u64>, reply: ReplyWriter<'_>) {
-        let first = spec.key_positions(args).next().map(|position| args.get(position));
+    fn answer(
+        &self,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        selection: Selection,
+        clock: LogTime,
+        logged: Option<u64>,
+        reply: ReplyWriter<'_>,
+    ) {
+        let first =
+            spec.key_positions(args).next().map(|position| FullKey::new(selection.database, args.get(position)));
         let time = self.time_of(first, clock);
-        let mut call = ReadCall { keyspace: self, args, reply, clock, time, logged };
+        let mut call = ReadCall { keyspace: self, selection, args, reply, clock, time, logged };
         if let Err(error) = dispatch::read(spec, &mut call) {
             error.write(&mut call.reply);
         }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::cluster_view::AUDIT;
 use crate::keyspace::{Applied, Entry, Frozen, Garbage, Keyspace, Loader, Read, ReadAt, Served, Usage, level_of};
-use crate::protocol::control::ControlReply;
+use crate::protocol::control::{ControlReply, DatabaseReport};
 use crate::protocol::coverage::SlotRuns;
 use crate::protocol::frame::RefusalReason;
 use crate::protocol::request::Args;
@@ -178,6 +178,11 @@ impl Machine {
         }
     }
 
+    /// The databases that have keys.
+    pub fn databases(&self) -> Vec<DatabaseReport> {
+        self.keyspace().map(Keyspace::databases).unwrap_or_default()
+    }
+
     /// How many slots it owns.
     pub fn slots(&self) -> u32 {
         match self {
@@ -195,7 +200,7 @@ impl Machine {
     pub fn freeze(&self) -> Option<FrozenMachine> {
         match self {
             Self::Empty => None,
-            Self::Data(keyspace) => Some(FrozenMachine::Data(keyspace.freeze())),
+            Self::Data(keyspace) => Some(FrozenMachine::Data(Box::new(keyspace.freeze()))),
             Self::Catalog(catalog) => Some(FrozenMachine::Catalog(Arc::clone(catalog))),
         }
     }
@@ -204,7 +209,7 @@ impl Machine {
 /// A state at one index, readable from another thread.
 pub enum FrozenMachine {
     /// A data shard's.
-    Data(Frozen),
+    Data(Box<Frozen>),
     /// The catalog's.
     Catalog(Arc<Catalog>),
 }

@@ -15,8 +15,8 @@ use super::users_report::UsersReport;
 use super::verification::{MarkDigests, MarkId, MarkPlace, SlotKeys, Verdict};
 use crate::topology::config::CATALOG_NAME;
 use crate::topology::{
-    Catalog, CatalogCommand, CatalogOutcome, ClusterId, Incarnation, Level, LogIndex, NodeName, Release, ReplicaId,
-    Revision, ShardId, ShardName, Slot, Term,
+    Catalog, CatalogCommand, CatalogOutcome, ClusterId, Database, Incarnation, Level, LogIndex, NodeName, Release,
+    ReplicaId, Revision, ShardId, ShardName, Slot, Term,
 };
 
 /// What the connecting end of a connection is.
@@ -406,6 +406,28 @@ pub struct TypeReport {
     pub bytes: u64,
 }
 
+/// What a replica holds of one database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DatabaseReport {
+    /// Which.
+    pub database: Database,
+    /// Its keys.
+    pub keys: u64,
+    /// Their bytes and those of their values, of one that is whole.
+    pub bytes: Option<u64>,
+}
+
+/// What the clients of a replica do besides reading and writing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ActivityReport {
+    /// Clients that wait for its keys.
+    #[serde(default)]
+    pub clients_blocked: u64,
+    /// Its scripts, if it has had any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scripts: Option<super::script::ScriptsReport>,
+}
+
 /// A replica, as its node sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaReport {
@@ -432,9 +454,12 @@ pub struct ReplicaReport {
     /// Of these, by type; types without keys are left out.
     #[serde(default)]
     pub types: BTreeMap<String, TypeReport>,
-    /// Clients that wait for its keys.
+    /// And by database, likewise.
     #[serde(default)]
-    pub clients_blocked: u64,
+    pub databases: Vec<DatabaseReport>,
+    /// What its clients do.
+    #[serde(flatten)]
+    pub activity: ActivityReport,
     /// How many slots it owns.
     pub slots: u32,
     /// Whether it can serve reads now.

@@ -84,8 +84,10 @@ pub const NO_LFU: &str = "ERR An LFU maxmemory policy is not selected, access fr
     Please note that when switching between policies at runtime LRU and LFU data will take some time to adjust.";
 /// SCAN with a cursor that is no number.
 pub const INVALID_CURSOR: &str = "ERR invalid cursor";
-/// SELECT, COPY or SWAPDB of a database that is not there.
+/// SELECT, MOVE, COPY or SWAPDB of a database that is not there.
 pub const DB_INDEX: &str = "ERR DB index is out of range";
+/// SWAPDB: slot by slot it would show halves of both.
+pub const SWAPDB_REFUSED: &str = "ERR SWAPDB is not allowed in cluster mode";
 /// SWAPDB with a first argument that is no number.
 pub const SWAPDB_FIRST: &str = "ERR invalid first DB index";
 /// SWAPDB with a second argument that is no number.
@@ -97,6 +99,8 @@ pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'max
 /// A write that would need more space on disk than there is. Redis says `MISCONF` while it cannot write to its disk.
 pub const DISK_FULL: &str =
     "MISCONF the disks of this shard are nearly full; nothing was changed. Reads and deletions go on";
+/// `FUNCTION FLUSH` with another word.
+pub const FUNCTION_FLUSH_MODE: &str = "ERR FUNCTION FLUSH only supports SYNC|ASYNC option";
 /// Any CLUSTER subcommand.
 pub const CLUSTER_DISABLED: &str = "ERR This instance has cluster support disabled";
 /// DEBUG.

@@ -40,6 +40,7 @@ impl Catalog {
             retired: BTreeSet::new(),
             access: config.access,
             balance: config.balance,
+            spread: config.spread,
             level: config.level,
             raised: Revision(0),
         };

@@ -7,11 +7,12 @@
 //! | record | payload |
 //! | --- | --- |
 //! | header | magic, `u16 format version`, `u64 seed`, `u64 log time`, `u32 key limit`, `u32 value limit`, `u32 slots`; from version 6 on `u8 level`, `i64 distance of the wall clock` |
-//! | slot | `u16 slot`, `u64 epoch`, `u64 version`, `u64 last removal version`, `u64 keys`, `u8` 1 if it is not served; from version 6 on `i64 shift` |
-//! | keys | keys of the slot in hash order: `u8 form`, `u64 version`, `u64 expiry or 0`, `u32 key length`, key, `u64 value size`, value (`value::codec`) |
+//! | slot | `u16 slot`, `u64 epoch`, `u64 version`, `u64 last removal version`, `u64 keys`, `u8` 1 if it is not served; from version 6 on `i64 shift`, and to the end what is known of `removals`, if anything |
+//! | keys | keys of the slot, by database and then in hash order: `u8 form`, `u64 version`, `u64 expiry or 0`, key (`full_key`), `u64 value size`, value (`value::codec`) |
 //! | value | more bytes of the value that the record before left unfinished |
 //! | blocked | bytes of the stream of blocked clients and remembered writes (`blocking::codec`); before the first slot |
 //! | moves | bytes of the stream of moves (`moves::codec`); before the first slot |
+//! | scripts | bytes of the stream of `scripts::state`; from version 6 on |
 //! | end | `u64 keys of all slots` |
 //!
 //! First come the slots that are served, in order; then data that is aside, in the order in which the moves have it.
@@ -25,11 +26,14 @@ mod writer;
 use std::sync::Arc;
 
 use super::blocking::BlockedPieces;
+use super::item_stream::ItemPieces;
 use super::limits::ValueLimits;
 use super::moves::{Aside, MovesPieces};
 use super::reply_cache::ReplyCache;
+use super::scripts::ScriptItems;
 use super::slot_data::SlotData;
-use super::store::{Keyspace, Usage};
+use super::store::Keyspace;
+use super::totals::Usage;
 use crate::planted::{self, Bug};
 use crate::topology::{Level, LogTime, SLOT_COUNT, Slot};
 
@@ -53,6 +57,7 @@ const KIND_VALUE: u8 = 4;
 const KIND_END: u8 = 5;
 const KIND_BLOCKED: u8 = 6;
 const KIND_MOVES: u8 = 7;
+const KIND_SCRIPTS: u8 = 8;
 /// `u8 kind | u32 payload length`.
 const RECORD_HEAD_BYTES: usize = 5;
 const CHECKSUM_BYTES: usize = 8;
@@ -73,6 +78,7 @@ pub struct Frozen {
     aside: Vec<Slot>,
     blocked: Box<BlockedPieces>,
     moves: Box<MovesPieces>,
+    pub(super) scripts: Box<ItemPieces<ScriptItems>>,
 }
 
 impl Keyspace {
@@ -94,6 +100,7 @@ impl Keyspace {
             aside: aside.into_iter().map(Aside::slot).collect(),
             blocked: Box::new(self.blocking.freeze(reply_cache)),
             moves: Box::new(self.moves.clone().pieces()),
+            scripts: Box::new(self.scripts.state.freeze()),
         }
     }
 }

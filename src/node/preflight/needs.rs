@@ -9,13 +9,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::cluster_view::operator::OperatorError;
 use crate::protocol::control::{ControlReply, Hindrance, Welcome};
 use crate::topology::config::{AccessConfig, CATALOG_NAME};
-use crate::topology::{Catalog, NodeName, ReplicaRecord, ShardName};
+use crate::topology::{Catalog, Database, NodeName, ReplicaRecord, ShardName};
 
 /// What a file changes that nodes are needed for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Needs {
     /// Whom to ask, and where: nodes that move at both addresses.
     pub asked: BTreeSet<(NodeName, String)>,
+    /// The databases that have to be empty.
+    pub hidden: Vec<Database>,
     /// `[access]` as it is and as it is to be, where that demands more: all processes have to be ready for it.
     pub access: Option<(AccessConfig, AccessConfig)>,
     changes: Vec<Change>,
@@ -97,12 +99,12 @@ impl Needs {
         let asked = members.chain(moved).collect();
         let access = Some((before.access, after.access))
             .filter(|(now, wanted)| wanted.clients > now.clients || wanted.links > now.links);
-        Self { asked, access, changes, moves }
+        Self { asked, access, hidden: super::databases::hidden(before, after), changes, moves }
     }
 
     /// Whether the file can be done whoever answers.
     pub const fn is_empty(&self) -> bool {
-        self.changes.is_empty() && self.moves.is_empty() && self.access.is_none()
+        self.changes.is_empty() && self.moves.is_empty() && self.hidden.is_empty() && self.access.is_none()
     }
 
     /// All that hinders the file.

@@ -40,10 +40,11 @@ use crate::frontend::scatter::Cut;
 use crate::frontend::{Backend, Frontend, Settings, Taken};
 use crate::keyspace::Random;
 use crate::net::Moment;
-use crate::protocol::command::{CommandError, CommandSpec, Merge, Route, resolve, resolve_at};
+use crate::protocol::command::{CommandError, CommandId, CommandSpec, Merge, Route, resolve, resolve_at};
+use crate::protocol::errors;
 use crate::protocol::identity::CancelHow;
 use crate::protocol::request::Args;
-use crate::topology::{Catalog, Level, ShardName, Slot};
+use crate::topology::{Catalog, DATABASES_FROM, Level, ShardName, Slot, Spread};
 use client::RaftClient;
 use link::Link;
 pub use nodes::LinkError;
@@ -66,6 +67,8 @@ pub struct RaftShards {
     rng: Random,
     routing: RoutingTable,
     catalog: Option<(Arc<Catalog>, Vec<u8>)>,
+    /// The level whose commands clients may use.
+    offered: Level,
     catalog_sync: catalog_sync::CatalogSync,
     told: proxy_report::LastReport,
     links: Vec<Link>,
@@ -98,12 +101,14 @@ impl Backend for RaftShards {
 
     const HEARS_OF_OWNERS: bool = true;
     const TELLS_CLIENTS_APART: bool = false;
+    const SENDS_AGAIN: bool = true;
 
     fn new(settings: &Settings, now: Moment) -> Self {
         Self {
             rng: Random::new(settings.seed),
             routing: RoutingTable::new(settings.zone.clone()),
             catalog: None,
+            offered: Level::FIRST,
             catalog_sync: catalog_sync::CatalogSync::default(),
             told: proxy_report::LastReport::default(),
             links: Vec::new(),
@@ -136,6 +141,11 @@ impl Backend for RaftShards {
         self.routing.owners()
     }
 
+    /// A shard counts before it has slots.
+    fn forwards_calls(&self) -> bool {
+        self.catalog.as_ref().is_none_or(|(catalog, _)| catalog.data_shards().len() > 1)
+    }
+
     fn shard_name(&self, shard: ShardIndex) -> &ShardName {
         &self.routing.shard(shard).name
     }
@@ -144,15 +154,34 @@ impl Backend for RaftShards {
         self.routing.owners().next().is_some()
     }
 
-    /// What came with the cluster's level is there when all nodes have heard of that.
+    #[inline]
+    fn spread(&self) -> Spread {
+        self.catalog.as_ref().map_or(Spread::DEFAULT, |(catalog, _)| catalog.spread)
+    }
+
+    fn has_databases(&self) -> Option<bool> {
+        self.offers(DATABASES_FROM)
+    }
+
     #[inline]
     fn resolve(&self, args: Args<'_>) -> Result<&'static CommandSpec, CommandError> {
-        match resolve(args) {
-            Ok(spec) | Err(CommandError::WrongArity(spec)) if spec.level > Level::FIRST => {
-                resolve_at(args, if self.all_know_level() { self.level() } else { Level::FIRST })
-            }
-            resolved => resolved,
+        resolve_at(args, self.offered)
+    }
+
+    /// A command that the cluster may have waits until that is known.
+    fn take_unresolved(
+        side: &mut RaftFrontend,
+        client: u32,
+        args: Args<'_>,
+        error: CommandError,
+    ) -> Result<&'static CommandSpec, Taken> {
+        if !resolve(args).is_ok_and(|spec| side.backend.offers(spec.level).is_none()) {
+            return Err(side.refuse_unresolved(client, args, error));
         }
+        Err(match side.wait_for_owner(client) {
+            Taken::Later => Taken::Later,
+            Taken::Yes => side.refuse_known(client, errors::NO_OWNER),
+        })
     }
 
     fn take(side: &mut RaftFrontend, client: u32, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
@@ -161,6 +190,12 @@ impl Backend for RaftShards {
             Route::Cursor => side.take_cursor(client, spec, args),
             _ => side.take_blocking(client, spec, args),
         }
+    }
+
+    /// `FUNCTION FLUSH` is answered here only when it is known that the cluster has no functions.
+    fn take_connection(side: &mut RaftFrontend, client: u32, spec: &'static CommandSpec, _: Args<'_>) -> Option<Taken> {
+        let is_early = spec.id == CommandId::Function && side.backend.offers(Level(1)).is_none();
+        is_early.then(|| side.refuse_without_owner(client))
     }
 
     fn must_wait_for(side: &mut RaftFrontend, client: u32, slots: impl Iterator<Item = Slot>) -> bool {
@@ -234,6 +269,7 @@ impl Backend for RaftShards {
         let rests = Self::is_at_rest(side);
         side.backend.links.iter_mut().for_each(|link| link.health.rest(rests));
         side.tick_nodes();
+        side.backend.offer_level();
         side.expire_waits();
         side.recheck |= !side.backend.listed.is_empty();
     }

@@ -6,6 +6,7 @@
 
 mod access;
 mod balance;
+mod databases;
 pub mod edit;
 pub mod edit_users;
 mod error;
@@ -27,7 +28,7 @@ pub use redis::{Login, RedisConfig, RedisShard, Remapped, SERVERS_MAX, Secret, S
 pub use shard::ShardSettings;
 pub use user::{DEFAULT_USER, UserConfig, UserList};
 
-use super::{HostPort, Level, NodeName, ShardName};
+use super::{HostPort, Level, NodeName, ShardName, Spread};
 
 /// The largest file that is read.
 pub const FILE_BYTES_MAX: usize = 1024 * 1024;
@@ -167,6 +168,8 @@ pub struct ShardsConfig {
     pub access: AccessConfig,
     /// Where leaders are to be.
     pub balance: BalanceConfig,
+    /// Which databases are spread.
+    pub spread: Spread,
     /// The level that a cluster must have to take it: that of the newest key in it.
     pub level: Level,
     /// The first key that this release does not know. Such a file may still [be read](ShardsFile::parse_known) for its addresses, and is
@@ -269,6 +272,9 @@ impl ShardsConfig {
         }
         if self.balance != other.balance {
             return Some("[balance] differs".to_owned());
+        }
+        if self.spread != other.spread {
+            return Some("[databases] differs".to_owned());
         }
         let named =
             |config: &Self| config.catalog_nodes.as_deref().map(as_set).map(|s| s.into_iter().cloned().collect());
