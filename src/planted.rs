@@ -39,6 +39,14 @@ pub enum Bug {
     UnknownCalledNotSent,
     /// Reads judge expiry by the clock of their node.
     ExpiryByOwnClock,
+    /// A key is evicted though it was written after it was chosen.
+    RewrittenEvicted,
+    /// A replica spares a victim that it has just seen read.
+    VictimSparedLocally,
+    /// A volatile policy chooses among all keys.
+    PersistentEvicted,
+    /// A follower whose node is full does not tell its leader.
+    DebtsUntold,
     /// A snapshot that takes the place of a log says of the writes waiting there that they were dropped
     /// (docs/internals/consistency.md: whole states, R12).
     DroppedBySnapshot,
@@ -81,6 +89,10 @@ pub const ALL: &[(Bug, &str)] = &[
     (Bug::RetriesReordered, "retries-reordered"),
     (Bug::UnknownCalledNotSent, "unknown-called-not-sent"),
     (Bug::ExpiryByOwnClock, "expiry-by-own-clock"),
+    (Bug::RewrittenEvicted, "rewritten-evicted"),
+    (Bug::VictimSparedLocally, "victim-spared-locally"),
+    (Bug::PersistentEvicted, "persistent-evicted"),
+    (Bug::DebtsUntold, "debts-untold"),
     (Bug::DroppedBySnapshot, "dropped-by-snapshot"),
     (Bug::CompactedBeforeSnapshot, "compacted-before-snapshot"),
     (Bug::DamageCut, "damage-cut"),

@@ -8,11 +8,11 @@ use clap::builder::Resettable;
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 
 use super::reshard::args::ReshardArgs;
-use crate::frontend::parse_bytes;
 use crate::protocol::frame::ReadLevel;
 use crate::protocol::patience;
 use crate::topology::balance::Weigh;
 use crate::topology::config::check_name;
+use crate::topology::config::{EvictionPolicy, parse_bytes};
 use crate::topology::{HostPort, NodeName};
 
 const SHORT_MS: u64 = patience::SHORT.as_millis() as u64;
@@ -145,9 +145,12 @@ pub struct DevArgs {
     /// The level of reads, unless a connection asks for another: strong, session or any
     #[arg(long, env = "PONTOON_READS", default_value = ReadLevel::default().name(), value_parser = read_level)]
     pub reads: ReadLevel,
-    /// Memory of each node's data, like 512mb or 4gb, above which writes that add are refused; 0: no limit
+    /// Memory of each node's data, like 512mb or 4gb, above which keys are evicted or writes refused; 0: no limit
     #[arg(long, env = "PONTOON_MAX_MEMORY", value_name = "BYTES", default_value = "0", value_parser = bytes)]
     pub max_memory: u64,
+    /// Which keys are evicted at that limit, like allkeys-lru: Redis's maxmemory-policy. It is written into the shards.toml of a new cluster
+    #[arg(long, env = "PONTOON_MAX_MEMORY_POLICY", value_name = "POLICY")]
+    pub max_memory_policy: Option<EvictionPolicy>,
     #[command(flatten)]
     pub moves: MoveArgs,
 }
@@ -183,7 +186,7 @@ pub struct NodeArgs {
     /// Bytes of one file of the log, rounded up to multiples of 4096; at least three of them are on disk once snapshots have freed the first
     #[arg(long, env = "PONTOON_LOG_SEGMENT_BYTES", value_parser = clap::value_parser!(u64).range(1 << 16..=1 << 32))]
     pub log_segment_bytes: Option<u64>,
-    /// Memory of the node's data, like 512mb or 4gb, above which writes that add are refused; 0: no limit
+    /// Memory of the node's data, like 512mb or 4gb, above which keys are evicted or writes refused; 0: no limit
     #[arg(long, env = "PONTOON_MAX_MEMORY", value_name = "BYTES", default_value = "0", value_parser = bytes)]
     pub max_memory: u64,
     /// How far the node's clock may be off the median of the clocks of the nodes that it shares shards with, in milliseconds,

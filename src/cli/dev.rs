@@ -34,6 +34,13 @@ pub async fn run(args: &DevArgs, log: &Log) -> Result<()> {
     drop(TcpListener::bind(args.listen).with_context(|| format!("cannot listen on {}", args.listen))?);
     let (_lock, path) = open(args)?;
     let config = config_file::load(&path)?;
+    if args.max_memory_policy.is_some_and(|policy| policy != config.memory.policy) {
+        bail!(
+            "{}: this cluster is there already, with the policy {}: change `policy` under `[memory]` and raise `version`",
+            path.display(),
+            config.memory.policy.name()
+        );
+    }
     let mut nodes = start_nodes(&config, &path, args, log)?;
     init::found_if_new(&config, log).await?;
     let proxy = start_proxy(&config, &path, args, log)?;
@@ -97,6 +104,9 @@ fn new_config(args: &DevArgs) -> Result<String> {
         "# Written by `pontoon dev`, and watched: an edit takes effect when it is saved. Raise the version with every edit.\n\
          version = 1\n",
     );
+    if let Some(policy) = args.max_memory_policy {
+        write!(text, "\n[memory]\npolicy = \"{}\"\n", policy.name())?;
+    }
     let names: Vec<String> = (1..=args.replicas).map(|number| format!("n{number}")).collect();
     let ports = free_ports(names.len())?;
     for (name, port) in names.iter().zip(ports) {

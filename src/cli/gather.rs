@@ -139,7 +139,7 @@ async fn ask_node(operator: &Operator, target: &Target) -> Result<(NodeReport, O
     let ControlReply::Catalog(catalog) = connection.ask(&ControlRequest::Catalog).await? else {
         return Err(target.refused("an answer to another question"));
     };
-    Ok((report, catalog.map(|catalog| *catalog)))
+    Ok((*report, catalog.map(|catalog| *catalog)))
 }
 
 fn newest(one: Option<Catalog>, other: Option<Catalog>) -> Option<Catalog> {

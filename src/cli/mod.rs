@@ -20,6 +20,7 @@ mod locate;
 mod log_output;
 mod logging;
 mod membership;
+mod memory;
 mod node;
 mod outlook;
 mod plan;

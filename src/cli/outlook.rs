@@ -149,6 +149,7 @@ impl Outlook {
                 self.seconds_min.map_or_else(String::new, |s| format!(", in at least {s} s at the nodes' limits"));
             line(format!("{} of 16384 slots move, {about}{}{least}", plan.slots(), self.total.text()));
         }
+        plan.memory.iter().for_each(|config| line(format!("memory changes: {config}")));
         self.stalls.iter().for_each(|hindrance| line(format!("stands still: {hindrance}")));
         self.databases.iter().for_each(|warning| line(format!("warning: {warning}")));
         for parting in &plan.parting {

@@ -12,6 +12,7 @@ use super::balance::HostLeaders;
 use super::databases::DatabaseStatus;
 use super::gather::Gathered;
 use super::membership::{MemberInTransit, StoppedReplica, is_lost};
+use super::memory::MemoryStatus;
 use super::progress::ClusterProgress;
 use super::upgrade;
 use crate::cluster_view::reload::{FileStanding, standing};
@@ -51,6 +52,8 @@ pub struct StatusReport {
     pub proxies: Vec<ProxyReport>,
     /// Files that are not what is accepted, and why that is.
     files: Vec<FileTrouble>,
+    /// The limit of memory, and eviction.
+    memory: MemoryStatus,
     /// How the leaders lie on the hosts.
     balance: HostLeaders,
     /// What there is to say of an upgrade that is under way.
@@ -169,6 +172,7 @@ impl StatusReport {
             progress: catalog.map_or_else(ClusterProgress::default, |c| ClusterProgress::of(c, gathered)),
             proxies: proxies(gathered),
             files: files(gathered),
+            memory: MemoryStatus::of(gathered),
             balance: catalog.map_or_else(HostLeaders::default, |c| HostLeaders::of(c, gathered)),
             upgrade: catalog.and_then(|c| upgrade::remark(gathered, c)),
         }
@@ -227,6 +231,7 @@ impl StatusReport {
         let mut rows = vec![["NODE", "ADDRESS", "ZONE", "MEMORY", "ALIVE"].map(str::to_owned).to_vec()];
         rows.extend(self.nodes.iter().map(NodeSummary::row));
         rows_aligned(&rows).into_iter().for_each(&mut line);
+        self.memory.line().into_iter().for_each(&mut line);
         if self.catalog.is_some() {
             line(String::new());
             let head = [

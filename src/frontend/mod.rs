@@ -44,8 +44,8 @@ use slab::Slab;
 
 pub use backend::{Backend, Taken};
 pub use commands::{
-    Behind, ConnectionAction, Context, Parameters, ProcessInfo, ServerState, SlowRequest, answer, needs_views,
-    parse_bytes,
+    Behind, ConnectionAction, Context, MemoryRequest, Parameters, ProcessInfo, ServerState, SlowRequest, answer,
+    needs_views,
 };
 pub use server_stats::{ClientView, ConnectionInfo, ServerStats};
 pub use session::Session;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::protocol::key_counts::DatabaseKeys;
+use crate::protocol::memory::MemoryReport;
 
 /// One client's end of a connection.
 #[derive(Clone, Debug, Default)]
@@ -69,8 +70,8 @@ pub struct ServerStats {
     pub data_bytes: u64,
     /// Bytes that count against the limit of memory; none where nothing does, and real memory is told instead.
     pub accounted_bytes: Option<u64>,
-    /// The limit; zero: none.
-    pub memory_limit_bytes: u64,
+    /// The limit, the policy, and what was evicted.
+    pub memory: MemoryReport,
     /// Resident memory of the process.
     pub resident_bytes: u64,
     /// Its peak.

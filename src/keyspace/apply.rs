@@ -115,6 +115,10 @@ impl Keyspace {
                 Ok(Applied::Nothing)
             }
             Entry::Mark { id, .. } => Ok(Applied::Mark(id)),
+            Entry::Evict { victims, .. } => {
+                self.apply_evict(victims);
+                Ok(Applied::Nothing)
+            }
             Entry::Sweep { slot, keys_max, .. } => {
                 self.sweep(slot, keys_max);
                 Ok(Applied::Nothing)
@@ -237,6 +241,9 @@ impl Keyspace {
             return Applied::Reply;
         }
         keys().for_each(|key| self.remove_if_expired(key));
+        if self.policy().is_lfu() {
+            keys().for_each(|key| self.count_write(key));
+        }
         let time = self.time_of(keys().next().map(|key| self.selected(key)), self.log_time);
         let mut call = WriteCall { keyspace: self, args, reply, random: Random::new(seed), time };
         if let Err(error) = dispatch::write(spec, &mut call) {

@@ -206,7 +206,7 @@ impl<'a> ReadCall<'a> {
     /// The record of a key.
     pub fn find(&self, key: &[u8]) -> Option<&'a Record> {
         let record = self.peek(key)?;
-        record.touch(self.clock.get());
+        self.keyspace.note_read(self.selection.database, record, self.clock, self.logged.is_some());
         Some(record)
     }
 

@@ -13,6 +13,7 @@
 //! | 10 cover | as 1, a [wish for slots and a request](crate::protocol::coverage) instead of the request |
 //! | 11 pack | no entry, but [several](super::pack) |
 //! | 12 clock | `i64 milliseconds`; from level 1 on |
+//! | 13 evict | [victims](super::Victim); from level 1 on |
 //! | 16 mark | `u64 id` |
 //! | 17 source | `u8 replaces all`, the source; from level 1 on |
 //! | 32 to 40 | [steps of moves](super::moves::Step) |
@@ -24,6 +25,7 @@
 //! replica, never something to skip. The level also says how the entry is applied: see [`Keyspace::level`](super::Keyspace::level).
 
 use super::error::EntryError;
+use super::eviction::Victim;
 use super::moves::{KIND_FIRST, KIND_LAST, Step};
 use crate::protocol::identity::{CancelHow, IDENTITY_BYTES, Identity};
 use crate::protocol::request_kind::{Named, WriteKind};
@@ -43,6 +45,7 @@ const KIND_CANCEL: u8 = 9;
 const KIND_COVER: u8 = 10;
 pub(super) const KIND_PACK: u8 = 11;
 const KIND_CLOCK: u8 = 12;
+const KIND_EVICT: u8 = 13;
 const FLAG_RESP3: u8 = 1;
 const FLAG_IDENTITY: u8 = 2;
 const FLAG_SEEN: u8 = 4;
@@ -135,6 +138,13 @@ pub enum Entry<'a> {
         slot: Slot,
         /// How many keys at most.
         keys_max: u32,
+    },
+    /// Keys are to be removed to free memory, unless they were written since the leader chose them.
+    Evict {
+        /// The leader's proposal for log time.
+        time: LogTime,
+        /// As [`Victim::encode`] writes them.
+        victims: &'a [u8],
     },
     /// Nothing but a place in the log, at which all replicas freeze their state so that it can be compared.
     Mark {
@@ -252,6 +262,7 @@ impl<'a> Entry<'a> {
             | Self::Tick { time }
             | Self::Clock { time, .. }
             | Self::Sweep { time, .. }
+            | Self::Evict { time, .. }
             | Self::Block { time, .. }
             | Self::Cancel { time, .. }
             | Self::Cover { time, .. }
@@ -293,6 +304,7 @@ impl<'a> Entry<'a> {
             Self::Tick { .. }
             | Self::Clock { .. }
             | Self::Sweep { .. }
+            | Self::Evict { .. }
             | Self::Reject { .. }
             | Self::Cancel { .. }
             | Self::Source { .. }
@@ -311,6 +323,7 @@ impl<'a> Entry<'a> {
             Self::Tick { .. } => KIND_TICK,
             Self::Clock { .. } => KIND_CLOCK,
             Self::Sweep { .. } => KIND_SWEEP,
+            Self::Evict { .. } => KIND_EVICT,
             Self::Mark { .. } => KIND_MARK,
             Self::Source { .. } => KIND_SOURCE,
             Self::Block { .. } => KIND_BLOCK,
@@ -342,6 +355,7 @@ impl<'a> Entry<'a> {
                 out.extend_from_slice(&slot.number().to_le_bytes());
                 out.extend_from_slice(&keys_max.to_le_bytes());
             }
+            Self::Evict { victims, .. } => out.extend_from_slice(victims),
             Self::Mark { id, .. } => out.extend_from_slice(&id.0.to_le_bytes()),
             Self::Source { replaces_all, source, .. } => {
                 out.push(u8::from(*replaces_all));
@@ -407,6 +421,10 @@ impl<'a> Entry<'a> {
                 let slot = Slot::new(u16::from_le_bytes(number)).ok_or(EntryError::Malformed("no such slot"))?;
                 end(rest, Self::Sweep { time, slot, keys_max: u32::from_le_bytes(keys_max) })
             }
+            KIND_EVICT if Victim::decode_all(rest).all(|victim| victim.is_some()) => {
+                Ok(Self::Evict { time, victims: rest })
+            }
+            KIND_EVICT => Err(EntryError::Malformed("no such victim")),
             KIND_MARK => {
                 let (id, rest) = take(rest)?;
                 end(rest, Self::Mark { time, id: MarkId(u64::from_le_bytes(id)) })

@@ -4,10 +4,10 @@
 
 use std::cmp::Ordering;
 use std::num::NonZeroU64;
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::eviction::LastAccess;
 use super::value::{Collection, Hash, Value};
 
 /// The longest key kept in place.
@@ -69,8 +69,8 @@ pub type ExpireAt = NonZeroU64;
 pub struct Record {
     /// Its place in the slot's order, before the key itself.
     pub position: HashPosition,
-    /// The last access, in seconds; known to this node alone.
-    accessed: AtomicU32,
+    /// When it was last used; known to this node alone.
+    pub accessed: LastAccess,
     /// The slot's version at the last write.
     pub version: u64,
     /// When it expires, if it does.
@@ -93,7 +93,7 @@ impl Record {
 
     /// A new record.
     pub fn new(position: HashPosition, key: &[u8], value: Value, expire_at: Option<ExpireAt>, version: u64) -> Self {
-        Self { position, accessed: AtomicU32::new(0), version, expire_at, key: Key::new(key), value }
+        Self { position, accessed: LastAccess::default(), version, expire_at, key: Key::new(key), value }
     }
 
     /// How this record stands to a wanted one.
@@ -135,12 +135,7 @@ impl Record {
 
     /// Notes an access.
     pub fn touch(&self, now_ms: u64) {
-        self.accessed.store((now_ms / 1000) as u32, Relaxed);
-    }
-
-    /// For how many seconds nobody asked for it.
-    pub fn idle_seconds(&self, now_ms: u64) -> u32 {
-        ((now_ms / 1000) as u32).saturating_sub(self.accessed.load(Relaxed))
+        self.accessed.touch(now_ms);
     }
 
     /// What it costs in memory, roughly; the same on every replica.
@@ -153,7 +148,7 @@ impl Clone for Record {
     fn clone(&self) -> Self {
         Self {
             position: self.position,
-            accessed: AtomicU32::new(self.accessed.load(Relaxed)),
+            accessed: self.accessed.clone(),
             version: self.version,
             expire_at: self.expire_at,
             key: self.key.clone(),

@@ -1,7 +1,7 @@
 //! [`Keyspace`]: the slots of one shard, the sums over them, and the few primitives that every command is made of.
 //!
 //! Invariants: `owned` and `totals` always agree with `slots`; nothing outside of this file and `undo`
-//! changes a slot. All but `garbage`, `spans`, `selection`, `request_bytes` and `draws` is replicated state.
+//! changes a slot. All but `garbage`, `spans`, `selection`, `sizes`, `eviction` and `draws` is replicated state.
 //!
 //! A key that is given as bytes is one of the selected database. Only an entry selects one, so whatever a read may call takes a [`FullKey`].
 
@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use super::blocking::BlockedClients;
+use super::eviction::Eviction;
 use super::full_key::FullKey;
 use super::limits::ValueLimits;
 use super::moves::{Changes, Moves};
@@ -65,6 +66,8 @@ pub struct Keyspace {
     /// The ownership that the leader of the entry had seen that is being applied; all of it between entries.
     pub(super) seen: u64,
     pub(super) sizes: EntrySizes,
+    /// Which keys are in use, and which are to go.
+    pub(super) eviction: Eviction,
     /// Counts RANDOMKEY's draws.
     draws: AtomicU64,
 }
@@ -119,6 +122,7 @@ impl Keyspace {
             selection: Selection::DEFAULT,
             seen: u64::MAX,
             sizes: EntrySizes { request_bytes: 0, reply_end: usize::MAX },
+            eviction: Eviction::default(),
             draws: AtomicU64::new(0),
         }
     }

@@ -41,6 +41,11 @@ impl Table {
         &self.records
     }
 
+    /// When something expires and at which position, the earliest first.
+    pub const fn expiries(&self) -> &ChunkMap<Expiry> {
+        &self.expiries
+    }
+
     /// How much it holds.
     #[inline]
     pub const fn sums(&self) -> Sums {

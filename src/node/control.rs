@@ -29,7 +29,7 @@ pub fn handle(node: &mut Node, key: usize, payload: &[u8]) -> Result<(), FrameEr
             keeps_leases: node.data.keeps_leases(),
             release: Release::own(),
         }),
-        Ok(ControlRequest::Status) => ControlReply::Status(report(node)),
+        Ok(ControlRequest::Status) => ControlReply::Status(Box::new(report(node))),
         Ok(ControlRequest::Leaders) => ControlReply::Leaders(node.engine.leaders_report()),
         Ok(ControlRequest::GiveLeadership { shard, to, term, reason }) => {
             let given = node.engine.give_leadership(shard, to, term, &reason);
@@ -211,6 +211,7 @@ fn report(node: &Node) -> NodeReport {
         replicas: replicas.collect(),
         memory_bytes: node.engine.memory().used_bytes(),
         memory_limit_bytes: node.engine.memory().limit_bytes(),
+        evicted_keys: node.engine.memory().report().evicted_keys,
         disk_free_bytes: node.engine.disks().free_bytes(),
         disk_wanted_bytes: node.engine.disks().wanted_bytes(),
         disk_is_full: node.engine.disks().room() < Room::Enough,

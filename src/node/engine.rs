@@ -9,6 +9,7 @@
 
 mod activity;
 mod clocks;
+mod eviction;
 mod leaders;
 pub mod long;
 mod moving;
@@ -216,6 +217,7 @@ impl Engine {
         replica.level = self.level;
         replica.moving.configure(self.options.moves);
         replica.look_at_slots();
+        replica.follow_policy();
         replica.begin_questions_at(self.random.next());
         replica.account();
         if replica.log_starts_afresh {
@@ -269,6 +271,7 @@ impl Engine {
     pub fn take_on(&mut self, level: Level) {
         self.level = self.level.max(level);
         self.replicas.values_mut().for_each(|replica| replica.level = self.level);
+        self.configure_memory();
     }
 
     /// Whether a proxy's request may be taken, by what `admission` says.
@@ -347,6 +350,7 @@ impl Engine {
             self.pace_moves(now.since(before).saturating_sub(TICK * passed as u32), now);
         }
         self.hurry_elections();
+        self.tick_eviction();
         let ticks = self.ticks;
         let due = |every: u64| ticks / every != before / every;
         if due(clocks::TELL_TICKS) {
@@ -412,11 +416,12 @@ impl Engine {
 
     /// Does what there is to do.
     pub fn turn(&mut self, now: Moment, wall: LogTime, answers: &mut dyn Answers) {
+        let mut may_evict = true;
         loop {
             while let Some(shard) = self.dirty.pop() {
                 self.run(shard, now, wall, answers);
             }
-            if self.deliver_letters(now, wall, answers) {
+            if self.deliver_letters(now, wall, answers) || (std::mem::take(&mut may_evict) && self.evict(now, wall)) {
                 continue;
             }
             if self.in_flight.is_some() || !self.batch.is_empty() || self.parts.is_empty() {

@@ -129,6 +129,11 @@ impl Machine {
         }
     }
 
+    /// The same, for what is no part of the replicated state.
+    pub const fn keyspace_mut(&mut self) -> Option<&mut Keyspace> {
+        if let Self::Data(keyspace) = self { Some(keyspace) } else { None }
+    }
+
     /// What it takes in memory, roughly: data that is served and what is remembered of writes.
     pub fn bytes(&self) -> u64 {
         self.usage().bytes + self.keyspace().map_or(0, |keyspace| keyspace.reply_cache_usage().bytes)

@@ -1,4 +1,4 @@
-//! The memory limit of a node (`--max-memory`), as its replicas share it.
+//! The memory limit of a node (`--max-memory`, or the cluster's if that is lower), as its replicas share it.
 //!
 //! What counts is what the node can know exactly and at once: the bytes that the keyspaces of all its replicas account for,
 //! and the entries that its leaders proposed and have not applied. The process's real memory is more than that (the log's
@@ -10,6 +10,9 @@
 //! A command is taken while no more than the limit is used, however much it adds: one command may go over it. So that many at once
 //! do not, a short one that makes a long value ([`Reach`]) counts as far as it reaches until it is applied, once for each key;
 //! and a transaction is taken if each of its requests would be, one after the other.
+//!
+//! Under a policy that evicts, memory is full only when nothing is left to evict. Keys go for what writes turned out to add, not for what is in
+//! flight, which may only replace something. So a node is above its limit for a moment, and writers wait when that gets too much.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -17,14 +20,19 @@ use std::rc::Rc;
 
 use crate::keyspace::{Keyspace, Reach, put_rejected, record_slot};
 use crate::protocol::command::{Flag, resolve};
+use crate::protocol::memory::{MemoryReport, lower_limit};
 use crate::protocol::request::{Args, Span};
 use crate::protocol::request_body::RequestBody;
 use crate::protocol::request_kind::WriteKind;
 use crate::protocol::split::next_part;
-use crate::topology::{Selection, Slot};
+use crate::topology::{EvictionPolicy, MemoryRecord, Selection, Slot};
 
 /// A request's name begins after the number of its arguments.
 const NAME_AT_MAX: usize = 16;
+/// How far writes may be ahead of eviction. Those in flight have a limit of their own.
+const OVERSHOOT_BYTES_MAX: u64 = 32 << 20;
+/// Under a volatile policy one part in so many of the limit may be in flight, however little there is to evict: or pipelines would crawl.
+const IN_FLIGHT_ONE_IN: u64 = 64;
 
 /// The memory of a node. Clones share it.
 #[derive(Clone, Debug, Default)]
@@ -32,7 +40,17 @@ pub struct Memory(Rc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
+    own_limit_bytes: Cell<u64>,
+    cluster: Cell<MemoryRecord>,
+    /// The lower of both limits.
     limit_bytes: Cell<u64>,
+    /// What eviction could free, roughly.
+    evictable_bytes: Cell<u64>,
+    /// What the keyspaces held when that was nothing; else zero.
+    pinned_bytes: Cell<u64>,
+    /// What the overshoot counts from: the limit, or how near eviction has come to one that was lowered. Writes go on meanwhile.
+    baseline_bytes: Cell<u64>,
+    evicted_keys: Cell<u64>,
     data_bytes: Cell<u64>,
     in_flight_bytes: Cell<u64>,
     /// Keys that entries which are not applied make long.
@@ -59,9 +77,71 @@ impl Memory {
         memory
     }
 
-    /// Sets another limit; zero is none.
+    /// Sets another limit of the node's own; zero is none.
     pub fn limit(&self, limit_bytes: u64) {
-        self.0.limit_bytes.set(limit_bytes);
+        if self.0.own_limit_bytes.replace(limit_bytes) != limit_bytes {
+            self.renew_limit();
+        }
+    }
+
+    /// Sets the cluster's limit and policy. Returns whether they changed.
+    pub fn configure(&self, record: MemoryRecord) -> bool {
+        let changes = self.0.cluster.replace(record).config != record.config;
+        if changes {
+            self.renew_limit();
+        }
+        changes
+    }
+
+    fn renew_limit(&self) {
+        let limit = lower_limit(self.0.own_limit_bytes.get(), self.0.cluster.get().config.limit_bytes);
+        self.0.limit_bytes.set(limit);
+        self.0.baseline_bytes.set(limit.max(self.0.data_bytes.get()));
+    }
+
+    /// What is evicted at the limit.
+    pub fn policy(&self) -> EvictionPolicy {
+        self.0.cluster.get().config.policy
+    }
+
+    /// What others are told.
+    pub fn report(&self) -> MemoryReport {
+        let MemoryRecord { config, changed, .. } = self.0.cluster.get();
+        let (own_limit_bytes, evicted_keys) = (self.0.own_limit_bytes.get(), self.0.evicted_keys.get());
+        MemoryReport { used_bytes: self.used_bytes(), own_limit_bytes, config, changed, evicted_keys }
+    }
+
+    /// A leader here evicted so many keys.
+    pub fn count_evicted(&self, keys: u64) {
+        self.0.evicted_keys.set(self.0.evicted_keys.get() + keys);
+    }
+
+    /// How much more the keyspaces hold than they may.
+    pub fn excess_bytes(&self) -> u64 {
+        match self.limit_bytes() {
+            0 => 0,
+            limit => self.0.data_bytes.get().saturating_sub(limit),
+        }
+    }
+
+    /// Eviction could free so much, and so much above the limit will stay for now, which no writer is to wait for.
+    pub fn expect(&self, evictable_bytes: u64, stuck_bytes: u64) {
+        self.0.evictable_bytes.set(evictable_bytes);
+        self.0.pinned_bytes.set(if evictable_bytes == 0 { self.0.data_bytes.get() } else { 0 });
+        let reached = self.0.baseline_bytes.get().min(self.0.data_bytes.get());
+        self.0.baseline_bytes.set(reached.max(self.limit_bytes().saturating_add(stuck_bytes)));
+    }
+
+    /// Whether a write that adds has to wait until keys are evicted, or until it is known what those in flight leave to evict.
+    pub fn is_eviction_behind(&self) -> bool {
+        if self.limit_bytes() == 0 || !self.policy().evicts() || self.is_full() {
+            return false;
+        }
+        let above = |bytes: u64| bytes.saturating_sub(self.0.baseline_bytes.get());
+        // What is written without an expiry could not be made up for.
+        let risked = self.0.evictable_bytes.get().max(self.limit_bytes() / IN_FLIGHT_ONE_IN);
+        above(self.0.data_bytes.get()) > OVERSHOOT_BYTES_MAX
+            || (self.policy().is_volatile() && above(self.used_bytes()) > risked)
     }
 
     /// The limit; zero: none.
@@ -74,17 +154,20 @@ impl Memory {
         self.0.data_bytes.get() + self.0.in_flight_bytes.get()
     }
 
-    /// Whether more is used than may be.
+    /// Whether more is used than may be, and eviction cannot help.
     pub fn is_full(&self) -> bool {
-        let limit = self.limit_bytes();
-        limit > 0 && self.used_bytes() > limit
+        self.is_full_for(&Growth::default())
     }
 
-    /// Whether more is used than may be, or would be before the last request that adds much.
+    /// The same, or it would be so before the last request that adds much.
     pub fn is_full_for(&self, growth: &Growth) -> bool {
-        let before_last = growth.0.split_last().map_or(0, |(_, before)| before.iter().map(|(.., new)| new).sum());
         let limit = self.limit_bytes();
-        limit > 0 && self.used_bytes() + before_last > limit
+        if limit == 0 {
+            return false;
+        }
+        let before_last = growth.0.split_last().map_or(0, |(_, before)| before.iter().map(|(.., new)| new).sum());
+        let kept = if self.policy().evicts() { self.0.pinned_bytes.get() } else { self.used_bytes() };
+        kept + before_last > limit
     }
 
     /// What is new of what a request reaches, after those that are in flight and those before it in `growth`.
@@ -225,6 +308,22 @@ mod tests {
         drop(other);
         memory.account(89, 0);
         assert_eq!(memory.used_bytes(), 0);
+    }
+
+    #[test]
+    fn writers_wait_when_they_outrun_eviction_but_not_for_a_lowered_limit_or_a_stalled_shard() {
+        let (memory, far) = (Memory::new(0), 10 * OVERSHOOT_BYTES_MAX);
+        let mut record = MemoryRecord::default();
+        (record.config.limit_bytes, record.config.policy) = (100, EvictionPolicy::AllkeysLru);
+        memory.account(0, far);
+        memory.configure(record);
+        for (held, stuck, waits) in
+            [(far, 0, false), (2 * far, 0, true), (50, 0, false), (far, 0, true), (far, far, false)]
+        {
+            memory.account(memory.used_bytes(), held);
+            memory.expect(held, stuck);
+            assert_eq!((memory.is_eviction_behind(), memory.is_full()), (waits, false), "{held} {stuck}");
+        }
     }
 
     #[test]

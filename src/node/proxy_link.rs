@@ -9,9 +9,12 @@ use super::engine::Engine;
 use crate::net::Moment;
 use crate::protocol::control::{Hello, PeerRole, ProxyReport, Welcome};
 use crate::protocol::frame::{
-    Assembler, FrameError, Heartbeat, Kind, NodeStatus, PREAMBLE, RefusalReason, RequestHead, put_numbered, split_frame,
+    Assembler, FrameError, Heartbeat, Kind, NodeStatus, PREAMBLE, RefusalReason, RequestHead, put_numbered,
+    split_frame, split_numbered,
 };
-use crate::topology::{Catalog, ClusterId, Incarnation, Level, LogTime, NodeName, Release};
+use crate::topology::{
+    Catalog, CatalogCommand, ClusterId, Incarnation, Level, LogTime, MemoryChange, NodeName, Release,
+};
 
 /// The longest `Hello` or `Welcome`.
 const HELLO_BYTES_MAX: usize = 64 * 1024;
@@ -187,6 +190,31 @@ pub fn take_report<S>(connections: &mut Connections<S>, key: usize, payload: &[u
     Ok(())
 }
 
+/// Answers a question about [memory](crate::protocol::memory). The catalog's leader proposes the change in it.
+///
+/// # Errors
+/// It makes no sense.
+pub fn take_memory<S>(
+    engine: &mut Engine,
+    connections: &mut Connections<S>,
+    key: usize,
+    payload: &[u8],
+    now: Moment,
+    wall: LogTime,
+) -> Result<(), FrameError> {
+    let (number, json) = split_numbered(payload)?;
+    let change: Option<MemoryChange> = serde_json::from_slice(json).map_err(|_| FrameError::Malformed("memory"))?;
+    let report = engine.memory().report();
+    if let Some(change) = change.filter(|change| change.config != report.config && !engine.level().is_first()) {
+        engine.catalog_commands(&[CatalogCommand::SetMemory { change }], &[], now, wall, connections);
+    }
+    if let Some(connection) = connections.get_dirty(key) {
+        let json = serde_json::to_vec(&report).expect("a report is plain data");
+        put_numbered(&mut connection.outlet.out, Kind::Memory, number, &json);
+    }
+    Ok(())
+}
+
 /// Tells all proxies how the replicas are.
 pub fn push_status<S>(engine: &Engine, connections: &mut Connections<S>, now: Moment, wall: LogTime) {
     connections.status_deltas.look(engine.statuses(now, wall), now);
@@ -206,7 +234,7 @@ mod tests {
 
     use super::*;
     use crate::node::engine::EngineOptions;
-    use crate::topology::{CatalogCommand, Revision, ShardsConfig};
+    use crate::topology::{Revision, ShardsConfig};
 
     #[test]
     fn who_does_not_understand_the_level_is_given_no_catalog() {

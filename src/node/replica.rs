@@ -10,6 +10,7 @@
 //!   an index overwrites all that follow it.
 
 mod counts;
+mod evicting;
 mod moving;
 mod proposals;
 mod reading;
@@ -51,6 +52,7 @@ use crate::topology::{Catalog, CatalogCommand, Level, LogIndex, LogTime, Replica
 use proposals::{EntryWaiter, Proposals};
 
 pub use counts::ReplicaCounts;
+pub use evicting::{Debt, MemoryShare};
 pub use moving::{Letter, Moving};
 pub use reading::{MAX_STALENESS, ReadOptions};
 pub use sweeping::REMOVALS_MAX;
@@ -156,8 +158,8 @@ pub struct Replica {
     pub waits: Waits,
     /// What the disks of the shard have room for.
     pub room: ShardRoom,
-    /// What of it the state accounts for.
-    pub accounted_bytes: u64,
+    /// What it has of the node's memory.
+    pub share: MemoryShare,
     /// Comparisons with the other replicas since the start, and how the last one ended.
     pub verifications: (u64, Option<Verdict>),
     /// States at marks that the engine has not taken yet.
@@ -229,7 +231,7 @@ impl Replica {
             memory: Memory::default(),
             waits: Waits::default(),
             room: ShardRoom::default(),
-            accounted_bytes: 0,
+            share: MemoryShare::default(),
             verifications: (0, None),
             marked: Vec::new(),
             log_starts_afresh: false,
@@ -334,7 +336,7 @@ impl Replica {
     /// Tells the node how much the state holds by now.
     pub fn account(&mut self) {
         let bytes = self.machine.bytes() + self.moving.aside_bytes(&self.machine);
-        self.memory.account(std::mem::replace(&mut self.accounted_bytes, bytes), bytes);
+        self.memory.account(std::mem::replace(&mut self.share.accounted_bytes, bytes), bytes);
     }
 
     /// Whether something came in that has not been proposed or asked.
@@ -412,6 +414,7 @@ impl Replica {
             ahead.drain(..).for_each(|part| self.apply_part(&part, turn));
         }
         self.hear_time(turn);
+        self.note_evicted();
     }
 
     fn apply_part(&mut self, part: &Part<'_>, turn: &mut Turn<'_>) {
@@ -520,6 +523,7 @@ impl Replica {
             None => self.fail(format!("a snapshot at index {} was accepted without its state", point.index)),
         }
         (self.applied_bytes, self.applied_entries) = (0, 0);
+        self.follow_policy();
         let displaced = std::mem::take(&mut self.displaced);
         for write in std::mem::take(&mut self.writes).into_iter().chain(displaced) {
             let surely_not = write.index > point.index && write.term < point.term;
@@ -566,7 +570,7 @@ impl Replica {
     /// The replica is no more.
     pub fn dissolve(&mut self, turn: &mut Turn<'_>) {
         self.abandon(RefusalReason::NoReplica, turn);
-        self.memory.account(std::mem::take(&mut self.accounted_bytes), 0);
+        self.memory.account(std::mem::take(&mut self.share.accounted_bytes), 0);
     }
 
     /// Tells whoever waits that the replica does nothing more for them, those who read for this reason. What was proposed may still

@@ -309,6 +309,11 @@ impl Node {
             }
             Kind::Clock => self.engine.peer_clock(message.payload, now, wall),
             Kind::Room => self.engine.peer_room(message.payload),
+            Kind::Memory => {
+                proxy_link::take_memory(&mut self.engine, &mut self.connections, key, message.payload, now, wall)?
+            }
+            Kind::Reads => self.engine.peer_reads(message.payload, now, wall),
+            Kind::Debt => self.engine.peer_debt(message.payload),
             Kind::Acknowledged => self.engine.peer_reminds(message.payload),
             Kind::Move => self.engine.peer_move(message.payload, now, wall, &mut self.connections),
             Kind::Control => control::handle(self, key, message.payload)?,

@@ -62,7 +62,7 @@ pub fn work(node: &mut Node, shared: &SharedNode) {
 
 fn report(answer: Result<ControlReply, OperatorError>) -> Result<NodeReport, String> {
     match answer {
-        Ok(ControlReply::Status(report)) => Ok(report),
+        Ok(ControlReply::Status(report)) => Ok(*report),
         Ok(_) => Err("it answers another question".to_owned()),
         Err(error) => Err(error.reason().to_owned()),
     }

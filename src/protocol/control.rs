@@ -200,7 +200,7 @@ pub enum ControlReply {
     /// Who the node is.
     Identity(Welcome),
     /// The node's replicas.
-    Status(NodeReport),
+    Status(Box<NodeReport>),
     /// Who leads there.
     Leaders(LeadersReport),
     /// Whether the directory is connected.
@@ -272,6 +272,9 @@ pub struct NodeReport {
     /// The limit; zero: none.
     #[serde(default)]
     pub memory_limit_bytes: u64,
+    /// Keys that its leaders evicted since it started.
+    #[serde(default)]
+    pub evicted_keys: u64,
     /// What is free on its disk, as far as it knows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk_free_bytes: Option<u64>,

@@ -96,6 +96,11 @@ pub const SWAPDB_SECOND: &str = "ERR invalid second DB index";
 pub const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 /// A write that would need more memory than there is.
 pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+/// OBJECT IDLETIME under a policy that goes by frequency.
+pub const NO_IDLE_TIME: &str = "ERR An LFU maxmemory policy is selected, idle time not tracked. \
+    Please note that when switching between policies at runtime LRU and LFU data will take some time to adjust.";
+/// CONFIG SET of what the catalog keeps.
+pub const CONFIG_TIMEOUT: &str = "TIMEOUT the nodes did not confirm the new setting in time; it may still take effect";
 /// A write that would need more space on disk than there is. Redis says `MISCONF` while it cannot write to its disk.
 pub const DISK_FULL: &str =
     "MISCONF the disks of this shard are nearly full; nothing was changed. Reads and deletions go on";
@@ -214,6 +219,14 @@ pub fn wrong_arity(command: &str) -> String {
 /// A time to live that is zero, negative or too large.
 pub fn invalid_expire(command: &str) -> String {
     format!("ERR invalid expire time in '{command}' command")
+}
+
+/// CONFIG SET of a `maxmemory` that would have no effect.
+pub fn above_own_limit(own_limit_bytes: u64) -> String {
+    format!(
+        "ERR CONFIG SET failed (possibly related to argument 'maxmemory') - a node has a lower limit of its own, \
+         {own_limit_bytes} bytes: change its --max-memory"
+    )
 }
 
 /// A key, or a part of a request, that is larger than the limit.

@@ -8,6 +8,7 @@ pub mod frame;
 pub mod glob;
 pub mod identity;
 pub mod key_counts;
+pub mod memory;
 pub mod moves;
 pub mod numbers;
 pub mod patience;

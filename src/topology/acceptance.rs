@@ -21,6 +21,7 @@ impl Catalog {
         self.balance = wanted.balance;
         self.spread = wanted.spread;
         self.accept_nodes(wanted);
+        self.accept_memory(wanted.memory);
         let shares = self.shares();
         self.accept_shards(wanted);
         self.set_replicas(ShardId::CATALOG, &self.catalog_nodes(wanted));

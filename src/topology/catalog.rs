@@ -13,6 +13,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::assignment::TargetRange;
 use super::config::{BalanceConfig, CATALOG_NAME, NodeConfig, ShardSettings, ShardsConfig, check_name};
+use super::memory::MemoryRecord;
 use super::{
     ClusterId, Epoch, HostPort, Incarnation, Level, LogIndex, NodeName, ReplicaId, Revision, SLOT_COUNT, ShardId,
     ShardName, Slot, Spread,
@@ -178,6 +179,9 @@ pub struct Catalog {
     /// The revision by which that was raised.
     #[serde(default, skip_serializing_if = "is_never")]
     pub raised: Revision,
+    /// The limit of memory, and what is evicted at it.
+    #[serde(default, skip_serializing_if = "MemoryRecord::is_unset")]
+    pub memory: MemoryRecord,
 }
 
 impl Serialize for Catalog {
@@ -337,13 +341,14 @@ impl Catalog {
             spread,
             level,
             raised,
+            memory,
             slots: _,
             revision: _,
         } = self;
         (cluster, version, config_text, seed, nodes, balance)
             == (&other.cluster, &other.version, &other.config_text, &other.seed, &other.nodes, &other.balance)
             && (shards, targets, retired) == (&other.shards, &other.targets, &other.retired)
-            && (next_shard, next_replica) == (&other.next_shard, &other.next_replica)
+            && (next_shard, next_replica, memory) == (&other.next_shard, &other.next_replica, &other.memory)
             && (spread, level, raised) == (&other.spread, &other.level, &other.raised)
     }
 

@@ -9,6 +9,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::memory::MemoryChange;
 use super::{Catalog, Incarnation, Level, LogIndex, NodeName, ReplicaId, Revision, ShardId, ShardsConfig, SlotRange};
 
 /// An entry of the catalog's log, as JSON.
@@ -72,6 +73,11 @@ pub enum CatalogCommand {
         node: NodeName,
         /// Whether they are to leave.
         evicted: bool,
+    },
+    /// A client sets the limit of memory or the eviction policy; from level 1 on.
+    SetMemory {
+        /// To what.
+        change: MemoryChange,
     },
     /// All processes of the cluster understand this level: it is used from here on. Whether they do is for the proposer to find out.
     /// The first release does not know this command and stops at it.
@@ -153,6 +159,7 @@ impl Catalog {
             }
             CatalogCommand::RetireShard { shard } => self.apply_retire(*shard),
             CatalogCommand::EvictLeaders { node, evicted } => self.apply_evict(node, *evicted),
+            CatalogCommand::SetMemory { change } => self.apply_memory(*change),
             CatalogCommand::Raise { level, version } => self.apply_raise(*level, *version),
         }
     }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::assignment::apportion;
 use super::config::CATALOG_NAME;
+use super::memory::MemoryRecord;
 use super::{
     Catalog, ClusterId, Epoch, Incarnation, Level, LogIndex, NodeName, NodeRecord, ReplicaId, ReplicaRecord, Revision,
     SLOT_COUNT, ShardConfig, ShardId, ShardName, ShardRecord, ShardSettings, ShardsConfig, SlotRange,
@@ -40,6 +41,7 @@ impl Catalog {
             spread: config.spread,
             level: Level::FIRST,
             raised: Revision(0),
+            memory: MemoryRecord::of_file(config.memory, Revision(0)),
         };
         for node in &config.nodes {
             let incarnation = incarnations.get(&node.name).copied();

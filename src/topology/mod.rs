@@ -11,6 +11,7 @@ pub mod decision;
 mod founding;
 pub mod ids;
 pub mod level;
+mod memory;
 mod moving;
 pub mod plan;
 mod registration;
@@ -22,7 +23,8 @@ pub use address::HostPort;
 pub use assignment::{TargetRange, assign};
 pub use catalog::{Catalog, CatalogError, NodeRecord, ReplicaRecord, ShardRecord, SlotRange};
 pub use config::{
-    ConfigError, NodeConfig, RedisConfig, RedisShard, ShardConfig, ShardSettings, ShardsConfig, ShardsFile,
+    ConfigError, EvictionPolicy, NodeConfig, RedisConfig, RedisShard, ShardConfig, ShardSettings, ShardsConfig,
+    ShardsFile,
 };
 pub use database::{DATABASE_NUMBERS, DATABASES_FROM, Database, Selection, Spread};
 pub use decision::{CatalogCommand, CatalogOutcome};
@@ -31,6 +33,7 @@ pub use ids::{
     Term, WriteId,
 };
 pub use level::{Level, Release};
+pub use memory::{MemoryChange, MemoryRecord};
 pub use moving::{MoveId, SlotEpoch, SlotLocation};
 pub use slot::{SLOT_COUNT, Slot, hash_tag};
 pub use slot_table::SlotTable;

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 
 use super::config::CATALOG_NAME;
+use super::config::MemoryConfig;
 use super::{
     Catalog, CatalogCommand, CatalogOutcome, NodeName, NodeRecord, ReplicaRecord, ShardId, ShardName, ShardRecord,
     ShardsConfig,
@@ -30,6 +31,9 @@ pub struct Plan {
     pub nodes: Vec<PlannedNode>,
     /// The shards whose slots would be in several shards.
     pub parting: Vec<Parting>,
+    /// The limit of memory and the eviction policy, if they would change.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub memory: Option<MemoryConfig>,
 }
 
 /// Slots that would move from one shard to another.
@@ -125,12 +129,14 @@ impl Plan {
             shards: Vec::new(),
             nodes: Vec::new(),
             parting: Vec::new(),
+            memory: None,
         };
         if plan.is_possible() {
             plan.moves = moves(&after);
             plan.shards = shards(catalog, &after);
             plan.nodes = nodes(catalog, &after, &plan.shards);
             plan.parting = partings(&after);
+            plan.memory = Some(after.memory.config).filter(|config| *config != catalog.memory.config);
         }
         plan
     }
@@ -147,7 +153,7 @@ impl Plan {
 
     /// Whether nothing would change.
     pub fn is_empty(&self) -> bool {
-        self.moves.is_empty() && self.shards.is_empty() && self.nodes.is_empty()
+        self.moves.is_empty() && self.shards.is_empty() && self.nodes.is_empty() && self.memory.is_none()
     }
 }
 

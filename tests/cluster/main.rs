@@ -14,6 +14,7 @@ mod commands;
 mod databases;
 mod dev;
 mod disk;
+mod eviction;
 mod failover;
 mod files;
 mod members;

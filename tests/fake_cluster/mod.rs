@@ -111,7 +111,7 @@ impl FakeCluster {
         match request {
             ControlRequest::Identify => ControlReply::Identity(welcome),
             ControlRequest::Catalog => ControlReply::Catalog(shared.catalog.clone().map(Box::new)),
-            ControlRequest::Status => ControlReply::Status(report(name, shared.catalog.as_ref())),
+            ControlRequest::Status => ControlReply::Status(Box::new(report(name, shared.catalog.as_ref()))),
             ControlRequest::Init { catalog } => {
                 catalog.validate().unwrap();
                 assert_eq!(shared.catalog.replace(*catalog), None);
@@ -172,6 +172,7 @@ fn report(name: &NodeName, catalog: Option<&Catalog>) -> NodeReport {
         replicas: catalog.map_or(Vec::new(), |catalog| catalog.replicas_on(name).map(replica).collect()),
         memory_bytes: 0,
         memory_limit_bytes: 0,
+        evicted_keys: 0,
         disk_free_bytes: None,
         disk_wanted_bytes: 0,
         disk_is_full: false,

@@ -65,7 +65,7 @@ impl Clients {
     pub fn new(world: &mut World, count: usize, think_max_us: u64) -> Self {
         (0..count).for_each(|client| world.schedule(200_000, Due::Client { client }));
         Self {
-            keys: Keys::new(&mut world.random, world.catalog.spread == workload::SPREAD),
+            keys: Keys::new(&mut world.random, &world.catalog),
             clients: (0..count).map(|_| None).collect(),
             operations: Vec::new(),
             sessions: 0,

@@ -163,7 +163,7 @@ impl World {
     }
 
     /// The catalog decides.
-    fn decide(&mut self, command: &CatalogCommand) -> CatalogOutcome {
+    pub fn decide(&mut self, command: &CatalogCommand) -> CatalogOutcome {
         let mut catalog = Catalog::clone(&self.catalog);
         let outcome = catalog.apply(command);
         if matches!(outcome, CatalogOutcome::Accepted { .. }) {

@@ -164,6 +164,9 @@ impl Plan {
                 }
             }
         }
+        if setting.catalog.memory.config.policy.evicts() {
+            chances[KINDS.iter().position(|(kind, ..)| *kind == Kind::TightMemory).expect("a kind")] = 30;
+        }
         if setting.counts_elapsed {
             chances = Self::of_clocks(random);
         }

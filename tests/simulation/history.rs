@@ -138,6 +138,10 @@ fn as_queue(operation: &Operation, _: usize) -> (Queue, Outcome) {
 
 /// Where all clocks say the same, or were wrong together, the log tells how much time goes by, and so when a value expires.
 fn as_fleeting(operation: &Operation, clocks: Clocks) -> (Fleeting, Outcome) {
+    if let Action::Cache { value, expires } = operation.action {
+        let from = if expires { operation.start_us } else { NEVER };
+        return (Fleeting::Set { value, from, until: NEVER }, known(operation));
+    }
     let Clocks { true_until_us, inexact_us } = clocks;
     let Action::Fleeting { action, ttl_ms } = operation.action else { unreachable!("on a key that expires") };
     let Fleeting::Set { value, .. } = action else { return (action, known(operation)) };

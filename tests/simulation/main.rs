@@ -12,6 +12,7 @@ mod checkers;
 mod clients;
 mod clock;
 mod edits;
+mod eviction;
 mod faults;
 #[cfg(feature = "failpoints")]
 mod handoff;
@@ -70,13 +71,15 @@ struct Report {
     compared: u64,
     /// Times that a slot got another owner, or came back.
     slots_moved: usize,
+    evicted: u64,
     faults: BTreeMap<&'static str, u64>,
 }
 
 /// Lets things go wrong for so many seconds, then heals all, and judges.
 fn run(seed: u64, seconds: u64) -> Report {
     let mut random = Random::new(seed);
-    let setting = Setting::of(&mut random);
+    let mut setting = Setting::of(&mut random);
+    eviction::choose_policy(seed, &mut setting);
     let plan = Plan::of(&mut random, &setting);
     let mut world = World::new(random, &setting);
     (0..setting.nodes).for_each(|node| world.start(node));
@@ -119,7 +122,11 @@ fn judge(world: &mut World, clients: &mut Clients) -> Report {
     compare_states(world);
     let finals: Vec<Reply> = clients.keys.all.iter().map(|key| look(world, key)).collect();
     history::check(&clients.operations, &clients.keys.all, (world.now_us + 1, &finals), world.clocks);
-    report(world, clients)
+    let report = report(world, clients);
+    if world.catalog.memory.config.policy.evicts() {
+        eviction::squeeze(world, clients);
+    }
+    report
 }
 
 fn step(world: &mut World, clients: &mut Clients, wrong: Option<(&Plan, &Setting)>) {
@@ -251,6 +258,7 @@ fn report(world: &World, clients: &Clients) -> Report {
         states_installed: world.invariants.states_installed,
         compared: world.invariants.compared,
         slots_moved: world.invariants.ownerships - edits::used_slots().len(),
+        evicted: eviction::evicted_keys(world),
         faults: world.faults.clone(),
     }
 }
@@ -267,6 +275,7 @@ impl Report {
         self.states_installed += other.states_installed;
         self.compared += other.compared;
         self.slots_moved += other.slots_moved;
+        self.evicted += other.evicted;
         other.faults.into_iter().for_each(|(kind, count)| *self.faults.entry(kind).or_default() += count);
     }
 }
@@ -324,7 +333,7 @@ fn a_cluster_keeps_its_promises_under_faults() {
         // A simulation in which little happens proves little.
         assert!(total.written as u64 > 300 * count && total.unknown > 0 && total.refused > 0, "{total:?}");
         assert!(total.terms_led as u64 > 5 * count && total.states_installed > 0, "{total:?}");
-        assert!(total.slots_moved as u64 > 5 * count, "{total:?}");
+        assert!(total.slots_moved as u64 > 5 * count && total.evicted > count, "{total:?}");
     }
 }
 

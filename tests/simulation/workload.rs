@@ -3,7 +3,7 @@
 //! Every written value is unique, so that each read says which writes it has seen. A key is used for so many operations
 //! and then left as it is, with another in its slot taking its place.
 
-use pontoon::topology::Spread;
+use pontoon::topology::{Catalog, Spread};
 
 use super::checkers::append::Append;
 use super::checkers::bank::Bank;
@@ -74,6 +74,11 @@ pub enum Action {
         action: Fleeting,
         ttl_ms: u64,
     },
+    /// A value in a cache: with an expiry it may go at any moment, without one never.
+    Cache {
+        value: u64,
+        expires: bool,
+    },
     /// MSET, DEL and MGET of several keys.
     SetAll(u64),
     DeleteAll,
@@ -95,6 +100,8 @@ pub struct Keys {
     current: Vec<(usize, usize)>,
     /// The places that are used most: where few keys are used, more is seen of each moment.
     hot: Vec<usize>,
+    /// Whether values that expire may be evicted.
+    is_cache: bool,
 }
 
 /// What a client is up to.
@@ -115,7 +122,8 @@ pub struct Wish {
 }
 
 impl Keys {
-    pub fn new(random: &mut Random, has_databases: bool) -> Self {
+    pub fn new(random: &mut Random, catalog: &Catalog) -> Self {
+        let (has_databases, is_cache) = (catalog.spread == SPREAD, catalog.memory.config.policy.evicts());
         let key = |(place, (kind, tag))| {
             // Keys that are written together are of one database.
             let database = if !has_databases {
@@ -130,8 +138,10 @@ impl Keys {
         let all: Vec<Key> = tags().enumerate().map(key).collect();
         let current = (0..all.len()).map(|key| (key, 0)).collect();
         let count = if random.per_mille(500) { random.within(3, 8) as usize } else { all.len() };
-        let hot = (0..count).map(|_| random.below(all.len())).collect();
-        Self { all, current, hot }
+        let mut hot: Vec<usize> = (0..count).map(|_| random.below(all.len())).collect();
+        let cached = all.iter().filter(|key| is_cache && key.kind == Kind::Fleeting);
+        hot.extend(cached.map(|key| key.place).cycle().take(count / 2));
+        Self { all, current, hot, is_cache }
     }
 
     /// Some place that suits a mood.
@@ -219,6 +229,7 @@ impl Keys {
             Kind::Queue if reads => Action::WaitAndTake { ms: random.within(1, 800) },
             Kind::Queue => Action::Queue(Queue::Push(value)),
             Kind::Fleeting if reads => Action::Fleeting { action: Fleeting::Get, ttl_ms: 0 },
+            Kind::Fleeting if self.is_cache => Action::Cache { value, expires: random.per_mille(600) },
             Kind::Fleeting => {
                 let action = Fleeting::Set { value, from: 0, until: NEVER };
                 Action::Fleeting { action, ttl_ms: random.within(20, 3_000) }
@@ -258,6 +269,7 @@ impl Action {
             Self::Fleeting { action, .. } => *action != Fleeting::Get,
             // A transaction is an entry of the log, whatever it holds.
             Self::Bank(_) | Self::WaitAndTake { .. } | Self::SetAll(_) | Self::DeleteAll => true,
+            Self::Cache { .. } => true,
             Self::GetAll => false,
         }
     }
@@ -272,7 +284,9 @@ impl Action {
         let name = names[0];
         let one = |words: &[&str]| (command(words), 1);
         match self {
-            Self::Register(Register::Set(value)) => one(&["SET", name, &value.to_string()]),
+            Self::Register(Register::Set(value)) | Self::Cache { value, expires: false } => {
+                one(&["SET", name, &value.to_string()])
+            }
             Self::Register(Register::Exchange(value)) => one(&["GETSET", name, &value.to_string()]),
             Self::Register(Register::SetIfAbsent(value)) => one(&["SET", name, &value.to_string(), "NX"]),
             Self::Register(Register::Delete) => one(&["DEL", name]),
@@ -292,6 +306,7 @@ impl Action {
             Self::Fleeting { action: Fleeting::Set { value, .. }, ttl_ms } => {
                 one(&["SET", name, &value.to_string(), "PX", &ttl_ms.to_string()])
             }
+            Self::Cache { value, expires: true } => one(&["SET", name, &value.to_string(), "EX", "1000"]),
             Self::SetAll(value) => {
                 let value = value.to_string();
                 let pairs = names.iter().flat_map(|name| [*name, value.as_str()]);

@@ -1,10 +1,13 @@
 //! `CONFIG`: reading and setting parameters.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use super::parameter_kind::{BadValue, ParameterKind};
-use super::parameters::{find, is_hidden};
+use super::parameters::{EVICTION_POLICY, MEMORY_LIMIT, OF_THE_CLUSTER, find, is_hidden};
 use super::{Call, ConnectionAction, help};
 use crate::protocol::errors;
 use crate::protocol::glob;
+use crate::protocol::memory::lower_limit;
 
 impl Call<'_, '_> {
     pub(super) fn config(&mut self) -> ConnectionAction {
@@ -12,6 +15,8 @@ impl Call<'_, '_> {
             "get" => self.config_get(),
             "help" => self.help(help::CONFIG),
             "resetstat" => {
+                let evicted_keys = self.context.process_info.server_stats().memory.evicted_keys;
+                self.context.server_state.evicted_before.store(evicted_keys, Relaxed);
                 self.reply.ok();
                 return ConnectionAction::ResetStatistics;
             }
@@ -33,6 +38,7 @@ impl Call<'_, '_> {
                 false => name.as_bytes().eq_ignore_ascii_case(wanted),
             };
             for (name, own) in server_state.parameters.values(fits) {
+                let own = self.memory_parameter(name).unwrap_or(own);
                 let Some(value) = server_state.parameter_behind(name).unwrap_or(Some(own)) else { continue };
                 if found.iter().all(|(known, ..)| *known != name) {
                     found.push((name, if is_pattern { name.as_bytes() } else { wanted }, value));
@@ -79,11 +85,18 @@ impl Call<'_, '_> {
                 return self.config_failed(args.get(*at), "duplicate parameter");
             }
         }
-        let mut values = Vec::new();
+        let (mut values, mut unchanged) = (Vec::new(), None);
         for (name, kind, at) in
             found.into_iter().filter(|(_, kind, _)| !matches!(kind, ParameterKind::Fixed | ParameterKind::Protected))
         {
             match kind.fit(args.get(at + 1), &parameters.value(name)) {
+                // Where the cluster's can be changed, that was done before.
+                Ok(value) if !parameters.follows(name) && self.memory_parameter(name).is_some() => {
+                    if self.memory_parameter(name) != Some(value) {
+                        unchanged = Some(name);
+                    }
+                }
+                Ok(value) if name == MEMORY_LIMIT && self.is_above_cluster_limit(&value) => unchanged = Some(name),
                 Ok(value) => match parameters.refusal(name, &value) {
                     Some(reason) => return self.config_failed(name.as_bytes(), &reason),
                     None => values.push((name, value)),
@@ -91,8 +104,30 @@ impl Call<'_, '_> {
                 Err(BadValue(reason)) => return self.config_failed(name.as_bytes(), &reason),
             }
         }
+        if let Some(name) = unchanged {
+            return self.config_failed(name.as_bytes(), OF_THE_CLUSTER);
+        }
         values.into_iter().for_each(|(name, value)| parameters.put(name, value));
         self.reply.ok();
+    }
+
+    /// The value of a parameter that the nodes have.
+    fn memory_parameter(&self, name: &str) -> Option<String> {
+        let memory = || self.context.process_info.server_stats().memory;
+        match name {
+            MEMORY_LIMIT => {
+                let own = self.context.server_state.parameters.memory_limit_bytes();
+                Some(lower_limit(own, memory().limit_bytes()).to_string())
+            }
+            EVICTION_POLICY => Some(memory().config.policy.name().to_owned()),
+            _ => None,
+        }
+    }
+
+    /// Whether a node's own limit would have no effect.
+    fn is_above_cluster_limit(&self, value: &str) -> bool {
+        let limit = self.context.process_info.server_stats().memory.config.limit_bytes;
+        limit > 0 && value.parse().is_ok_and(|wanted: u64| wanted > limit)
     }
 
     fn config_failed(&mut self, name: &[u8], reason: &str) {

@@ -4,6 +4,7 @@
 
 use std::fmt::{Display, Write};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use super::{Behind, Call, ServerStats};
 
@@ -68,6 +69,9 @@ impl Call<'_, '_> {
         let all = asked("all") || asked("everything");
         let unasked = args.len() == 1 || asked("default");
         let mut server_stats = self.context.process_info.server_stats();
+        // A node that starts again counts from zero.
+        let evicted = &mut server_stats.memory.evicted_keys;
+        *evicted = evicted.saturating_sub(self.context.server_state.evicted_before.load(Relaxed));
         server_stats.last_save = self.last_save_of(&server_stats);
         server_stats.clients_max = server_stats.clients_max.min(self.context.server_state.parameters.clients_max());
         server_stats.pontoon.push(("reads_of_this_connection".into(), self.session.reads().name().into()));
@@ -131,9 +135,9 @@ fn memory(lines: &mut Lines, server_stats: &ServerStats) {
     let behind = behind.as_deref();
     let limit =
         behind.map(|behind| behind.memory_limit_bytes.as_ref().and_then(|limit| limit.parse().ok()).unwrap_or(0));
-    lines.put_bytes("maxmemory", limit.unwrap_or(server_stats.memory_limit_bytes));
-    lines
-        .put("maxmemory_policy", behind.map_or("noeviction", |behind| behind.eviction.as_deref().unwrap_or("unknown")));
+    lines.put_bytes("maxmemory", limit.unwrap_or(server_stats.memory.limit_bytes()));
+    let policy = server_stats.memory.config.policy.name();
+    lines.put("maxmemory_policy", behind.map_or(policy, |behind| behind.eviction.as_deref().unwrap_or("unknown")));
     lines.put("mem_fragmentation_ratio", "1.00");
     lines.put("mem_allocator", "libc");
     lines.put("lazyfree_pending_objects", 0);
@@ -162,7 +166,7 @@ fn stats(lines: &mut Lines, server_stats: &ServerStats) {
     lines.put("total_net_output_bytes", server_stats.output_bytes);
     lines.put("rejected_connections", server_stats.connections_rejected);
     lines.put("expired_keys", server_stats.expired_keys);
-    lines.put("evicted_keys", 0);
+    lines.put("evicted_keys", server_stats.memory.evicted_keys);
     lines.put("keyspace_hits", server_stats.keyspace_hits);
     lines.put("keyspace_misses", server_stats.keyspace_misses);
     lines.put("pubsub_channels", 0);

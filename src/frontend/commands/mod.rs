@@ -18,6 +18,7 @@ mod config;
 mod connection;
 mod help;
 mod info;
+mod memory_request;
 mod parameter_kind;
 mod parameters;
 mod server;
@@ -25,6 +26,8 @@ mod slow_log;
 
 #[cfg(test)]
 mod golden;
+
+use std::sync::atomic::AtomicU64;
 
 use arc_swap::ArcSwapOption;
 
@@ -40,7 +43,7 @@ use crate::topology::LogTime;
 
 pub use behind::Behind;
 pub use client_filter::ClientFilter;
-pub use parameter_kind::parse_bytes;
+pub use memory_request::MemoryRequest;
 pub use parameters::Parameters;
 pub use slow_log::{SlowLog, SlowRequest};
 
@@ -49,6 +52,8 @@ pub use slow_log::{SlowLog, SlowRequest};
 pub struct ServerState {
     /// What `CONFIG` reads and sets.
     pub parameters: Parameters,
+    /// The keys that nodes had evicted at the last `CONFIG RESETSTAT`.
+    pub evicted_before: AtomicU64,
     /// What `SLOWLOG` reads.
     pub slow_log: SlowLog,
     /// What `EVALSHA` finds without asking a shard.

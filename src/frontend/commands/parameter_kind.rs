@@ -1,6 +1,7 @@
 //! What a parameter may be, and how a value of each kind is written when it is kept.
 
 use crate::protocol::numbers::parse_i64;
+use crate::topology::config::parse_bytes;
 
 /// What a parameter may be.
 #[derive(Clone, Copy, Debug)]
@@ -81,23 +82,6 @@ impl ParameterKind {
 
 fn unfit<T>(reason: &str) -> Result<T, BadValue> {
     Err(BadValue(reason.into()))
-}
-
-/// A number of bytes with a unit: `k` is 1000, `kb` is 1024.
-pub fn parse_bytes(text: &str) -> Option<u64> {
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let (number, unit) = text.split_at(digits);
-    let factor = match unit.to_ascii_lowercase().as_str() {
-        "" | "b" => 1,
-        "k" => 1000,
-        "kb" => 1 << 10,
-        "m" => 1_000_000,
-        "mb" => 1 << 20,
-        "g" => 1_000_000_000,
-        "gb" => 1 << 30,
-        _ => return None,
-    };
-    number.parse::<u64>().ok()?.checked_mul(factor)
 }
 
 fn bytes_or_percent(text: &str) -> Result<String, BadValue> {

@@ -3,7 +3,8 @@
 //! `slowlog-*` are followed, and those [`LIMITS`] that the process says. What else a Redis lets its clients set is checked as there,
 //! kept and told again, so that applications and test suites that set parameters work, though most have nothing to tune here. Not
 //! even kept is what would make somebody believe in a protection that is not there (the other limits, `requirepass`), what a process
-//! cannot change while it runs (`port`, `bind`), and what a Redis refuses too. Changes are this process's and end with it.
+//! cannot change while it runs (`port`, `bind`), and what a Redis refuses too. Changes are this process's and end with it,
+//! but for those that are [the cluster's](super::MemoryRequest).
 
 use std::collections::HashMap;
 use std::sync::Mutex;
@@ -45,7 +46,7 @@ const TABLE: &[(&str, &str, ParameterKind)] = &[
     ("logfile", "", Fixed), ("loglevel", "notice", Words(&["debug", "verbose", "notice", "warning", "nothing"])),
     (CLIENTS_MAX, "10000", Number(1, u32::MAX as i64)), (MEMORY_LIMIT, "0", Bytes(0)),
     ("maxmemory-clients", "0", BytesOrPercent), ("maxmemory-eviction-tenacity", "10", Number(0, 100)),
-    ("maxmemory-policy", "noeviction", Words(&["volatile-lru", "volatile-lfu", "volatile-random", "volatile-ttl",
+    (EVICTION_POLICY, "noeviction", Words(&["volatile-lru", "volatile-lfu", "volatile-random", "volatile-ttl",
         "allkeys-lru", "allkeys-lfu", "allkeys-random", "noeviction"])),
     ("maxmemory-samples", "5", Number(1, i32::MAX as i64)), ("min-replicas-max-lag", "10", INT),
     ("min-replicas-to-write", "0", INT), ("no-appendfsync-on-rewrite", "no", Switch),
@@ -87,9 +88,9 @@ const LIMITS: &[(&str, &str)] = &[
     ("client-output-buffer-limit", "replies that wait for a client have a limit of their own here"),
     ("client-query-buffer-limit", "requests have a limit of their own here"),
     (CLIENTS_MAX, "a node does not count those who connect to it: set it on a proxy"),
-    (MEMORY_LIMIT, "each node has its own limit: start it with --max-memory, or set this on the node's own port"),
+    (MEMORY_LIMIT, OF_THE_CLUSTER),
     ("maxmemory-clients", "what waits for clients has a limit of its own here"),
-    ("maxmemory-policy", "nothing is evicted here: writes that add are refused when the memory is full"),
+    (EVICTION_POLICY, OF_THE_CLUSTER),
     ("min-replicas-max-lag", "how many replicas have a write is the shards' own rule here"),
     ("min-replicas-to-write", "how many replicas have a write is the shards' own rule here"),
     ("proto-max-bulk-len", "keys and values have limits of their own here"),
@@ -99,7 +100,11 @@ const LIMITS: &[(&str, &str)] = &[
 ];
 
 const CLIENTS_MAX: &str = "maxclients";
-const MEMORY_LIMIT: &str = "maxmemory";
+pub(super) const MEMORY_LIMIT: &str = "maxmemory";
+pub(super) const EVICTION_POLICY: &str = "maxmemory-policy";
+/// Why those two are refused where the cluster cannot be asked.
+pub(super) const OF_THE_CLUSTER: &str = "it is the cluster's: set it under [memory] in shards.toml, or through a proxy outside of MULTI, \
+    once an upgrade is finished; a node's own limit is its --max-memory";
 const SLOW_LOG_MICROSECONDS: &str = "slowlog-log-slower-than";
 const SLOW_LOG_ENTRIES: &str = "slowlog-max-len";
 /// More slow requests are never kept, whatever `slowlog-max-len` says.
@@ -169,10 +174,15 @@ impl Parameters {
         self.clients_max.load(Ordering::Relaxed)
     }
 
+    /// Whether this process keeps a limit by itself.
+    pub(super) fn follows(&self, name: &str) -> bool {
+        self.followed.contains(&name)
+    }
+
     /// Why a limit cannot be set to this value, as [`ParameterKind::fit`] wrote it.
     pub(super) fn refusal(&self, name: &str, value: &str) -> Option<String> {
         let (_, reason) = LIMITS.iter().find(|(limit, _)| *limit == name)?;
-        if !self.followed.contains(&name) {
+        if !self.follows(name) {
             // Tools set what is there already.
             return (self.value(name) != value).then(|| (*reason).to_owned());
         }

@@ -1,12 +1,14 @@
 //! DUMP and RESTORE: a value to and from another server (see `rdb`).
 
 use super::super::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Word, Write, WriteCall, integer};
+use super::super::eviction::Stamp;
 use super::super::rdb::{RdbError, decode, dump, unseal};
 use super::super::record::ExpireAt;
 use super::super::slot_time::SlotTime;
 use super::super::value::Value;
 use crate::protocol::errors;
 use crate::protocol::request::Args;
+use crate::topology::EvictionPolicy;
 
 /// The commands here.
 pub const COMMANDS: Commands = &[("restore", Write(restore)), ("dump", Read(dump_key))];
@@ -32,7 +34,7 @@ struct Options {
     replace: bool,
     absolute: bool,
     idle_seconds: Option<i64>,
-    has_frequency: bool,
+    frequency: Option<u8>,
 }
 
 impl Options {
@@ -44,7 +46,7 @@ impl Options {
             match Word::of(args.get(position)).as_slice() {
                 b"REPLACE" => options.replace = true,
                 b"ABSTTL" => options.absolute = true,
-                b"IDLETIME" if has_more && !options.has_frequency => {
+                b"IDLETIME" if has_more && options.frequency.is_none() => {
                     position += 1;
                     let seconds = integer(args, position)?;
                     if seconds < 0 {
@@ -52,19 +54,24 @@ impl Options {
                     }
                     options.idle_seconds = Some(seconds);
                 }
-                // Frequencies are not kept: what was asked for is checked, and that is all.
                 b"FREQ" if has_more && options.idle_seconds.is_none() => {
                     position += 1;
-                    if !(0..=255).contains(&integer(args, position)?) {
-                        return Err(INVALID_FREQUENCY.into());
-                    }
-                    options.has_frequency = true;
+                    options.frequency = Some(u8::try_from(integer(args, position)?).map_err(|_| INVALID_FREQUENCY)?);
                 }
                 _ => return Err(errors::SYNTAX.into()),
             }
             position += 1;
         }
         Ok(options)
+    }
+
+    /// As in Redis, only that of the two options counts which the policy goes by.
+    fn stamp(self, policy: EvictionPolicy, now_ms: u64) -> Stamp {
+        match (self.frequency, self.idle_seconds) {
+            (Some(frequency), _) if policy.is_lfu() => Stamp::counted(now_ms, frequency),
+            (_, Some(idle)) if !policy.is_lfu() => Stamp::idle_for((idle as u64).saturating_mul(1000), now_ms),
+            _ => Stamp::at(now_ms),
+        }
     }
 }
 
@@ -90,9 +97,8 @@ fn restore(call: &mut WriteCall<'_>) -> CommandResult {
     match left {
         Some(value) => {
             call.keyspace.put(key, value, expire_at);
-            if let (Some(idle), Some(record)) = (options.idle_seconds, call.keyspace.peek(key)) {
-                record.touch(call.keyspace.log_time.get().saturating_sub((idle as u64).saturating_mul(1000)));
-            }
+            let stamp = options.stamp(call.keyspace.policy(), call.keyspace.log_time.get());
+            call.keyspace.peek(key).into_iter().for_each(|record| record.accessed.set(stamp));
         }
         None => drop(call.keyspace.remove(key)),
     }

@@ -94,14 +94,22 @@ fn refcount(call: &mut ReadCall<'_>, record: &Record) -> CommandResult {
 }
 
 fn idletime(call: &mut ReadCall<'_>, record: &Record) -> CommandResult {
-    // The last access is each replica's own, so the log cannot tell it.
-    let idle = if call.logged.is_some() { 0 } else { record.idle_seconds(call.clock.get()) };
-    call.reply.integer(i64::from(idle));
+    // The last access and the policy are each replica's own, so the log cannot tell them.
+    let idle_ms = match call.logged {
+        Some(_) => 0,
+        None if call.keyspace.policy().is_lfu() => return Err(errors::NO_IDLE_TIME.into()),
+        None => call.keyspace.stamp_of(record).idle_ms(call.clock.get()),
+    };
+    call.reply.integer((idle_ms / 1000) as i64);
     Ok(())
 }
 
-fn freq(_: &mut ReadCall<'_>, _: &Record) -> CommandResult {
-    Err(errors::NO_LFU.into())
+fn freq(call: &mut ReadCall<'_>, record: &Record) -> CommandResult {
+    if call.logged.is_some() || !call.keyspace.policy().is_lfu() {
+        return Err(errors::NO_LFU.into());
+    }
+    call.reply.integer(i64::from(call.keyspace.stamp_of(record).frequency(call.clock.get())));
+    Ok(())
 }
 
 /// MEMORY USAGE; the rest of MEMORY is not about keys.

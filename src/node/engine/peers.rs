@@ -49,6 +49,7 @@ impl Engine {
         }
         self.catalog = Some(Arc::clone(&catalog));
         self.meet_movers();
+        self.configure_memory();
         self.actions.push(NodeAction::CatalogChanged(catalog));
     }
 

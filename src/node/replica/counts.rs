@@ -17,6 +17,10 @@ pub struct ReplicaCounts {
     pub lease_reads: u64,
     /// Writes answered with an error because the node's memory was full.
     pub out_of_memory: u64,
+    /// Keys evicted while it led.
+    pub evicted: u64,
+    /// Writes sent back to wait because eviction was behind.
+    pub eviction_waits: u64,
     /// Writes refused because the shard's disks were nearly full.
     pub disk_full: u64,
 }

@@ -1,6 +1,7 @@
 //! Three nodes in memory, their messages carried by hand: what reads promise while links are cut and nodes start again.
 
 mod arrival;
+mod eviction;
 mod hung;
 mod members;
 mod memory;
@@ -209,20 +210,19 @@ impl Trio {
                 while let Some(frame) = split_frame(rest).unwrap() {
                     rest = &rest[frame.consumed..];
                     let wall = LogTime(wall.0.saturating_add_signed(self.off_ms[to]));
-                    match assembler.push(frame).unwrap() {
-                        Some(message) if message.kind == Kind::Clock => {
-                            self.engines[to].peer_clock(message.payload, now, wall);
+                    let Some(message) = assembler.push(frame).unwrap() else { continue };
+                    let (engine, payload) = (&mut self.engines[to], message.payload);
+                    match message.kind {
+                        Kind::Clock => engine.peer_clock(payload, now, wall),
+                        Kind::Reads => engine.peer_reads(payload, now, wall),
+                        Kind::Debt => engine.peer_debt(payload),
+                        Kind::Room => engine.peer_room(payload),
+                        Kind::Acknowledged => engine.peer_reminds(payload),
+                        Kind::LongRaft => {
+                            let whole = join_piece(&mut long, payload, usize::MAX).unwrap();
+                            whole.into_iter().for_each(|whole| engine.peer_message_whole(whole));
                         }
-                        Some(message) if message.kind == Kind::Room => self.engines[to].peer_room(message.payload),
-                        Some(message) if message.kind == Kind::Acknowledged => {
-                            self.engines[to].peer_reminds(message.payload);
-                        }
-                        Some(message) if message.kind == Kind::LongRaft => {
-                            let whole = join_piece(&mut long, message.payload, usize::MAX).unwrap();
-                            whole.into_iter().for_each(|whole| self.engines[to].peer_message_whole(whole));
-                        }
-                        Some(message) => self.engines[to].peer_message(message.payload),
-                        None => {}
+                        _ => engine.peer_message(payload),
                     }
                 }
             }

@@ -15,7 +15,7 @@ impl Replica {
     pub(super) fn begin_time(&self, turn: &Turn<'_>) -> LeaderTime {
         let last = self.machine.log_time();
         match counts_elapsed(self.entry_level()) {
-            true if self.has_time() => LeaderTime::of_elapsed_time(turn.now, self.heard_time(turn)),
+            true if self.has_time() => LeaderTime::of_elapsed_time(turn.now, self.heard_time(turn.now, turn.wall)),
             true => LeaderTime::of_elapsed_time(turn.now, last),
             false => LeaderTime::of_wall_clock(turn.now, turn.wall, last),
         }
@@ -37,9 +37,9 @@ impl Replica {
     }
 
     /// Log time now, as far as it is known here.
-    fn heard_time(&self, turn: &Turn<'_>) -> LogTime {
+    fn heard_time(&self, now: Moment, wall: LogTime) -> LogTime {
         let distance_ms = self.machine.keyspace().map_or(0, Keyspace::wall_distance_ms);
-        self.heard.at(turn.now, turn.wall, distance_ms).max(self.machine.log_time())
+        self.heard.at(now, wall, distance_ms).max(self.machine.log_time())
     }
 
     /// Entries were applied.
@@ -51,10 +51,15 @@ impl Replica {
 
     /// A leader's clock is what its next entry would say, so that a tick settles every expiry up to it.
     pub(super) fn clock(&self, turn: &Turn<'_>) -> LogTime {
+        self.clock_at(turn.now, turn.wall)
+    }
+
+    /// The same outside of a turn.
+    pub fn clock_at(&self, now: Moment, wall: LogTime) -> LogTime {
         match self.leading {
-            Some(leading) => leading.at(turn.now, turn.wall, self.machine.log_time()),
-            None if counts_elapsed(self.machine.level()) => self.heard_time(turn),
-            None => turn.wall,
+            Some(leading) => leading.at(now, wall, self.machine.log_time()),
+            None if counts_elapsed(self.machine.level()) => self.heard_time(now, wall),
+            None => wall,
         }
     }
 

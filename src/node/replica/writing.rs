@@ -63,6 +63,12 @@ impl Replica {
             let waiting = EntryWaiter { ticket, deadline, _in_flight: None };
             return self.reject(kind, head, body, waiting, leading, turn);
         }
+        if self.memory.is_eviction_behind()
+            && (memory::request_adds(kind, body, turn.spans) || super::scripts::may_call(kind, body))
+        {
+            self.counts.eviction_waits += 1;
+            return self.refuse(ticket, RefusalReason::Busy, turn);
+        }
         let time = leading.at(turn.now, turn.wall, self.machine.log_time());
         self.log_distance(time, turn);
         // Apply decides (judged at apply, R5). But what it refuses, later writes of the client would have overtaken (in order, R1).

@@ -23,6 +23,7 @@ use crate::protocol::errors;
 use crate::protocol::frame::{RefusalReason, RequestHead};
 use crate::protocol::identity::CancelHow;
 use crate::protocol::key_counts::DatabaseKeys;
+use crate::protocol::memory::MemoryReport;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::patience;
 use crate::protocol::request::Args;
@@ -57,10 +58,8 @@ pub struct NodeFacts {
     pub connections: u64,
     /// Bytes of the data.
     pub data_bytes: u64,
-    /// Bytes that count against the limit of memory.
-    pub accounted_bytes: u64,
-    /// The limit; zero: none.
-    pub memory_limit_bytes: u64,
+    /// Its memory.
+    pub memory: MemoryReport,
     /// Keys of all replicas.
     pub keys: DatabaseKeys,
     /// On how many replicas besides its leader an answered write is at least, of the shards that the node leads.
@@ -142,7 +141,8 @@ impl Backend for OwnReplicas {
 
     /// What is about the whole node comes when all before it is answered. What `INFO` and its like tell is counted for them alone.
     fn take_connection(side: &mut Clients, client: u32, spec: &'static CommandSpec, _: Args<'_>) -> Option<Taken> {
-        let tells = matches!(spec.id, CommandId::Info | CommandId::LastSave | CommandId::Memory | CommandId::Wait);
+        let tells = matches!(spec.id, CommandId::Info | CommandId::LastSave | CommandId::Memory | CommandId::Wait)
+            || spec.name == "config|resetstat";
         if (tells || spec.id == CommandId::Config) && side.must_drain(client) {
             return Some(Taken::Later);
         }
@@ -154,13 +154,16 @@ impl Backend for OwnReplicas {
     }
 
     fn complete(&self, stats: ServerStats) -> ServerStats {
-        let Some(facts) = &self.facts else { return stats };
+        let Some(facts) = &self.facts else {
+            let config = self.catalog.as_ref().map(|catalog| catalog.memory.config).unwrap_or_default();
+            return ServerStats { memory: MemoryReport { config, ..MemoryReport::default() }, ..stats };
+        };
         ServerStats {
             uptime: facts.uptime,
             clients: facts.connections,
             data_bytes: facts.data_bytes,
-            accounted_bytes: Some(facts.accounted_bytes),
-            memory_limit_bytes: facts.memory_limit_bytes,
+            accounted_bytes: Some(facts.memory.used_bytes),
+            memory: facts.memory,
             keys: facts.keys.clone(),
             ..stats
         }

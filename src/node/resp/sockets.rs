@@ -212,8 +212,7 @@ fn count(engine: &Engine, connections: u64, now: Moment) -> NodeFacts {
         uptime: now.since(Moment::default()),
         connections,
         data_bytes: keyspaces().map(|keyspace| keyspace.usage().bytes).sum(),
-        accounted_bytes: engine.memory().used_bytes(),
-        memory_limit_bytes: engine.memory().limit_bytes(),
+        memory: engine.memory().report(),
         keys: keys.collect(),
         replicas_acknowledging: led.map(|replica| replica.group.members().acknowledging()).min().unwrap_or(0),
     }

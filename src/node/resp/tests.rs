@@ -48,16 +48,8 @@ impl Port {
     fn sent(&mut self) -> Vec<Sent> {
         let clients = self.connections.clients.as_mut().unwrap();
         let (uptime, keys) = (Duration::from_secs(9), [(0, KeyCounts { all: 5, expiring: 1 })].into_iter().collect());
-        let (connections, data_bytes, accounted_bytes, memory_limit_bytes) = (3, 0, 0, 0);
-        clients.go_on(|| NodeFacts {
-            uptime,
-            connections,
-            data_bytes,
-            accounted_bytes,
-            memory_limit_bytes,
-            keys,
-            replicas_acknowledging: 1,
-        });
+        let (connections, data_bytes, memory) = (3, 0, Default::default());
+        clients.go_on(|| NodeFacts { uptime, connections, data_bytes, memory, keys, replicas_acknowledging: 1 });
         std::iter::from_fn(|| clients.next_request()).collect()
     }
 

@@ -56,6 +56,8 @@ pub enum Kind {
     Catalog = 34,
     /// Proxy to node, after the welcome and whenever it changes: what it is, JSON [`ProxyReport`](super::control::ProxyReport).
     Proxy = 35,
+    /// Proxy to node and back, from level 1 on: `u64 number`, then a question about [memory](super::memory) or its answer.
+    Memory = 36,
     /// Node to node: one message of one Raft group (`consensus::codec`).
     Raft = 48,
     /// Node to node on a connection of its own: a piece of a snapshot, whose first piece says what it is.
@@ -70,6 +72,10 @@ pub enum Kind {
     Acknowledged = 53,
     /// Node to node, from level 1 on: a piece of a long message of a group, after a byte that is 1 before the last. Other messages come between.
     LongRaft = 54,
+    /// Node to node, from level 1 on: `u64 shard`, then the keys that were read there (`keyspace::eviction`).
+    Reads = 55,
+    /// Follower to leader, from level 1 on: `u64 shard | u64 bytes to evict | u64 bytes held | u64 index`.
+    Debt = 56,
     /// Operator or node to node: `u64 id`, then a JSON request.
     Control = 64,
     /// Its answer: `u64 id`, then JSON.
@@ -89,6 +95,7 @@ impl Kind {
             33 => Self::Status,
             34 => Self::Catalog,
             35 => Self::Proxy,
+            36 => Self::Memory,
             48 => Self::Raft,
             49 => Self::Snapshot,
             50 => Self::Clock,
@@ -96,6 +103,8 @@ impl Kind {
             52 => Self::Room,
             53 => Self::Acknowledged,
             54 => Self::LongRaft,
+            55 => Self::Reads,
+            56 => Self::Debt,
             64 => Self::Control,
             65 => Self::ControlReply,
             _ => return None,

@@ -1,6 +1,7 @@
 //! What is kept of a client: its requests by shard, and what it has seen.
 
 use super::blocked::Wait;
+use super::memory::MemoryQuestion;
 use super::queue::RequestQueue;
 use crate::cluster_view::routing::ShardIndex;
 use crate::topology::Slot;
@@ -26,6 +27,8 @@ pub struct RaftClient {
     pub cancels: u32,
     /// The sequence of its last blocking command.
     pub sequence: u64,
+    /// What nodes were asked for its next request.
+    pub memory_question: Option<Box<MemoryQuestion>>,
 }
 
 impl RaftClient {
@@ -41,6 +44,7 @@ impl RaftClient {
             wait: None,
             cancels: 0,
             sequence: 0,
+            memory_question: None,
         }
     }
 

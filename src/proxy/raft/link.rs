@@ -13,6 +13,7 @@ use crate::net::Moment;
 use crate::protocol::frame::{
     FLAG_MORE, FrameError, HEADER_BYTES, Kind, PIECE_BYTES_MAX, RawFrame, ReplyHead, RequestHead, put_message,
 };
+use crate::protocol::memory::MemoryReport;
 use crate::topology::{Level, Revision};
 
 /// How far a connection has come.
@@ -53,6 +54,8 @@ pub struct Link {
     pub level: Level,
     /// The revision of the catalog that the node last said it has.
     pub has: Revision,
+    /// The last question about memory that the node answered, and how.
+    pub memory: (u64, MemoryReport),
     /// Whether a refused handshake was logged since the last success.
     pub complained: bool,
     input: Vec<u8>,
@@ -75,6 +78,7 @@ impl Link {
             place: LinkAddress::default(),
             level: Level::FIRST,
             has: Revision(0),
+            memory: Default::default(),
             complained: false,
             input: Vec::new(),
             cut: None,

@@ -14,6 +14,7 @@ mod client;
 mod covering;
 mod dispatch;
 mod link;
+mod memory;
 mod node_addresses;
 mod nodes;
 mod proxy_report;
@@ -37,7 +38,7 @@ use crate::cluster_view::routing::{NodeIndex, RoutingTable, ShardIndex};
 use crate::frontend::metrics::{NodeStats, ReadStats, ShardStats, WorkerStats};
 use crate::frontend::request::RequestKey;
 use crate::frontend::scatter::Cut;
-use crate::frontend::{Backend, Frontend, Settings, Taken};
+use crate::frontend::{Backend, Frontend, ServerStats, Settings, Taken};
 use crate::keyspace::Random;
 use crate::net::Moment;
 use crate::protocol::command::{CommandError, CommandId, CommandSpec, Merge, Route, resolve, resolve_at};
@@ -193,10 +194,24 @@ impl Backend for RaftShards {
         }
     }
 
-    /// `FUNCTION FLUSH` is answered here only when it is known that the cluster has no functions.
-    fn take_connection(side: &mut RaftFrontend, client: u32, spec: &'static CommandSpec, _: Args<'_>) -> Option<Taken> {
-        let is_early = spec.id == CommandId::Function && side.backend.offers(Level(1)).is_none();
-        is_early.then(|| side.refuse_without_owner(client))
+    fn take_connection(
+        side: &mut RaftFrontend,
+        client: u32,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) -> Option<Taken> {
+        match spec.id {
+            CommandId::Config | CommandId::Info => side.await_memory(client, spec, args),
+            // `FUNCTION FLUSH` is answered here only when it is known that the cluster has no functions.
+            CommandId::Function if side.backend.offers(Level(1)).is_none() => Some(side.refuse_without_owner(client)),
+            _ => None,
+        }
+    }
+
+    /// Beside a limit stands what counts against it.
+    fn complete(&self, stats: ServerStats) -> ServerStats {
+        let memory = self.memory();
+        ServerStats { memory, accounted_bytes: (memory.limit_bytes() > 0).then_some(memory.used_bytes), ..stats }
     }
 
     fn must_wait_for(side: &mut RaftFrontend, client: u32, slots: impl Iterator<Item = Slot>) -> bool {

@@ -295,6 +295,7 @@ impl Frontend<RaftShards> {
                 self.recognize_again(node, status.revision)?;
                 self.take_status(node, &status);
             }
+            Kind::Memory if open => self.take_memory(node, payload)?,
             Kind::Catalog if open => self.take_catalog(node, payload)?,
             Kind::Welcome => self.take_welcome(node, payload)?,
             Kind::Goodbye => {

@@ -8,6 +8,7 @@ mod balance;
 mod databases;
 pub mod edit;
 mod error;
+mod memory;
 mod nearest;
 mod parse;
 mod redis;
@@ -19,6 +20,7 @@ use std::sync::Arc;
 
 pub use balance::BalanceConfig;
 pub use error::{ConfigError, LineColumn};
+pub use memory::{EvictionPolicy, MemoryConfig, parse_bytes};
 pub use redis::{Login, RedisConfig, RedisShard, Remapped, SERVERS_MAX, Secret, Sentinels, SlotRun, listed};
 pub use shard::ShardSettings;
 
@@ -140,6 +142,8 @@ pub struct ShardsConfig {
     pub shards: Vec<ShardConfig>,
     /// The nodes of the catalog, where the file names them.
     pub catalog_nodes: Option<Vec<NodeName>>,
+    /// The limit of memory, and what is evicted at it.
+    pub memory: MemoryConfig,
     /// Where leaders are to be.
     pub balance: BalanceConfig,
     /// Which databases are spread.
@@ -237,6 +241,9 @@ impl ShardsConfig {
         let theirs: BTreeMap<_, _> = other.shards.iter().map(|s| (&s.name, s)).collect();
         if let Some(name) = first_difference(&ours, &theirs, |a, b| a.same_meaning(b)) {
             return Some(format!("shard `{name}` differs"));
+        }
+        if self.memory != other.memory {
+            return Some("[memory] differs".to_owned());
         }
         if self.balance != other.balance {
             return Some("[balance] differs".to_owned());

@@ -21,7 +21,7 @@ use crate::topology::{DATABASES_FROM, HostPort, Level, NodeName, ShardName};
 
 const ROOT_KEYS: Keys = Keys {
     first: &["version", "base", "node", "shard", "catalog", "balance"],
-    later: &[("databases", DATABASES_FROM)],
+    later: &[("databases", DATABASES_FROM), ("memory", Level(1))],
 };
 const NODE_KEYS: Keys = Keys::of_first_release(&["name", "addr", "zone", "host", "weight"]);
 const CATALOG_KEYS: Keys = Keys::of_first_release(&["nodes"]);
@@ -147,6 +147,7 @@ impl Reader<'_> {
         let (nodes, names) = self.nodes(&root);
         let shards = self.shards(&root, &names);
         let catalog_nodes = self.catalog_nodes(&root, &names);
+        let memory = self.memory(&root);
         let balance = self.balance(&root);
         let spread = self.spread(&root).unwrap_or_default();
         Some(ShardsConfig {
@@ -156,6 +157,7 @@ impl Reader<'_> {
             nodes,
             shards,
             catalog_nodes,
+            memory,
             balance,
             spread,
             level: self.level,

@@ -95,7 +95,7 @@ fn parameters_are_read_and_set() {
         > CONFIG SET maxmemory 1 maxmemory-clients 200%
         -ERR CONFIG SET failed (possibly related to argument 'maxmemory-clients') - percentage argument must be less or equal to 100
         > CONFIG SET maxmemory 1 maxmemory-policy allkeys-lru
-        -ERR CONFIG SET failed (possibly related to argument 'maxmemory-policy') - nothing is evicted here: writes that add are refused when the memory is full
+        -ERR CONFIG SET failed (possibly related to argument 'maxmemory-policy') - it is the cluster's: set it under [memory]...
         > CONFIG SET min-slaves-to-write 1
         -ERR CONFIG SET failed (possibly related to argument 'min-replicas-to-write') - how many replicas have a write is the shards' own rule here
         > CONFIG SET maxmemory-policy noeviction

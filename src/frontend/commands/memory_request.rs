@@ -1,0 +1,63 @@
+//! Commands of the connection that are about the cluster's memory. A backend that can ask nodes does so before such a command is answered.
+
+use super::parameter_kind::ParameterKind;
+use super::parameters::{EVICTION_POLICY, MEMORY_LIMIT, Parameters, find};
+use crate::protocol::command::CommandSpec;
+use crate::protocol::glob;
+use crate::protocol::request::Args;
+use crate::topology::EvictionPolicy;
+
+/// The sections of `INFO` that tell of memory or evictions.
+const INFO_SECTIONS: [&str; 5] = ["memory", "stats", "default", "all", "everything"];
+
+/// What a command sets; nothing, if it only reads.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MemoryRequest {
+    /// `maxmemory`.
+    pub limit_bytes: Option<u64>,
+    /// `maxmemory-policy`.
+    pub policy: Option<EvictionPolicy>,
+}
+
+impl MemoryRequest {
+    /// None: the command is not about memory, or will be refused anyway.
+    pub fn of(spec: &CommandSpec, args: Args<'_>, parameters: &Parameters) -> Option<Self> {
+        let is_section = |at| INFO_SECTIONS.iter().any(|section| args.is(at, section));
+        let is_ours =
+            |pattern| [MEMORY_LIMIT, EVICTION_POLICY].iter().any(|name| glob::matches_nocase(pattern, name.as_bytes()));
+        let reads = match spec.name {
+            "config|set" => return Self::of_set(args, parameters).filter(Self::sets),
+            "config|get" => args.from(2).any(is_ours),
+            "config|resetstat" => true,
+            "info" => args.len() == 1 || (1..args.len()).any(is_section),
+            _ => false,
+        };
+        reads.then(Self::default)
+    }
+
+    /// Whether it sets something.
+    pub const fn sets(&self) -> bool {
+        self.limit_bytes.is_some() || self.policy.is_some()
+    }
+
+    /// `CONFIG SET` is all or nothing, so the other parameters have to be right too.
+    fn of_set(args: Args<'_>, parameters: &Parameters) -> Option<Self> {
+        let (mut request, mut names) = (Self::default(), Vec::new());
+        for at in (2..args.len()).step_by(2) {
+            let (name, kind) = find(args.get(at)).filter(|(name, _)| at + 1 < args.len() && !names.contains(name))?;
+            names.push(name);
+            let (wanted, present) = (args.get(at + 1), parameters.value(name));
+            if matches!(kind, ParameterKind::Fixed | ParameterKind::Protected) && wanted == present.as_bytes() {
+                continue;
+            }
+            let value = kind.fit(wanted, &present).ok()?;
+            match name {
+                MEMORY_LIMIT => request.limit_bytes = Some(value.parse().ok()?),
+                EVICTION_POLICY => request.policy = Some(value.parse().ok()?),
+                _ if parameters.refusal(name, &value).is_some() => return None,
+                _ => {}
+            }
+        }
+        Some(request)
+    }
+}

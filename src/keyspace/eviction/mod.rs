@@ -1,0 +1,151 @@
+//! Eviction inside one shard: which keys are in use, which are to go, and the entry that removes them.
+//!
+//! Only the last is replicated. A leader chooses by what it alone knows (the policy, [when keys were used](last_access), chance), and logs
+//! each victim with its version. Apply removes a victim that still has that version (docs/internals/consistency.md: pure apply, R6): a key
+//! that was written, or lost its expiry, after it was chosen stays.
+//!
+//! Deliberately absent: when to evict and how much, which is the node's to say (`node/engine/eviction.rs`).
+
+mod last_access;
+mod reads;
+mod sampling;
+#[cfg(test)]
+mod tests;
+
+use std::cell::RefCell;
+
+use super::holdings::Holding;
+use super::record::{HashPosition, Record};
+use super::store::Keyspace;
+use super::table::at_or_after;
+use crate::planted::{self, Bug};
+use crate::topology::{Database, EvictionPolicy, Slot};
+
+pub use last_access::{LastAccess, Stamp};
+pub use sampling::{SAMPLES_MIN, SAMPLES_PER_VICTIM, SampledKey};
+
+const ADDRESS_BYTES: usize = 7;
+const VICTIM_BYTES: usize = ADDRESS_BYTES + 8;
+
+/// What a replica keeps for eviction. None of it is replicated.
+#[derive(Debug, Default)]
+pub struct Eviction {
+    policy: EvictionPolicy,
+    /// When the state was loaded: the last access of keys that were not used since.
+    loaded: Stamp,
+    /// Reads that the other replicas have not been told of.
+    reads: RefCell<Vec<u8>>,
+    sampler: RefCell<sampling::Sampler>,
+    /// What rounds removed since that was asked; none: none was applied.
+    evicted: Option<Holding>,
+}
+
+/// Where a key is: shorter than the key, and nearly always of one key alone. `u16 slot | u8 database | u32 position`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Address {
+    slot: Slot,
+    database: Database,
+    position: HashPosition,
+}
+
+impl Address {
+    fn encode(self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.slot.number().to_le_bytes());
+        out.push(self.database.byte());
+        out.extend_from_slice(&self.position.0.to_le_bytes());
+    }
+
+    /// The address that `bytes` start with, and the rest.
+    fn decode(bytes: &[u8]) -> Option<(Self, &[u8])> {
+        let (&[low, high, database, position @ ..], rest) = bytes.split_first_chunk::<ADDRESS_BYTES>()?;
+        let slot = Slot::new(u16::from_le_bytes([low, high]))?;
+        let database = Database::from_byte(database)?;
+        Some((Self { slot, database, position: HashPosition(u32::from_le_bytes(position)) }, rest))
+    }
+}
+
+/// A key that is to go: its address, then `u64 version`. No two keys of a slot have the same version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Victim {
+    address: Address,
+    version: u64,
+}
+
+impl Victim {
+    /// Appends it to the victims of an [entry](super::Entry::Evict).
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        self.address.encode(out);
+        out.extend_from_slice(&self.version.to_le_bytes());
+    }
+
+    /// The victims of an entry; none: bytes that are no victim.
+    pub(super) fn decode_all(bytes: &[u8]) -> impl Iterator<Item = Option<Self>> {
+        bytes.chunks(VICTIM_BYTES).map(|bytes| {
+            let (address, version) = Address::decode(bytes)?;
+            Some(Self { address, version: u64::from_le_bytes(version.try_into().ok()?) })
+        })
+    }
+}
+
+impl Keyspace {
+    /// Goes by this policy from here on. To be called when a state is loaded, too.
+    pub fn set_policy(&mut self, policy: EvictionPolicy) {
+        self.eviction.loaded = self.eviction.loaded.or(Stamp::at(self.log_time.get()));
+        if std::mem::replace(&mut self.eviction.policy, policy) != policy {
+            self.eviction.sampler.take();
+            self.eviction.reads.take();
+        }
+    }
+
+    /// The policy of this replica's node. No reply of apply may depend on it.
+    pub(super) const fn policy(&self) -> EvictionPolicy {
+        self.eviction.policy
+    }
+
+    /// The keys that the policy may evict, and their bytes if they are of average size.
+    pub fn evictable(&self) -> Holding {
+        let (usage, hidden) = (self.usage(), self.keys_of(Database::HIDDEN));
+        let keys = match self.policy() {
+            EvictionPolicy::Noeviction => 0,
+            policy if policy.is_volatile() => usage.expires - hidden.expiring,
+            _ => usage.keys - hidden.all,
+        };
+        Holding { keys, bytes: keys * usage.bytes.div_ceil(usage.keys.max(1)) }
+    }
+
+    /// What rounds of eviction removed since the last call; none: no round was applied.
+    pub const fn take_evicted(&mut self) -> Option<Holding> {
+        self.eviction.evicted.take()
+    }
+
+    /// When a key was last used, and how often.
+    pub(super) fn stamp_of(&self, record: &Record) -> Stamp {
+        record.accessed.get().or(self.eviction.loaded)
+    }
+
+    /// Removes the victims that are still here as they were chosen.
+    pub(super) fn apply_evict(&mut self, victims: &[u8]) {
+        let (before, now_ms) = (self.usage(), self.log_time.get());
+        for Victim { address, version } in Victim::decode_all(victims).flatten() {
+            let is_chosen = |record: &&Record| record.version == version || planted::is(Bug::RewrittenEvicted);
+            let Some(record) = self.records_at(address).find(is_chosen) else { continue };
+            if planted::is(Bug::VictimSparedLocally) && self.stamp_of(record).idle_ms(now_ms) == 0 {
+                continue;
+            }
+            let key = record.key.clone();
+            self.within(address.database, |keyspace| keyspace.remove(key.as_bytes()));
+        }
+        let after = self.usage();
+        let evicted = self.eviction.evicted.get_or_insert_default();
+        evicted.keys += before.keys - after.keys;
+        evicted.bytes += before.bytes - after.bytes;
+        self.eviction.sampler.get_mut().note_evicted(before.keys - after.keys);
+    }
+
+    /// The records at an address; none if the slot is not served here.
+    fn records_at(&self, Address { slot, database, position }: Address) -> impl Iterator<Item = &Record> {
+        let table = self.slot(slot).and_then(|data| data.table(database));
+        let from = table.into_iter().flat_map(move |table| table.records().range_from(at_or_after(position)));
+        from.take_while(move |record| record.position == position)
+    }
+}

@@ -1,0 +1,199 @@
+//! Victims are the worst of a sample, in which each key is as likely as any other, whether its table holds one key or millions.
+//!
+//! Each table is cut into cells of a few keys, by ranges of hash positions, and a sample is some whole cells. A cursor goes over all cells in a
+//! stride that spreads it evenly and comes to each once: so no key is in a sample twice, and none is overlooked for long.
+
+use super::super::random::Random;
+use super::super::record::{HashPosition, Record};
+use super::super::slot_data::SlotData;
+use super::super::store::Keyspace;
+use super::super::table::{Table, at_or_after};
+use super::{Address, Victim};
+use crate::planted::{self, Bug};
+use crate::topology::{Database, EvictionPolicy, LogTime, Slot};
+
+/// Keys that are looked at for one that goes.
+pub const SAMPLES_PER_VICTIM: u64 = 8;
+/// Keys that are looked at, however few go.
+pub const SAMPLES_MIN: u64 = 32;
+/// Keys of a cell on average, at most.
+const CELL_KEYS: u64 = 4;
+/// Cells are cut anew when one in so many keys has come or gone, and after this time.
+const CHANGED_ONE_IN: u64 = 16;
+const CELLS_AGE_MAX_MS: u64 = 1000;
+/// Where fewer than one in so many keys expire, they are found through the index of expiries.
+const SPARSE_ONE_IN: usize = 16;
+/// The golden ratio: steps of this part of a circle stay furthest from each other.
+const STRIDE_PART: f64 = 0.618_033_988_749_895;
+
+/// A key that may be evicted.
+#[derive(Clone, Copy, Debug)]
+pub struct SampledKey<'a> {
+    /// The lowest goes first. Those of different shards can be compared.
+    pub worth: u64,
+    address: Address,
+    record: &'a Record,
+}
+
+impl SampledKey<'_> {
+    /// What its eviction frees.
+    pub fn bytes(&self) -> u64 {
+        self.record.bytes()
+    }
+
+    fn victim(&self) -> Victim {
+        Victim { address: self.address, version: self.record.version }
+    }
+}
+
+/// The cells, and the cursor.
+#[derive(Debug, Default)]
+pub struct Sampler {
+    /// Tables with candidates, each with the number of its first cell.
+    firsts: Vec<(u64, Slot, Database)>,
+    cells: u64,
+    cursor: u64,
+    stride: u64,
+    /// When the cells were cut, and for how many keys.
+    cut: (LogTime, u64),
+    evicted_keys: u64,
+}
+
+/// One of so many equal parts of a table.
+#[derive(Clone, Copy)]
+struct Cell {
+    slot: Slot,
+    database: Database,
+    number: u64,
+    of: u64,
+}
+
+impl Cell {
+    const fn address(self, position: HashPosition) -> Address {
+        Address { slot: self.slot, database: self.database, position }
+    }
+
+    /// Its part of the numbers below `end`.
+    const fn range(self, end: u64) -> std::ops::Range<u64> {
+        end * self.number / self.of..end * (self.number + 1) / self.of
+    }
+}
+
+impl Sampler {
+    pub const fn note_evicted(&mut self, keys: u64) {
+        self.evicted_keys += keys;
+    }
+
+    /// Old cells are as fair as new ones, but they leave out the tables that were empty then.
+    fn is_stale(&self, keys: u64, clock: LogTime) -> bool {
+        let changed = self.evicted_keys + keys.abs_diff(self.cut.1);
+        self.cells == 0 || changed >= keys / CHANGED_ONE_IN || clock.0.abs_diff(self.cut.0.0) > CELLS_AGE_MAX_MS
+    }
+
+    fn cut(&mut self, tables: impl Iterator<Item = (Slot, Database, u64)>, cut: (LogTime, u64), random: &mut Random) {
+        self.firsts.clear();
+        (self.cells, self.cut, self.evicted_keys) = (0, cut, 0);
+        for (slot, database, keys) in tables.filter(|(_, database, keys)| *keys > 0 && *database != Database::HIDDEN) {
+            self.firsts.push((self.cells, slot, database));
+            self.cells += keys.div_ceil(CELL_KEYS);
+        }
+        self.cursor = random.next() >> 1;
+        self.stride = (self.cells as f64 * STRIDE_PART) as u64;
+        while greatest_common_divisor(self.stride, self.cells) > 1 {
+            self.stride += 1;
+        }
+    }
+
+    fn next_cell(&mut self) -> Cell {
+        self.cursor = (self.cursor + self.stride) % self.cells;
+        let next = self.firsts.partition_point(|(first, ..)| *first <= self.cursor);
+        let (first, slot, database) = self.firsts[next - 1];
+        Cell {
+            slot,
+            database,
+            number: self.cursor - first,
+            of: self.firsts.get(next).map_or(self.cells, |next| next.0) - first,
+        }
+    }
+}
+
+const fn greatest_common_divisor(one: u64, other: u64) -> u64 {
+    if other == 0 { one } else { greatest_common_divisor(other, one % other) }
+}
+
+impl Keyspace {
+    /// Keys that free so many bytes, the worst first; fewer where those of one sample do not suffice.
+    pub fn choose_victims(&self, bytes: u64, keys_max: u64, clock: LogTime, random: &mut Random) -> Vec<Victim> {
+        let evictable = self.evictable();
+        let Some(average_bytes) = evictable.bytes.checked_div(evictable.keys) else { return Vec::new() };
+        let wanted = bytes.div_ceil(average_bytes).min(keys_max);
+        let samples = (wanted * SAMPLES_PER_VICTIM).max(SAMPLES_MIN);
+        let mut sample = self.sample(samples as f64 / evictable.keys as f64, clock, random);
+        let most = if samples >= evictable.keys { keys_max } else { samples / SAMPLES_PER_VICTIM } as usize;
+        if most < sample.len() {
+            sample.select_nth_unstable_by_key(most, |candidate| candidate.worth);
+            sample.truncate(most);
+        }
+        sample.sort_unstable_by_key(|candidate| candidate.worth);
+        let mut freed = 0;
+        let is_needed = |candidate: &&SampledKey<'_>| {
+            freed += candidate.bytes();
+            freed - candidate.bytes() < bytes
+        };
+        sample.iter().take_while(is_needed).map(SampledKey::victim).collect()
+    }
+
+    /// About this part of the keys that the policy may evict.
+    pub fn sample(&self, part: f64, clock: LogTime, random: &mut Random) -> Vec<SampledKey<'_>> {
+        let is_volatile = self.policy().is_volatile() && !planted::is(Bug::PersistentEvicted);
+        let (mut sampler, keys) = (self.eviction.sampler.borrow_mut(), self.evictable().keys);
+        if part >= 1.0 || sampler.is_stale(keys, clock) {
+            let count = |table: &Table| if is_volatile { table.sums().expiring } else { table.sums().keys };
+            let slots = self.occupied().iter().filter_map(|slot| Some((slot, self.slot(slot)?)));
+            let tables = slots
+                .flat_map(|(slot, data)| data.tables().map(move |(database, table)| (slot, database, count(table))));
+            sampler.cut(tables, (clock, keys), random);
+        }
+        // Rounded by chance, so that a small shard is in a sample over many as often as it should be.
+        let cells = (sampler.cells as f64 * part + random.next() as f64 / u64::MAX as f64) as u64;
+        let mut sample = Vec::new();
+        for _ in 0..cells.min(sampler.cells) {
+            let cell = sampler.next_cell();
+            let Some(data) = self.slot(cell.slot) else { continue };
+            self.visit(cell, data, is_volatile, |record| {
+                sample.push(SampledKey {
+                    worth: self.worth(record, data, clock, random),
+                    address: cell.address(record.position),
+                    record,
+                });
+            });
+        }
+        sample
+    }
+
+    fn visit<'a>(&'a self, cell: Cell, data: &'a SlotData, is_volatile: bool, each: impl FnMut(&'a Record)) {
+        let may_go = |record: &&Record| !is_volatile || record.expire_at.is_some();
+        let Some(table) = data.table(cell.database) else { return };
+        let (records, expiries) = (table.records(), table.expiries());
+        if is_volatile && expiries.len() < records.len() / SPARSE_ONE_IN {
+            let ranks = cell.range(expiries.len() as u64);
+            let indexed = expiries.iter().skip(ranks.start as usize).take(ranks.count());
+            let found = indexed.flat_map(|&(_, position)| self.records_at(cell.address(position)));
+            return found.filter(may_go).for_each(each);
+        }
+        let positions = cell.range(1 << u32::BITS);
+        let from = records.range_from(at_or_after(HashPosition(positions.start as u32)));
+        from.take_while(|record| u64::from(record.position.0) < positions.end).filter(may_go).for_each(each);
+    }
+
+    fn worth(&self, record: &Record, data: &SlotData, clock: LogTime, random: &mut Random) -> u64 {
+        let stamp = self.stamp_of(record);
+        let recency = || (u64::MAX >> u8::BITS) - stamp.idle_ms(clock.get());
+        match self.policy() {
+            policy if policy.is_lru() => recency(),
+            policy if policy.is_lfu() => u64::from(stamp.frequency(clock.get())).rotate_right(u8::BITS) | recency(),
+            EvictionPolicy::VolatileTtl => record.expire_at.map_or(0, |at| at.get().saturating_sub(data.now_ms(clock))),
+            _ => random.next(),
+        }
+    }
+}

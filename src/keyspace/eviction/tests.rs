@@ -1,0 +1,138 @@
+//! What is chosen, and what apply makes of it.
+
+use super::super::tests::{apply, read, whole};
+use super::super::value::{Text, Value};
+use super::super::{Entry, Random};
+use super::*;
+use crate::topology::EvictionPolicy::*;
+use crate::topology::{Level, LogTime};
+
+const NOW_MS: u64 = 1_800_000_000_000;
+
+fn under(policy: EvictionPolicy) -> Keyspace {
+    let mut keyspace = whole();
+    keyspace.set_policy(policy);
+    keyspace
+}
+
+fn fill(keyspace: &mut Keyspace, prefix: &str, count: usize, options: &str) {
+    (0..count).for_each(|number| drop(apply(keyspace, NOW_MS, &format!("SET {prefix}{number} v{options}"))));
+}
+
+fn left(keyspace: &Keyspace, prefix: &str, count: usize) -> usize {
+    (0..count).filter(|number| read(keyspace, 0, &format!("EXISTS {prefix}{number}")) == ":1\r\n").count()
+}
+
+/// The entry that evicts so many keys at most.
+fn choose(keyspace: &Keyspace, keys: u64, random: &mut Random) -> Vec<u8> {
+    let (time, mut victims, mut entry) = (LogTime(NOW_MS + 5000), Vec::new(), Vec::new());
+    keyspace.choose_victims(u64::MAX, keys, time, random).iter().for_each(|victim| victim.encode(&mut victims));
+    Entry::Evict { time, victims: &victims }.encode(Level(1), &mut entry);
+    entry
+}
+
+fn carry_out(keyspace: &mut Keyspace, entry: &[u8]) -> u64 {
+    keyspace.apply(&Entry::decode(entry).unwrap(), &mut Vec::new()).unwrap();
+    keyspace.take_evicted().unwrap().keys
+}
+
+/// In small rounds, so that each goes by a sample.
+fn evict(keyspace: &mut Keyspace, mut keys: u64) {
+    let mut random = Random::new(keys);
+    while keys > 0 {
+        let entry = choose(keyspace, keys.min(5), &mut random);
+        keys -= carry_out(keyspace, &entry);
+    }
+}
+
+#[test]
+fn each_policy_evicts_what_it_says() {
+    for policy in [AllkeysLru, AllkeysLfu, VolatileLru, VolatileLfu, VolatileTtl] {
+        let mut keyspace = under(policy);
+        fill(&mut keyspace, "often", 200, " EX 900");
+        fill(&mut keyspace, "lately", 200, " EX 900");
+        fill(&mut keyspace, "soon", 200, " EX 100");
+        fill(&mut keyspace, "kept", if policy.is_volatile() { 200 } else { 0 }, "");
+        for (prefix, after_ms, times) in [("often", 1000, 60), ("soon", 2000, 60), ("lately", 3000, 1)] {
+            (0..200 * times)
+                .for_each(|at| drop(read(&keyspace, NOW_MS + after_ms, &format!("GET {prefix}{}", at % 200))));
+        }
+        evict(&mut keyspace, 50);
+        let worst = [("often", policy.is_lru()), ("lately", policy.is_lfu()), ("soon", policy == VolatileTtl)];
+        let (worst, _) = worst.into_iter().find(|(_, is)| *is).unwrap();
+        assert!(left(&keyspace, worst, 200) <= 153, "{policy:?}: {}", left(&keyspace, worst, 200));
+    }
+}
+
+#[test]
+fn a_key_in_a_crowded_slot_is_as_likely_to_go_as_one_that_is_alone() {
+    for (policy, persistent) in [(AllkeysRandom, 0), (VolatileRandom, 500), (VolatileRandom, 20_000)] {
+        let mut keyspace = under(policy);
+        fill(&mut keyspace, "{crowd}kept", persistent, "");
+        fill(&mut keyspace, "{crowd}", 1000, " EX 100");
+        fill(&mut keyspace, "alone", 1000, " EX 100");
+        evict(&mut keyspace, 1000);
+        let crowd = left(&keyspace, "{crowd}", 1000);
+        assert!((450..550).contains(&crowd), "{policy:?} beside {persistent}: {crowd}");
+        evict(&mut keyspace, 1000);
+        assert_eq!((keyspace.evictable(), keyspace.usage().keys), (Holding::default(), persistent as u64));
+    }
+}
+
+#[test]
+fn a_victim_stays_if_it_was_written_since_and_watchers_see_one_go() {
+    let mut keyspace = under(VolatileRandom);
+    fill(&mut keyspace, "k", 6, " EX 100");
+    let (entry, watched) = (choose(&keyspace, 6, &mut Random::new(0)), keyspace.version_of(Database::FIRST, b"k4"));
+    for line in ["SET k0 w", "PERSIST k1", "APPEND k2 w", "DEL k3", "SET k3 v EX 100"] {
+        apply(&mut keyspace, NOW_MS, line);
+    }
+    // As when the slot has moved away.
+    keyspace.take_out(Slot::of_key(b"k5"));
+    assert_eq!((carry_out(&mut keyspace, &entry), left(&keyspace, "k", 4)), (1, 4));
+    assert_ne!(keyspace.version_of(Database::FIRST, b"k4"), watched);
+    assert_eq!(carry_out(&mut keyspace, &entry), 0);
+}
+
+#[test]
+fn keys_of_all_databases_go_but_for_the_hidden_one() {
+    let mut keyspace = under(AllkeysLru);
+    for database in Database::all() {
+        keyspace.within(database, |keyspace| keyspace.put(b"k", Value::String(Text::encode(b"v")), None));
+    }
+    let entry = choose(&keyspace, 100, &mut Random::new(0));
+    assert_eq!(carry_out(&mut keyspace, &entry), Database::COUNT as u64 - 1);
+    assert_eq!((keyspace.keys_of(Database::HIDDEN).all, keyspace.evictable().keys), (1, 0));
+}
+
+#[test]
+fn an_entry_that_ends_inside_a_victim_is_refused() {
+    let mut keyspace = under(AllkeysRandom);
+    fill(&mut keyspace, "k", 2, "");
+    let entry = choose(&keyspace, 2, &mut Random::new(0));
+    for cut in 0..2 * VICTIM_BYTES {
+        assert_eq!(Entry::decode(&entry[..entry.len() - cut]).is_ok(), cut % VICTIM_BYTES == 0, "{cut}");
+    }
+}
+
+#[test]
+fn a_hot_key_is_told_seldom_and_counts_the_same_on_another_replica() {
+    let [mut one, mut other] = [AllkeysLfu; 2].map(under);
+    [&mut one, &mut other].into_iter().for_each(|keyspace| fill(keyspace, "k", 1, ""));
+    assert_eq!(read(&one, NOW_MS, "OBJECT FREQ k0"), ":5\r\n");
+    (0..1000).for_each(|_| drop(read(&one, NOW_MS, "GET k0")));
+    let reads = one.take_reads().unwrap();
+    assert!(reads.len() < 200 && one.take_reads().is_none(), "{}", reads.len());
+    other.merge_reads(&reads, LogTime(NOW_MS));
+    assert_eq!(read(&other, NOW_MS, "OBJECT FREQ k0"), read(&one, NOW_MS, "OBJECT FREQ k0"));
+}
+
+#[test]
+fn writes_count_and_no_reply_in_the_log_depends_on_the_policy() {
+    let [mut counting, mut other] = [AllkeysLfu, Noeviction].map(under);
+    for line in ["SET k 1", "SET k 2", "OBJECT FREQ k", "OBJECT IDLETIME k"] {
+        assert_eq!(apply(&mut counting, NOW_MS, line), apply(&mut other, NOW_MS, line));
+    }
+    assert_eq!(read(&counting, NOW_MS, "OBJECT FREQ k"), ":6\r\n");
+    assert!(read(&counting, NOW_MS, "OBJECT IDLETIME k").starts_with("-ERR An LFU maxmemory policy is selected"));
+}

@@ -1,0 +1,171 @@
+//! Which shards make room when a node is above its memory limit, and what replicas tell each other for that.
+//!
+//! The limit is a node's, keys are a shard's. So the node divides its excess into debts of its replicas, by where the keys are that the policy
+//! wants to go first. A leader pays its debt by [evicting](Replica::evict); a follower tells its leader (`Kind::Debt`). Replicas also tell
+//! each other which keys were read (`Kind::Reads`), so that each of them knows what is in use, whoever leads next.
+//!
+//! Both messages are advice: one that is lost or late makes a worse choice, and never makes replicas differ.
+
+use super::{Engine, PeerOutbox};
+use crate::keyspace::{Holding, SAMPLES_MIN, SAMPLES_PER_VICTIM, SampledKey};
+use crate::net::Moment;
+use crate::node::replica::{Debt, Replica};
+use crate::planted::{self, Bug};
+use crate::protocol::frame::{Kind, put_numbered, split_numbered};
+use crate::topology::{LogIndex, LogTime, MemoryRecord, ReplicaId, ShardId};
+
+/// Keys for each shard that are looked at to divide an excess, at most.
+const SAMPLES_PER_SHARD_MAX: u64 = 128;
+/// A node for which more waits gets no advice.
+const BACKLOG_BYTES_MAX: usize = 16 << 20;
+
+impl Engine {
+    /// Goes by the catalog's limit and policy.
+    pub(super) fn configure_memory(&mut self) {
+        let catalog = self.catalog.as_ref().filter(|_| !self.level.is_first());
+        let record = catalog.map_or_else(MemoryRecord::default, |catalog| catalog.memory);
+        if self.memory.configure(record) {
+            tracing::info!("memory: {}", record.config);
+        }
+        self.replicas.values_mut().for_each(|replica| replica.follow_policy());
+        self.weigh_memory();
+    }
+
+    /// Has leaders log what there is to evict. Returns whether one did.
+    pub(super) fn evict(&mut self, now: Moment, wall: LogTime) -> bool {
+        if !self.memory.policy().evicts() {
+            return false;
+        }
+        let undivided = self.weigh_memory();
+        if undivided > 0 {
+            self.divide(undivided, now, wall);
+            self.tell_debts();
+            self.activity.note();
+        }
+        for replica in self.replicas.values_mut() {
+            if replica.evict(now, wall, &mut self.random) && !std::mem::replace(&mut replica.dirty, true) {
+                self.dirty.push(replica.shard);
+            }
+        }
+        !self.dirty.is_empty()
+    }
+
+    /// With each tick: tells what was read, and again what is owed.
+    pub(super) fn tick_eviction(&mut self) {
+        if self.memory.policy().evicts() {
+            self.replicas.values_mut().for_each(|replica| replica.share.tick());
+            self.tell_reads();
+            self.tell_debts();
+        }
+    }
+
+    /// Another replica says which keys were read there.
+    pub fn peer_reads(&mut self, payload: &[u8], now: Moment, wall: LogTime) {
+        let Ok((shard, reads)) = split_numbered(payload) else { return };
+        if let Some(replica) = self.replicas.get(&ShardId(shard))
+            && let Some(keyspace) = replica.machine.keyspace()
+        {
+            keyspace.merge_reads(reads, replica.clock_at(now, wall));
+        }
+    }
+
+    /// A follower says what its node needs freed.
+    pub fn peer_debt(&mut self, payload: &[u8]) {
+        let (&[shard, bytes, held_bytes, index], []) = payload.as_chunks() else { return };
+        let [shard, bytes, held_bytes, index] = [shard, bytes, held_bytes, index].map(u64::from_le_bytes);
+        if let Some(replica) = self.replicas.get_mut(&ShardId(shard)).filter(|_| self.memory.policy().evicts()) {
+            replica.take_debt(Debt { bytes, held_bytes, index: LogIndex(index) });
+        }
+    }
+
+    /// Sees that no more is owed than is needed and can be paid. Returns what of the excess nobody owes yet.
+    fn weigh_memory(&mut self) -> u64 {
+        // What a replica holds that is still catching up may have been deleted long ago: no other shard pays for that.
+        let starting = self.replicas().filter(|replica| replica.starts());
+        let mut stuck_bytes: u64 = starting.map(|replica| replica.share.accounted_bytes).sum();
+        let excess = self.memory.excess_bytes().saturating_sub(stuck_bytes);
+        // A large excess goes in steps: nodes divide it a little differently, and each shard pays the most that any of them asks.
+        let (mut undivided, mut evictable_bytes) =
+            (excess - excess.saturating_sub(self.memory.limit_bytes() / 4) / 4, 0);
+        for replica in self.replicas.values_mut() {
+            let (evictable, share) = (evictable(replica), &mut replica.share);
+            share.debt_bytes = share.debt_bytes.min(undivided).min(evictable.bytes);
+            undivided -= share.debt_bytes;
+            evictable_bytes += evictable.bytes;
+            // It keeps its debt, or an election would cost the other shards their keys.
+            stuck_bytes += if share.is_stalled() { share.debt_bytes } else { 0 };
+        }
+        self.memory.expect(evictable_bytes, stuck_bytes);
+        if evictable_bytes == 0 { 0 } else { undivided }
+    }
+
+    /// Adds so much to the debts: to each shard by its part of the worst keys in a sample over all of them.
+    fn divide(&mut self, bytes: u64, now: Moment, wall: LogTime) {
+        let can_pay = |replica: &&mut Replica| {
+            !replica.starts() && !replica.share.is_stalled() && evictable(replica).bytes > replica.share.debt_bytes
+        };
+        let mut debtors: Vec<&mut Replica> = self.replicas.values_mut().map(Box::as_mut).filter(can_pay).collect();
+        if debtors.len() <= 1 {
+            return debtors.into_iter().for_each(|only| only.share.debt_bytes += bytes);
+        }
+        let held = debtors.iter().map(|replica| evictable(replica));
+        let (keys, all_bytes) = held.fold((0, 0), |(keys, bytes), held| (keys + held.keys, bytes + held.bytes));
+        let victims = bytes.div_ceil((all_bytes / keys).max(1));
+        let samples = (victims * SAMPLES_PER_VICTIM).clamp(SAMPLES_MIN, SAMPLES_PER_SHARD_MAX * debtors.len() as u64);
+        let part = (samples as f64 / keys as f64).min(1.0);
+        let mut found: Vec<(SampledKey<'_>, usize)> = Vec::new();
+        for (place, replica) in debtors.iter().enumerate() {
+            let clock = replica.clock_at(now, wall);
+            let Some(keyspace) = replica.machine.keyspace() else { continue };
+            let mut sample = keyspace.sample(part, clock, &mut self.random);
+            sample.sort_unstable_by_key(|candidate| candidate.worth);
+            // The worst are about to go for what is owed already.
+            let mut owed = replica.share.debt_bytes as f64 * part;
+            let stays = sample.into_iter().skip_while(|candidate| {
+                owed -= candidate.bytes() as f64;
+                owed >= 0.0
+            });
+            found.extend(stays.map(|candidate| (candidate, place)));
+        }
+        found.sort_unstable_by_key(|(candidate, _)| candidate.worth);
+        let count = (samples / SAMPLES_PER_VICTIM).max((victims as f64 * part) as u64);
+        found.truncate(count.min(victims) as usize);
+        let worst: Vec<_> = found.iter().map(|(candidate, place)| (u128::from(candidate.bytes()), *place)).collect();
+        let worst_bytes = worst.iter().map(|(bytes, _)| bytes).sum();
+        for (key_bytes, place) in worst {
+            debtors[place].share.debt_bytes += (u128::from(bytes) * key_bytes).div_ceil(worst_bytes) as u64;
+        }
+    }
+
+    fn tell_debts(&mut self) {
+        let owing = self.replicas().filter(|replica| replica.share.debt_bytes > 0 && !planted::is(Bug::DebtsUntold));
+        let debts: Vec<_> = owing.filter_map(|it| Some((it.shard, it.group.leader()?, it.debt()))).collect();
+        for (shard, leader, debt) in debts {
+            let numbers = [debt.bytes, debt.held_bytes, debt.index.0].map(u64::to_le_bytes);
+            self.advise(leader, Kind::Debt, shard, numbers.as_flattened());
+        }
+    }
+
+    fn tell_reads(&mut self) {
+        let take = |replica: &mut Box<Replica>| {
+            let reads = replica.machine.keyspace_mut()?.take_reads()?;
+            Some((replica.shard, replica.group.members().all().collect::<Vec<_>>(), reads))
+        };
+        for (shard, members, reads) in self.replicas.values_mut().filter_map(take).collect::<Vec<_>>() {
+            members.into_iter().for_each(|member| self.advise(member, Kind::Reads, shard, &reads));
+        }
+    }
+
+    /// Sends a message to a replica on another node, if that is within reach.
+    fn advise(&mut self, to: ReplicaId, kind: Kind, shard: ShardId, body: &[u8]) {
+        let takes =
+            |peer: &&mut PeerOutbox| peer.connected && !peer.level.is_first() && peer.frames.len() < BACKLOG_BYTES_MAX;
+        if let Some(peer) = self.homes.get(&to).and_then(|node| self.peers.get_mut(node)).filter(takes) {
+            put_numbered(&mut peer.frames, kind, shard.0, body);
+        }
+    }
+}
+
+fn evictable(replica: &Replica) -> Holding {
+    replica.machine.keyspace().filter(|_| replica.failed.is_none()).map_or_else(Holding::default, |it| it.evictable())
+}

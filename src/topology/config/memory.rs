@@ -1,0 +1,156 @@
+//! What a `shards.toml` says of memory: `[memory]`.
+
+use serde::{Deserialize, Serialize};
+use toml::Spanned;
+use toml::de::DeValue;
+
+use super::parse::{Keys, Reader, Section, shown};
+
+const MEMORY_KEYS: Keys = Keys::of_first_release(&["limit", "policy"]);
+
+/// `[memory]`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemoryConfig {
+    /// What each node may use, unless it has a lower limit of its own; zero: no limit.
+    pub limit_bytes: u64,
+    /// What a node does at its limit.
+    pub policy: EvictionPolicy,
+}
+
+impl std::fmt::Display for MemoryConfig {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "policy {}", self.policy.name())?;
+        if self.limit_bytes > 0 { write!(f, ", limit {} bytes a node", self.limit_bytes) } else { Ok(()) }
+    }
+}
+
+/// Which keys go when memory is full: Redis's `maxmemory-policy`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum EvictionPolicy {
+    /// None: writes that add are refused.
+    #[default]
+    Noeviction,
+    /// The least recently used.
+    AllkeysLru,
+    /// The least frequently used.
+    AllkeysLfu,
+    /// Any.
+    AllkeysRandom,
+    /// The least recently used of those with an expiry.
+    VolatileLru,
+    /// The least frequently used of those with an expiry.
+    VolatileLfu,
+    /// Any with an expiry.
+    VolatileRandom,
+    /// Those that expire first.
+    VolatileTtl,
+}
+
+impl EvictionPolicy {
+    /// All of them.
+    pub const ALL: [Self; 8] = [
+        Self::Noeviction,
+        Self::AllkeysLru,
+        Self::AllkeysLfu,
+        Self::AllkeysRandom,
+        Self::VolatileLru,
+        Self::VolatileLfu,
+        Self::VolatileRandom,
+        Self::VolatileTtl,
+    ];
+
+    /// What Redis calls it.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Noeviction => "noeviction",
+            Self::AllkeysLru => "allkeys-lru",
+            Self::AllkeysLfu => "allkeys-lfu",
+            Self::AllkeysRandom => "allkeys-random",
+            Self::VolatileLru => "volatile-lru",
+            Self::VolatileLfu => "volatile-lfu",
+            Self::VolatileRandom => "volatile-random",
+            Self::VolatileTtl => "volatile-ttl",
+        }
+    }
+
+    /// Whether any keys go.
+    pub const fn evicts(self) -> bool {
+        !matches!(self, Self::Noeviction)
+    }
+
+    /// Whether only keys with an expiry go.
+    pub const fn is_volatile(self) -> bool {
+        matches!(self, Self::VolatileLru | Self::VolatileLfu | Self::VolatileRandom | Self::VolatileTtl)
+    }
+
+    /// Whether it goes by how often keys are used.
+    pub const fn is_lfu(self) -> bool {
+        matches!(self, Self::AllkeysLfu | Self::VolatileLfu)
+    }
+
+    /// Whether it goes by when keys were used.
+    pub const fn is_lru(self) -> bool {
+        matches!(self, Self::AllkeysLru | Self::VolatileLru)
+    }
+}
+
+impl std::str::FromStr for EvictionPolicy {
+    type Err = String;
+
+    fn from_str(name: &str) -> Result<Self, String> {
+        let found = Self::ALL.into_iter().find(|policy| policy.name().eq_ignore_ascii_case(name));
+        found.ok_or_else(|| {
+            format!("a policy is one of {}, not `{}`", Self::ALL.map(Self::name).join(", "), shown(name))
+        })
+    }
+}
+
+/// A number of bytes with a unit: `k` is 1000, `kb` is 1024.
+pub fn parse_bytes(text: &str) -> Option<u64> {
+    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
+    let (number, unit) = text.split_at(digits);
+    let factor = match unit.to_ascii_lowercase().as_str() {
+        "" | "b" => 1,
+        "k" => 1000,
+        "kb" => 1 << 10,
+        "m" => 1_000_000,
+        "mb" => 1 << 20,
+        "g" => 1_000_000_000,
+        "gb" => 1 << 30,
+        _ => return None,
+    };
+    number.parse::<u64>().ok()?.checked_mul(factor)
+}
+
+impl Reader<'_> {
+    pub(super) fn memory(&mut self, root: &Section<'_>) -> MemoryConfig {
+        let Some(value) = root.get("memory") else { return MemoryConfig::default() };
+        let Some(table) = value.get_ref().as_table() else {
+            self.wrong_type(value, "memory", "a table, `[memory]`");
+            return MemoryConfig::default();
+        };
+        let section = Section { what: "[memory]", known: MEMORY_KEYS, start: value.span().start, table };
+        self.check_keys(&section);
+        MemoryConfig {
+            limit_bytes: section.get("limit").and_then(|value| self.memory_limit(value)).unwrap_or(0),
+            policy: section.get("policy").and_then(|value| self.eviction_policy(value)).unwrap_or_default(),
+        }
+    }
+
+    fn memory_limit(&mut self, value: &Spanned<DeValue<'_>>) -> Option<u64> {
+        if value.get_ref().is_integer() {
+            return self.integer(value, "limit", 0..=i64::MAX as u64);
+        }
+        let bytes = value.get_ref().as_str().and_then(parse_bytes);
+        if bytes.is_none() {
+            self.broken(value.span().start, "`limit` is a number of bytes, like 1000000, \"512mb\" or \"4gb\"");
+        }
+        bytes
+    }
+
+    fn eviction_policy(&mut self, value: &Spanned<DeValue<'_>>) -> Option<EvictionPolicy> {
+        let word = self.word(value, "policy")?;
+        word.text.parse().map_err(|rule: String| self.broken(word.start, rule)).ok()
+    }
+}
