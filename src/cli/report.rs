@@ -12,6 +12,7 @@ use super::balance::HostLeaders;
 use super::databases::DatabaseStatus;
 use super::gather::Gathered;
 use super::membership::{MemberInTransit, StoppedReplica, is_lost};
+use super::memory::MemoryStatus;
 use super::progress::ClusterProgress;
 use super::upgrade;
 use super::user::overview::UsersOverview;
@@ -57,6 +58,8 @@ pub struct StatusReport {
     pub tls: TlsSurvey,
     /// Who may log in, and who did.
     logins: Option<UsersOverview>,
+    /// The limit of memory, and eviction.
+    memory: MemoryStatus,
     /// How the leaders lie on the hosts.
     balance: HostLeaders,
     /// What there is to say of an upgrade that is under way.
@@ -177,6 +180,7 @@ impl StatusReport {
             tls: gathered.tls_survey(),
             files: files(gathered),
             logins: UsersOverview::accepted(gathered),
+            memory: MemoryStatus::of(gathered),
             balance: catalog.map_or_else(HostLeaders::default, |c| HostLeaders::of(c, gathered)),
             upgrade: catalog.and_then(|c| upgrade::remark(gathered, c)),
         }
@@ -235,6 +239,7 @@ impl StatusReport {
         let mut rows = vec![["NODE", "ADDRESS", "ZONE", "MEMORY", "ALIVE"].map(str::to_owned).to_vec()];
         rows.extend(self.nodes.iter().map(NodeSummary::row));
         rows_aligned(&rows).into_iter().for_each(&mut line);
+        self.memory.line().into_iter().for_each(&mut line);
         if self.catalog.is_some() {
             line(String::new());
             let head = [

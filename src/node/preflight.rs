@@ -194,7 +194,7 @@ async fn access_hindrances(
     let (operator, own) = (shared.borrow().operator(), shared.borrow().name.clone());
     let answers = operator.ask_all_within(&targets, &ControlRequest::Status, PATIENCE).await;
     let reports = targets.iter().zip(&answers).map(|(target, answer)| match answer {
-        Ok(ControlReply::Status(report)) => (&target.node, Ok(report)),
+        Ok(ControlReply::Status(report)) => (&target.node, Ok(&**report)),
         Ok(_) => (&target.node, Err("it answers another question")),
         Err(error) => (&target.node, Err(error.reason())),
     });

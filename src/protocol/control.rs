@@ -202,7 +202,7 @@ pub enum ControlReply {
     /// Who the node is.
     Identity(Welcome),
     /// The node's replicas.
-    Status(NodeReport),
+    Status(Box<NodeReport>),
     /// Who leads there.
     Leaders(LeadersReport),
     /// Whether the directory is connected.
@@ -274,6 +274,9 @@ pub struct NodeReport {
     /// The limit; zero: none.
     #[serde(default)]
     pub memory_limit_bytes: u64,
+    /// Keys that its leaders evicted since it started.
+    #[serde(default)]
+    pub evicted_keys: u64,
     /// Its disk.
     #[serde(flatten)]
     pub disk: DiskReport,

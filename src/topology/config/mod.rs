@@ -10,6 +10,7 @@ mod databases;
 pub mod edit;
 pub mod edit_users;
 mod error;
+mod memory;
 mod nearest;
 mod parse;
 mod redis;
@@ -23,6 +24,7 @@ use std::sync::Arc;
 pub use access::{AccessConfig, ClientPolicy, LinkPolicy};
 pub use balance::BalanceConfig;
 pub use error::{ConfigError, LineColumn};
+pub use memory::{EvictionPolicy, MemoryConfig, parse_bytes};
 pub use nearest::nearest;
 pub use redis::{Login, RedisConfig, RedisShard, Remapped, SERVERS_MAX, Secret, Sentinels, SlotRun, listed};
 pub use shard::ShardSettings;
@@ -166,6 +168,8 @@ pub struct ShardsConfig {
     pub catalog_nodes: Option<Vec<NodeName>>,
     /// What is demanded of connections.
     pub access: AccessConfig,
+    /// The limit of memory, and what is evicted at it.
+    pub memory: MemoryConfig,
     /// Where leaders are to be.
     pub balance: BalanceConfig,
     /// Which databases are spread.
@@ -269,6 +273,9 @@ impl ShardsConfig {
         }
         if self.access != other.access {
             return Some("[access] differs".to_owned());
+        }
+        if self.memory != other.memory {
+            return Some("[memory] differs".to_owned());
         }
         if self.balance != other.balance {
             return Some("[balance] differs".to_owned());

@@ -21,7 +21,7 @@ use crate::topology::{DATABASES_FROM, HostPort, Level, NodeName, ShardName};
 
 const ROOT_KEYS: Keys = Keys {
     first: &["version", "base", "node", "shard", "catalog", "balance"],
-    later: &[("access", Level(1)), ("databases", DATABASES_FROM), ("user", Level(1))],
+    later: &[("access", Level(1)), ("databases", DATABASES_FROM), ("memory", Level(1)), ("user", Level(1))],
 };
 const NODE_KEYS: Keys = Keys::of_first_release(&["name", "addr", "zone", "host", "weight"]);
 const CATALOG_KEYS: Keys = Keys::of_first_release(&["nodes"]);
@@ -149,6 +149,7 @@ impl Reader<'_> {
         let users = self.users(&root);
         let catalog_nodes = self.catalog_nodes(&root, &names);
         let access = self.access(&root, true);
+        let memory = self.memory(&root);
         let balance = self.balance(&root);
         let spread = self.spread(&root).unwrap_or_default();
         Some(ShardsConfig {
@@ -160,6 +161,7 @@ impl Reader<'_> {
             users,
             catalog_nodes,
             access,
+            memory,
             balance,
             spread,
             level: self.level,
