@@ -14,6 +14,8 @@ use std::time::Duration;
 use rig::cluster::{Cluster, binary};
 use rig::processes::{Running, free_port, listens, wait};
 
+const CONNECTIONS: u32 = 50;
+
 fn main() {
     let (authority, dir) = (authority::Authority::new(), tempfile::tempdir().expect("a directory"));
     let keys = authority.issue("server", 90).display().to_string();
@@ -47,7 +49,8 @@ fn main() {
 fn measure(port: u16, is_tls: bool, times: &[(&str, &dyn Fn() -> Duration)]) {
     let number = |name, default: u32| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
     let run = |load: String| {
-        let line = format!("-q -p {port} -c 50 -d 100 {load}{}", if is_tls { " --tls --insecure" } else { "" });
+        let line =
+            format!("-q -p {port} -c {CONNECTIONS} -d 100 {load}{}", if is_tls { " --tls --insecure" } else { "" });
         let output = Command::new("redis-benchmark").args(line.split(' ')).output().expect("redis-benchmark is needed");
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     };
@@ -56,10 +59,14 @@ fn measure(port: u16, is_tls: bool, times: &[(&str, &dyn Fn() -> Duration)]) {
     for (pipeline, factor) in [(1, 1), (32, 10)] {
         let (requests, mut costs) = (number("REQUESTS", 100_000) * factor, vec![Vec::new(); times.len()]);
         for _ in 0..number("ROUNDS", 5) {
-            let before: Vec<Duration> = times.iter().map(|(_, time)| time()).collect();
-            run(format!("-t get -n {requests} -P {pipeline}"));
-            for (((_, time), before), costs) in times.iter().zip(before).zip(&mut costs) {
-                costs.push((time() - before).as_secs_f64() * 1e6 / f64::from(requests));
+            // The short run has the handshakes alone, which are taken off.
+            let [short, long] = [0, requests].map(|count| {
+                let before: Vec<Duration> = times.iter().map(|(_, time)| time()).collect();
+                run(format!("-t get -n {} -P {pipeline}", count + CONNECTIONS * pipeline));
+                times.iter().zip(before).map(|((_, time), before)| time() - before).collect::<Vec<_>>()
+            });
+            for ((long, short), costs) in long.into_iter().zip(short).zip(&mut costs) {
+                costs.push(long.saturating_sub(short).as_secs_f64() * 1e6 / f64::from(requests));
             }
         }
         for (row, mut costs) in rows.iter_mut().zip(costs) {
