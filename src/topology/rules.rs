@@ -106,6 +106,10 @@ impl UserRules {
                 self.apply(rule).map_err(error)?;
                 continue;
             };
+            // Written again, such a pattern would end its selector.
+            if rule.ends_with("))") {
+                return Err(error("it has a `)` too many"));
+            }
             selector.apply(rule.strip_suffix(')').unwrap_or(rule)).map_err(error)?;
             self.selectors.extend(open.take_if(|_| rule.ends_with(')')).map(|(_, selector)| selector));
         }
@@ -299,6 +303,7 @@ mod tests {
             ("&* &hunter2", 2, "resetchannels"),
             ("%X~hunter2", 1, "no rule"),
             ("+a|b|hunter2", 1, "no rule"),
+            ("(+get ~hunter2))", 2, "too many"),
             ("on (~hunter2 +get", 2, "never closed"),
             ("+@all ~hunter2\u{a0}-@admin", 2, "no plain space"),
         ] {

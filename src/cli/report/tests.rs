@@ -147,6 +147,8 @@ HOST  ISLAND  LEADERS  SHARE  WRITES/S  NODES
 h1    1       0        0      0         n1
 h2    1       0        0      0         n2
 h3    1       0        0      0         n3 (does not answer)
+
+open: clients get in without a login; `pontoon user add` makes the first user
 ";
     assert_eq!(table, expected);
 }
