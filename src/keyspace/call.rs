@@ -10,7 +10,7 @@ use super::record::Record;
 use super::slot_data::Changed;
 use super::slot_time::SlotTime;
 use super::store::{Keyspace, OtherType};
-use super::value::{Collection, Text, Value};
+use super::value::{Collection, ItemOrder, Text, Value};
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::reply::ReplyWriter;
@@ -118,6 +118,11 @@ impl WriteCall<'_> {
     /// The time that the command lives in.
     pub const fn now_ms(&self) -> u64 {
         self.time.now_ms
+    }
+
+    /// The order of a small hash or set that the command adds to.
+    pub const fn item_order(&self) -> ItemOrder {
+        ItemOrder::of_level(self.keyspace.level)
     }
 
     /// The record of a key.

@@ -7,6 +7,7 @@ use pontoon::protocol::reply_scan::{array_elements, integer, is_error, is_null};
 
 use super::generate::is_set;
 use super::redis_server::Connection;
+use super::replay::Replay;
 
 /// How far two clocks and the time between two commands may part.
 const SECONDS_TOLERANCE: i64 = 60;
@@ -79,6 +80,17 @@ fn rule(command: &[Vec<u8>]) -> Rule {
     }
 }
 
+/// Whether a reply has to be the same byte for byte though its rule allows any order: that of a small hash or an `intset`. Other small sets
+/// may have been made of large ones, in their order; `order.rs` compares those that were not.
+pub fn has_order(command: &[Vec<u8>], replay: &mut Replay) -> bool {
+    let small: &[u8] = match command[0].to_ascii_uppercase().as_slice() {
+        b"HGETALL" | b"HKEYS" | b"HVALS" | b"HSCAN" => b"listpack\r\n",
+        b"SMEMBERS" | b"SSCAN" => b"intset\r\n",
+        _ => return false,
+    };
+    replay.run(&[b"OBJECT".to_vec(), b"ENCODING".to_vec(), command[1].clone()], false, false).ends_with(small)
+}
+
 /// Redis leaves open in which order equals come, and sets that are not sorted.
 fn sort_rule(command: &[Vec<u8>]) -> Rule {
     let has = |word: &str| command.iter().any(|arg| arg.eq_ignore_ascii_case(word.as_bytes()));
@@ -130,7 +142,7 @@ fn texts(reply: &[u8]) -> Vec<Vec<u8>> {
 /// How replies of ours are compared with those of one server.
 pub struct Comparison {
     /// Redis 7.0, which Debian has; ours are the replies of 7.2.
-    is_7_0: bool,
+    pub is_7_0: bool,
 }
 
 impl Comparison {

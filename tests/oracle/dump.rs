@@ -122,6 +122,9 @@ fn values_move_to_and_from_a_real_server() {
             let encoding = command(&[b"OBJECT", b"ENCODING", KEY]);
             let encodings = [ours.run(&encoding, false, false), one(&mut theirs, encoding)];
             assert_eq!(encodings[0], encodings[1], "{:?}", reader);
+            if reader[0] == b"HGETALL" && encodings[0].ends_with(b"listpack\r\n") {
+                assert_eq!(one(&mut theirs, reader), contents[1], "the order of a small hash");
+            }
         }
     }
 }

@@ -9,13 +9,14 @@
 mod compare;
 mod dump;
 mod generate;
+mod order;
 mod redis_server;
 mod replay;
 mod transactions;
 
 use std::collections::BTreeMap;
 
-use compare::{Comparison, leaves_other_data};
+use compare::{Comparison, has_order, leaves_other_data};
 use generate::{Generator, Mix};
 use redis_server::RedisServer;
 use replay::Replay;
@@ -110,7 +111,7 @@ fn run_beside(server: &RedisServer, mix: &'static Mix, commands: usize) {
         for (command, theirs) in batch.iter().zip(&theirs) {
             history.push(command.clone());
             let ours = replay.run(command, resp3, generator.flip());
-            if comparison.same(command, &ours, theirs) {
+            if comparison.same(command, &ours, theirs) && (ours == *theirs || !has_order(command, &mut replay)) {
                 apart = leaves_other_data(command, &ours, theirs);
             } else {
                 apart = true;

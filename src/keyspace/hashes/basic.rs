@@ -20,7 +20,7 @@ pub const COMMANDS: Commands = &[
 
 /// Sets the pairs of the arguments; how many fields are new.
 fn set_pairs(call: &mut WriteCall<'_>, name: &str) -> Result<usize, ErrorReply> {
-    let (args, now_ms) = (call.args, call.now_ms());
+    let (args, now_ms, order) = (call.args, call.now_ms(), call.item_order());
     if args.len() % 2 == 1 {
         return Err(errors::wrong_arity(name).into());
     }
@@ -29,7 +29,7 @@ fn set_pairs(call: &mut WriteCall<'_>, name: &str) -> Result<usize, ErrorReply> 
         hash.expect_fields((args.len() - 2) / 2);
         let mut new = 0;
         for at in (2..args.len()).step_by(2) {
-            new += usize::from(hash.set(args.get(at), args.get(at + 1), FieldExpiry::Is(None), now_ms));
+            new += usize::from(hash.set(args.get(at), args.get(at + 1), FieldExpiry::Is(None), now_ms, order));
         }
         (Changed::Yes, new)
     })
@@ -48,12 +48,12 @@ fn hmset(call: &mut WriteCall<'_>) -> CommandResult {
 }
 
 fn hsetnx(call: &mut WriteCall<'_>) -> CommandResult {
-    let (args, now_ms) = (call.args, call.now_ms());
+    let (args, now_ms, order) = (call.args, call.now_ms(), call.item_order());
     call.check_lengths(2)?;
     let set = call.edit(args.get(1), |hash: &mut Hash| {
         let absent = hash.live(args.get(2), now_ms).is_none();
         if absent {
-            hash.set(args.get(2), args.get(3), FieldExpiry::Is(None), now_ms);
+            hash.set(args.get(2), args.get(3), FieldExpiry::Is(None), now_ms, order);
         }
         (changed(absent), absent)
     })?;

@@ -28,9 +28,9 @@ fn number<T>(
 }
 
 fn store(call: &mut WriteCall<'_>, value: &[u8]) -> CommandResult {
-    let (args, now_ms) = (call.args, call.now_ms());
+    let (args, now_ms, order) = (call.args, call.now_ms(), call.item_order());
     call.edit(args.get(1), |hash: &mut Hash| {
-        hash.set(args.get(2), value, FieldExpiry::Kept, now_ms);
+        hash.set(args.get(2), value, FieldExpiry::Kept, now_ms, order);
         (Changed::Yes, ())
     })
 }

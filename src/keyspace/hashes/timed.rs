@@ -33,6 +33,7 @@ fn hsetex(call: &mut WriteCall<'_>) -> CommandResult {
         call.reply.integer(0);
         return Ok(());
     }
+    let order = call.item_order();
     let expiry = match options.expiry {
         ExpiryOption::Keep => FieldExpiry::Kept,
         _ => FieldExpiry::Is(at.and_then(ExpireAt::new)),
@@ -44,7 +45,7 @@ fn hsetex(call: &mut WriteCall<'_>) -> CommandResult {
             return (changed(removed > 0), ());
         }
         for position in (first..args.len()).step_by(2) {
-            hash.set(args.get(position), args.get(position + 1), expiry, now_ms);
+            hash.set(args.get(position), args.get(position + 1), expiry, now_ms, order);
         }
         (changed(true), ())
     });

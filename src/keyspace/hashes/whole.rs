@@ -59,9 +59,11 @@ fn hscan(call: &mut ReadCall<'_>) -> CommandResult {
         return Ok(());
     };
     let options = ScanOptions::parse(call.args)?;
-    let small = hash.encoding() == HashEncoding::ListPack;
-    let from = if small { 0 } else { cursor };
-    let (found, next) = options.walk(hash.iter_from_position(from), small, |field| field.name);
+    let (found, next) = if hash.encoding() == HashEncoding::HashTable {
+        options.walk(hash.iter_from_position(cursor), false, |field| field.name)
+    } else {
+        options.walk(hash.iter().map(|field| (0, field)), true, |field| field.name)
+    };
     call.reply.array(2);
     call.reply.bulk(next.to_string().as_bytes());
     let found = || found.iter().filter(|field| !field.is_expired(call.time.now_ms));

@@ -92,7 +92,9 @@ fn restore(call: &mut WriteCall<'_>) -> CommandResult {
         return Err(errors::invalid_expire("restore").into());
     }
     let string_bytes_max = call.keyspace.limits.value_bytes_max as usize;
-    let value = unseal(call.args.get(3)).and_then(|object| decode(object, string_bytes_max)).map_err(text_of)?;
+    let value = unseal(call.args.get(3))
+        .and_then(|object| decode(object, string_bytes_max, call.keyspace.level))
+        .map_err(text_of)?;
     let left = live(value, time).filter(|_| expire_at.is_none_or(|at| at.get() > time.now_ms));
     match left {
         Some(value) => {

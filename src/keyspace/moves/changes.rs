@@ -116,7 +116,8 @@ impl Changes {
             return;
         }
         let bytes = record.value.heap_bytes();
-        if bytes < BASE_VALUE_BYTES_MIN || self.base_bytes + bytes as u64 > BASES_BYTES_MAX {
+        let is_small = bytes < BASE_VALUE_BYTES_MIN || record.value.is_in_insertion_order();
+        if is_small || self.base_bytes + bytes as u64 > BASES_BYTES_MAX {
             self.note_replaced(key);
             return;
         }

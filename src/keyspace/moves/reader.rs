@@ -166,7 +166,7 @@ impl Pen {
 
     /// Writes what has become of a key; what is left of it, if it did not fit.
     fn change(&mut self, slot: Slot, head: KeyHead<'_>, value: &Value, base: Option<&Base>) -> Option<HalfSent> {
-        let base = base.filter(|base| base.value.value_type() == value.value_type());
+        let base = base.filter(|base| value.has_patch_from(&base.value));
         let Some(base) = base else {
             self.slot(slot);
             return self.whole(head, value);

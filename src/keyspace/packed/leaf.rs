@@ -171,6 +171,18 @@ impl Leaf {
         (low, false)
     }
 
+    /// The place of the wanted item among items of any order.
+    pub fn scan<const PREFIX: usize>(&self, prefix: u64, part: &[u8]) -> Option<usize> {
+        let (wanted, mut start) = (prefix.to_be_bytes(), 0);
+        for (at, &end) in self.ends.iter().enumerate() {
+            if self.bytes[start..start + PREFIX] == wanted[8 - PREFIX..] && self.item::<PREFIX>(at).part(0) == part {
+                return Some(at);
+            }
+            start = usize::from(end);
+        }
+        None
+    }
+
     /// Puts an item in at `at`. The caller has made sure that it fits.
     pub fn insert<const PREFIX: usize>(&mut self, at: usize, prefix: u64, parts: &[PackedPart<'_>]) {
         let start = self.start(at);

@@ -55,7 +55,7 @@ enum Node {
 
 #[derive(Clone, Debug)]
 struct Child {
-    /// At most the prefix of its first item, and at least that of the last item before it.
+    /// In a tree in order: at most the prefix of its first item, and at least that of the last item before it.
     low: u64,
     count: usize,
     node: Node,
@@ -120,6 +120,19 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
                 Node::Inner(children) => node = &children[child_of::<PREFIX>(children, prefix, part)].node,
             }
         }
+    }
+
+    /// In a small tree of any order: the wanted item and its index.
+    pub fn scan(&self, prefix: u64, part: &[u8]) -> Option<(usize, PackedItem<'_, PREFIX>)> {
+        self.root.as_ref()?.scan(prefix, part)
+    }
+
+    /// A tree of the same items in another order.
+    pub fn sorted_by_key<'a, K: Ord>(&'a self, key: impl Fn(&PackedItem<'a, PREFIX>) -> K) -> Self {
+        let (mut items, mut sorted) = (self.iter().collect::<Vec<_>>(), Self::default());
+        items.sort_by_cached_key(key);
+        items.iter().for_each(|item| sorted.push(item.prefix(), &std::array::from_fn(|part| item.share(part))));
+        sorted
     }
 
     /// Puts an item in at `index`, which is at most the length.
@@ -250,6 +263,20 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
 }
 
 impl Node {
+    fn scan<const PREFIX: usize>(&self, prefix: u64, part: &[u8]) -> Option<(usize, PackedItem<'_, PREFIX>)> {
+        match self {
+            Self::Leaf(leaf) => leaf.scan::<PREFIX>(prefix, part).map(|at| (at, leaf.item(at))),
+            Self::Inner(children) => {
+                let mut before = 0;
+                children.iter().find_map(|child| {
+                    let found = child.node.scan(prefix, part).map(|(at, item)| (before + at, item));
+                    before += child.count;
+                    found
+                })
+            }
+        }
+    }
+
     fn first_leaf(&self) -> &Leaf {
         let mut node = self;
         loop {

@@ -1,7 +1,7 @@
 //! Objects into values.
 
 use super::super::record::ExpireAt;
-use super::super::value::{Collection, End, Hash, List, Set, SortedSet, Text, Value};
+use super::super::value::{Collection, End, Hash, ItemOrder, List, Set, SetEncoding, SortedSet, Text, Value};
 use super::element::{Element, score_of_text};
 use super::input::Input;
 use super::intset::intset;
@@ -9,6 +9,7 @@ use super::listpack::Listpack;
 use super::ziplist::Ziplist;
 use super::zipmap::Zipmap;
 use super::{EXPANDED_BYTES_MAX, RdbError, form};
+use crate::topology::Level;
 
 const TWICE: RdbError = RdbError::Malformed("an item that is there twice");
 /// A list's node is one element.
@@ -22,30 +23,30 @@ const SCORE_NONE: u8 = 253;
 /// A field's expiry that is none.
 const NO_EXPIRY: i64 = -1;
 
-/// The value that an object without its footer is. No string in it may be longer than `string_bytes_max`.
+/// The value that an object without its footer is at this level. No string in it may be longer than `string_bytes_max`.
 ///
 /// # Errors
 /// It is no object of a known form, not whole, or followed by more.
-pub fn decode(object: &[u8], string_bytes_max: usize) -> Result<Value, RdbError> {
+pub fn decode(object: &[u8], string_bytes_max: usize, level: Level) -> Result<Value, RdbError> {
     let mut input = Input::new(object, string_bytes_max, EXPANDED_BYTES_MAX);
-    let value = value(&mut input)?;
+    let value = value(&mut input, ItemOrder::of_level(level))?;
     if input.is_empty() { Ok(value) } else { Err(RdbError::Malformed("bytes behind its end")) }
 }
 
-fn value(input: &mut Input<'_>) -> Result<Value, RdbError> {
+fn value(input: &mut Input<'_>, order: ItemOrder) -> Result<Value, RdbError> {
     let value = match input.byte()? {
         form::STRING => return Ok(Value::String(input.string()?.with_bytes(Text::encode))),
         form::LIST => list(strings(input, 1)?)?.into_value(),
         form::LIST_ZIPLIST => list(Ziplist::new(&input.packed()?)?)?.into_value(),
         form::LIST_QUICKLIST => quicklist(input, false)?.into_value(),
         form::LIST_QUICKLIST_2 => quicklist(input, true)?.into_value(),
-        form::SET => set(strings(input, 1)?)?.into_value(),
-        form::SET_INTSET => set(intset(&input.packed()?)?)?.into_value(),
-        form::SET_LISTPACK => set(Listpack::new(&input.packed()?)?)?.into_value(),
-        form::HASH => hash(strings(input, 2)?)?.into_value(),
-        form::HASH_ZIPMAP => hash(Zipmap::new(&input.packed()?)?)?.into_value(),
-        form::HASH_ZIPLIST => hash(Ziplist::new(&input.packed()?)?)?.into_value(),
-        form::HASH_LISTPACK => hash(Listpack::new(&input.packed()?)?)?.into_value(),
+        form::SET => plain_set(input, order)?.into_value(),
+        form::SET_INTSET => set(intset(&input.packed()?)?, ItemOrder::Hashed)?.into_value(),
+        form::SET_LISTPACK => set(Listpack::new(&input.packed()?)?, order)?.into_value(),
+        form::HASH => hash(strings(input, 2)?, order)?.into_value(),
+        form::HASH_ZIPMAP => hash(Zipmap::new(&input.packed()?)?, order)?.into_value(),
+        form::HASH_ZIPLIST => hash(Ziplist::new(&input.packed()?)?, order)?.into_value(),
+        form::HASH_LISTPACK => hash(Listpack::new(&input.packed()?)?, order)?.into_value(),
         form::HASH_WITH_EXPIRIES => hash_with_expiries(input)?.into_value(),
         form::SORTED_SET => sorted_set(input, binary_score)?.into_value(),
         form::SORTED_SET_TEXT => sorted_set(input, text_score)?.into_value(),
@@ -102,14 +103,21 @@ fn quicklist(input: &mut Input<'_>, has_kinds: bool) -> Result<List, RdbError> {
     filled(list)
 }
 
-fn set<'a>(members: impl Iterator<Item = Result<Element<'a>, RdbError>>) -> Result<Set, RdbError> {
-    let mut set = Set::default();
+fn set<'a>(members: impl Iterator<Item = Result<Element<'a>, RdbError>>, order: ItemOrder) -> Result<Set, RdbError> {
+    let mut set = Set::new(order);
     for member in members {
         if !member?.with_bytes(|bytes| set.insert(bytes)) {
             return Err(TWICE);
         }
     }
     filled(set)
+}
+
+/// A set whose object does not say which encoding it had.
+fn plain_set(input: &mut Input<'_>, order: ItemOrder) -> Result<Set, RdbError> {
+    let mut set = set(strings(input, 1)?, order)?;
+    set.set_encoding(SetEncoding::of_members(set.len(), set.iter()));
+    Ok(set)
 }
 
 /// The next two strings, if any is left.
@@ -121,8 +129,11 @@ fn pair<'a>(
     Ok(Some((first?, second?)))
 }
 
-fn hash<'a>(mut strings: impl Iterator<Item = Result<Element<'a>, RdbError>>) -> Result<Hash, RdbError> {
-    let mut hash = Hash::default();
+fn hash<'a>(
+    mut strings: impl Iterator<Item = Result<Element<'a>, RdbError>>,
+    order: ItemOrder,
+) -> Result<Hash, RdbError> {
+    let mut hash = Hash::new(order);
     while let Some((name, value)) = pair(&mut strings)? {
         if !name.with_bytes(|name| value.with_bytes(|value| hash.put(name, value, None))) {
             return Err(TWICE);

@@ -7,11 +7,12 @@ use super::super::slot_time::SlotTime;
 use super::super::value::{Collection, End, Hash, List, Set, SortedSet, StreamPlace, Text, Value};
 use super::samples::SAMPLES;
 use super::*;
+use crate::topology::Level;
 
 const STRING_BYTES_MAX: usize = 1024 * 1024;
 
 fn load(payload: &[u8]) -> Result<Value, RdbError> {
-    unseal(payload).and_then(|object| decode(object, STRING_BYTES_MAX))
+    unseal(payload).and_then(|object| decode(object, STRING_BYTES_MAX, Level::NEWEST))
 }
 
 fn sealed(object: &[u8], version: u16) -> Vec<u8> {
@@ -84,10 +85,10 @@ fn an_object_that_was_cut_before_it_was_sealed_is_none() {
     for (server, expected, payload) in SAMPLES {
         let object = unseal(payload).unwrap();
         for end in 0..object.len() {
-            let cut = decode(&object[..end], STRING_BYTES_MAX);
+            let cut = decode(&object[..end], STRING_BYTES_MAX, Level::NEWEST);
             assert!(cut.is_err(), "{server}, {expected}, first {end} of {} bytes", object.len());
         }
-        assert!(decode(&[object, b"\0"].concat(), STRING_BYTES_MAX).is_err());
+        assert!(decode(&[object, b"\0"].concat(), STRING_BYTES_MAX, Level::NEWEST).is_err());
     }
 }
 
@@ -99,7 +100,7 @@ fn bytes_that_changed_before_they_were_sealed_give_a_value_or_an_error() {
             for change in [1, 0x10, 0x80, 0xff] {
                 let mut damaged = object.to_vec();
                 damaged[at] ^= change;
-                if let Ok(value) = decode(&damaged, STRING_BYTES_MAX) {
+                if let Ok(value) = decode(&damaged, STRING_BYTES_MAX, Level::NEWEST) {
                     // Whatever it is, it is a whole value.
                     let back = load(&dump(&value, SlotTime::default())).map(|back| describe(&back));
                     assert!(value.is_gone(0) || back == Ok(describe(&value)));
@@ -151,19 +152,19 @@ fn contradictions_are_refused() {
         ("list of empty nodes", b"\x12\x01\x02\x07\x07\0\0\0\0\0\xff"),
     ];
     for (case, object) in cases {
-        assert!(matches!(decode(object, STRING_BYTES_MAX), Err(RdbError::Malformed(_))), "{case}");
+        assert!(matches!(decode(object, STRING_BYTES_MAX, Level::NEWEST), Err(RdbError::Malformed(_))), "{case}");
     }
 }
 
 #[test]
 fn strings_have_a_longest_whatever_they_claim() {
-    assert_eq!(decode(b"\0\x03abc", 2).err(), Some(RdbError::TooLarge));
-    assert_eq!(decode(b"\0\xc3\x05\x14\0a\xe0\x0a\0", 19).err(), Some(RdbError::TooLarge));
+    assert_eq!(decode(b"\0\x03abc", 2, Level::NEWEST).err(), Some(RdbError::TooLarge));
+    assert_eq!(decode(b"\0\xc3\x05\x14\0a\xe0\x0a\0", 19, Level::NEWEST).err(), Some(RdbError::TooLarge));
     // A claim alone takes no memory: 2^32 - 1 bytes out of one.
     let claim = b"\0\xc3\x01\x80\xff\xff\xff\xff\0";
-    assert_eq!(decode(claim, usize::MAX).err(), Some(RdbError::TooLarge));
+    assert_eq!(decode(claim, usize::MAX, Level::NEWEST).err(), Some(RdbError::TooLarge));
     let claim = b"\0\xc3\x02\x80\x0f\xff\xff\xff\0a";
-    assert!(matches!(decode(claim, usize::MAX), Err(RdbError::Malformed(_))));
+    assert!(matches!(decode(claim, usize::MAX, Level::NEWEST), Err(RdbError::Malformed(_))));
 }
 
 #[test]
@@ -241,6 +242,6 @@ proptest! {
     #[test]
     fn no_bytes_make_the_decoder_panic(object in prop::collection::vec(any::<u8>(), 0..200), form in 0_u8..24) {
         let _ = load(&object);
-        let _ = decode(&[&[form], &object[..]].concat(), STRING_BYTES_MAX);
+        let _ = decode(&[&[form], &object[..]].concat(), STRING_BYTES_MAX, Level::NEWEST);
     }
 }

@@ -16,13 +16,13 @@ pub const COMMANDS: Commands = &[
 ];
 
 fn sadd(call: &mut WriteCall<'_>) -> CommandResult {
-    let args = call.args;
+    let (args, order) = (call.args, call.item_order());
     for member in args.from(2) {
         call.check_length(member.len() as u64)?;
     }
     let added = call.edit(args.get(1), |set: &mut Set| {
         set.expect(args.get(2), args.len() - 2);
-        count_changes(args.from(2).filter(|member| set.insert(member)).count())
+        count_changes(args.from(2).filter(|member| set.add(member, order)).count())
     })?;
     call.reply.integer(added);
     Ok(())
@@ -56,8 +56,9 @@ fn smove(call: &mut WriteCall<'_>) -> CommandResult {
         None => false,
     };
     if moved && from != to {
+        let order = call.item_order();
         call.edit(from, |set: &mut Set| (Changed::Yes, set.remove(member)))?;
-        call.edit(to, |set: &mut Set| count_changes(usize::from(set.insert(member))))?;
+        call.edit(to, |set: &mut Set| count_changes(usize::from(set.add(member, order))))?;
     }
     call.reply.integer(i64::from(moved));
     Ok(())

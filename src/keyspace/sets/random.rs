@@ -4,7 +4,8 @@ use super::super::call::{
     CommandResult, Commands, Read, ReadCall, Write, WriteCall, check_repeated, collection_of, integer,
 };
 use super::super::slot_data::Changed;
-use super::super::value::Set;
+use super::super::value::{ItemOrder, Set};
+use super::algebra::union;
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
 
@@ -50,7 +51,13 @@ fn pop_several(call: &mut WriteCall<'_>) -> CommandResult {
     if count >= size {
         reply.set(size);
         if let Some(record) = keyspace.peek(key) {
-            collection_of::<Set>(record)?.in_order().for_each(|member| reply.bulk(member));
+            let set = collection_of::<Set>(record)?;
+            if set.order() == ItemOrder::Inserted {
+                // Redis answers with the union of this one set, in which leading numbers are sorted.
+                union(&[Some(set)]).in_order().into_iter().for_each(|member| reply.bulk(member));
+            } else {
+                set.in_order().for_each(|member| reply.bulk(member));
+            }
         }
         keyspace.remove(key);
         return Ok(());

@@ -118,7 +118,7 @@ impl<'a> Input<'a> {
     fn members(&self) -> Box<dyn Iterator<Item = Placed<'a>> + 'a> {
         match self.source {
             Source::Absent => Box::new(std::iter::empty()),
-            Source::Plain(set) => Box::new(set.iter_from_position(0).map(|(place, member)| (place, member, 1.0))),
+            Source::Plain(set) => Box::new(set.in_hash_order().map(|(place, member)| (place, member, 1.0))),
             Source::Scored(set) => Box::new(set.iter_from_position(0)),
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! A string is its bytes. A collection is its items, each part of an item as `u32 length | bytes`, little endian: a
 //! list's elements; a set's members; a hash's fields, each with its value and its expiry in eight big-endian bytes or
-//! none; a sorted set's members, each with its score in eight bytes. The `form` says which, and with which encoding; the
+//! none; a sorted set's members, each with its score in eight bytes. The `form` says which, and with which encoding and order; the
 //! `size` says how many bytes or items there are.
 //!
 //! Invariant: memory follows the bytes received, never a claimed size; what cannot be is an error, never a panic.
@@ -10,8 +10,8 @@
 use std::sync::Arc;
 
 use super::{
-    Collection, Encoding, Hash, HashEncoding, List, ListEncoding, Set, SetEncoding, SortedSet, SortedSetEncoding, Text,
-    Value,
+    Collection, Encoding, Hash, HashEncoding, ItemOrder, List, ListEncoding, Set, SetEncoding, SortedSet,
+    SortedSetEncoding, Text, Value,
 };
 use crate::keyspace::record::ExpireAt;
 
@@ -22,6 +22,9 @@ const FORM_LIST: u8 = 0x10;
 const FORM_SET: u8 = 0x20;
 const FORM_HASH: u8 = 0x30;
 const FORM_SORTED_SET: u8 = 0x40;
+/// The forms of a `listpack` in insertion order (level 1).
+const FORM_INSERTED_SET: u8 = 0x29;
+const FORM_INSERTED_HASH: u8 = 0x38;
 const LENGTH_BYTES: usize = 4;
 
 /// Where a stream goes on.
@@ -55,6 +58,8 @@ impl Value {
                 Encoding::Raw => FORM_RAW,
             },
             Self::List(list) => FORM_LIST | list.encoding() as u8,
+            Self::Set(set) if set.order() == ItemOrder::Inserted => FORM_INSERTED_SET,
+            Self::Hash(hash) if hash.order() == ItemOrder::Inserted => FORM_INSERTED_HASH,
             Self::Set(set) => FORM_SET | set.encoding() as u8,
             Self::Hash(hash) => FORM_HASH | hash.encoding() as u8,
             Self::SortedSet(set) => FORM_SORTED_SET | set.encoding() as u8,
@@ -69,8 +74,8 @@ impl Value {
         let mut value = match form & 0xf0 {
             0 => Self::String(Text::raw(Vec::new())),
             FORM_LIST => List::default().into_value(),
-            FORM_SET => Set::default().into_value(),
-            FORM_HASH => Hash::default().into_value(),
+            FORM_SET => Set::new(order_of(form)).into_value(),
+            FORM_HASH => Hash::new(order_of(form)).into_value(),
             FORM_SORTED_SET => SortedSet::default().into_value(),
             _ => return Err("a value of unknown form"),
         };
@@ -84,6 +89,13 @@ impl Value {
     /// # Errors
     /// The form is of another type, or names an encoding that there is not.
     pub(super) fn take_form(&mut self, form: u8) -> Result<(), &'static str> {
+        if self.is_in_insertion_order() || order_of(form) == ItemOrder::Inserted {
+            return if self.stream_form() == form {
+                Ok(())
+            } else {
+                Err("items that cannot have the order of their form")
+            };
+        }
         let low = form & 0x0f;
         match (self, form & 0xf0) {
             (Self::String(_), 0) if form <= FORM_RAW => {}
@@ -203,8 +215,8 @@ impl ValueBuilder {
         let parts = match form & 0xf0 {
             0 if form <= FORM_RAW => Parts::String,
             FORM_LIST => Parts::List(List::default()),
-            FORM_SET => Parts::Set(Set::default()),
-            FORM_HASH => Parts::Hash(Hash::default()),
+            FORM_SET => Parts::Set(Set::new(order_of(form))),
+            FORM_HASH => Parts::Hash(Hash::new(order_of(form))),
             FORM_SORTED_SET => Parts::SortedSet(SortedSet::default()),
             _ => return Err("a value of unknown form"),
         };
@@ -358,6 +370,10 @@ impl ValueBuilder {
     }
 }
 
+const fn order_of(form: u8) -> ItemOrder {
+    if matches!(form, FORM_INSERTED_SET | FORM_INSERTED_HASH) { ItemOrder::Inserted } else { ItemOrder::Hashed }
+}
+
 pub(super) fn string_of(form: u8, bytes: &[u8]) -> Result<Value, &'static str> {
     Ok(Value::String(match form {
         FORM_INTEGER => {
@@ -411,7 +427,14 @@ mod tests {
         }
         let mut integers = Set::default();
         integers.insert(b"12");
+        let (mut small_set, mut small_hash) = (Set::new(ItemOrder::Inserted), Hash::new(ItemOrder::Inserted));
+        for name in (0..128).rev().map(|number| number.to_string()) {
+            small_set.insert(name.as_bytes());
+            small_hash.put(name.as_bytes(), &[b'v'; 64], None);
+        }
         vec![
+            small_set.into_value(),
+            small_hash.into_value(),
             Value::String(Text::encode(b"12")),
             Value::String(Text::encode(b"")),
             Value::String(Text::raw(vec![b'x'; 5000])),
@@ -479,6 +502,8 @@ mod tests {
         assert!(build(FORM_SET | 2, 1, one).is_ok());
         assert!(build(FORM_SET | 3, 1, one).is_err(), "no such encoding");
         assert!(build(FORM_SET, 2, &[&one[..], one].concat()).is_err(), "twice");
+        assert!(build(FORM_INSERTED_SET, 2, &[&one[..], one].concat()).is_err(), "twice");
+        assert!(build(FORM_INSERTED_SET, 1, &[&[65, 0, 0, 0][..], &[b'a'; 65]].concat()).is_err(), "no listpack");
         assert!(build(FORM_SET, 2, one).is_err(), "short");
         assert!(build(FORM_SORTED_SET, 1, &[&one[..], one].concat()).is_err(), "no score");
         assert!(build(FORM_SORTED_SET, 1, &[one, &b"\x08\0\0\0\0\0\0\0\0\0\xf8\x7f"[..]].concat()).is_err(), "NaN");

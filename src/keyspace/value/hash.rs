@@ -1,14 +1,15 @@
-//! Hashes: fields with values in hash order, and the fields that expire in the order of their expiry.
+//! Hashes: fields with values in an [`ItemOrder`], and the fields that expire in the order of their expiry.
 //!
 //! An expired field stays until it is removed. So every read says at which time it reads, and does not see expired fields
 //! ([`Hash::live`], [`Hash::live_len`]).
 //!
-//! Invariant: `expiries` has exactly one item for each field that has an expiry.
+//! Invariants: `expiries` has exactly one item for each field that has an expiry; only a `listpack` is in insertion order, and none of
+//! its fields expires.
 
 use super::super::packed::{Packed, PackedItem, PackedPart};
 use super::super::record::ExpireAt;
 use super::super::slot_time::shifted;
-use super::element_position;
+use super::{ItemOrder, element_position};
 
 /// Larger hashes are not a `listpack` (Redis's `hash-max-listpack-entries`).
 const LISTPACK_ENTRIES_MAX: usize = 512;
@@ -45,6 +46,7 @@ pub struct Hash {
     /// they are in `fields`. Boxed, since few hashes have any.
     expiries: Option<Box<Packed<8, 1>>>,
     encoding: HashEncoding,
+    order: ItemOrder,
 }
 
 /// What a field that is set gets as its expiry.
@@ -81,6 +83,16 @@ impl<'a> Field<'a> {
 }
 
 impl Hash {
+    /// An empty one that has this order while it is small.
+    pub fn new(order: ItemOrder) -> Self {
+        Self { order, ..Self::default() }
+    }
+
+    /// The order of its fields.
+    pub const fn order(&self) -> ItemOrder {
+        self.order
+    }
+
     /// How many fields there are, those expired and not yet removed included.
     pub const fn len(&self) -> usize {
         self.fields.len()
@@ -127,25 +139,25 @@ impl Hash {
 
     /// The field with this name, expired or not.
     pub fn get(&self, name: &[u8]) -> Option<Field<'_>> {
-        self.fields.find(element_position(name), name).map(Field::of)
+        self.order.find(&self.fields, name).map(Field::of)
     }
 
-    /// The field with this many before it in hash order, expired or not.
+    /// The field with this many before it, expired or not.
     pub fn nth(&self, index: usize) -> Option<Field<'_>> {
         self.fields.get(index).map(Field::of)
     }
 
-    /// The fields that are not expired at `now_ms`, in hash order.
+    /// The fields that are not expired at `now_ms`, in its order.
     pub fn iter_live(&self, now_ms: u64) -> impl Iterator<Item = Field<'_>> {
         self.iter().filter(move |field| !field.is_expired(now_ms))
     }
 
-    /// All fields in hash order, expired or not.
+    /// All fields in its order, expired or not.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = Field<'_>> + ExactSizeIterator {
         self.fields.iter().map(Field::of)
     }
 
-    /// The fields at or after `position` in hash order, each with its position (see [`element_position`]).
+    /// Of a `hashtable`: the fields at or after `position`, each with its position (see [`element_position`]).
     pub fn iter_from_position(&self, position: u64) -> impl Iterator<Item = (u64, Field<'_>)> {
         let (Ok(index) | Err(index)) = self.fields.search(position, b"");
         self.fields.iter_from(index).map(|item| (item.prefix(), Field::of(item)))
@@ -158,20 +170,23 @@ impl Hash {
 
     /// Sets a field, its expiry included; whether it is new.
     pub fn put(&mut self, name: &[u8], value: &[u8], expire_at: Option<ExpireAt>) -> bool {
-        self.set(name, value, FieldExpiry::Is(expire_at), 0)
+        self.set(name, value, FieldExpiry::Is(expire_at), 0, self.order)
     }
 
-    /// Sets a field; whether it is new at `now_ms`, which one that was expired is.
-    pub fn set(&mut self, name: &[u8], value: &[u8], expiry: FieldExpiry, now_ms: u64) -> bool {
+    /// Sets a field; whether it is new at `now_ms`, which one that was expired is. `order`: that of the shard's level.
+    pub fn set(&mut self, name: &[u8], value: &[u8], expiry: FieldExpiry, now_ms: u64, order: ItemOrder) -> bool {
+        if (self.encoding, order) == (HashEncoding::ListPack, ItemOrder::Inserted) && self.expiries.is_none() {
+            self.order = order;
+        }
         if name.len().max(value.len()) > LISTPACK_VALUE_BYTES_MAX {
-            self.encoding = HashEncoding::HashTable;
+            self.make_table();
         }
         self.place(name, value.into(), expiry, now_ms)
     }
 
     /// Sets or takes away a field's expiry; false: no such field.
     pub fn set_expiry(&mut self, name: &[u8], expire_at: Option<ExpireAt>) -> bool {
-        let Some(item) = self.fields.find(element_position(name), name) else { return false };
+        let Some(item) = self.order.find(&self.fields, name) else { return false };
         let small;
         let value = match item.share(1) {
             PackedPart::Bytes(bytes) => {
@@ -193,15 +208,20 @@ impl Hash {
     }
 
     /// A hash that is given so many fields at once is a large one, even if some are the same.
-    pub const fn expect_fields(&mut self, count: usize) {
+    pub fn expect_fields(&mut self, count: usize) {
         if count > LISTPACK_ENTRIES_MAX {
-            self.encoding = HashEncoding::HashTable;
+            self.make_table();
         }
+    }
+
+    fn make_table(&mut self) {
+        self.encoding = HashEncoding::HashTable;
+        self.order.make_hashed(&mut self.fields);
     }
 
     fn place(&mut self, name: &[u8], value: PackedPart<'_>, expiry: FieldExpiry, now_ms: u64) -> bool {
         let position = element_position(name);
-        let found = self.fields.search(position, name);
+        let found = self.order.search(&self.fields, position, name);
         let old = found.ok().and_then(|index| self.fields.get(index)).and_then(|item| Field::of(item).expire_at);
         let is_new = found.is_err() || old.is_some_and(|at| at.get() <= now_ms);
         let expire_at = match expiry {
@@ -219,7 +239,7 @@ impl Hash {
             expire_at.into_iter().for_each(|at| self.note_expiry(at, position));
         }
         if self.len() > LISTPACK_ENTRIES_MAX || expire_at.is_some() {
-            self.encoding = HashEncoding::HashTable;
+            self.make_table();
         }
         is_new
     }
@@ -227,7 +247,7 @@ impl Hash {
     /// Takes a field out; false: it is not there.
     pub fn remove(&mut self, name: &[u8]) -> bool {
         let position = element_position(name);
-        let Ok(index) = self.fields.search(position, name) else { return false };
+        let Ok(index) = self.order.search(&self.fields, position, name) else { return false };
         let expiry = self.fields.get(index).and_then(|item| Field::of(item).expire_at);
         expiry.into_iter().for_each(|at| self.forget_expiry(at, position));
         self.fields.remove(index);

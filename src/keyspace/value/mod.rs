@@ -1,6 +1,6 @@
 //! What a key holds: a string or a collection.
 //!
-//! A value must be cheap to clone, since a write beside a snapshot copies a whole chunk of them: strings are in place or
+//! A value must be cheap to clone, since a write beside a snapshot copies its record: strings are short or
 //! shared (`text`), collections are shared and made of packed trees, whose copies are free. A write copies what it
 //! changes and a snapshot still holds, and nothing else.
 //!
@@ -12,6 +12,7 @@
 mod codec;
 mod hash;
 mod list;
+mod order;
 mod patch;
 mod patcher;
 mod set;
@@ -23,6 +24,7 @@ use std::sync::Arc;
 pub use codec::{StreamPlace, ValueBuilder};
 pub use hash::{Field, FieldExpiry, Hash, HashEncoding};
 pub use list::{End, List, ListEncoding};
+pub use order::ItemOrder;
 pub use patch::PatchPlace;
 pub use patcher::{Patcher, Patching};
 pub use set::{Set, SetEncoding, sort_numbers};
@@ -168,6 +170,15 @@ impl Value {
             Self::Set(set) => set.encoding().name(),
             Self::Hash(hash) => hash.encoding().name(),
             Self::SortedSet(set) => set.encoding().name(),
+        }
+    }
+
+    /// Whether it is a small hash or set whose items are in the order in which they came.
+    pub fn is_in_insertion_order(&self) -> bool {
+        match self {
+            Self::Set(set) => set.order() == ItemOrder::Inserted,
+            Self::Hash(hash) => hash.order() == ItemOrder::Inserted,
+            _ => false,
         }
     }
 

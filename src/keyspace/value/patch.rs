@@ -42,6 +42,11 @@ pub struct PatchPlace {
 }
 
 impl Value {
+    /// Whether a patch can make this value of `base`. Items in insertion order cannot be compared by their order, and are few.
+    pub fn has_patch_from(&self, base: &Self) -> bool {
+        self.value_type() == base.value_type() && !self.is_in_insertion_order() && !base.is_in_insertion_order()
+    }
+
     /// Appends more of the patch that makes this value of `base`, at least one byte and at most about `room`, and with about as
     /// many looks at items as `visits` allows; where it goes on, if it does. None at once: they are of different types.
     pub fn write_patch(

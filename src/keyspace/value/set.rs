@@ -1,7 +1,9 @@
-//! Sets: members in hash order, each once.
+//! Sets: members in an [`ItemOrder`], each once. An `intset` is kept in hash order, and sorted for whoever reads it.
+//!
+//! Invariant: only a `listpack` is in insertion order.
 
 use super::super::packed::Packed;
-use super::element_position;
+use super::{ItemOrder, element_position};
 use crate::protocol::numbers::parse_i64;
 
 /// Larger sets of integers are not an `intset` (Redis's `set-max-intset-entries`).
@@ -80,9 +82,21 @@ pub fn sort_numbers(members: &mut [&[u8]]) {
 pub struct Set {
     members: Packed<4, 1>,
     encoding: SetEncoding,
+    order: ItemOrder,
 }
 
 impl Set {
+    /// An empty one that has this order while it is small.
+    pub fn new(order: ItemOrder) -> Self {
+        let encoding = if order == ItemOrder::Inserted { SetEncoding::ListPack } else { SetEncoding::IntSet };
+        Self { members: Packed::default(), encoding, order }
+    }
+
+    /// The order in which its members are kept.
+    pub const fn order(&self) -> ItemOrder {
+        self.order
+    }
+
     /// How many members there are.
     pub const fn len(&self) -> usize {
         self.members.len()
@@ -98,29 +112,49 @@ impl Set {
         self.encoding
     }
 
-    /// Gives it the encoding that another replica had.
-    pub const fn set_encoding(&mut self, encoding: SetEncoding) {
+    /// Gives it an encoding.
+    pub fn set_encoding(&mut self, encoding: SetEncoding) {
         self.encoding = encoding;
+        if encoding != SetEncoding::ListPack {
+            self.order.make_hashed(&mut self.members);
+        }
     }
 
     /// Whether `member` is one.
     pub fn contains(&self, member: &[u8]) -> bool {
-        self.members.find(element_position(member), member).is_some()
+        self.order.find(&self.members, member).is_some()
     }
 
     /// Adds a member; false: it is there already.
     pub fn insert(&mut self, member: &[u8]) -> bool {
+        self.add(member, self.order)
+    }
+
+    /// The same for a command. `order`: that of the shard's level.
+    pub fn add(&mut self, member: &[u8], order: ItemOrder) -> bool {
         let position = element_position(member);
-        let Err(index) = self.members.search(position, member) else { return false };
+        let Err(mut index) = self.order.search(&self.members, position, member) else { return false };
+        let encoding = self.encoding_with(member);
+        if (encoding, order) == (SetEncoding::ListPack, ItemOrder::Inserted) {
+            if self.encoding == SetEncoding::IntSet {
+                self.members = self.members.sorted_by_key(|item| parse_i64(item.part(0)));
+            }
+            (self.order, index) = (order, self.len());
+        }
         self.members.insert(index, position, &[member.into()]);
-        self.note_growth(member);
+        self.set_encoding(encoding);
         true
     }
 
-    /// A set of members that come in hash order with their positions, each once.
-    pub fn of_ordered<'a>(members: impl Iterator<Item = (u64, &'a [u8])>, encoding: SetEncoding) -> Self {
-        let mut set = Self { members: Packed::default(), encoding };
+    /// A set of members that come in this order with their positions, each once.
+    pub fn of_ordered<'a>(
+        members: impl Iterator<Item = (u64, &'a [u8])>,
+        order: ItemOrder,
+        encoding: SetEncoding,
+    ) -> Self {
+        let mut set = Self::new(order);
         members.for_each(|(position, member)| set.members.push(position, &[member.into()]));
+        set.set_encoding(encoding);
         set
     }
 
@@ -130,13 +164,13 @@ impl Set {
         if self.len() == 0 {
             self.encoding = SetEncoding::expected(first, count);
         } else if count > self.encoding.entries_max() {
-            self.encoding = SetEncoding::HashTable;
+            self.set_encoding(SetEncoding::HashTable);
         }
     }
 
     /// Takes a member out; false: it is not there.
     pub fn remove(&mut self, member: &[u8]) -> bool {
-        self.members.remove_found(element_position(member), member)
+        self.rank(member).map(|rank| self.members.remove(rank)).is_some()
     }
 
     /// Takes out the members of these ranks, which are in ascending order and below the length.
@@ -160,28 +194,43 @@ impl Set {
         }
     }
 
-    /// How many members come before this one in hash order; none: it is not there.
+    /// How many members come before this one; none: it is not there.
     pub fn rank(&self, member: &[u8]) -> Option<usize> {
-        self.members.search(element_position(member), member).ok()
+        self.order.search(&self.members, element_position(member), member).ok()
     }
 
-    /// The member with this many before it in hash order.
+    /// The member with this many before it.
     pub fn nth(&self, index: usize) -> Option<&[u8]> {
         self.members.get(index).map(|item| item.part(0))
     }
 
-    /// All members, in hash order.
+    /// All members, as they are kept.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = &[u8]> + ExactSizeIterator + Clone {
         self.members.iter().map(|item| item.part(0))
     }
 
-    /// The members at or after `position` in hash order, each with its position (see [`element_position`]).
+    /// The same, each with its position.
+    pub fn positioned(&self) -> impl Iterator<Item = (u64, &[u8])> {
+        self.members.iter().map(|item| (item.prefix(), item.part(0)))
+    }
+
+    /// The same in hash order, however they are kept.
+    pub fn in_hash_order(&self) -> impl Iterator<Item = (u64, &[u8])> {
+        let (mut kept, mut sorted) = (self.positioned(), Vec::new());
+        if self.order == ItemOrder::Inserted {
+            sorted.extend(&mut kept);
+            sorted.sort_unstable();
+        }
+        sorted.into_iter().chain(kept)
+    }
+
+    /// Of a `hashtable`: the members at or after `position`, each with its position (see [`element_position`]).
     pub fn iter_from_position(&self, position: u64) -> impl Iterator<Item = (u64, &[u8])> {
         let (Ok(index) | Err(index)) = self.members.search(position, b"");
         self.members.iter_from(index).map(|item| (item.prefix(), item.part(0)))
     }
 
-    /// All members: numbers in their order where the set is an `intset`, else in hash order.
+    /// All members: numbers in their order where the set is an `intset`, else as they are kept.
     pub fn in_order(&self) -> impl Iterator<Item = &[u8]> {
         let is_intset = self.encoding == SetEncoding::IntSet;
         let mut numbers: Vec<&[u8]> = is_intset.then(|| self.iter()).into_iter().flatten().collect();
@@ -194,15 +243,15 @@ impl Set {
         &self.members
     }
 
-    fn note_growth(&mut self, member: &[u8]) {
-        if self.encoding == SetEncoding::IntSet && (parse_i64(member).is_none() || self.len() > INTSET_ENTRIES_MAX) {
-            let short = self.len() <= LISTPACK_ENTRIES_MAX;
-            self.encoding = if short { SetEncoding::ListPack } else { SetEncoding::HashTable };
-        }
-        if self.encoding == SetEncoding::ListPack
-            && (self.len() > LISTPACK_ENTRIES_MAX || member.len() > LISTPACK_VALUE_BYTES_MAX)
-        {
-            self.encoding = SetEncoding::HashTable;
+    /// The encoding that it has with one more member.
+    fn encoding_with(&self, member: &[u8]) -> SetEncoding {
+        let is_short = self.len() < LISTPACK_ENTRIES_MAX && member.len() <= LISTPACK_VALUE_BYTES_MAX;
+        match self.encoding {
+            SetEncoding::IntSet if self.len() < INTSET_ENTRIES_MAX && parse_i64(member).is_some() => {
+                SetEncoding::IntSet
+            }
+            SetEncoding::IntSet | SetEncoding::ListPack if is_short => SetEncoding::ListPack,
+            _ => SetEncoding::HashTable,
         }
     }
 }

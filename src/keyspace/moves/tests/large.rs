@@ -188,3 +188,27 @@ fn a_target_that_is_restored_in_the_middle_of_a_patch_goes_on() {
     send(&source, &mut target, number, PIECE_BYTES);
     check_moved(&mut source, &mut target, number, digest);
 }
+
+#[test]
+fn insertion_order_moves_with_values_that_get_it_keep_it_or_lose_it_meanwhile() {
+    let (mut source, mut target) = pair();
+    let items: String = (0..100).map(|number| format!(" item:{number}")).collect();
+    let write = |source: &mut Keyspace, key: &str, items: &str| {
+        ["HSET", "SADD"].map(|name| apply(source, 1000, &format!("{name} {{t}}{name}:{key}{items}")))
+    };
+    write(&mut source, "gets", &items);
+    source.rise(crate::topology::Level(1));
+    write(&mut source, "keeps", &items);
+    write(&mut source, "loses", &items);
+    let number = export(&mut source, TARGET, &[slot("t")]);
+    import(&source, &mut target, number);
+    send(&source, &mut target, number, 300);
+    write(&mut source, "gets", " z y x w");
+    write(&mut source, "keeps", " z y x w");
+    write(&mut source, "loses", &format!(" z {}", "l".repeat(65)));
+    let digest = source.slot_digest(slot("t"));
+    freeze(&mut source, number);
+    send(&source, &mut target, number, 300);
+    assert_eq!(target.slot_digest(slot("t")), digest);
+    assert!(apply(&mut target, 1000, "HKEYS {t}HSET:gets").ends_with("z\r\n$1\r\nx\r\n"));
+}

@@ -85,7 +85,7 @@ impl Changer {
                     }
                     1 => {
                         let expiry = ExpireAt::new(self.draw(5) as u64);
-                        hash.set(&name, &content, FieldExpiry::Is(expiry), 0);
+                        hash.set(&name, &content, FieldExpiry::Is(expiry), 0, hash.order());
                     }
                     _ => {
                         hash.put(&name, &content, None);
