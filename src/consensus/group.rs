@@ -106,6 +106,8 @@ pub struct Group {
     questions: Questions,
     acknowledged: LastAcknowledgment,
     terms: DurableTerm,
+    /// The last entry that every member has, as the leader's last heartbeat said.
+    told_everywhere: LogIndex,
 }
 
 impl Group {
@@ -167,6 +169,7 @@ impl Group {
             questions: Questions::default(),
             acknowledged: LastAcknowledgment::default(),
             terms: DurableTerm::of(hard_state.term),
+            told_everywhere: LogIndex(0),
         })
     }
 
@@ -185,6 +188,9 @@ impl Group {
         };
         if refused {
             return;
+        }
+        if message.get_msg_type() == MessageType::MsgHeartbeat {
+            self.told_everywhere = LogIndex(message.index);
         }
         let from = ReplicaId(message.from);
         let asks = message.get_msg_type() == MessageType::MsgReadIndex;

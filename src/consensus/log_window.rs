@@ -12,6 +12,9 @@ use raft::{Error, GetEntriesContext, RaftState, Storage, StorageError};
 use super::{HardState, SnapshotPoint};
 use crate::topology::{LogIndex, Term};
 
+/// Room for so many entries is never given back.
+const ROOM_ENTRIES_MIN: usize = 4096;
+
 /// One entry as the log on disk keeps it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogEntry {
@@ -73,6 +76,11 @@ impl LogWindow {
         let count = (index - self.start.index.0) as usize;
         let dropped: usize = self.entries.drain(..count).map(|e| e.data.len()).sum();
         self.entries_bytes -= dropped;
+        // A restart brings all entries since the last snapshot, and there may be millions.
+        let room = (2 * self.entries.len()).max(ROOM_ENTRIES_MIN);
+        if self.entries.capacity() > 2 * room {
+            self.entries.shrink_to(room);
+        }
         (self.start.index, self.start.term) = (LogIndex(index), Term(term));
     }
 

@@ -649,7 +649,7 @@ impl Engine {
         }
     }
 
-    fn send(&mut self, replica: &mut Replica, message: Message) {
+    fn send(&mut self, replica: &mut Replica, mut message: Message) {
         let to = ReplicaId(message.to);
         let Some(node) = self.homes.get(&to) else { return };
         if let Some(point) = snapshot_point(&message) {
@@ -664,6 +664,9 @@ impl Engine {
         let Some(outbox) = self.peers.get_mut(node) else { return };
         if !outbox.connected || outbox.frames.len() + outbox.long.bytes() > PEER_BYTES_MAX {
             return;
+        }
+        if self.level > Level::FIRST {
+            replica.group.tell_matched(&mut message);
         }
         if outbox.level > Level::FIRST && outbox.long.want(replica.shard, &message) {
             return outbox.long.put(replica.shard, &message);

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use raft::StateRole;
-use raft::eraftpb::{ConfChange, ConfChangeV2, Entry, EntryType};
+use raft::eraftpb::{ConfChange, ConfChangeV2, Entry, EntryType, MessageType};
 
 use super::super::change::{parsed, revision};
 use super::super::log_window::LogEntry;
@@ -10,7 +10,7 @@ use super::super::{HardState, Message, SnapshotPoint};
 use super::{Group, ReadAnswer};
 use crate::topology::{LogIndex, ReplicaId, Revision, Term};
 
-/// What a leader keeps of entries that every member has: a little, for whoever still asks by mistake.
+/// What is kept of entries that every member has: a little, for whoever still asks by mistake.
 const SPARE_WINDOW_BYTES: usize = 256 * 1024;
 
 /// One committed entry.
@@ -150,20 +150,27 @@ impl Group {
         message.get_snapshot().get_metadata().index > self.committed().0
     }
 
-    /// Forgets applied entries so that at most `bytes_max` of them stay. A leader forgets more: nearly all that every
-    /// other member has, which it will not be asked for again.
+    /// Forgets applied entries so that at most `bytes_max` of them stay. It also forgets nearly all that every
+    /// member has, which it will not be asked for again.
     pub fn compact(&mut self, bytes_max: usize) {
         let bytes = self.raw.store().bytes();
         let cut = if bytes > bytes_max {
             self.raw.store().cut_for(bytes_max / 2, LogIndex(u64::MAX))
-        } else if bytes > SPARE_WINDOW_BYTES
-            && let Some(everywhere) = self.matched_everywhere()
-        {
+        } else if bytes > SPARE_WINDOW_BYTES {
+            let everywhere = self.matched_everywhere().unwrap_or(self.told_everywhere);
             self.raw.store().cut_for(SPARE_WINDOW_BYTES, everywhere)
         } else {
             return;
         };
         self.raw.mut_store().compact(cut);
+    }
+
+    /// Lets a heartbeat say how far every member's log goes, so that followers need not keep that for the day on which they lead. The
+    /// library leaves a heartbeat's `index` unused. Safety does not depend on it: who needs a forgotten entry gets a snapshot.
+    pub fn tell_matched(&self, message: &mut Message) {
+        if message.get_msg_type() == MessageType::MsgHeartbeat {
+            message.index = self.matched_everywhere().map_or(0, |index| index.0);
+        }
     }
 
     /// The last entry that every member is known to have; none on others than the leader.

@@ -96,6 +96,7 @@ impl Trio {
             let mut group_actions = GroupActions::default();
             for (group, number) in self.groups.iter_mut().zip(1..) {
                 while group.collect(&mut group_actions) {
+                    group_actions.messages.iter_mut().for_each(|message| group.tell_matched(message));
                     said.append(&mut group_actions.messages);
                     for held in group_actions.held.drain(..) {
                         if self.slow_disk == Some(number) {
@@ -357,4 +358,21 @@ fn one_of_five_is_no_majority() {
         assert_eq!(five.sent_to, [4, 1, 1, 1, 1]);
     }
     assert_eq!(five.answered, [1, 2, 3]);
+}
+
+#[test]
+fn a_follower_keeps_in_memory_what_another_member_lacks_and_little_else() {
+    const ENTRY_BYTES: usize = 200_000;
+    let mut trio = Trio::led();
+    trio.cut_off = Some(3);
+    for _ in 0..10 {
+        trio.of(1).propose([Bytes::from(vec![0; ENTRY_BYTES])]).unwrap();
+        trio.exchange();
+    }
+    for (cut_off, kept) in [(Some(3), 10), (None, 1)] {
+        trio.cut_off = cut_off;
+        trio.tick(8);
+        trio.of(2).compact(usize::MAX);
+        assert_eq!(trio.of(2).raw.store().bytes(), kept * ENTRY_BYTES);
+    }
 }
