@@ -87,6 +87,23 @@ impl<T> ChunkMap<T> {
         self.chunks[chunk..].iter().flat_map(|chunk| chunk.iter()).skip(skip)
     }
 
+    /// Many searches at once, each in its map: the last item whose `key` is at most the wanted one, or else the first. All take each step
+    /// together, so that their waits for memory overlap.
+    pub fn search_together<'a, K: Copy + Ord>(
+        searches: impl ExactSizeIterator<Item = (&'a Self, K)>,
+        key: impl Fn(&T) -> K,
+    ) -> impl Iterator<Item = (&'a T, K)>
+    where
+        T: 'a,
+    {
+        let mut chunks: Vec<_> = searches.map(|(map, wanted)| (&map.chunks[..], wanted)).collect();
+        narrow(&mut chunks, |chunk| key(&chunk[0]));
+        let mut items: Vec<_> =
+            chunks.into_iter().filter_map(|(chunks, wanted)| Some((&chunks.first()?[..], wanted))).collect();
+        narrow(&mut items, key);
+        items.into_iter().map(|(items, wanted)| (&items[0], wanted))
+    }
+
     /// The chunk that holds the wanted item if any does; none when it would be before all chunks.
     #[inline]
     fn chunk_of(&self, order: &impl Fn(&T) -> Ordering) -> Option<usize> {
@@ -190,10 +207,23 @@ impl<T: Clone> ChunkMap<T> {
     }
 }
 
-/// Grows by an eighth, not by doubling: most memory of a node is in these vectors.
+/// Halves the ranges in turn until none has more than one item: the last one whose `key` is at most the wanted one, or else the first.
+fn narrow<T, K: Copy + Ord>(ranges: &mut [(&[T], K)], key: impl Fn(&T) -> K) {
+    let longest = ranges.iter().map(|(range, _)| range.len()).max().unwrap_or(0);
+    for _ in 0..longest.next_power_of_two().ilog2() {
+        for (range, wanted) in ranges.iter_mut().filter(|(range, _)| !range.is_empty()) {
+            let upper = &range[range.len() / 2..];
+            // A branch would be guessed wrong every other time, and the next search would have to wait for it.
+            *range = std::hint::select_unpredictable(key(&upper[0]) <= *wanted, upper, &range[..upper.len()]);
+        }
+    }
+}
+
+/// Grows to the next size that the allocator has, of which there are four to each doubling: much memory of a node is in these vectors.
 fn make_room<T>(items: &mut Vec<T>) {
     if items.len() == items.capacity() {
-        items.reserve_exact((items.len() / 8).max(4));
+        let step = ((items.len() + 1).next_power_of_two() / 8).max(4);
+        items.reserve_exact(step - items.len() % step);
     }
 }
 
@@ -279,6 +309,9 @@ mod tests {
             prop_assert_eq!(tail, model.range(probe..).map(|(&k, _)| k).collect::<Vec<_>>());
             let rank = usize::from(probe);
             prop_assert_eq!(map.nth(rank).map(|item| item.0), model.keys().nth(rank).copied());
+            let found = Pairs::search_together(frozen.iter().map(|(map, _)| (map, probe)), |item| item.0);
+            let nearest = frozen.iter().filter_map(|(_, model)| model.range(..=probe).next_back().or(model.first_key_value()));
+            prop_assert!(found.map(|(item, _)| item.0).eq(nearest.map(|(&key, _)| key)));
             for (map, model) in frozen {
                 check(&map, &model);
             }

@@ -4,44 +4,39 @@
 //! the record and its value. If that is done for many entries at once, step by step, these waits overlap. No state is changed here.
 
 use std::hint::black_box;
-use std::sync::Arc;
 
 use super::Keyspace;
+use super::chunk_map::ChunkMap;
 use super::entry::Entry;
-use super::record::Record;
-use super::slot_data::SlotData;
+use super::full_key::FullKey;
+use super::record::HashPosition;
 use crate::protocol::request::second_argument;
-use crate::topology::{Database, Slot};
 
 /// As many entries are looked at together: what that fetches fits well into the nearest cache.
 pub const PREFETCHED_ENTRIES: usize = 32;
 
 impl Keyspace {
-    /// Fetches what these entries will change, as far as a look at their first bytes tells: a write of one key of the first database in a small slot.
+    /// Fetches what these entries will change, as far as a look at their first bytes tells: the first key of a write.
     pub fn prefetch<'a>(&self, entries: impl Iterator<Item = &'a [u8]>) {
-        let mut numbers: Vec<Slot> = Vec::with_capacity(PREFETCHED_ENTRIES);
-        numbers.extend(entries.filter_map(slot_of));
-        let mut slots: Vec<&SlotData> = Vec::with_capacity(numbers.len());
-        slots.extend(numbers.iter().filter_map(|slot| self.slot(*slot)));
-        let fetched = slots.iter().fold(0, |sum, data| sum ^ data.fetch());
-        // Which record of several chunks it is would have to be searched for.
-        let chunks = slots.iter().filter_map(|data| match data.table(Database::FIRST)?.records().chunks() {
-            [chunk] => Some(chunk),
-            _ => None,
-        });
-        let mut vectors: Vec<&Arc<Vec<Record>>> = Vec::with_capacity(slots.len());
-        vectors.extend(chunks);
-        let mut records: Vec<&Record> = Vec::with_capacity(vectors.len());
-        records.extend(vectors.iter().filter_map(|chunk| chunk.get(chunk.len() / 2)));
-        let fetched = records.iter().fold(fetched, |sum, record| sum ^ record.fetch());
-        black_box(fetched);
+        let mut places = Vec::with_capacity(PREFETCHED_ENTRIES);
+        let keys = entries.filter_map(key_of);
+        places.extend(keys.map(|key| (key.slot(), key.database, HashPosition::of_key(key.bytes, self.seed))));
+        let (mut searches, mut fetched) = (Vec::with_capacity(places.len()), 0);
+        for (slot, database, position) in places {
+            let Some(data) = self.slot(slot) else { continue };
+            fetched ^= data.fetch();
+            searches.extend(data.table(database).map(|table| (table.records(), position)));
+        }
+        let nearest = ChunkMap::search_together(searches.into_iter(), |record| record.position);
+        let records = nearest.filter(|(record, position)| record.position == *position);
+        black_box(records.fold(fetched, |sum, (record, _)| sum ^ record.fetch()));
     }
 }
 
-fn slot_of(entry: &[u8]) -> Option<Slot> {
+fn key_of(entry: &[u8]) -> Option<FullKey<'_>> {
     match Entry::decode(entry) {
-        Ok(Entry::Write { request, selection, .. }) if selection.database.is_first() => {
-            second_argument(request).map(Slot::of_key)
+        Ok(Entry::Write { request, selection, .. }) => {
+            Some(FullKey::new(selection.database, second_argument(request)?))
         }
         _ => None,
     }
@@ -51,7 +46,7 @@ fn slot_of(entry: &[u8]) -> Option<Slot> {
 mod tests {
     use super::*;
     use crate::protocol::request::write_array;
-    use crate::topology::{Epoch, Level, LogTime, Selection};
+    use crate::topology::{Epoch, Level, LogTime, Selection, Slot};
 
     fn write(args: &[&[u8]]) -> Vec<u8> {
         let (mut request, mut entry) = (Vec::new(), Vec::new());
@@ -71,13 +66,13 @@ mod tests {
     }
 
     #[test]
-    fn the_slot_of_a_write_is_known_beforehand_and_of_what_is_none_it_is_not() {
+    fn the_key_of_a_write_is_known_beforehand_and_of_what_is_none_it_is_not() {
         let entry = write(&[b"SET", b"{tag}k", b"v"]);
-        assert_eq!(slot_of(&entry), Some(Slot::of_key(b"tag")));
-        assert_eq!(slot_of(&write(&[b"FLUSHALL"])), None);
+        assert_eq!(key_of(&entry), Some(FullKey::first(b"{tag}k")));
+        assert_eq!(key_of(&write(&[b"FLUSHALL"])), None);
         // Cut off somewhere, it may be the request of a shorter key, which is fetched in vain.
         (0..entry.len() - b"{tag}k\r\n$1\r\nv\r\n".len())
-            .for_each(|end| assert_eq!(slot_of(&entry[..end]), None, "{end}"));
+            .for_each(|end| assert_eq!(key_of(&entry[..end]), None, "{end}"));
     }
 
     #[test]

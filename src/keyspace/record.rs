@@ -1,10 +1,14 @@
 //! One key of a slot with all that is known of it.
 //!
-//! Most memory of a node is in records, so this one is packed: 72 bytes with keys of up to 22 bytes in place.
+//! Most memory of a node is in records, so they are packed: 16 bytes in the slot's order, and a body of 64 with keys of up to 22 bytes
+//! in place. Copies of a record share its body until one of them is changed. So writes beside a snapshot, which soon copy every chunk of
+//! records, copy 16 bytes of each key that they leave alone.
 
 use std::cmp::Ordering;
 use std::num::NonZeroU64;
+use std::ops::{Deref, DerefMut};
 
+use triomphe::Arc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::eviction::LastAccess;
@@ -12,6 +16,8 @@ use super::value::{Collection, Hash, Value};
 
 /// The longest key kept in place.
 const INLINE_BYTES_MAX: usize = 22;
+/// What a record is counted for. Replicas compare their sums, so it is the same in all releases.
+const COUNTED_BYTES: usize = 72;
 
 /// A key's bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,12 +71,18 @@ impl HashPosition {
 pub type ExpireAt = NonZeroU64;
 
 /// A key, its value and what is known of both.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Record {
     /// Its place in the slot's order, before the key itself.
     pub position: HashPosition,
     /// When it was last used; known to this node alone.
     pub accessed: LastAccess,
+    body: Arc<RecordBody>,
+}
+
+/// What copies of a [`Record`] share.
+#[derive(Clone, Debug)]
+pub struct RecordBody {
     /// The slot's version at the last write.
     pub version: u64,
     /// When it expires, if it does.
@@ -79,6 +91,22 @@ pub struct Record {
     pub key: Key,
     /// What it holds.
     pub value: Value,
+}
+
+impl Deref for Record {
+    type Target = RecordBody;
+
+    fn deref(&self) -> &RecordBody {
+        &self.body
+    }
+}
+
+impl DerefMut for Record {
+    /// A body that is shared is copied first.
+    #[inline]
+    fn deref_mut(&mut self) -> &mut RecordBody {
+        Arc::make_mut(&mut self.body)
+    }
 }
 
 impl Record {
@@ -93,7 +121,13 @@ impl Record {
 
     /// A new record.
     pub fn new(position: HashPosition, key: &[u8], value: Value, expire_at: Option<ExpireAt>, version: u64) -> Self {
-        Self { position, accessed: LastAccess::default(), version, expire_at, key: Key::new(key), value }
+        let body = Arc::new(RecordBody { version, expire_at, key: Key::new(key), value });
+        Self { position, accessed: LastAccess::default(), body }
+    }
+
+    /// What it holds.
+    pub fn into_value(self) -> Value {
+        Arc::unwrap_or_clone(self.body).value
     }
 
     /// How this record stands to a wanted one.
@@ -140,30 +174,27 @@ impl Record {
 
     /// What it costs in memory, roughly; the same on every replica.
     pub fn bytes(&self) -> u64 {
-        (size_of::<Self>() + self.key.heap_bytes() + self.value.heap_bytes()) as u64
-    }
-}
-
-impl Clone for Record {
-    fn clone(&self) -> Self {
-        Self {
-            position: self.position,
-            accessed: self.accessed.clone(),
-            version: self.version,
-            expire_at: self.expire_at,
-            key: self.key.clone(),
-            value: self.value.clone(),
-        }
+        (COUNTED_BYTES + self.key.heap_bytes() + self.value.heap_bytes()) as u64
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::value::Text;
     use super::*;
 
     #[test]
-    fn a_record_takes_72_bytes() {
-        assert_eq!(size_of::<Record>(), 72);
+    fn a_record_takes_16_bytes_and_its_body_one_cache_line() {
+        assert_eq!((size_of::<Record>(), size_of::<usize>() + size_of::<RecordBody>()), (16, 64));
+    }
+
+    #[test]
+    fn copies_share_their_body_until_one_is_changed() {
+        let mut record = Record::new(HashPosition(1), b"k", Value::String(Text::plain(&[b'v'; 100])), None, 1);
+        let frozen = record.clone();
+        assert!(Arc::ptr_eq(&record.body, &frozen.body));
+        record.value = Value::String(Text::integer(1));
+        assert_eq!((frozen.bytes(), record.bytes()), (180, 72));
     }
 
     #[test]

@@ -160,9 +160,10 @@ impl SlotData {
         self.version += 1;
         let (table, version) = (self.tables.of(key.database), self.version);
         let replaced = table.edit(position, key.bytes, value, |record, value| {
-            (record.expire_at, record.version) = (expire_at, version);
             record.touch(now_ms);
-            std::mem::replace(&mut record.value, value)
+            let body = &mut **record;
+            (body.expire_at, body.version) = (expire_at, version);
+            std::mem::replace(&mut body.value, value)
         });
         let record = match replaced {
             Ok(old) => return Some(old),

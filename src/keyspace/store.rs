@@ -418,7 +418,7 @@ impl Keyspace {
 
     /// Removes a key; false: there was none.
     pub(super) fn remove(&mut self, key: &[u8]) -> bool {
-        self.take(key).map(|record| self.discard(record.value)).is_some()
+        self.take(key).map(|record| self.discard(record.into_value())).is_some()
     }
 
     /// Takes a key out.
@@ -461,7 +461,7 @@ impl Keyspace {
                 Some(Expired::Key(record)) => {
                     left -= 1;
                     self.note_replaced(slot, FullKey::new(database, record.key.as_bytes()));
-                    self.discard(record.value);
+                    self.discard(record.into_value());
                 }
                 Some(Expired::Fields(key, count)) => {
                     left -= count.min(left);

@@ -226,7 +226,7 @@ impl Keyspace {
                 (removals, _) => *removals = None,
             }
         });
-        now.into_iter().for_each(|record| self.discard(record.value));
+        now.into_iter().for_each(|record| self.discard(record.into_value()));
     }
 
     fn undo_flush(&mut self, slot: Slot, data: Arc<SlotData>) {

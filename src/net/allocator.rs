@@ -4,7 +4,9 @@
 //! the time for which it holds up a node. Small memory stays as it is: huge pages there would take more than is used.
 
 use std::alloc::{GlobalAlloc, Layout};
+use std::ptr::null_mut;
 
+use tikv_jemalloc_sys::mallctl;
 use tikv_jemallocator::Jemalloc;
 
 /// From this size on jemalloc keeps memory apart (its `oversize_threshold`), so that nothing small comes to lie there later.
@@ -12,6 +14,18 @@ const LARGE_BYTES: usize = 8 << 20;
 
 /// See the module.
 pub struct Allocator;
+
+impl Allocator {
+    /// Lets threads of jemalloc give back memory that has been free for ten seconds. Without them that is done on the way of later
+    /// allocations: at the cost of requests, and hardly at all in an idle process. `false`: this system has no such threads.
+    pub fn purge_in_background() -> bool {
+        // Large memory is given back at once only if its arena was made before there were such threads.
+        drop(std::hint::black_box(Vec::<u8>::with_capacity(LARGE_BYTES)));
+        let (name, mut on) = (c"background_thread".as_ptr(), true);
+        // SAFETY: the setting is a `bool`, and its old value is not asked for.
+        unsafe { mallctl(name, null_mut(), null_mut(), (&raw mut on).cast(), size_of::<bool>()) == 0 }
+    }
+}
 
 // SAFETY: all of it is jemalloc's; the advice changes nothing that can be read.
 unsafe impl GlobalAlloc for Allocator {
@@ -70,5 +84,11 @@ mod tests {
             assert!(bytes[kept..].iter().all(|byte| *byte == (size % 251) as u8));
             assert_eq!(bytes[0], 1);
         }
+    }
+
+    #[test]
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    fn jemalloc_takes_the_setting() {
+        assert!(super::Allocator::purge_in_background());
     }
 }

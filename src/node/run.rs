@@ -32,7 +32,7 @@ use super::upgrade::Upgrade;
 use crate::cluster_view::admin::{self, LostLines};
 use crate::cluster_view::reload::{FileTrouble, Reload};
 use crate::frontend::{Parameters, ServerState};
-use crate::net::{Clock, Entropy, Resolver, descriptors};
+use crate::net::{Allocator, Clock, Entropy, Resolver, descriptors};
 use crate::storage::{Disk, LogOptions, SegmentLog, StorageError};
 use crate::topology::{Catalog, NodeName, ShardsConfig};
 
@@ -160,6 +160,7 @@ pub fn start(options: NodeOptions) -> Result<NodeHandle, NodeError> {
     let (ended_sender, ended) = oneshot::channel();
     let name = options.name.clone();
     descriptors::raise_limit();
+    Allocator::purge_in_background();
     let work = move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.expect("the operating system gives an epoll descriptor");

@@ -295,8 +295,15 @@ impl DiskFile {
 
     /// The whole content.
     pub fn read_all(&self) -> Result<Vec<u8>, StorageError> {
-        let len = self.len()?;
-        let mut content = vec![0; usize::try_from(len).unwrap_or(usize::MAX)];
+        self.read_all_over(Vec::new())
+    }
+
+    /// The same in memory that was used before: new memory takes longer to get than to fill.
+    pub fn read_all_over(&self, mut content: Vec<u8>) -> Result<Vec<u8>, StorageError> {
+        let len = usize::try_from(self.len()?).unwrap_or(usize::MAX);
+        if content.len() != len {
+            content = vec![0; len];
+        }
         self.read_at(0, &mut content)?;
         Ok(content)
     }

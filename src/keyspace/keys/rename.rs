@@ -71,7 +71,8 @@ fn relocate(call: &mut WriteCall<'_>, to: FullKey<'_>) {
     if from != to
         && let Some(record) = call.keyspace.take(from.bytes)
     {
-        put_from(call, from, to, record.value, record.expire_at);
+        let expire_at = record.expire_at;
+        put_from(call, from, to, record.into_value(), expire_at);
     }
 }
 

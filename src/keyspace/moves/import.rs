@@ -184,7 +184,7 @@ impl Staging<'_> {
                     let slot = self.slot_of(head.key)?;
                     let before = self.take_staged(slot, head.key)?.filter(|record| record.version == base);
                     let before = before.ok_or("a patch of a value that is not here")?;
-                    let value = Growing::Patched(Patcher::new(before.value, head.form, head.size));
+                    let value = Growing::Patched(Patcher::new(before.into_value(), head.form, head.size));
                     self.go_on_with(Half::of(slot, &head, value), &mut items)?;
                 }
                 PieceItem::More => {
@@ -194,7 +194,7 @@ impl Staging<'_> {
                 PieceItem::Removed(key) => {
                     let slot = self.slot.ok_or(OF_ANOTHER_MOVE)?;
                     let removed = self.take_staged(slot, key)?;
-                    self.discarded.extend(removed.map(|record| record.value));
+                    self.discarded.extend(removed.map(Record::into_value));
                 }
                 PieceItem::Reset(database) => {
                     let before = self.imported(self.slot)?.reset(database);
@@ -262,7 +262,7 @@ impl Staging<'_> {
         imported.digest = imported.digest.wrapping_add(record_digest(key.database, &record));
         if let Some(old) = Arc::make_mut(&mut imported.data).table_mut(key.database).take_over(record) {
             imported.digest = imported.digest.wrapping_sub(record_digest(key.database, &old));
-            self.discarded.push(old.value);
+            self.discarded.push(old.into_value());
         }
         Ok(())
     }

@@ -13,12 +13,12 @@ use super::super::removals::LastRemovals;
 use super::super::scripts::ScriptStateLoader;
 use super::super::slot_data::SlotData;
 use super::super::store::Keyspace;
-use super::super::value::ValueBuilder;
+use super::super::value::{Value, ValueBuilder};
 use super::{
     CHECKSUM_BYTES, FORMAT_FIRST, FORMAT_LEVELS, KIND_BLOCKED, KIND_END, KIND_HEADER, KIND_KEYS, KIND_MOVES,
     KIND_SCRIPTS, KIND_SLOT, KIND_VALUE, MAGIC, PAYLOAD_BYTES_MAX, RECORD_HEAD_BYTES,
 };
-use crate::topology::{Epoch, Level, LogTime, Slot};
+use crate::topology::{Database, Epoch, Level, LogTime, Slot};
 
 /// Takes the bytes of a snapshot in order, cut anywhere, and gives the keyspace.
 #[derive(Debug, Default)]
@@ -263,11 +263,7 @@ impl Loading {
         let loading = self.slot.as_mut().filter(|slot| slot.unfinished.is_none()).ok_or("keys without a slot")?;
         while !payload.0.is_empty() {
             loading.keys_missing = loading.keys_missing.checked_sub(1).ok_or("more keys than announced")?;
-            let unfinished = key(payload, seed)?;
-            if unfinished.key.as_key().slot() != loading.slot {
-                return Err(LoadFault::Slot(loading.slot, "a key of another slot"));
-            }
-            loading.add(unfinished)?;
+            loading.key(payload, seed)?;
         }
         Ok(())
     }
@@ -291,6 +287,26 @@ impl Loading {
 }
 
 impl LoadingSlot {
+    /// Takes the next key, and what is there of its value.
+    fn key(&mut self, payload: &mut Payload<'_>, seed: u64) -> Result<(), LoadFault> {
+        let [form] = payload.array()?;
+        let (version, expire_at) = (payload.u64()?, ExpireAt::new(payload.u64()?));
+        let (key, size) = (FullKey::take(&mut payload.0)?, payload.u64()?);
+        if key.slot() != self.slot {
+            return Err(LoadFault::Slot(self.slot, "a key of another slot"));
+        }
+        let position = HashPosition::of_key(key.bytes, seed);
+        // Most values are short strings, which need no builder.
+        if let Some((value, rest)) = Value::from_short_stream(form, size, payload.0) {
+            payload.0 = rest;
+            let value = value.map_err(|what| LoadFault::Slot(self.slot, what))?;
+            return self.load(key.database, Record::new(position, key.bytes, value, expire_at, version));
+        }
+        let mut value = ValueBuilder::new(form, size)?;
+        payload.0 = value.push(payload.0)?;
+        self.add(Unfinished { position, key: key.into(), version, expire_at, value })
+    }
+
     /// Adds a key whose value is all there, or waits for the rest of it.
     fn add(&mut self, unfinished: Unfinished) -> Result<(), LoadFault> {
         if !unfinished.value.is_complete() {
@@ -298,29 +314,24 @@ impl LoadingSlot {
             return Ok(());
         }
         let Unfinished { position, key, version, expire_at, value } = unfinished;
+        let value = value.finish().map_err(|what| LoadFault::Slot(self.slot, what))?;
+        let key = key.as_key();
+        self.load(key.database, Record::new(position, key.bytes, value, expire_at, version))
+    }
+
+    fn load(&mut self, database: Database, record: Record) -> Result<(), LoadFault> {
         let fault = |what| LoadFault::Slot(self.slot, what);
         // A slot that is on its way here gets its version last.
-        if version > self.data.version() && !matches!(self.aside, Some(Aside::Staged(..))) {
+        if record.version > self.data.version() && !matches!(self.aside, Some(Aside::Staged(..))) {
             return Err(fault("a key is newer than the slot"));
         }
-        let key = key.as_key();
-        let table = self.data.table_mut(key.database);
-        if table.records().last().is_some_and(|last| last.order(position, key.bytes).is_ge()) {
+        let table = self.data.table_mut(database);
+        if table.records().last().is_some_and(|last| last.order(record.position, record.key.as_bytes()).is_ge()) {
             return Err(fault("keys out of order"));
         }
-        let value = value.finish().map_err(fault)?;
-        table.load(Record::new(position, key.bytes, value, expire_at, version));
+        table.load(record);
         Ok(())
     }
-}
-
-fn key(payload: &mut Payload<'_>, seed: u64) -> Result<Unfinished, LoadFault> {
-    let [form] = payload.array()?;
-    let (version, expire_at) = (payload.u64()?, ExpireAt::new(payload.u64()?));
-    let key = FullKey::take(&mut payload.0)?;
-    let mut value = ValueBuilder::new(form, payload.u64()?)?;
-    payload.0 = value.push(payload.0)?;
-    Ok(Unfinished { position: HashPosition::of_key(key.bytes, seed), key: key.into(), version, expire_at, value })
 }
 
 /// The bytes of a record that are not read yet.

@@ -381,7 +381,7 @@ pub(super) fn string_of(form: u8, bytes: &[u8]) -> Result<Value, &'static str> {
             text.stored_integer().map(|_| text).ok_or("a number that is none")?
         }
         FORM_PLAIN => Text::plain(bytes),
-        _ => Text::raw(bytes.to_vec()),
+        _ => Text::raw_copy(bytes),
     }))
 }
 

@@ -16,6 +16,7 @@ mod order;
 mod patch;
 mod patcher;
 mod set;
+mod short_bytes;
 mod sorted_set;
 mod text;
 
@@ -219,7 +220,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_takes_24_bytes() {
-        assert_eq!(size_of::<Value>(), 24);
+    fn a_value_takes_16_bytes() {
+        assert_eq!(size_of::<Value>(), 16);
     }
 }

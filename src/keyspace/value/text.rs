@@ -7,10 +7,13 @@ use std::borrow::Cow;
 use std::io::Write;
 use std::sync::Arc;
 
+use super::short_bytes::ShortBytes;
 use crate::protocol::numbers::parse_i64;
 
 /// The longest string kept in place.
-const INLINE_BYTES_MAX: usize = 21;
+const INLINE_BYTES_MAX: usize = 13;
+/// The longest string that counts as part of its record. Replicas compare their sums, so it is the same in all releases.
+const UNCOUNTED_BYTES_MAX: usize = 21;
 /// The longest string kept in a box of its own; longer ones are shared.
 const BOXED_BYTES_MAX: usize = 1024;
 /// The longest string that `OBJECT ENCODING` calls `embstr`.
@@ -26,7 +29,7 @@ pub struct Text(Form);
 enum Form {
     Integer(i64),
     Inline { raw: bool, len: u8, bytes: [u8; INLINE_BYTES_MAX] },
-    Boxed { raw: bool, bytes: Box<[u8]> },
+    Boxed { raw: bool, bytes: ShortBytes },
     Shared(Arc<Vec<u8>>),
 }
 
@@ -76,6 +79,11 @@ impl Text {
         if bytes.len() > BOXED_BYTES_MAX { Self(Form::Shared(Arc::new(bytes))) } else { Self::form(&bytes, true) }
     }
 
+    /// The same of bytes that have to be copied.
+    pub fn raw_copy(bytes: &[u8]) -> Self {
+        Self::form(bytes, true)
+    }
+
     fn form(bytes: &[u8], raw: bool) -> Self {
         if bytes.len() <= INLINE_BYTES_MAX {
             let mut inline = [0; INLINE_BYTES_MAX];
@@ -84,7 +92,7 @@ impl Text {
         }
         if bytes.len() <= BOXED_BYTES_MAX {
             // Past the embstr limit `raw` says nothing: one form per content.
-            return Self(Form::Boxed { raw: raw && bytes.len() <= EMBSTR_BYTES_MAX, bytes: bytes.into() });
+            return Self(Form::Boxed { raw: raw && bytes.len() <= EMBSTR_BYTES_MAX, bytes: ShortBytes::new(bytes) });
         }
         Self(Form::Shared(Arc::new(bytes.to_vec())))
     }
@@ -170,10 +178,11 @@ impl Text {
         }
     }
 
-    /// The bytes on the heap.
+    /// The bytes on the heap, roughly.
     pub fn heap_bytes(&self) -> usize {
         match &self.0 {
             Form::Integer(_) | Form::Inline { .. } => 0,
+            Form::Boxed { bytes, .. } if bytes.len() <= UNCOUNTED_BYTES_MAX => 0,
             Form::Boxed { bytes, .. } => bytes.len() + 8,
             Form::Shared(bytes) => bytes.len() + 64,
         }
@@ -205,7 +214,7 @@ mod tests {
 
     #[test]
     fn an_edit_makes_a_string_raw_whatever_its_form() {
-        for length in [1, 21, 22, 44, 45, 1023, 1024, 5000] {
+        for length in [1, 12, 13, 14, 21, 22, 44, 45, 1023, 1024, 5000] {
             let mut text = Text::encode(&vec![b'x'; length]);
             text.edit(|bytes| bytes.push(b'y'));
             assert_eq!((text.encoding(), text.len()), (Encoding::Raw, length + 1));
@@ -214,5 +223,16 @@ mod tests {
         let mut number = Text::integer(12);
         number.edit(|bytes| bytes.push(b'3'));
         assert_eq!((number.encoding(), number.as_integer()), (Encoding::Raw, Some(123)));
+    }
+
+    #[test]
+    fn copies_outlive_the_string_and_count_as_in_the_first_release() {
+        for (length, counted) in [(0, 0), (13, 0), (14, 0), (21, 0), (22, 30), (1024, 1032), (1025, 1089)] {
+            let bytes: Vec<u8> = (0..length).map(|at| at as u8).collect();
+            let text = Text::plain(&bytes);
+            let copy = text.clone();
+            drop(text);
+            assert_eq!((&*copy.as_bytes(), copy.heap_bytes()), (&bytes[..], counted));
+        }
     }
 }

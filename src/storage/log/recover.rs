@@ -107,14 +107,15 @@ pub(super) fn recover(disk: &Disk, dir: &Path, files: &Files, options: &LogOptio
     let mut replay = Replay::default();
     let mut lengths = BTreeMap::new();
     let mut before: Option<Ended> = None;
+    let mut buffer = Vec::new();
     for generation in oldest..newest {
-        let ended = read_closed(disk, dir, generation, before, &mut replay)?;
+        let ended = read_closed(disk, dir, generation, before, &mut replay, &mut buffer)?;
         lengths.insert(generation, ended.header.length);
         before = Some(ended);
     }
 
     let file = open_segment(disk, newest_path, newest)?;
-    let segment = SegmentContent::check(newest_path, newest, file.read_all()?)?;
+    let segment = SegmentContent::check(newest_path, newest, file.read_all_over(buffer)?)?;
     let extent = segment.read(|record| replay.take(record, newest))?;
     if let Some(before) = &before {
         before.must_precede(&extent)?;
@@ -152,11 +153,13 @@ fn read_closed(
     generation: u64,
     before: Option<Ended>,
     replay: &mut Replay,
+    buffer: &mut Vec<u8>,
 ) -> Result<Ended, StorageError> {
     let path = segment_path(dir, generation);
     let file = open_segment(disk, &path, generation)?;
-    let segment = SegmentContent::check(&path, generation, file.read_all()?)?;
+    let segment = SegmentContent::check(&path, generation, file.read_all_over(std::mem::take(buffer))?)?;
     let extent = segment.read(|record| replay.take(record, generation))?;
+    *buffer = segment.content;
     if let Some(before) = before {
         before.must_precede(&extent)?;
     }
