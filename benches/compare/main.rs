@@ -4,10 +4,11 @@
 //!
 //! ```text
 //! cargo bench --bench compare [-- WORD...]
-//!   parts       proxy: rates mget latency cores idle     store: writes reads failover     large: restart snapshot
+//!   parts       proxy: rates mget latency cores idle     store: writes reads failover     large: restart snapshot     memory
 //!   how much    smoke (seconds each) | quick (a few minutes) | nothing said (an hour) | whole (all loads crossed: hours)
 //! ROUNDS=5 SECONDS=2 TRIALS=20    rounds, seconds measured of each load in each round, leaders killed
 //! SNAPSHOT_LOAD=5000              writes a second beside snapshots
+//! KEYS=1000000                    keys of the parts `large` and `memory`
 //! PONTOON_BEFORE=path             an older Pontoon, measured in the same rounds
 //! ALONE=1 WRITERS=64              no other stores; durable writes of so many clients alone (1, 64 or 256)
 //! PONTOON NUTCRACKER HAPROXY ETCD REDIS_SERVER PREDIXY    programs to take instead of the installed ones
@@ -23,6 +24,7 @@ mod etcd;
 mod large_part;
 mod load;
 mod machine;
+mod memory_part;
 mod nats;
 mod poll;
 mod programs;
@@ -43,10 +45,11 @@ use load::Span;
 use machine::Cores;
 use results::Results;
 
-const PARTS: [(&str, &[&str]); 3] = [
+const PARTS: [(&str, &[&str]); 4] = [
     ("proxy", &["rates", "mget", "latency", "cores", "idle"]),
     ("store", &["writes", "reads", "failover"]),
     ("large", &["restart", "snapshot"]),
+    ("memory", &["memory"]),
 ];
 const SIZES: [&str; 3] = ["smoke", "quick", "whole"];
 
@@ -108,7 +111,7 @@ impl Plan {
             trials: from_environment("TRIALS").unwrap_or(pick(1.0, 5.0, 20.0) as usize),
             connections_max,
             idle_connections: (connections_max - 100).min(pick(500.0, 10_000.0, 10_000.0) as usize),
-            large_keys: pick(20_000.0, 1e6, 1e6) as u64,
+            large_keys: from_environment("KEYS").unwrap_or(pick(20_000.0, 1e6, 1e6) as u64),
             snapshot_time: Duration::from_secs_f64(pick(3.0, 45.0, 60.0)),
             snapshot_load: from_environment("SNAPSHOT_LOAD").unwrap_or(pick(4_000.0, 5_000.0, 5_000.0)),
             is_alone: from_environment::<u8>("ALONE").is_some_and(|said| said > 0),
@@ -149,10 +152,11 @@ fn main() {
     let (began, mut told) = (Instant::now(), Vec::new());
     let load = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
     println!("Measured on processor {}, load on {}; load average before: {}", cores.one, cores.others, load.trim());
-    let parts: [(&str, &str, Part, &[&str]); 3] = [
+    let parts: [(&str, &str, Part, &[&str]); 4] = [
         ("proxy", "Proxies over three redis-servers", proxy_part::run, &proxy_part::BASES),
         ("store", "Replicated stores, three nodes, every write synced", store_part::run, &store_part::BASES),
         ("large", "A Pontoon with many keys", large_part::run, &[]),
+        ("memory", "The largest of three nodes beside redis-server", memory_part::run, &[proxies::DIRECT]),
     ];
     for (part, title, run, bases) in parts {
         if !plan.has_any(part) {

@@ -37,7 +37,7 @@ pub struct Backends {
     pub ports: Vec<u16>,
 }
 
-fn redis(dir: &Path, cores: &str, port: u16) -> Result<Running, String> {
+pub fn redis(dir: &Path, cores: &str, port: u16) -> Result<Running, String> {
     let program = installed("redis-server", "redis-server")?;
     let port = port.to_string();
     let args = ["--port", &port, "--save", "", "--appendonly", "no", "--maxclients", "15000"];
