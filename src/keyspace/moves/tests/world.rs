@@ -61,6 +61,7 @@ impl World {
     /// One in which log times count elapsed time, and lie apart.
     pub fn with_clocks_apart(seed: u64, shard_count: u64) -> Self {
         let mut world = Self::without_clocks(seed, shard_count);
+        world.reference.rise(Level::NEWEST);
         for shard in 1..=shard_count {
             let ahead_ms = [0, 700, 23_000, 41_000][world.draw(4) as usize];
             world.ahead_ms.insert(ShardId(shard), ahead_ms);
