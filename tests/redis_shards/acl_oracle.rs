@@ -25,6 +25,8 @@ const UNKNOWN_NAMES: [&str; 4] = [" -get|a", " +nosuch", " +@nosuch", " +config|
 const STRICTER: [&str; 6] = ["keys", "scan", "randomkey", "flushall", "flushdb", "swapdb"];
 /// They are not queued in a transaction, or Redis refuses them before it looks at the user.
 const DRY_ONLY: [&str; 7] = ["exec", "discard", "quit", "reset", "debug", "save", "shutdown"];
+/// Only a cluster of nodes serves them, and this proxy is in front of a Redis server.
+const OF_NODES: [&str; 5] = ["function|help", "function|kill", "script|debug", "script|help", "script|kill"];
 
 struct Maker {
     random: Random,
@@ -161,7 +163,7 @@ fn random_rules_and_requests_get_the_verdicts_of_redis() {
                     *counts.entry(if is_stricter { "stricter" } else { verdict(&ours) }).or_default() += 1;
                 };
                 compare(admins.each_mut().map(|admin| admin.ask(&format!("ACL DRYRUN {name} {request}"))), true);
-                if !DRY_ONLY.contains(&spec.name) {
+                if !DRY_ONLY.contains(&spec.name) && !OF_NODES.contains(&spec.name) {
                     compare(clients.each_mut().map(|client| make(client, &name, spec, &request)), false);
                 }
             }

@@ -4,7 +4,7 @@ use super::{Call, ConnectionAction, help};
 use crate::frontend::access::audit::{AclLogEntry, Incident};
 use crate::frontend::access::{Seat, UsersSource};
 use crate::protocol::access::Denial;
-use crate::protocol::command::{Category, CommandError, CommandId, all_with_foreign, resolve_with_foreign};
+use crate::protocol::command::{Category, CommandError, CommandId, all_with_foreign, resolve, resolve_with_foreign};
 use crate::protocol::errors;
 use crate::topology::config::DEFAULT_USER;
 use crate::topology::password::PasswordHash;
@@ -102,7 +102,7 @@ impl Call<'_, '_> {
         let Some(user) = self.context.users.get(name) else {
             return self.error_quoting("ERR User '", name, "' not found");
         };
-        let spec = match resolve_with_foreign(request) {
+        let spec = match resolve(request).or_else(|_| resolve_with_foreign(request)) {
             Err(CommandError::WrongArity(spec)) if !spec.accepts(request.len()) => {
                 return self.reply.error(&errors::wrong_arity(spec.name));
             }
