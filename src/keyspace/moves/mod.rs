@@ -39,7 +39,7 @@ mod piece;
 mod reader;
 mod step;
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

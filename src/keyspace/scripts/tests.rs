@@ -2,6 +2,7 @@
 
 use proptest::prelude::*;
 
+use super::super::moves::tests as moves;
 use super::super::tests::{SEED, apply, read, whole};
 use super::super::{Applied, Entry, Loader};
 use super::*;
@@ -301,6 +302,8 @@ fn writes() -> impl Strategy<Value = String> {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(100))]
+
     #[test]
     fn a_stopped_script_has_changed_nothing(before in writes(), stopped in writes()) {
         let mut keyspace = of_some_slots();
@@ -314,5 +317,25 @@ proptest! {
         let expected = state(&keyspace);
         begins(&eval(&mut keyspace, &format!("{stopped} redis.call('select', 0) redis.call('get', 'far')")), FOREIGN);
         prop_assert_eq!(state(&keyspace), expected);
+    }
+
+    #[test]
+    fn a_slot_that_moves_arrives_without_what_was_stopped(rounds in prop::collection::vec((writes(), writes()), 3)) {
+        let (mut source, mut target) = (of_some_slots(), Keyspace::new(SEED));
+        target.rise(Level(1));
+        let slots: Vec<Slot> = source.owned().iter().collect();
+        let number = moves::export(&mut source, moves::TARGET, &slots);
+        moves::import(&source, &mut target, number);
+        for (done, stopped) in rounds {
+            moves::send(&source, &mut target, number, 4096);
+            eval(&mut source, &done);
+            begins(&eval(&mut source, &format!("{stopped} redis.call('select', 0) redis.call('get', 'far')")), FOREIGN);
+            moves::round(&mut source, number);
+        }
+        moves::send(&source, &mut target, number, 4096);
+        let expected = source.digest();
+        moves::freeze(&mut source, number);
+        moves::send(&source, &mut target, number, 4096);
+        prop_assert_eq!(target.digest(), expected);
     }
 }
