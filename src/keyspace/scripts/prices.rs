@@ -25,8 +25,12 @@ pub const RUN_STEPS: u64 = 100;
 pub const CALL_STEPS: u64 = 30;
 /// A value that is converted, or an item that is passed.
 pub const ITEM_STEPS: u64 = 4;
-/// An item that is looked for, or stored.
+/// An item that is looked for.
 const SEARCH_STEPS: u64 = 20;
+/// An item that goes into a collection, or out of one.
+const BUILD_STEPS: u64 = 40;
+/// No number that `INCRBYFLOAT` takes has more digits.
+const DIGITS_MAX: usize = 5120;
 /// A key that is kept for undo, and perhaps put back.
 pub const KEPT_KEY_STEPS: u64 = 100;
 /// Bytes that a pattern is compared with in one step.
@@ -115,9 +119,16 @@ pub fn of_command(keyspace: &Keyspace, database: Database, spec: &CommandSpec, a
     let unlisted = if spec.flags.has(Flag::Fast) { Work::Little } else { Work::Combines };
     let work = match WORK[spec.id.number()].unwrap_or(unlisted) {
         Work::Little => 0,
-        Work::Arithmetic => 100,
+        Work::Arithmetic => {
+            let stored = values().next().map_or(0, |value| match value {
+                Value::String(text) => text.with_bytes(digits),
+                Value::Hash(hash) => hash.get(args.get(2)).map_or(0, |field| digits(field.value)),
+                _ => 0,
+            });
+            100 + 8 * (stored + digits(args.get(args.len() - 1)))
+        }
         Work::Passes => held(1, 16),
-        Work::Combines => held(SEARCH_STEPS + count, 128),
+        Work::Combines => held(BUILD_STEPS + count, 128),
         Work::Sorts => held(SEARCH_STEPS * count, 128),
         Work::Draws => {
             let drawn = number(2).unwrap_or(1);
@@ -145,13 +156,23 @@ pub fn of_command(keyspace: &Keyspace, database: Database, spec: &CommandSpec, a
 
 /// What a command pays when it is done. `before`: the bytes of all data when it began.
 pub fn of_change(keyspace: &Keyspace, spec: &CommandSpec, args: Args<'_>, before: u64, reply: &[u8]) -> u64 {
-    let built = |value: &Value| items(value) * SEARCH_STEPS + of_stored_bytes(value.heap_bytes() as u64);
+    let built = |value: &Value| items(value) * BUILD_STEPS + of_stored_bytes(value.heap_bytes() as u64);
     match spec.name {
         // What these have built may have replaced as much.
         "restore" | "zrangestore" => keyspace.peek(args.get(1)).map_or(0, |record| built(&record.value)),
-        name if name.starts_with("zremrange") => integer(reply).map_or(0, i64::unsigned_abs) * SEARCH_STEPS,
+        name if name.starts_with("zremrange") => integer(reply).map_or(0, i64::unsigned_abs) * BUILD_STEPS,
         _ => of_stored_bytes(keyspace.usage().bytes.saturating_sub(before)),
     }
+}
+
+/// How many digits a number has at most when it is written without an exponent.
+fn digits(text: &[u8]) -> u64 {
+    if text.len() > DIGITS_MAX {
+        return DIGITS_MAX as u64;
+    }
+    let exponent = text.iter().rposition(|byte| b"eEpP".contains(byte)).map_or(&[][..], |at| &text[at..]);
+    let exponent = exponent.iter().filter(|byte| byte.is_ascii_digit());
+    (text.len() + exponent.fold(0, |sum, digit| (sum * 10 + usize::from(digit - b'0')).min(DIGITS_MAX))) as u64
 }
 
 fn items(value: &Value) -> u64 {

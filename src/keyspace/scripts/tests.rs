@@ -163,6 +163,27 @@ fn what_is_over_its_budget_is_stopped_whatever_pcall_says() {
 }
 
 #[test]
+fn a_command_pays_for_its_work_and_not_for_the_size_of_its_key() {
+    let mut keyspace = of_some_slots();
+    eval(
+        &mut keyspace,
+        "for i = 1, 2000 do redis.call('zadd', KEYS[1], i, i) end redis.call('set', '{t}far', '1e4000')",
+    );
+    for (command, expected) in [
+        ("'zrangebyscore', KEYS[1], 0, 'inf', 'limit', 0, 1", 0..1500),
+        ("'zrangestore', '{t}to', KEYS[1], 0, -1", 80_000..100_000),
+        ("'incrbyfloat', '{t}near', 0.1", 0..1500),
+        ("'incrbyfloat', '{t}near', '1e-4000'", 30_000..40_000),
+        ("'incrbyfloat', '{t}far', 1", 30_000..40_000),
+    ] {
+        let before = keyspace.script_counts().steps;
+        assert_eq!(eval(&mut keyspace, &format!("redis.call({command})")), "$-1");
+        let steps = keyspace.script_counts().steps - before;
+        assert!(expected.contains(&steps), "{command}: {steps}");
+    }
+}
+
+#[test]
 fn scripts_of_a_transaction_share_one_budget_and_take_all_of_it_back() {
     let mut keyspace = of_all_slots();
     let (incr, costly) = (request(&["INCR", "n"]), call(head("for i = 1, 500 do redis.call('keys', 'x') end")));
