@@ -1,6 +1,6 @@
 //! What a key holds: a string or a collection.
 //!
-//! A value must be cheap to clone, since a write beside a snapshot copies a whole chunk of them: strings are in place or
+//! A value must be cheap to clone, since a write beside a snapshot copies its record: strings are short or
 //! shared (`text`), collections are shared and made of packed trees, whose copies are free. A write copies what it
 //! changes and a snapshot still holds, and nothing else.
 //!
@@ -12,9 +12,11 @@
 mod codec;
 mod hash;
 mod list;
+mod order;
 mod patch;
 mod patcher;
 mod set;
+mod short_bytes;
 mod sorted_set;
 mod text;
 
@@ -23,6 +25,7 @@ use std::sync::Arc;
 pub use codec::{StreamPlace, ValueBuilder};
 pub use hash::{Field, FieldExpiry, Hash, HashEncoding};
 pub use list::{End, List, ListEncoding};
+pub use order::ItemOrder;
 pub use patch::PatchPlace;
 pub use patcher::{Patcher, Patching};
 pub use set::{Set, SetEncoding, sort_numbers};
@@ -171,6 +174,15 @@ impl Value {
         }
     }
 
+    /// Whether it is a small hash or set whose items are in the order in which they came.
+    pub fn is_in_insertion_order(&self) -> bool {
+        match self {
+            Self::Set(set) => set.order() == ItemOrder::Inserted,
+            Self::Hash(hash) => hash.order() == ItemOrder::Inserted,
+            _ => false,
+        }
+    }
+
     /// When the first of its fields expires, if any does.
     pub fn next_field_expiry(&self) -> Option<ExpireAt> {
         if let Self::Hash(hash) = self { hash.next_expiry() } else { None }
@@ -208,7 +220,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_takes_24_bytes() {
-        assert_eq!(size_of::<Value>(), 24);
+    fn a_value_takes_16_bytes() {
+        assert_eq!(size_of::<Value>(), 16);
     }
 }
