@@ -11,6 +11,7 @@ mod dump;
 mod generate;
 mod redis_server;
 mod replay;
+mod scripts;
 mod transactions;
 
 use std::collections::BTreeMap;

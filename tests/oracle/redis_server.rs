@@ -39,6 +39,8 @@ impl RedisServer {
         command.args(["--port", "0", "--save", "", "--appendonly", "no"]);
         // Our limit of a value. Its own cycle of removal would make DBSIZE depend on the moment.
         command.args(["--proto-max-bulk-len", "67108864", "--hz", "1"]);
+        // Scripts compare strings by the locale.
+        command.env("LC_ALL", "C");
         command.arg("--unixsocket").arg(&socket).arg("--dir").arg(directory.path());
         let child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
         Ok(Self { child, directory })
