@@ -12,6 +12,7 @@ mod generate;
 mod order;
 mod redis_server;
 mod replay;
+mod scripts;
 mod transactions;
 
 use std::collections::BTreeMap;
