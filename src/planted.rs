@@ -9,6 +9,8 @@
 pub enum Bug {
     /// Messages that acknowledge or vote leave when their batch is handed to the disk.
     AcknowledgedBeforeSync,
+    /// A snapshot is written of a state that lacks its backlog.
+    SnapshotBesideBacklog,
     /// Term and vote are written with the next entries only.
     VoteNotSynced,
     /// A `SET` is answered when it is proposed.
@@ -74,6 +76,7 @@ pub enum Bug {
 #[cfg(feature = "planted")]
 pub const ALL: &[(Bug, &str)] = &[
     (Bug::AcknowledgedBeforeSync, "acknowledged-before-sync"),
+    (Bug::SnapshotBesideBacklog, "snapshot-beside-backlog"),
     (Bug::VoteNotSynced, "vote-not-synced"),
     (Bug::AnsweredBeforeMajority, "answered-before-majority"),
     (Bug::StrongReadUnasked, "strong-read-unasked"),

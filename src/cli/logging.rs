@@ -72,8 +72,11 @@ impl Log {
             if trace.status() == std::backtrace::BacktraceStatus::Captured {
                 self.say(&trace.to_string());
             }
-            // The process may end with it.
-            self.finish();
+            if !crate::keyspace::is_panic_caught() {
+                // No thread may go on without another.
+                self.finish();
+                std::process::abort();
+            }
         }));
     }
 }

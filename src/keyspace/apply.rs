@@ -103,7 +103,7 @@ impl Keyspace {
         out: &mut Vec<u8>,
     ) -> Result<Applied, EntryError> {
         match *entry {
-            Entry::Tick { .. } => Ok(Applied::Nothing),
+            Entry::Tick { .. } | Entry::ScriptSum { .. } => Ok(Applied::Nothing),
             Entry::Clock { time, distance_ms } => {
                 // Log time may have been set forward after it was proposed.
                 let by_ms = self.log_time.get().saturating_sub(time.get());

@@ -16,6 +16,7 @@
 //! | 13 evict | [victims](super::Victim); from level 1 on |
 //! | 16 mark | `u64 id` |
 //! | 17 source | `u8 replaces all`, the source; from level 1 on |
+//! | 18 script sum | `u64 index`, `u64 sum`; from level 1 on |
 //! | 32 to 40 | [steps of moves](super::moves::Step) |
 //!
 //! A client's entry says which [ownership](super::Keyspace::ownership) its leader had seen when it proposed it: what slots
@@ -30,7 +31,7 @@ use super::moves::{KIND_FIRST, KIND_LAST, Step};
 use crate::protocol::identity::{CancelHow, IDENTITY_BYTES, Identity};
 use crate::protocol::request_kind::{Named, WriteKind};
 use crate::protocol::verification::MarkId;
-use crate::topology::{Level, LogTime, Selection, Slot};
+use crate::topology::{Level, LogIndex, LogTime, Selection, Slot};
 
 const KIND_WRITE: u8 = 1;
 const KIND_TICK: u8 = 2;
@@ -40,6 +41,7 @@ const KIND_SPLIT: u8 = 5;
 const KIND_REJECT: u8 = 6;
 const KIND_MARK: u8 = 16;
 const KIND_SOURCE: u8 = 17;
+const KIND_SCRIPT_SUM: u8 = 18;
 const KIND_BLOCK: u8 = 8;
 const KIND_CANCEL: u8 = 9;
 const KIND_COVER: u8 = 10;
@@ -162,6 +164,15 @@ pub enum Entry<'a> {
         /// The source.
         source: &'a [u8],
     },
+    /// Nothing but what the leader's [sum over scripts](super::Keyspace::script_sum) was at the last such entry, for replicas to compare.
+    ScriptSum {
+        /// The leader's proposal for log time.
+        time: LogTime,
+        /// Where that entry is.
+        index: LogIndex,
+        /// The sum there.
+        sum: u64,
+    },
     /// A blocking command: executed now, or when there is something for it.
     Block {
         /// The leader's proposal for log time.
@@ -267,6 +278,7 @@ impl<'a> Entry<'a> {
             | Self::Cancel { time, .. }
             | Self::Cover { time, .. }
             | Self::Source { time, .. }
+            | Self::ScriptSum { time, .. }
             | Self::Move { time, .. }
             | Self::Mark { time, .. } => *time,
         }
@@ -308,6 +320,7 @@ impl<'a> Entry<'a> {
             | Self::Reject { .. }
             | Self::Cancel { .. }
             | Self::Source { .. }
+            | Self::ScriptSum { .. }
             | Self::Move { .. }
             | Self::Mark { .. } => u64::MAX,
         }
@@ -326,6 +339,7 @@ impl<'a> Entry<'a> {
             Self::Evict { .. } => KIND_EVICT,
             Self::Mark { .. } => KIND_MARK,
             Self::Source { .. } => KIND_SOURCE,
+            Self::ScriptSum { .. } => KIND_SCRIPT_SUM,
             Self::Block { .. } => KIND_BLOCK,
             Self::Cancel { .. } => KIND_CANCEL,
             Self::Cover { .. } => KIND_COVER,
@@ -357,6 +371,7 @@ impl<'a> Entry<'a> {
             }
             Self::Evict { victims, .. } => out.extend_from_slice(victims),
             Self::Mark { id, .. } => out.extend_from_slice(&id.0.to_le_bytes()),
+            Self::ScriptSum { index, sum, .. } => super::item_stream::put_numbers(out, &[index.0, *sum]),
             Self::Source { replaces_all, source, .. } => {
                 out.push(u8::from(*replaces_all));
                 out.extend_from_slice(source);
@@ -428,6 +443,14 @@ impl<'a> Entry<'a> {
             KIND_MARK => {
                 let (id, rest) = take(rest)?;
                 end(rest, Self::Mark { time, id: MarkId(u64::from_le_bytes(id)) })
+            }
+            KIND_SCRIPT_SUM => {
+                let (index, rest) = take(rest)?;
+                let (sum, rest) = take(rest)?;
+                end(
+                    rest,
+                    Self::ScriptSum { time, index: LogIndex(u64::from_le_bytes(index)), sum: u64::from_le_bytes(sum) },
+                )
             }
             KIND_SOURCE => match take(rest)? {
                 ([flag @ 0..=1], source) => Ok(Self::Source { time, replaces_all: flag == 1, source }),

@@ -85,7 +85,7 @@ pub use prefetch::PREFETCHED_ENTRIES;
 pub use random::Random;
 pub use reach::Reach;
 pub use reply_cache::{CachedAnswer, NEWS_AHEAD_MS, Reply, ReplyCacheUsage};
-pub use scripts::{ScriptCounts, SourceKind};
+pub use scripts::{ScriptCounts, SourceKind, is_panic_caught};
 pub use slot_set::SlotSet;
 pub use slot_time::SlotTime;
 pub use snapshot::{Frozen, Loader, PIECE_BYTES_MAX, PIECE_BYTES_MIN, Pieces};

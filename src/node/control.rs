@@ -167,6 +167,7 @@ fn slot_usage(node: &Node, shard: ShardId) -> ControlReply {
 }
 
 fn report(node: &Node) -> NodeReport {
+    const DIFFERS: &str = "scripts ran differently there than on the leader, whose state it is being sent";
     let catalog = node.engine.catalog();
     let now = node.clock.now();
     let replicas = node.engine.replicas().map(|replica| {
@@ -197,7 +198,7 @@ fn report(node: &Node) -> NodeReport {
             readable: status.readable,
             voters: replica.group.members().all_voters().collect(),
             change: catalog.and_then(|c| replica.describe_change(c)),
-            failed: replica.failed.clone(),
+            failed: replica.failed.clone().or_else(|| replica.differs().then(|| DIFFERS.to_owned())),
             orphan: status.orphan,
             moves: catalog.map_or_else(Vec::new, |catalog| replica.moves(catalog, now)),
         }

@@ -27,11 +27,12 @@ use std::time::Duration;
 use self::snapshots::Snapshots;
 use super::admission::can_be_logged;
 use super::answers::{Answers, Ticket};
-use super::machine::{FrozenMachine, Machine};
+use super::machine::FrozenMachine;
 use super::marks::Marked;
 use super::memory::Memory;
 use super::moves::{Bucket, Waits};
 use super::replica::{REMOVALS_MAX, Replica, Turn};
+use super::script_pace::ScriptPace;
 use crate::consensus::{
     GroupActions, HardState, Message, PendingMessages, SnapshotPoint, encode_message, snapshot_point,
 };
@@ -150,9 +151,9 @@ pub struct Engine {
     /// Requests that came since the last batch was taken.
     requests: usize,
     parts: Vec<(ShardId, PendingMessages)>,
-    in_flight: Option<Vec<(ShardId, PendingMessages)>>,
-    /// The tick in which the disk hangs, if the batch under way is not written.
-    hangs_at: u64,
+    /// Those of the batch under way, and the tick in which the disk hangs if that is not written.
+    in_flight: Option<(Vec<(ShardId, PendingMessages)>, u64)>,
+    script_pace: ScriptPace,
     forgetting: removal::Forgetting,
     actions: Vec<NodeAction>,
     group_actions: GroupActions,
@@ -195,7 +196,7 @@ impl Engine {
             requests: 0,
             parts: Vec::new(),
             in_flight: None,
-            hangs_at: 0,
+            script_pace: ScriptPace::default(),
             forgetting: removal::Forgetting::default(),
             actions: Vec::new(),
             group_actions: GroupActions::default(),
@@ -213,6 +214,7 @@ impl Engine {
         let shard = replica.shard;
         replica.memory = self.memory.clone();
         replica.waits = self.waits.clone();
+        replica.backlog.pace = self.script_pace.clone();
         replica.reading = self.options.reads;
         replica.level = self.level;
         replica.moving.configure(self.options.moves);
@@ -346,8 +348,11 @@ impl Engine {
     pub fn tick(&mut self, now: Moment, wall: LogTime, answers: &mut dyn Answers) {
         let (before, passed) = (self.ticks, 1 + self.activity.take_slept());
         self.ticks += passed;
+        let scripts_wait = !self.script_pace.has_room();
         if let Some(before) = self.ticked.replace(now) {
-            self.pace_moves(now.since(before).saturating_sub(TICK * passed as u32), now);
+            let late = now.since(before).saturating_sub(TICK * passed as u32);
+            self.pace_moves(late, now);
+            self.script_pace.tick(late);
         }
         self.hurry_elections();
         self.tick_eviction();
@@ -383,6 +388,7 @@ impl Engine {
             replica.lease.tick(all_keep, now, wall);
             if due(EXPIRED_TICKS) {
                 replica.follow_time(removals_max, &turn);
+                replica.follow_sums(&turn);
             }
             if due(EXPIRE_TICKS) {
                 replica.expire_waiting(&mut turn);
@@ -403,6 +409,11 @@ impl Engine {
                 replica.dirty = true;
                 self.dirty.push(replica.shard);
             }
+        }
+        if scripts_wait {
+            self.activity.note();
+            // The last of the list has the first turn: the one whose scripts have waited longest.
+            self.dirty.sort_by_key(|shard| std::cmp::Reverse(self.replicas.get(shard).map(|it| it.backlog.ran_at())));
         }
         if due(moving::LOOK_TICKS) {
             self.look_at_moves(now, wall, answers);
@@ -451,7 +462,7 @@ impl Engine {
         if planted::is(Bug::AcknowledgedBeforeSync) {
             self.complete(std::mem::take(&mut parts));
         }
-        (self.in_flight, self.hangs_at) = (Some(parts), self.ticks + leaders::hangs_after(self.batch.len()));
+        self.in_flight = Some((parts, self.ticks + leaders::hangs_after(self.batch.len())));
         self.requests = 0;
         self.forgetting_taken();
         if self.disks.room() < Room::Enough {
@@ -472,62 +483,8 @@ impl Engine {
             self.batch = batch;
         }
         self.forgetting_written();
-        if let Some(parts) = self.in_flight.take() {
+        if let Some((parts, _)) = self.in_flight.take() {
             self.complete(parts);
-        }
-    }
-
-    /// Whether a state with this message is meant for the replica that is here, not for an earlier one of this node.
-    pub fn is_for(&self, shard: ShardId, message: &Message) -> bool {
-        self.replicas.get(&shard).is_some_and(|replica| replica.id == ReplicaId(message.to))
-    }
-
-    /// Whether a state that stands for `point` is of use to a shard's replica. Returns the replica, if so.
-    ///
-    /// # Errors
-    /// It is of no use, and why.
-    pub fn begin_receiving(&mut self, shard: ShardId, point: &SnapshotPoint) -> Result<ReplicaId, &'static str> {
-        let replica = self.replicas.get_mut(&shard).ok_or("no replica of that shard here")?;
-        if replica.applied() >= point.index || replica.failed.is_some() {
-            return Err("the replica has no use for it");
-        }
-        // Two of the same index would be written to one file.
-        if replica.receiving || self.snapshots.is_writing(shard) {
-            return Err("the replica is writing another state");
-        }
-        if self.snapshots.finds_no_room(shard, self.ticks) {
-            return Err("its disk was full a moment ago");
-        }
-        replica.receiving = true;
-        Ok(replica.id)
-    }
-
-    /// A state that [`begin_receiving`](Self::begin_receiving) let in did not come to its end.
-    pub fn stop_receiving(&mut self, shard: ShardId) {
-        if let Some(replica) = self.replicas.get_mut(&shard) {
-            replica.receiving = false;
-        }
-    }
-
-    /// A state from another node is on disk and in memory; the message says where it stands.
-    pub fn snapshot_received(&mut self, shard: ShardId, message: Message, state: Machine, bytes: u64) {
-        let Some(replica) = self.replicas.get_mut(&shard) else { return };
-        replica.receiving = false;
-        let point = snapshot_point(&message);
-        replica.group.step(message);
-        // The group may have no use for it any more; it is on disk for the next start all the same.
-        if let Some(point) = point.filter(|p| replica.group.takes_snapshot(p.index)) {
-            replica.staged = Some((point.index, state));
-            replica.snapshot_bytes = bytes;
-        }
-        self.mark(shard);
-    }
-
-    /// A snapshot on its way to a replica arrived, or did not.
-    pub fn snapshot_sent(&mut self, shard: ShardId, to: ReplicaId, arrived: bool) {
-        if let Some(replica) = self.replicas.get_mut(&shard) {
-            replica.group.report_snapshot(to, arrived);
-            self.mark(shard);
         }
     }
 
@@ -560,6 +517,9 @@ impl Engine {
         let (mut scratch, mut spans) = (std::mem::take(&mut self.scratch), std::mem::take(&mut self.spans));
         let mut turn = Turn { now, wall, answers, scratch: &mut scratch, spans: &mut spans, seed: 0 };
         replica.propose(self.spares_messages, &mut turn);
+        if !replica.backlog.is_empty() {
+            self.apply(&mut replica, &mut group_actions, &mut turn);
+        }
         while replica.failed.is_none() && replica.group.collect(&mut group_actions) {
             self.carry_out(&mut replica, &mut group_actions, &mut turn);
         }
@@ -616,12 +576,16 @@ impl Engine {
             self.leadership_changed(replica);
         }
         if !group_actions.committed.is_empty() {
-            replica.apply(&group_actions.committed, turn);
-            group_actions.committed.clear();
-            self.actions.extend(replica.machine.take_garbage().map(NodeAction::Garbage));
-            self.actions.extend(replica.marked.drain(..).map(|marked| NodeAction::Marked { shard, marked }));
-            self.catalog_applied(replica);
+            self.apply(replica, group_actions, turn);
         }
+    }
+
+    fn apply(&mut self, replica: &mut Replica, group_actions: &mut GroupActions, turn: &mut Turn<'_>) {
+        let shard = replica.shard;
+        replica.apply(&mut group_actions.committed, turn);
+        self.actions.extend(replica.machine.take_garbage().map(NodeAction::Garbage));
+        self.actions.extend(replica.marked.drain(..).map(|marked| NodeAction::Marked { shard, marked }));
+        self.catalog_applied(replica);
     }
 
     /// A higher commit index alone is not worth a sync; it goes along with the next entries.
@@ -655,7 +619,8 @@ impl Engine {
         if let Some(point) = snapshot_point(&message) {
             let (shard, node) = (replica.shard, node.clone());
             // A message that waited for the disk, or was made while entries were applied, names another state.
-            match replica.machine.freeze().filter(|_| replica.state_index == point.index) {
+            match replica.machine.freeze().filter(|_| replica.state_index == point.index && replica.backlog.is_empty())
+            {
                 Some(state) => self.actions.push(NodeAction::SendSnapshot { shard, to, node, message, state }),
                 None => replica.group.report_snapshot(to, false),
             }

@@ -50,6 +50,7 @@ pub mod replica;
 pub mod reports;
 mod resp;
 mod run;
+mod script_pace;
 mod security;
 mod server;
 mod status_deltas;

@@ -199,6 +199,11 @@ impl Reads {
         self.applied.front().is_some_and(|(index, _)| *index <= applied).then(|| self.applied.pop_front())?.map(|r| r.1)
     }
 
+    /// Puts back what [`pop_ready`](Self::pop_ready) gave, to be the next again.
+    pub fn put_back(&mut self, read: WaitingRead) {
+        self.applied.push_front((LogIndex(0), read));
+    }
+
     /// Takes out the reads that `gone` names.
     pub fn remove(&mut self, mut gone: impl FnMut(&WaitingRead) -> bool) -> Vec<WaitingRead> {
         let mut removed: Vec<WaitingRead> = self.unasked.extract_if(.., |r| gone(r)).collect();

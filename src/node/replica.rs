@@ -9,7 +9,9 @@
 //! - When a write is refused, every later write of the same client in the log is refused as well (in order, R1): overwriting
 //!   an index overwrites all that follow it.
 
+mod backlog;
 mod counts;
+mod divergence;
 mod evicting;
 mod moving;
 mod proposals;
@@ -39,7 +41,7 @@ use super::moves::Waits;
 use super::pulse::Pulse;
 use super::reads::{Reads, WaitingRead};
 use crate::consensus::{Committed, Group, ProposeError, SnapshotPoint};
-use crate::keyspace::{Entry, EntryError, PREFETCHED_ENTRIES, unpack};
+use crate::keyspace::{Entry, EntryError, unpack};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::protocol::control::ControlReply;
@@ -146,11 +148,10 @@ pub struct Replica {
     pub applied_entries: u64,
     /// The size of the last snapshot on disk.
     pub snapshot_bytes: u64,
-    /// Snapshots written since the start.
-    pub snapshots_written: u64,
-    /// Snapshots for which there was no space, since the start.
-    pub snapshots_failed: u64,
-    /// What was answered since the start.
+    /// What is committed and waits for its turn.
+    pub backlog: backlog::Backlog,
+    divergence: divergence::Divergence,
+    /// What happened since the start.
     pub counts: ReplicaCounts,
     /// The node's memory.
     pub memory: Memory,
@@ -225,8 +226,8 @@ impl Replica {
             applied_bytes: 0,
             applied_entries: 0,
             snapshot_bytes,
-            snapshots_written: 0,
-            snapshots_failed: 0,
+            backlog: backlog::Backlog::default(),
+            divergence: divergence::Divergence::default(),
             counts: ReplicaCounts::default(),
             memory: Memory::default(),
             waits: Waits::default(),
@@ -261,9 +262,9 @@ impl Replica {
         }
     }
 
-    /// The highest index whose effect is in the state.
+    /// The highest index whose whole effect is in the state.
     pub fn applied(&self) -> LogIndex {
-        self.group.applied().index
+        self.backlog.first().map_or(self.group.applied().index, |(index, _)| LogIndex(index.0 - 1))
     }
 
     /// The level by which an entry that is proposed now is applied. The state may know of a higher one than the node's catalog.
@@ -286,7 +287,7 @@ impl Replica {
 
     /// Takes a request of a proxy or a client.
     pub fn request(&mut self, head: &RequestHead, body: &[u8], ticket: Ticket, turn: &mut Turn<'_>) {
-        if self.failed.is_some() || !self.machine.is_readable() {
+        if self.failed.is_some() || !self.machine.is_readable() || !self.is_trusted() {
             return self.refuse(ticket, RefusalReason::Loading, turn);
         }
         if head.remaining_ms == 0 {
@@ -402,25 +403,7 @@ impl Replica {
         }
     }
 
-    /// Applies committed entries and answers who waits for them.
-    pub fn apply(&mut self, committed: &[Committed], turn: &mut Turn<'_>) {
-        let mut parts = committed.iter().flat_map(Part::all_of).peekable();
-        let mut ahead = Vec::with_capacity(PREFETCHED_ENTRIES);
-        while parts.peek().is_some() {
-            ahead.extend(parts.by_ref().take(PREFETCHED_ENTRIES));
-            if ahead.len() > 1 {
-                self.machine.prefetch(ahead.iter().filter_map(|part| part.data.as_ref().ok().copied()));
-            }
-            ahead.drain(..).for_each(|part| self.apply_part(&part, turn));
-        }
-        self.hear_time(turn);
-        self.note_evicted();
-    }
-
     fn apply_part(&mut self, part: &Part<'_>, turn: &mut Turn<'_>) {
-        if part.number == 0 {
-            self.answer_reads_at(LogIndex(part.index.0.saturating_sub(1)), turn);
-        }
         turn.scratch.clear();
         let outcome = match &part.data {
             Ok(data) => {
@@ -452,6 +435,7 @@ impl Replica {
         let mut outcome = EntryOutcome::Nothing;
         match self.machine.apply(data, turn.scratch) {
             Ok(EntryOutcome::Mark(id)) => outcome = self.marked_at(id, part, turn),
+            Ok(EntryOutcome::Nothing) => self.compare_sums(data, (part.index, part.term), turn.now),
             Ok(done) => outcome = done,
             Err(error) => self.fail(format!("index {}: {error}", part.index)),
         }
@@ -522,6 +506,8 @@ impl Replica {
             Some((index, machine)) => (self.state_index, self.machine) = (index, machine),
             None => self.fail(format!("a snapshot at index {} was accepted without its state", point.index)),
         }
+        self.backlog.clear();
+        self.divergence = divergence::Divergence::default();
         (self.applied_bytes, self.applied_entries) = (0, 0);
         self.follow_policy();
         let displaced = std::mem::take(&mut self.displaced);
@@ -541,7 +527,7 @@ impl Replica {
 
     /// Notices that leadership came or went. Returns whether it did.
     pub fn follow_leadership(&mut self, turn: &mut Turn<'_>) -> bool {
-        let leads = self.group.leads_surely();
+        let leads = self.group.leads_surely() && self.backlog.first().is_none_or(|(_, term)| term == self.group.term());
         if leads == self.leading.is_some() {
             return false;
         }
@@ -627,7 +613,7 @@ impl Replica {
             shard: self.shard,
             replica: self.id,
             role,
-            readable: self.failed.is_none() && self.machine.is_readable(),
+            readable: self.failed.is_none() && self.machine.is_readable() && self.is_trusted(),
             fresh: self.is_fresh_for_long(now),
             orphan: self.is_orphan(now),
             leases: self.lease.is_allowed() && self.group.reign().is_some(),

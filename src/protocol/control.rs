@@ -473,7 +473,7 @@ pub struct ReplicaReport {
     /// What the leader is doing about the group's members, or waits for, in words; nothing where they are as they should be.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub change: Option<String>,
-    /// Why the replica stopped for good, if it did.
+    /// Why the replica stopped, for good or until it has its leader's state, if it did.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed: Option<String>,
     /// Whether it has no leader and answers reads of level `any` all the same.

@@ -172,7 +172,9 @@ impl Clients {
         let session = connection.session;
         world.tell(|| format!("client {client} session {session} operation {id}: {action:?} of {keys:?}"));
         let names: Vec<&str> = keys.iter().map(|key| self.keys.all[*key].name.as_str()).collect();
-        let (request, replies) = action.requests(&names);
+        let is_script = world.catalog.spread == workload::SPREAD && names.len() == 1 && world.random.per_mille(150);
+        let script = is_script.then(|| workload::script(&mut world.random));
+        let (request, replies) = action.requests(&names, script.as_deref());
         let database = self.keys.all[keys[0]].database;
         if std::mem::replace(&mut connection.database, database) != database {
             bytes.extend(command(&["SELECT", &database.to_string()]));

@@ -72,7 +72,8 @@ impl Invariants {
                 );
             }
             self.compare_entries(node, before + 1..=applied, replica);
-            if mixed(applied).is_multiple_of(COMPARED_ONE_IN) {
+            assert!(!replica.differs(), "node {node} at {now_us} us: scripts of shard {shard} ran differently");
+            if mixed(applied).is_multiple_of(COMPARED_ONE_IN) && replica.backlog.is_empty() {
                 self.compare_state(&format!("node {node} at {now_us} us"), shard, applied, &replica.machine);
             }
         }

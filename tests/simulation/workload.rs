@@ -279,10 +279,16 @@ impl Action {
         if let Self::WaitAndTake { ms } = self { *ms } else { 0 }
     }
 
-    /// The requests, and how many they are.
-    pub fn requests(&self, names: &[&str]) -> (Vec<u8>, usize) {
+    /// The requests, and how many they are. One command that does not wait is given to `script`, if there is one.
+    pub fn requests(&self, names: &[&str], script: Option<&str>) -> (Vec<u8>, usize) {
         let name = names[0];
-        let one = |words: &[&str]| (command(words), 1);
+        let one = |words: &[&str]| match script.filter(|_| self.waits_ms() == 0) {
+            Some(script) => {
+                let eval = if self.is_write() { "EVAL" } else { "EVAL_RO" };
+                (command(&[&[eval, script, "1", name], words].concat()), 1)
+            }
+            None => (command(words), 1),
+        };
         match self {
             Self::Register(Register::Set(value)) | Self::Cache { value, expires: false } => {
                 one(&["SET", name, &value.to_string()])
@@ -316,6 +322,14 @@ impl Action {
             Self::GetAll => one(&["MGET"].iter().chain(names).copied().collect::<Vec<_>>()),
         }
     }
+}
+
+/// A script that gives the command which its arguments are. Some are so long that their source has an entry of its own. Some pay more
+/// steps than a node has for a tick, so that others wait for them.
+pub fn script(random: &mut Random) -> String {
+    let comment = if random.per_mille(400) { "-".repeat(300 + random.below(3)) } else { String::new() };
+    let work = if random.per_mille(150) { "redis.call('srandmember', KEYS[1] .. ':none', -250000)" } else { "" };
+    format!("{work} return redis.call(unpack(ARGV)) {comment}")
 }
 
 fn transaction(name: &str, action: &Bank) -> (Vec<u8>, usize) {

@@ -157,7 +157,30 @@ impl Group {
 
     /// A snapshot that is not ahead of what is applied must not reach the library with its state unknown.
     pub(super) fn accepts(&self, message: &Message) -> bool {
-        message.get_snapshot().get_metadata().index > self.committed().0
+        let index = LogIndex(message.get_snapshot().get_metadata().index);
+        // One that was asked for replaces the whole log, so it must have all that was acknowledged.
+        if self.raw.raft.pending_request_snapshot == raft::INVALID_INDEX {
+            index > self.committed()
+        } else {
+            self.has_requested(index)
+        }
+    }
+
+    /// Asks the leader for a snapshot, and takes no entries until that has come. To be called again until then.
+    pub fn request_snapshot(&mut self) {
+        let raft = &mut self.raw.raft;
+        if raft.raft_log.last_term() == raft.term {
+            // Refused while no leader is known, or it is asked for already.
+            let _ = self.raw.request_snapshot();
+        } else {
+            // A new leader may need this replica to commit as far as was asked for.
+            raft.pending_request_snapshot = raft::INVALID_INDEX;
+        }
+    }
+
+    /// Whether a snapshot up to `index` is what was asked for.
+    pub fn has_requested(&self, index: LogIndex) -> bool {
+        (1..=index.0).contains(&self.raw.raft.pending_request_snapshot)
     }
 
     /// Forgets applied entries so that at most `bytes_max` of them stay. It also forgets nearly all that every

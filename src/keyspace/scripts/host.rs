@@ -10,6 +10,7 @@ use super::super::store::Keyspace;
 use super::ScriptStop;
 use super::api::{self, ApiFunction, raise};
 use super::convert::{error_table, take_arguments, value_of_reply};
+use super::fault::uncaught;
 use super::prices::{self, CALL_STEPS, KEPT_KEY_STEPS, MATCHED_BYTES, MEMORY_BYTES_MAX};
 use crate::lua::{Lua, LuaHost, LuaResult, LuaValue, Raised};
 use crate::protocol::access::{Denial, Rights};
@@ -271,7 +272,8 @@ impl<'a> ScriptHost<'a> {
         }
         lua.charge(prices::of_command(keyspace, database, spec, args))?;
         let (bytes_before, kept_before) = (keyspace.usage().bytes, keyspace.scripts.journal.steps());
-        let (done, matched) = glob::metered((lua.steps_left() + 1) * MATCHED_BYTES, || self.carry_out(spec, args, out));
+        let (done, matched) =
+            glob::metered((lua.steps_left() + 1) * MATCHED_BYTES, || uncaught(|| self.carry_out(spec, args, out)));
         done.map_err(|stop| self.halt(lua, stop))?;
         self.has_used_keys |= !spec.keys.is_empty();
         let keyspace = self.keyspace();

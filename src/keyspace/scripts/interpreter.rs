@@ -8,6 +8,7 @@ use std::sync::Arc;
 use super::ScriptStop;
 use super::api::{self, LibraryTables};
 use super::convert::{ResultWriter, error_of, strings};
+use super::fault::caught;
 use super::host::ScriptHost;
 use super::library::run_body;
 use super::prices::MEMORY_BYTES_MAX;
@@ -17,21 +18,33 @@ use crate::protocol::request::Args;
 use crate::protocol::script::{CallHead, FunctionRecord, NO_FUNCTION, ScriptError};
 
 thread_local! {
-    static INTERPRETER: RefCell<(Lua, LibraryTables)> = RefCell::new({
-        let mut lua = Lua::new();
-        let tables = api::install(&mut lua).expect("no limits hold before the first run");
-        lua.seal();
-        (lua, tables)
-    });
+    static INTERPRETER: RefCell<(Lua, LibraryTables)> = RefCell::new(interpreter());
 }
 
-fn with_run<R>(steps_left: &mut u64, seed: u64, run: impl FnOnce(&mut Lua, LibraryTables) -> R) -> R {
+fn interpreter() -> (Lua, LibraryTables) {
+    let mut lua = Lua::new();
+    let tables = api::install(&mut lua).expect("no limits hold before the first run");
+    lua.seal();
+    (lua, tables)
+}
+
+fn with_run<R>(
+    steps_left: &mut u64,
+    seed: u64,
+    run: impl FnOnce(&mut Lua, LibraryTables) -> R,
+) -> Result<R, ScriptStop> {
     INTERPRETER.with_borrow_mut(|(lua, tables)| {
-        lua.begin(LuaLimits { steps: *steps_left, memory_bytes: MEMORY_BYTES_MAX }, seed as i32);
-        let result = run(lua, *tables);
-        *steps_left = lua.steps_left();
-        lua.end();
-        result
+        let result = caught(|| {
+            lua.begin(LuaLimits { steps: *steps_left, memory_bytes: MEMORY_BYTES_MAX }, seed as i32);
+            let result = run(lua, *tables);
+            *steps_left = lua.steps_left();
+            lua.end();
+            result
+        });
+        if result.is_none() {
+            ((*lua, *tables), *steps_left) = (interpreter(), 0);
+        }
+        result.ok_or(ScriptStop::Fault)
     })
 }
 
@@ -50,7 +63,7 @@ pub fn run_call(
             Err(failure) => return Err(host.stop.unwrap_or_else(|| stop_of(&failure))),
         };
         written.map_err(|raised| stop_of(&lua.failure(raised)))
-    })
+    })?
 }
 
 const fn stop_of(failure: &LuaFailure) -> ScriptStop {
@@ -115,4 +128,17 @@ pub fn functions_of(code: &Arc<Bytecode>, steps_left: &mut u64) -> Result<Vec<Fu
         let error = error.unwrap_or_else(|| "ERR FUNCTION LOAD timeout".into());
         Err(ScriptError::quoting("ERR Error registering functions: ", &error.0, ""))
     })
+    .map_err(ScriptStop::error)?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_run_after_a_panic_has_an_interpreter_as_new() {
+        assert_eq!(with_run::<()>(&mut 1000, 0, |_, _| panic!("a bug")), Err(ScriptStop::Fault));
+        let code = crate::lua::compile(b"redis.register_function('f', function() end)", "test").unwrap();
+        assert_eq!(functions_of(&code, &mut 1000).ok().map(|functions| functions.len()), Some(1));
+    }
 }

@@ -11,6 +11,7 @@
 
 mod api;
 mod convert;
+mod fault;
 mod host;
 mod interpreter;
 mod library;
@@ -27,6 +28,7 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+pub use fault::is_panic_caught;
 pub use sources::SourceKind;
 pub use state::{ScriptItems, ScriptState, ScriptStateLoader};
 
@@ -48,6 +50,8 @@ use crate::topology::{Database, Slot};
 pub enum ScriptStop {
     Steps,
     Memory,
+    /// The interpreter panicked.
+    Fault,
     /// It used a key that is not served here.
     ForeignKey,
     /// The same, and it is to be sent to this slot.
@@ -63,6 +67,7 @@ impl ScriptStop {
         match self {
             Self::Steps => "ERR Script ran for too long and was stopped; it has changed nothing",
             Self::Memory => "ERR Script used more than 64 MiB of memory and was stopped; it has changed nothing",
+            Self::Fault => "ERR Script met a fault of the interpreter and was stopped; it has changed nothing",
             Self::AllKeys => {
                 "ERR Script used a command over all keys of a database that is spread over several shards; it has changed nothing"
             }

@@ -5,6 +5,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::ScriptStop;
+use super::fault::caught;
 use crate::lua::{self, Bytecode};
 use crate::protocol::script::{ScriptError, Sha, without_shebang};
 
@@ -27,7 +29,8 @@ impl SourceKind {
             Self::Script => ("@user_script", "ERR Error compiling script (new function): "),
             Self::Library => ("@user_function", "ERR Error compiling function: "),
         };
-        lua::compile(without_shebang(source), name).map_err(|error| ScriptError::quoting(before, &error.0, ""))
+        let compiled = caught(|| lua::compile(without_shebang(source), name)).ok_or(ScriptStop::Fault.error())?;
+        compiled.map_err(|error| ScriptError::quoting(before, &error.0, ""))
     }
 }
 

@@ -40,6 +40,8 @@ pub enum HandOver {
     Disk,
     /// The node is about to end.
     Stop,
+    /// Its scripts ran differently than those of the leader before it.
+    Divergence,
 }
 
 impl HandOver {
@@ -51,6 +53,7 @@ impl HandOver {
             Self::Clock => "clock",
             Self::Disk => "disk",
             Self::Stop => "stop",
+            Self::Divergence => "divergence",
         }
     }
 }
@@ -64,17 +67,18 @@ impl Engine {
         let catalog = self.catalog.as_deref();
         let is_evicted = |node: &NodeName| catalog.and_then(|c| c.nodes.get(node)).is_some_and(|record| record.evicted);
         let (is_far, evicted) = (self.clocks.is_far(), is_evicted(&self.node));
-        let hangs = self.in_flight.is_some() && self.ticks >= self.hangs_at;
+        let hangs = self.in_flight.as_ref().is_some_and(|(_, hangs_at)| self.ticks >= *hangs_at);
         for replica in self.replicas.values_mut() {
             replica.feel_pulse(now);
             // The catalog has no log time.
             let lacks_room = replica.room.is_elsewhere;
-            let is_wrong = hangs || self.stops || lacks_room || is_far && replica.shard != ShardId::CATALOG;
+            let is_unfit = hangs || self.stops || lacks_room || replica.differs();
+            let is_wrong = is_unfit || is_far && replica.shard != ShardId::CATALOG;
             let spares = replica.misses_leader(now);
             replica.group.stand_back((evicted || is_wrong) && !spares);
             // Who gives the leadership away to an evicted node knows more than this one.
             replica.group.decline(is_wrong && !spares);
-            if !evicted && !hangs && !lacks_room && !self.stops {
+            if !evicted && !is_unfit {
                 continue;
             }
             let homes = &self.homes;
@@ -89,6 +93,8 @@ impl Engine {
                     (HandOver::Stop, "this node is about to end")
                 } else if hangs {
                     (HandOver::Disk, "this node's disk hangs")
+                } else if replica.differs() {
+                    (HandOver::Divergence, "scripts ran differently here")
                 } else if lacks_room {
                     (HandOver::Disk, "this node's disk is nearly full")
                 } else {

@@ -1,4 +1,4 @@
-//! When a shard's state is written to disk: one at a time.
+//! When a shard's state is written to disk, its own or one from another node: one at a time.
 //!
 //! The shards of a node share a log, so they come due together, and so do those of all nodes whose shards are the same.
 //! Written all at once they would take the processors and the disk from the requests; one after the other they take what
@@ -7,9 +7,10 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::{Engine, NodeAction};
-use crate::consensus::SnapshotPoint;
+use crate::consensus::{Message, SnapshotPoint, snapshot_point};
+use crate::node::machine::Machine;
 use crate::planted::{self, Bug};
-use crate::topology::{LogIndex, ShardId};
+use crate::topology::{LogIndex, ReplicaId, ShardId};
 
 /// For so long after one that found no room on the disk, no snapshot of that shard is written, nor taken from another node.
 const PAUSE_TICKS: u64 = 400;
@@ -78,10 +79,65 @@ impl Engine {
         }
     }
 
+    /// Whether a state with this message is meant for the replica that is here, not for an earlier one of this node.
+    pub fn is_for(&self, shard: ShardId, message: &Message) -> bool {
+        self.replicas.get(&shard).is_some_and(|replica| replica.id == ReplicaId(message.to))
+    }
+
+    /// Whether a state that stands for `point` is of use to a shard's replica. Returns the replica, if so.
+    ///
+    /// # Errors
+    /// It is of no use, and why.
+    pub fn begin_receiving(&mut self, shard: ShardId, point: &SnapshotPoint) -> Result<ReplicaId, &'static str> {
+        let replica = self.replicas.get_mut(&shard).ok_or("no replica of that shard here")?;
+        let is_news = replica.group.applied().index < point.index || replica.group.has_requested(point.index);
+        if !is_news || replica.failed.is_some() {
+            return Err("the replica has no use for it");
+        }
+        // Two of the same index would be written to one file.
+        if replica.receiving || self.snapshots.is_writing(shard) {
+            return Err("the replica is writing another state");
+        }
+        if self.snapshots.finds_no_room(shard, self.ticks) {
+            return Err("its disk was full a moment ago");
+        }
+        replica.receiving = true;
+        Ok(replica.id)
+    }
+
+    /// A state that [`begin_receiving`](Self::begin_receiving) let in did not come to its end.
+    pub fn stop_receiving(&mut self, shard: ShardId) {
+        if let Some(replica) = self.replicas.get_mut(&shard) {
+            replica.receiving = false;
+        }
+    }
+
+    /// A state from another node is on disk and in memory; the message says where it stands.
+    pub fn snapshot_received(&mut self, shard: ShardId, message: Message, state: Machine, bytes: u64) {
+        let Some(replica) = self.replicas.get_mut(&shard) else { return };
+        replica.receiving = false;
+        let point = snapshot_point(&message);
+        replica.group.step(message);
+        // The group may have no use for it any more; it is on disk for the next start all the same.
+        if let Some(point) = point.filter(|p| replica.group.takes_snapshot(p.index)) {
+            replica.staged = Some((point.index, state));
+            replica.snapshot_bytes = bytes;
+        }
+        self.mark(shard);
+    }
+
+    /// A snapshot on its way to a replica arrived, or did not.
+    pub fn snapshot_sent(&mut self, shard: ShardId, to: ReplicaId, arrived: bool) {
+        if let Some(replica) = self.replicas.get_mut(&shard) {
+            replica.group.report_snapshot(to, arrived);
+            self.mark(shard);
+        }
+    }
+
     /// A snapshot of a shard is durable: its log need not go back further.
     pub fn snapshot_written(&mut self, shard: ShardId, point: &SnapshotPoint, bytes: u64) {
         if let Some(replica) = self.replicas.get_mut(&shard) {
-            replica.snapshots_written += 1;
+            replica.counts.snapshots_written += 1;
             replica.snapshot_bytes = bytes;
             self.snapshots.written.insert(shard, point.index);
             self.batch.compact(shard.0, point.index.0, point.term.0);
@@ -105,7 +161,7 @@ impl Engine {
 
     fn found_no_room(&mut self, shard: ShardId) {
         if let Some(replica) = self.replicas.get_mut(&shard) {
-            replica.snapshots_failed += 1;
+            replica.counts.snapshots_failed += 1;
             self.snapshots.pauses.insert(shard, self.ticks + PAUSE_TICKS);
         }
     }
@@ -115,8 +171,9 @@ impl Engine {
             && let Some(shard) = self.snapshots.due.pop_front()
         {
             let Some(replica) = self.replicas.get_mut(&shard) else { continue };
-            // One that is receiving a state is about to have a newer one on disk.
-            if replica.receiving || replica.failed.is_some() {
+            let is_behind = !replica.backlog.is_empty() && !planted::is(Bug::SnapshotBesideBacklog);
+            // One that is receiving a state is about to have a newer one on disk. One that is left out comes due again.
+            if replica.receiving || replica.failed.is_some() || replica.differs() || is_behind {
                 continue;
             }
             let Some(state) = replica.machine.freeze() else { continue };

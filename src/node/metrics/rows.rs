@@ -135,8 +135,9 @@ pub const REPLICA_COUNTERS: &[ReplicaRow] = &[
     ("script_steps", "Steps that they took", |of| of.scripts.steps),
     ("script_stops_over_budget", "Calls that were stopped for their steps or their memory", |of| of.scripts.over_budget),
     ("script_stops_foreign_keys", "Calls that were stopped for keys of other shards", |of| of.scripts.foreign_keys),
-    ("snapshots_written", "Snapshots written to disk", |of| of.replica.snapshots_written),
-    ("snapshots_failed", "Snapshots for which the disk had no space", |of| of.replica.snapshots_failed),
+    ("script_divergences", "Times that scripts ran differently than on the leader", |of| of.replica.counts.divergences),
+    ("snapshots_written", "Snapshots written to disk", |of| of.replica.counts.snapshots_written),
+    ("snapshots_failed", "Snapshots for which the disk had no space", |of| of.replica.counts.snapshots_failed),
     ("verifications", "Comparisons with the other replicas", |of| of.replica.verifications.0),
 ];
 

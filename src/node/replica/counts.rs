@@ -1,8 +1,14 @@
 //! What a replica counts.
 
-/// Requests by how they ended.
+/// Requests by how they ended, and what else happened.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ReplicaCounts {
+    /// Snapshots written.
+    pub snapshots_written: u64,
+    /// Snapshots for which there was no space.
+    pub snapshots_failed: u64,
+    /// Times that scripts were found to have run differently than on the leader.
+    pub divergences: u64,
     /// Reads answered.
     pub reads: u64,
     /// Writes answered.

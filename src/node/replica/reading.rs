@@ -20,6 +20,7 @@ use crate::protocol::coverage;
 use crate::protocol::frame::{ReadLevel, RefusalReason, RequestHead};
 use crate::protocol::request::{Args, Span, parse_array};
 use crate::protocol::request_kind::ReadKind;
+use crate::protocol::script::may_have_calls;
 use crate::topology::{LogIndex, LogTime, Selection, SlotEpoch};
 
 /// How far `any` reads may be behind (read levels, P3), unless the node is told otherwise.
@@ -162,6 +163,9 @@ impl Replica {
         if asked.at.is_some_and(|at| self.is_behind(at)) {
             return self.refuse_read(ticket, RefusalReason::Behind, turn);
         }
+        if self.must_wait(body) || !self.is_trusted() {
+            return self.refuse_read(ticket, RefusalReason::Busy, turn);
+        }
         turn.scratch.clear();
         match self.execute(body, covers, ReadAt { clock, resp3, selection }, turn.spans, turn.scratch) {
             Some(Read::Answered) => {
@@ -195,7 +199,15 @@ impl Replica {
             (None, body)
         };
         parse_array(body, spans).ok()?;
-        self.machine.read(wanted.as_ref(), Args::new(body, spans), at, out)
+        let read = self.machine.read(wanted.as_ref(), Args::new(body, spans), at, out);
+        self.tell_steps();
+        read
+    }
+
+    /// Whether a read is a script for which the node has no time now.
+    #[inline]
+    fn must_wait(&self, request: &[u8]) -> bool {
+        !self.backlog.pace.has_room() && may_have_calls(request)
     }
 
     /// Lets a read follow what is about to be proposed.
@@ -224,12 +236,18 @@ impl Replica {
         }
     }
 
-    pub(super) fn answer_reads_at(&mut self, applied: LogIndex, turn: &mut Turn<'_>) {
+    /// `false`: a script is left that has to run before anything more is applied.
+    pub(super) fn answer_reads_at(&mut self, applied: LogIndex, turn: &mut Turn<'_>) -> bool {
         // The state of a failed replica lacks an entry, which others may have acknowledged.
         if self.failed.is_some() {
-            return;
+            return true;
         }
         while let Some(read) = self.reads.pop_ready(applied) {
+            // Refused, it would come again behind later writes of its client.
+            if read.after_writes && self.must_wait(&read.request) {
+                self.reads.put_back(read);
+                return false;
+            }
             let asked = Asked {
                 body: &read.request,
                 resp3: read.resp3,
@@ -249,6 +267,7 @@ impl Replica {
                 self.refuse_behind(&[read.ticket], turn);
             }
         }
+        true
     }
 
     /// Refuses the waiting reads of the clients of whom others were refused. They would be answered at once and those others
@@ -275,7 +294,7 @@ impl Replica {
     /// Whether there is something to read while a question is on its way.
     pub fn may_read_ahead(&self) -> bool {
         let is_steady = self.leading.is_some() && self.failed.is_none() && self.deferred.is_empty();
-        is_steady && self.reads.newest_asked().is_some_and(|reads| !reads.is_empty())
+        is_steady && self.backlog.is_empty() && self.reads.newest_asked().is_some_and(|reads| !reads.is_empty())
     }
 
     /// Makes the replies to what the newest question is about, while that is on its way.
@@ -284,7 +303,8 @@ impl Replica {
         let (clock, mut ends) = (self.clock(turn), Vec::with_capacity(reads.len()));
         let mut replies = Vec::new();
         for read in reads {
-            let is_here = !read.after_writes && !read.at.is_some_and(|at| self.is_behind(at));
+            let is_here =
+                !read.after_writes && !self.must_wait(&read.request) && !read.at.is_some_and(|at| self.is_behind(at));
             let (spans, at) = (&mut *turn.spans, ReadAt { clock, resp3: read.resp3, selection: read.selection });
             if !is_here || self.execute(&read.request, read.covers, at, spans, &mut replies) != Some(Read::Answered) {
                 break;

@@ -47,6 +47,9 @@ impl Replica {
         time: LogTime,
         spans: &mut Vec<Span>,
     ) -> Result<Option<Vec<u8>>, RefusalReason> {
+        if !self.backlog.is_empty() {
+            return Err(RefusalReason::Busy);
+        }
         let (term, logged) = (self.group.term(), &mut self.proposals.sources);
         if logged.term != term || logged.bytes > SOURCES_BYTES_MAX {
             *logged = LoggedSources { term, ..LoggedSources::default() };

@@ -10,6 +10,7 @@ mod packs;
 mod pinned;
 mod proposers;
 mod room;
+mod scripts;
 mod sweeping;
 mod timing;
 

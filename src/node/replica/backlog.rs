@@ -1,0 +1,118 @@
+//! Applying what is committed, and what is left of it when scripts have used up their [time](ScriptPace).
+//!
+//! Only a script waits, with all that follows it in its shard's log. The group counts these entries as applied, the state does not.
+//!
+//! Invariants, while there is a backlog:
+//! - No snapshot is taken, and no reply is made ahead: the state may stand in the middle of a pack.
+//! - A new leader takes nothing before it has applied all entries of earlier terms.
+//! - No more scripts are proposed.
+
+use std::cell::Cell;
+
+use super::{Part, Replica, Turn};
+use crate::consensus::Committed;
+use crate::keyspace::{Entry, PREFETCHED_ENTRIES};
+use crate::node::script_pace::ScriptPace;
+use crate::protocol::command::{Route, resolve};
+use crate::protocol::request::Span;
+use crate::protocol::request_body::RequestBody;
+use crate::topology::{LogIndex, Term};
+
+/// Entries that are committed and wait.
+#[derive(Debug, Default)]
+pub struct Backlog {
+    /// The node's.
+    pub pace: ScriptPace,
+    entries: Vec<Committed>,
+    /// Of the first of them.
+    parts_applied: usize,
+    /// The steps of this replica's scripts that the node knows of.
+    told_steps: Cell<u64>,
+    ran_at: Cell<u64>,
+}
+
+impl Backlog {
+    /// Whether nothing waits.
+    pub const fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// Index and term of the first entry of which something waits.
+    pub(super) fn first(&self) -> Option<(LogIndex, Term)> {
+        self.entries.first().map(|entry| (entry.index, entry.term))
+    }
+
+    /// A number that is higher for the replica that ran a script last.
+    pub const fn ran_at(&self) -> u64 {
+        self.ran_at.get()
+    }
+
+    /// Another state has come, which has all of it.
+    pub(super) fn clear(&mut self) {
+        *self = Self { pace: self.pace.clone(), ..Self::default() };
+    }
+}
+
+impl Replica {
+    /// Applies the backlog and then `committed`, as far as scripts may run, and answers who waits. `committed` is empty afterwards.
+    pub fn apply(&mut self, committed: &mut Vec<Committed>, turn: &mut Turn<'_>) {
+        if !self.backlog.is_empty() {
+            self.backlog.entries.append(committed);
+            std::mem::swap(&mut self.backlog.entries, committed);
+        }
+        let parts_applied = std::mem::take(&mut self.backlog.parts_applied);
+        if let Some((index, part)) = self.apply_parts(committed.iter().flat_map(Part::all_of).skip(parts_applied), turn)
+        {
+            committed.drain(..committed.partition_point(|entry| entry.index < index));
+            (self.backlog.entries, self.backlog.parts_applied) = (std::mem::take(committed), part as usize);
+        }
+        committed.clear();
+        self.hear_time(turn);
+        self.note_evicted();
+    }
+
+    /// Returns index and number of the first part that has to wait.
+    fn apply_parts<'a>(
+        &mut self,
+        mut parts: impl Iterator<Item = Part<'a>>,
+        turn: &mut Turn<'_>,
+    ) -> Option<(LogIndex, u32)> {
+        let mut ahead = Vec::with_capacity(PREFETCHED_ENTRIES);
+        loop {
+            ahead.extend(parts.by_ref().take(PREFETCHED_ENTRIES));
+            match ahead.len() {
+                0 => return None,
+                1 => {}
+                _ => self.machine.prefetch(ahead.iter().filter_map(|part| part.data.as_ref().ok().copied())),
+            }
+            for part in ahead.drain(..) {
+                let follows_read =
+                    part.number == 0 && !self.answer_reads_at(LogIndex(part.index.0.saturating_sub(1)), turn);
+                if follows_read || !self.backlog.pace.has_room() && has_scripts(&part, turn.spans) {
+                    return Some((part.index, part.number));
+                }
+                self.apply_part(&part, turn);
+                self.tell_steps();
+            }
+        }
+    }
+
+    /// Tells the node what scripts have taken since the last call.
+    #[inline]
+    pub(super) fn tell_steps(&self) {
+        let steps = self.machine.keyspace().map_or(0, |keyspace| keyspace.script_counts().steps);
+        if steps > self.backlog.told_steps.get() {
+            self.backlog.ran_at.set(self.backlog.pace.spend(steps - self.backlog.told_steps.replace(steps)));
+        }
+    }
+}
+
+#[cold]
+fn has_scripts(part: &Part<'_>, spans: &mut Vec<Span>) -> bool {
+    let body = match part.data.clone().and_then(Entry::decode) {
+        Ok(Entry::Write { request, .. }) => RequestBody::Command(request),
+        Ok(Entry::Exec { body, .. }) => RequestBody::Transaction(body),
+        _ => return false,
+    };
+    body.any_command(spans, |args| resolve(args).is_ok_and(|spec| spec.route == Route::Script))
+}

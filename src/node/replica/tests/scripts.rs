@@ -1,0 +1,119 @@
+//! Long scripts take their turns, and a replica whose scripts ran differently gets the leader's state.
+
+use super::*;
+use crate::node::machine::MachineLoader;
+use crate::protocol::request::{Args, parse_array};
+use crate::protocol::script::{CallHead, Sha};
+
+/// Has more steps than a tick, and takes no time: each call pays for 250,000 draws.
+const LONG: &str = "redis.call('srandmember', 'none', -250000) return redis.call('get', 'k')";
+const READS: &str = "return redis.call('get', 'k')";
+
+impl Trio {
+    fn with_scripts() -> Self {
+        let mut trio = Self::new(second(), true);
+        trio.engines.iter_mut().for_each(|engine| engine.take_on(Level::NEWEST));
+        trio.ticks(60);
+        trio.write(0, "1");
+        trio.exchange();
+        trio
+    }
+
+    fn call(&mut self, node: usize, source: &str, kind: RequestKind) -> u64 {
+        let (asked, mut spans, mut body) =
+            (b"*4\r\n$4\r\nEVAL\r\n$0\r\n\r\n$1\r\n1\r\n$1\r\nk\r\n", Vec::new(), Vec::new());
+        parse_array(asked, &mut spans).unwrap();
+        let (sha, source) = (Sha::of(source.as_bytes()), Some(source.as_bytes()));
+        CallHead { sha, source, read_only: !kind.is_write(), ..CallHead::default() }
+            .write(Args::new(asked, &spans), &mut body);
+        self.ask_body(node, &body, Slot::of_key(b"k"), |head| head.kind = kind)
+    }
+
+    /// As a flipped bit would.
+    fn damage(&mut self, node: usize) {
+        let Machine::Data(keyspace) = &mut self.engines[node].replica_mut(SHARD).unwrap().machine else {
+            panic!("a shard")
+        };
+        let request = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nx\r\n";
+        let entry = Entry::of_write(&WriteKind::Command(None), request, LogTime(0), 0, false, 0, Selection::DEFAULT);
+        keyspace.apply(&entry, &mut Vec::new()).unwrap();
+    }
+
+    fn carry_states(&mut self, from: usize) {
+        for action in self.engines[from].take_actions() {
+            let NodeAction::SendSnapshot { to, node, message, state, .. } = action else { continue };
+            let receiver = &mut self.engines[(0..3).find(|other| name(*other) == node).unwrap()];
+            receiver.begin_receiving(SHARD, &crate::consensus::snapshot_point(&message).unwrap()).unwrap();
+            let mut loader = MachineLoader::new(SHARD);
+            state.pieces().for_each(|piece| loader.push(&piece).unwrap());
+            receiver.snapshot_received(SHARD, message, loader.finish().unwrap(), 0);
+            self.engines[from].snapshot_sent(SHARD, to, true);
+        }
+        self.exchange();
+    }
+}
+
+#[test]
+fn long_scripts_run_one_a_tick_and_each_request_keeps_its_place() {
+    let mut trio = Trio::with_scripts();
+    let mut calls = Vec::new();
+    for (value, kind) in [("2", WRITE), ("3", WRITE), ("4", FOLLOWS), ("5", FOLLOWS), ("6", WRITE)] {
+        trio.write(0, value);
+        calls.push((trio.call(0, LONG, kind), format!("$1\r\n{value}\r\n")));
+    }
+    trio.exchange();
+    let strong = trio.read(0, ReadLevel::Strong);
+    for kind in [WRITE, RequestKind::Read(ReadKind::default())] {
+        let more = trio.call(0, READS, kind);
+        assert_eq!(trio.refusal(more), Some(RefusalReason::Busy));
+    }
+    trio.engines[0].snapshot(SHARD);
+    let writes_state = |action: &NodeAction| matches!(action, NodeAction::WriteSnapshot { .. });
+    assert!(!trio.engines[0].take_actions().iter().any(writes_state), "it stands in the middle of a pack");
+    for done in 1..=calls.len() {
+        assert_eq!(calls.iter().filter(|(id, reply)| trio.reply(*id) == Some(reply)).count(), done);
+        trio.tick();
+    }
+    assert_eq!(trio.reply(strong), Some("$1\r\n6\r\n"));
+    let sums = [0, 1, 2].map(|node| trio.replica(node).machine.keyspace().unwrap().script_sum());
+    assert_eq!(sums, [sums[0]; 3]);
+}
+
+#[test]
+fn a_new_leader_takes_nothing_before_it_has_applied_the_scripts_of_the_old_one() {
+    let mut trio = Trio::with_scripts();
+    for _ in 0..4 {
+        trio.call(0, LONG, WRITE);
+    }
+    trio.exchange();
+    let heir = trio.replica(1).id;
+    trio.engines[0].replica_mut(SHARD).unwrap().group.transfer(heir);
+    trio.exchange();
+    let early = trio.write(1, "2");
+    assert_eq!((trio.leaders(), trio.refusal(early)), (vec![1], Some(RefusalReason::NotLeader)));
+    trio.ticks(3);
+    let late = trio.write(1, "2");
+    trio.exchange();
+    assert_eq!(trio.reply(late), Some("+OK\r\n"));
+}
+
+#[test]
+fn replicas_that_differ_from_their_leader_answer_no_reads_until_they_have_its_state() {
+    for (damaged, differ, value) in [(2, [false, false, true], "$1\r\n1\r\n"), (0, [false, true, true], "$1\r\nx\r\n")]
+    {
+        let mut trio = Trio::with_scripts();
+        trio.damage(damaged);
+        let call = trio.call(0, READS, WRITE);
+        trio.ticks(32);
+        assert_eq!((trio.reply(call), [0, 1, 2].map(|node| trio.replica(node).differs())), (Some(value), differ));
+        let read = trio.read(2, ReadLevel::Any);
+        assert_eq!(trio.refusal(read), Some(RefusalReason::Loading));
+        trio.carry_states(0);
+        let call = trio.call(0, READS, WRITE);
+        trio.ticks(60);
+        let (read, last) = (trio.read(2, ReadLevel::Strong), trio.replica(0).applied());
+        trio.ticks(60);
+        assert_eq!([trio.reply(call), trio.reply(read)], [Some(value); 2]);
+        assert_eq!((trio.replica(2).counts.divergences, trio.replica(2).applied()), (1, last), "and then it is quiet");
+    }
+}
