@@ -45,7 +45,7 @@ fn a_whole_database_is_one_server_wherever_its_slot_goes() {
     std::thread::scope(|scope| {
         let blocked = scope.spawn(|| say(&cluster, "SELECT 1; BLPOP x y z 200"));
         until("it waits", || (cluster.shard(&home)["clients_blocked"] == 1).then_some(()).ok_or_else(String::new));
-        printed(&cluster, &["reshard", "remove-shard", &home, "--yes"]);
+        printed(&cluster, &["reshard", "remove-shard", &home, "--yes", "--watch"]);
         assert_eq!(say(&cluster, "RPUSH z job; LLEN z; MOVE z 1"), "1 1 1");
         assert_eq!(blocked.join().unwrap(), "OK z job");
     });
