@@ -1,7 +1,7 @@
 //! [`Keyspace`]: the slots of one shard, the sums over them, and the few primitives that every command is made of.
 //!
 //! Invariants: `owned` and `totals` always agree with `slots`; nothing outside of this file and `undo`
-//! changes a slot. All but `garbage`, `spans`, `selection`, `sizes`, `eviction` and `draws` is replicated state.
+//! changes a slot. All but `garbage`, `spans`, `selection`, `sizes`, `eviction`, `recorder` and `draws` is replicated state.
 //!
 //! A key that is given as bytes is one of the selected database. Only an entry selects one, so whatever a read may call takes a [`FullKey`].
 
@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use super::blocking::BlockedClients;
+use super::events::{EventClass, Recorder};
 use super::eviction::Eviction;
 use super::full_key::FullKey;
 use super::limits::ValueLimits;
@@ -68,6 +69,8 @@ pub struct Keyspace {
     pub(super) sizes: EntrySizes,
     /// Which keys are in use, and which are to go.
     pub(super) eviction: Eviction,
+    /// What listeners are to be told.
+    pub(super) recorder: Recorder,
     /// Counts RANDOMKEY's draws.
     draws: AtomicU64,
 }
@@ -123,6 +126,7 @@ impl Keyspace {
             seen: u64::MAX,
             sizes: EntrySizes { request_bytes: 0, reply_end: usize::MAX },
             eviction: Eviction::default(),
+            recorder: Recorder::default(),
             draws: AtomicU64::new(0),
         }
     }
@@ -297,7 +301,11 @@ impl Keyspace {
         self.blocking.note_ready(key);
         self.note_replaced(slot, key);
         let old = self.change(slot, key.database, |data| data.put(position, key, value, expire_at, now_ms));
-        old.into_iter().for_each(|value| self.discard(value));
+        self.recorder.changed(key);
+        match old {
+            Some(value) => self.discard(value),
+            None => self.recorder.event(EventClass::New, "new", key),
+        }
     }
 
     /// Changes a value in place; none: no such key.
@@ -309,12 +317,16 @@ impl Keyspace {
             return None;
         }
         self.keep_value_for_undo(key);
-        if !self.moves.notes(slot) {
+        if !self.moves.notes(slot) && !self.recorder.recording.changes {
             return self.change(slot, key.database, |data| data.edit(position, key, now_ms, change));
         }
-        let before = self.note_edit(slot, key)?;
+        let before = if self.moves.notes(slot) { Some(self.note_edit(slot, key)?) } else { None };
+        let version = self.slot(slot).map(SlotData::version);
         let edited = self.change(slot, key.database, |data| data.edit(position, key, now_ms, change));
-        self.note_edited(slot, key, before);
+        before.into_iter().for_each(|before| self.note_edited(slot, key, before));
+        if self.slot(slot).map(SlotData::version) != version {
+            self.recorder.changed(key);
+        }
         edited
     }
 
@@ -413,6 +425,7 @@ impl Keyspace {
         if self.moves.notes(slot) {
             self.note_edit(slot, key);
         }
+        self.recorder.changed(key);
         self.change(slot, key.database, |data| data.set_expiry(position, key, expire_at))
     }
 
@@ -429,6 +442,7 @@ impl Keyspace {
         let (slot, position) = (key.slot(), self.position(key.bytes));
         self.keep_for_undo(key);
         self.note_replaced(slot, key);
+        self.recorder.changed(key);
         self.change(slot, key.database, |data| data.remove(position, key))
     }
 
@@ -440,13 +454,17 @@ impl Keyspace {
         }
         let now_ms = self.time_of(Some(self.selected(key)), self.log_time).now_ms;
         let Some(record) = self.peek(key).filter(|record| record.is_due(now_ms)) else { return };
-        if record.is_expired(now_ms) {
+        let (is_expired, writer) = (record.is_expired(now_ms), self.recorder.writer.take());
+        if is_expired {
             self.remove(key);
+            self.notify(EventClass::Expired, "expired", key);
         } else {
             self.edit_collection(key, |hash: &mut Hash| {
                 (Changed::Yes, hash.remove_expired(now_ms, EXPIRED_FIELDS_MAX))
             });
+            self.notify(EventClass::Hash, "hexpired", key);
         }
+        self.recorder.writer = writer;
     }
 
     /// Removes at most `removals_max` expired keys and fields of a slot.
@@ -460,13 +478,18 @@ impl Keyspace {
             match self.change(slot, database, |data| data.remove_one_expired(now, left)) {
                 Some(Expired::Key(record)) => {
                     left -= 1;
-                    self.note_replaced(slot, FullKey::new(database, record.key.as_bytes()));
+                    let key = FullKey::new(database, record.key.as_bytes());
+                    self.note_replaced(slot, key);
+                    self.recorder.changed(key);
+                    self.recorder.event(EventClass::Expired, "expired", key);
                     self.discard(record.into_value());
                 }
                 Some(Expired::Fields(key, count)) => {
                     left -= count.min(left);
                     let key = FullKey::new(database, key.as_bytes());
                     before.into_iter().for_each(|before| self.note_edited(slot, key, before));
+                    self.recorder.changed(key);
+                    self.recorder.event(EventClass::Hash, "hexpired", key);
                 }
                 None => break,
             }
@@ -475,6 +498,7 @@ impl Keyspace {
 
     /// Removes all keys of some databases from these slots, as far as they are owned. A slot without such keys stays as it is.
     pub(super) fn clear(&mut self, slots: impl IntoIterator<Item = Slot>, goes: impl Fn(Database) -> bool) {
+        self.recorder.flushed();
         for slot in slots {
             if !self.slot(slot).is_some_and(|data| data.tables().any(|(database, _)| goes(database))) {
                 continue;

@@ -10,6 +10,7 @@ pub mod glob;
 pub mod identity;
 pub mod key_counts;
 pub mod memory;
+pub mod messages;
 pub mod moves;
 pub mod numbers;
 pub mod patience;

@@ -14,6 +14,7 @@ mod tests;
 
 use std::cell::RefCell;
 
+use super::events::EventClass;
 use super::holdings::Holding;
 use super::record::{HashPosition, Record};
 use super::store::Keyspace;
@@ -133,7 +134,10 @@ impl Keyspace {
                 continue;
             }
             let key = record.key.clone();
-            self.within(address.database, |keyspace| keyspace.remove(key.as_bytes()));
+            self.within(address.database, |keyspace| {
+                keyspace.remove(key.as_bytes());
+                keyspace.notify(EventClass::Evicted, "evicted", key.as_bytes());
+            });
         }
         let after = self.usage();
         let evicted = self.eviction.evicted.get_or_insert_default();

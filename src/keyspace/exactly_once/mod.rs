@@ -40,7 +40,9 @@ impl Keyspace {
             return known;
         }
         let start = out.len();
+        self.recorder.writer = Some(identity.id);
         let applied = execute(self, out);
+        self.recorder.writer = None;
         if applied == Applied::Reply {
             let answer = CachedAnswer::Reply(Reply::new(&out[start..]));
             self.reply_cache.keep(identity.id, slot, answer, self.log_time);

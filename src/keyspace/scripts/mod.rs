@@ -183,7 +183,7 @@ impl Keyspace {
         out: &mut Vec<u8>,
         carry_out: impl FnOnce(&mut Self, &mut Vec<u8>),
     ) {
-        let start = out.len();
+        let (start, noticed) = (out.len(), self.recorder.batch.len());
         self.scripts.budget.steps_left = STEPS_MAX;
         self.scripts.journal.open();
         carry_out(self, out);
@@ -192,6 +192,7 @@ impl Keyspace {
         if let Some(stop) = stop {
             out.truncate(start);
             out.shrink_to(start * 2);
+            self.recorder.truncate(noticed);
             if is_transaction {
                 ReplyWriter::new(out, false).error(&errors::exec_abort(stop.error()));
             } else {

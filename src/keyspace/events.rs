@@ -1,0 +1,125 @@
+//! What an entry has to tell listeners: messages of scripts, keyspace events, and which keys have changed.
+//!
+//! None of it is state, and no reply depends on it. Events and changes are recorded only while the node wants them, so without
+//! listeners a command pays one branch for each. Commands raise their events by [`WriteCall::notify`]. The primitives of `store`
+//! note changes, `new`, `expired` and `evicted`. A slot's move is no event.
+
+use super::call::WriteCall;
+use super::full_key::FullKey;
+use super::store::Keyspace;
+pub use crate::protocol::messages::EventClass;
+use crate::protocol::messages::Notice;
+use crate::topology::{Database, WriteId};
+
+/// A buffer that grew past this is not kept for the next entry.
+const KEPT_BYTES_MAX: usize = 64 << 10;
+
+/// What is recorded besides messages.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Recording {
+    /// Keyspace events.
+    pub events: bool,
+    /// The keys that change.
+    pub changes: bool,
+}
+
+/// The notices since they were last taken.
+#[derive(Debug, Default)]
+pub struct Recorder {
+    pub(super) recording: Recording,
+    pub(super) batch: Vec<u8>,
+    /// The write whose own command is being carried out.
+    pub(super) writer: Option<WriteId>,
+    has_named_writer: bool,
+}
+
+impl Recorder {
+    /// Raises a keyspace event.
+    #[inline]
+    pub(super) fn event(&mut self, class: EventClass, name: &str, key: FullKey<'_>) {
+        if self.recording.events {
+            self.record_event(class, name, key);
+        }
+    }
+
+    /// A key has changed.
+    #[inline]
+    pub(super) fn changed(&mut self, key: FullKey<'_>) {
+        if self.recording.changes {
+            self.record_change(key);
+        }
+    }
+
+    /// A database was flushed.
+    pub(super) fn flushed(&mut self) {
+        if self.recording.changes {
+            Notice::Flushed.append(&mut self.batch);
+        }
+    }
+
+    #[cold]
+    fn record_event(&mut self, class: EventClass, name: &str, FullKey { database, bytes: key }: FullKey<'_>) {
+        if database != Database::HIDDEN {
+            Notice::Event { class, database: database.number(), name: name.as_bytes(), key }.append(&mut self.batch);
+        }
+    }
+
+    #[cold]
+    fn record_change(&mut self, key: FullKey<'_>) {
+        if key.database == Database::HIDDEN {
+            return;
+        }
+        if let Some(WriteId { session, sequence }) = self.writer
+            && !std::mem::replace(&mut self.has_named_writer, true)
+        {
+            Notice::Writer { session, sequence }.append(&mut self.batch);
+        }
+        Notice::Changed { key: key.bytes, by_writer: self.writer.is_some() }.append(&mut self.batch);
+    }
+
+    /// Forgets all from this length of the batch on.
+    pub(super) fn truncate(&mut self, length: usize) {
+        self.batch.truncate(length);
+        self.batch.shrink_to(KEPT_BYTES_MAX);
+        self.has_named_writer = false;
+    }
+}
+
+impl Keyspace {
+    /// Records this from here on.
+    pub const fn set_recording(&mut self, recording: Recording) {
+        self.recorder.recording = recording;
+    }
+
+    /// Gives `take` the [notices](crate::protocol::messages::notices) since the last call, if there are any.
+    #[inline]
+    pub fn take_notices(&mut self, take: impl FnOnce(&[u8])) {
+        if !self.recorder.batch.is_empty() {
+            take(&self.recorder.batch);
+            self.recorder.truncate(0);
+        }
+    }
+
+    /// Raises a keyspace event for a key of the selected database.
+    #[inline]
+    pub(super) fn notify(&mut self, class: EventClass, name: &str, key: &[u8]) {
+        self.recorder.event(class, name, FullKey::new(self.selection.database, key));
+    }
+}
+
+impl WriteCall<'_> {
+    /// Raises a keyspace event, after the change that it is about.
+    #[inline]
+    pub fn notify(&mut self, class: EventClass, name: &str, key: &[u8]) {
+        self.keyspace.notify(class, name, key);
+    }
+
+    /// The same for a change that took items away: `del` follows if none is left.
+    #[inline]
+    pub fn notify_removal(&mut self, class: EventClass, name: &str, key: &[u8]) {
+        self.notify(class, name, key);
+        if self.keyspace.recorder.recording.events && self.keyspace.peek(key).is_none() {
+            self.notify(EventClass::Generic, "del", key);
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! What listeners are told. The notices of one log entry, or of one `PUBLISH`, travel together as a *batch*.
+
+use super::wire::{Wire, wire_enum};
+use crate::topology::SessionId;
+
+wire_enum! {
+    /// One thing that happened.
+    pub enum Notice<'a> {
+        /// A message was published.
+        Message { is_sharded: bool, channel: &'a [u8], body: &'a [u8] } = 0,
+        /// A keyspace event, in the database of this number.
+        Event { class: EventClass, database: u8, name: &'a [u8], key: &'a [u8] } = 1,
+        /// A key has changed: by the batch's write itself, or beside it.
+        Changed { key: &'a [u8], by_writer: bool } = 2,
+        /// A database was flushed.
+        Flushed = 3,
+        /// Before changes: the write id of the batch.
+        Writer { session: SessionId, sequence: u64 } = 4,
+        /// Before a relayed message: its name, by which a repeat is known.
+        Publisher { session: SessionId, lane: u8, sequence: u64 } = 5,
+    }
+}
+
+wire_enum! {
+    /// The classes of keyspace events, with their letters in `notify-keyspace-events`.
+    pub enum EventClass {
+        Generic = b'g',
+        String = b'$',
+        List = b'l',
+        Set = b's',
+        Hash = b'h',
+        SortedSet = b'z',
+        Expired = b'x',
+        Evicted = b'e',
+        Stream = b't',
+        New = b'n',
+    }
+}
+
+wire_enum! {
+    /// Notices by who needs them. Each kind is recorded, and may be lost, apart from the others.
+    pub enum NoticeKind {
+        Messages = 0,
+        Events = 1,
+        Changes = 2,
+    }
+}
+
+impl Notice<'_> {
+    /// Appends it to a batch.
+    pub fn append(&self, batch: &mut Vec<u8>) {
+        self.put(batch);
+    }
+
+    /// Who needs it.
+    pub const fn kind(&self) -> NoticeKind {
+        match self {
+            Self::Message { .. } | Self::Publisher { .. } => NoticeKind::Messages,
+            Self::Event { .. } => NoticeKind::Events,
+            Self::Changed { .. } | Self::Flushed | Self::Writer { .. } => NoticeKind::Changes,
+        }
+    }
+}
+
+/// The notices of a batch.
+pub fn notices(mut batch: &[u8]) -> impl Iterator<Item = Notice<'_>> {
+    std::iter::from_fn(move || Notice::take(&mut batch))
+}
