@@ -39,6 +39,16 @@ pub enum Bug {
     RetriesReordered,
     /// A write that may have been taken is called one that surely was not.
     UnknownCalledNotSent,
+    /// A worker that comes to a feed late is not sent what it has missed.
+    FeedNotReplayed,
+    /// A publisher forgets a message that a worker has not confirmed.
+    SettledUnconfirmed,
+    /// A message that comes by a second relay is passed on again.
+    RepeatsDelivered,
+    /// A subscription is confirmed before nodes know of it.
+    SubscribedUnheard,
+    /// A change that overtakes the reply to a tracked read is not told behind it.
+    InvalidationBeforeValue,
     /// Reads judge expiry by the clock of their node.
     ExpiryByOwnClock,
     /// A key is evicted though it was written after it was chosen.
@@ -91,6 +101,11 @@ pub const ALL: &[(Bug, &str)] = &[
     (Bug::RefusalsForgotten, "refusals-forgotten"),
     (Bug::RetriesReordered, "retries-reordered"),
     (Bug::UnknownCalledNotSent, "unknown-called-not-sent"),
+    (Bug::FeedNotReplayed, "feed-not-replayed"),
+    (Bug::SettledUnconfirmed, "settled-unconfirmed"),
+    (Bug::RepeatsDelivered, "repeats-delivered"),
+    (Bug::SubscribedUnheard, "subscribed-unheard"),
+    (Bug::InvalidationBeforeValue, "invalidation-before-value"),
     (Bug::ExpiryByOwnClock, "expiry-by-own-clock"),
     (Bug::RewrittenEvicted, "rewritten-evicted"),
     (Bug::VictimSparedLocally, "victim-spared-locally"),

@@ -7,6 +7,7 @@ use std::fmt::Debug;
 
 use bytes::Bytes;
 
+use super::listening::Redirected;
 use super::metrics::WorkerStats;
 use super::request::{Request, RequestKey};
 use super::scatter::Cut;
@@ -161,6 +162,28 @@ pub trait Backend: Sized + Debug + 'static {
     fn may_listen(_side: &Frontend<Self>, _client: u32, _rights: &Rights) -> bool {
         true
     }
+
+    /// Whether it takes [what commands of the connection mean for messages](Self::carry_out_messages).
+    fn has_messages(&self) -> bool {
+        false
+    }
+
+    /// Carries out a command about messages, or follows one that has changed what a client tracks. It appends to the reply, and may
+    /// leave blanks in it.
+    fn carry_out_messages(_side: &mut Frontend<Self>, _client: u32, _: &CommandSpec, _: Args<'_>, _out: &mut Vec<u8>) {}
+
+    /// Whether the reply that is being written has blanks, so that it goes to [`Self::hold_reply`].
+    fn has_blanks(&self) -> bool {
+        false
+    }
+
+    /// Answers a request by this reply when its blanks are filled.
+    fn hold_reply(_side: &mut Frontend<Self>, _request: RequestKey, _reply: Vec<u8>) {
+        unreachable!("no blanks are left: `has_blanks`");
+    }
+
+    /// Passes on an invalidation that a worker has sent by [`Action::Redirect`](super::Action::Redirect).
+    fn take_redirected(_side: &mut Frontend<Self>, _redirected: Redirected) {}
 
     /// Nobody waits for the answer to a request any more.
     fn withdraw(side: &mut Frontend<Self>, request: RequestKey);

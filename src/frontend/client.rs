@@ -104,6 +104,17 @@ impl<B: Backend> Client<B> {
         self.in_flight_bytes += requests[key].cost_bytes;
     }
 
+    /// The same, but before the blocking request, which is the last and not the first.
+    pub fn enlist_before_blocked(&mut self, requests: &mut Requests<B>, key: RequestKey) {
+        let Some(blocked) = self.blocked else { return self.enlist(requests, key) };
+        let last = std::mem::replace(&mut self.last, self.first);
+        while requests[self.last].next != blocked {
+            self.last = requests[self.last].next;
+        }
+        self.enlist(requests, key);
+        (requests[key].next, self.last) = (blocked, last);
+    }
+
     /// Takes the oldest request out of the order of replies.
     #[inline]
     pub fn dismiss_first(&mut self, requests: &Requests<B>) {

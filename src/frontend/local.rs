@@ -48,6 +48,10 @@ impl<B: Backend> ProcessInfo for Asked<'_, B> {
         if self.backend.has_databases() == Some(true) { DATABASE_NUMBERS } else { 1 }
     }
 
+    fn has_messages(&self) -> bool {
+        self.backend.has_messages()
+    }
+
     fn clients(&self) -> Vec<ClientView> {
         self.clients.clone()
     }
@@ -97,8 +101,18 @@ impl<B: Backend> Frontend<B> {
         let mut reply = self.pooled_buffer();
         let action = self.ask_here(key, spec, args, DatabaseKeys::default(), &mut reply);
         self.forget_views(key);
-        self.reply_here(key, |out| out.extend_from_slice(&reply));
-        self.pool_buffer(reply);
+        if self.backend.has_blanks() {
+            let request = self.claim(key, spec, 0);
+            self.clients[key as usize].enlist(&mut self.requests, request);
+            // A read behind `CLIENT TRACKING` must not be answered before nodes record changes.
+            if spec.id == CommandId::Client {
+                self.await_answer(request);
+            }
+            self.answer_with(request, reply);
+        } else {
+            self.reply_here(key, |out| out.extend_from_slice(&reply));
+            self.pool_buffer(reply);
+        }
         self.carry_out(key, action);
         self.weigh_transaction(key);
     }
@@ -125,8 +139,11 @@ impl<B: Backend> Frontend<B> {
         out: &mut Vec<u8>,
     ) -> ConnectionAction {
         self.audit_command(key, spec);
-        let clients = if needs_views(spec) { self.all_views(key, args) } else { Vec::new() };
+        let clients = if needs_views(spec, args) { self.all_views(key, args) } else { Vec::new() };
         let action = self.carry_out_for(key, spec, args, (clients, keys), out);
+        if action == ConnectionAction::Messages {
+            B::carry_out_messages(self, key, spec, args, out);
+        }
         // The threshold may have been what changed, and it took less than the clock can tell.
         self.slow_from = slow_from(&self.server_state);
         if self.slow_from == Some(Duration::ZERO) && !is_secret(spec, args) {
@@ -166,7 +183,7 @@ impl<B: Backend> Frontend<B> {
 
     fn carry_out(&mut self, key: u32, action: ConnectionAction) {
         match action {
-            ConnectionAction::None => {}
+            ConnectionAction::None | ConnectionAction::Messages => {}
             ConnectionAction::Close => self.end_client(key),
             ConnectionAction::Kill(ids) => {
                 if ids.contains(&self.clients[key as usize].id) {
@@ -205,7 +222,9 @@ impl<B: Backend> Frontend<B> {
     pub(super) fn is_paused(&self, key: u32, spec: &CommandSpec) -> bool {
         self.pause.holds(self.now, || {
             let transaction = self.clients[key as usize].session.transaction();
-            spec.is_write() || spec.id == CommandId::Exec && transaction.is_some_and(Transaction::writes)
+            spec.is_write()
+                || spec.publishes()
+                || spec.id == CommandId::Exec && transaction.is_some_and(Transaction::writes)
         })
     }
 

@@ -19,12 +19,14 @@ pub mod commands;
 pub mod inbox;
 mod intake;
 pub mod limits;
+pub mod listening;
 mod local;
 pub mod metrics;
 mod multi;
 pub mod outbox;
 mod pause;
 pub mod process;
+pub mod pushes;
 pub mod replies;
 pub mod request;
 pub mod route;
@@ -135,6 +137,8 @@ pub enum Action {
     Pause(Moment, bool),
     /// The worker of this client is to end its wait.
     Unblock(u64, CancelHow),
+    /// The worker of the client that this is for is to take it: [`Backend::take_redirected`].
+    Redirect(listening::Redirected),
 }
 
 /// One worker's clients, and the backend that serves them.
@@ -173,6 +177,8 @@ pub struct Frontend<B: Backend> {
     pub resumable: Vec<(u32, u64)>,
     /// Clients that are looked at again with the next tick: place and id.
     pub postponed: Vec<(u32, u64)>,
+    /// Listeners that are closed at the end of the turn: place and id.
+    dismissed: Vec<(u32, u64)>,
     /// Whether the backend has something to catch up on: [`Backend::settle`].
     pub recheck: bool,
     /// Connections of other workers, by the client that asked for them.
@@ -216,6 +222,7 @@ impl<B: Backend> Frontend<B> {
             dirty_clients: Vec::new(),
             resumable: Vec::new(),
             postponed: Vec::new(),
+            dismissed: Vec::new(),
             recheck: false,
             views_for: Vec::new(),
             pause: ClientPause::default(),
@@ -295,6 +302,7 @@ impl<B: Backend> Frontend<B> {
     /// Catches up on what became possible in this turn: waiting requests, clients that may be read again.
     pub fn settle(&mut self) {
         B::settle(self);
+        self.close_dismissed();
         while let Some((key, id)) = self.resumable.pop() {
             self.resume_client(key, id);
         }

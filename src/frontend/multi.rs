@@ -12,7 +12,7 @@ use super::route::Place;
 use super::transaction::{Misplaced, ReplyPlan, TransactionStep, next_step};
 use super::{Action, Frontend, Transaction, needs_views};
 use crate::cluster_view::routing::ShardIndex;
-use crate::protocol::command::{CommandSpec, Route, resolve, resolve_with_foreign};
+use crate::protocol::command::{Category, CommandSpec, Route, resolve, resolve_with_foreign};
 use crate::protocol::errors;
 use crate::protocol::frame::ReadLevel;
 use crate::protocol::key_counts::DatabaseKeys;
@@ -203,11 +203,13 @@ impl<B: Backend> Frontend<B> {
     fn send_exec(&mut self, key: u32, spec: &'static CommandSpec, shard: Option<ShardIndex>) -> Taken {
         let transaction = self.clients[key as usize].session.transaction_mut();
         let (many, is_guarded) = (transaction.slots().nth(1).is_some(), transaction.watches());
+        let is_of_messages = |spec: &CommandSpec, _: Args<'_>| spec.categories.has(Category::PubSub);
+        let has_messages = transaction.plan().is_some_and(|plan| plan.any_here(is_of_messages));
         let slots = if many { transaction.slots().collect() } else { Vec::new() };
         if many && B::must_wait_for(self, key, slots.into_iter()) {
             return self.postpone(key);
         }
-        if B::TELLS_CLIENTS_APART && is_guarded && self.must_drain(key) {
+        if (has_messages || B::TELLS_CLIENTS_APART && is_guarded) && self.must_drain(key) {
             return Taken::Later;
         }
         let transaction = self.clients[key as usize].session.take_transaction();
@@ -223,6 +225,12 @@ impl<B: Backend> Frontend<B> {
             }
             let mut reply = Vec::new();
             self.merge_here(key, &plan, NO_REPLIES, &DatabaseKeys::default(), &mut reply);
+            if self.backend.has_blanks() {
+                let whole = self.claim_whole(key, spec, 0);
+                self.await_answer(whole);
+                self.answer_with(whole, reply);
+                return Taken::Yes;
+            }
             return self.say_here(key, |out| out.raw(&reply));
         };
         let is_awaited = !plan.is_shards_alone() || B::TELLS_CLIENTS_APART && is_guarded;
@@ -242,7 +250,7 @@ impl<B: Backend> Frontend<B> {
     fn must_ask_for_views(&mut self, key: u32) -> bool {
         let client = &self.clients[key as usize];
         let plan = client.session.transaction().and_then(Transaction::plan);
-        let wanted = plan.is_some_and(|plan| plan.any_here(|spec, _| needs_views(spec)));
+        let wanted = plan.is_some_and(|plan| plan.any_here(needs_views));
         let must = wanted && self.settings.workers > 1 && !self.has_views(key);
         if must {
             self.actions.push(Action::CollectViews(key, client.id));

@@ -135,6 +135,7 @@ impl Process {
         ServerStats {
             uptime: self.clock.now().since(self.started),
             clients: self.clients(),
+            listeners: std::array::from_fn(|at| self.workers.iter().map(|w| w.listeners[at].get()).sum()),
             requests_waiting: self.sum(|w| &w.waiting),
             clients_held: self.sum(|w| &w.stalled),
             clients_blocked: self.sum(|w| &w.clients_blocked),

@@ -94,6 +94,9 @@ impl<B: Backend> Frontend<B> {
 
     /// Gives the client an answer that was put together here.
     pub fn answer_with(&mut self, key: RequestKey, reply: Vec<u8>) {
+        if self.backend.has_blanks() {
+            return B::hold_reply(self, key, reply);
+        }
         if reply.len() > COPY_BYTES_MAX {
             return self.conclude(key, &[], Some(Bytes::from(reply)));
         }

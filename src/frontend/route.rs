@@ -39,8 +39,9 @@ impl<B: Backend> Frontend<B> {
                 Err(taken) => return taken,
             },
         };
-        if self.clients[key as usize].session.is_checked()
-            && let Some(taken) = self.intercept(key, spec, args)
+        let is_checked = self.clients[key as usize].session.is_checked();
+        if is_checked
+            && let Some(taken) = self.intercept(key, spec, args).or_else(|| self.intercept_subscriber(key, spec))
         {
             return taken;
         }
@@ -57,8 +58,20 @@ impl<B: Backend> Frontend<B> {
         if taken == Taken::Yes {
             self.stats.requests.add(1);
             self.stats.command_stats.called(spec.id);
+            if is_checked && spec.id != CommandId::Client {
+                self.clients[key as usize].session.end_caching();
+            }
         }
         taken
+    }
+
+    /// In RESP2 a subscriber could not tell most replies from messages.
+    #[inline]
+    fn intercept_subscriber(&mut self, key: u32, spec: &CommandSpec) -> Option<Taken> {
+        let is_refused = self.clients[key as usize].session.only_listens()
+            && !matches!(spec.id, CommandId::Ping | CommandId::Quit | CommandId::Reset)
+            && !spec.name.ends_with("subscribe");
+        is_refused.then(|| self.refuse_known(key, &errors::only_listens(spec.name)))
     }
 
     /// Answers a request that no command is known for.
@@ -94,7 +107,7 @@ impl<B: Backend> Frontend<B> {
     }
 
     fn take_connection(&mut self, key: u32, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
-        if needs_views(spec) && self.settings.workers > 1 && !self.has_views(key) {
+        if needs_views(spec, args) && self.settings.workers > 1 && !self.has_views(key) {
             let id = self.clients[key as usize].id;
             self.actions.push(Action::CollectViews(key, id));
             return Taken::Later;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::listening::LISTENER_FIELDS;
 use crate::protocol::key_counts::DatabaseKeys;
 use crate::protocol::memory::MemoryReport;
 
@@ -35,6 +36,8 @@ pub struct ClientView {
     pub local_address: String,
     /// Whether it waits for an answer to a blocking command.
     pub is_blocked: bool,
+    /// Whether it has subscriptions.
+    pub is_subscriber: bool,
     /// Its line in `CLIENT LIST`.
     pub line: String,
 }
@@ -62,6 +65,8 @@ pub struct ServerStats {
     pub clients: u64,
     /// Connections at most.
     pub clients_max: u64,
+    /// The values of [`LISTENER_FIELDS`].
+    pub listeners: [u64; LISTENER_FIELDS.len()],
     /// Requests that wait for a leader or for room.
     pub requests_waiting: u64,
     /// Connections that are not read: they wait for a pause to end, or for room.

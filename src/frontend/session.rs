@@ -3,6 +3,7 @@
 use std::fmt::Write;
 
 use super::access::Seat;
+use super::listening::{Listening, Tracking, TrackingMode};
 use super::server_stats::{ClientView, ConnectionInfo};
 use super::transaction::Transaction;
 use crate::net::clock::Moment;
@@ -24,10 +25,11 @@ pub struct Session {
     reads_at_start: ReadLevel,
     no_evict: bool,
     no_touch: bool,
-    /// Whether its requests need a look: it is nobody yet, or its user has restrictions.
+    /// Whether its requests need a look: it is nobody yet, its user has restrictions, or it listens.
     is_checked: bool,
     seat: Option<Box<Seat>>,
     labels: Option<Box<Labels>>,
+    listening: Option<Box<Listening>>,
     transaction: Option<Box<Transaction>>,
 }
 
@@ -68,6 +70,7 @@ impl Session {
             is_checked: true,
             seat: None,
             labels: None,
+            listening: None,
             transaction: None,
         }
     }
@@ -148,8 +151,59 @@ impl Session {
     }
 
     pub(super) fn set_seat(&mut self, seat: Option<Seat>) {
-        self.is_checked = seat.as_ref().is_none_or(|seat| seat.user.is_checked());
         self.seat = seat.map(Box::new);
+        self.review_checks();
+    }
+
+    fn review_checks(&mut self) {
+        self.is_checked = self.listens() || self.seat().is_none_or(|seat| seat.user.is_checked());
+    }
+
+    /// Whether it subscribes or tracks keys.
+    #[inline]
+    pub const fn listens(&self) -> bool {
+        self.listening.is_some()
+    }
+
+    /// Changes what it listens to.
+    pub fn listen(&mut self, change: impl FnOnce(&mut Listening)) {
+        change(self.listening.get_or_insert_default());
+        self.listening.take_if(|listening| listening.counts == [0; 3] && listening.tracking.is_none());
+        self.review_checks();
+    }
+
+    #[inline]
+    fn is_subscriber(&self) -> bool {
+        self.listening.as_ref().is_some_and(|listening| listening.counts != [0; 3])
+    }
+
+    /// Whether it reads messages, and no replies but to what is about those.
+    #[inline]
+    pub fn only_listens(&self) -> bool {
+        self.is_subscriber() && !self.resp3
+    }
+
+    /// How it tracks keys, if it does.
+    pub fn tracking(&self) -> Option<&Tracking> {
+        self.listening.as_ref()?.tracking.as_ref()
+    }
+
+    /// The same, to change it.
+    pub fn tracking_mut(&mut self) -> Option<&mut Tracking> {
+        self.listening.as_mut()?.tracking.as_mut()
+    }
+
+    /// What `CLIENT GETREDIR` tells.
+    pub fn redirect(&self) -> i64 {
+        self.tracking().map_or(-1, |tracking| tracking.redirect.unwrap_or(0) as i64)
+    }
+
+    /// `CLIENT CACHING` holds for one command, or one transaction.
+    #[inline]
+    pub(super) fn end_caching(&mut self) {
+        if self.listens() && !self.in_multi() {
+            self.tracking_mut().into_iter().for_each(|tracking| tracking.is_caching = false);
+        }
     }
 
     /// The name of its user.
@@ -197,10 +251,12 @@ impl Session {
         let transaction_bytes = transaction.map_or(0, Transaction::bytes);
         let text = |label: Option<&Vec<u8>>| String::from_utf8_lossy(label.map_or(&[], Vec::as_slice)).into_owned();
         line.push_str(&text(labels.map(|labels| &labels.name)));
+        let [sub, psub, ssub] = self.listening.as_ref().map_or([0; 3], |listening| listening.counts);
+        let redirect = self.redirect();
         write!(
             line,
-            " age={} idle={} flags={} db={} sub=0 psub=0 ssub=0 multi={} watch={} qbuf={} qbuf-free=0 argv-mem=0 multi-mem={} \
-             rbs=0 rbp=0 obl=0 oll=0 omem={} tot-mem={} events=r cmd={} user={} redir=-1 resp={} lib-name={} \
+            " age={} idle={} flags={} db={} sub={sub} psub={psub} ssub={ssub} multi={} watch={} qbuf={} qbuf-free=0 argv-mem=0 multi-mem={} \
+             rbs=0 rbp=0 obl=0 oll=0 omem={} tot-mem={} events=r cmd={} user={} redir={redirect} resp={} lib-name={} \
              lib-ver={}",
             now.since(self.created).as_secs(),
             now.since(self.last_request).as_secs(),
@@ -221,13 +277,18 @@ impl Session {
         .expect("a String takes all text");
         let (address, local_address) = (connection_info.address.clone(), connection_info.local_address.clone());
         let user = self.user_name().to_owned();
-        ClientView { id: self.id, user, address, local_address, is_blocked: connection_info.is_blocked, line }
+        let (is_blocked, is_subscriber) = (connection_info.is_blocked, self.is_subscriber());
+        ClientView { id: self.id, user, address, local_address, is_blocked, is_subscriber, line }
     }
 
     fn flags(&self, is_blocked: bool) -> String {
         let set = [
+            (self.is_subscriber(), 'P'),
             (self.in_multi(), 'x'),
             (is_blocked, 'b'),
+            (self.tracking().is_some(), 't'),
+            (self.tracking().is_some_and(|tracking| tracking.is_broken), 'R'),
+            (self.tracking().is_some_and(|tracking| tracking.mode == TrackingMode::Broadcast), 'B'),
             (self.reads == ReadLevel::Any, 'r'),
             (self.no_evict, 'e'),
             (self.no_touch, 'T'),
@@ -294,6 +355,6 @@ mod tests {
 
     #[test]
     fn an_idle_session_is_small() {
-        assert!(size_of::<Session>() <= 88, "{} bytes", size_of::<Session>());
+        assert!(size_of::<Session>() <= 96, "{} bytes", size_of::<Session>());
     }
 }

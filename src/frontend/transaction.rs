@@ -309,7 +309,7 @@ impl Transaction {
         if queue.broken {
             return;
         }
-        queue.writes |= spec.is_write() || is_call(args.bytes());
+        queue.writes |= spec.is_write() || spec.publishes() || is_call(args.bytes());
         self.is_about_all |= spec.is_about_all_slots(selection.database);
         if spec.route == Route::Connection {
             queue.plan.add_here(queue.count - 1, args.bytes());

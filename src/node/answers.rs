@@ -1,7 +1,9 @@
 //! Where an answer goes: the engine knows tickets, the shell knows sockets.
 
+use super::hub::Hub;
 use crate::net::Moment;
 use crate::protocol::frame::RefusalReason;
+use crate::protocol::messages::FeedPosition;
 use crate::topology::{LogIndex, ReplicaId, ShardId, SlotLocation};
 
 /// Names one request of one connection until it is answered. Opaque to the engine.
@@ -34,4 +36,12 @@ pub trait Answers {
     fn hold_line(&mut self, ticket: Ticket);
     /// Whether somebody would still take the answer: the connection is open, and its other end gives signs of life.
     fn is_awaited(&self, ticket: Ticket, now: Moment) -> bool;
+    /// Who follows the logs for listeners, if anybody does.
+    fn hub(&mut self) -> Option<&mut Hub> {
+        None
+    }
+    /// An entry has notices for them.
+    fn tell(&mut self, _shard: ShardId, _position: FeedPosition, _batch: &[u8], _now: Moment) {}
+    /// The request that is answered next is a script that has read no key.
+    fn read_nothing(&mut self, _ticket: Ticket) {}
 }

@@ -13,6 +13,7 @@ use std::time::Duration;
 use slab::Slab;
 
 use super::answers::{Answers, Ticket};
+use super::hub::{Hub, Outlets};
 use super::resp::Clients;
 use super::status_deltas::StatusDeltas;
 use crate::net::Moment;
@@ -20,6 +21,7 @@ use crate::net::tls::Stream;
 use crate::planted::{self, Bug};
 use crate::protocol::control::{ControlReply, ProxyReport};
 use crate::protocol::frame::{Kind, Refusal, RefusalReason, ReplyHead, put_message, put_numbered};
+use crate::protocol::messages::{FeedPosition, FromHub};
 use crate::topology::{Catalog, Incarnation, Level, LogIndex, NodeName, ReplicaId, Revision, ShardId, SlotLocation};
 
 /// Unsent bytes above which a connection is not read any more.
@@ -190,6 +192,7 @@ pub struct Connections<S = Rc<Stream>> {
     pub clients: Option<Box<Clients>>,
     /// What proxies are told of the replicas.
     pub status_deltas: StatusDeltas,
+    hub: Hub,
     /// For redirects.
     pub catalog: Option<Arc<Catalog>>,
     /// The catalog that was sent last, as bytes.
@@ -204,6 +207,7 @@ impl<S> Default for Connections<S> {
             dirty: Vec::new(),
             clients: None,
             status_deltas: StatusDeltas::default(),
+            hub: Hub::default(),
             catalog: None,
             encoded: None,
         }
@@ -241,6 +245,12 @@ impl<S> Connections<S> {
     /// Forgets a connection.
     pub fn remove(&mut self, key: usize) {
         self.slab.try_remove(key);
+        self.hub.leave(key as u32);
+    }
+
+    /// Lets the hub work, with the connections to write to.
+    pub fn with_hub<R>(&mut self, work: impl FnOnce(&mut Hub, &mut dyn Outlets) -> R) -> R {
+        work(&mut self.hub, &mut HubOutlets { slab: &mut self.slab, dirty: &mut self.dirty })
     }
 
     /// The connection at a place.
@@ -341,7 +351,44 @@ impl<S> Connections<S> {
     }
 }
 
+/// The connections as the hub has them.
+struct HubOutlets<'a, S> {
+    slab: &'a mut Slab<Connection<S>>,
+    dirty: &'a mut Vec<usize>,
+}
+
+impl<S> Outlets for HubOutlets<'_, S> {
+    fn send(&mut self, key: u32, frame: FromHub<'_>) {
+        let Some(connection) = self.slab.get_mut(key as usize) else { return };
+        frame.frame(&mut connection.outlet.out);
+        if !std::mem::replace(&mut connection.dirty, true) {
+            // Listeners hear of a write before its client does.
+            self.dirty.insert(0, key as usize);
+        }
+    }
+
+    fn is_clogged(&self, key: u32) -> bool {
+        self.slab.get(key as usize).is_some_and(|connection| connection.outlet.is_clogged())
+    }
+}
+
 impl<S> Answers for Connections<S> {
+    fn hub(&mut self) -> Option<&mut Hub> {
+        Some(&mut self.hub)
+    }
+
+    fn tell(&mut self, shard: ShardId, position: FeedPosition, batch: &[u8], now: Moment) {
+        self.with_hub(|hub, out| hub.tell(shard, position, batch, now, out));
+    }
+
+    fn read_nothing(&mut self, ticket: Ticket) {
+        if self.hub.tracks_reads(ticket.connection)
+            && let Some(connection) = self.holder(ticket)
+        {
+            FromHub::ReadNothing { request: ticket.id }.frame(&mut connection.outlet.out);
+        }
+    }
+
     fn reply(&mut self, ticket: Ticket, index: LogIndex, reply: &[u8]) {
         let Some(connection) = self.holder(ticket) else {
             if let Some(clients) = &mut self.clients {

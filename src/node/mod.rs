@@ -27,6 +27,7 @@ mod cpu_pressure;
 pub mod engine;
 pub mod failpoints;
 mod handshake;
+pub mod hub;
 mod idle_sleep;
 mod leader_time;
 mod lease;

@@ -12,6 +12,7 @@ use crate::protocol::frame::{
     Assembler, FrameError, Heartbeat, Kind, NodeStatus, PREAMBLE, RefusalReason, RequestHead, put_numbered,
     split_frame, split_numbered,
 };
+use crate::protocol::messages::ToHub;
 use crate::topology::{
     Catalog, CatalogCommand, ClusterId, Incarnation, Level, LogTime, MemoryChange, NodeName, Release,
 };
@@ -145,6 +146,7 @@ pub fn take_heartbeat<S>(
     now: Moment,
     wall: LogTime,
 ) {
+    connections.with_hub(|hub, out| hub.heartbeat(key as u32, now, out));
     if connections.status_deltas.is_old(now) {
         connections.status_deltas.look(engine.statuses(now, wall), now);
     }
@@ -213,6 +215,31 @@ pub fn take_memory<S>(
         put_numbered(&mut connection.outlet.out, Kind::Memory, number, &json);
     }
     Ok(())
+}
+
+/// Takes a frame about [messages](crate::protocol::messages).
+///
+/// # Errors
+/// It makes no sense.
+pub fn take_for_hub<S>(
+    engine: &Engine,
+    connections: &mut Connections<S>,
+    key: usize,
+    payload: &[u8],
+    now: Moment,
+    wall: LogTime,
+) -> Result<(), FrameError> {
+    let frame = ToHub::decode(payload)?;
+    connections.with_hub(|hub, out| {
+        hub.start_relay(now, wall);
+        // The replica may have applied nothing since its state was loaded.
+        if let ToHub::Follow { feed, .. } = frame
+            && let Some(progress) = engine.replica(feed).and_then(|replica| replica.log_progress())
+        {
+            hub.resume(progress, now);
+        }
+        hub.take(key as u32, frame, now, out)
+    })
 }
 
 /// Tells all proxies how the replicas are.

@@ -14,6 +14,7 @@ mod counts;
 mod divergence;
 mod evicting;
 mod moving;
+mod notices;
 mod proposals;
 mod reading;
 mod scripts;
@@ -405,6 +406,7 @@ impl Replica {
 
     fn apply_part(&mut self, part: &Part<'_>, turn: &mut Turn<'_>) {
         turn.scratch.clear();
+        self.take_read_nothing();
         let outcome = match &part.data {
             Ok(data) => {
                 self.applied_bytes += data.len() as u64 + 32;
@@ -420,6 +422,7 @@ impl Replica {
         self.answer_write(part, outcome, turn);
         self.answer_displaced(part, outcome, turn);
         self.answer_blocked(part.index, outcome, turn);
+        self.tell_notices(part, turn);
         if outcome == EntryOutcome::Moved {
             self.step_applied(turn);
         }
@@ -490,7 +493,7 @@ impl Replica {
         self.waits.note(turn.now.since(write.since));
         self.counts.repeated += u64::from(outcome == EntryOutcome::Repeated);
         match outcome {
-            EntryOutcome::Reply | EntryOutcome::Repeated => turn.answers.reply(ticket, index, turn.scratch),
+            EntryOutcome::Reply | EntryOutcome::Repeated => self.reply(ticket, index, turn),
             EntryOutcome::Waits(id) => self.hold_blocked(id, ticket, turn),
             EntryOutcome::Refused(reason) => self.refuse(ticket, reason, turn),
             EntryOutcome::NotOwner(slot) => self.answer_elsewhere(ticket, slot, deadline, turn),

@@ -139,6 +139,7 @@ impl Node {
         }
         self.engine.spare_messages(self.log.is_crowded());
         self.engine.turn(now, wall, &mut self.connections);
+        self.connections.with_hub(|hub, out| hub.turn(now, wall, out));
         self.submit(shared, now);
         let now = self.clock.now();
         self.handle_actions(shared, now);
@@ -313,6 +314,9 @@ impl Node {
             Kind::Room => self.engine.peer_room(message.payload),
             Kind::Memory => {
                 proxy_link::take_memory(&mut self.engine, &mut self.connections, key, message.payload, now, wall)?
+            }
+            Kind::Messages => {
+                proxy_link::take_for_hub(&self.engine, &mut self.connections, key, message.payload, now, wall)?;
             }
             Kind::Reads => self.engine.peer_reads(message.payload, now, wall),
             Kind::Debt => self.engine.peer_debt(message.payload),

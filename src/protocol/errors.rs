@@ -221,6 +221,8 @@ pub const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 pub const TOO_MANY_BLOCKED: &str = "ERR too many clients are blocked in this shard";
 /// A blocking command on a node's own port.
 pub const BLOCKING_NEEDS_A_PROXY: &str = "ERR blocking commands need a proxy: a node's own port does not wait";
+/// A command about messages on a node's own port.
+pub const MESSAGES_NEED_A_PROXY: &str = "ERR messages need a proxy: a node's own port has none";
 /// A command about all keys on a node's own port, where there are several shards.
 pub const EVERY_SHARD_NEEDS_A_PROXY: &str = "ERR this command concerns every shard: ask a proxy";
 /// One connection too many.

@@ -239,7 +239,8 @@ impl Cluster {
 
     /// The same, with a copy of the file that is its own.
     pub fn start_proxy_with(&mut self, config: &Path, args: &[&str]) {
-        let mut all = vec!["proxy", "--config", config.to_str().unwrap(), "--listen", "127.0.0.1:0", "--workers", "1"];
+        let mut all = vec!["proxy", "--config", config.to_str().unwrap(), "--listen", "127.0.0.1:0"];
+        all.extend(["--workers", "1"].into_iter().filter(|_| !args.contains(&"--workers")));
         all.extend(args);
         let log = self.dir.path().join(format!("proxy{}.log", self.proxies.len()));
         let started = Process::start_line(&[&[self.program.as_str()], &*all].concat(), &log);

@@ -19,6 +19,7 @@ mod failover;
 mod files;
 mod members;
 mod memory;
+mod messages;
 mod once;
 mod plain;
 mod reads;

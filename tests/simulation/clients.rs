@@ -7,6 +7,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use super::checkers::history::{Level, NEVER, Outcome};
+use super::listeners::{self, Listeners};
 use super::random::Random;
 use super::replies;
 use super::streams::{Host, Parcel, StreamId};
@@ -51,6 +52,7 @@ struct Connection {
 
 pub struct Clients {
     pub keys: Keys,
+    pub listeners: Listeners,
     clients: Vec<Option<Connection>>,
     /// By id, from one on.
     pub operations: Vec<Operation>,
@@ -69,6 +71,7 @@ impl Clients {
             clients: (0..count).map(|_| None).collect(),
             operations: Vec::new(),
             sessions: 0,
+            listeners: Listeners::default(),
             think_max_us,
             wanted: None,
             stopped: false,
@@ -94,6 +97,12 @@ impl Clients {
 
     /// A client does the next thing.
     pub fn act(&mut self, world: &mut World, client: usize) {
+        if client >= listeners::FIRST {
+            return if self.stopped {
+            } else {
+                self.listeners.act(world, client)
+            };
+        }
         let waits = self.clients[client].as_ref().is_some_and(|connection| !connection.waiting.is_empty());
         if self.stopped || waits {
             return;
@@ -200,6 +209,9 @@ impl Clients {
 
     /// Something comes over a client's connection.
     pub fn hear(&mut self, world: &mut World, client: usize, stream: StreamId, parcel: Parcel) {
+        if client >= listeners::FIRST {
+            return self.listeners.hear(world, client, stream, parcel);
+        }
         let Some(connection) = self.clients[client].as_mut().filter(|c| c.stream == stream) else { return };
         let Parcel::Bytes(bytes) = parcel else { return self.lose(world, client) };
         connection.input.extend_from_slice(&bytes);

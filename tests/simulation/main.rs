@@ -4,7 +4,8 @@
 //! All chance comes from one seed, so a failure is reproduced by its seed:
 //! `PONTOON_SEED=17 cargo test --test simulation a_cluster`. `PONTOON_SEEDS=5000` runs that many, from `PONTOON_SEED` or
 //! zero on, on all cores; `PONTOON_SIMULATE_S=60` lets things go wrong for so many virtual seconds, `PONTOON_FIRST_FAILURE=1`
-//! ends with the first seed that fails. Deliberately absent: sockets and threads around the engines, the catalog's own
+//! ends with the first seed that fails, `PONTOON_LISTENERS=1` gives every seed publishers and subscribers.
+//! Deliberately absent: sockets and threads around the engines, the catalog's own
 //! group, wiped disks.
 
 #[path = "../checkers/mod.rs"]
@@ -18,6 +19,7 @@ mod faults;
 mod handoff;
 mod history;
 mod invariants;
+mod listeners;
 mod member;
 mod node;
 mod proxy;
@@ -72,6 +74,7 @@ struct Report {
     /// Times that a slot got another owner, or came back.
     slots_moved: usize,
     evicted: u64,
+    delivered: usize,
     faults: BTreeMap<&'static str, u64>,
 }
 
@@ -85,6 +88,9 @@ fn run(seed: u64, seconds: u64) -> Report {
     (0..setting.nodes).for_each(|node| world.start(node));
     (0..setting.proxies).for_each(|proxy| world.start_proxy(proxy));
     let mut clients = Clients::new(&mut world, setting.clients, setting.think_max_us);
+    if seed % 3 == 1 || env::var_os("PONTOON_LISTENERS").is_some() {
+        clients.listeners.start(&mut world);
+    }
     world.schedule(500_000, Due::NextFault);
     if let Some(every_us) = setting.transfer_every_us {
         world.schedule(every_us, Due::Transfers);
@@ -110,6 +116,11 @@ fn judge(world: &mut World, clients: &mut Clients) -> Report {
         step(world, clients, None);
     }
     clients.stopped = true;
+    let stopped_us = world.now_us;
+    while !clients.listeners.are_served(world, stopped_us) {
+        (0..500).for_each(|_| step(world, clients, None));
+    }
+    clients.listeners.check_order(world);
     while !(clients.idle() && world.unsettled().is_empty() && agreed(world)) {
         assert!(
             world.now_us < healed_us + HEALED_WITHIN_US + AGREE_WITHIN_US,
@@ -259,6 +270,7 @@ fn report(world: &World, clients: &Clients) -> Report {
         compared: world.invariants.compared,
         slots_moved: world.invariants.ownerships - edits::used_slots().len(),
         evicted: eviction::evicted_keys(world),
+        delivered: clients.listeners.delivered,
         faults: world.faults.clone(),
     }
 }
@@ -276,6 +288,7 @@ impl Report {
         self.compared += other.compared;
         self.slots_moved += other.slots_moved;
         self.evicted += other.evicted;
+        self.delivered += other.delivered;
         other.faults.into_iter().for_each(|(kind, count)| *self.faults.entry(kind).or_default() += count);
     }
 }
@@ -331,6 +344,7 @@ fn a_cluster_keeps_its_promises_under_faults() {
     assert!(failed.is_empty(), "{} of {count} seeds failed: {failed:?}", failed.len());
     if count >= SEEDS {
         // A simulation in which little happens proves little.
+        assert!(total.delivered as u64 > 50 * count, "{total:?}");
         assert!(total.written as u64 > 300 * count && total.unknown > 0 && total.refused > 0, "{total:?}");
         assert!(total.terms_led as u64 > 5 * count && total.states_installed > 0, "{total:?}");
         assert!(total.slots_moved as u64 > 5 * count && total.evicted > count, "{total:?}");

@@ -12,6 +12,7 @@ use pontoon::protocol::control::Hello;
 use pontoon::protocol::frame::{
     Assembler, Heartbeat, Kind, PREAMBLE, Refusal, ReplyHead, RequestHead, put_message, split_frame,
 };
+use pontoon::protocol::messages::{FromHub, ToHub};
 use pontoon::topology::{Level, LogTime, ReplicaId, ShardId, Term};
 
 use super::faults::Fault;
@@ -410,6 +411,7 @@ impl World {
         let (now, wall) = self.node_now(node);
         let Some(running) = self.members[node].running.as_mut() else { return };
         running.engine.turn(now, wall, &mut running.connections);
+        running.connections.with_hub(|hub, out| hub.turn(now, wall, out));
         #[cfg(feature = "failpoints")]
         if !self.pass_points(node, false) {
             return;
@@ -645,6 +647,10 @@ fn frames(bytes: &[u8]) -> Vec<String> {
             Kind::Reply => told.extend(
                 ReplyHead::decode(frame.payload).map(|(head, body)| format!("{head:?} {}", body.escape_ascii())),
             ),
+            Kind::Messages => {
+                told.extend(ToHub::decode(frame.payload).map(|frame| format!("{frame:?}")));
+                told.extend(FromHub::decode(frame.payload).map(|frame| format!("{frame:?}")));
+            }
             Kind::Refusal => told.extend(Refusal::decode(frame.payload).map(|refusal| format!("{refusal:?}"))),
             _ => {}
         }
@@ -695,6 +701,7 @@ fn take(
             Kind::Heartbeat => Heartbeat::decode(message.payload)
                 .map(|heartbeat| proxy_link::take_heartbeat(engine, connections, key, heartbeat, now, wall)),
             Kind::Proxy => proxy_link::take_report(connections, key, message.payload),
+            Kind::Messages => proxy_link::take_for_hub(engine, connections, key, message.payload, now, wall),
             // What nodes know comes from the catalog itself.
             Kind::Catalog => Ok(()),
             other => panic!("a proxy sends {other:?}"),

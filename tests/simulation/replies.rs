@@ -24,9 +24,10 @@ pub fn parse(bytes: &[u8]) -> Option<(Answer, usize)> {
             used += length + 2;
             Reply::Text(text[..length].to_vec())
         }
-        "*" => {
+        "_" => Reply::Nil,
+        "*" | ">" | "%" => {
             let mut list = Vec::new();
-            for _ in 0..rest.parse().expect("a count") {
+            for _ in 0..rest.parse::<usize>().expect("a count") * if kind == "%" { 2 } else { 1 } {
                 let (item, more) = parse(&bytes[used..])?;
                 used += more;
                 list.push(match item {

@@ -13,12 +13,9 @@ use crate::protocol::identity::CancelHow;
 impl Call<'_, '_> {
     pub(super) fn client(&mut self) -> ConnectionAction {
         match self.spec.own_name() {
-            "caching" => self.reply.error(
-                "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode \
-                 enabled",
-            ),
+            "caching" => self.client_caching(),
             "getname" => self.client_get_name(),
-            "getredir" => self.reply.integer(-1),
+            "getredir" => self.reply.integer(self.session.redirect()),
             "help" => self.help(help::CLIENT),
             "id" => self.reply.integer(self.session.id() as i64),
             "info" => self.client_info(),
@@ -39,7 +36,7 @@ impl Call<'_, '_> {
             "reply" => self.client_reply(),
             "setinfo" => self.client_set_info(),
             "setname" => self.client_set_name(),
-            "tracking" => self.client_tracking(),
+            "tracking" => return self.client_tracking(),
             "trackinginfo" => self.client_tracking_info(),
             "unblock" => return self.client_unblock(),
             "unpause" => {
@@ -212,26 +209,5 @@ impl Call<'_, '_> {
         } else {
             self.reply.error(errors::SYNTAX);
         }
-    }
-
-    fn client_tracking(&mut self) {
-        if self.args.is(2, "off") {
-            self.reply.ok();
-        } else if self.args.is(2, "on") {
-            self.reply.error("ERR CLIENT TRACKING is not supported: no invalidations are sent");
-        } else {
-            self.reply.error(errors::SYNTAX);
-        }
-    }
-
-    fn client_tracking_info(&mut self) {
-        self.reply.map(3);
-        self.reply.bulk(b"flags");
-        self.reply.set(1);
-        self.reply.bulk(b"off");
-        self.reply.bulk(b"redirect");
-        self.reply.integer(-1);
-        self.reply.bulk(b"prefixes");
-        self.reply.array(0);
     }
 }

@@ -13,7 +13,8 @@ pub struct ClientFilter {
     address: Option<Vec<u8>>,
     local_address: Option<Vec<u8>>,
     user: Option<Vec<u8>>,
-    /// A type of client that there is none of: all are normal.
+    is_subscriber: Option<bool>,
+    /// A type of client that there is none of.
     nobody: bool,
     /// Whether the asking connection is left out.
     skip_own: bool,
@@ -30,6 +31,7 @@ impl ClientFilter {
         let left_out = self.nobody || self.skip_own && client.id == own;
         !left_out
             && self.ids.as_ref().is_none_or(|ids| ids.contains(&client.id))
+            && self.is_subscriber.is_none_or(|wanted| wanted == client.is_subscriber)
             && fits(&self.user, &client.user)
             && fits(&self.address, &client.address)
             && fits(&self.local_address, &client.local_address)
@@ -98,7 +100,8 @@ impl ClientFilter {
         if !["normal", "slave", "replica", "pubsub", "master"].iter().any(word) {
             return Err(quoting("ERR Unknown client type '", name));
         }
-        self.nobody = !word(&"normal");
+        self.nobody = !word(&"normal") && !word(&"pubsub");
+        self.is_subscriber = Some(word(&"pubsub"));
         Ok(())
     }
 }

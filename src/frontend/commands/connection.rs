@@ -8,6 +8,11 @@ use crate::protocol::numbers::parse_i64;
 impl<'a> Call<'a, '_> {
     pub(super) fn ping(&mut self) {
         match self.args.len() {
+            1 | 2 if self.session.only_listens() => {
+                self.reply.array(2);
+                self.reply.bulk(b"pong");
+                self.reply.bulk(self.args.from(1).next().unwrap_or_default());
+            }
             1 => self.reply.simple("PONG"),
             2 => self.reply.bulk(self.args.get(1)),
             _ => self.reply.error(&errors::wrong_arity(self.spec.name)),
@@ -23,10 +28,11 @@ impl<'a> Call<'a, '_> {
         ConnectionAction::Close
     }
 
-    pub(super) fn reset(&mut self) {
+    pub(super) fn reset(&mut self) -> ConnectionAction {
         self.session.reset();
         self.renew_reply();
         self.reply.simple("RESET");
+        if self.session.listens() { ConnectionAction::Messages } else { ConnectionAction::None }
     }
 
     pub(super) fn select(&mut self) {

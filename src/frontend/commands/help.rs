@@ -34,7 +34,10 @@ pub(super) const CLIENT: Help = &[
     ("REPLY (ON|OFF|SKIP)", "Choose which replies this connection gets."),
     ("SETINFO (LIB-NAME|LIB-VER) <value>", "Say which library the client uses."),
     ("SETNAME <name>", "Name this connection."),
-    ("TRACKING (ON|OFF)", "Switch client-side caching; it can only be off."),
+    (
+        "TRACKING (ON|OFF) [REDIRECT <id>] [BCAST] [PREFIX <prefix> ...] [OPTIN] [OPTOUT] [NOLOOP]",
+        "Switch client-side caching.",
+    ),
     ("TRACKINGINFO", "Describe the state of client-side caching."),
     ("UNBLOCK <id> [TIMEOUT|ERROR]", "Unblock a client that waits in a blocking command."),
     ("UNPAUSE", "End a pause."),
@@ -90,6 +93,14 @@ pub(super) const OBJECT: Help = &[
     ("FREQ <key>", "Return how often a key is used."),
     ("IDLETIME <key>", "Return for how many seconds a key was not used."),
     ("REFCOUNT <key>", "Return the number of references to the value of a key."),
+];
+
+pub(super) const PUBSUB: Help = &[
+    ("CHANNELS [<pattern>]", "List the channels that have subscribers."),
+    ("NUMPAT", "Count the patterns that have subscribers."),
+    ("NUMSUB [<channel> ...]", "Count the subscribers of channels."),
+    ("SHARDCHANNELS [<pattern>]", "List the sharded channels that have subscribers."),
+    ("SHARDNUMSUB [<channel> ...]", "Count the subscribers of sharded channels."),
 ];
 
 pub(super) const SCRIPT: Help = &[

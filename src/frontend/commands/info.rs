@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::{Behind, Call, ServerStats};
 use crate::frontend::access::audit::REASONS;
+use crate::frontend::listening::LISTENER_FIELDS;
 
 /// A section: its name, its heading, whether it is shown unasked, what writes it.
 struct Section {
@@ -121,7 +122,7 @@ fn clients(lines: &mut Lines, server_stats: &ServerStats) {
     lines.put("cluster_connections", 0);
     lines.put("maxclients", server_stats.clients_max);
     lines.put("blocked_clients", server_stats.clients_held + server_stats.clients_blocked);
-    lines.put("tracking_clients", 0);
+    lines.put(LISTENER_FIELDS[0], server_stats.listeners[0]);
 }
 
 fn memory(lines: &mut Lines, server_stats: &ServerStats) {
@@ -174,8 +175,7 @@ fn stats(lines: &mut Lines, server_stats: &ServerStats) {
     lines.put("evicted_keys", server_stats.memory.evicted_keys);
     lines.put("keyspace_hits", server_stats.keyspace_hits);
     lines.put("keyspace_misses", server_stats.keyspace_misses);
-    lines.put("pubsub_channels", 0);
-    lines.put("pubsub_patterns", 0);
+    LISTENER_FIELDS.into_iter().zip(server_stats.listeners).skip(1).for_each(|(field, count)| lines.put(field, count));
     lines.put("migrate_cached_sockets", 0);
     lines.put("total_error_replies", server_stats.errors.iter().map(|(_, count)| count).sum::<u64>());
     lines.denied.into_iter().for_each(|(field, count)| lines.put(field, count));

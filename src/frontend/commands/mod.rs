@@ -6,7 +6,7 @@
 //!
 //! Invariants: no IO and no clock (`Context::now`); [`answer`] writes exactly one reply, or none where `CLIENT REPLY` says so.
 //!
-//! Deliberately absent: commands with keys (the shards'), pub/sub.
+//! Deliberately absent: commands with keys (the shards'), and who listens to what (the backend's).
 //!
 //! [`Route::Connection`]: crate::protocol::command::Route::Connection
 
@@ -24,6 +24,7 @@ mod parameter_kind;
 mod parameters;
 mod server;
 mod slow_log;
+mod tracking;
 
 #[cfg(test)]
 mod golden;
@@ -37,7 +38,7 @@ use super::access::{AccessControl, Users};
 use super::{ClientView, ConnectionInfo, ServerStats, Session};
 use crate::net::clock::Moment;
 use crate::protocol::REDIS_VERSION;
-use crate::protocol::command::{CommandId, CommandSpec};
+use crate::protocol::command::{CommandGroup, CommandId, CommandSpec};
 use crate::protocol::errors;
 use crate::protocol::identity::CancelHow;
 use crate::protocol::reply::ReplyWriter;
@@ -81,13 +82,18 @@ pub trait ProcessInfo {
     fn replicas_acknowledging(&self) -> usize;
     /// How many databases a client may select.
     fn databases(&self) -> u8;
+    /// Whether somebody carries out [`ConnectionAction::Messages`].
+    fn has_messages(&self) -> bool {
+        false
+    }
     /// All connections of the process, by id.
     fn clients(&self) -> Vec<ClientView>;
 }
 
 /// Whether a command asks for [`ProcessInfo::clients`]: for all others the caller need not gather them.
-pub fn needs_views(spec: &CommandSpec) -> bool {
+pub fn needs_views(spec: &CommandSpec, args: Args<'_>) -> bool {
     matches!(spec.name, "client|list" | "client|kill" | "client|unblock")
+        || spec.name == "client|tracking" && (3..args.len()).any(|at| args.is(at, "redirect"))
 }
 
 /// What a request is answered by, besides the session that it belongs to.
@@ -143,6 +149,8 @@ pub enum ConnectionAction {
     },
     /// Take note of a login that failed.
     LoginFailed(Incident),
+    /// Let the backend [carry out the rest](super::Backend::carry_out_messages).
+    Messages,
     /// End a pause.
     Unpause,
     /// Set the counters behind [`ServerStats`] back to zero.
@@ -168,7 +176,8 @@ pub fn answer(
     if !wanted {
         out.truncate(start);
     }
-    action
+    // Subscriptions are confirmed whatever `CLIENT REPLY` says.
+    if wanted || spec.id != CommandId::PubSub { action } else { ConnectionAction::None }
 }
 
 /// One request on its way through a command.
@@ -205,7 +214,7 @@ impl Call<'_, '_> {
             CommandId::Quit => return self.quit(),
             CommandId::ReadOnly => self.read_only(),
             CommandId::ReadWrite => self.read_write(),
-            CommandId::Reset => self.reset(),
+            CommandId::Reset => return self.reset(),
             CommandId::Role => self.role(),
             // What was acknowledged is on disk already.
             CommandId::Save => self.reply.ok(),
@@ -217,6 +226,14 @@ impl Call<'_, '_> {
             // Queued, it comes when there is nothing left to forget.
             CommandId::Unwatch => self.reply.ok(),
             CommandId::Wait => self.wait(),
+            CommandId::PubSub if self.args.is(1, "help") => self.help(help::PUBSUB),
+            CommandId::PubSub if self.spec.name.ends_with("channels") && self.args.len() > 3 => {
+                self.subcommand_syntax()
+            }
+            _ if self.spec.group == CommandGroup::PubSub => match self.context.process_info.has_messages() {
+                true => return ConnectionAction::Messages,
+                false => self.reply.error(errors::MESSAGES_NEED_A_PROXY),
+            },
             // Whoever routes by the table sends these to the shards.
             _ => self.reply.error("ERR this command needs a shard"),
         }

@@ -114,6 +114,7 @@ const SLOW_LOG_ENTRIES_MAX: usize = 10_000;
 #[derive(Debug)]
 pub struct Parameters {
     changed: Mutex<HashMap<&'static str, String>>,
+    changes: AtomicU64,
     slow_log_microseconds: AtomicI64,
     slow_log_entries: AtomicUsize,
     memory_limit_bytes: AtomicU64,
@@ -128,6 +129,7 @@ impl Default for Parameters {
     fn default() -> Self {
         Self {
             changed: Mutex::default(),
+            changes: AtomicU64::new(0),
             slow_log_microseconds: AtomicI64::new(10_000),
             slow_log_entries: AtomicUsize::new(128),
             memory_limit_bytes: AtomicU64::new(0),
@@ -157,6 +159,11 @@ impl Parameters {
     /// From how many microseconds on a request is slow; `None` when none is.
     pub fn slow_from_microseconds(&self) -> Option<u64> {
         u64::try_from(self.slow_log_microseconds.load(Ordering::Relaxed)).ok()
+    }
+
+    /// Counts the changes, so that a [value](Self::value) need be read only after one.
+    pub fn changes(&self) -> u64 {
+        self.changes.load(Ordering::Acquire)
     }
 
     /// How many slow requests are kept.
@@ -203,7 +210,7 @@ impl Parameters {
     }
 
     /// The value of the parameter of this name.
-    pub(in crate::frontend) fn value(&self, name: &str) -> String {
+    pub fn value(&self, name: &str) -> String {
         self.values(|known| known == name).pop().map(|(_, value)| value).unwrap_or_default()
     }
 
@@ -221,6 +228,7 @@ impl Parameters {
             _ => {}
         }
         self.changed.lock().expect("no panic while holding the lock").insert(name, value);
+        self.changes.fetch_add(1, Ordering::Release);
     }
 }
 

@@ -44,6 +44,7 @@ worker_stats! {
         names_open: "write_names_open", "Writes from the oldest unanswered one on";
         transaction_bytes: "transaction_bytes", "Bytes that clients watch and queued";
         subscriptions: "subscriptions", "Channels and patterns that clients listen to, by worker";
+        tracked_keys: "tracked_keys", "Keys that clients cache, by worker";
     }
     counters {
         connections_taken: "connections_taken", "Client connections accepted";
@@ -60,6 +61,10 @@ worker_stats! {
         repeats: "repeated_requests",
             "Requests sent to a Redis server again that surely were not carried out, or were reads";
         messages: "messages", "Messages of channels passed on to clients";
+        relayed: "relayed_requests", "PUBLISH, SPUBLISH and PUBSUB requests for nodes";
+        invalidations: "invalidations", "Invalidations for clients that track keys";
+        message_gaps: "message_gaps", "Times that listeners missed more than nodes keep";
+        listeners_dismissed: "listeners_dismissed", "Listeners disconnected after a gap, or because they did not read";
         bytes_in: "received_bytes", "Bytes from clients";
         bytes_out: "sent_bytes", "Bytes to clients";
     }
@@ -72,6 +77,8 @@ worker_stats! {
         pub ready: Counter,
         /// Requests by their command, and errors by their code.
         pub command_stats: CommandStats,
+        /// What `INFO` tells of listeners.
+        pub listeners: super::super::listening::ListenerCounts,
         pub(super) retries: Refusals,
         pub(super) shards: Mutex<Vec<Arc<ShardStats>>>,
         pub(super) nodes: Mutex<Vec<Arc<NodeStats>>>,

@@ -14,9 +14,8 @@ use super::fault::uncaught;
 use super::prices::{self, CALL_STEPS, KEPT_KEY_STEPS, MATCHED_BYTES, MEMORY_BYTES_MAX};
 use crate::lua::{Lua, LuaHost, LuaResult, LuaValue, Raised};
 use crate::protocol::access::{Denial, Rights};
-use crate::protocol::command::{
-    CommandError, CommandId, CommandSpec, Flag, Route, lookup, resolve_at, resolve_with_foreign,
-};
+use crate::protocol::command::{CommandError, CommandId, CommandSpec, Flag, Route, lookup, resolve_at};
+use crate::protocol::messages::Notice;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::reply::ReplyWriter;
 use crate::protocol::request::{Args, Span};
@@ -67,6 +66,7 @@ pub struct ScriptHost<'a> {
     /// Why it was stopped, if not by the interpreter.
     pub stop: Option<ScriptStop>,
     pub buffers: CallBuffers,
+    pub has_read: bool,
     has_written: bool,
     has_used_keys: bool,
     /// What `TIME` has told.
@@ -119,6 +119,7 @@ impl<'a> ScriptHost<'a> {
             resp3: false,
             stop,
             buffers,
+            has_read: false,
             has_written: false,
             has_used_keys: false,
             time_us,
@@ -146,9 +147,9 @@ impl<'a> ScriptHost<'a> {
             let args = Args::new(request, spans);
             reply.clear();
             match self.admit(args) {
-                Ok(None) => self.publish(reply),
-                Ok(Some(spec)) if spec.route == Route::Connection => self.answer_here(spec, args, reply),
-                Ok(Some(spec)) => self.execute(lua, spec, args, reply)?,
+                Ok(spec) if spec.publishes() => self.publish(lua, spec, args, reply)?,
+                Ok(spec) if spec.route == Route::Connection => self.answer_here(spec, args, reply),
+                Ok(spec) => self.execute(lua, spec, args, reply)?,
                 Err(error) => error.write(reply),
             }
             lua.charge(prices::of_stored_bytes(reply.len() as u64))?;
@@ -163,8 +164,7 @@ impl<'a> ScriptHost<'a> {
 
     /// `redis.acl_check_cmd`.
     fn may_call(&self, lua: &mut Lua, args: Args<'_>) -> LuaResult<bool> {
-        let resolved =
-            if is_message(args) { resolve_with_foreign(args) } else { resolve_at(args, self.keyspace().level()) };
+        let resolved = resolve_at(args, self.keyspace().level());
         let (Ok(spec) | Err(CommandError::WrongArity(spec))) = resolved else {
             return Err(raise(lua, "ERR Invalid command passed to redis.acl_check_cmd()"));
         };
@@ -177,8 +177,8 @@ impl<'a> ScriptHost<'a> {
         rights.check(spec, args).map_err(|denial| ScriptError(rights.script_error(denial, spec).into()))
     }
 
-    /// The command that the script asks for, if it may; none: it publishes a message.
-    fn admit(&mut self, args: Args<'_>) -> Result<Option<&'static CommandSpec>, ScriptError> {
+    /// The command that the script asks for, if it may.
+    fn admit(&mut self, args: Args<'_>) -> Result<&'static CommandSpec, ScriptError> {
         let spec = match resolve_at(args, self.keyspace().level()) {
             Ok(spec) => spec,
             // Pairs are counted by the command itself.
@@ -186,10 +186,6 @@ impl<'a> ScriptHost<'a> {
                 return Err(errors::wrong_arity(spec.name).as_str().into());
             }
             Err(CommandError::WrongArity(_)) => return Err(WRONG_ARITY.into()),
-            Err(_) if is_message(args) => {
-                self.check_rights(resolve_with_foreign(args).map_err(|_| WRONG_ARITY)?, args)?;
-                return if self.head.read_only { Err(READ_ONLY.into()) } else { Ok(None) };
-            }
             Err(_) if lookup(args.name()).is_some_and(|spec| spec.id == CommandId::Cluster) => {
                 return Err(NOT_ALLOWED.into());
             }
@@ -201,7 +197,7 @@ impl<'a> ScriptHost<'a> {
             return Err(NOT_ALLOWED.into());
         }
         self.check_rights(spec, args)?;
-        if spec.is_write() && self.head.read_only {
+        if (spec.is_write() || spec.publishes()) && self.head.read_only {
             return Err(READ_ONLY.into());
         }
         // A script that has begun to write is not stopped half-way.
@@ -210,12 +206,19 @@ impl<'a> ScriptHost<'a> {
             return Err(shortage.error().into());
         }
         self.has_written |= spec.is_write();
-        Ok(Some(spec))
+        self.has_read |= spec.flags.has(Flag::Read);
+        Ok(spec)
     }
 
-    /// Nobody can subscribe, so nobody gets the message.
-    fn publish(&self, out: &mut Vec<u8>) {
+    /// Replicas cannot agree on how many listen, so the script is told that nobody does.
+    fn publish(&mut self, lua: &mut Lua, spec: &CommandSpec, args: Args<'_>, out: &mut Vec<u8>) -> LuaResult<()> {
+        lua.charge(prices::of_message(args.bytes().len() as u64))?;
+        if let StateAccess::Logged(keyspace) = &mut self.state {
+            let (is_sharded, batch) = (spec.id == CommandId::SPublish, &mut keyspace.recorder.batch);
+            Notice::Message { is_sharded, channel: args.get(1), body: args.get(2) }.append(batch);
+        }
         ReplyWriter::new(out, self.resp3).integer(0);
+        Ok(())
     }
 
     /// Of the commands of a connection a script has those that all replicas answer alike.
@@ -310,9 +313,4 @@ impl<'a> ScriptHost<'a> {
         self.stop = Some(stop);
         lua.stop()
     }
-}
-
-/// Whether a request publishes a message.
-fn is_message(args: Args<'_>) -> bool {
-    args.is(0, "publish") || args.is(0, "spublish")
 }

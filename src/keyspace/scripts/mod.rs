@@ -106,6 +106,8 @@ pub struct Scripts {
     pub(super) journal: super::undo::Journal,
     budget: Budget,
     is_running: Cell<bool>,
+    /// Whether a call has run that gave no command which only reads.
+    read_nothing: Cell<bool>,
     compiled: RefCell<CompiledCache>,
     buffers: RefCell<CallBuffers>,
     counts: Cell<ScriptCounts>,
@@ -155,6 +157,12 @@ impl Keyspace {
     /// What scripts did here.
     pub const fn script_counts(&self) -> ScriptCounts {
         self.scripts.counts.get()
+    }
+
+    /// Whether a script has run since this was asked, and has read no key: its client caches nothing by it.
+    #[inline]
+    pub fn take_read_nothing(&self) -> bool {
+        self.scripts.read_nothing.take()
     }
 
     /// A hash chained over all that logged scripts called, got and returned. It is the same on all replicas at one place of the log.
@@ -304,6 +312,7 @@ fn run(
     let buffers = std::mem::take(&mut host.buffers).kept();
     let scripts = &host.keyspace().scripts;
     scripts.is_running.set(false);
+    scripts.read_nothing.set(!host.has_read);
     scripts.buffers.replace(buffers);
     scripts.count(|counts| {
         counts.runs += 1;

@@ -41,6 +41,11 @@ pub const fn of_source(source: &[u8]) -> u64 {
     source.len() as u64 * 4
 }
 
+/// A message of so many bytes: it is kept, and copied for each worker that listens. So an entry publishes 30 MB at most.
+pub const fn of_message(bytes: u64) -> u64 {
+    bytes / 2
+}
+
 /// Bytes that are written to memory which may be new.
 pub const fn of_stored_bytes(bytes: u64) -> u64 {
     bytes / 16

@@ -56,6 +56,7 @@ impl Backlog {
 impl Replica {
     /// Applies the backlog and then `committed`, as far as scripts may run, and answers who waits. `committed` is empty afterwards.
     pub fn apply(&mut self, committed: &mut Vec<Committed>, turn: &mut Turn<'_>) {
+        self.resume_feed(turn);
         if !self.backlog.is_empty() {
             self.backlog.entries.append(committed);
             std::mem::swap(&mut self.backlog.entries, committed);
@@ -67,6 +68,7 @@ impl Replica {
             (self.backlog.entries, self.backlog.parts_applied) = (std::mem::take(committed), part as usize);
         }
         committed.clear();
+        self.advance_feed(turn);
         self.hear_time(turn);
         self.note_evicted();
     }

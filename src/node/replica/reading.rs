@@ -170,7 +170,7 @@ impl Replica {
         match self.execute(body, covers, ReadAt { clock, resp3, selection }, turn.spans, turn.scratch) {
             Some(Read::Answered) => {
                 self.counts.reads += 1;
-                turn.answers.reply(ticket, self.state_index, turn.scratch);
+                self.reply(ticket, self.state_index, turn);
             }
             Some(Read::NotOwner(slot)) => {
                 self.answer_elsewhere(ticket, slot, deadline, turn);
@@ -199,6 +199,7 @@ impl Replica {
             (None, body)
         };
         parse_array(body, spans).ok()?;
+        self.take_read_nothing();
         let read = self.machine.read(wanted.as_ref(), Args::new(body, spans), at, out);
         self.tell_steps();
         read
@@ -307,6 +308,10 @@ impl Replica {
                 !read.after_writes && !self.must_wait(&read.request) && !read.at.is_some_and(|at| self.is_behind(at));
             let (spans, at) = (&mut *turn.spans, ReadAt { clock, resp3: read.resp3, selection: read.selection });
             if !is_here || self.execute(&read.request, read.covers, at, spans, &mut replies) != Some(Read::Answered) {
+                break;
+            }
+            // Its proxy has to be told so.
+            if self.take_read_nothing() {
                 break;
             }
             ends.push(replies.len());

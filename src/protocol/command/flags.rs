@@ -63,6 +63,7 @@ words! {
         Read "readonly"
         DenyOom "denyoom"
         Admin "admin"
+        PubSub "pubsub"
         NoScript "noscript"
         Blocking "blocking"
         Loading "loading"
@@ -121,6 +122,7 @@ words! {
         Update "update"
         Insert "insert"
         Delete "delete"
+        NotKey "not_key"
         VariableFlags "variable_flags"
     }
 }

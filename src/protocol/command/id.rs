@@ -73,6 +73,8 @@ told_apart! {
     BitOp Copy SetBit SetRange SUnionStore ZUnionStore
     // By shards, as commands on all keys.
     DbSize FlushAll FlushDb Keys RandomKey Scan
+    // By the node that relays them.
+    Publish PubSub SPublish
     // By how they name a script.
     Eval Eval_Ro FCall FCall_Ro Script
     // By how they are undone.

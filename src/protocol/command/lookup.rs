@@ -104,15 +104,17 @@ fn resolve_older(args: Args<'_>, level: Level) -> Result<&'static CommandSpec, C
 #[inline]
 pub fn resolve_with_foreign(args: Args<'_>) -> Result<&'static CommandSpec, CommandError> {
     match lookup(args.name()) {
-        Some(spec) if spec.group == CommandGroup::Scripting => resolve_scripting(spec, args),
+        Some(spec) if matches!(spec.group, CommandGroup::PubSub | CommandGroup::Scripting) => {
+            resolve_for_servers(spec, args)
+        }
         Some(spec) => checked(spec, args),
         None => checked(lookup_foreign(args.name()).ok_or(CommandError::UnknownCommand)?, args),
     }
 }
 
-/// Servers find and keep their scripts themselves, so those are routed in another way than to Pontoon's shards.
+/// Servers keep their scripts and subscribers themselves, so those are routed in another way than to Pontoon's shards.
 #[cold]
-fn resolve_scripting(spec: &'static CommandSpec, args: Args<'_>) -> Result<&'static CommandSpec, CommandError> {
+fn resolve_for_servers(spec: &'static CommandSpec, args: Args<'_>) -> Result<&'static CommandSpec, CommandError> {
     match resolve_at(args, Level::FIRST) {
         Err(CommandError::UnknownCommand | CommandError::UnknownSubcommand) => {
             checked(lookup_foreign(args.name()).unwrap_or(spec), args)

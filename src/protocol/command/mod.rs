@@ -95,6 +95,11 @@ impl CommandSpec {
         self.flags.has(Flag::Write)
     }
 
+    /// Whether it sends a message.
+    pub const fn publishes(&self) -> bool {
+        matches!(self.id, CommandId::Publish | CommandId::SPublish)
+    }
+
     /// The last part of the name: `get` of `config|get`.
     pub fn own_name(&self) -> &'static str {
         self.name.split_once('|').map_or(self.name, |(_, own)| own)
@@ -152,6 +157,7 @@ pub enum CommandGroup {
     Generic,
     Hash,
     List,
+    PubSub,
     Scripting,
     Server,
     Set,
@@ -170,6 +176,7 @@ impl CommandGroup {
             Self::Generic => "generic",
             Self::Hash => "hash",
             Self::List => "list",
+            Self::PubSub => "pubsub",
             Self::Scripting => "scripting",
             Self::Server => "server",
             Self::Set => "set",

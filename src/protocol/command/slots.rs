@@ -32,7 +32,7 @@ impl CommandSpec {
     pub fn slots<'a>(&self, args: Args<'a>, selection: Selection) -> KeySlots<'a> {
         let is_plain = !selection.database.is_whole()
             && !matches!(self.id, CommandId::Copy | CommandId::Move)
-            && self.route != Route::Script;
+            && !matches!(self.route, Route::Script | Route::Connection);
         let (keys, [home, later_home]) =
             if is_plain { (self.keys, [None; 2]) } else { self.keys_and_homes(args, selection) };
         KeySlots { positions: KeyPositions::new(keys, args), home, later_home }
@@ -57,6 +57,8 @@ impl CommandSpec {
         }
         let (keys, number) = match self.id {
             CommandId::Move => (MOVED, Some(2)),
+            // Sharded channels look like keys to clients alone.
+            _ if self.route == Route::Connection => (&[][..], None),
             CommandId::Copy => (self.keys, (4..args.len()).rev().find(|at| args.is(at - 1, "db"))),
             _ if self.is_about_home(selection.database) => (ALL_OF_IT, None),
             _ => (self.keys, None),

@@ -58,6 +58,8 @@ pub enum Kind {
     Proxy = 35,
     /// Proxy to node and back, from level 1 on: `u64 number`, then a question about [memory](super::memory) or its answer.
     Memory = 36,
+    /// Proxy to node and back, from level 1 on: about [messages](super::messages).
+    Messages = 37,
     /// Node to node: one message of one Raft group (`consensus::codec`).
     Raft = 48,
     /// Node to node on a connection of its own: a piece of a snapshot, whose first piece says what it is.
@@ -96,6 +98,7 @@ impl Kind {
             34 => Self::Catalog,
             35 => Self::Proxy,
             36 => Self::Memory,
+            37 => Self::Messages,
             48 => Self::Raft,
             49 => Self::Snapshot,
             50 => Self::Clock,

@@ -1,6 +1,15 @@
 //! Messages, keyspace events and invalidations between nodes and proxies (docs/internals/messages.md).
 
+mod frames;
 mod notice;
+mod topics;
 mod wire;
 
-pub use notice::{EventClass, Notice, NoticeKind, notices};
+pub use frames::{FeedPosition, FromHub, LANES, RELAY, ToHub};
+pub use notice::{EventClass, Notice, NoticeKind, event_messages, notices};
+pub use topics::{TopicKind, Topics};
+
+use crate::topology::Level;
+
+/// The level from which on a cluster has messages.
+pub const MESSAGES_FROM: Level = Level(1);

@@ -1,5 +1,7 @@
 //! What listeners are told. The notices of one log entry, or of one `PUBLISH`, travel together as a *batch*.
 
+use std::io::Write;
+
 use super::wire::{Wire, wire_enum};
 use crate::topology::SessionId;
 
@@ -46,6 +48,11 @@ wire_enum! {
     }
 }
 
+impl NoticeKind {
+    /// All of them.
+    pub const ALL: [Self; 3] = [Self::Messages, Self::Events, Self::Changes];
+}
+
 impl Notice<'_> {
     /// Appends it to a batch.
     pub fn append(&self, batch: &mut Vec<u8>) {
@@ -65,4 +72,25 @@ impl Notice<'_> {
 /// The notices of a batch.
 pub fn notices(mut batch: &[u8]) -> impl Iterator<Item = Notice<'_>> {
     std::iter::from_fn(move || Notice::take(&mut batch))
+}
+
+impl EventClass {
+    /// Whether this value of `notify-keyspace-events` has the class.
+    pub fn is_among(self, letters: &str) -> bool {
+        letters.contains(char::from(self.tag())) || self != Self::New && letters.contains('A')
+    }
+}
+
+/// Gives `each` the two messages of an event: their letter in `notify-keyspace-events`, channel and body. `channel` is scratch space.
+pub fn event_messages(
+    (database, name, key): (u8, &[u8], &[u8]),
+    channel: &mut Vec<u8>,
+    mut each: impl FnMut(char, &[u8], &[u8]),
+) {
+    for (letter, start, subject, body) in [('K', "__keyspace", key, name), ('E', "__keyevent", name, key)] {
+        channel.clear();
+        write!(channel, "{start}@{database}__:").expect("a vector takes all bytes");
+        channel.extend_from_slice(subject);
+        each(letter, channel, body);
+    }
 }

@@ -86,11 +86,19 @@ macro_rules! wire_enum {
             $($(#[$variant_doc])* $variant $({ $($field: $kind),* })?,)*
         }
 
+        impl $(<$life>)? $name $(<$life>)? {
+            const fn tag(&self) -> u8 {
+                match self {
+                    $(Self::$variant { .. } => $tag,)*
+                }
+            }
+        }
+
         impl<'a> Wire<'a> for $name $(<$life>)? {
             fn put(&self, out: &mut Vec<u8>) {
+                out.push(self.tag());
                 match self {
                     $(Self::$variant $({ $($field),* })? => {
-                        out.push($tag);
                         $($($field.put(out);)*)?
                     })*
                 }

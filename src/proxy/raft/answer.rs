@@ -23,6 +23,9 @@ impl Frontend<RaftShards> {
     pub(super) fn take_reply(&mut self, node: NodeIndex, head: ReplyHead, body: &[u8], large: Option<Bytes>) {
         let Some(key) = self.requests.find(head.id).filter(|k| self.is_handed_to(*k, node)) else { return };
         self.came_back(key);
+        if self.clients[self.requests[key].client as usize].session.listens() {
+            self.track(key, node, head);
+        }
         self.give_back_name(key);
         let request = &self.requests[key];
         let (client_key, shard) = (request.client, request.shard);

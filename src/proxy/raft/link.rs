@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 
+use super::messages::HubLink;
 use super::node_addresses::LinkAddress;
 use crate::cluster_view::health::Health;
 use crate::cluster_view::last_status::LastStatus;
@@ -56,6 +57,8 @@ pub struct Link {
     pub has: Revision,
     /// The last question about memory that the node answered, and how.
     pub memory: (u64, MemoryReport),
+    /// Its part in messages.
+    pub hub: HubLink,
     /// Whether a refused handshake was logged since the last success.
     pub complained: bool,
     input: Vec<u8>,
@@ -79,6 +82,7 @@ impl Link {
             level: Level::FIRST,
             has: Revision(0),
             memory: Default::default(),
+            hub: HubLink::default(),
             complained: false,
             input: Vec::new(),
             cut: None,

@@ -15,6 +15,7 @@ mod covering;
 mod dispatch;
 mod link;
 mod memory;
+mod messages;
 mod node_addresses;
 mod nodes;
 mod proxy_report;
@@ -35,15 +36,18 @@ use bytes::Bytes;
 
 use crate::cluster_view::health::Health;
 use crate::cluster_view::routing::{NodeIndex, RoutingTable, ShardIndex};
+use crate::frontend::listening::Redirected;
 use crate::frontend::metrics::{NodeStats, ReadStats, ShardStats, WorkerStats};
 use crate::frontend::request::RequestKey;
 use crate::frontend::scatter::Cut;
 use crate::frontend::{Backend, Frontend, ServerStats, Settings, Taken};
 use crate::keyspace::Random;
 use crate::net::Moment;
+use crate::protocol::access::Rights;
 use crate::protocol::command::{CommandError, CommandId, CommandSpec, Merge, Route, resolve, resolve_at};
 use crate::protocol::errors;
 use crate::protocol::identity::CancelHow;
+use crate::protocol::messages::MESSAGES_FROM;
 use crate::protocol::request::Args;
 use crate::topology::{Catalog, DATABASES_FROM, Level, ShardName, Slot, Spread};
 use client::RaftClient;
@@ -81,6 +85,7 @@ pub struct RaftShards {
     shown: Vec<bool>,
     read_stats: Vec<Vec<(NodeIndex, Arc<ReadStats>)>>,
     names: WriteIds,
+    messages: Box<messages::Messages>,
     /// The node of each shard's leader as last seen.
     leaders: Vec<Option<NodeIndex>>,
     /// Leaders of old whose requests are to be recalled.
@@ -119,6 +124,7 @@ impl Backend for RaftShards {
             shown: Vec::new(),
             read_stats: Vec::new(),
             names: WriteIds::new(),
+            messages: Box::new(messages::Messages::new(now)),
             leaders: Vec::new(),
             deposed: Vec::new(),
             dirty_nodes: Vec::new(),
@@ -200,6 +206,11 @@ impl Backend for RaftShards {
         args: Args<'_>,
     ) -> Option<Taken> {
         match spec.id {
+            CommandId::Publish | CommandId::SPublish => Some(side.take_publish(client, spec, args)),
+            // A client that is told no gives up.
+            CommandId::Client if args.is(1, "tracking") && args.is(2, "on") => {
+                side.backend.offers(MESSAGES_FROM).is_none().then(|| side.refuse_without_owner(client))
+            }
             CommandId::Config | CommandId::Info => side.await_memory(client, spec, args),
             // `FUNCTION FLUSH` is answered here only when it is known that the cluster has no functions.
             CommandId::Function if side.backend.offers(Level(1)).is_none() => Some(side.refuse_without_owner(client)),
@@ -239,6 +250,9 @@ impl Backend for RaftShards {
     #[inline]
     fn launch(side: &mut RaftFrontend, request: RequestKey, many: bool) {
         side.requests[request].backend.many = many;
+        if side.clients[side.requests[request].client as usize].session.listens() {
+            side.mark_tracked(request);
+        }
         side.enter_queue(request);
     }
 
@@ -260,17 +274,43 @@ impl Backend for RaftShards {
         side.cancel_wait(client, how);
     }
 
+    fn may_listen(side: &RaftFrontend, client: u32, rights: &Rights) -> bool {
+        side.has_rights_to_topics(client, rights)
+    }
+
+    fn has_messages(&self) -> bool {
+        self.offered >= MESSAGES_FROM
+    }
+
+    fn carry_out_messages(side: &mut RaftFrontend, client: u32, spec: &CommandSpec, args: Args<'_>, out: &mut Vec<u8>) {
+        side.carry_out_messages(client, spec, args, out);
+    }
+
+    fn has_blanks(&self) -> bool {
+        self.messages.has_blanks()
+    }
+
+    fn hold_reply(side: &mut RaftFrontend, request: RequestKey, reply: Vec<u8>) {
+        side.hold_reply(request, reply);
+    }
+
+    fn take_redirected(side: &mut RaftFrontend, redirected: Redirected) {
+        side.take_redirected(redirected);
+    }
+
     fn withdraw(side: &mut RaftFrontend, request: RequestKey) {
         side.forget_place(request);
     }
 
     fn client_leaves(side: &mut RaftFrontend, client: u32) {
         side.abandon_wait(client);
+        side.stop_listening(client);
     }
 
     fn settle(side: &mut RaftFrontend) {
         if std::mem::take(&mut side.recheck) {
             side.follow_leaders();
+            side.review_messages();
             side.go_on_with_queues();
         }
     }
@@ -286,6 +326,7 @@ impl Backend for RaftShards {
         side.tick_nodes();
         side.backend.offer_level();
         side.expire_waits();
+        side.review_messages();
         side.recheck |= !side.backend.listed.is_empty();
     }
 

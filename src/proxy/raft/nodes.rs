@@ -260,6 +260,7 @@ impl Frontend<RaftShards> {
             taken += frame.consumed;
             self.take_frame(node, frame)?;
         }
+        self.confirm_to_hub(node);
         Ok(taken)
     }
 
@@ -297,6 +298,7 @@ impl Frontend<RaftShards> {
                 self.take_status(node, &status);
             }
             Kind::Memory if open => self.take_memory(node, payload)?,
+            Kind::Messages if open => self.take_from_hub(node, payload)?,
             Kind::Catalog if open => self.take_catalog(node, payload)?,
             Kind::Welcome => self.take_welcome(node, payload)?,
             Kind::Goodbye => {
@@ -334,6 +336,7 @@ impl Frontend<RaftShards> {
         self.backend.node_stats[node.at()].up.set(1);
         self.recheck = true;
         self.introduce(node);
+        self.greet_hub(node);
         self.tick_node(node);
         Ok(())
     }

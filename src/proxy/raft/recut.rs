@@ -73,8 +73,9 @@ impl Frontend<RaftShards> {
         let (write, resp3, level, identity) = (request.write, request.resp3, request.level, request.backend.identity);
         let (hands, maybe_taken, refused) =
             (request.backend.hands, request.backend.maybe_taken, request.backend.refused);
-        let selection = request.selection;
+        let (selection, is_tracked) = (request.selection, request.backend.is_tracked);
         let part = &mut self.requests[part_key];
+        part.backend.is_tracked = is_tracked;
         (part.answer, part.class, part.cost_bytes) = (Answer::Part(whole), CommandClass::Multi, cost_bytes);
         (part.write, part.resp3, part.level, part.backend.identity) = (write, resp3, level, identity);
         (part.backend.hands, part.backend.maybe_taken, part.backend.refused) = (hands, maybe_taken, refused);

@@ -96,6 +96,8 @@ pub struct RaftRequest {
     pub holds: bool,
     /// Whether a follower refused it, so that only the leader is asked from now on.
     pub leader_only: bool,
+    /// Whether its client is to hear when the keys change that it reads.
+    pub is_tracked: bool,
     /// Its name for ever, where it has one: it may be sent again.
     pub identity: Option<Identity>,
     /// How often it was handed over under its name.
@@ -125,6 +127,7 @@ impl Default for RaftRequest {
             strong: false,
             holds: false,
             leader_only: false,
+            is_tracked: false,
             identity: None,
             hands: 0,
             maybe_taken: false,
@@ -206,13 +209,17 @@ impl Request {
         if !self.backend.many {
             return slots.extend(self.slot);
         }
-        let body = match self.backend.kind {
+        self.parsed_body().put_slots(self.selection, spans, slots);
+    }
+
+    /// Its bytes as what they are.
+    pub fn parsed_body(&self) -> RequestBody<'_> {
+        match self.backend.kind {
             PendingKind::Command | PendingKind::Block | PendingKind::Cancel { .. } => RequestBody::Command(self.body()),
             PendingKind::Cover => RequestBody::Cover(self.body()),
             PendingKind::Split(_) => RequestBody::Split(self.body()),
             PendingKind::Transaction => RequestBody::Transaction(self.body()),
-        };
-        body.put_slots(self.selection, spans, slots);
+        }
     }
 
     /// Whether its bytes are a transaction.

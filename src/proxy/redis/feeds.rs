@@ -17,14 +17,13 @@ use super::group::first_line;
 use super::link::Use;
 use super::subscriptions::SubscriptionKind;
 use crate::frontend::Frontend;
+use crate::frontend::pushes::UNREAD_BYTES_MAX;
 use crate::net::Moment;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::reply_scan::is_error;
 use crate::protocol::request::write_array;
 use crate::proxy::raft::LinkError;
 
-/// Bytes that a client that listens may leave unread.
-const UNREAD_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// A feed that is quiet for so long is asked for a sign of life, and given up when none comes in as long again.
 const QUIET_MAX: Duration = Duration::from_secs(10);
 /// A feed to which nobody listens is closed after so long.

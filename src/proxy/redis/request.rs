@@ -1,7 +1,7 @@
 //! What is kept of clients and of their requests on the way to a group of servers.
 
 use super::Request;
-use super::subscriptions::Listening;
+use super::subscriptions::OwnTopics;
 use crate::frontend::request::Answer;
 use crate::protocol::frame::ReadLevel;
 
@@ -24,7 +24,7 @@ pub struct RedisClient {
     /// The database that it selected; none: number 0.
     pub database: Option<usize>,
     /// The channels and patterns to which it listens, if any.
-    pub listening: Option<Box<Listening>>,
+    pub listening: Option<Box<OwnTopics>>,
 }
 
 /// A request as servers see it.

@@ -14,6 +14,7 @@ use slab::Slab;
 use super::RedisShards;
 use super::feeds::Feed;
 use crate::cluster_view::routing::ShardIndex;
+use crate::frontend::listening::write_change;
 use crate::frontend::request::{RequestKey, State};
 use crate::frontend::{Backend, Frontend, Taken};
 use crate::protocol::command::CommandSpec;
@@ -53,7 +54,7 @@ pub struct Topic {
 
 /// What one client listens to.
 #[derive(Debug, Default)]
-pub struct Listening {
+pub struct OwnTopics {
     /// Channels and patterns.
     shared: BTreeSet<u32>,
     /// Sharded channels, which are counted apart.
@@ -101,7 +102,7 @@ impl Topic {
     }
 }
 
-impl Listening {
+impl OwnTopics {
     const fn of(&mut self, kind: SubscriptionKind) -> &mut BTreeSet<u32> {
         if matches!(kind, SubscriptionKind::Sharded) { &mut self.sharded } else { &mut self.shared }
     }
@@ -351,15 +352,4 @@ impl Frontend<RedisShards> {
         });
         Some(Taken::Yes)
     }
-}
-
-/// What a client reads of one subscription that began or ended.
-fn write_change(writer: &mut ReplyWriter<'_>, word: &str, name: Option<&[u8]>, count: usize) {
-    writer.push(3);
-    writer.bulk(word.as_bytes());
-    match name {
-        Some(name) => writer.bulk(name),
-        None => writer.null(),
-    }
-    writer.integer(count as i64);
 }

@@ -4,6 +4,7 @@ use std::sync::{Arc, mpsc};
 
 use crate::cluster_view::routing::NodeIndex;
 use crate::frontend::ClientView;
+use crate::frontend::listening::Redirected;
 use crate::net::Moment;
 use crate::net::readiness::Bell;
 use crate::protocol::identity::CancelHow;
@@ -30,6 +31,8 @@ pub enum Mail {
     Pause(Moment, bool),
     /// End the wait of the client with this id.
     Unblock(u64, CancelHow),
+    /// Pass this on to a client.
+    Redirected(Redirected),
     /// Stop accepting, answer what was asked, close.
     Drain,
     /// End now.

@@ -312,6 +312,11 @@ impl<B: BackendLinks> Worker<B> {
                 Action::ResumeClient(key) => self.again.push(Socket::Client(key)),
                 Action::CatalogLearned(catalog) => self.publish(&catalog),
                 Action::CollectViews(key, id) => self.ask_for_views(key, id),
+                // Workers give out ids in turn, from 1 on.
+                Action::Redirect(it) => match (it.to as usize - 1) % self.peers.len() {
+                    own if own == self.number => B::take_redirected(&mut self.engine, it),
+                    other => _ = self.peers[other].send(Mail::Redirected(it)),
+                },
                 Action::Kill(ids) => self.tell_all(|| Mail::Kill(ids.clone())),
                 Action::Unblock(id, how) => self.tell_all(|| Mail::Unblock(id, how)),
                 Action::Pause(until, writes_only) => self.tell_all(|| Mail::Pause(until, writes_only)),
@@ -338,6 +343,7 @@ impl<B: BackendLinks> Worker<B> {
                 Mail::Kill(ids) => self.engine.kill(&ids),
                 Mail::Pause(until, writes_only) => self.engine.pause(until, writes_only),
                 Mail::Unblock(id, how) => self.engine.unblock(id, how),
+                Mail::Redirected(it) => B::take_redirected(&mut self.engine, it),
                 Mail::Drain => self.drain(),
                 Mail::Stop => self.done = true,
             }

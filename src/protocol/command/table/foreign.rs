@@ -129,14 +129,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_in_order_and_only_scripts_are_ours_too() {
+    fn names_are_in_order_and_only_scripts_and_messages_are_ours_too() {
         assert!(FOREIGN.is_sorted_by_key(|spec| spec.name));
         for spec in FOREIGN
             .iter()
             .flat_map(|spec| std::iter::once(spec).filter(|it| it.subcommands.is_empty()).chain(spec.subcommands))
         {
             let ours = crate::protocol::command::lookup_full(spec.name.as_bytes());
-            assert!(ours.is_none_or(|ours| ours.route == Route::Script), "{}", spec.name);
+            assert!(
+                ours.is_none_or(|ours| ours.route == Route::Script || ours.group == CommandGroup::PubSub),
+                "{}",
+                spec.name
+            );
         }
     }
 

@@ -9,6 +9,7 @@ pub(super) mod foreign;
 mod hashes;
 mod keys;
 mod lists;
+mod messages;
 mod numbered;
 pub(super) mod scripting;
 mod server;
@@ -37,6 +38,7 @@ const TABLES: &[&[CommandSpec]] = &[
     blocking::BLOCKING,
     keys::KEYS,
     connection::CONNECTION,
+    messages::MESSAGES,
     scripting::SCRIPTING,
     server::SERVER,
     transactions::TRANSACTIONS,
@@ -222,7 +224,8 @@ mod tests {
             for spec in std::iter::once(spec).chain(spec.subcommands) {
                 assert!(!spec.summary.is_empty() && !spec.since.is_empty(), "{}", spec.name);
                 let to_one_shard = matches!(spec.route, Route::OneShard | Route::Split(_));
-                assert!(spec.route == Route::Script || to_one_shard != spec.keys.is_empty(), "{}", spec.name);
+                let has_own_way = spec.route == Route::Script || spec.group == CommandGroup::PubSub;
+                assert!(has_own_way || to_one_shard != spec.keys.is_empty(), "{}", spec.name);
             }
         }
     }

@@ -1,0 +1,42 @@
+//! Publishing and subscribing. Before Redis servers the rows of `foreign` route them.
+
+use super::*;
+use crate::protocol::messages::MESSAGES_FROM;
+
+/// Clients of a cluster route by these.
+const CHANNEL: &[KeySpec] = &[key(1, &[NotKey])];
+const CHANNELS: &[KeySpec] = &[CHANNEL[0].through(-1, 1)];
+
+const fn row(name: &'static str, arity: i8, since: &'static str, summary: &'static str) -> CommandSpec {
+    command(name, arity).level(MESSAGES_FROM).docs(CommandGroup::PubSub, since, "O(N)", summary)
+}
+
+impl CommandSpec {
+    const fn of_messages(self, flags: &[Flag]) -> Self {
+        self.flags(flags).categories(&[Category::PubSub])
+    }
+}
+
+const LISTENS: &[Flag] = &[PubSub, NoScript, Loading, Stale];
+const PUBLISHES: &[Flag] = &[PubSub, Loading, Stale, Fast];
+const ASKS: &[Flag] = &[PubSub, Loading, Stale];
+
+#[rustfmt::skip]
+pub(super) const MESSAGES: &[CommandSpec] = &[
+    row("subscribe", -2, "2.0.0", "Listens to channels.").of_messages(LISTENS),
+    row("psubscribe", -2, "2.0.0", "Listens to all channels that fit patterns.").of_messages(LISTENS),
+    row("ssubscribe", -2, "7.0.0", "Listens to sharded channels.").of_messages(LISTENS).keys(CHANNELS),
+    row("unsubscribe", -1, "2.0.0", "Stops listening to channels.").of_messages(LISTENS),
+    row("punsubscribe", -1, "2.0.0", "Stops listening to patterns.").of_messages(LISTENS),
+    row("sunsubscribe", -1, "7.0.0", "Stops listening to sharded channels.").of_messages(LISTENS).keys(CHANNELS),
+    row("publish", 3, "2.0.0", "Sends a message to a channel.").of_messages(PUBLISHES),
+    row("spublish", 3, "7.0.0", "Sends a message to a sharded channel.").of_messages(PUBLISHES).keys(CHANNEL),
+    row("pubsub", -2, "2.8.0", "Tells who listens.").subcommands(&[
+        row("pubsub|channels", -2, "2.8.0", "Lists the channels that have subscribers.").of_messages(ASKS),
+        row("pubsub|help", 2, "6.2.0", "Describes the subcommands.").flags(&[Loading, Stale]),
+        row("pubsub|numpat", 2, "2.8.0", "Counts the patterns that have subscribers.").of_messages(ASKS),
+        row("pubsub|numsub", -2, "2.8.0", "Counts the subscribers of channels.").of_messages(ASKS),
+        row("pubsub|shardchannels", -2, "7.0.0", "Lists the sharded channels that have subscribers.").of_messages(ASKS),
+        row("pubsub|shardnumsub", -2, "7.0.0", "Counts the subscribers of sharded channels.").of_messages(ASKS),
+    ]),
+];

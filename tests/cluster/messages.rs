@@ -1,0 +1,189 @@
+//! Messages, keyspace events and invalidations from one proxy to another.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+
+use crate::harness::{Cluster, PATIENCE, until};
+
+const ALL: &[usize] = &[1, 2, 3];
+
+/// A connection that reads replies and pushes as short texts: `[message news 1]`, `>[invalidate [k]]`.
+struct Line(BufReader<TcpStream>);
+
+impl Line {
+    fn to(address: &str) -> Self {
+        let socket = TcpStream::connect(address).unwrap();
+        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        Self(BufReader::new(socket))
+    }
+
+    fn resp3(address: &str) -> Self {
+        let mut line = Self::to(address);
+        line.send("HELLO 3").read();
+        line
+    }
+
+    /// Sends requests with `;` between them in one packet.
+    fn send(&mut self, requests: &str) -> &mut Self {
+        self.0.get_mut().write_all(format!("{}\r\n", requests.replace(';', "\r\n")).as_bytes()).unwrap();
+        self
+    }
+
+    fn read(&mut self) -> String {
+        let line = (&mut self.0).lines().next().expect("the connection is open").unwrap();
+        match line.split_at(1) {
+            ("_", _) | ("$" | "*", "-1") => "nil".to_owned(),
+            ("$", _) => (&mut self.0).lines().next().unwrap().unwrap(),
+            (kind @ ("*" | ">" | "%" | "~"), count) => {
+                let count = count.parse::<usize>().unwrap() * if kind == "%" { 2 } else { 1 };
+                let items: Vec<String> = (0..count).map(|_| self.read()).collect();
+                format!("{}[{}]", if kind == ">" { ">" } else { "" }, items.join(" "))
+            }
+            (_, text) => text.to_owned(),
+        }
+    }
+
+    /// Reads what has `; ` between; of an error its beginning is enough.
+    #[track_caller]
+    fn gets(&mut self, expected: &str) {
+        for expected in expected.split("; ") {
+            let got = self.read();
+            assert!(
+                got == expected || expected.starts_with("ERR") && got.starts_with(expected),
+                "{got}, not {expected}"
+            );
+        }
+    }
+}
+
+fn two_proxies() -> (Cluster, [String; 2]) {
+    let mut cluster = Cluster::start(3, &[ALL, ALL], &[]);
+    cluster.start_proxy(&["--workers", "3"]);
+    let addresses = [0, 1].map(|proxy| cluster.proxies[proxy].address.clone());
+    (cluster, addresses)
+}
+
+#[test]
+fn listeners_at_one_proxy_hear_what_happens_at_another() {
+    let (cluster, [here, there]) = two_proxies();
+    let mut writer = Line::to(&here);
+    subscribers(&mut writer, &there);
+    events(&mut writer, &there);
+    caches(&mut writer, &there);
+    redirects(&mut writer, &there);
+    Line::to(&cluster.nodes["n1"].address).send("SUBSCRIBE a").gets("ERR messages need a proxy");
+
+    let mut deaf = Line::to(&there);
+    deaf.send("SUBSCRIBE flood").gets("[subscribe flood 1]");
+    let (mut publisher, body) = (cluster.connect(), vec![b'x'; 4 << 20]);
+    let mut publish = || redis::cmd("PUBLISH").arg("flood").arg(&body).query::<u32>(&mut publisher).unwrap();
+    assert!((0..40).any(|_| publish() == 0), "a subscriber that does not read is kept");
+    deaf.0.read_to_end(&mut Vec::new()).unwrap();
+    cluster.end();
+}
+
+fn subscribers(writer: &mut Line, there: &str) {
+    let (mut old, mut new) = (Line::to(there), Line::resp3(there));
+    old.send("SUBSCRIBE a b;SSUBSCRIBE a;GET k;PING")
+        .gets("[subscribe a 1]; [subscribe b 2]; [ssubscribe a 1]; ERR Can't execute 'get'; [pong ]");
+    new.send("PSUBSCRIBE a*;GET k").gets(">[psubscribe a* 1]; nil");
+    writer
+        .send("PUBSUB CHANNELS;PUBSUB NUMSUB a c;PUBSUB NUMPAT;PUBSUB SHARDCHANNELS")
+        .gets("[a b]; [a 1 c 0]; 1; [a]");
+    writer.send("PUBLISH a 1;PUBLISH b 2;SPUBLISH a 3;PUBLISH c 4").gets("2; 1; 1; 0");
+    old.gets("[message a 1]; [message b 2]; [smessage a 3]");
+    new.gets(">[pmessage a* a 1]");
+
+    writer.send("WATCH k;SET k 0;MULTI;PUBLISH b no;EXEC").gets("OK; OK; OK; QUEUED; nil");
+    writer.send("MULTI;PUBLISH b 5;INCR k;PUBLISH c 6;EXEC").gets("OK; QUEUED; QUEUED; QUEUED; [1 1 0]");
+    old.gets("[message b 5]");
+    writer.send(r#"EVAL "redis.call('publish','b','no') redis.call('keys','*')" 1 k"#).gets("ERR Script used");
+    writer.send(r#"EVAL "return redis.call('publish','b',7)" 1 k"#).gets("0");
+    old.gets("[message b 7]");
+
+    new.send("PUBLISH aa own").gets("1; >[pmessage a* aa own]");
+    new.send("PING;BLPOP {k}list 0").gets("PONG");
+    writer.send("PUBLISH aa 8").gets("1");
+    new.gets(">[pmessage a* aa 8]");
+    old.send("UNSUBSCRIBE;RESET;GET k").gets("[unsubscribe a 1]; [unsubscribe b 0]; RESET; 1");
+    drop(new);
+    until("nobody listens", || Some(writer.send("PUBLISH a 9").read()).filter(|it| it != "0").map_or(Ok(()), Err));
+}
+
+fn events(writer: &mut Line, there: &str) {
+    let (mut named, mut all) = (Line::to(there), Line::to(there));
+    named.send("SUBSCRIBE __keyevent@0__:expired").gets("[subscribe __keyevent@0__:expired 1]");
+    all.send("PSUBSCRIBE *").gets("[psubscribe * 1]");
+    writer.send("SET brief 1 PX 1").gets("OK");
+    named.gets("[message __keyevent@0__:expired brief]");
+    writer.send("PUBLISH after 1").gets("1");
+    all.gets("[pmessage * after 1]");
+}
+
+fn caches(writer: &mut Line, there: &str) {
+    let mut cache = Line::resp3(there);
+    cache.send("CLIENT TRACKING ON NOLOOP;MGET k x y z;SET x 1").gets("OK; [1 nil nil nil]; OK");
+    cache.send(r#"EVAL "return 1" 1 {k}unread;EVAL_RO "return redis.call('get',KEYS[1])" 1 {k}read"#).gets("1; nil");
+    writer.send("INCR k;INCR k;SET {k}unread 1;SET {k}read 1").gets("2; 3; OK; OK");
+    cache.gets(">[invalidate [k]]; >[invalidate [{k}read]]");
+
+    cache
+        .send("CLIENT TRACKING OFF;CLIENT TRACKING ON OPTIN;CLIENT CACHING YES;GET {k}in;GET k")
+        .gets("OK; OK; OK; nil; 3");
+    writer.send("INCR k;SET {k}in 1").gets("4; OK");
+    cache.gets(">[invalidate [{k}in]]");
+
+    cache
+        .send("CLIENT TRACKING ON BCAST;CLIENT TRACKING OFF;CLIENT TRACKING ON BCAST PREFIX {k}")
+        .gets("ERR You can't; OK; OK");
+    writer.send("MSET k 1 {k}a 1 {k}b 1").gets("OK");
+    cache.gets(">[invalidate [{k}a {k}b]]");
+    writer.send("FLUSHALL").gets("OK");
+    cache.gets(">[invalidate nil]");
+}
+
+/// Of so many connections some are another worker's than the one that hears for them.
+fn redirects(writer: &mut Line, there: &str) {
+    let mut hearer = Line::to(there);
+    let id = hearer.send("CLIENT ID;SUBSCRIBE __redis__:invalidate").read();
+    hearer.gets("[subscribe __redis__:invalidate 1]");
+    let mut readers: Vec<Line> = (0..8).map(|_| Line::resp3(there)).collect();
+    for reader in &mut readers {
+        reader.send(&format!("CLIENT TRACKING ON REDIRECT 99999;CLIENT TRACKING ON REDIRECT {id};MGET p q"));
+        reader.gets("ERR The client ID; OK; [nil nil]");
+    }
+    writer.send("SET p 1").gets("OK");
+    readers.iter().for_each(|_| hearer.gets("[message __redis__:invalidate [p]]"));
+    hearer.send("QUIT").gets("OK");
+    writer.send("SET q 1").gets("OK");
+    readers.iter_mut().for_each(|reader| reader.gets(&format!(">[tracking-redir-broken {id}]")));
+}
+
+#[test]
+fn no_message_is_lost_or_doubled_while_each_node_dies_in_turn() {
+    const EACH: usize = 300;
+    let (mut cluster, [here, there]) = two_proxies();
+    let ways = [("plain", "PUBLISH plain"), ("logged", r#"EVAL "return redis.call('publish','logged',ARGV[1])" 1 k"#)];
+    let mut pairs = ways.map(|(channel, request)| {
+        let mut subscriber = Line::to(&there);
+        subscriber.send(&format!("SUBSCRIBE {channel}")).read();
+        (channel, request, Line::to(&here), subscriber)
+    });
+    for node in ["n1", "n2", "n3"] {
+        for number in 0..EACH {
+            pairs.iter_mut().for_each(|(_, request, publisher, _)| _ = publisher.send(&format!("{request} {number}")));
+            if number == EACH / 2 {
+                cluster.nodes.get_mut(node).unwrap().kill();
+            }
+        }
+        for (channel, _, publisher, subscriber) in &mut pairs {
+            for number in 0..EACH {
+                assert!(matches!(publisher.read().as_str(), "0" | "1"));
+                subscriber.gets(&format!("[message {channel} {number}]"));
+            }
+        }
+        cluster.start_node(node);
+        cluster.await_health();
+    }
+    cluster.end();
+}
