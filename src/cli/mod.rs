@@ -18,6 +18,7 @@ mod evict;
 mod gather;
 mod init;
 mod keys;
+mod listeners;
 mod locate;
 mod log_output;
 mod logging;

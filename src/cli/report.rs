@@ -52,6 +52,9 @@ pub struct StatusReport {
     pub progress: ClusterProgress,
     /// The proxies that are connected to any node.
     pub proxies: Vec<ProxyReport>,
+    /// Proxies whose listeners miss the messages of a node.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unheard: Vec<super::listeners::Unheard>,
     /// Files that are not what is accepted, and why that is.
     files: Vec<FileTrouble>,
     /// Secrets, certificates and links.
@@ -177,6 +180,7 @@ impl StatusReport {
             }),
             progress: catalog.map_or_else(ClusterProgress::default, |c| ClusterProgress::of(c, gathered)),
             proxies: proxies(gathered),
+            unheard: super::listeners::unheard(gathered),
             tls: gathered.tls_survey(),
             files: files(gathered),
             logins: UsersOverview::accepted(gathered),
@@ -216,6 +220,7 @@ impl StatusReport {
             .chain(changes)
             .chain(self.databases.iter().filter_map(|database| database.warning.clone()))
             .chain(files)
+            .chain(self.unheard.iter().map(ToString::to_string))
             .chain(self.upgrade.clone())
             .collect()
     }
@@ -259,9 +264,13 @@ impl StatusReport {
         }
         let scripts =
             self.shards.iter().filter_map(|it| Some(format!("scripts of shard {}: {}", it.name, it.scripts?)));
-        for lines in [DatabaseStatus::lines(&self.databases), scripts.collect(), self.balance.lines()]
-            .into_iter()
-            .filter(|it| !it.is_empty())
+        for lines in [
+            DatabaseStatus::lines(&self.databases),
+            scripts.chain(super::listeners::line(&self.proxies)).collect(),
+            self.balance.lines(),
+        ]
+        .into_iter()
+        .filter(|it| !it.is_empty())
         {
             line(String::new());
             lines.into_iter().for_each(&mut line);

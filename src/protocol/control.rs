@@ -344,6 +344,9 @@ pub struct ProxyReport {
     /// Who uses it.
     #[serde(default, skip_serializing_if = "UsersReport::is_empty")]
     pub users: UsersReport,
+    /// Its channels and patterns, and its clients that track keys, if it has any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub listeners: Option<u64>,
     /// Why its `shards.toml` is not what is accepted, if it is not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file_trouble: Option<String>,

@@ -75,6 +75,14 @@ fn listeners_at_one_proxy_hear_what_happens_at_another() {
 
     let mut deaf = Line::to(&there);
     deaf.send("SUBSCRIBE flood").gets("[subscribe flood 1]");
+    until("status counts it", || {
+        let text = String::from_utf8(cluster.run(&["status"]).stdout).unwrap();
+        if text.contains("listeners: 1 subscriptions and tracking clients at 1 of 2 proxies") {
+            Ok(())
+        } else {
+            Err(text)
+        }
+    });
     let (mut publisher, body) = (cluster.connect(), vec![b'x'; 4 << 20]);
     let mut publish = || redis::cmd("PUBLISH").arg("flood").arg(&body).query::<u32>(&mut publisher).unwrap();
     assert!((0..40).any(|_| publish() == 0), "a subscriber that does not read is kept");

@@ -267,18 +267,21 @@ fn what_leaves_or_is_kept_away_is_told() {
         run_id,
         from,
         port: 6379,
+        listeners: Some(3),
         file_trouble: Some("so it is too".to_owned()),
         release: Release::own(),
     };
     for answer in gathered.answers.iter_mut().filter_map(|answer| answer.report.as_mut().ok()) {
         answer.proxies = vec![proxy.clone()];
     }
+    gathered.answers[1].report.as_mut().unwrap().proxies.clear();
     let table = StatusReport::of(&gathered).table();
     for line in [
         "3 of 2  n1 leader (11), n2 leader (1), n3 down leaving",
         "\nnode n3 goes when its replicas have left: catalog, a\n",
         "\nleaders are evicted from node n2, which leads still: a\n",
         "\nshard a: replica 6 on n3 leaves\n",
+        "\nproxy at 10.0.0.9:6379 does not reach node n2: its listeners lack the messages that go by it\n",
         "\nthe file of node n1: version 5 is refused: so it is\nthe file of proxy at 10.0.0.9, port 6379: so it is too\n",
     ] {
         assert!(table.contains(line), "{line} is not in {table}");

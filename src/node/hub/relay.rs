@@ -21,7 +21,7 @@ use crate::topology::LogTime;
 /// Publishers wait so long for a worker that confirms nothing.
 const PATIENCE: Duration = Duration::from_millis(100);
 /// A worker that is silent for longer than between two heartbeats may have topics by now that are not known here.
-const QUIET: Duration = Duration::from_millis(700);
+const QUIET: Duration = Duration::from_millis(800);
 /// After its start a node cannot know which workers it lacks. So it settles nothing while it would wait for one that is away.
 const YOUNG: Duration = KEPT;
 

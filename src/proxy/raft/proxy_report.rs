@@ -24,6 +24,7 @@ const RECOUNT: Duration = Duration::from_millis(500);
 pub struct LastReport {
     trouble: Option<String>,
     tls: TlsReport,
+    listeners: u64,
     /// With when that was looked at.
     users: (UsersReport, Moment),
 }
@@ -39,6 +40,7 @@ impl Frontend<RaftShards> {
             port: server_stats.port,
             tls: self.process.tls_report(self.now),
             users: self.backend.told.users.0.clone(),
+            listeners: Some(self.backend.told.listeners).filter(|count| *count > 0),
             file_trouble: self.backend.told.trouble.clone(),
             release: Release::own(),
         };
@@ -56,7 +58,9 @@ impl Frontend<RaftShards> {
         }
         let (before, _) =
             std::mem::replace(&mut self.backend.told.users, (self.process.access.report(self.now), self.now));
-        before != self.backend.told.users.0
+        let listeners = self.process.sum(|it| &it.subscriptions) + self.process.sum(|it| &it.listeners[0]);
+        std::mem::replace(&mut self.backend.told.listeners, listeners) != listeners
+            || before != self.backend.told.users.0
     }
 
     /// Tells all nodes what has changed since.
