@@ -189,6 +189,7 @@ impl Process {
         CommandTotals::of(self.workers.iter().map(|worker| &worker.command_stats))
     }
 
+    /// A counter of all workers together.
     pub fn sum(&self, counter: impl Fn(&WorkerStats) -> &Counter) -> u64 {
         self.workers.iter().map(|w| counter(w).get()).sum()
     }

@@ -53,13 +53,13 @@ impl Keyspace {
 
     /// The present in the slot of a key when log time is `clock`. Without a key it is log time.
     pub(super) fn time_of(&self, key: Option<FullKey<'_>>, clock: LogTime) -> SlotTime {
-        let shift_ms = key.filter(|_| self.has_shifts).map_or(0, |key| self.shift_ms(key.slot()));
+        let shift_ms = key.filter(|_| self.has_shifts()).map_or(0, |key| self.shift_ms(key.slot()));
         SlotTime { now_ms: clock.get().saturating_add_signed(shift_ms), distance_ms: self.wall_distance_ms - shift_ms }
     }
 
     /// How far the time of a slot is ahead of log time.
     pub(super) fn shift_ms(&self, slot: Slot) -> i64 {
-        if self.has_shifts { self.slot(slot).map_or(0, |data| data.shift_ms) } else { 0 }
+        if self.has_shifts() { self.slot(slot).map_or(0, |data| data.shift_ms) } else { 0 }
     }
 
     /// How far the time of slots that come when log time is `other` at their shard is to be set forward against log time here.

@@ -49,8 +49,6 @@ pub struct Keyspace {
     slots: Box<[Option<Arc<SlotData>>]>,
     owned: SlotSet,
     totals: Totals,
-    /// Whether a slot may have a time that is not log time.
-    pub(super) has_shifts: bool,
     pub(super) garbage: Garbage,
     /// Room for the arguments of the request that is being applied.
     pub(super) spans: Vec<Span>,
@@ -115,7 +113,6 @@ impl Keyspace {
             slots: vec![None; SLOT_COUNT].into(),
             owned: SlotSet::default(),
             totals: Totals::default(),
-            has_shifts: false,
             garbage: Garbage::default(),
             spans: Vec::new(),
             blocking: BlockedClients::default(),
@@ -256,6 +253,11 @@ impl Keyspace {
 
     pub(super) fn slots(&self) -> &[Option<Arc<SlotData>>] {
         &self.slots
+    }
+
+    /// Whether a slot may have a time that is not log time.
+    pub(super) const fn has_shifts(&self) -> bool {
+        self.totals.has_shifts
     }
 
     /// The owned slots that hold keys.
@@ -540,14 +542,14 @@ impl Keyspace {
     pub(super) fn install(&mut self, slot: Slot, data: SlotData) {
         debug_assert!(self.slots[slot.index()].is_none(), "a slot's data is taken out before other data comes in");
         self.totals.add(slot, &data);
-        self.has_shifts |= data.shift_ms != 0;
+        self.totals.has_shifts |= data.shift_ms != 0;
         self.owned.set(slot, true);
         self.slots[slot.index()] = Some(Arc::new(data));
     }
 
     /// Lets the times of all slots be so much further ahead of log time.
     pub(super) fn shift_all(&mut self, by_ms: i64) {
-        self.has_shifts = true;
+        self.totals.has_shifts = true;
         for data in self.slots.iter_mut().flatten().chain(self.moves.frozen_mut()) {
             Arc::make_mut(data).shift_ms += by_ms;
         }

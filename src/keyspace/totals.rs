@@ -32,6 +32,8 @@ pub struct Totals {
     pub occupied: SlotSet,
     /// When something expires, by log time.
     pub timers: BTreeSet<(ExpireAt, Slot)>,
+    /// Whether a slot may have a time that is not log time.
+    pub has_shifts: bool,
     /// The keys of each database but the first, which has the rest.
     others: [KeyCounts; Database::COUNT],
 }
@@ -39,7 +41,13 @@ pub struct Totals {
 impl Default for Totals {
     fn default() -> Self {
         let others = [KeyCounts::default(); Database::COUNT];
-        Self { usage: Usage::default(), occupied: SlotSet::default(), timers: BTreeSet::new(), others }
+        Self {
+            usage: Usage::default(),
+            occupied: SlotSet::default(),
+            timers: BTreeSet::new(),
+            has_shifts: false,
+            others,
+        }
     }
 }
 

@@ -193,6 +193,7 @@ impl Frontend<RaftShards> {
     /// Recalls what only a leader can answer from nodes that lead no more. They may know nothing about it for long: a leader
     /// that is cut off from its shard is not cut off from us.
     pub(super) fn follow_leaders(&mut self) {
+        let mut deposed = Vec::new();
         for (at, shard) in self.backend.routing.shards().iter().enumerate() {
             if self.backend.leaders.len() <= at {
                 self.backend.leaders.push(None);
@@ -203,9 +204,9 @@ impl Frontend<RaftShards> {
                 continue;
             }
             self.backend.leaders[at] = leader;
-            self.backend.deposed.extend(before.map(|before| (ShardIndex(at as u32), before)));
+            deposed.extend(before.map(|before| (ShardIndex(at as u32), before)));
         }
-        while let Some((shard, node)) = self.backend.deposed.pop() {
+        while let Some((shard, node)) = deposed.pop() {
             // What has not left yet will leave.
             self.recall_those(|f| f.shard == shard && f.backend.node == node && f.needs_leader(), |_| true);
         }

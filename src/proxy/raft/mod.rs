@@ -88,8 +88,6 @@ pub struct RaftShards {
     messages: Box<messages::Messages>,
     /// The node of each shard's leader as last seen.
     leaders: Vec<Option<NodeIndex>>,
-    /// Leaders of old whose requests are to be recalled.
-    deposed: Vec<(ShardIndex, NodeIndex)>,
     dirty_nodes: Vec<NodeIndex>,
     /// Queues that wait for a node or a moment: the client's place and id, the shard.
     listed: Vec<(u32, u64, ShardIndex)>,
@@ -126,7 +124,6 @@ impl Backend for RaftShards {
             names: WriteIds::new(),
             messages: Box::new(messages::Messages::new(now)),
             leaders: Vec::new(),
-            deposed: Vec::new(),
             dirty_nodes: Vec::new(),
             listed: Vec::new(),
             timeouts: BTreeSet::new(),
