@@ -6,7 +6,9 @@
 
 use super::call::WriteCall;
 use super::full_key::FullKey;
+use super::record::ExpireAt;
 use super::store::Keyspace;
+use super::value::Value;
 pub use crate::protocol::messages::EventClass;
 use crate::protocol::messages::Notice;
 use crate::topology::{Database, WriteId};
@@ -105,6 +107,41 @@ impl Keyspace {
     pub(super) fn notify(&mut self, class: EventClass, name: &str, key: &[u8]) {
         self.recorder.event(class, name, FullKey::new(self.selection.database, key));
     }
+
+    /// The same for a change that took items away: `del` follows if none is left.
+    #[inline]
+    pub(super) fn notify_removal(&mut self, class: EventClass, name: &str, key: &[u8]) {
+        self.notify(class, name, key);
+        if self.recorder.recording.events && self.peek(key).is_none() {
+            self.notify(EventClass::Generic, "del", key);
+        }
+    }
+
+    /// Raises the events of a key whose time is over: by its own expiry, or by that of its last field.
+    pub(super) fn notify_expired(&mut self, key: FullKey<'_>, expire_at: Option<ExpireAt>) {
+        if !self.recorder.recording.events {
+            return;
+        }
+        if expire_at.is_some_and(|at| at.get() <= self.time_of(Some(key), self.log_time).now_ms) {
+            self.recorder.event(EventClass::Expired, "expired", key);
+        } else {
+            self.recorder.event(EventClass::Hash, "hexpired", key);
+            self.recorder.event(EventClass::Generic, "del", key);
+        }
+    }
+
+    /// As [`put`](Self::put), where Redis removes the old value first: the key is `new` in any case.
+    pub(super) fn put_anew(&mut self, key: &[u8], value: Value, expire_at: Option<ExpireAt>) {
+        if self.recorder.recording.events
+            && let Some(old) = self.peek(key).map(|record| record.expire_at)
+        {
+            if self.live(self.selected(key), self.log_time).is_none() {
+                self.notify_expired(self.selected(key), old);
+            }
+            self.notify(EventClass::New, "new", key);
+        }
+        self.put(key, value, expire_at);
+    }
 }
 
 impl WriteCall<'_> {
@@ -117,9 +154,26 @@ impl WriteCall<'_> {
     /// The same for a change that took items away: `del` follows if none is left.
     #[inline]
     pub fn notify_removal(&mut self, class: EventClass, name: &str, key: &[u8]) {
-        self.notify(class, name, key);
-        if self.keyspace.recorder.recording.events && self.keyspace.peek(key).is_none() {
+        self.keyspace.notify_removal(class, name, key);
+    }
+
+    /// Removes a key and raises `del`; false: there was none.
+    pub fn delete(&mut self, key: &[u8]) -> bool {
+        let was_there = self.keyspace.remove(key);
+        if was_there {
             self.notify(EventClass::Generic, "del", key);
+        }
+        was_there
+    }
+
+    /// Sets a key to what a command has computed, and raises this event. An empty result is none, and deletes the key.
+    pub fn store_result(&mut self, class: EventClass, name: &str, key: &[u8], result: Option<Value>) {
+        match result {
+            Some(value) => {
+                self.keyspace.put(key, value, None);
+                self.notify(class, name, key);
+            }
+            None => drop(self.delete(key)),
         }
     }
 }

@@ -456,10 +456,11 @@ impl Keyspace {
         }
         let now_ms = self.time_of(Some(self.selected(key)), self.log_time).now_ms;
         let Some(record) = self.peek(key).filter(|record| record.is_due(now_ms)) else { return };
-        let (is_expired, writer) = (record.is_expired(now_ms), self.recorder.writer.take());
+        let (is_expired, expire_at) = (record.is_expired(now_ms), record.expire_at);
+        let writer = self.recorder.writer.take();
         if is_expired {
             self.remove(key);
-            self.notify(EventClass::Expired, "expired", key);
+            self.notify_expired(self.selected(key), expire_at);
         } else {
             self.edit_collection(key, |hash: &mut Hash| {
                 (Changed::Yes, hash.remove_expired(now_ms, EXPIRED_FIELDS_MAX))
@@ -483,7 +484,7 @@ impl Keyspace {
                     let key = FullKey::new(database, record.key.as_bytes());
                     self.note_replaced(slot, key);
                     self.recorder.changed(key);
-                    self.recorder.event(EventClass::Expired, "expired", key);
+                    self.notify_expired(key, record.expire_at);
                     self.discard(record.into_value());
                 }
                 Some(Expired::Fields(key, count)) => {

@@ -289,7 +289,7 @@ fn sorted_pairs(reply: &[u8]) -> Vec<(Vec<u8>, Vec<u8>)> {
     pairs
 }
 
-fn elements(reply: &[u8]) -> Vec<Vec<u8>> {
+pub fn elements(reply: &[u8]) -> Vec<Vec<u8>> {
     let mut spans = Vec::new();
     match array_elements(reply, &mut spans) {
         Ok(Some(_)) => spans.iter().map(|span| reply[span.start as usize..span.end as usize].to_vec()).collect(),

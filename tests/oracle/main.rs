@@ -8,6 +8,7 @@
 
 mod compare;
 mod dump;
+mod events;
 mod generate;
 mod order;
 mod redis_server;

@@ -82,7 +82,8 @@ impl Connection {
         replies
     }
 
-    fn reply(&mut self) -> Vec<u8> {
+    /// The next reply, or message.
+    pub fn reply(&mut self) -> Vec<u8> {
         loop {
             if let Some(end) = reply_end(&self.unread).expect("redis-server speaks RESP") {
                 return self.unread.drain(..end).collect();

@@ -2,8 +2,9 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use pontoon::keyspace::{Applied, Entry, Keyspace, Read, ReadAt};
+use pontoon::keyspace::{Applied, Entry, Keyspace, Read, ReadAt, Recording};
 use pontoon::protocol::command::lookup;
+use pontoon::protocol::messages::{Notice, event_messages, notices};
 use pontoon::protocol::request::{Args, parse_array, write_array};
 use pontoon::protocol::transaction::{put, selected};
 use pontoon::topology::{Epoch, Level, LogTime, Selection, Slot, Spread};
@@ -79,6 +80,27 @@ impl Replay {
     pub fn version_of(&mut self, key: &[u8]) -> u64 {
         self.apply(Entry::Tick { time: LogTime(wall_ms()) }, &mut Vec::new());
         self.keyspace.version_of(self.selection.database, key).expect("every slot is owned")
+    }
+
+    /// Lets commands raise their keyspace events.
+    pub fn record_events(&mut self) {
+        self.keyspace.set_recording(Recording { events: true, changes: false });
+    }
+
+    /// Channel and body of each message that a subscriber is sent for the events of these classes since the last call.
+    pub fn take_events(&mut self, classes: &str) -> Vec<[Vec<u8>; 2]> {
+        let mut messages = Vec::new();
+        self.keyspace.take_notices(|batch| {
+            for notice in notices(batch) {
+                if let Notice::Event { class, database, name, key } = notice
+                    && class.is_among(classes)
+                {
+                    let keep = |_, channel: &[u8], body: &[u8]| messages.push([channel.to_vec(), body.to_vec()]);
+                    event_messages((database, name, key), &mut Vec::new(), keep);
+                }
+            }
+        });
+        messages
     }
 
     /// Whether there is no such key.

@@ -3,6 +3,7 @@
 use super::super::call::{
     CommandResult, Commands, ErrorReply, Read, ReadCall, Word, Write, WriteCall, integer, text_of,
 };
+use super::super::events::EventClass;
 use super::super::limits::ValueLimits;
 use super::super::slot_data::Changed;
 use super::super::value::Text;
@@ -47,7 +48,7 @@ fn bitfield(call: &mut WriteCall<'_>) -> CommandResult {
         let text = call.keyspace.peek(key).map(text_of).transpose()?;
         return read_steps(&mut call.reply, &steps, text);
     };
-    let results = offset::edit_up_to(call, key, bit_max, |bytes| {
+    let (changed, results) = offset::edit_up_to(call, key, bit_max, |bytes| {
         let mut changed = Changed::No;
         let step = |&(field, action): &Step| {
             let before = field.read(bytes);
@@ -60,6 +61,11 @@ fn bitfield(call: &mut WriteCall<'_>) -> CommandResult {
         let results: Vec<_> = steps.iter().map(step).collect();
         (changed, results)
     })?;
+    // A string that grew for nothing but writes that failed is no event in Redis.
+    let wrote = |((_, action), result): (&Step, &Option<i64>)| !matches!(action, Action::Get) && result.is_some();
+    if changed == Changed::Yes && steps.iter().zip(&results).any(wrote) {
+        call.notify(EventClass::String, "setbit", key);
+    }
     call.reply.array(results.len());
     for result in results {
         match result {

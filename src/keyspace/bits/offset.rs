@@ -18,19 +18,20 @@ pub fn parse(text: &[u8], field_bits: Option<u32>, limits: ValueLimits) -> Resul
 }
 
 /// Makes the string of `key` reach to `bit_max`, padded with zeros, and calls `change` with its bytes. A string that was
-/// long enough, and of which `change` says that it is as it was, keeps its version.
+/// long enough, and of which `change` says that it is as it was, keeps its version; the result says which it was.
 pub fn edit_up_to<R>(
     call: &mut WriteCall<'_>,
     key: &[u8],
     bit_max: u64,
     change: impl FnOnce(&mut [u8]) -> (Changed, R),
-) -> Result<R, ErrorReply> {
+) -> Result<(Changed, R), ErrorReply> {
     let length = (bit_max >> 3) as usize + 1;
     let padded = |bytes: &mut Vec<u8>| {
         let grown = bytes.len() < length;
         bytes.resize(bytes.len().max(length), 0);
         let (changed, result) = change(bytes);
-        (if grown { Changed::Yes } else { changed }, result)
+        let changed = if grown { Changed::Yes } else { changed };
+        (changed, (changed, result))
     };
     if call.text(key)?.is_none() {
         let mut bytes = Vec::new();

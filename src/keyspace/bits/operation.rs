@@ -1,6 +1,7 @@
 //! BITOP.
 
 use super::super::call::{CommandResult, Commands, Word, Write, WriteCall};
+use super::super::events::EventClass;
 use super::super::value::{INTEGER_TEXT_BYTES_MAX, Text, Value};
 use crate::protocol::errors;
 
@@ -37,12 +38,8 @@ fn bitop(call: &mut WriteCall<'_>) -> CommandResult {
     if negate {
         result.iter_mut().for_each(|byte| *byte = !*byte);
     }
-    let target = args.get(2);
-    if length_max == 0 {
-        call.keyspace.remove(target);
-    } else {
-        call.keyspace.put(target, Value::String(Text::raw(result)), None);
-    }
+    let result = (length_max > 0).then(|| Value::String(Text::raw(result)));
+    call.store_result(EventClass::String, "set", args.get(2), result);
     call.reply.integer(length_max as i64);
     Ok(())
 }

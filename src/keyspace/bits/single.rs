@@ -1,6 +1,7 @@
 //! GETBIT and SETBIT.
 
 use super::super::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall};
+use super::super::events::EventClass;
 use super::super::limits::ValueLimits;
 use super::super::slot_data::Changed;
 use super::offset;
@@ -24,12 +25,15 @@ fn setbit(call: &mut WriteCall<'_>) -> CommandResult {
     let bit = parse_i64(call.args.get(3)).and_then(|bit| u8::try_from(bit).ok()).filter(|&bit| bit <= 1);
     let bit = bit.ok_or(errors::BIT_VALUE)?;
     let shift = 7 - (offset & 7);
-    let old = offset::edit_up_to(call, call.args.get(1), offset, |bytes| {
+    let (changed, old) = offset::edit_up_to(call, call.args.get(1), offset, |bytes| {
         let byte = &mut bytes[(offset >> 3) as usize];
         let old = *byte >> shift & 1;
         *byte = *byte & !(1 << shift) | bit << shift;
         (if old == bit { Changed::No } else { Changed::Yes }, old)
     })?;
+    if changed == Changed::Yes {
+        call.notify(EventClass::String, "setbit", call.args.get(1));
+    }
     call.reply.integer(i64::from(old));
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! HSET, HGET and their relatives: fields that the client names.
 
 use super::super::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Write, WriteCall};
+use super::super::events::EventClass;
 use super::super::slot_data::Changed;
 use super::super::value::{FieldExpiry, Hash};
 use super::{changed, hash_of};
@@ -25,14 +26,16 @@ fn set_pairs(call: &mut WriteCall<'_>, name: &str) -> Result<usize, ErrorReply> 
         return Err(errors::wrong_arity(name).into());
     }
     call.check_lengths(2)?;
-    call.edit(args.get(1), |hash: &mut Hash| {
+    let new = call.edit(args.get(1), |hash: &mut Hash| {
         hash.expect_fields((args.len() - 2) / 2);
         let mut new = 0;
         for at in (2..args.len()).step_by(2) {
             new += usize::from(hash.set(args.get(at), args.get(at + 1), FieldExpiry::Is(None), now_ms, order));
         }
         (Changed::Yes, new)
-    })
+    })?;
+    call.notify(EventClass::Hash, "hset", args.get(1));
+    Ok(new)
 }
 
 fn hset(call: &mut WriteCall<'_>) -> CommandResult {
@@ -57,6 +60,9 @@ fn hsetnx(call: &mut WriteCall<'_>) -> CommandResult {
         }
         (changed(absent), absent)
     })?;
+    if set {
+        call.notify(EventClass::Hash, "hset", args.get(1));
+    }
     call.reply.integer(i64::from(set));
     Ok(())
 }
@@ -67,6 +73,9 @@ fn hdel(call: &mut WriteCall<'_>) -> CommandResult {
         let removed = args.from(2).filter(|name| hash.remove_live(name, now_ms)).count();
         (changed(removed > 0), removed)
     })?;
+    if removed > 0 {
+        call.notify_removal(EventClass::Hash, "hdel", args.get(1));
+    }
     call.reply.integer(removed as i64);
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! Numbers in fields: HINCRBY and HINCRBYFLOAT. The field keeps its expiry.
 
 use super::super::call::{CommandResult, Commands, ErrorReply, Write, WriteCall, integer};
+use super::super::events::EventClass;
 use super::super::slot_data::Changed;
 use super::super::value::{FieldExpiry, Hash};
 use crate::protocol::errors;
@@ -27,19 +28,21 @@ fn number<T>(
     }
 }
 
-fn store(call: &mut WriteCall<'_>, value: &[u8]) -> CommandResult {
+fn store(call: &mut WriteCall<'_>, value: &[u8], event: &str) -> CommandResult {
     let (args, now_ms, order) = (call.args, call.now_ms(), call.item_order());
     call.edit(args.get(1), |hash: &mut Hash| {
         hash.set(args.get(2), value, FieldExpiry::Kept, now_ms, order);
         (Changed::Yes, ())
-    })
+    })?;
+    call.notify(EventClass::Hash, event, args.get(1));
+    Ok(())
 }
 
 fn hincrby(call: &mut WriteCall<'_>) -> CommandResult {
     let by = integer(call.args, 3)?;
     let old = number(call, 0, parse_i64, NOT_AN_INTEGER)?;
     let sum = old.checked_add(by).ok_or(errors::INCREMENT_OVERFLOW)?;
-    store(call, sum.to_string().as_bytes())?;
+    store(call, sum.to_string().as_bytes(), "hincrby")?;
     call.reply.integer(sum);
     Ok(())
 }
@@ -53,7 +56,7 @@ fn hincrbyfloat(call: &mut WriteCall<'_>) -> CommandResult {
     let sum = old.checked_add(by).ok_or(errors::INCREMENT_NOT_FINITE)?;
     let mut written = Vec::new();
     format_float(sum, &mut written);
-    store(call, &written)?;
+    store(call, &written, "hincrbyfloat")?;
     call.reply.bulk(&written);
     Ok(())
 }

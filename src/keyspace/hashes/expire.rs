@@ -6,7 +6,7 @@ use super::super::record::ExpireAt;
 use super::super::strings::{GivenTime, TimeUnit};
 use super::super::value::Hash;
 use super::options::{FIELD_COUNT, deadline, fields_from, fields_word};
-use super::{changed, hash_of};
+use super::{changed, hash_of, notify_expiry};
 use crate::protocol::errors;
 
 /// The commands here.
@@ -39,8 +39,8 @@ fn hexpire(call: &mut WriteCall<'_>, name: &str, unit: TimeUnit, absolute: bool)
     call.collection::<Hash>(args.get(1))?;
     let reply = &mut call.reply;
     reply.array(args.len() - first);
+    let mut any = false;
     call.keyspace.edit_collection(args.get(1), |hash: &mut Hash| {
-        let mut any = false;
         for field in args.from(first) {
             let answer = expire_field(hash, field, at, conditions, now_ms);
             any |= answer > 0;
@@ -48,6 +48,9 @@ fn hexpire(call: &mut WriteCall<'_>, name: &str, unit: TimeUnit, absolute: bool)
         }
         (changed(any), ())
     });
+    if any {
+        notify_expiry(call, Some(at));
+    }
     Ok(())
 }
 
@@ -75,8 +78,8 @@ fn hpersist(call: &mut WriteCall<'_>) -> CommandResult {
     call.collection::<Hash>(args.get(1))?;
     let reply = &mut call.reply;
     reply.array(args.len() - first);
+    let mut any = false;
     call.keyspace.edit_collection(args.get(1), |hash: &mut Hash| {
-        let mut any = false;
         for name in args.from(first) {
             let answer = match hash.live(name, now_ms).map(|field| field.expire_at) {
                 None => ABSENT,
@@ -90,6 +93,9 @@ fn hpersist(call: &mut WriteCall<'_>) -> CommandResult {
         }
         (changed(any), ())
     });
+    if any {
+        notify_expiry(call, None);
+    }
     Ok(())
 }
 

@@ -15,7 +15,8 @@ mod tests;
 mod timed;
 mod whole;
 
-use super::call::{Commands, ErrorReply, ReadCall};
+use super::call::{Commands, ErrorReply, ReadCall, WriteCall};
+use super::events::EventClass;
 use super::slot_data::Changed;
 use super::value::Hash;
 
@@ -26,6 +27,16 @@ pub const COMMANDS: &[Commands] =
 /// The hash of a command that reads.
 fn hash_of<'a>(call: &ReadCall<'a>) -> Result<Option<&'a Hash>, ErrorReply> {
     call.collection(call.args.get(1))
+}
+
+/// Raises the event of fields whose expiry was set to this time, or taken away.
+fn notify_expiry(call: &mut WriteCall<'_>, at_ms: Option<u64>) {
+    let event = match at_ms {
+        Some(at_ms) if at_ms <= call.now_ms() => "hexpired",
+        Some(_) => "hexpire",
+        None => "hpersist",
+    };
+    call.notify_removal(EventClass::Hash, event, call.args.get(1));
 }
 
 const fn changed(anything: bool) -> Changed {

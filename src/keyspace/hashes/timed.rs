@@ -1,11 +1,12 @@
 //! HSETEX, HGETEX and HGETDEL: fields are set or read, and their expiry is given, or they are gone afterwards.
 
 use super::super::call::{CommandResult, Commands, Write, WriteCall};
+use super::super::events::EventClass;
 use super::super::record::ExpireAt;
 use super::super::strings::ExpiryOption;
 use super::super::value::{FieldExpiry, Hash};
-use super::changed;
 use super::options::{Presence, TimedOptions, deadline, fields_from, fields_word};
+use super::{changed, notify_expiry};
 use crate::protocol::errors;
 use crate::protocol::reply::ReplyWriter;
 
@@ -49,6 +50,13 @@ fn hsetex(call: &mut WriteCall<'_>) -> CommandResult {
         }
         (changed(true), ())
     });
+    call.notify(EventClass::Hash, "hset", key);
+    if at.is_some() {
+        call.notify(EventClass::Hash, "hexpire", key);
+    }
+    if at.is_some_and(|at| at <= now_ms) {
+        notify_expiry(call, at);
+    }
     call.reply.integer(1);
     Ok(())
 }
@@ -74,8 +82,8 @@ fn hgetex(call: &mut WriteCall<'_>) -> CommandResult {
     let persist = matches!(options.expiry, ExpiryOption::Persist);
     let reply = &mut call.reply;
     reply.array(args.len() - first);
+    let mut any = false;
     call.keyspace.edit_collection(key, |hash: &mut Hash| {
-        let mut any = false;
         for name in args.from(first) {
             let Some(had_expiry) = reply_field(reply, hash, name, now_ms) else { continue };
             any |= match at {
@@ -86,6 +94,9 @@ fn hgetex(call: &mut WriteCall<'_>) -> CommandResult {
         }
         (changed(any), ())
     });
+    if any {
+        notify_expiry(call, at);
+    }
     Ok(())
 }
 
@@ -98,13 +109,16 @@ fn hgetdel(call: &mut WriteCall<'_>) -> CommandResult {
     call.collection::<Hash>(key)?;
     let reply = &mut call.reply;
     reply.array(args.len() - first);
+    let mut any = false;
     call.keyspace.edit_collection(key, |hash: &mut Hash| {
-        let mut any = false;
         for name in args.from(first) {
             any |= reply_field(reply, hash, name, now_ms).is_some() && hash.remove(name);
         }
         (changed(any), ())
     });
+    if any {
+        call.notify_removal(EventClass::Hash, "hdel", key);
+    }
     Ok(())
 }
 

@@ -1,6 +1,7 @@
 //! DUMP and RESTORE: a value to and from another server (see `rdb`).
 
 use super::super::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Word, Write, WriteCall, integer};
+use super::super::events::EventClass;
 use super::super::eviction::Stamp;
 use super::super::rdb::{RdbError, decode, dump, unseal};
 use super::super::record::ExpireAt;
@@ -98,11 +99,12 @@ fn restore(call: &mut WriteCall<'_>) -> CommandResult {
     let left = live(value, time).filter(|_| expire_at.is_none_or(|at| at.get() > time.now_ms));
     match left {
         Some(value) => {
-            call.keyspace.put(key, value, expire_at);
+            call.keyspace.put_anew(key, value, expire_at);
+            call.notify(EventClass::Generic, "restore", key);
             let stamp = options.stamp(call.keyspace.policy(), call.keyspace.log_time.get());
             call.keyspace.peek(key).into_iter().for_each(|record| record.accessed.set(stamp));
         }
-        None => drop(call.keyspace.remove(key)),
+        None => drop(call.delete(key)),
     }
     call.reply.ok();
     Ok(())

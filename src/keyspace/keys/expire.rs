@@ -1,6 +1,7 @@
 //! EXPIRE, TTL and their relatives.
 
 use super::super::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Word, Write, WriteCall, integer};
+use super::super::events::EventClass;
 use super::super::record::ExpireAt;
 use crate::protocol::errors;
 
@@ -103,9 +104,13 @@ fn expire(call: &mut WriteCall<'_>, form: ExpireForm) -> CommandResult {
     let done = match call.find(key).map(|record| record.expire_at) {
         Some(current) if conditions.allow(current, wanted) => {
             match ExpireAt::new(wanted as u64).filter(|_| wanted > now_ms) {
-                Some(at) => call.keyspace.set_expiry(key, Some(at)),
-                None => call.keyspace.remove(key),
+                Some(at) => {
+                    call.keyspace.set_expiry(key, Some(at));
+                    call.notify(EventClass::Generic, "expire", key);
+                }
+                None => drop(call.delete(key)),
             }
+            true
         }
         _ => false,
     };
@@ -118,6 +123,7 @@ fn persist(call: &mut WriteCall<'_>) -> CommandResult {
     let had_expiry = call.find(key).is_some_and(|record| record.expire_at.is_some());
     if had_expiry {
         call.keyspace.set_expiry(key, None);
+        call.notify(EventClass::Generic, "persist", key);
     }
     call.reply.integer(i64::from(had_expiry));
     Ok(())

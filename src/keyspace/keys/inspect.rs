@@ -41,7 +41,7 @@ const OBJECT_HELP: &[&str] = &[
 
 /// DEL and UNLINK: large values are freed off the thread in both.
 fn del(call: &mut WriteCall<'_>) -> CommandResult {
-    let removed = call.args.from(1).filter(|key| call.keyspace.remove(key)).count();
+    let removed = call.args.from(1).filter(|key| call.delete(key)).count();
     call.reply.integer(removed as i64);
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! RENAME, RENAMENX, COPY and MOVE, within one shard.
 
 use super::super::call::{CommandResult, Commands, ErrorReply, Word, Write, WriteCall, integer};
+use super::super::events::EventClass;
 use super::super::full_key::FullKey;
 use super::super::record::ExpireAt;
 use super::super::slot_time::shifted;
@@ -52,6 +53,7 @@ fn copy(call: &mut WriteCall<'_>) -> CommandResult {
     let done = match call.find(from.bytes).map(|record| (record.value.clone(), record.expire_at)) {
         Some((value, expire_at)) if replace || is_free(call, to) => {
             put_from(call, from, to, value, expire_at);
+            call.keyspace.recorder.event(EventClass::Generic, "copy_to", to);
             true
         }
         _ => false,
@@ -73,6 +75,9 @@ fn relocate(call: &mut WriteCall<'_>, to: FullKey<'_>) {
     {
         let expire_at = record.expire_at;
         put_from(call, from, to, record.into_value(), expire_at);
+        let events = if from.database == to.database { ["rename_from", "rename_to"] } else { ["move_from", "move_to"] };
+        call.keyspace.recorder.event(EventClass::Generic, events[0], from);
+        call.keyspace.recorder.event(EventClass::Generic, events[1], to);
     }
 }
 
@@ -89,7 +94,8 @@ fn put_from(
     if by_ms != 0 {
         value.shift_expiries(by_ms);
     }
-    call.keyspace.within(to.database, |keyspace| keyspace.put(to.bytes, value, expire_at.map(|at| shifted(at, by_ms))));
+    call.keyspace
+        .within(to.database, |keyspace| keyspace.put_anew(to.bytes, value, expire_at.map(|at| shifted(at, by_ms))));
 }
 
 /// The database of the copy, and whether REPLACE is given.

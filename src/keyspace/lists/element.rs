@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use super::super::call::{CommandResult, Commands, Write, WriteCall, integer};
+use super::super::events::EventClass;
 use super::super::slot_data::Changed;
 use super::super::value::List;
 use super::range::index_in;
@@ -26,6 +27,7 @@ fn lset(call: &mut WriteCall<'_>) -> CommandResult {
         }
     })?;
     set.ok_or(errors::NO_SUCH_KEY)??;
+    call.notify(EventClass::List, "lset", call.args.get(1));
     call.reply.ok();
     Ok(())
 }
@@ -42,6 +44,9 @@ fn linsert(call: &mut WriteCall<'_>) -> CommandResult {
         list.insert(index + usize::from(after), element);
         (Changed::Yes, list.len() as i64)
     })?;
+    if length > Some(0) {
+        call.notify(EventClass::List, "linsert", call.args.get(1));
+    }
     call.reply.integer(length.unwrap_or(0));
     Ok(())
 }
@@ -54,6 +59,9 @@ fn lrem(call: &mut WriteCall<'_>) -> CommandResult {
         let removed: usize = runs.iter().map(Range::len).sum();
         (if removed > 0 { Changed::Yes } else { Changed::No }, removed)
     })?;
+    if removed > Some(0) {
+        call.notify_removal(EventClass::List, "lrem", call.args.get(1));
+    }
     call.reply.integer(removed.unwrap_or(0) as i64);
     Ok(())
 }

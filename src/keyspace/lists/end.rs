@@ -1,6 +1,7 @@
-//! The words for the ends of a list.
+//! The words for the ends of a list, and the events that name them.
 
-use super::super::call::ErrorReply;
+use super::super::call::{ErrorReply, WriteCall};
+use super::super::events::EventClass;
 use super::super::value::End;
 use crate::protocol::errors;
 
@@ -13,4 +14,14 @@ pub fn end_of(word: &[u8]) -> Result<End, ErrorReply> {
     } else {
         Err(errors::SYNTAX.into())
     }
+}
+
+/// Raises the event of elements that were added at an end.
+pub fn notify_push(call: &mut WriteCall<'_>, key: &[u8], end: End) {
+    call.notify(EventClass::List, if end == End::Left { "lpush" } else { "rpush" }, key);
+}
+
+/// Raises the events of elements that were taken from an end.
+pub fn notify_pop(call: &mut WriteCall<'_>, key: &[u8], end: End) {
+    call.notify_removal(EventClass::List, if end == End::Left { "lpop" } else { "rpop" }, key);
 }

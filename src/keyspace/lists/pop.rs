@@ -3,7 +3,7 @@
 use super::super::call::{CommandResult, Commands, ErrorReply, Write, WriteCall};
 use super::super::slot_data::Changed;
 use super::super::value::{End, List};
-use super::end::end_of;
+use super::end::{end_of, notify_pop};
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::reply::ReplyWriter;
@@ -33,6 +33,9 @@ pub fn pop_one(
         list.remove_at_end(end, 1);
         (Changed::Yes, ())
     })?;
+    if popped.is_some() {
+        notify_pop(call, key, end);
+    }
     Ok(popped.is_some())
 }
 
@@ -52,6 +55,7 @@ pub fn pop_many<'k>(
             (Changed::Yes, ())
         })?;
         if popped.is_some() {
+            notify_pop(call, key, end);
             return Ok(true);
         }
     }
@@ -93,8 +97,9 @@ fn pop(call: &mut WriteCall<'_>, end: End) -> CommandResult {
         pop_range(list, end, count, &mut call.reply);
         (Changed::Yes, ())
     })?;
-    if popped.is_none() {
-        call.reply.null_array();
+    match popped {
+        Some(()) => notify_pop(call, key, end),
+        None => call.reply.null_array(),
     }
     Ok(())
 }

@@ -3,6 +3,7 @@
 use super::super::call::{CommandResult, Commands, Write, WriteCall};
 use super::super::slot_data::Changed;
 use super::super::value::{End, List};
+use super::end::notify_push;
 
 /// The commands here.
 pub const COMMANDS: Commands = &[
@@ -19,6 +20,7 @@ fn push(call: &mut WriteCall<'_>, end: End) -> CommandResult {
         list.push_all(end, args.from(2));
         (Changed::Yes, list.len())
     })?;
+    notify_push(call, args.get(1), end);
     call.reply.integer(length as i64);
     Ok(())
 }
@@ -30,6 +32,9 @@ fn push_present(call: &mut WriteCall<'_>, end: End) -> CommandResult {
         list.push_all(end, args.from(2));
         (Changed::Yes, list.len())
     })?;
+    if length.is_some() {
+        notify_push(call, args.get(1), end);
+    }
     call.reply.integer(length.unwrap_or(0) as i64);
     Ok(())
 }

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use super::super::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall, integer};
+use super::super::events::EventClass;
 use super::super::slot_data::Changed;
 use super::super::value::List;
 
@@ -42,13 +43,16 @@ fn lrange(call: &mut ReadCall<'_>) -> CommandResult {
 
 fn ltrim(call: &mut WriteCall<'_>) -> CommandResult {
     let (start, end) = (integer(call.args, 2)?, integer(call.args, 3)?);
-    call.keyspace.edit_present(call.args.get(1), |list: &mut List| {
+    let trimmed = call.keyspace.edit_present(call.args.get(1), |list: &mut List| {
         let kept = clamp(start, end, list.len());
         list.remove_range(kept.end..list.len());
         list.remove_range(0..kept.start);
         // Redis tells those who watch the key even if nothing was outside of the range.
         (Changed::Yes, ())
     })?;
+    if trimmed.is_some() {
+        call.notify_removal(EventClass::List, "ltrim", call.args.get(1));
+    }
     call.reply.ok();
     Ok(())
 }

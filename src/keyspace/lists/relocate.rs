@@ -3,7 +3,7 @@
 use super::super::call::{CommandResult, Commands, ErrorReply, Write, WriteCall};
 use super::super::slot_data::Changed;
 use super::super::value::{End, List};
-use super::end::end_of;
+use super::end::{end_of, notify_pop, notify_push};
 
 /// The commands here.
 pub const COMMANDS: Commands = &[("lmove", Write(lmove)), ("rpoplpush", Write(rpoplpush))];
@@ -22,6 +22,8 @@ pub fn move_one(
         call.edit(destination, |list: &mut List| (Changed::Yes, list.push(to, &element)))?;
         call.keyspace.edit_present(source, |list: &mut List| (Changed::Yes, list.remove_at_end(from, 1)))?;
     }
+    notify_push(call, destination, to);
+    notify_pop(call, source, from);
     call.reply.bulk(&element);
     Ok(true)
 }

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Write, WriteCall};
+use super::super::events::EventClass;
 use super::super::value::{Collection, ItemOrder, Set, SetEncoding, sort_numbers};
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
@@ -15,9 +16,9 @@ use crate::protocol::request::Args;
 
 /// The commands here.
 pub const COMMANDS: Commands = &[
-    ("sinterstore", Write(|call| store(call, inter))),
-    ("sunionstore", Write(|call| store(call, union))),
-    ("sdiffstore", Write(|call| store(call, diff))),
+    ("sinterstore", Write(|call| store(call, inter, "sinterstore"))),
+    ("sunionstore", Write(|call| store(call, union, "sunionstore"))),
+    ("sdiffstore", Write(|call| store(call, diff, "sdiffstore"))),
     ("sinter", Read(|call| reply(call, inter))),
     ("sunion", Read(|call| reply(call, union))),
     ("sdiff", Read(|call| reply(call, diff))),
@@ -81,17 +82,13 @@ fn reply(call: &mut ReadCall<'_>, operation: SetFunction) -> CommandResult {
 }
 
 /// Stores the result of an operation on all keys but the first to the first.
-fn store(call: &mut WriteCall<'_>, operation: SetFunction) -> CommandResult {
+fn store(call: &mut WriteCall<'_>, operation: SetFunction, event: &str) -> CommandResult {
     let args = call.args;
     let sets = args.from(2).map(|key| call.collection::<Set>(key)).collect::<Result<Vec<_>, _>>()?;
     let combined = operation(&sets);
     let result = Set::of_ordered(combined.members.into_iter(), combined.order, combined.encoding);
     let count = result.len();
-    if count == 0 {
-        call.keyspace.remove(args.get(1));
-    } else {
-        call.keyspace.put(args.get(1), result.into_value(), None);
-    }
+    call.store_result(EventClass::Set, event, args.get(1), (count > 0).then(|| result.into_value()));
     call.reply.integer(count as i64);
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! Members in, out, asked for and moved: SADD, SREM, SCARD, SISMEMBER, SMISMEMBER, SMEMBERS, SMOVE.
 
 use super::super::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall};
+use super::super::events::EventClass;
 use super::super::slot_data::Changed;
 use super::super::value::Set;
 
@@ -24,6 +25,9 @@ fn sadd(call: &mut WriteCall<'_>) -> CommandResult {
         set.expect(args.get(2), args.len() - 2);
         count_changes(args.from(2).filter(|member| set.add(member, order)).count())
     })?;
+    if added > 0 {
+        call.notify(EventClass::Set, "sadd", args.get(1));
+    }
     call.reply.integer(added);
     Ok(())
 }
@@ -36,6 +40,9 @@ fn srem(call: &mut WriteCall<'_>) -> CommandResult {
         })?,
         None => 0,
     };
+    if removed > 0 {
+        call.notify_removal(EventClass::Set, "srem", args.get(1));
+    }
     call.reply.integer(removed);
     Ok(())
 }
@@ -58,7 +65,10 @@ fn smove(call: &mut WriteCall<'_>) -> CommandResult {
     if moved && from != to {
         let order = call.item_order();
         call.edit(from, |set: &mut Set| (Changed::Yes, set.remove(member)))?;
-        call.edit(to, |set: &mut Set| count_changes(usize::from(set.add(member, order))))?;
+        call.notify_removal(EventClass::Set, "srem", from);
+        if call.edit(to, |set: &mut Set| count_changes(usize::from(set.add(member, order))))? > 0 {
+            call.notify(EventClass::Set, "sadd", to);
+        }
     }
     call.reply.integer(i64::from(moved));
     Ok(())

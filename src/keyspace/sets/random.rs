@@ -3,6 +3,7 @@
 use super::super::call::{
     CommandResult, Commands, Read, ReadCall, Write, WriteCall, check_repeated, collection_of, integer,
 };
+use super::super::events::EventClass;
 use super::super::slot_data::Changed;
 use super::super::value::{ItemOrder, Set};
 use super::algebra::union;
@@ -36,6 +37,7 @@ fn pop_one(call: &mut WriteCall<'_>) -> CommandResult {
         set.remove_ranks(&[rank]);
         (Changed::Yes, ())
     });
+    keyspace.notify_removal(EventClass::Set, "spop", key);
     Ok(())
 }
 
@@ -60,6 +62,7 @@ fn pop_several(call: &mut WriteCall<'_>) -> CommandResult {
             }
         }
         keyspace.remove(key);
+        keyspace.notify_removal(EventClass::Set, "spop", key);
         return Ok(());
     }
     let ranks = random.choose(count, size);
@@ -72,6 +75,7 @@ fn pop_several(call: &mut WriteCall<'_>) -> CommandResult {
         }
         (Changed::Yes, ())
     });
+    keyspace.notify_removal(EventClass::Set, "spop", key);
     Ok(())
 }
 

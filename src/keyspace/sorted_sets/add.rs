@@ -1,6 +1,7 @@
 //! ZADD and ZINCRBY.
 
 use super::super::call::{CommandResult, Commands, ErrorReply, Word, Write, WriteCall};
+use super::super::events::EventClass;
 use super::super::slot_data::Changed;
 use super::super::value::{SortedSet, Updated};
 use crate::protocol::errors;
@@ -87,6 +88,9 @@ fn zadd(call: &mut WriteCall<'_>, increment: bool) -> CommandResult {
     let pairs = scores.iter().zip(args.from(options.first + 1).step_by(2));
     let change = |set: &mut SortedSet| put_all(set, pairs, &options);
     let (counts, last) = call.keyspace.edit_collection(key, change);
+    if counts.added + counts.moved > 0 {
+        call.notify(EventClass::SortedSet, if options.increment { "zincr" } else { "zadd" }, key);
+    }
     match last {
         _ if !options.increment => {
             let counted = counts.added + if options.count_changed { counts.moved } else { 0 };

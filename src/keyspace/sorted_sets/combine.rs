@@ -296,7 +296,12 @@ fn combine_and_store(call: &mut WriteCall<'_>, operation: Operation) -> CommandR
     let query = Query::parse(call.args, operation, Use::Store, |key| call.find(key))?;
     // The result has been large when one of its members is, or when there are many: its own members tell.
     let combined = SortedSet::of_ordered(&query.members(), false);
-    store(call, combined);
+    let event = match operation {
+        Operation::Union => "zunionstore",
+        Operation::Intersection => "zinterstore",
+        Operation::Difference => "zdiffstore",
+    };
+    store(call, event, call.args.get(1), combined);
     Ok(())
 }
 

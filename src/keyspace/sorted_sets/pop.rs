@@ -1,6 +1,7 @@
 //! ZPOPMIN, ZPOPMAX and ZMPOP, and what they share with the commands that wait for a member.
 
 use super::super::call::{CommandResult, Commands, ErrorReply, Write, WriteCall, integer};
+use super::super::events::EventClass;
 use super::super::slot_data::Changed;
 use super::super::store::Keyspace;
 use super::super::value::{Collection, SortedSet};
@@ -85,6 +86,7 @@ pub fn pop(
         set.remove_range(ranks);
         (Changed::Yes, ())
     });
+    keyspace.notify_removal(EventClass::SortedSet, if from == PopFrom::Lowest { "zpopmin" } else { "zpopmax" }, key);
     true
 }
 

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use super::super::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Word, Write, WriteCall, integer};
+use super::super::events::EventClass;
 use super::super::value::{Collection, SortedSet};
 use super::bounds::{Interval, Measure};
 use crate::protocol::errors;
@@ -144,19 +145,14 @@ fn zrangestore(call: &mut WriteCall<'_>) -> CommandResult {
         let members: Vec<(&[u8], f64)> = set.range(query.ranks(set)).collect();
         SortedSet::of_ordered(&members, false)
     });
-    store(call, stored.unwrap_or_default());
+    store(call, "zrangestore", call.args.get(1), stored.unwrap_or_default());
     Ok(())
 }
 
-/// Puts a sorted set in the place of the destination, which is the first key, and replies with its length.
-pub fn store(call: &mut WriteCall<'_>, set: SortedSet) {
-    let destination = call.args.get(1);
+/// Puts a sorted set in the place of the destination, raises this event, and replies with its length.
+pub fn store(call: &mut WriteCall<'_>, event: &str, destination: &[u8], set: SortedSet) {
     call.reply.integer(set.len() as i64);
-    if set.is_empty() {
-        call.keyspace.remove(destination);
-    } else {
-        call.keyspace.put(destination, set.into_value(), None);
-    }
+    call.store_result(EventClass::SortedSet, event, destination, (!set.is_empty()).then(|| set.into_value()));
 }
 
 /// ZCOUNT and ZLEXCOUNT.

@@ -1,6 +1,7 @@
 //! ZREM and ZREMRANGEBY*.
 
 use super::super::call::{CommandResult, Commands, Write, WriteCall};
+use super::super::events::EventClass;
 use super::super::slot_data::Changed;
 use super::super::value::SortedSet;
 use super::bounds::{Interval, Measure};
@@ -8,9 +9,9 @@ use super::bounds::{Interval, Measure};
 /// The commands here.
 pub const COMMANDS: Commands = &[
     ("zrem", Write(zrem)),
-    ("zremrangebyrank", Write(|call| zremrange(call, Measure::Rank))),
-    ("zremrangebyscore", Write(|call| zremrange(call, Measure::Score))),
-    ("zremrangebylex", Write(|call| zremrange(call, Measure::Member))),
+    ("zremrangebyrank", Write(|call| zremrange(call, Measure::Rank, "zremrangebyrank"))),
+    ("zremrangebyscore", Write(|call| zremrange(call, Measure::Score, "zremrangebyscore"))),
+    ("zremrangebylex", Write(|call| zremrange(call, Measure::Member, "zremrangebylex"))),
 ];
 
 fn zrem(call: &mut WriteCall<'_>) -> CommandResult {
@@ -23,18 +24,22 @@ fn zrem(call: &mut WriteCall<'_>) -> CommandResult {
     } else {
         0
     };
+    if removed > 0 {
+        call.notify_removal(EventClass::SortedSet, "zrem", key);
+    }
     call.reply.integer(removed as i64);
     Ok(())
 }
 
 /// ZREMRANGEBYRANK, ZREMRANGEBYSCORE and ZREMRANGEBYLEX.
-fn zremrange(call: &mut WriteCall<'_>, measure: Measure) -> CommandResult {
+fn zremrange(call: &mut WriteCall<'_>, measure: Measure, event: &str) -> CommandResult {
     let interval = Interval::parse(call.args, measure, 2, 3)?;
     let key = call.args.get(1);
     let ranks = call.collection::<SortedSet>(key)?.map_or(0..0, |set| interval.ranks(set, false));
     call.reply.integer(ranks.len() as i64);
     if !ranks.is_empty() {
         call.edit(key, |set: &mut SortedSet| (Changed::Yes, set.remove_range(ranks)))?;
+        call.notify_removal(EventClass::SortedSet, event, key);
     }
     Ok(())
 }

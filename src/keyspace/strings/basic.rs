@@ -1,6 +1,7 @@
 //! GET, SET and their relatives.
 
 use super::super::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Write, WriteCall, text_of};
+use super::super::events::EventClass;
 use super::super::record::{ExpireAt, Record};
 use super::super::value::{Text, Value};
 use super::options::{Condition, ExpiryOption, GivenTime, SetOptions, TimeUnit};
@@ -71,8 +72,10 @@ fn set(call: &mut WriteCall<'_>) -> CommandResult {
         Condition::Absent => call.find(key).is_some(),
         Condition::Present => call.find(key).is_none(),
     };
-    if !refused {
-        store(call, key, value, expire_at);
+    match (options.expiry, expire_at) {
+        _ if refused => {}
+        (ExpiryOption::At(_), Some(at)) => store_until(call, key, value, at),
+        _ => store(call, key, value, expire_at),
     }
     match (options.get, refused) {
         (true, _) => {}
@@ -82,11 +85,19 @@ fn set(call: &mut WriteCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Sets the key; one that is expired at once is removed again, so that who watches an absent key sees that it was set.
 fn store(call: &mut WriteCall<'_>, key: &[u8], value: Value, expire_at: Option<ExpireAt>) {
     call.keyspace.put(key, value, expire_at);
-    if expire_at.is_some_and(|at| at.get() <= call.now_ms()) {
+    call.notify(EventClass::String, "set", key);
+}
+
+/// Sets the key with an expiry that the client gave. One that is expired at once is removed again, so that who watches an absent key sees
+/// that it was set.
+fn store_until(call: &mut WriteCall<'_>, key: &[u8], value: Value, expire_at: ExpireAt) {
+    store(call, key, value, Some(expire_at));
+    call.notify(EventClass::Generic, "expire", key);
+    if expire_at.get() <= call.now_ms() {
         call.keyspace.remove(key);
+        call.notify(EventClass::Expired, "expired", key);
     }
 }
 
@@ -95,7 +106,7 @@ fn setnx(call: &mut WriteCall<'_>) -> CommandResult {
     let value = call.value(2)?;
     let absent = call.find(key).is_none();
     if absent {
-        call.keyspace.put(key, value, None);
+        store(call, key, value, None);
     }
     call.reply.integer(i64::from(absent));
     Ok(())
@@ -107,7 +118,7 @@ fn setex(call: &mut WriteCall<'_>, unit: TimeUnit) -> CommandResult {
     let given = GivenTime { text: call.args.get(2), unit, absolute: false };
     let command = if unit == TimeUnit::Seconds { "setex" } else { "psetex" };
     let expire_at = given.resolve(call.time, command)?;
-    call.keyspace.put(call.args.get(1), value, Some(expire_at));
+    store_until(call, call.args.get(1), value, expire_at);
     call.reply.ok();
     Ok(())
 }
@@ -115,13 +126,13 @@ fn setex(call: &mut WriteCall<'_>, unit: TimeUnit) -> CommandResult {
 fn getset(call: &mut WriteCall<'_>) -> CommandResult {
     let value = call.value(2)?;
     reply_old(call)?;
-    call.keyspace.put(call.args.get(1), value, None);
+    store(call, call.args.get(1), value, None);
     Ok(())
 }
 
 fn getdel(call: &mut WriteCall<'_>) -> CommandResult {
     if reply_old(call)? {
-        call.keyspace.remove(call.args.get(1));
+        call.delete(call.args.get(1));
     }
     Ok(())
 }
@@ -134,7 +145,7 @@ fn delifeq(call: &mut WriteCall<'_>) -> CommandResult {
         None => false,
     };
     if is_equal {
-        call.keyspace.remove(key);
+        call.delete(key);
     }
     call.reply.integer(i64::from(is_equal));
     Ok(())
@@ -156,10 +167,14 @@ fn getex(call: &mut WriteCall<'_>) -> CommandResult {
     };
     reply_old(call)?;
     match given {
-        Some((at, true)) if at.get() <= now_ms => drop(call.keyspace.remove(key)),
-        Some((at, _)) => drop(call.keyspace.set_expiry(key, Some(at))),
+        Some((at, true)) if at.get() <= now_ms => drop(call.delete(key)),
+        Some((at, _)) => {
+            call.keyspace.set_expiry(key, Some(at));
+            call.notify(EventClass::Generic, "expire", key);
+        }
         None if had_expiry && matches!(options.expiry, ExpiryOption::Persist) => {
             call.keyspace.set_expiry(key, None);
+            call.notify(EventClass::Generic, "persist", key);
         }
         None => {}
     }
@@ -173,7 +188,7 @@ fn pairs(call: &WriteCall<'_>) -> Result<Vec<Value>, ErrorReply> {
 
 fn store_pairs(call: &mut WriteCall<'_>, values: Vec<Value>) {
     for (pair, value) in values.into_iter().enumerate() {
-        call.keyspace.put(call.args.get(1 + 2 * pair), value, None);
+        store(call, call.args.get(1 + 2 * pair), value, None);
     }
 }
 

@@ -1,6 +1,7 @@
 //! Numbers in strings: INCR and its relatives.
 
 use super::super::call::{CommandResult, Commands, Write, WriteCall, integer};
+use super::super::events::EventClass;
 use super::super::value::{Text, Value};
 use crate::protocol::errors;
 use crate::protocol::numbers::{LongDouble, format_float, parse_float};
@@ -31,7 +32,7 @@ fn add(call: &mut WriteCall<'_>, by: i64) -> CommandResult {
         None => 0,
     };
     let sum = old.checked_add(by).ok_or(errors::INCREMENT_OVERFLOW)?;
-    store(call, key, Text::integer(sum));
+    store(call, key, Text::integer(sum), "incrby");
     call.reply.integer(sum);
     Ok(())
 }
@@ -46,14 +47,15 @@ fn incrbyfloat(call: &mut WriteCall<'_>) -> CommandResult {
     let sum = old.checked_add(by).ok_or(errors::INCREMENT_NOT_FINITE)?;
     let mut written = Vec::new();
     format_float(sum, &mut written);
-    store(call, key, Text::plain(&written));
+    store(call, key, Text::plain(&written), "incrbyfloat");
     call.reply.bulk(&written);
     Ok(())
 }
 
 /// Keeps the expiry of a key that is there.
-fn store(call: &mut WriteCall<'_>, key: &[u8], text: Text) {
+fn store(call: &mut WriteCall<'_>, key: &[u8], text: Text, event: &str) {
     let value = Value::String(text);
     let expire_at = call.keyspace.peek(key).and_then(|record| record.expire_at);
     call.keyspace.put(key, value, expire_at);
+    call.notify(EventClass::String, event, key);
 }

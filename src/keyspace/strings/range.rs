@@ -1,6 +1,7 @@
 //! Parts of strings: APPEND, STRLEN, GETRANGE, SETRANGE.
 
 use super::super::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall, integer};
+use super::super::events::EventClass;
 use super::super::value::{Text, Value};
 use crate::protocol::errors;
 
@@ -33,6 +34,7 @@ fn append(call: &mut WriteCall<'_>) -> CommandResult {
             length + tail.len()
         }
     };
+    call.notify(EventClass::String, "append", key);
     call.reply.integer(length as i64);
     Ok(())
 }
@@ -82,6 +84,7 @@ fn setrange(call: &mut WriteCall<'_>) -> CommandResult {
             length
         }
     };
+    call.notify(EventClass::String, "setrange", key);
     call.reply.integer(length as i64);
     Ok(())
 }

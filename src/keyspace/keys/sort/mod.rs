@@ -13,6 +13,7 @@ use std::cmp::Ordering;
 use options::{Get, Pattern, SortOptions};
 
 use super::super::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Write, WriteCall};
+use super::super::events::EventClass;
 use super::super::full_key::FullKey;
 use super::super::record::Record;
 use super::super::store::Keyspace;
@@ -43,12 +44,8 @@ fn sort(call: &mut WriteCall<'_>) -> CommandResult {
     results.iter().for_each(|result| list.push(End::Right, result.as_deref().unwrap_or_default()));
     list.settle_encoding();
     let (target, count) = (args.get(target), list.len());
-    if count == 0 {
-        keyspace.remove(target);
-    } else {
-        keyspace.put(target, list.into_value(), None);
-    }
-    reply.integer(count as i64);
+    call.store_result(EventClass::List, "sortstore", target, (count > 0).then(|| list.into_value()));
+    call.reply.integer(count as i64);
     Ok(())
 }
 
