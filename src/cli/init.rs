@@ -70,13 +70,14 @@ async fn found(
     log: &Log,
 ) -> anyhow::Result<ClusterId> {
     let entropy = Entropy::system();
-    let catalog = Catalog::found(ClusterId(entropy.next_u128()), entropy.next(), config, incarnations);
+    let mut catalog = Catalog::found(ClusterId(entropy.next_u128()), entropy.next(), config, incarnations);
+    // From its first moment on: at a level that is about to be raised, proxies would turn the first clients away.
+    match upgrade::lagging(&gather(operator, config).await, Level::NEWEST).filter(|_| catalog.level < Level::NEWEST) {
+        None => catalog.level = Level::NEWEST,
+        Some(reason) => log.say(&format!("the cluster stays at level {}: {reason}", catalog.level)),
+    }
     create(operator, config, &catalog).await?;
     await_leaders(operator, config, catalog.cluster, true, quiet, log).await?;
-    // Beside an older node it is one for that node, until `pontoon upgrade --finish`.
-    if let Err(error) = upgrade::finish(operator, &Target::of_config(config)).await {
-        log.say(&format!("the cluster stays at level {}: {error:#}", Level::FIRST));
-    }
     Ok(catalog.cluster)
 }
 

@@ -78,7 +78,7 @@ pub async fn run(args: &UpgradeArgs) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// A process does not understand it, or there is no leader to decide.
-pub async fn finish(operator: &Operator, targets: &[Target]) -> anyhow::Result<()> {
+async fn finish(operator: &Operator, targets: &[Target]) -> anyhow::Result<()> {
     match operator.ask_leader(targets, &ControlRequest::Raise { level: Level::NEWEST }).await? {
         ControlReply::Decided(CatalogOutcome::Accepted { .. } | CatalogOutcome::Same { .. }) => Ok(()),
         ControlReply::Decided(CatalogOutcome::Unready { reason, .. } | CatalogOutcome::Refused { reason, .. }) => {
@@ -89,7 +89,7 @@ pub async fn finish(operator: &Operator, targets: &[Target]) -> anyhow::Result<(
 }
 
 /// The processes that do not understand a level, or do not answer; none: the cluster may use it.
-fn lagging(gathered: &Gathered, level: Level) -> Option<String> {
+pub fn lagging(gathered: &Gathered, level: Level) -> Option<String> {
     let reports = gathered.answers.iter().map(|a| (&a.target.node, a.report.as_ref().map_err(String::as_str)));
     let found = hindrances(level, reports);
     (!found.is_empty()).then(|| found.join("; "))

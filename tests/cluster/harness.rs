@@ -174,6 +174,14 @@ impl Cluster {
 
     /// The same, by another release.
     pub fn start_by(program: &str, nodes: usize, text: &str, node_args: &[&str]) -> Self {
+        let mut cluster = Self::before_init(program, nodes, text, node_args);
+        cluster.init();
+        cluster.start_proxy(&[]);
+        cluster
+    }
+
+    /// Only the nodes, which belong to no cluster yet.
+    pub fn before_init(program: &str, nodes: usize, text: &str, node_args: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("shards.toml"), text).unwrap();
         std::fs::write(dir.path().join("operators.toml"), text).unwrap();
@@ -181,10 +189,13 @@ impl Cluster {
         let (nodes_running, proxies, program) = (BTreeMap::new(), Vec::new(), program.to_owned());
         let mut cluster = Self { dir, nodes: nodes_running, proxies, program, node_args, verified: false };
         (1..=nodes).for_each(|number| cluster.start_node(&format!("n{number}")));
-        let output = cluster.run(&["init"]);
-        assert!(output.status.success(), "init: {}", String::from_utf8_lossy(&output.stderr));
-        cluster.start_proxy(&[]);
         cluster
+    }
+
+    /// Creates the cluster.
+    pub fn init(&self) {
+        let output = self.run(&["init"]);
+        assert!(output.status.success(), "init: {}", String::from_utf8_lossy(&output.stderr));
     }
 
     /// The path of the file that everybody watches.

@@ -86,11 +86,6 @@ fn scripts_find_their_shard_and_do_without_the_other() {
     let mut cluster = Cluster::start(2, &[&[1], &[2]], &[]);
     cluster.start_proxy(&[]);
     let [first, second] = [0, 1].map(|at| cluster.proxies[at].address.clone());
-    // A proxy offers scripts only once all its nodes know the cluster's level.
-    for proxy in [&first, &second] {
-        let eval = || cmd("EVAL").arg("return 1").arg(0).query::<i64>(&mut connect(proxy));
-        until("scripts are offered", || eval().map_err(|error| error.to_string()));
-    }
     let keys: Vec<String> = (0..16).map(|number| format!("k{number}")).collect();
     let (keyless, of_all) = ("return redis.call('incr', ARGV[1])", "for i = 0, 15 do redis.call('incr', 'k' .. i) end");
     for key in &keys {

@@ -100,3 +100,40 @@ fn releases_work_side_by_side_until_the_level_is_raised() {
     cluster.start_node("n3");
     cluster.end();
 }
+
+#[test]
+fn an_application_that_starts_with_its_cluster_finds_all_commands() {
+    let mut cluster = Cluster::before_init(PONTOON, 3, &config_text(1, &free_ports(3), &[&[1, 2, 3]]), &[]);
+    cluster.start_proxy(&["--deadline-ms", "30000"]);
+    let address = &cluster.proxies[0].address;
+    let requests: [&[&str]; 4] = [
+        &["EVAL", "return 1", "0"],
+        &["EVAL_RO", "return redis.call('select', 1)", "0"],
+        &["SELECT", "1"],
+        &["PUBLISH", "news", "hello"],
+    ];
+    std::thread::scope(|scope| {
+        for request in requests {
+            let mut client = connect(address);
+            scope.spawn(move || redis::cmd(request[0]).arg(&request[1..]).exec(&mut client).unwrap());
+        }
+        cluster.init();
+    });
+    cluster.end();
+}
+
+#[test]
+fn a_cluster_that_is_founded_beside_an_older_proxy_has_its_level() {
+    let mut cluster = Cluster::before_init(PONTOON, 1, &config_text(1, &free_ports(1), &[&[1]]), &[]);
+    cluster.program = first::program();
+    cluster.start_proxy(&[]);
+    PONTOON.clone_into(&mut cluster.program);
+    until("the proxy at its node", || {
+        let status = cluster.status();
+        if status["proxies"][0].is_object() { Ok(()) } else { Err(status.to_string()) }
+    });
+    let (is_created, text) = run(&cluster, &["init"]);
+    assert!(is_created && text.contains("stays at level 0") && text.contains("runs release 0.1.0"), "{text}");
+    redis::cmd("SET").arg("k").arg("v").exec(&mut cluster.connect()).unwrap();
+    cluster.end();
+}
