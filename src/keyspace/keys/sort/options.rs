@@ -1,7 +1,6 @@
 //! The options of SORT, and the patterns that name other keys.
 //!
-//! Invariant: every key that a pattern can form is in the slot of the sorted key, so it is owned whenever that is, moves
-//! with it, and what SORT does follows from the state of one slot.
+//! Invariant: every key that a pattern can form is owned whenever the sorted key is. Either it is in the same slot, or the shard has all slots.
 
 use super::super::super::call::{ErrorReply, Word, integer};
 use super::Keyspace;
@@ -33,8 +32,7 @@ impl<'a> SortOptions<'a> {
     /// Reads the arguments; only SORT may store.
     pub fn parse(args: Args<'a>, keyspace: &Keyspace, database: Database, may_store: bool) -> Result<Self, ErrorReply> {
         let slot = Slot::of_key(args.get(1));
-        // A script may use all keys that its shard happens to have.
-        let has_all_keys = database.is_whole() || keyspace.scripts.is_running() && keyspace.admits_all();
+        let has_all_keys = database.is_whole() || !keyspace.level().is_first() && keyspace.admits_all();
         let may_leave = |pattern: &Pattern<'_>| !has_all_keys && pattern.slot() != Some(slot);
         let (mut options, mut at) = (Self { database, ..Self::default() }, 2);
         while at < args.len() {

@@ -1,10 +1,26 @@
 //! What the oracle, whose server is no cluster, cannot see: slots of patterns, and times.
 
 use super::super::super::tests::{apply, read, tick, whole};
+use crate::keyspace::Keyspace;
+use crate::topology::{Epoch, Level, Slot};
+
+#[test]
+fn a_shard_that_has_all_slots_sorts_by_any_keys() {
+    let mut keyspace = whole();
+    assert!(apply(&mut keyspace, 1, "SORT l BY w_*").starts_with("-ERR BY option"), "as the first release does");
+    keyspace.rise(Level(1));
+    for line in ["RPUSH l a b", "MSET w_a 2 w_b 1 n_a x n_b y"] {
+        apply(&mut keyspace, 1, line);
+    }
+    assert_eq!(apply(&mut keyspace, 1, "SORT l BY w_* GET n_*"), "*2\r\n$1\r\ny\r\n$1\r\nx\r\n");
+    assert_eq!(read(&keyspace, 1, "SORT_RO l BY w_*"), "*2\r\n$1\r\nb\r\n$1\r\na\r\n");
+}
 
 #[test]
 fn keys_that_patterns_name_have_to_be_in_the_slot_of_the_sorted_key() {
-    let mut keyspace = whole();
+    let mut keyspace = Keyspace::new(1);
+    keyspace.own(Slot::of_key(b"t"), Epoch(1));
+    keyspace.rise(Level(1));
     apply(&mut keyspace, 1, "RPUSH {t}l 2 1");
     let by =
         "-ERR BY option of SORT denied in cluster mode when keys formed by the pattern may be in different slots.\r\n";
