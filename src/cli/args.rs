@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use clap::builder::Resettable;
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 
+use super::cluster_clients::ClusterClientFlags;
 use super::keys::{KeyFlags, SecretFlag};
 use super::reshard::args::ReshardArgs;
 use super::secret::SecretArgs;
@@ -148,6 +149,8 @@ pub struct DevArgs {
     pub admin_listen: Option<SocketAddr>,
     #[command(flatten)]
     pub keys: KeyFlags,
+    #[command(flatten)]
+    pub cluster: ClusterClientFlags,
     /// Where everything is kept
     #[arg(long, env = "PONTOON_DATA", default_value = "./pontoon-data")]
     pub data: PathBuf,
@@ -276,6 +279,8 @@ pub struct ProxyArgs {
     pub admin_listen: Option<SocketAddr>,
     #[command(flatten)]
     pub keys: KeyFlags,
+    #[command(flatten)]
+    pub cluster: ClusterClientFlags,
     /// The zone whose replicas are read first
     #[arg(long, env = "PONTOON_ZONE")]
     pub zone: Option<String>,

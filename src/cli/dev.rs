@@ -187,6 +187,7 @@ fn start_proxy(
     options.admin_listen = args.admin_listen;
     options.reads = args.reads;
     options.workers = 1;
+    args.cluster.apply(&mut options)?;
     options.keyring = keyring.clone();
     options.lost_lines = log.lost();
     Ok(proxy::start(options)?)

@@ -12,6 +12,7 @@ mod access_plan;
 pub mod args;
 mod balance;
 mod check;
+mod cluster_clients;
 mod databases;
 mod dev;
 mod evict;

@@ -27,6 +27,7 @@ pub async fn run(args: ProxyArgs, log: &Log) -> anyhow::Result<()> {
     options.admin_listen = args.admin_listen;
     options.workers = args.workers.map_or(options.workers, usize::from);
     options.reads = args.reads;
+    args.cluster.apply(&mut options)?;
     options.zone = args.zone;
     options.limits.request_deadline = Duration::from_millis(args.deadline_ms);
     options.health.silence_max = Duration::from_millis(args.silence_ms);

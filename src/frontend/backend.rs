@@ -18,6 +18,7 @@ use crate::protocol::access::Rights;
 use crate::protocol::command::{CommandError, CommandSpec, Merge};
 use crate::protocol::identity::CancelHow;
 use crate::protocol::request::Args;
+use crate::protocol::roster::RosterEntry;
 use crate::topology::{ShardName, Slot, Spread};
 
 /// Whether a request was taken.
@@ -113,6 +114,11 @@ pub trait Backend: Sized + Debug + 'static {
     /// Puts what it knows into the numbers of the process, for `INFO` and its like.
     fn complete(&self, stats: ServerStats) -> ServerStats {
         stats
+    }
+
+    /// The proxies that share the slots for clients of Redis Cluster, as far as is known. None: the cluster's level has no such clients.
+    fn roster(&self, _now: Moment) -> Option<&[RosterEntry]> {
+        Some(&[])
     }
 
     /// Whether a command of the connection is one that servers carry out here, so that it cannot be queued.

@@ -7,13 +7,18 @@ use std::time::Duration;
 
 use super::metrics::Counter;
 use super::server_stats::CommandCount;
-use crate::protocol::command::{self, CommandError, CommandId, CommandSpec};
+use crate::protocol::command::{self, CommandError, CommandId, CommandRow, CommandSpec, Route};
 use crate::protocol::reply_scan::{is_error, reply_end};
 
 /// Codes of errors that are told apart: a script may make up any.
 const CODES_MAX: usize = 128;
 /// What all further ones are counted as.
 const FURTHER_CODES: &str = "OTHERS";
+
+/// Classes of latency: up to 1, 2, 4 ... microseconds. The last, of half a minute, takes what is slower too.
+pub const LATENCY_BUCKETS: usize = 26;
+/// What is counted of a command besides those.
+const SUMS: usize = 6;
 
 /// What one worker counts.
 #[derive(Debug)]
@@ -30,42 +35,46 @@ struct Answers {
     failed: Counter,
     found: Counter,
     missed: Counter,
+    latencies: [Counter; LATENCY_BUCKETS],
 }
 
 impl Default for CommandStats {
     fn default() -> Self {
-        Self { commands: (0..CommandId::COUNT).map(|_| Answers::default()).collect(), errors: Mutex::default() }
+        Self { commands: (0..CommandRow::COUNT).map(|_| Answers::default()).collect(), errors: Mutex::default() }
     }
 }
 
 impl CommandStats {
     /// A request was taken.
     #[inline]
-    pub fn called(&self, command: CommandId) {
+    pub fn called(&self, command: CommandRow) {
         self.commands[command.number()].calls.add(1);
     }
 
     /// A request could not be resolved.
     pub fn rejected(&self, error: CommandError) {
         if let CommandError::WrongArity(spec) = error {
-            self.refused(spec.id);
+            self.refused(spec.row());
         }
     }
 
     /// A request was refused before anything of it was done.
-    pub fn refused(&self, command: CommandId) {
+    pub fn refused(&self, command: CommandRow) {
         self.commands[command.number()].rejected.add(1);
     }
 
     /// A request came back from its shards, after so long.
     #[inline]
-    pub fn answered(&self, command: CommandId, took: Duration, reply: &[u8]) {
+    pub fn answered(&self, command: CommandRow, took: Duration, reply: &[u8]) {
         let answers = &self.commands[command.number()];
-        answers.microseconds.add(took.as_micros() as u64);
+        let microseconds = took.as_micros() as u64;
+        answers.microseconds.add(microseconds);
+        let bucket = u64::BITS - microseconds.saturating_sub(1).leading_zeros();
+        answers.latencies[(bucket as usize).min(LATENCY_BUCKETS - 1)].add(1);
         if is_error(reply) {
             answers.failed.add(1);
             self.note_error(reply);
-        } else if command == CommandId::MGet {
+        } else if command == CommandId::MGet.row() {
             let (found, missed) = count_values(reply);
             answers.found.add(found);
             answers.missed.add(missed);
@@ -122,7 +131,7 @@ fn count_values(array: &[u8]) -> (u64, u64) {
 /// What several workers counted, or one of their counts less an earlier one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CommandTotals {
-    commands: BTreeMap<usize, [u64; 6]>,
+    commands: BTreeMap<usize, [u64; SUMS + LATENCY_BUCKETS]>,
     errors: BTreeMap<String, u64>,
 }
 
@@ -134,7 +143,8 @@ impl CommandTotals {
             for (number, it) in command_stats.commands.iter().enumerate() {
                 let counts = [&it.calls, &it.microseconds, &it.rejected, &it.failed, &it.found, &it.missed];
                 let counts = counts.map(Counter::get);
-                if counts != [0; 6] {
+                if counts != [0; SUMS] {
+                    let counts = counts.into_iter().chain(it.latencies.iter().map(Counter::get));
                     let sums = sum.commands.entry(number).or_default();
                     sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
                 }
@@ -156,7 +166,7 @@ impl CommandTotals {
             let sum = self.errors.entry(code.clone()).or_default();
             *sum = sum.saturating_sub(*count);
         }
-        self.commands.retain(|_, counts| *counts != [0; 6]);
+        self.commands.retain(|_, counts| counts.iter().any(|count| *count > 0));
         self.errors.retain(|_, count| *count > 0);
         self
     }
@@ -166,14 +176,20 @@ impl CommandTotals {
         self.errors.iter().map(|(code, count)| (&**code, *count))
     }
 
-    /// Each command that was called, by name. What only Redis servers know is one of them.
+    /// Each command and subcommand that was called, by name. What only Redis servers know is one of them.
     pub fn commands(&self) -> Vec<CommandCount> {
-        let names = command::all().map(|spec| (spec.id, spec.name)).chain([(CommandId::Foreign, "others")]);
-        let of = |(id, name): (CommandId, &'static str)| {
-            let [calls, microseconds, rejected, failed, ..] = *self.commands.get(&id.number())?;
-            Some(CommandCount { name, calls, microseconds, rejected, failed })
+        let specs = command::all().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
+        let rows = specs.map(|spec| (spec.row(), spec.name, spec.route == Route::Connection));
+        let of = |(row, name, is_answered_here): (CommandRow, &'static str, bool)| {
+            let [calls, microseconds, rejected, failed, _, _, mut latencies @ ..] =
+                *self.commands.get(&row.number())?;
+            if is_answered_here {
+                // It took less than the clock of a turn can tell.
+                latencies[0] += calls.saturating_sub(latencies.iter().sum());
+            }
+            Some(CommandCount { name, calls, microseconds, rejected, failed, latencies })
         };
-        names.filter_map(of).collect()
+        rows.chain([(CommandId::Foreign.row(), "others", false)]).filter_map(of).collect()
     }
 
     /// How many reads of keys found something, and how many nothing. Of `MGET` each key counts.
@@ -181,7 +197,7 @@ impl CommandTotals {
         let is_read = |spec: &&CommandSpec| !spec.is_write() && !spec.keys.is_empty() && spec.id != CommandId::Watch;
         let reads = command::all().filter(is_read);
         let counts = reads.filter_map(|spec| self.commands.get(&spec.id.number()));
-        counts.fold((0, 0), |(found, missed), [.., more, less]| (found + more, missed + less))
+        counts.fold((0, 0), |(found, missed), [_, _, _, _, more, less, ..]| (found + more, missed + less))
     }
 }
 
@@ -191,7 +207,8 @@ mod tests {
 
     #[test]
     fn each_command_has_a_count_of_its_own() {
-        let mut ids: Vec<_> = command::all().map(|spec| spec.id.number()).collect();
+        let specs = command::all().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
+        let mut ids: Vec<_> = specs.map(|spec| spec.row().number()).collect();
         let count = ids.len();
         ids.sort_unstable();
         ids.dedup();
@@ -203,26 +220,31 @@ mod tests {
         let workers = [CommandStats::default(), CommandStats::default()];
         let span = Duration::from_micros(20);
         for command_stats in &workers {
-            command_stats.called(CommandId::Get);
-            command_stats.answered(CommandId::Get, span, b"$1\r\nv\r\n");
-            command_stats.answered(CommandId::MGet, span, b"*3\r\n$5\r\n$-1\r\n\r\n$-1\r\n$1\r\nv\r\n");
-            command_stats.answered(CommandId::Set, span, b"+OK\r\n");
+            command_stats.called(CommandId::Get.row());
+            command_stats.answered(CommandId::Get.row(), span, b"$1\r\nv\r\n");
+            command_stats.answered(CommandId::MGet.row(), span, b"*3\r\n$5\r\n$-1\r\n\r\n$-1\r\n$1\r\nv\r\n");
+            command_stats.answered(CommandId::Set.row(), span, b"+OK\r\n");
         }
         let before = CommandTotals::of(workers.iter());
         assert_eq!((before.reads(), before.errors().count()), ((6, 2), 0));
         for reply in [&b"$-1\r\n"[..], b"_\r\n", b"*0\r\n", b":0\r\n", b"%0\r\n"] {
-            workers[0].answered(CommandId::Get, span, reply);
+            workers[0].answered(CommandId::Get.row(), span, reply);
         }
-        workers[0].answered(CommandId::Watch, span, b"+OK\r\n");
-        workers[0].answered(CommandId::named("ttl"), span, b":-2\r\n");
-        workers[0].answered(CommandId::named("type"), span, b"+none\r\n");
-        workers[1].answered(CommandId::Get, span, b"-WRONGTYPE no\r\n");
+        workers[0].answered(CommandId::Watch.row(), span, b"+OK\r\n");
+        workers[0].answered(CommandId::named("ttl").row(), span, b":-2\r\n");
+        workers[0].answered(CommandId::named("type").row(), span, b"+none\r\n");
+        workers[1].answered(CommandId::Get.row(), span, b"-WRONGTYPE no\r\n");
         workers[1].rejected(CommandError::WrongArity(command::lookup(b"get").expect("GET is a command")));
         let since = CommandTotals::of(workers.iter()).since(&before);
         assert_eq!((since.reads(), since.errors().collect::<Vec<_>>()), ((0, 7), vec![("WRONGTYPE", 1)]));
         let commands = since.commands();
         let get = commands.iter().find(|command| command.name == "get").expect("it was asked for");
         assert_eq!((get.name, get.calls, get.microseconds, get.rejected, get.failed), ("get", 0, 120, 1, 1));
+        assert_eq!(
+            (get.latencies[5], get.latencies.iter().sum::<u64>()),
+            (6, 6),
+            "20 us are more than 16, and up to 32"
+        );
         (0..200).for_each(|n| workers[0].note_error(format!("-E{n}\r\n").as_bytes()));
         let codes = CommandTotals::of(workers.iter());
         assert_eq!(codes.errors().map(|(_, count)| count).sum::<u64>(), 201);

@@ -20,7 +20,9 @@ use crate::net::Moment;
 use crate::protocol::command::{CommandId, CommandSpec, Merge, lookup, resolve};
 use crate::protocol::identity::CancelHow;
 use crate::protocol::key_counts::DatabaseKeys;
+use crate::protocol::reply::ReplyWriter;
 use crate::protocol::request::{Args, parse_array, write_array};
+use crate::protocol::roster::RosterEntry;
 use crate::topology::{DATABASE_NUMBERS, LogTime};
 
 /// What stands in the slow log for a whole transaction.
@@ -30,6 +32,7 @@ const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
 struct Asked<'a, B> {
     process: &'a Process,
     backend: &'a B,
+    now: Moment,
     keys: DatabaseKeys,
     /// All connections, where the request is about them.
     clients: Vec<ClientView>,
@@ -50,6 +53,10 @@ impl<B: Backend> ProcessInfo for Asked<'_, B> {
 
     fn has_messages(&self) -> bool {
         self.backend.has_messages()
+    }
+
+    fn roster(&self) -> Option<&[RosterEntry]> {
+        self.backend.roster(self.now)
     }
 
     fn clients(&self) -> Vec<ClientView> {
@@ -126,6 +133,9 @@ impl<B: Backend> Frontend<B> {
         keys: DatabaseKeys,
         out: &mut Vec<u8>,
     ) {
+        if spec.id == CommandId::Monitor {
+            return ReplyWriter::new(out, false).error("ERR MONITOR isn't allowed for DENY BLOCKING client");
+        }
         let action = self.ask_here(key, spec, args, keys, out);
         self.carry_out(key, action);
     }
@@ -161,7 +171,7 @@ impl<B: Backend> Frontend<B> {
         out: &mut Vec<u8>,
     ) -> ConnectionAction {
         let wall = self.wall();
-        let process_info = Asked { process: &self.process, backend: &self.backend, keys, clients };
+        let process_info = Asked { process: &self.process, backend: &self.backend, now: self.now, keys, clients };
         let client = &mut self.clients[key as usize];
         let connection_info = asking(client, args);
         let context = Context {
@@ -194,6 +204,7 @@ impl<B: Backend> Frontend<B> {
             ConnectionAction::Pause { until, writes_only } => self.actions.push(Action::Pause(until, writes_only)),
             ConnectionAction::Unblock { id, how } => self.actions.push(Action::Unblock(id, how)),
             ConnectionAction::LoginFailed(incident) => self.login_failed(key, incident),
+            ConnectionAction::Monitor => self.add_monitor(key),
             ConnectionAction::Unpause => self.actions.push(Action::Pause(self.now, false)),
             ConnectionAction::ResetStatistics => self.process.reset_statistics(),
         }
@@ -306,7 +317,7 @@ impl<B: Backend> Frontend<B> {
             Answer::Exec(_) => EXEC,
             Answer::Script(ScriptAnswer::Lookup) => return,
             Answer::Script(ScriptAnswer::Call(callee)) => {
-                named = as_named(request.command, callee, bytes).unwrap_or_default();
+                named = as_named(request.command.id(), callee, bytes).unwrap_or_default();
                 &named
             }
             _ => bytes,
@@ -334,7 +345,7 @@ impl<B: Backend> Frontend<B> {
 fn is_secret(spec: &CommandSpec, args: Args<'_>) -> bool {
     let secrets = ["requirepass", "masterauth"];
     match spec.id {
-        CommandId::Auth | CommandId::Hello => true,
+        CommandId::Auth | CommandId::Hello | CommandId::Migrate => true,
         CommandId::Acl => matches!(spec.own_name(), "setuser" | "dryrun"),
         CommandId::Config => (2..args.len()).any(|at| secrets.iter().any(|secret| args.is(at, secret))),
         _ => false,
@@ -358,6 +369,6 @@ pub(super) fn connection_info<B: Backend>(client: &Client<B>) -> ConnectionInfo 
     }
 }
 
-fn text(address: Option<SocketAddr>) -> String {
+pub(super) fn text(address: Option<SocketAddr>) -> String {
     address.map_or_else(|| "unknown:0".to_owned(), |address| address.to_string())
 }

@@ -21,7 +21,9 @@ mod intake;
 pub mod limits;
 pub mod listening;
 mod local;
+pub mod masters;
 pub mod metrics;
+mod monitor;
 mod multi;
 pub mod outbox;
 mod pause;
@@ -139,6 +141,8 @@ pub enum Action {
     Unblock(u64, CancelHow),
     /// The worker of the client that this is for is to take it: [`Backend::take_redirected`].
     Redirect(listening::Redirected),
+    /// All workers are to give these lines to their monitors: [`Frontend::show_monitors`].
+    ShowMonitors(Vec<u8>),
 }
 
 /// One worker's clients, and the backend that serves them.
@@ -179,6 +183,8 @@ pub struct Frontend<B: Backend> {
     pub postponed: Vec<(u32, u64)>,
     /// Listeners that are closed at the end of the turn: place and id.
     dismissed: Vec<(u32, u64)>,
+    /// Clients that have said `MONITOR`: place and id.
+    monitors: Vec<(u32, u64)>,
     /// Whether the backend has something to catch up on: [`Backend::settle`].
     pub recheck: bool,
     /// Connections of other workers, by the client that asked for them.
@@ -223,6 +229,7 @@ impl<B: Backend> Frontend<B> {
             resumable: Vec::new(),
             postponed: Vec::new(),
             dismissed: Vec::new(),
+            monitors: Vec::new(),
             recheck: false,
             views_for: Vec::new(),
             pause: ClientPause::default(),
@@ -318,6 +325,7 @@ impl<B: Backend> Frontend<B> {
             self.next_deadline_scan = now + DEADLINE_SCAN;
             B::expire(self);
             self.watch_readers();
+            self.forget_former_monitors();
             self.report();
         }
         // Each once: one that is stalled again by both of its reasons would be there twice as often with each tick.

@@ -27,7 +27,7 @@ impl<B: Backend> Frontend<B> {
         }
         let record = self.requests.claim(key, self.now, self.now);
         let (push, client) = (&mut self.requests[record], &mut self.clients[key as usize]);
-        push.bytes.push(if client.session.resp3() { b'>' } else { b'*' });
+        push.bytes.push(first_byte(message, client.session.resp3()));
         push.bytes.extend_from_slice(&message[1..]);
         (push.state, push.cost_bytes) = (State::Ready, message.len() + size_of_val(push));
         client.enlist_before_blocked(&mut self.requests, record);
@@ -48,5 +48,14 @@ impl<B: Backend> Frontend<B> {
                 self.close_client(key);
             }
         }
+    }
+}
+
+/// An array is a push in RESP3. The lines of monitors stay as they are.
+pub(super) fn first_byte(message: &[u8], resp3: bool) -> u8 {
+    match message[0] {
+        b'+' => b'+',
+        _ if resp3 => b'>',
+        _ => b'*',
     }
 }

@@ -16,6 +16,7 @@ use super::scatter::{PartReply, Scatter, merge_replies};
 use crate::protocol::key_counts::DatabaseKeys;
 use crate::protocol::reply::ReplyWriter;
 use crate::protocol::reply_scan::{is_error, is_null};
+use crate::protocol::script::split_trace;
 
 /// The replies to all parts of a request, put together.
 #[derive(Debug)]
@@ -77,6 +78,11 @@ impl<B: Backend> Frontend<B> {
                 self.merge_here(client_key, &plan, answer, &DatabaseKeys::default(), &mut reply);
             }
             Answer::Script(kind) => {
+                if let Some((trace, rest)) = split_trace(answer) {
+                    self.show_trace(trace);
+                    self.requests[key].answer = Answer::Script(kind);
+                    return self.answer_specially(key, rest, large.as_ref().map(|large| large.slice_ref(rest)));
+                }
                 if self.script_answered(key, kind, answer) {
                     self.conclude(key, body, large);
                 }
@@ -214,9 +220,9 @@ impl<B: Backend> Frontend<B> {
         if client.closing {
             return 0;
         }
-        let kind = if client.session.resp3() { b">" } else { b"*" };
+        let kind = super::pushes::first_byte(message, client.session.resp3());
         let output = self.output(client_key);
-        output.put(kind);
+        output.put(&[kind]);
         match shared {
             Some(shared) => output.put_shared(shared.slice(1..)),
             None => output.put(&message[1..]),

@@ -14,7 +14,7 @@ use super::transaction::ReplyPlan;
 use crate::cluster_view::routing::ShardIndex;
 use crate::net::Moment;
 use crate::planted::{self, Bug};
-use crate::protocol::command::CommandId;
+use crate::protocol::command::{CommandId, CommandRow};
 use crate::protocol::frame::ReadLevel;
 use crate::topology::{Selection, Slot};
 
@@ -112,7 +112,7 @@ pub struct Request<B: Backend> {
     /// For metrics.
     pub class: CommandClass,
     /// What is asked.
-    pub command: CommandId,
+    pub command: CommandRow,
     /// When it came.
     pub born: Moment,
     /// When it is given up.
@@ -144,7 +144,7 @@ impl<B: Backend> Request<B> {
             level: ReadLevel::Session,
             delivery: Delivery::default(),
             class: CommandClass::Read,
-            command: CommandId::Get,
+            command: CommandId::Get.row(),
             born: Moment::default(),
             deadline: Moment::default(),
             cost_bytes: 0,

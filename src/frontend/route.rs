@@ -57,7 +57,10 @@ impl<B: Backend> Frontend<B> {
         };
         if taken == Taken::Yes {
             self.stats.requests.add(1);
-            self.stats.command_stats.called(spec.id);
+            self.stats.command_stats.called(spec.row());
+            if self.is_monitored() {
+                self.show_request(key, spec, args);
+            }
             if is_checked && spec.id != CommandId::Client {
                 self.clients[key as usize].session.end_caching();
             }
@@ -269,7 +272,7 @@ impl<B: Backend> Frontend<B> {
         let request = &mut self.requests[request_key];
         request.write = spec.is_write();
         request.class = if request.write { CommandClass::Write } else { CommandClass::Read };
-        request.command = spec.id;
+        request.command = spec.row();
         request.resp3 = client.session.resp3();
         request.selection = self.backend.spread().selection(client.session.database());
         request.level = client.session.reads_now();

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::command_stats::LATENCY_BUCKETS;
 use super::listening::LISTENER_FIELDS;
 use crate::protocol::key_counts::DatabaseKeys;
 use crate::protocol::memory::MemoryReport;
@@ -132,4 +133,6 @@ pub struct CommandCount {
     pub rejected: u64,
     /// Calls that were answered by an error.
     pub failed: u64,
+    /// How many took up to 1, 2, 4 ... microseconds, and longer than the class before.
+    pub latencies: [u64; LATENCY_BUCKETS],
 }

@@ -25,6 +25,7 @@ pub struct Session {
     reads_at_start: ReadLevel,
     no_evict: bool,
     no_touch: bool,
+    is_monitor: bool,
     /// Whether its requests need a look: it is nobody yet, its user has restrictions, or it listens.
     is_checked: bool,
     seat: Option<Box<Seat>>,
@@ -67,6 +68,7 @@ impl Session {
             reads_at_start: reads,
             no_evict: false,
             no_touch: false,
+            is_monitor: false,
             is_checked: true,
             seat: None,
             labels: None,
@@ -240,6 +242,16 @@ impl Session {
         self.no_touch
     }
 
+    /// Whether the client said `MONITOR`.
+    pub(super) const fn is_monitor(&self) -> bool {
+        self.is_monitor
+    }
+
+    /// Follows `MONITOR`; returns whether that is new.
+    pub(super) const fn start_monitoring(&mut self) -> bool {
+        !std::mem::replace(&mut self.is_monitor, true)
+    }
+
     /// The connection as others see it.
     pub fn view(&self, connection_info: &ConnectionInfo, now: Moment) -> ClientView {
         let mut line = format!(
@@ -255,15 +267,14 @@ impl Session {
         let redirect = self.redirect();
         write!(
             line,
-            " age={} idle={} flags={} db={} sub={sub} psub={psub} ssub={ssub} multi={} watch={} qbuf={} qbuf-free=0 argv-mem=0 multi-mem={} \
+            " age={} idle={} flags={} db={} sub={sub} psub={psub} ssub={ssub} multi={} qbuf={} qbuf-free=0 argv-mem=0 multi-mem={} \
              rbs=0 rbp=0 obl=0 oll=0 omem={} tot-mem={} events=r cmd={} user={} redir={redirect} resp={} lib-name={} \
-             lib-ver={}",
+             lib-ver={} watch={}",
             now.since(self.created).as_secs(),
             now.since(self.last_request).as_secs(),
             self.flags(connection_info.is_blocked),
             self.database,
             transaction.and_then(Transaction::queued).map_or(-1, |count| count as i64),
-            transaction.map_or(0, Transaction::watched),
             connection_info.input_bytes,
             transaction_bytes,
             connection_info.output_bytes,
@@ -273,6 +284,7 @@ impl Session {
             if self.resp3 { 3 } else { 2 },
             text(labels.map(|labels| &labels.library_name)),
             text(labels.map(|labels| &labels.library_version)),
+            transaction.map_or(0, Transaction::watched),
         )
         .expect("a String takes all text");
         let (address, local_address) = (connection_info.address.clone(), connection_info.local_address.clone());
@@ -283,6 +295,7 @@ impl Session {
 
     fn flags(&self, is_blocked: bool) -> String {
         let set = [
+            (self.is_monitor, 'O'),
             (self.is_subscriber(), 'P'),
             (self.in_multi(), 'x'),
             (is_blocked, 'b'),
@@ -341,6 +354,7 @@ impl Session {
         self.reads = self.reads_at_start;
         self.no_evict = false;
         self.no_touch = false;
+        self.is_monitor = false;
         self.set_seat(None);
         self.transaction = None;
         if let Some(labels) = &mut self.labels {

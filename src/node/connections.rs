@@ -159,6 +159,13 @@ pub enum Dialect {
     Control,
 }
 
+impl Dialect {
+    /// Whether it is that of a proxy which has not given a sign of life for too long.
+    pub fn is_silent_proxy(&self, now: Moment) -> bool {
+        matches!(self, Self::Proxy(proxy) if now.since(proxy.heard) > SILENT_MAX)
+    }
+}
+
 /// An accepted connection.
 pub struct Connection<S = Rc<Stream>> {
     generation: u32,
@@ -461,7 +468,7 @@ impl<S> Answers for Connections<S> {
         let Some(connection) = self.slab.get(ticket.connection as usize) else {
             return self.clients.as_ref().is_some_and(|clients| clients.awaits(ticket));
         };
-        let is_silent = matches!(&connection.dialect, Dialect::Proxy(proxy) if now.since(proxy.heard) > SILENT_MAX);
+        let is_silent = connection.dialect.is_silent_proxy(now);
         connection.generation == ticket.connection_generation && !connection.closing && !is_silent
     }
 }

@@ -50,6 +50,7 @@ mod removal;
 pub mod replica;
 pub mod reports;
 mod resp;
+mod roster;
 mod run;
 mod script_pace;
 mod security;

@@ -304,6 +304,7 @@ impl Node {
                 proxy_link::take_heartbeat(&self.engine, &mut self.connections, key, heartbeat, now, wall);
             }
             Kind::Proxy => proxy_link::take_report(&mut self.connections, key, message.payload)?,
+            Kind::Roster => super::roster::tell(&mut self.connections, key, now),
             Kind::Raft => self.engine.peer_message(message.payload),
             Kind::LongRaft => {
                 let Some(connection) = self.connections.get(key) else { return Ok(()) };

@@ -338,6 +338,9 @@ pub struct ProxyReport {
     pub from: Option<String>,
     /// The port that clients connect to.
     pub port: u16,
+    /// Where clients of Redis Cluster are sent to, if it takes a share of the slots.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub endpoint: Option<super::roster::ProxyEndpoint>,
     /// Its secrets and its certificate.
     #[serde(default, skip_serializing_if = "TlsReport::is_empty")]
     pub tls: TlsReport,

@@ -19,6 +19,7 @@ pub mod reply_scan;
 pub mod request;
 pub mod request_body;
 pub mod request_kind;
+pub mod roster;
 pub mod script;
 pub mod split;
 pub mod tls_report;

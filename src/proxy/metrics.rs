@@ -79,8 +79,12 @@ impl ProxyCollector {
         });
         family(encoder, "refusals", "Requests that a replica refused", retries.collect())?;
         let totals = self.0.command_totals();
-        let commands = totals.commands().into_iter().map(|c| (vec![("command", c.name.to_owned())], c.calls));
-        family(encoder, "commands", "Requests by their command", commands.collect())?;
+        let mut commands: BTreeMap<Labels, u64> = BTreeMap::new();
+        for counted in totals.commands() {
+            let name = counted.name.split_once('|').map_or(counted.name, |(container, _)| container);
+            *commands.entry(vec![("command", name.to_owned())]).or_default() += counted.calls;
+        }
+        family(encoder, "commands", "Requests by their command", commands)?;
         let errors = totals.errors().map(|(code, count)| (vec![("code", code.to_owned())], count));
         family(encoder, "error_replies", "Errors that clients were answered, by their code", errors.collect())?;
         let mut reads: BTreeMap<Labels, u64> = BTreeMap::new();
@@ -195,7 +199,7 @@ mod tests {
         for worker in &workers {
             worker.connections.set(3);
             worker.retries(RefusalReason::NotLeader).add(2);
-            worker.command_stats.called(CommandId::Get);
+            worker.command_stats.called(CommandId::Get.row());
             worker.command_stats.note_error(b"-TIMEOUT late\r\n");
             let shard = worker.add_shard(ShardName::new("a"));
             shard.latencies(CommandClass::Read, Outcome::Ok).record(Duration::from_micros(150));

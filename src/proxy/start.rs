@@ -23,6 +23,7 @@ use crate::cluster_view::os_reason;
 use crate::cluster_view::reload::Reload;
 use crate::frontend::access::AccessControl;
 use crate::frontend::limits::WorkerLimits;
+use crate::frontend::masters::{ClusterClients, ClusterPresence};
 use crate::frontend::metrics::WorkerStats;
 use crate::frontend::process::Process;
 use crate::frontend::{Parameters, ServerState, ServerStats, Settings, Shared};
@@ -31,7 +32,8 @@ use crate::net::tls::{Keyring, TlsCredentials};
 use crate::net::{Clock, Entropy, descriptors};
 use crate::protocol::frame::ReadLevel;
 use crate::protocol::request::Limits;
-use crate::topology::{Catalog, SessionId, ShardsFile};
+use crate::protocol::roster::ProxyEndpoint;
+use crate::topology::{Catalog, HostPort, SessionId, ShardsFile};
 
 /// How long clients get for what they asked, once the proxy is told to end.
 const DRAIN_MAX: Duration = Duration::from_secs(5);
@@ -55,6 +57,12 @@ pub struct ProxyOptions {
     pub accepted: AcceptedFile,
     /// Where clients connect; port 0 takes a free one.
     pub listen: SocketAddr,
+    /// Where clients of Redis Cluster reach it, if not there.
+    pub announce: Option<HostPort>,
+    /// Which proxies those are told of.
+    pub cluster_clients: ClusterClients,
+    /// Whether `INFO` and `HELLO` say that this is a cluster.
+    pub cluster_enabled: bool,
     /// Where metrics are served.
     pub admin_listen: Option<SocketAddr>,
     /// How many threads serve clients; at least one.
@@ -88,6 +96,9 @@ impl ProxyOptions {
             config,
             file: file.into(),
             listen,
+            announce: None,
+            cluster_clients: ClusterClients::Shared,
+            cluster_enabled: false,
             admin_listen: None,
             workers: std::thread::available_parallelism().map_or(1, usize::from),
             reads: ReadLevel::default(),
@@ -220,8 +231,11 @@ pub fn start(mut options: ProxyOptions) -> Result<Proxy, ProxyError> {
         process.access.adopt(config.version, || Some(config.users.clone()));
     }
     let process = Arc::new(process);
-    let server_state =
-        Arc::new(ServerState { parameters: parameters(&options, address, count), ..ServerState::default() });
+    let server_state = Arc::new(ServerState {
+        parameters: parameters(&options, address, count),
+        cluster: cluster_presence(&options, address),
+        ..ServerState::default()
+    });
     let catalog = Arc::new(ArcSwapOption::empty());
     let boxes = (0..count).map(|_| postbox()).collect::<std::io::Result<Vec<_>>>()?;
     let (mail, inboxes): (Vec<_>, Vec<_>) = boxes.into_iter().unzip();
@@ -366,9 +380,18 @@ fn server_stats(options: &ProxyOptions, address: SocketAddr) -> ServerStats {
     }
 }
 
+fn cluster_presence(options: &ProxyOptions, address: SocketAddr) -> ClusterPresence {
+    let endpoint = match &options.announce {
+        Some(announced) => ProxyEndpoint { host: announced.host(), port: announced.port(), is_announced: true },
+        None => ProxyEndpoint { host: address.ip().to_string(), port: address.port(), is_announced: false },
+    };
+    ClusterPresence { clients: options.cluster_clients, endpoint, says_enabled: options.cluster_enabled }
+}
+
 fn parameters(options: &ProxyOptions, address: SocketAddr, workers: usize) -> Parameters {
     let values = [
         ("port", address.port().to_string()),
+        ("cluster-enabled", if options.cluster_enabled { "yes" } else { "no" }.to_owned()),
         ("bind", address.ip().to_string()),
         ("maxclients", (options.limits.connections_max * workers).to_string()),
     ];

@@ -10,6 +10,7 @@ mod transactions;
 mod addresses;
 mod balance;
 mod blocking;
+mod cluster_clients;
 mod commands;
 mod databases;
 mod dev;

@@ -121,7 +121,8 @@ fn random_rules_and_requests_get_the_verdicts_of_redis() {
     let proxy = Proxy::start(&head(1), &[]);
     let mut redis = oracle.client();
     let is_exact = redis.ask("INFO server").contains("redis_version:7.2.");
-    let specs = all_with_foreign().filter(|spec| spec.subcommands.is_empty() && spec.name != "cluster");
+    // `MIGRATE` needs the right to all keys here, since the table cannot tell which it names.
+    let specs = all_with_foreign().filter(|spec| spec.subcommands.is_empty() && spec.name != "migrate");
     let is_same = |spec: &&CommandSpec| {
         redis.ask(&format!("COMMAND INFO {}", spec.name)).contains(&format!(" {} :{} ", spec.name, spec.arity))
     };

@@ -92,7 +92,8 @@ fn what_the_table_does_not_know_is_asked_of_the_servers() {
     for (line, expected) in [
         ("RESTORE-ASKING k 0 nonsense", "-ERR DUMP payload version or checksum are wrong"),
         ("MIGRATE h 1 k 0 1", "-ERR the keys of 'migrate' cannot be told"),
-        ("MONITOR", "-ERR 'monitor' is not for clients of a proxy"),
+        ("BGSAVE", "-ERR 'bgsave' is not for clients of a proxy"),
+        ("MODULE LOAD x", "-ERR unknown subcommand 'LOAD'"),
         ("REPLICAOF h 1", "-ERR 'replicaof' is not for clients of a proxy"),
         ("ACL WHOAMI", "$7 default"),
         ("ACL LIST", "-ERR 'acl' is not for clients of a proxy"),

@@ -145,7 +145,7 @@ impl<B: Backend> Frontend<B> {
     }
 
     fn refuse(&mut self, key: u32, spec: &CommandSpec, error: &str) -> Taken {
-        self.stats.command_stats.refused(spec.id);
+        self.stats.command_stats.refused(spec.row());
         if spec.id != CommandId::Exec {
             return self.refuse_known(key, error);
         }

@@ -104,7 +104,7 @@ impl<'a> Call<'a, '_> {
         self.reply.bulk(b"id");
         self.reply.integer(id as i64);
         self.reply.bulk(b"mode");
-        self.reply.bulk(b"standalone");
+        self.reply.bulk(self.context.server_state.cluster.mode().as_bytes());
         self.reply.bulk(b"role");
         self.reply.bulk(b"master");
         self.reply.bulk(b"modules");

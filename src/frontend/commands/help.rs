@@ -43,6 +43,15 @@ pub(super) const CLIENT: Help = &[
     ("UNPAUSE", "End a pause."),
 ];
 
+pub(super) const CLUSTER: Help = &[
+    ("INFO", "Sum up the proxies that share the slots."),
+    ("KEYSLOT <key>", "Return the slot that clients compute for a key."),
+    ("MYID", "Return the id of this proxy."),
+    ("NODES", "Describe the proxies that share the slots. Each serves all keys."),
+    ("SHARDS", "Return the slots of each proxy."),
+    ("SLOTS", "Return the proxy of each run of slots."),
+];
+
 pub(super) const COMMAND: Help = &[
     ("(no subcommand)", "Describe all commands."),
     ("COUNT", "Return the number of commands."),
@@ -87,6 +96,8 @@ pub(super) const MEMORY: Help = &[
     ("STATS", "Return what memory is used for."),
     ("USAGE <key> [SAMPLES <count>]", "Estimate the memory of a key and its value."),
 ];
+
+pub(super) const MODULE: Help = &[("LIST", "Return all modules, of which there are none.")];
 
 pub(super) const OBJECT: Help = &[
     ("ENCODING <key>", "Return how the value of a key is stored."),

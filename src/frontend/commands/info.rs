@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::{Behind, Call, ServerStats};
 use crate::frontend::access::audit::REASONS;
 use crate::frontend::listening::LISTENER_FIELDS;
+use crate::frontend::masters::ClusterPresence;
 
 /// A section: its name, its heading, whether it is shown unasked, what writes it.
 struct Section {
@@ -38,7 +39,7 @@ const SECTIONS: &[Section] = &[
     Section { name: "commandstats", heading: "Commandstats", shown: Shown::WithAll, write: command_stats },
     Section { name: "errorstats", heading: "Errorstats", shown: Shown::Always, write: error_stats },
     Section { name: "latencystats", heading: "Latencystats", shown: Shown::WithAll, write: |_, _| {} },
-    Section { name: "cluster", heading: "Cluster", shown: Shown::Always, write: |lines, _| lines.put("cluster_enabled", 0) },
+    Section { name: "cluster", heading: "Cluster", shown: Shown::Always, write: cluster },
     Section { name: "keyspace", heading: "Keyspace", shown: Shown::Always, write: keyspace },
     Section { name: "pontoon", heading: "Pontoon", shown: Shown::Always, write: pontoon },
 ];
@@ -52,6 +53,7 @@ struct Lines {
     denied: [(&'static str, u64); REASONS.len()],
     /// How many scripts the process knows, and their bytes.
     scripts: (usize, usize),
+    cluster: ClusterPresence,
 }
 
 impl Lines {
@@ -81,8 +83,14 @@ impl Call<'_, '_> {
         server_stats.pontoon.push(("reads_of_this_connection".into(), self.session.reads().name().into()));
         let denied = REASONS.map(|(reason, field)| (field, self.context.access.log.total(reason)));
         let state = self.context.server_state;
-        let mut lines =
-            Lines { text: String::new(), denied, behind: state.behind.load_full(), scripts: state.scripts.size() };
+        server_stats.pontoon.push(("monitors".into(), state.monitors.load(Relaxed).to_string()));
+        let mut lines = Lines {
+            text: String::new(),
+            denied,
+            behind: state.behind.load_full(),
+            scripts: state.scripts.size(),
+            cluster: state.cluster.clone(),
+        };
         for section in SECTIONS {
             let shown = all || unasked && section.shown == Shown::Always || asked(section.name);
             if shown {
@@ -103,7 +111,7 @@ fn server(lines: &mut Lines, server_stats: &ServerStats) {
     lines.put("redis_version", Behind::version_of(lines.behind.clone().as_deref()));
     lines.put("redis_git_sha1", "00000000");
     lines.put("redis_git_dirty", 0);
-    lines.put("redis_mode", "standalone");
+    lines.put("redis_mode", lines.cluster.mode());
     lines.put("os", std::env::consts::OS);
     lines.put("arch_bits", usize::BITS);
     lines.put("process_id", server_stats.process_id);
@@ -216,6 +224,10 @@ fn error_stats(lines: &mut Lines, server_stats: &ServerStats) {
     for (code, count) in &server_stats.errors {
         lines.put(&format!("errorstat_{code}"), format_args!("count={count}"));
     }
+}
+
+fn cluster(lines: &mut Lines, _: &ServerStats) {
+    lines.put("cluster_enabled", u8::from(lines.cluster.says_enabled));
 }
 
 fn keyspace(lines: &mut Lines, server_stats: &ServerStats) {

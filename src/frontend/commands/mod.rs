@@ -14,6 +14,7 @@ mod acl;
 mod behind;
 mod client;
 mod client_filter;
+mod cluster;
 mod command;
 mod config;
 mod connection;
@@ -22,6 +23,7 @@ mod info;
 mod memory_request;
 mod parameter_kind;
 mod parameters;
+mod replication;
 mod server;
 mod slow_log;
 mod tracking;
@@ -29,12 +31,13 @@ mod tracking;
 #[cfg(test)]
 mod golden;
 
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use arc_swap::ArcSwapOption;
 
 use super::access::audit::Incident;
 use super::access::{AccessControl, Users};
+use super::masters::ClusterPresence;
 use super::{ClientView, ConnectionInfo, ServerStats, Session};
 use crate::net::clock::Moment;
 use crate::protocol::REDIS_VERSION;
@@ -43,6 +46,7 @@ use crate::protocol::errors;
 use crate::protocol::identity::CancelHow;
 use crate::protocol::reply::ReplyWriter;
 use crate::protocol::request::Args;
+use crate::protocol::roster::RosterEntry;
 use crate::topology::LogTime;
 
 pub use behind::Behind;
@@ -58,6 +62,12 @@ pub struct ServerState {
     pub parameters: Parameters,
     /// The keys that nodes had evicted at the last `CONFIG RESETSTAT`.
     pub evicted_before: AtomicU64,
+    /// The second of the last `SAVE` or `BGSAVE`.
+    pub saved_at: AtomicU64,
+    /// How many connections have said `MONITOR`.
+    pub monitors: AtomicUsize,
+    /// What clients of Redis Cluster are told.
+    pub cluster: ClusterPresence,
     /// What `SLOWLOG` reads.
     pub slow_log: SlowLog,
     /// What `EVALSHA` finds without asking a shard.
@@ -85,6 +95,10 @@ pub trait ProcessInfo {
     /// Whether somebody carries out [`ConnectionAction::Messages`].
     fn has_messages(&self) -> bool {
         false
+    }
+    /// The proxies that share the slots, as far as is known. None: the cluster's level has no clients of Redis Cluster.
+    fn roster(&self) -> Option<&[RosterEntry]> {
+        Some(&[])
     }
     /// All connections of the process, by id.
     fn clients(&self) -> Vec<ClientView>;
@@ -151,6 +165,8 @@ pub enum ConnectionAction {
     LoginFailed(Incident),
     /// Let the backend [carry out the rest](super::Backend::carry_out_messages).
     Messages,
+    /// Show this connection the requests of all.
+    Monitor,
     /// End a pause.
     Unpause,
     /// Set the counters behind [`ServerStats`] back to zero.
@@ -193,13 +209,18 @@ impl Call<'_, '_> {
     fn dispatch(&mut self) -> ConnectionAction {
         match self.spec.id {
             CommandId::Acl => self.acl(),
+            CommandId::Asking => self.asking(),
             CommandId::Auth => return self.auth(),
+            // Logs are compacted all the time.
+            CommandId::BgRewriteAof => self.reply.simple("Background append only file rewriting started"),
+            CommandId::BgSave => self.background_save(),
             CommandId::Client => return self.client(),
             CommandId::Cluster => self.cluster(),
             CommandId::Command => self.command(),
             CommandId::Config => return self.config(),
             CommandId::Debug => self.debug(),
             CommandId::Echo => self.echo(),
+            CommandId::Failover | CommandId::PSync | CommandId::Sync => self.refuse_replication(),
             CommandId::Function | CommandId::Script => self.scripting(),
             CommandId::Hello => return self.hello().err().unwrap_or(ConnectionAction::None),
             CommandId::Info => self.info(),
@@ -207,17 +228,19 @@ impl Call<'_, '_> {
             CommandId::Latency => self.latency(),
             CommandId::Lolwut => self.lolwut(),
             CommandId::Memory => self.memory(),
-            // There are none.
-            CommandId::Module => self.reply.array(0),
+            CommandId::Migrate => self.migrate(),
+            CommandId::Module => self.module(),
+            CommandId::Monitor => return self.monitor(),
             CommandId::Object => self.help(help::OBJECT),
             CommandId::Ping => self.ping(),
             CommandId::Quit => return self.quit(),
             CommandId::ReadOnly => self.read_only(),
             CommandId::ReadWrite => self.read_write(),
+            CommandId::ReplConf => self.configure_replica(),
+            CommandId::ReplicaOf | CommandId::SlaveOf => self.replica_of(),
             CommandId::Reset => return self.reset(),
             CommandId::Role => self.role(),
-            // What was acknowledged is on disk already.
-            CommandId::Save => self.reply.ok(),
+            CommandId::Save => self.save(),
             CommandId::Select => self.select(),
             CommandId::Shutdown => self.reply.error(errors::SHUTDOWN_REFUSED),
             CommandId::SlowLog => self.slow_log(),
@@ -226,6 +249,7 @@ impl Call<'_, '_> {
             // Queued, it comes when there is nothing left to forget.
             CommandId::Unwatch => self.reply.ok(),
             CommandId::Wait => self.wait(),
+            CommandId::WaitAof => self.wait_for_disks(),
             CommandId::PubSub if self.args.is(1, "help") => self.help(help::PUBSUB),
             CommandId::PubSub if self.spec.name.ends_with("channels") && self.args.len() > 3 => {
                 self.subcommand_syntax()

@@ -1,6 +1,8 @@
 //! Commands about the server that are answered from little: time, role, memory, latency.
 
-use super::{Behind, Call, help};
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::{Behind, Call, ConnectionAction, help};
 use crate::protocol::errors;
 
 impl Call<'_, '_> {
@@ -27,15 +29,24 @@ impl Call<'_, '_> {
     /// A process that knows of no snapshot tells when it started, as Redis does: clients take 0 for no answer.
     pub(super) fn last_save_of(&self, server_stats: &super::ServerStats) -> u64 {
         let started = (self.context.wall.get() / 1000).saturating_sub(server_stats.uptime.as_secs());
-        server_stats.last_save.max(started)
+        server_stats.last_save.max(started).max(self.context.server_state.saved_at.load(Relaxed))
     }
 
     pub(super) fn debug(&mut self) {
         self.reply.error(errors::DEBUG_NOT_ALLOWED);
     }
 
-    pub(super) fn cluster(&mut self) {
-        self.reply.error(errors::CLUSTER_DISABLED);
+    pub(super) fn module(&mut self) {
+        match self.spec.own_name() {
+            "help" => self.help(help::MODULE),
+            "list" => self.reply.array(0),
+            _ => self.reply.error("ERR modules are not supported"),
+        }
+    }
+
+    pub(super) fn monitor(&mut self) -> ConnectionAction {
+        self.reply.ok();
+        ConnectionAction::Monitor
     }
 
     /// The subcommands of `SCRIPT` and `FUNCTION` that need no shard.
@@ -122,10 +133,35 @@ impl Call<'_, '_> {
             ),
             "graph" => self.error_quoting("ERR No samples available for event '", self.args.get(2), "'"),
             "help" => self.help(help::LATENCY),
-            "histogram" => self.reply.map(0),
+            "histogram" => self.latency_histogram(),
             "history" | "latest" => self.reply.array(0),
             "reset" => self.reply.integer(0),
             _ => self.subcommand_syntax(),
+        }
+    }
+
+    /// The name of a container stands for its subcommands.
+    fn latency_histogram(&mut self) {
+        let args = self.args;
+        let is_named = |name: &str| args.from(2).any(|asked| asked.eq_ignore_ascii_case(name.as_bytes()));
+        let is_asked = |name: &str| args.len() == 2 || is_named(name) || name.split('|').next().is_some_and(is_named);
+        let mut commands = self.context.process_info.server_stats().commands;
+        commands.retain(|command| command.latencies.iter().any(|count| *count > 0) && is_asked(command.name));
+        self.reply.map(commands.len());
+        for command in commands {
+            self.reply.bulk(command.name.as_bytes());
+            self.reply.map(2);
+            self.reply.bulk(b"calls");
+            self.reply.integer(command.latencies.iter().sum::<u64>() as i64);
+            self.reply.bulk(b"histogram_usec");
+            let buckets = (0..).zip(command.latencies).filter(|(_, count)| *count > 0);
+            self.reply.map(buckets.clone().count());
+            let mut so_far = 0;
+            for (bucket, count) in buckets {
+                so_far += count;
+                self.reply.integer(1 << bucket);
+                self.reply.integer(so_far as i64);
+            }
         }
     }
 }

@@ -55,6 +55,7 @@ impl<B: Backend> Frontend<B> {
             // In a transaction it runs where the other requests do.
             home: (key_count == 0 && !(in_multi && is_unplaced)).then(|| database.slot(&callee.sha.hex())),
             may_move: is_unplaced && !in_multi && self.backend.forwards_calls(),
+            is_traced: !in_multi && self.is_monitored(),
             shortage: None,
             function: &callee.function,
             rights: user.as_ref().map_or(&[], |user| &user.script_rights),

@@ -12,7 +12,8 @@ use crate::protocol::request::Args;
 use crate::topology::EvictionPolicy;
 
 /// The commands here.
-pub const COMMANDS: Commands = &[("restore", Write(restore)), ("dump", Read(dump_key))];
+pub const COMMANDS: Commands =
+    &[("restore", Write(restore)), ("restore-asking", Write(restore)), ("dump", Read(dump_key))];
 
 const BUSY_KEY: &str = "BUSYKEY Target key name already exists.";
 const INVALID_TTL: &str = "ERR Invalid TTL value, must be >= 0";

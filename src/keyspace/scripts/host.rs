@@ -19,8 +19,9 @@ use crate::protocol::messages::Notice;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::reply::ReplyWriter;
 use crate::protocol::request::{Args, Span};
-use crate::protocol::script::{CallHead, ScriptError, ScriptFlags};
+use crate::protocol::script::{CallHead, ScriptError, ScriptFlags, ScriptTrace};
 use crate::protocol::{REDIS_VERSION, errors, glob};
+use crate::topology::Level;
 
 const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
 const UNKNOWN_COMMAND: &str = "ERR Unknown Redis command called from script";
@@ -66,6 +67,7 @@ pub struct ScriptHost<'a> {
     /// Why it was stopped, if not by the interpreter.
     pub stop: Option<ScriptStop>,
     pub buffers: CallBuffers,
+    pub trace: ScriptTrace,
     pub has_read: bool,
     has_written: bool,
     has_used_keys: bool,
@@ -119,6 +121,7 @@ impl<'a> ScriptHost<'a> {
             resp3: false,
             stop,
             buffers,
+            trace: ScriptTrace::default(),
             has_read: false,
             has_written: false,
             has_used_keys: false,
@@ -130,6 +133,19 @@ impl<'a> ScriptHost<'a> {
         match &self.state {
             StateAccess::Logged(keyspace) => keyspace,
             StateAccess::Reading(keyspace) => keyspace,
+        }
+    }
+
+    /// The level whose commands it has. A read may come before the first entry of the level that brought scripts.
+    fn level(&self) -> Level {
+        self.keyspace().level().max(Level(1))
+    }
+
+    /// How long the output may become, before the script has begun.
+    pub const fn reply_end(&self) -> usize {
+        match &self.state {
+            StateAccess::Logged(keyspace) => keyspace.sizes.reply_end,
+            StateAccess::Reading(_) => usize::MAX,
         }
     }
 
@@ -164,7 +180,7 @@ impl<'a> ScriptHost<'a> {
 
     /// `redis.acl_check_cmd`.
     fn may_call(&self, lua: &mut Lua, args: Args<'_>) -> LuaResult<bool> {
-        let resolved = resolve_at(args, self.keyspace().level());
+        let resolved = resolve_at(args, self.level());
         let (Ok(spec) | Err(CommandError::WrongArity(spec))) = resolved else {
             return Err(raise(lua, "ERR Invalid command passed to redis.acl_check_cmd()"));
         };
@@ -179,7 +195,7 @@ impl<'a> ScriptHost<'a> {
 
     /// The command that the script asks for, if it may.
     fn admit(&mut self, args: Args<'_>) -> Result<&'static CommandSpec, ScriptError> {
-        let spec = match resolve_at(args, self.keyspace().level()) {
+        let spec = match resolve_at(args, self.level()) {
             Ok(spec) => spec,
             // Pairs are counted by the command itself.
             Err(CommandError::WrongArity(spec)) if spec.accepts(args.len()) => {
@@ -204,6 +220,9 @@ impl<'a> ScriptHost<'a> {
         let is_exempt = self.has_written || self.head.flags.has(ScriptFlags::ALLOW_OOM);
         if let Some(shortage) = self.head.shortage.filter(|_| spec.flags.has(Flag::DenyOom) && !is_exempt) {
             return Err(shortage.error().into());
+        }
+        if self.head.is_traced {
+            self.trace.push(self.at.selection.database.number(), args);
         }
         self.has_written |= spec.is_write();
         self.has_read |= spec.flags.has(Flag::Read);

@@ -306,9 +306,10 @@ fn run(
     steps_left: &mut u64,
     out: &mut Vec<u8>,
 ) -> Result<(), ScriptStop> {
-    let before = *steps_left;
+    let (before, start, end) = (*steps_left, out.len(), host.reply_end());
     host.keyspace().scripts.is_running.set(true);
     let ran = interpreter::run_call(&mut host, code, args, steps_left, out);
+    std::mem::take(&mut host.trace).put_before(start, end, out);
     let buffers = std::mem::take(&mut host.buffers).kept();
     let scripts = &host.keyspace().scripts;
     scripts.is_running.set(false);

@@ -92,7 +92,7 @@ const LISTED: &[(Work, &[&str])] = &[
     (Work::Draws, &["hrandfield", "srandmember", "zrandmember"]),
     (Work::Scans, &["hscan", "scan", "sscan", "zscan"]),
     (Work::Compares, &["lcs"]),
-    (Work::Decodes, &["restore"]),
+    (Work::Decodes, &["restore", "restore-asking"]),
     (Work::Slots, &["flushall", "flushdb", "randomkey"]),
     (Work::Keys, &["keys"]),
 ];
@@ -164,7 +164,9 @@ pub fn of_change(keyspace: &Keyspace, spec: &CommandSpec, args: Args<'_>, before
     let built = |value: &Value| items(value) * BUILD_STEPS + of_stored_bytes(value.heap_bytes() as u64);
     match spec.name {
         // What these have built may have replaced as much.
-        "restore" | "zrangestore" => keyspace.peek(args.get(1)).map_or(0, |record| built(&record.value)),
+        "restore" | "restore-asking" | "zrangestore" => {
+            keyspace.peek(args.get(1)).map_or(0, |record| built(&record.value))
+        }
         name if name.starts_with("zremrange") => integer(reply).map_or(0, i64::unsigned_abs) * BUILD_STEPS,
         _ => of_stored_bytes(keyspace.usage().bytes.saturating_sub(before)),
     }

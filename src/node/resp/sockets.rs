@@ -188,6 +188,7 @@ fn carry_out(clients: &mut Clients, sockets: &mut Sockets, action: Action) {
     match action {
         Action::CloseClient(key, id) => sockets.close(key, id),
         Action::ResumeClient(key) => sockets.get(key).iter().for_each(|socket| socket.go_on.notify_one()),
+        Action::ShowMonitors(lines) => clients.show_monitors(&lines.into()),
         Action::Kill(ids) => clients.kill(&ids),
         Action::Pause(until, writes_only) => clients.pause(until, writes_only),
         Action::Unblock(id, how) => clients.unblock(id, how),

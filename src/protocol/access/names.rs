@@ -9,10 +9,9 @@ use crate::topology::rules::CommandRule;
 use crate::topology::{ConfigError, ShardsFile};
 
 /// Commands of Redis and Valkey that no table here has. Rules that come from there may name them.
-const ELSEWHERE: &str = "asking bgrewriteaof bgsave client|capa commandlog delex delifeq digest failover migrate \
-    module|help module|load module|loadex module|unload monitor msetex pfdebug pfselftest psync pubsub|help replconf replicaof \
-    restore-asking script|show slaveof sync vadd vcard vdim vemb vgetattr vinfo vismember vlinks \
-    vrandmember vrem vsetattr vsim waitaof xackdel xdelex";
+const ELSEWHERE: &str = "client|capa commandlog delex delifeq digest msetex pfdebug pfselftest pubsub|help script|show \
+    vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrem vsetattr vsim xackdel xdelex \
+    cluster|cancelslotmigrations cluster|getslotmigrations cluster|migrateslots cluster|migration cluster|slot-stats cluster|syncslots";
 
 /// Checks the names in the rules of all users. `name` is what errors call the file.
 ///
@@ -41,8 +40,7 @@ fn complaint(rule: &CommandRule) -> Option<String> {
     }
     let is_about_argument = name.split_once('|').is_some_and(|(command, _)| {
         let is_plain = all_with_foreign().any(|spec| spec.name == command && spec.subcommands.is_empty());
-        // The table has none of the subcommands that `CLUSTER` has in Redis.
-        is_plain && (rule.allows || command == "cluster")
+        is_plain && rule.allows
     });
     // Commands of modules have a dot.
     if is_about_argument || name.contains('.') || commands().any(|known| known == name) {

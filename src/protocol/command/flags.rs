@@ -70,6 +70,7 @@ words! {
         Stale "stale"
         SkipMonitor "skip_monitor"
         SkipSlowLog "skip_slowlog"
+        Asking "asking"
         Fast "fast"
         NoAuth "no_auth"
         NoMandatoryKeys "no_mandatory_keys"
@@ -123,6 +124,7 @@ words! {
         Insert "insert"
         Delete "delete"
         NotKey "not_key"
+        Incomplete "incomplete"
         VariableFlags "variable_flags"
     }
 }

@@ -2,13 +2,44 @@
 
 use std::fmt;
 
-use super::table::COMMANDS;
+use super::table::{COMMANDS, SUBCOMMAND_COUNT};
 
 /// Which command: the number of its row in the table. A subcommand has that of its container.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct CommandId(u16);
 
+/// Which command or subcommand: each has a number of its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CommandRow {
+    id: CommandId,
+    number: u16,
+}
+
+impl CommandRow {
+    /// The length of an array with a place for each number.
+    pub const COUNT: usize = CommandId::COUNT + SUBCOMMAND_COUNT;
+
+    /// The number, below [`COUNT`](Self::COUNT).
+    #[inline]
+    pub const fn number(self) -> usize {
+        self.number as usize
+    }
+
+    /// The command, or the subcommand's container.
+    pub const fn id(self) -> CommandId {
+        self.id
+    }
+
+    /// The subcommand in this place among those of all commands.
+    pub(super) const fn of_subcommand(id: CommandId, place: usize) -> Self {
+        Self { id, number: (CommandId::COUNT + place) as u16 }
+    }
+}
+
 impl CommandId {
+    /// Its name is no identifier.
+    #[allow(non_upper_case_globals, reason = "as the names below")]
+    pub const RestoreAsking: Self = Self::named("restore-asking");
     /// What only Redis servers know, all together.
     #[allow(non_upper_case_globals, reason = "as the names below")]
     pub const Foreign: Self = Self(0);
@@ -19,6 +50,12 @@ impl CommandId {
     #[inline]
     pub const fn number(self) -> usize {
         self.0 as usize
+    }
+
+    /// The row of the command itself.
+    #[inline]
+    pub const fn row(self) -> CommandRow {
+        CommandRow { id: self, number: self.0 }
     }
 
     /// Whether it is one of those that only Redis servers know.
@@ -65,6 +102,7 @@ told_apart! {
     // Answered without a shard.
     Acl Auth Client Cluster Command Config Debug Discard Echo Exec Function Hello Info LastSave Latency Lolwut Memory Module Multi Object
     Ping Quit ReadOnly ReadWrite Reset Role Save Select Shutdown SlowLog SwapDb Time Unwatch Wait Watch
+    Asking BgRewriteAof BgSave Failover Migrate Monitor PSync ReplConf ReplicaOf SlaveOf Sync WaitAof
     // By how they name keys and time-outs.
     BitField BLMove BLMPop BRPopLPush BZMPop Move MSet MSetNx Set
     // By proxies, which count what they find.

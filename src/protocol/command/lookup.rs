@@ -107,9 +107,18 @@ pub fn resolve_with_foreign(args: Args<'_>) -> Result<&'static CommandSpec, Comm
         Some(spec) if matches!(spec.group, CommandGroup::PubSub | CommandGroup::Scripting) => {
             resolve_for_servers(spec, args)
         }
+        Some(spec) if is_left_to_servers(spec.id) => resolve_at(args, Level::FIRST),
         Some(spec) => checked(spec, args),
         None => checked(lookup_foreign(args.name()).ok_or(CommandError::UnknownCommand)?, args),
     }
+}
+
+/// Whether a command's answer here would be untrue of Redis servers. Then they are asked what they know of it.
+#[inline]
+const fn is_left_to_servers(id: CommandId) -> bool {
+    use CommandId as Id;
+    matches!(id, Id::BgRewriteAof | Id::BgSave | Id::WaitAof | Id::Migrate | Id::RestoreAsking | Id::Module)
+        || matches!(id, Id::Failover | Id::PSync | Id::ReplConf | Id::ReplicaOf | Id::SlaveOf | Id::Sync)
 }
 
 /// Servers keep their scripts and subscribers themselves, so those are routed in another way than to Pontoon's shards.

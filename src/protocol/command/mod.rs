@@ -12,7 +12,7 @@ mod table;
 
 pub use blocking::{blocking_timeout, timeout_position};
 pub use flags::{Category, Flag, KeyFlag};
-pub use id::CommandId;
+pub use id::{CommandId, CommandRow};
 pub use keys::{KeyPlace, KeyPositions, KeySpec, stream_options};
 pub use lookup::{CommandError, all, all_with_foreign, lookup, lookup_full, resolve, resolve_at, resolve_with_foreign};
 pub use slots::KeySlots;
@@ -59,6 +59,8 @@ pub enum Merge {
 pub struct CommandSpec {
     /// Which command, given by its place in the table; a subcommand has that of its container.
     pub id: CommandId,
+    /// Which subcommand, if it is one of the table.
+    subcommand_row: Option<CommandRow>,
     /// In lower case; a subcommand's is `container|subcommand`.
     pub name: &'static str,
     /// How many arguments, the name included; at least so many if negative.
@@ -90,6 +92,15 @@ pub struct CommandSpec {
 }
 
 impl CommandSpec {
+    /// What it is counted as.
+    #[inline]
+    pub const fn row(&self) -> CommandRow {
+        match self.subcommand_row {
+            Some(row) => row,
+            None => self.id.row(),
+        }
+    }
+
     /// Whether it changes data, so that it goes through the log.
     pub const fn is_write(&self) -> bool {
         self.flags.has(Flag::Write)

@@ -60,6 +60,8 @@ pub enum Kind {
     Memory = 36,
     /// Proxy to node and back, from level 1 on: about [messages](super::messages).
     Messages = 37,
+    /// Proxy to node, from level 1 on: empty. Back: the [roster](super::roster), as JSON.
+    Roster = 39,
     /// Node to node: one message of one Raft group (`consensus::codec`).
     Raft = 48,
     /// Node to node on a connection of its own: a piece of a snapshot, whose first piece says what it is.
@@ -99,6 +101,7 @@ impl Kind {
             35 => Self::Proxy,
             36 => Self::Memory,
             37 => Self::Messages,
+            39 => Self::Roster,
             48 => Self::Raft,
             49 => Self::Snapshot,
             50 => Self::Clock,

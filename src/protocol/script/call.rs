@@ -16,6 +16,7 @@ const HAS_SOURCE: u8 = 1;
 const MAY_MOVE: u8 = 2;
 const LACKS_MEMORY: u8 = 4;
 const LACKS_DISK: u8 = 8;
+const IS_TRACED: u8 = 128;
 const NO_HOME: u16 = u16::MAX;
 const FIXED_BYTES: usize = 32;
 /// No reply begins so.
@@ -53,6 +54,8 @@ pub struct CallHead<'a> {
     pub home: Option<Slot>,
     /// Whether its sender wants to hear if the first key that it uses is [elsewhere](write_elsewhere).
     pub may_move: bool,
+    /// Whether its sender wants to hear [which commands it gave](super::ScriptTrace).
+    pub is_traced: bool,
     /// The leader's verdict.
     pub shortage: Option<Shortage>,
     /// The function's name; empty for a script.
@@ -74,7 +77,7 @@ impl<'a> CallHead<'a> {
         let (sha, rest) = rest.split_first_chunk()?;
         let (function, rest) = split_sized(rest)?;
         let (rights, source) = split_sized(rest)?;
-        let shortage = match marks & !(HAS_SOURCE | MAY_MOVE) {
+        let shortage = match marks & !(HAS_SOURCE | MAY_MOVE | IS_TRACED) {
             0 => None,
             LACKS_MEMORY => Some(Shortage::Memory),
             LACKS_DISK => Some(Shortage::Disk),
@@ -86,6 +89,7 @@ impl<'a> CallHead<'a> {
             read_only,
             home: Slot::new(u16::from_le_bytes([low, high])),
             may_move: marks & MAY_MOVE != 0,
+            is_traced: marks & IS_TRACED != 0,
             shortage,
             function,
             rights,
@@ -103,6 +107,7 @@ impl<'a> CallHead<'a> {
         let mark = |mark, is_set| if is_set { mark } else { 0 };
         let marks = mark(HAS_SOURCE, self.source.is_some())
             | mark(MAY_MOVE, self.may_move)
+            | mark(IS_TRACED, self.is_traced)
             | mark(LACKS_MEMORY, self.shortage == Some(Shortage::Memory))
             | mark(LACKS_DISK, self.shortage == Some(Shortage::Disk));
         out.extend_from_slice(&[marks, self.flags.0]);
@@ -122,7 +127,7 @@ impl<'a> CallHead<'a> {
     }
 }
 
-fn split_sized(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+pub(super) fn split_sized(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (length, rest) = bytes.split_first_chunk()?;
     rest.split_at_checked(u32::from_le_bytes(*length) as usize)
 }

@@ -7,10 +7,12 @@
 mod call;
 mod lookup;
 mod shebang;
+mod trace;
 
 pub use call::{CallHead, SHORT_SOURCE_BYTES_MAX, Shortage, is_call, may_have_calls, read_elsewhere, write_elsewhere};
 pub use lookup::{FunctionRecord, LibraryRecord, LookupReply, write_lookup};
 pub use shebang::{BAD_NAME, ScriptFlags, is_name, library_name, without_shebang};
+pub use trace::{ScriptTrace, split_trace, traced_commands};
 
 use std::fmt;
 
@@ -150,6 +152,7 @@ mod tests {
         #[test]
         fn a_call_reads_back(function: Vec<u8>, rights: Vec<u8>, source: Option<Vec<u8>>, home: u16, read_only: bool) {
             let head = CallHead {
+                is_traced: true,
                 sha: Sha::of(&rights),
                 flags: ScriptFlags::DECLARED,
                 read_only,

@@ -57,6 +57,8 @@ pub struct Link {
     pub has: Revision,
     /// The last question about memory that the node answered, and how.
     pub memory: (u64, MemoryReport),
+    /// The proxies that it hears.
+    pub roster: super::roster::ToldRoster,
     /// Its part in messages.
     pub hub: HubLink,
     /// Whether a refused handshake was logged since the last success.
@@ -73,6 +75,7 @@ impl Link {
             health,
             outbox: Outbox::default(),
             dirty: false,
+            roster: super::roster::ToldRoster::default(),
             offered: Revision(0),
             stands_at: None,
             last_status: LastStatus::default(),

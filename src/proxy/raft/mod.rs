@@ -23,6 +23,7 @@ mod queue;
 mod recut;
 mod request;
 mod reroute;
+mod roster;
 mod take;
 #[cfg(test)]
 mod tests;
@@ -49,6 +50,7 @@ use crate::protocol::errors;
 use crate::protocol::identity::CancelHow;
 use crate::protocol::messages::MESSAGES_FROM;
 use crate::protocol::request::Args;
+use crate::protocol::roster::RosterEntry;
 use crate::topology::{Catalog, DATABASES_FROM, Level, ShardName, Slot, Spread};
 use client::RaftClient;
 use link::Link;
@@ -208,6 +210,7 @@ impl Backend for RaftShards {
             CommandId::Client if args.is(1, "tracking") && args.is(2, "on") => {
                 side.backend.offers(MESSAGES_FROM).is_none().then(|| side.refuse_without_owner(client))
             }
+            CommandId::Cluster => side.await_roster(client),
             CommandId::Config | CommandId::Info => side.await_memory(client, spec, args),
             // `FUNCTION FLUSH` is answered here only when it is known that the cluster has no functions.
             CommandId::Function if side.backend.offers(Level(1)).is_none() => Some(side.refuse_without_owner(client)),
@@ -219,6 +222,10 @@ impl Backend for RaftShards {
     fn complete(&self, stats: ServerStats) -> ServerStats {
         let memory = self.memory();
         ServerStats { memory, accounted_bytes: (memory.limit_bytes() > 0).then_some(memory.used_bytes), ..stats }
+    }
+
+    fn roster(&self, now: Moment) -> Option<&[RosterEntry]> {
+        self.known_roster(now)
     }
 
     fn must_wait_for(side: &mut RaftFrontend, client: u32, slots: impl Iterator<Item = Slot>) -> bool {

@@ -38,6 +38,7 @@ impl Frontend<RaftShards> {
             run_id: server_stats.run_id.clone(),
             from: None,
             port: server_stats.port,
+            endpoint: self.server_state.cluster.shared_endpoint().cloned(),
             tls: self.process.tls_report(self.now),
             users: self.backend.told.users.0.clone(),
             listeners: Some(self.backend.told.listeners).filter(|count| *count > 0),

@@ -33,6 +33,8 @@ pub enum Mail {
     Unblock(u64, CancelHow),
     /// Pass this on to a client.
     Redirected(Redirected),
+    /// Give these lines to the clients that said `MONITOR`.
+    ShowMonitors(bytes::Bytes),
     /// Stop accepting, answer what was asked, close.
     Drain,
     /// End now.

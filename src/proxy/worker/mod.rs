@@ -317,6 +317,10 @@ impl<B: BackendLinks> Worker<B> {
                     own if own == self.number => B::take_redirected(&mut self.engine, it),
                     other => _ = self.peers[other].send(Mail::Redirected(it)),
                 },
+                Action::ShowMonitors(lines) => {
+                    let lines = bytes::Bytes::from(lines);
+                    self.tell_all(|| Mail::ShowMonitors(lines.clone()));
+                }
                 Action::Kill(ids) => self.tell_all(|| Mail::Kill(ids.clone())),
                 Action::Unblock(id, how) => self.tell_all(|| Mail::Unblock(id, how)),
                 Action::Pause(until, writes_only) => self.tell_all(|| Mail::Pause(until, writes_only)),
@@ -344,6 +348,7 @@ impl<B: BackendLinks> Worker<B> {
                 Mail::Pause(until, writes_only) => self.engine.pause(until, writes_only),
                 Mail::Unblock(id, how) => self.engine.unblock(id, how),
                 Mail::Redirected(it) => B::take_redirected(&mut self.engine, it),
+                Mail::ShowMonitors(lines) => self.engine.show_monitors(&lines),
                 Mail::Drain => self.drain(),
                 Mail::Stop => self.done = true,
             }

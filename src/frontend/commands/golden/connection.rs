@@ -222,7 +222,7 @@ fn a_client_describes_itself_and_sees_others() {
     let info = client.hears("CLIENT INFO");
     let own = "id=7 addr=10.0.0.1:4711 laddr=10.0.0.2:6379 fd=9 name=worker-1 age=60 idle=60 flags=eT db=0";
     assert!(info.contains(own), "{info}");
-    assert!(info.ends_with("user=default redir=-1 resp=2 lib-name=redis-py lib-ver=5.0\n\r\n"), "{info}");
+    assert!(info.ends_with("user=default redir=-1 resp=2 lib-name=redis-py lib-ver=5.0 watch=0\n\r\n"), "{info}");
     let list = client.hears("CLIENT LIST");
     assert!(list.contains("\r\nid=4 addr=1.2.3.4:5 ") && list.contains("\nid=7 "), "{list}");
     let list = client.hears("CLIENT LIST ID 4 99");

@@ -243,6 +243,32 @@ fn the_server_is_described() {
         -ERR DEBUG command not allowed. If the enable-debug-command option is set to \"local\", you can run it from a...
         > CLUSTER INFO
         -ERR This instance has cluster support disabled
+        > WAITAOF 1 5 0
+        *2
+        :1
+        :1
+        > WAITAOF 2 0 0
+        -ERR value is out of range, value must between 0 and 1
+        > WAITAOF 0 -1 0
+        -ERR value is out of range, must be positive
+        > WAITAOF 0 0 -1
+        -ERR timeout is negative
+        > BGSAVE SCHEDULE
+        +Background saving started
+        > BGSAVE NOW
+        -ERR syntax error
+        > REPLICAOF NO ONE
+        +OK
+        > SLAVEOF host 1
+        -ERR Redis replication is not supported...
+        > REPLCONF listening-port 1 capa eof
+        +OK
+        > REPLCONF colour red
+        -ERR Unrecognized REPLCONF option: colour
+        > PSYNC ? -1
+        -ERR Redis replication is not supported...
+        > MODULE LOAD x
+        -ERR modules are not supported
         > OBJECT HELP
         *11
         +OBJECT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:

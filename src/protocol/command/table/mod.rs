@@ -4,6 +4,7 @@
 //! and proxies read it to route.
 
 mod blocking;
+mod cluster;
 mod connection;
 pub(super) mod foreign;
 mod hashes;
@@ -11,6 +12,7 @@ mod keys;
 mod lists;
 mod messages;
 mod numbered;
+mod replication;
 pub(super) mod scripting;
 mod server;
 mod sets;
@@ -18,7 +20,7 @@ mod sorted_sets;
 mod strings;
 mod transactions;
 
-pub(super) use numbered::COMMANDS;
+pub(super) use numbered::{COMMANDS, SUBCOMMAND_COUNT};
 
 use super::flags::Category::{
     Bitmap, Connection, Dangerous, Hash, Keyspace, List, Set as SetCategory, Slow, SortedSet, String, Transaction,
@@ -26,7 +28,7 @@ use super::flags::Category::{
 use super::flags::Flag::*;
 use super::flags::KeyFlag::*;
 use super::flags::{Categories, Category, Flag, Flags, KeyFlag, KeyFlags};
-use super::{CommandGroup, CommandId, CommandSpec, KeyPlace, KeySpec, Merge, Route};
+use super::{CommandGroup, CommandId, CommandRow, CommandSpec, KeyPlace, KeySpec, Merge, Route};
 use crate::topology::Level;
 
 const TABLES: &[&[CommandSpec]] = &[
@@ -41,6 +43,8 @@ const TABLES: &[&[CommandSpec]] = &[
     messages::MESSAGES,
     scripting::SCRIPTING,
     server::SERVER,
+    cluster::CLUSTER,
+    replication::REPLICATION,
     transactions::TRANSACTIONS,
 ];
 
@@ -48,6 +52,7 @@ const TABLES: &[&[CommandSpec]] = &[
 const fn command(name: &'static str, arity: i8) -> CommandSpec {
     CommandSpec {
         id: CommandId::Foreign,
+        subcommand_row: None,
         name,
         arity,
         flags: Flags::of(&[]),
@@ -224,7 +229,8 @@ mod tests {
             for spec in std::iter::once(spec).chain(spec.subcommands) {
                 assert!(!spec.summary.is_empty() && !spec.since.is_empty(), "{}", spec.name);
                 let to_one_shard = matches!(spec.route, Route::OneShard | Route::Split(_));
-                let has_own_way = spec.route == Route::Script || spec.group == CommandGroup::PubSub;
+                let has_own_way =
+                    spec.route == Route::Script || spec.group == CommandGroup::PubSub || spec.id == CommandId::Migrate;
                 assert!(has_own_way || to_one_shard != spec.keys.is_empty(), "{}", spec.name);
             }
         }

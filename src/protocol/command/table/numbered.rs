@@ -1,6 +1,6 @@
 //! The rows of all tables as one, each with its number: by that, code elsewhere finds what it has for a command without a search.
 
-use super::{CommandId, CommandSpec, TABLES, command};
+use super::{CommandId, CommandRow, CommandSpec, TABLES, command};
 
 /// All commands, by their numbers.
 pub(in super::super) static COMMANDS: [CommandSpec; COUNT] = {
@@ -22,6 +22,7 @@ static SUBCOMMANDS: [CommandSpec; SUBCOMMAND_COUNT] = {
         } else {
             all[at] = rows[row].subcommands[own];
             all[at].id = rows[row].id;
+            all[at].subcommand_row = Some(CommandRow::of_subcommand(rows[row].id, at));
             (own, at) = (own + 1, at + 1);
         }
     }
@@ -37,7 +38,7 @@ const COUNT: usize = {
     count
 };
 
-const SUBCOMMAND_COUNT: usize = {
+pub(in super::super) const SUBCOMMAND_COUNT: usize = {
     let (rows, mut count, mut row) = (numbered(), 0, 0);
     while row < COUNT {
         count += rows[row].subcommands.len();

@@ -37,8 +37,6 @@ pub(super) const SERVER: &[CommandSpec] = &[
             command("acl|whoami", 2).flags(&[NoScript, Loading, Stale])
                 .docs(CommandGroup::Server, "6.0.0", "O(1)", "Returns the user of the connection."),
         ]),
-    command("cluster", -2)
-        .docs(CommandGroup::Cluster, "3.0.0", "Depends on subcommand.", "Redis Cluster, which this is not."),
     command("command", -1).flags(&[Loading, Stale]).categories(&[Connection])
         .tips(&["nondeterministic_output_order"])
         .docs(CommandGroup::Server, "2.8.13", "O(N)", "Describes all commands.")
@@ -136,10 +134,20 @@ pub(super) const SERVER: &[CommandSpec] = &[
     command("module", -2)
         .docs(CommandGroup::Server, "4.0.0", "Depends on subcommand.", "Modules, of which there are none.")
         .subcommands(&[
+            command("module|help", 2).flags(&[Loading, Stale]).level(Level(1))
+                .docs(CommandGroup::Server, "5.0.0", "O(1)", "Lists the subcommands."),
             command("module|list", 2).flags(&[Admin, NoScript])
                 .tips(&["nondeterministic_output_order"])
                 .docs(CommandGroup::Server, "4.0.0", "O(N)", "Returns all modules, of which there are none."),
+            command("module|load", -3).flags(&[Admin, NoScript, NoAsyncLoading]).level(Level(1))
+                .docs(CommandGroup::Server, "4.0.0", "O(1)", "Is refused: there are no modules."),
+            command("module|loadex", -3).flags(&[Admin, NoScript, NoAsyncLoading]).level(Level(1))
+                .docs(CommandGroup::Server, "7.0.0", "O(1)", "Is refused: there are no modules."),
+            command("module|unload", 3).flags(&[Admin, NoScript, NoAsyncLoading]).level(Level(1))
+                .docs(CommandGroup::Server, "4.0.0", "O(1)", "Is refused: there are no modules."),
         ]),
+    command("monitor", 1).flags(&[Admin, NoScript, Loading, Stale]).level(Level(1))
+        .docs(CommandGroup::Server, "1.0.0", "", "Shows the requests that the clients of this process send."),
     command("role", 1).flags(&[NoScript, Loading, Stale, Fast]).categories(&[Category::Admin, Dangerous])
         .docs(CommandGroup::Server, "2.8.12", "O(1)", "Returns the role in replication."),
     command("save", 1).flags(&[Admin, NoScript, NoAsyncLoading, NoMulti])

@@ -62,7 +62,7 @@ impl Frontend<RaftShards> {
         let slot = slot_of(spec, args);
         let last = self.clients[key as usize].last.some().map(|last| &self.requests[last]);
         let follows = last.is_some_and(|it| {
-            it.state == State::Scattered && it.command == spec.id && lane_of(it.slot) == lane_of(slot)
+            it.state == State::Scattered && it.command.id() == spec.id && lane_of(it.slot) == lane_of(slot)
         });
         if !follows && self.must_drain(key) {
             return Taken::Later;

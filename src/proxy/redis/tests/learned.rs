@@ -12,7 +12,7 @@ fn world() -> World {
             ("x.moving", "+write\r\n+movablekeys", [1, 1, 1]),
             ("ft.search", "+readonly", [0, 0, 0]),
             ("x.wait", "+write\r\n+blocking", [1, 1, 1]),
-            ("monitor", "+admin", [0, 0, 0]),
+            ("replicaof", "+admin", [0, 0, 0]),
             ("waitaof", "+noscript", [0, 0, 0]),
         ];
     }
@@ -51,7 +51,7 @@ fn what_cannot_be_placed_is_refused() {
     for (line, expected) in [
         (format!("X.MOVING {a} 2"), "-ERR the keys of 'x.moving' cannot be told"),
         ("FT.SEARCH index *".to_owned(), "-ERR 'ft.search' names no keys"),
-        ("MONITOR".to_owned(), "-ERR 'monitor' is not for clients of a proxy"),
+        ("REPLICAOF h 1".to_owned(), "-ERR 'replicaof' is not for clients of a proxy"),
         ("WAITAOF 1 0 0".to_owned(), "-ERR 'waitaof' is not for clients of a proxy"),
         ("NOSUCH x".to_owned(), "-ERR unknown command 'NOSUCH', with args beginning with: 'x'"),
     ] {

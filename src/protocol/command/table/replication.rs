@@ -1,0 +1,38 @@
+//! Commands by which a Redis server saves its data and passes it on. Here the shards do both by themselves.
+
+use super::*;
+
+const NOT_FOLLOWED: &str = "Is refused: shards replicate by themselves.";
+
+/// For operators of a Redis server.
+const fn admin(
+    name: &'static str,
+    arity: i8,
+    flags: &[Flag],
+    since: &'static str,
+    summary: &'static str,
+) -> CommandSpec {
+    command(name, arity).flags(flags).level(Level(1)).docs(CommandGroup::Server, since, "O(1)", summary)
+}
+
+#[rustfmt::skip]
+pub(super) const REPLICATION: &[CommandSpec] = &[
+    admin("bgrewriteaof", 1, &[Admin, NoScript, NoAsyncLoading], "1.0.0", "Has no effect: logs are compacted by themselves."),
+    admin("bgsave", -1, &[Admin, NoScript, NoAsyncLoading], "1.0.0", "Says that all acknowledged writes are on disk, as they always are."),
+    admin("failover", -1, &[Admin, NoScript, Stale], "6.2.0", NOT_FOLLOWED),
+    command("migrate", -6).flags(&[Write, MovableKeys]).categories(&[Keyspace, Dangerous]).level(Level(1))
+        .keys(&[key(3, &[Rw, Access, Delete]), key(6, &[Rw, Access, Delete, Incomplete]).at(KeyPlace::Unknown)])
+        .tips(&["nondeterministic_output"])
+        .docs(CommandGroup::Generic, "2.6.0", "O(1)", "Is refused: copy keys by DUMP and RESTORE."),
+    admin("psync", -3, &[Admin, NoScript, NoAsyncLoading, NoMulti], "2.8.0", NOT_FOLLOWED),
+    admin("replconf", -1, &[Admin, NoScript, Loading, Stale, AllowBusy], "3.0.0", "Takes what a replica says before SYNC."),
+    admin("replicaof", 3, &[Admin, NoScript, Stale, NoAsyncLoading], "5.0.0", NOT_FOLLOWED),
+    command("restore-asking", -4).flags(&[Write, DenyOom, Asking]).level(Level(1))
+        .keys(&[key(1, &[Ow, Update])]).one_shard().categories(&[Keyspace, Dangerous])
+        .docs(CommandGroup::Server, "3.0.0", "O(1)", "RESTORE, as a server of a Redis Cluster sends it."),
+    admin("slaveof", 3, &[Admin, NoScript, Stale, NoAsyncLoading], "1.0.0", NOT_FOLLOWED).deprecated("5.0.0", "`REPLICAOF`"),
+    admin("sync", 1, &[Admin, NoScript, NoAsyncLoading, NoMulti], "1.0.0", NOT_FOLLOWED),
+    command("waitaof", 4).flags(&[NoScript]).categories(&[Connection]).level(Level(1))
+        .tips(&["request_policy:all_shards", "response_policy:agg_min"])
+        .docs(CommandGroup::Generic, "7.2.0", "O(1)", "Says on how many disks the writes of the connection are."),
+];
