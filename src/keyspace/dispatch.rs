@@ -5,13 +5,15 @@
 //! a row does not compile. A row without a function fails the test below.
 
 use super::call::{BlockingCommand, CommandResult, Commands, Handler, NOT_OF_A_SHARD, ReadCall, WriteCall};
-use super::{bits, blocking, hashes, keys, lists, sets, sorted_sets, strings, transaction};
+use super::{bits, blocking, geo, hashes, hyperloglog, keys, lists, sets, sorted_sets, strings, transaction};
 use crate::protocol::command::{CommandId, CommandSpec};
 
-const FAMILIES: [&[Commands]; 9] = [
+const FAMILIES: &[&[Commands]] = &[
     bits::COMMANDS,
     &[blocking::COMMANDS],
+    geo::COMMANDS,
     hashes::COMMANDS,
+    hyperloglog::COMMANDS,
     keys::COMMANDS,
     lists::COMMANDS,
     sets::COMMANDS,

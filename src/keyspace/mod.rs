@@ -35,10 +35,12 @@ mod events;
 mod eviction;
 mod exactly_once;
 mod full_key;
+mod geo;
 mod hashes;
 #[cfg(test)]
 mod histories;
 mod holdings;
+mod hyperloglog;
 mod item_stream;
 mod keys;
 mod limits;
@@ -78,6 +80,7 @@ pub use events::Recording;
 pub use eviction::{SAMPLES_MIN, SAMPLES_PER_VICTIM, SampledKey, Victim};
 pub use exactly_once::record_slot;
 pub use holdings::{Holding, Holdings};
+pub use hyperloglog::test_hyperloglog;
 pub use limits::ValueLimits;
 pub use moves::{
     BadCursor, DataSize, Export, ExportEndHow, ExportPhase, ExportReader, Import, Next, Past, Piece, Step,

@@ -43,7 +43,7 @@ impl Keyspace {
                 (2, args.from(3).filter_map(length).max()?)
             }
             C::Copy => (2, bytes_of(args.get(1))),
-            C::SUnionStore => (1, args.from(2).map(bytes_of).max()?),
+            C::PfMerge | C::SUnionStore => (1, args.from(2).map(bytes_of).max()?),
             C::ZUnionStore => (1, spec.key_positions(args).skip(1).map(|at| bytes_of(args.get(at))).max()?),
             _ => return None,
         };
@@ -63,7 +63,10 @@ mod tests {
     #[test]
     fn what_a_write_is_said_to_reach_it_reaches() {
         let mut keyspace = whole();
-        for line in ["SETRANGE long 99999 x", "SADD set a b c", "ZADD sorted 1 a 2 b", "RPUSH list a b c"] {
+        keyspace.rise(crate::topology::Level::NEWEST);
+        for line in
+            ["SETRANGE long 99999 x", "SADD set a b c", "ZADD sorted 1 a 2 b", "PFADD dense", "PFDEBUG TODENSE dense"]
+        {
             apply(&mut keyspace, 1, line);
         }
         (0..100).for_each(|n| drop(apply(&mut keyspace, 1, &format!("SADD large member:{n}"))));
@@ -82,6 +85,7 @@ mod tests {
             ("COPY large new:5", true),
             ("SUNIONSTORE new:6 set large", true),
             ("ZUNIONSTORE new:7 2 sorted none", true),
+            ("PFMERGE new:9 none dense", true),
             ("SET new:8 x", false),
         ] {
             let (mut request, mut spans) = (Vec::new(), Vec::new());

@@ -5,12 +5,15 @@ use std::collections::BTreeSet;
 use pontoon::protocol::numbers::{format_double, parse_double};
 use pontoon::protocol::reply_scan::{array_elements, integer, is_error, is_null};
 
-use super::generate::is_set;
+use super::generate::{DISTANCES, is_set};
 use super::redis_server::Connection;
 use super::replay::Replay;
 
 /// How far two clocks and the time between two commands may part.
 const SECONDS_TOLERANCE: i64 = 60;
+
+/// Our sines and Redis's may differ in the last bit, and so a distance in the last of its four digits behind the point.
+const DISTANCE_TOLERANCE: f64 = 0.000_11;
 
 /// The last line of any HELP in Redis 7.0 and 7.2.
 const HELP_7_0: &[u8] = b"+    Prints this help.\r\n";
@@ -41,6 +44,8 @@ pub enum Rule {
     Drawn,
     /// The rank of a member with its score, which Redis 7.0 cannot tell.
     RankWithScore,
+    /// Byte for byte, but for the last digit of distances.
+    Distances,
     /// Integers that may differ by so much.
     Near(i64),
     /// Arrays of such integers.
@@ -62,6 +67,8 @@ fn rule(command: &[Vec<u8>]) -> Rule {
         (b"SSCAN", _) => Rule::Scan,
         (b"SPOP" | b"SRANDMEMBER", _) => Rule::Drawn,
         (b"SORT" | b"SORT_RO", _) => sort_rule(command),
+        (b"ZRANGE", _) if command.get(1).is_some_and(|key| key == DISTANCES) => Rule::Distances,
+        (name, _) if name.starts_with(b"GEO") => Rule::Distances,
         (b"ZSCAN", _) => Rule::ScoreScan,
         (b"ZRANK" | b"ZREVRANK", _) if command.len() > 3 => Rule::RankWithScore,
         (b"RANDOMKEY", _) => Rule::AnyKey,
@@ -118,9 +125,15 @@ fn is_stale_errno(command: &[Vec<u8>], ours: &[u8], theirs: &[u8]) -> bool {
     sorts(command) && theirs == STALE_ERRNO && !is_error(ours)
 }
 
-/// Whether replies that are allowed to differ leave different data: what a SORT that was refused so should have stored.
+/// We refuse a damaged HyperLogLog at once, Redis when it comes to the damage. In their own run none is damaged.
+fn is_damaged_hyperloglog(command: &[Vec<u8>], ours: &[u8]) -> bool {
+    ours.starts_with(b"-INVALIDOBJ") && !command.iter().any(|arg| arg.len() == 4 && arg.starts_with(b"hll"))
+}
+
+/// Whether replies that are allowed to differ leave different data: what a command that one side refused so should have stored.
 pub fn leaves_other_data(command: &[Vec<u8>], ours: &[u8], theirs: &[u8]) -> bool {
     is_stale_errno(command, ours, theirs) && command.iter().any(|arg| arg.eq_ignore_ascii_case(b"store"))
+        || is_damaged_hyperloglog(command, ours)
 }
 
 /// Whether a SORT replies with the texts that it compared, by `strcoll`.
@@ -166,7 +179,7 @@ impl Comparison {
         if self.is_7_0 && rule(command) == Rule::RankWithScore {
             return true;
         }
-        if is_stale_errno(command, ours, theirs) {
+        if is_stale_errno(command, ours, theirs) || is_damaged_hyperloglog(command, ours) {
             return true;
         }
         if is_error(ours) || is_error(theirs) {
@@ -202,6 +215,7 @@ impl Comparison {
                 }
                 _ => false,
             },
+            Rule::Distances => near_distances(ours, theirs, command[1] == DISTANCES),
             Rule::RankWithScore => false,
             Rule::AnyKey => is_null(ours) == is_null(theirs),
             Rule::Pairs => ours[0] == theirs[0] && sorted_pairs(ours) == sorted_pairs(theirs),
@@ -257,6 +271,23 @@ fn shortest_scores(reply: &[u8]) -> Vec<u8> {
         }
     }
     out
+}
+
+/// `are_scores`: all numbers are distances, not only those with four digits behind the point.
+fn near_distances(ours: &[u8], theirs: &[u8], are_scores: bool) -> bool {
+    let lines = |reply: &[u8]| -> Vec<String> {
+        let text = String::from_utf8_lossy(reply);
+        text.lines().filter(|line| !line.starts_with('$')).map(str::to_owned).collect()
+    };
+    let distance = |line: &str| {
+        let is_distance = are_scores || line.split_once('.').is_some_and(|(_, digits)| digits.len() == 4);
+        parse_double(line.trim_start_matches(',').as_bytes()).filter(|_| is_distance)
+    };
+    let is_near = |(ours, theirs): (&String, &String)| {
+        ours == theirs || distance(ours).zip(distance(theirs)).is_some_and(|(a, b)| (a - b).abs() <= DISTANCE_TOLERANCE)
+    };
+    let (ours, theirs) = (lines(ours), lines(theirs));
+    ours.len() == theirs.len() && ours.iter().zip(&theirs).all(is_near)
 }
 
 fn near(ours: &[u8], theirs: &[u8], tolerance: i64) -> bool {

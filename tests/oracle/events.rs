@@ -13,9 +13,9 @@ type Messages = Vec<[Vec<u8>; 2]>;
 
 #[test]
 fn commands_raise_the_events_of_redis() {
-    use generate::{DATABASES, HASHES, LISTS, MIXED, SETS, SORT, SORTED_SETS, STRINGS};
+    use generate::{DATABASES, GEO, HASHES, LISTS, MIXED, SETS, SORT, SORTED_SETS, STRINGS};
     let server = RedisServer::start();
-    for mix in [&STRINGS, &LISTS, &SETS, &HASHES, &SORTED_SETS, &SORT, &DATABASES, &MIXED] {
+    for mix in [&STRINGS, &LISTS, &SETS, &HASHES, &SORTED_SETS, &SORT, &GEO, &DATABASES, &MIXED] {
         compare(&server, mix, "KEAn", |_| true);
     }
 }

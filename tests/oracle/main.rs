@@ -82,6 +82,16 @@ fn sorted_sets_and_keys() {
     run(&generate::SORTED_SETS, 40_000);
 }
 
+#[test]
+fn places() {
+    run(&generate::GEO, 16_000);
+}
+
+#[test]
+fn hyperloglogs() {
+    run(&generate::HYPERLOGLOGS, 4_000);
+}
+
 /// A number that the environment sets.
 fn setting<T: std::str::FromStr<Err: std::fmt::Debug>>(name: &str) -> Option<T> {
     std::env::var(name).ok().map(|text| text.parse().expect("a number"))

@@ -232,6 +232,10 @@ impl Call<'_, '_> {
             CommandId::Module => self.module(),
             CommandId::Monitor => return self.monitor(),
             CommandId::Object => self.help(help::OBJECT),
+            CommandId::PfSelfTest => match crate::keyspace::test_hyperloglog() {
+                Ok(()) => self.reply.ok(),
+                Err(error) => self.reply.error(&error),
+            },
             CommandId::Ping => self.ping(),
             CommandId::Quit => return self.quit(),
             CommandId::ReadOnly => self.read_only(),

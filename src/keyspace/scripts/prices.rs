@@ -9,6 +9,7 @@
 use super::super::full_key::FullKey;
 use super::super::store::Keyspace;
 use super::super::value::Value;
+use super::super::{geo, hyperloglog};
 use crate::protocol::command::{CommandId, CommandSpec, Flag};
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::reply_scan::integer;
@@ -29,6 +30,10 @@ pub const ITEM_STEPS: u64 = 4;
 const SEARCH_STEPS: u64 = 20;
 /// An item that goes into a collection, or out of one.
 const BUILD_STEPS: u64 = 40;
+/// A place whose distance is computed, or whose coordinates are printed.
+const PLACE_STEPS: u64 = 100;
+/// The registers of a HyperLogLog, read or written.
+const REGISTERS_STEPS: u64 = 5000;
 /// No number that `INCRBYFLOAT` takes has more digits.
 const DIGITS_MAX: usize = 5120;
 /// A key that is kept for undo, and perhaps put back.
@@ -72,6 +77,14 @@ enum Work {
     Compares,
     /// It decodes its third argument.
     Decodes,
+    /// It computes with each place that it names.
+    Locates,
+    /// It computes with each place that is near a shape.
+    Searches,
+    /// It looks for a register of a HyperLogLog for each element.
+    Observes,
+    /// It passes all registers of each key, and those of the result.
+    Unites,
     /// It passes all slots.
     Slots,
     /// It passes all keys.
@@ -93,6 +106,10 @@ const LISTED: &[(Work, &[&str])] = &[
     (Work::Scans, &["hscan", "scan", "sscan", "zscan"]),
     (Work::Compares, &["lcs"]),
     (Work::Decodes, &["restore", "restore-asking"]),
+    (Work::Locates, &["geoadd", "geodist", "geohash", "geopos"]),
+    (Work::Searches, &["georadius", "georadius_ro", "georadiusbymember", "georadiusbymember_ro", "geosearch", "geosearchstore"]),
+    (Work::Observes, &["pfadd"]),
+    (Work::Unites, &["pfcount", "pfdebug", "pfmerge"]),
     (Work::Slots, &["flushall", "flushdb", "randomkey"]),
     (Work::Keys, &["keys"]),
 ];
@@ -153,6 +170,10 @@ pub fn of_command(keyspace: &Keyspace, database: Database, spec: &CommandSpec, a
         }
         Work::Compares => values().map(|value| value.stream_size() + 1).fold(1, u64::saturating_mul) / 2,
         Work::Decodes => args.get(3).len() as u64 * ITEM_STEPS,
+        Work::Locates => (count - 2) * PLACE_STEPS / if spec.is_write() { 3 } else { 1 },
+        Work::Searches => (1 + geo::candidates(keyspace, database, spec, args)) * PLACE_STEPS,
+        Work::Observes => count * hyperloglog::sparse_bytes(values().next(), args.len()) as u64 / 2,
+        Work::Unites => count * REGISTERS_STEPS,
         Work::Slots => SLOT_COUNT as u64 / 16 + keyspace.occupied().len() as u64 * ITEM_STEPS + keys() / 16,
         Work::Keys => slots + keys() * ITEM_STEPS,
     };

@@ -17,19 +17,23 @@ const GT_LT_NX: &str = "ERR GT, LT, and/or NX options at the same time are not c
 const INCR_OF_SEVERAL: &str = "ERR INCR option supports a single increment-element pair";
 const NOT_A_NUMBER: &str = "ERR resulting score is not a number (NaN)";
 
+/// Which members are set, and what is told of it.
 #[derive(Clone, Copy, Debug, Default)]
-struct Options {
-    only_new: bool,
-    only_present: bool,
+pub struct AddOptions {
+    /// `NX`.
+    pub only_new: bool,
+    /// `XX`.
+    pub only_present: bool,
     only_greater: bool,
     only_less: bool,
-    count_changed: bool,
+    /// `CH`.
+    pub count_changed: bool,
     increment: bool,
     /// Where the first score is.
     first: usize,
 }
 
-impl Options {
+impl AddOptions {
     fn parse(args: Args<'_>, increment: bool) -> Result<Self, ErrorReply> {
         let mut options = Self { increment, first: 2, ..Self::default() };
         while options.first < args.len() {
@@ -73,10 +77,20 @@ impl Options {
 
 /// ZADD, and ZINCRBY, which has the option INCR without saying it.
 fn zadd(call: &mut WriteCall<'_>, increment: bool) -> CommandResult {
-    let options = Options::parse(call.args, increment)?;
-    let (args, key) = (call.args, call.args.get(1));
+    let options = AddOptions::parse(call.args, increment)?;
+    let args = call.args;
     let score_at = |at: usize| parse_double(args.get(at)).ok_or(errors::NOT_A_FLOAT);
     let scores: Vec<f64> = (options.first..args.len()).step_by(2).map(score_at).collect::<Result<_, _>>()?;
+    add_members(call, &options, scores.iter().zip(args.from(options.first + 1).step_by(2)))
+}
+
+/// Gives members of the first key these scores, and replies as ZADD does.
+pub fn add_members<'a>(
+    call: &mut WriteCall<'_>,
+    options: &AddOptions,
+    pairs: impl ExactSizeIterator<Item = (&'a f64, &'a [u8])>,
+) -> CommandResult {
+    let key = call.args.get(1);
     if call.collection::<SortedSet>(key)?.is_none() && options.only_present {
         if options.increment {
             call.reply.null()
@@ -85,8 +99,7 @@ fn zadd(call: &mut WriteCall<'_>, increment: bool) -> CommandResult {
         }
         return Ok(());
     }
-    let pairs = scores.iter().zip(args.from(options.first + 1).step_by(2));
-    let change = |set: &mut SortedSet| put_all(set, pairs, &options);
+    let change = |set: &mut SortedSet| put_all(set, pairs, options);
     let (counts, last) = call.keyspace.edit_collection(key, change);
     if counts.added + counts.moved > 0 {
         call.notify(EventClass::SortedSet, if options.increment { "zincr" } else { "zadd" }, key);
@@ -120,7 +133,7 @@ enum Last {
 fn put_all<'a>(
     set: &mut SortedSet,
     pairs: impl ExactSizeIterator<Item = (&'a f64, &'a [u8])>,
-    options: &Options,
+    options: &AddOptions,
 ) -> (Changed, (Counts, Last)) {
     let (mut counts, mut last) = (Counts::default(), Last::Refused);
     let expected = pairs.len();

@@ -12,7 +12,9 @@ mod scan;
 #[cfg(test)]
 mod tests;
 
+pub use add::{AddOptions, add_members};
 pub use pop::{PopForm, PopFrom, pop, pop_members};
+pub use range::store;
 
 use super::call::Commands;
 

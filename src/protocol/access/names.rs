@@ -9,7 +9,7 @@ use crate::topology::rules::CommandRule;
 use crate::topology::{ConfigError, ShardsFile};
 
 /// Commands of Redis and Valkey that no table here has. Rules that come from there may name them.
-const ELSEWHERE: &str = "client|capa commandlog delex delifeq digest msetex pfdebug pfselftest pubsub|help script|show \
+const ELSEWHERE: &str = "client|capa commandlog delex delifeq digest msetex pubsub|help script|show \
     vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrem vsetattr vsim xackdel xdelex \
     cluster|cancelslotmigrations cluster|getslotmigrations cluster|migrateslots cluster|migration cluster|slot-stats cluster|syncslots";
 

@@ -101,14 +101,14 @@ macro_rules! told_apart {
 told_apart! {
     // Answered without a shard.
     Acl Auth Client Cluster Command Config Debug Discard Echo Exec Function Hello Info LastSave Latency Lolwut Memory Module Multi Object
-    Ping Quit ReadOnly ReadWrite Reset Role Save Select Shutdown SlowLog SwapDb Time Unwatch Wait Watch
+    PfSelfTest Ping Quit ReadOnly ReadWrite Reset Role Save Select Shutdown SlowLog SwapDb Time Unwatch Wait Watch
     Asking BgRewriteAof BgSave Failover Migrate Monitor PSync ReplConf ReplicaOf SlaveOf Sync WaitAof
     // By how they name keys and time-outs.
     BitField BLMove BLMPop BRPopLPush BZMPop Move MSet MSetNx Set
     // By proxies, which count what they find.
     Get MGet
     // By how long a value they make.
-    BitOp Copy SetBit SetRange SUnionStore ZUnionStore
+    BitOp Copy PfMerge SetBit SetRange SUnionStore ZUnionStore
     // By shards, as commands on all keys.
     DbSize FlushAll FlushDb Keys RandomKey Scan
     // By the node that relays them.

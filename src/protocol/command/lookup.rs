@@ -50,7 +50,7 @@ pub fn all_with_foreign() -> impl Iterator<Item = &'static CommandSpec> {
 /// The command with this name, in whatever case.
 #[inline]
 pub fn lookup(name: &[u8]) -> Option<&'static CommandSpec> {
-    let folded = fold(name)?;
+    let Some(folded) = fold(name) else { return lookup_long(name) };
     let mut place = place_of(folded);
     loop {
         let row = INDEX.rows[place];
@@ -64,6 +64,12 @@ pub fn lookup(name: &[u8]) -> Option<&'static CommandSpec> {
         }
         place = (place + 1) % PLACES;
     }
+}
+
+/// A few names are too long for the index.
+#[cold]
+fn lookup_long(name: &[u8]) -> Option<&'static CommandSpec> {
+    COMMANDS.iter().find(|spec| spec.name.as_bytes().eq_ignore_ascii_case(name))
 }
 
 /// The command or subcommand with this full name, such as `config|get`.
@@ -169,7 +175,11 @@ impl Index {
         let mut row = 0;
         while row < COMMANDS.len() {
             let name = COMMANDS[row].name.as_bytes();
-            assert!(name.len() <= NAME_BYTES_MAX && row < FREE as usize);
+            assert!(row < FREE as usize);
+            if name.len() > NAME_BYTES_MAX {
+                row += 1;
+                continue;
+            }
             let mut bytes = [0; NAME_BYTES_MAX];
             bytes.split_at_mut(name.len()).0.copy_from_slice(name);
             index.names[row] = u128::from_le_bytes(bytes);

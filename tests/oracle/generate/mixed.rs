@@ -10,6 +10,8 @@ pub const MIXED: Mix = Mix {
         (20, Generator::set_command),
         (15, Generator::list_command),
         (15, Generator::hash_command),
+        (10, Generator::geo_command),
+        (8, Generator::hyperloglog_command),
         (40, Generator::key_command),
     ],
     keys: &KEYS,

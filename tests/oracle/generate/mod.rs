@@ -5,7 +5,9 @@
 
 mod bits;
 mod databases;
+mod geo;
 mod hashes;
+mod hyperloglog;
 mod keys;
 mod lists;
 mod mixed;
@@ -15,7 +17,9 @@ mod sorted_sets;
 mod strings;
 
 pub use databases::DATABASES;
+pub use geo::{DISTANCES, GEO};
 pub use hashes::{FIELD_EXPIRIES, HASHES};
+pub use hyperloglog::HYPERLOGLOGS;
 pub use lists::LISTS;
 pub use mixed::MIXED;
 pub use sets::SETS;

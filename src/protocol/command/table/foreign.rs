@@ -2,7 +2,7 @@
 //!
 //! What counts is where their keys are, whether they write, and what access control needs. `COMMAND` does not tell of them.
 
-use Category::{Geo, HyperLogLog, PubSub, Scripting, Stream};
+use Category::{PubSub, Scripting, Stream};
 
 use super::*;
 
@@ -44,8 +44,6 @@ const SECOND_READ: &[KeySpec] = &[key(2, &[Ro, Access])];
 const SECOND: &[KeySpec] = &[key(2, &[Rw, Update])];
 const COUNTED: &[KeySpec] = &[counted_keys(2, &[Rw, Access, Update])];
 const COUNTED_READ: &[KeySpec] = &[counted_keys(2, &[Ro, Access])];
-const GEORADIUS: &[KeySpec] = &[READS[0], key(1, &[Ow, Update]).at(KeyPlace::GeoStore { options: 6 })];
-const BY_MEMBER: &[KeySpec] = &[READS[0], key(1, &[Ow, Update]).at(KeyPlace::GeoStore { options: 5 })];
 const STREAMS: &[KeySpec] = &[READS[0].at(KeyPlace::Streams)];
 
 /// By name.
@@ -62,12 +60,6 @@ pub(in crate::protocol::command) static FOREIGN: &[CommandSpec] = &[
         write("function|restore", -3).every_shard(Merge::AllOk).categories(&[Scripting]),
         at_leader("function|stats", 2, Scripting),
     ]),
-    write("geoadd", -5).on(Geo, UPDATES), read("geodist", -4).on(Geo, READS), read("geohash", -2).on(Geo, READS),
-    read("geopos", -2).on(Geo, READS), write("georadius", -6).on(Geo, GEORADIUS), read("georadius_ro", -6).on(Geo, READS),
-    write("georadiusbymember", -5).on(Geo, BY_MEMBER), read("georadiusbymember_ro", -5).on(Geo, READS),
-    read("geosearch", -7).on(Geo, READS), write("geosearchstore", -8).on(Geo, &[key(1, &[Ow, Update]), key(2, &[Ro, Access])]),
-    fast_write("pfadd", -2).on(HyperLogLog, UPDATES), read("pfcount", -2).on(HyperLogLog, &[key(1, &[Ro, Access]).through(-1, 1)]),
-    write("pfmerge", -2).on(HyperLogLog, &[key(1, &[Rw, Access, Insert]), key(2, &[Ro, Access]).through(-1, 1)]),
     listen("psubscribe", -2), write("publish", 3).only(&[PubSub, Category::Fast]),
     // For leaders, as writes are: replicas do not know who listens there.
     command("pubsub", -2).subcommands(&[

@@ -7,7 +7,9 @@ mod blocking;
 mod cluster;
 mod connection;
 pub(super) mod foreign;
+mod geo;
 mod hashes;
+mod hyperloglog;
 mod keys;
 mod lists;
 mod messages;
@@ -37,6 +39,8 @@ const TABLES: &[&[CommandSpec]] = &[
     sets::SETS,
     hashes::HASHES,
     sorted_sets::SORTED_SETS,
+    geo::GEO,
+    hyperloglog::HYPERLOGLOG,
     blocking::BLOCKING,
     keys::KEYS,
     connection::CONNECTION,
@@ -217,7 +221,13 @@ mod tests {
         let mut checked = 0;
         for spec in specs.filter(|spec| !NOT_REDIS.contains(&spec.name)) {
             let expected = REDIS.lines().chain(VALKEY.lines()).find(|line| line.split(' ').next() == Some(spec.name));
-            assert_eq!(Some(row(spec).as_str()), expected);
+            let expected = expected.map(|line| match spec.name {
+                // Ours does not write its count into the key.
+                "pfcount" => line.replace("RW", "RO"),
+                // Of `STORE` and `STOREDIST` only the last counts, so they are one place here.
+                _ => line.replace("?:OW,update;?:OW,update", "?:OW,update"),
+            });
+            assert_eq!(Some(row(spec)), expected);
             checked += 1;
         }
         assert_eq!(checked, REDIS.lines().count() + VALKEY.lines().count());

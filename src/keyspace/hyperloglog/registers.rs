@@ -1,0 +1,101 @@
+//! What an element does to the registers, and what they say of the number of elements.
+//!
+//! The estimator is the improved raw one of Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog sketches" (2017). It needs
+//! only operations that IEEE 754 rounds exactly, so all replicas agree.
+
+/// So many bits of a hash choose the register.
+const INDEX_BITS: u32 = 14;
+/// How many registers there are.
+pub const REGISTERS: usize = 1 << INDEX_BITS;
+/// The highest rank that an element can have.
+const RANK_MAX: usize = (u64::BITS - INDEX_BITS + 1) as usize;
+/// 1 / (2 ln 2).
+const ALPHA: f64 = 0.721_347_520_444_481_7;
+/// Redis's.
+const SEED: u64 = 0xadc8_3b19;
+
+/// All registers, a byte each.
+pub type Ranks = [u8; REGISTERS];
+/// How many registers have each rank that six bits can hold.
+pub type RankCounts = [u32; 64];
+
+/// A register is to have this rank at least.
+#[derive(Clone, Copy, Debug)]
+pub struct Observation {
+    /// Which register.
+    pub index: usize,
+    /// One more than the zeros that the rest of the hash ends with.
+    pub rank: u8,
+}
+
+impl Observation {
+    /// What an element says.
+    pub fn of(element: &[u8]) -> Self {
+        let hash = murmur_64a(element);
+        let rest = hash >> INDEX_BITS | 1 << (RANK_MAX - 1);
+        Self { index: hash as usize % REGISTERS, rank: rest.trailing_zeros() as u8 + 1 }
+    }
+}
+
+/// Counts ranks.
+pub fn count_ranks(ranks: impl Iterator<Item = u8>) -> RankCounts {
+    let mut counts = [0; 64];
+    ranks.for_each(|rank| counts[usize::from(rank & 63)] += 1);
+    counts
+}
+
+/// How many distinct elements there were, probably.
+pub fn estimate(counts: &RankCounts) -> i64 {
+    let all = REGISTERS as f64;
+    let full = all * tau((all - f64::from(counts[RANK_MAX])) / all);
+    let sum = counts[1..RANK_MAX].iter().rev().fold(full, |sum, count| (sum + f64::from(*count)) * 0.5);
+    (ALPHA * all * all / (sum + all * sigma(f64::from(counts[0]) / all))).round() as i64
+}
+
+/// The correction for this share of empty registers.
+fn sigma(mut share: f64) -> f64 {
+    if share == 1.0 {
+        return f64::INFINITY;
+    }
+    let (mut sum, mut weight) = (share, 1.0);
+    loop {
+        share *= share;
+        let next = sum + share * weight;
+        if next == sum {
+            return sum;
+        }
+        (sum, weight) = (next, weight * 2.0);
+    }
+}
+
+/// The correction for this share of registers that are not full.
+fn tau(mut share: f64) -> f64 {
+    if share == 0.0 || share == 1.0 {
+        return 0.0;
+    }
+    let (mut sum, mut weight) = (1.0 - share, 0.5);
+    loop {
+        share = share.sqrt();
+        let next = sum - (1.0 - share) * (1.0 - share) * weight;
+        if next == sum {
+            return sum / 3.0;
+        }
+        (sum, weight) = (next, weight * 0.5);
+    }
+}
+
+/// Austin Appleby's `MurmurHash64A`.
+fn murmur_64a(bytes: &[u8]) -> u64 {
+    const FACTOR: u64 = 0xc6a4_a793_5bd1_e995;
+    let fold = |word: u64| word ^ word >> 47;
+    let (words, tail) = bytes.as_chunks::<8>();
+    let mut hash = SEED ^ (bytes.len() as u64).wrapping_mul(FACTOR);
+    for word in words {
+        let mixed = fold(u64::from_le_bytes(*word).wrapping_mul(FACTOR)).wrapping_mul(FACTOR);
+        hash = (hash ^ mixed).wrapping_mul(FACTOR);
+    }
+    if !tail.is_empty() {
+        hash = (hash ^ tail.iter().rev().fold(0, |word, byte| word << 8 | u64::from(*byte))).wrapping_mul(FACTOR);
+    }
+    fold(fold(hash).wrapping_mul(FACTOR))
+}

@@ -1,0 +1,137 @@
+//! Registers as runs of the same rank, for sketches of few elements.
+//!
+//! | bits | run |
+//! | --- | --- |
+//! | `00llllll` | 1 to 64 empty registers |
+//! | `01llllll llllllll` | 1 to 16,384 empty ones |
+//! | `1rrrrrll` | 1 to 4 of a rank from 1 to 32 |
+//!
+//! The same registers can be written in many ways. Runs are split and joined where Redis does it, so the bytes are Redis's.
+
+use super::registers::{Observation, REGISTERS};
+
+/// All registers are empty.
+pub const EMPTY: [u8; 2] = [0x7f, 0xff];
+const RANK_MAX: u8 = 32;
+const RANKED_LENGTH_MAX: usize = 4;
+const SHORT_LENGTH_MAX: usize = 64;
+/// So many runs are looked at after a change, to be joined with the next.
+const JOINS_TRIED: usize = 5;
+
+/// Registers of one rank.
+#[derive(Clone, Copy, Debug)]
+pub struct RankRun {
+    /// Where it is.
+    pub start: RunStart,
+    /// Zero if they are empty.
+    pub rank: u8,
+    /// How many registers.
+    pub length: usize,
+    /// How many bytes it takes.
+    pub bytes: usize,
+}
+
+/// Where a run begins.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RunStart {
+    offset: usize,
+    /// Its first register.
+    pub index: usize,
+}
+
+/// The runs cannot hold the rank, or would take too many bytes.
+#[derive(Clone, Copy, Debug)]
+pub struct Outgrown;
+
+impl RankRun {
+    fn at(bytes: &[u8], start: RunStart) -> Option<Self> {
+        let first = *bytes.get(start.offset)?;
+        let (rank, length, bytes) = match first >> 6 {
+            0 => (0, usize::from(first), 1),
+            1 => (0, usize::from(first & 63) << 8 | usize::from(*bytes.get(start.offset + 1)?), 2),
+            _ => ((first >> 2 & 31) + 1, usize::from(first & 3), 1),
+        };
+        Some(Self { start, rank, length: length + 1, bytes })
+    }
+
+    const fn end(self) -> RunStart {
+        RunStart { offset: self.start.offset + self.bytes, index: self.start.index + self.length }
+    }
+}
+
+/// All runs.
+pub fn runs(bytes: &[u8]) -> impl Iterator<Item = RankRun> {
+    runs_from(bytes, RunStart::default())
+}
+
+fn runs_from(bytes: &[u8], start: RunStart) -> impl Iterator<Item = RankRun> {
+    std::iter::successors(RankRun::at(bytes, start), |run| RankRun::at(bytes, run.end()))
+}
+
+/// Whether the bytes are runs of all registers, and nothing else.
+pub fn is_whole(bytes: &[u8]) -> bool {
+    let end = runs(bytes).map(RankRun::end).find(|end| end.index >= REGISTERS);
+    end.is_some_and(|end| end.index == REGISTERS && end.offset == bytes.len())
+}
+
+/// The rank of one register.
+pub fn get(bytes: &[u8], index: usize) -> u8 {
+    runs(bytes).find(|run| index < run.end().index).map_or(0, |run| run.rank)
+}
+
+/// Gives a register this rank, unless it has as much. The runs are whole, and begin at `runs_at` in `bytes`.
+///
+/// The search begins at `from`, which is left at a place that will do for any later register: a merge passes the runs once.
+pub fn raise(
+    bytes: &mut Vec<u8>,
+    runs_at: usize,
+    from: &mut RunStart,
+    Observation { index, rank }: Observation,
+    bytes_max: usize,
+) -> Result<(), Outgrown> {
+    let (mut before, mut found) = (*from, None);
+    for run in runs_from(&bytes[runs_at..], *from) {
+        if index < run.end().index {
+            found = Some(run);
+            break;
+        }
+        // The run before the changed one may be joined with it. The one before that stays as it is.
+        *from = std::mem::replace(&mut before, run.start);
+    }
+    let Some(run) = found.filter(|run| run.rank < rank) else { return Ok(()) };
+    if rank > RANK_MAX {
+        return Err(Outgrown);
+    }
+    let parts = [(run.rank, index - run.start.index), (rank, 1), (run.rank, run.end().index - index - 1)];
+    let encoded = parts.into_iter().flat_map(|(rank, length)| encode(rank, length));
+    if bytes.len() - run.bytes + encoded.clone().count() > bytes_max {
+        return Err(Outgrown);
+    }
+    bytes.splice(runs_at + run.start.offset..runs_at + run.end().offset, encoded);
+    join(bytes, runs_at + before.offset);
+    Ok(())
+}
+
+fn encode(rank: u8, length: usize) -> impl Iterator<Item = u8> + Clone {
+    let less = length.saturating_sub(1);
+    let (bytes, count) = match rank {
+        _ if length == 0 => ([0, 0], 0),
+        0 if length <= SHORT_LENGTH_MAX => ([less as u8, 0], 1),
+        0 => ([0x40 | (less >> 8) as u8, less as u8], 2),
+        _ => ([0x80 | (rank - 1) << 2 | less as u8, 0], 1),
+    };
+    bytes.into_iter().take(count)
+}
+
+/// Joins neighbours of the same rank, from this offset on.
+fn join(bytes: &mut Vec<u8>, mut offset: usize) {
+    for _ in 0..JOINS_TRIED {
+        let Some(run) = RankRun::at(bytes, RunStart { offset, index: 0 }) else { return };
+        let fits =
+            |next: &RankRun| run.rank > 0 && next.rank == run.rank && run.length + next.length <= RANKED_LENGTH_MAX;
+        match RankRun::at(bytes, run.end()).filter(fits) {
+            Some(next) => drop(bytes.splice(offset..next.end().offset, encode(run.rank, run.length + next.length))),
+            None => offset += run.bytes,
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! Commands on places.
+
+use Category::Geo;
+
+use super::*;
+
+/// The level from which on a cluster has them.
+const GEO_FROM: Level = Level(1);
+
+const WRITES: &[Flag] = &[Write, DenyOom];
+const MAY_STORE: &[Flag] = &[Write, DenyOom, MovableKeys];
+const SOURCE: &[KeySpec] = &[key(1, &[Ro, Access])];
+const RADIUS_KEYS: &[KeySpec] = &[SOURCE[0], target(6)];
+const BY_MEMBER_KEYS: &[KeySpec] = &[SOURCE[0], target(5)];
+const SEARCH: &str = "O(N + log(M))";
+
+const fn row(name: &'static str, arity: i8, flags: &[Flag], keys: &'static [KeySpec]) -> CommandSpec {
+    command(name, arity).flags(flags).keys(keys).one_shard().categories(&[Geo]).level(GEO_FROM)
+}
+
+/// The key behind `STORE` or `STOREDIST`, among the options from this position on.
+const fn target(options: u8) -> KeySpec {
+    key(1, &[Ow, Update]).at(KeyPlace::GeoStore { options })
+}
+
+#[rustfmt::skip]
+pub(super) const GEO: &[CommandSpec] = &[
+    row("geoadd", -5, WRITES, &[key(1, &[Rw, Update])])
+        .docs(CommandGroup::Geo, "3.2.0", "O(log(N))", "Adds places to a sorted set or moves them."),
+    row("geodist", -4, &[Read], SOURCE)
+        .docs(CommandGroup::Geo, "3.2.0", "O(1)", "Returns the distance between two places."),
+    row("geohash", -2, &[Read], SOURCE)
+        .docs(CommandGroup::Geo, "3.2.0", "O(1)", "Returns the geohashes of places."),
+    row("geopos", -2, &[Read], SOURCE)
+        .docs(CommandGroup::Geo, "3.2.0", "O(1)", "Returns longitude and latitude of places."),
+    row("georadius", -6, MAY_STORE, RADIUS_KEYS)
+        .docs(CommandGroup::Geo, "3.2.0", SEARCH, "Returns or stores the places within a distance of a point.")
+        .deprecated("6.2.0", "`GEOSEARCH` and `GEOSEARCHSTORE` with `BYRADIUS`"),
+    row("georadius_ro", -6, &[Read], SOURCE)
+        .docs(CommandGroup::Geo, "3.2.10", SEARCH, "Returns the places within a distance of a point.")
+        .deprecated("6.2.0", "`GEOSEARCH` with `BYRADIUS`"),
+    row("georadiusbymember", -5, MAY_STORE, BY_MEMBER_KEYS)
+        .docs(CommandGroup::Geo, "3.2.0", SEARCH, "Returns or stores the places within a distance of another.")
+        .deprecated("6.2.0", "`GEOSEARCH` and `GEOSEARCHSTORE` with `BYRADIUS` and `FROMMEMBER`"),
+    row("georadiusbymember_ro", -5, &[Read], SOURCE)
+        .docs(CommandGroup::Geo, "3.2.10", SEARCH, "Returns the places within a distance of another.")
+        .deprecated("6.2.0", "`GEOSEARCH` with `BYRADIUS` and `FROMMEMBER`"),
+    row("geosearch", -7, &[Read], SOURCE)
+        .docs(CommandGroup::Geo, "6.2.0", SEARCH, "Returns the places within a circle or a box."),
+    row("geosearchstore", -8, WRITES, &[key(1, &[Ow, Update]), key(2, &[Ro, Access])])
+        .docs(CommandGroup::Geo, "6.2.0", SEARCH, "Stores the places within a circle or a box."),
+];

@@ -1,0 +1,24 @@
+//! Commands on HyperLogLogs.
+
+use super::*;
+
+/// The level from which on a cluster has them.
+const HYPERLOGLOG_FROM: Level = Level(1);
+
+const fn row(name: &'static str, arity: i8, flags: &[Flag], summary: &'static str) -> CommandSpec {
+    let spec = command(name, arity).flags(flags).categories(&[Category::HyperLogLog]).level(HYPERLOGLOG_FROM);
+    spec.docs(CommandGroup::HyperLogLog, "2.8.9", "O(N)", summary)
+}
+
+#[rustfmt::skip]
+pub(super) const HYPERLOGLOG: &[CommandSpec] = &[
+    row("pfadd", -2, &[Write, DenyOom, Fast], "Adds elements to a HyperLogLog.")
+        .keys(&[key(1, &[Rw, Insert])]).one_shard(),
+    row("pfcount", -2, &[Read], "Estimates how many distinct elements HyperLogLogs have together.")
+        .keys(&[key(1, &[Ro, Access]).through(-1, 1)]).one_shard(),
+    row("pfdebug", 3, &[Write, DenyOom, Admin], "Shows or changes the encoding of a HyperLogLog.")
+        .keys(&[key(2, &[Rw, Access])]).one_shard(),
+    row("pfmerge", -2, &[Write, DenyOom], "Adds the elements of HyperLogLogs to another.")
+        .keys(&[key(1, &[Rw, Access, Insert]), key(2, &[Ro, Access]).through(-1, 1)]).one_shard(),
+    row("pfselftest", 1, &[Admin], "Tests the code of HyperLogLogs."),
+];
