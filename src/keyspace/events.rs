@@ -15,6 +15,9 @@ use crate::topology::{Database, WriteId};
 
 /// A buffer that grew past this is not kept for the next entry.
 const KEPT_BYTES_MAX: usize = 64 << 10;
+/// Past this a batch takes no more events and changes, and says so: a short script can write a long key very often, and pays nothing for
+/// notices, since its price must not depend on who listens.
+const BATCH_BYTES_MAX: usize = 32 << 20;
 
 /// What is recorded besides messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -33,6 +36,8 @@ pub struct Recorder {
     /// The write whose own command is being carried out.
     pub(super) writer: Option<WriteId>,
     has_named_writer: bool,
+    has_lost_events: bool,
+    has_lost_changes: bool,
 }
 
 impl Recorder {
@@ -61,14 +66,25 @@ impl Recorder {
 
     #[cold]
     fn record_event(&mut self, class: EventClass, name: &str, FullKey { database, bytes: key }: FullKey<'_>) {
-        if database != Database::HIDDEN {
+        if database == Database::HIDDEN {
+            return;
+        }
+        if self.batch.len() < BATCH_BYTES_MAX {
             Notice::Event { class, database: database.number(), name: name.as_bytes(), key }.append(&mut self.batch);
+        } else if !std::mem::replace(&mut self.has_lost_events, true) {
+            Notice::EventsLost.append(&mut self.batch);
         }
     }
 
     #[cold]
     fn record_change(&mut self, key: FullKey<'_>) {
         if key.database == Database::HIDDEN {
+            return;
+        }
+        if self.batch.len() >= BATCH_BYTES_MAX {
+            if !std::mem::replace(&mut self.has_lost_changes, true) {
+                Notice::Flushed.append(&mut self.batch);
+            }
             return;
         }
         if let Some(WriteId { session, sequence }) = self.writer
@@ -83,7 +99,7 @@ impl Recorder {
     pub(super) fn truncate(&mut self, length: usize) {
         self.batch.truncate(length);
         self.batch.shrink_to(KEPT_BYTES_MAX);
-        self.has_named_writer = false;
+        (self.has_named_writer, self.has_lost_events, self.has_lost_changes) = (false, false, false);
     }
 }
 

@@ -126,6 +126,15 @@ fn events(writer: &mut Line, there: &str) {
     named.gets("[message __keyevent@0__:expired brief]");
     writer.send("PUBLISH after 1").gets("1");
     all.gets("[pmessage * after 1]");
+
+    // The subscriber's event comes after more than an entry can tell. The cache's key does too.
+    let mut cache = Line::resp3(there);
+    cache.send("CLIENT TRACKING ON;GET {k}last").gets("OK; nil");
+    named.send("SUBSCRIBE __keyspace@0__:{k}last").gets("[subscribe __keyspace@0__:{k}last 2]");
+    let flood = "local long = string.rep('x', 60000) .. KEYS[1] for n = 1, 300 do redis.call('incr', long) end";
+    writer.send(&format!(r#"EVAL "{flood} return redis.call('incr', KEYS[1])" 1 {{k}}last"#)).gets("1");
+    cache.gets(">[invalidate nil]");
+    assert_eq!(named.0.read_to_end(&mut Vec::new()).unwrap(), 0, "it is disconnected");
 }
 
 fn caches(writer: &mut Line, there: &str) {
@@ -139,6 +148,9 @@ fn caches(writer: &mut Line, there: &str) {
         .send("CLIENT TRACKING OFF;CLIENT TRACKING ON OPTIN;CLIENT CACHING YES;GET {k}in;GET k")
         .gets("OK; OK; OK; nil; 3");
     writer.send("INCR k;SET {k}in 1").gets("4; OK");
+    cache.gets(">[invalidate [{k}in]]");
+    cache.send("MULTI;CLIENT CACHING YES;GET {k}in;EXEC").gets("OK; QUEUED; QUEUED; [OK 1]");
+    writer.send("SET {k}in 2").gets("OK");
     cache.gets(">[invalidate [{k}in]]");
 
     cache

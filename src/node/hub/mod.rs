@@ -111,6 +111,7 @@ impl Audience {
                         all.filter(|key| topics.has(TopicKind::Events, b"", **key)).for_each(&mut add);
                     });
                 }
+                Notice::EventsLost => topics.all(TopicKind::Events).flat_map(|(_, all)| all.keys()).for_each(&mut add),
                 Notice::Changed { .. } | Notice::Flushed => {
                     let fits = |prefix| !matches!(notice, Notice::Changed { key, .. } if !key.starts_with(prefix));
                     let all = topics.all(TopicKind::Reads).chain(topics.all(TopicKind::Prefix));

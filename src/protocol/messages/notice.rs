@@ -20,6 +20,8 @@ wire_enum! {
         Writer { session: SessionId, sequence: u64 } = 4,
         /// Before a relayed message: its name, by which a repeat is known.
         Publisher { session: SessionId, lane: u8, sequence: u64 } = 5,
+        /// The entry has raised more events than a batch holds.
+        EventsLost = 6,
     }
 }
 
@@ -63,7 +65,7 @@ impl Notice<'_> {
     pub const fn kind(&self) -> NoticeKind {
         match self {
             Self::Message { .. } | Self::Publisher { .. } => NoticeKind::Messages,
-            Self::Event { .. } => NoticeKind::Events,
+            Self::Event { .. } | Self::EventsLost => NoticeKind::Events,
             Self::Changed { .. } | Self::Flushed | Self::Writer { .. } => NoticeKind::Changes,
         }
     }

@@ -159,7 +159,7 @@ impl Frontend<RaftShards> {
         };
         if is_new && !batch.is_empty() {
             self.follow_parameters();
-            self.deliver_messages(batch, self.latest_moment_of(age));
+            self.deliver_messages(node, batch, age);
             self.invalidate(source, batch);
         }
     }

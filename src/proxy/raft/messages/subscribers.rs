@@ -113,8 +113,8 @@ impl Frontend<RaftShards> {
     }
 
     /// Passes on the messages and events of a batch.
-    pub(super) fn deliver_messages(&mut self, batch: &[u8], published: Moment) {
-        let mut scratch = self.pooled_buffer();
+    pub(super) fn deliver_messages(&mut self, node: NodeIndex, batch: &[u8], age: Duration) {
+        let (mut scratch, published) = (self.pooled_buffer(), self.latest_moment_of(age));
         for notice in notices(batch) {
             match notice {
                 Notice::Message { is_sharded, channel, body } => {
@@ -134,6 +134,7 @@ impl Frontend<RaftShards> {
                         }
                     });
                 }
+                Notice::EventsLost => self.take_gap(node, NoticeKind::Events, age),
                 _ => {}
             }
         }

@@ -13,14 +13,15 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::feeds::BatchSource;
 use crate::cluster_view::routing::NodeIndex;
 use crate::frontend::listening::{Invalidation, Redirected, TrackingMode};
-use crate::frontend::request::RequestKey;
+use crate::frontend::request::{Answer, RequestKey};
 use crate::frontend::{Action, Frontend};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
-use crate::protocol::command::{Flag, Route, resolve};
+use crate::protocol::command::{CommandSpec, Flag, Route, resolve};
 use crate::protocol::frame::{ReadLevel, ReplyHead};
 use crate::protocol::messages::{Notice, TopicKind, notices};
 use crate::protocol::reply::ReplyWriter;
+use crate::protocol::request::Args;
 use crate::proxy::raft::RaftShards;
 use crate::topology::{ShardId, WriteId};
 
@@ -127,7 +128,10 @@ impl Frontend<RaftShards> {
     #[cold]
     pub(in crate::proxy::raft) fn mark_tracked(&mut self, key: RequestKey) {
         let request = &mut self.requests[key];
-        if self.clients[request.client as usize].session.tracking().is_some_and(|it| it.tracks_next()) {
+        // A queued `CLIENT CACHING` is carried out after the reads that it is about. Tracking too many keys does no harm.
+        let is_caching = |spec: &CommandSpec, _: Args<'_>| spec.name == "client|caching";
+        let may_cache = matches!(&request.answer, Answer::Exec(plan) if plan.any_here(is_caching));
+        if self.clients[request.client as usize].session.tracking().is_some_and(|it| it.tracks_next() || may_cache) {
             (request.backend.is_tracked, request.backend.leader_only, request.level) = (true, true, ReadLevel::Strong);
         }
     }
