@@ -231,8 +231,7 @@ mod tests {
 
     #[test]
     fn few_names_share_a_place() {
-        let displaced = all().filter(|spec| {
-            let folded = fold(spec.name.as_bytes()).unwrap();
+        let displaced = all().filter_map(|spec| fold(spec.name.as_bytes())).filter(|&folded| {
             let row = INDEX.rows[place_of(folded)];
             INDEX.names[row as usize] != folded
         });

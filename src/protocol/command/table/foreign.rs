@@ -64,6 +64,7 @@ pub(in crate::protocol::command) static FOREIGN: &[CommandSpec] = &[
     // For leaders, as writes are: replicas do not know who listens there.
     command("pubsub", -2).subcommands(&[
         at_leader("pubsub|channels", -2, PubSub), at_leader("pubsub|numpat", 2, PubSub), at_leader("pubsub|numsub", -2, PubSub),
+        write("pubsub|help", 2).only(&[Slow]),
         at_leader("pubsub|shardchannels", -2, PubSub).every_shard(Merge::Concatenate),
         at_leader("pubsub|shardnumsub", -2, PubSub).keys(&[key(2, &[Ro]).through(-1, 1)]),
     ]),
