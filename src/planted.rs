@@ -80,6 +80,12 @@ pub enum Bug {
     WaiterLosesDatabase,
     /// A read that had to wait is answered from database 0.
     WaitingReadLosesDatabase,
+    /// An XREAD waits with its `$`, which stands for the last id whenever it is tried.
+    DollarNotFixed,
+    /// An XREAD that was let go is asked again as its client sent it.
+    DollarAskedAgain,
+    /// XADD makes an id of the leader's clock, also where that is behind the last id.
+    IdByClockAlone,
 }
 
 /// All of them, with their names.
@@ -121,6 +127,9 @@ pub const ALL: &[(Bug, &str)] = &[
     (Bug::FlushNotedForFirst, "flush-noted-for-first"),
     (Bug::WaiterLosesDatabase, "waiter-loses-database"),
     (Bug::WaitingReadLosesDatabase, "waiting-read-loses-database"),
+    (Bug::DollarNotFixed, "dollar-not-fixed"),
+    (Bug::DollarAskedAgain, "dollar-asked-again"),
+    (Bug::IdByClockAlone, "id-by-clock-alone"),
 ];
 
 /// Whether this one is planted.

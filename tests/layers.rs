@@ -41,7 +41,8 @@ const FIELDS_MAX_OF: &[(&str, usize)] = &[
     ("Worker", 30),
 ];
 /// How an error for clients begins.
-const ERROR_CODES: [&str; 15] = [
+const ERROR_CODES: [&str; 17] = [
+    "BUSYGROUP",
     "BUSYKEY",
     "CROSSSLOT",
     "ERR",
@@ -49,6 +50,7 @@ const ERROR_CODES: [&str; 15] = [
     "MISCONF",
     "MOVED",
     "NOAUTH",
+    "NOGROUP",
     "NOPERM",
     "NOPROTO",
     "OOM",
@@ -75,6 +77,8 @@ const SHARED_TYPE_NAMES: &[&str] = &[
     // The two backends of the proxy have types with the same part in each.
     "Link",
     "Stage",
+    // A socket, and the type of Redis.
+    "Stream",
 ];
 const LEFT_OVERS: [&str; 5] = ["TODO", "FIXME", "todo!(", "unimplemented!(", "dbg!("];
 

@@ -24,7 +24,7 @@ const PATTERNS: &str = "%R~prices:* ~key:* +@all -@admin -@dangerous +info";
 pub type Work = Box<dyn FnMut(&Meter)>;
 type Prepare = fn() -> Work;
 
-pub const CASES: [(&str, Prepare); 21] = [
+pub const CASES: [(&str, Prepare); 23] = [
     ("codec: parse GET", || parsed(get)),
     ("codec: parse SET of 100 bytes", || parsed(set)),
     ("codec: end of a reply of 100 bytes", reply_ends),
@@ -49,6 +49,8 @@ pub const CASES: [(&str, Prepare); 21] = [
     ("apply: decode and apply SET of 100 bytes", || applied(set)),
     ("apply: decode and apply INCR", || applied(increment)),
     ("apply: decode and apply HSET", || applied(hash_set)),
+    ("apply: decode and apply RPUSH", || applied(list_push)),
+    ("apply: decode and apply XADD", || applied(stream_add)),
     ("apply: parse and read GET", reads),
 ];
 
@@ -87,6 +89,14 @@ fn increment(number: usize) -> Vec<u8> {
 
 fn hash_set(number: usize) -> Vec<u8> {
     request(&[b"HSET", &[b"hash:", &key(number % 10)[..]].concat(), &key(number), b"value"])
+}
+
+fn list_push(number: usize) -> Vec<u8> {
+    request(&[b"RPUSH", b"list", &key(number)])
+}
+
+fn stream_add(number: usize) -> Vec<u8> {
+    request(&[b"XADD", b"stream", b"*", b"field", &key(number)])
 }
 
 fn each_request(stream: &[u8], mut then: impl FnMut(Args<'_>)) {
@@ -180,6 +190,7 @@ fn filled() -> Keyspace {
 
 fn applied(of: fn(usize) -> Vec<u8>) -> Work {
     let (mut keyspace, mut out) = (filled(), Vec::with_capacity(4096));
+    keyspace.rise(Level::NEWEST);
     let entries: Vec<Vec<u8>> = (0..OPERATIONS).map(|number| entry(&of(number))).collect();
     counted(move || {
         for entry in &entries {

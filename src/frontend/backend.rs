@@ -96,11 +96,6 @@ pub trait Backend: Sized + Debug + 'static {
     /// Takes a request whose command each backend treats in its own way: those over all keys, cursors, and those that may block.
     fn take(side: &mut Frontend<Self>, client: u32, spec: &'static CommandSpec, args: Args<'_>) -> Taken;
 
-    /// Whether a command of one shard may block its client.
-    fn may_block(spec: &CommandSpec, _args: Args<'_>) -> bool {
-        spec.is_blocking()
-    }
-
     /// Takes a command of the connection, if it treats that in its own way too.
     fn take_connection(
         _side: &mut Frontend<Self>,

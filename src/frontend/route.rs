@@ -99,7 +99,7 @@ impl<B: Backend> Frontend<B> {
     #[inline]
     fn take_ordinary(&mut self, key: u32, spec: &'static CommandSpec, args: Args<'_>, large: Option<Bytes>) -> Taken {
         match spec.route {
-            Route::OneShard if !B::may_block(spec, args) => self.take_one_shard(key, spec, args, large),
+            Route::OneShard if !spec.may_wait(args) => self.take_one_shard(key, spec, args, large),
             Route::Split(merge) if B::CUTS_REQUESTS => self.take_split(key, spec, args, merge, large),
             Route::Split(_) => self.take_one_shard(key, spec, args, large),
             Route::Script => self.take_of_scripts(key, spec, args),

@@ -80,9 +80,11 @@ pub enum Handler {
     Read(fn(&mut ReadCall<'_>) -> CommandResult),
     /// It changes state as soon as there is something for it.
     Block(&'static BlockingCommand),
+    /// It changes nothing, and is in the log only to wait there.
+    ReadOrBlock(fn(&mut ReadCall<'_>) -> CommandResult, &'static BlockingCommand),
 }
 
-pub use Handler::{Block, Read, Write};
+pub use Handler::{Block, Read, ReadOrBlock, Write};
 
 /// The functions of one file, each with the name of its command. The rest of what a command is stands in its row of the table
 /// (`protocol/command/table`).
@@ -91,7 +93,7 @@ pub type Commands = &'static [(&'static str, Handler)];
 /// A command whose client may have to wait.
 #[derive(Debug)]
 pub struct BlockingCommand {
-    /// Carries it out if there is something for it; else it writes nothing and changes nothing.
+    /// Carries it out if there is something for it; else it writes nothing and takes nothing.
     pub attempt: fn(&mut WriteCall<'_>) -> Result<bool, ErrorReply>,
     /// What its client waits for.
     pub awaited: AwaitedType,
@@ -155,6 +157,13 @@ impl WriteCall<'_> {
             return Ok(result);
         }
         Ok(self.keyspace.edit_collection(key, once))
+    }
+
+    /// Notes that those who wait for a key that was changed in place may find something now.
+    #[inline]
+    pub fn note_ready(&mut self, key: &[u8]) {
+        let key = self.keyspace.selected(key);
+        self.keyspace.blocking.note_ready(key);
     }
 
     /// An error if a string of `length` bytes is too long.

@@ -5,7 +5,7 @@
 //! a row does not compile. A row without a function fails the test below.
 
 use super::call::{BlockingCommand, CommandResult, Commands, Handler, NOT_OF_A_SHARD, ReadCall, WriteCall};
-use super::{bits, blocking, geo, hashes, hyperloglog, keys, lists, sets, sorted_sets, strings, transaction};
+use super::{bits, blocking, geo, hashes, hyperloglog, keys, lists, sets, sorted_sets, streams, strings, transaction};
 use crate::protocol::command::{CommandId, CommandSpec};
 
 const FAMILIES: &[&[Commands]] = &[
@@ -18,6 +18,7 @@ const FAMILIES: &[&[Commands]] = &[
     lists::COMMANDS,
     sets::COMMANDS,
     sorted_sets::COMMANDS,
+    streams::COMMANDS,
     strings::COMMANDS,
     &[transaction::COMMANDS],
 ];
@@ -54,7 +55,7 @@ pub fn write(spec: &CommandSpec, call: &mut WriteCall<'_>) -> CommandResult {
 /// Carries out a command that changes nothing.
 pub fn read(spec: &CommandSpec, call: &mut ReadCall<'_>) -> CommandResult {
     match HANDLERS[spec.id.number()] {
-        Some(Handler::Read(carry_out)) => carry_out(call),
+        Some(Handler::Read(carry_out) | Handler::ReadOrBlock(carry_out, _)) => carry_out(call),
         _ => Err(NOT_OF_A_SHARD.into()),
     }
 }
@@ -62,7 +63,7 @@ pub fn read(spec: &CommandSpec, call: &mut ReadCall<'_>) -> CommandResult {
 /// What is special about a command whose client may have to wait.
 pub fn blocking(spec: &CommandSpec) -> Option<&'static BlockingCommand> {
     match HANDLERS[spec.id.number()] {
-        Some(Handler::Block(blocking)) => Some(blocking),
+        Some(Handler::Block(blocking) | Handler::ReadOrBlock(_, blocking)) => Some(blocking),
         _ => None,
     }
 }
@@ -78,6 +79,7 @@ mod tests {
         for spec in all().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands)) {
             let wanted = match spec.route {
                 Route::Connection | Route::Script => continue,
+                _ if spec.is_blocking() && !spec.is_write() => "ReadOrBlock",
                 _ if spec.is_blocking() => "Block",
                 _ if spec.is_write() => "Write",
                 _ => "Read",
@@ -86,6 +88,7 @@ mod tests {
                 Some(Handler::Write(_)) => "Write",
                 Some(Handler::Read(_)) => "Read",
                 Some(Handler::Block(_)) => "Block",
+                Some(Handler::ReadOrBlock(..)) => "ReadOrBlock",
                 None => "none",
             };
             if has != wanted {

@@ -61,7 +61,7 @@ impl Holdings {
 mod tests {
     use super::super::record::HashPosition;
     use super::super::slot_data::{Changed, SlotData};
-    use super::super::value::{Collection, End, Hash, List, Set, SortedSet, Text, Value};
+    use super::super::value::{Collection, End, Hash, List, Set, SortedSet, Stream, StreamId, Text, Value};
     use super::*;
     use crate::keyspace::full_key::FullKey;
     use crate::topology::{Database, Epoch};
@@ -74,14 +74,23 @@ mod tests {
         let items = || (0..ITEMS).map(|number| format!("{number:0>20}").into_bytes());
         let (mut list, mut set, mut hash, mut sorted) =
             (List::default(), Set::default(), Hash::default(), SortedSet::default());
+        let mut stream = Stream::default();
         for (item, score) in items().zip(0_u32..) {
+            stream.push(StreamId { ms: score.into(), sequence: 1 }, [&b""[..], &item].into_iter());
             list.push(End::Right, &item);
             set.insert(&item);
             hash.put(&item, b"", None);
             sorted.put(&item, f64::from(score));
         }
         let text = Text::raw(items().flatten().collect());
-        vec![Value::String(text), list.into_value(), set.into_value(), hash.into_value(), sorted.into_value()]
+        vec![
+            Value::String(text),
+            list.into_value(),
+            set.into_value(),
+            hash.into_value(),
+            sorted.into_value(),
+            stream.into_value(),
+        ]
     }
 
     #[test]
@@ -100,8 +109,8 @@ mod tests {
         assert!(seen.iter().all(|(_, held)| held.keys == 1));
         let before = slot.sums(Database::FIRST).held;
         slot.edit(HashPosition(1), FullKey::first(b"k"), 0, |value| {
-            let sorted = SortedSet::of_mut(value).expect("the last example");
-            (Changed::Yes, sorted.put(b"more", 1.0))
+            let stream = Stream::of_mut(value).expect("the last example");
+            (Changed::Yes, stream.push(StreamId::MAX, [&b"f"[..], b"v"].into_iter()))
         });
         assert!(slot.sums(Database::FIRST).held.bytes() > before.bytes());
         slot.remove(HashPosition(1), FullKey::first(b"k"));
@@ -112,8 +121,8 @@ mod tests {
     fn the_figures_of_every_type_are_near_to_what_it_holds() {
         for value in examples() {
             let (name, bytes) = (value.type_name(), value.heap_bytes() as u64);
-            // A sorted set holds each member twice.
-            let most = if name == "zset" { 5 } else { 2 };
+            // A sorted set holds each member twice, and a stream has ids.
+            let most = if matches!(name, "zset" | "stream") { 5 } else { 2 };
             assert!((ITEMS * ITEM_BYTES..ITEMS * ITEM_BYTES * most).contains(&bytes), "{name}: {bytes}");
         }
     }

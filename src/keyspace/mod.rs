@@ -63,6 +63,7 @@ mod slot_time;
 mod snapshot;
 mod sorted_sets;
 mod store;
+mod streams;
 mod strings;
 mod table;
 #[cfg(test)]

@@ -43,6 +43,13 @@ pub enum Changed {
     No,
 }
 
+impl Changed {
+    /// `Yes` if so.
+    pub const fn when(is_changed: bool) -> Self {
+        if is_changed { Self::Yes } else { Self::No }
+    }
+}
+
 /// What was removed because its time was over.
 #[derive(Debug)]
 pub enum Expired {

@@ -6,7 +6,7 @@
 //! The log times of two shards may differ. A slot that moves keeps its own time, which is the log time of its new shard plus a shift. So
 //! nothing in the slot has to change. Most slots have no shift.
 //!
-//! Invariant: no shift is positive, and the time of a slot never goes back, so ids may be made of it.
+//! Invariant: no shift is positive, and the time of a slot never goes back.
 
 use super::full_key::FullKey;
 use super::record::ExpireAt;
@@ -32,6 +32,11 @@ impl SlotTime {
     /// What a time that a client gives is added to: the present, or the beginning of 1970.
     pub const fn origin_ms(self, is_date: bool) -> i64 {
         if is_date { self.distance_ms.saturating_neg() } else { self.now_ms.cast_signed() }
+    }
+
+    /// What the wall clock shows now.
+    pub const fn date_ms(self) -> u64 {
+        self.now_ms.saturating_add_signed(self.distance_ms)
     }
 
     /// What the wall clock shows when something expires.

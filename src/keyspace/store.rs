@@ -445,6 +445,7 @@ impl Keyspace {
         self.keep_for_undo(key);
         self.note_replaced(slot, key);
         self.recorder.changed(key);
+        self.blocking.note_removed(key);
         self.change(slot, key.database, |data| data.remove(position, key))
     }
 
@@ -485,6 +486,7 @@ impl Keyspace {
                     self.note_replaced(slot, key);
                     self.recorder.changed(key);
                     self.notify_expired(key, record.expire_at);
+                    self.blocking.note_removed(key);
                     self.discard(record.into_value());
                 }
                 Some(Expired::Fields(key, count)) => {
@@ -508,6 +510,7 @@ impl Keyspace {
             }
             let Some(data) = self.take_out(slot) else { continue };
             self.scripts.journal.keep_slot(slot, &data);
+            self.blocking.note_flushed(slot, &goes);
             self.install(slot, data.without(&goes));
             for (database, _) in data.tables().filter(|(database, _)| goes(*database)) {
                 let database = if planted::is(Bug::FlushNotedForFirst) { Database::FIRST } else { database };

@@ -335,7 +335,7 @@ fn write_error(out: &mut Vec<u8>, parts: &[&[u8]]) {
 }
 
 /// What C's `%.*s` prints: up to the first zero byte, at most `bytes_max`.
-fn c_string(bytes: &[u8], bytes_max: usize) -> &[u8] {
+pub fn c_string(bytes: &[u8], bytes_max: usize) -> &[u8] {
     let bytes = &bytes[..bytes.len().min(bytes_max)];
     &bytes[..memchr::memchr(0, bytes).unwrap_or(bytes.len())]
 }

@@ -37,6 +37,24 @@ impl<'a> ReplyWriter<'a> {
         }
     }
 
+    /// Whether the reply has become too long, so that it need not be written on.
+    pub const fn is_too_long(&self) -> bool {
+        self.is_too_long
+    }
+
+    /// Where the next value begins.
+    pub const fn position(&self) -> usize {
+        self.out.len()
+    }
+
+    /// Writes something at an earlier position: the head of an array whose length is known only now.
+    pub fn insert(&mut self, position: usize, write: impl FnOnce(&mut Self)) {
+        let end = self.out.len();
+        write(self);
+        let added = self.out.len() - end;
+        self.out[position..].rotate_right(added);
+    }
+
     /// Whether the client speaks RESP3.
     pub const fn resp3(&self) -> bool {
         self.resp3

@@ -28,6 +28,7 @@ mod rebuild;
 mod redis_cluster;
 mod reshard;
 mod scripts;
+mod streams;
 mod surroundings;
 mod tls;
 mod upgrade;

@@ -8,9 +8,10 @@ use pontoon::protocol::reply_scan::{array_elements, integer, is_error, is_null};
 use super::generate::{DISTANCES, is_set};
 use super::redis_server::Connection;
 use super::replay::Replay;
+use super::streams;
 
 /// How far two clocks and the time between two commands may part.
-const SECONDS_TOLERANCE: i64 = 60;
+pub const SECONDS_TOLERANCE: i64 = 60;
 
 /// Our sines and Redis's may differ in the last bit, and so a distance in the last of its four digits behind the point.
 const DISTANCE_TOLERANCE: f64 = 0.000_11;
@@ -134,6 +135,7 @@ fn is_damaged_hyperloglog(command: &[Vec<u8>], ours: &[u8]) -> bool {
 pub fn leaves_other_data(command: &[Vec<u8>], ours: &[u8], theirs: &[u8]) -> bool {
     is_stale_errno(command, ours, theirs) && command.iter().any(|arg| arg.eq_ignore_ascii_case(b"store"))
         || is_damaged_hyperloglog(command, ours)
+        || streams::is_refused_since_7_2(ours, theirs)
 }
 
 /// Whether a SORT replies with the texts that it compared, by `strcoll`.
@@ -168,6 +170,9 @@ impl Comparison {
     pub fn same(&self, command: &[Vec<u8>], ours: &[u8], theirs: &[u8]) -> bool {
         if ours == theirs {
             return true;
+        }
+        if command[0].to_ascii_uppercase().starts_with(b"X") {
+            return streams::same(command, ours, theirs, self.is_7_0);
         }
         if self.is_7_0 && ours.starts_with(RANK_REFUSED_SINCE_7_2) && command[0].eq_ignore_ascii_case(b"lpos") {
             return true;

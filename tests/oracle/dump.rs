@@ -18,7 +18,7 @@ const REFUSALS: usize = 4_000;
 const KEY: &[u8] = b"k";
 const BACK: &[u8] = b"back";
 
-fn command(words: &[&[u8]]) -> Command {
+pub fn command(words: &[&[u8]]) -> Command {
     words.iter().map(|word| word.to_vec()).collect()
 }
 
@@ -29,12 +29,12 @@ fn seeded() -> StdRng {
 }
 
 /// The bytes of a bulk reply.
-fn bulk(reply: &[u8]) -> &[u8] {
+pub fn bulk(reply: &[u8]) -> &[u8] {
     let start = reply.iter().position(|&byte| byte == b'\n').expect("a reply has a line") + 1;
     &reply[start..reply.len() - 2]
 }
 
-fn one(connection: &mut Connection, command: Command) -> Vec<u8> {
+pub fn one(connection: &mut Connection, command: Command) -> Vec<u8> {
     connection.exchange(&[command]).remove(0)
 }
 

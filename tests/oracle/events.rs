@@ -13,9 +13,9 @@ type Messages = Vec<[Vec<u8>; 2]>;
 
 #[test]
 fn commands_raise_the_events_of_redis() {
-    use generate::{DATABASES, GEO, HASHES, LISTS, MIXED, SETS, SORT, SORTED_SETS, STRINGS};
+    use generate::{DATABASES, GEO, HASHES, LISTS, MIXED, SETS, SORT, SORTED_SETS, STREAMS, STRINGS};
     let server = RedisServer::start();
-    for mix in [&STRINGS, &LISTS, &SETS, &HASHES, &SORTED_SETS, &SORT, &GEO, &DATABASES, &MIXED] {
+    for mix in [&STRINGS, &LISTS, &SETS, &HASHES, &SORTED_SETS, &SORT, &GEO, &STREAMS, &DATABASES, &MIXED] {
         compare(&server, mix, "KEAn", |_| true);
     }
 }
@@ -99,7 +99,13 @@ impl Sides {
                 self.replay.run(&words("FLUSHALL"), false, false);
                 return self.history.clear();
             }
-            let [ours, theirs] = [ours, theirs].map(|messages| messages.concat().join(&b' '));
+            let [ours, theirs] = [ours, theirs].map(|mut messages| {
+                // Redis 7.0 makes a consumer only when there is something for it.
+                let is_of_consumer =
+                    |text: &Vec<u8>| text.ends_with(b"createconsumer") || text.ends_with(b"delconsumer");
+                messages.retain(|message| !self.comparison.is_7_0 || !message.iter().any(is_of_consumer));
+                messages.concat().join(&b' ')
+            });
             let shown = || describe(&self.history, &ours, &theirs, false);
             assert!(ours == theirs || !is_compared(command), "PONTOON_SEED={seed}: {}", shown());
         }

@@ -14,6 +14,7 @@ mod order;
 mod redis_server;
 mod replay;
 mod scripts;
+mod streams;
 mod transactions;
 
 use std::collections::BTreeMap;
@@ -70,6 +71,11 @@ fn all_types_on_the_same_keys() {
 #[test]
 fn several_databases() {
     run(&generate::DATABASES, 30_000);
+}
+
+#[test]
+fn streams_and_their_groups() {
+    run(&generate::STREAMS, 40_000);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use pontoon::keyspace::{Applied, Entry, Keyspace, Read, ReadAt, Recording};
-use pontoon::protocol::command::lookup;
+use pontoon::protocol::command::resolve;
 use pontoon::protocol::messages::{Notice, event_messages, notices};
 use pontoon::protocol::request::{Args, parse_array, write_array};
 use pontoon::protocol::transaction::{put, selected};
@@ -45,7 +45,7 @@ impl Replay {
             return b"+OK\r\n".to_vec();
         }
         let (time, selection) = (LogTime(wall_ms()), self.selection);
-        if logged || lookup(&command[0]).is_none_or(|spec| spec.is_write()) {
+        if logged || resolve(Args::new(&request, &spans)).ok().is_none_or(|spec| spec.is_write()) {
             let applied = self.apply(
                 Entry::Write { seen: 0, selection, time, seed: 1, resp3, identity: None, request: &request },
                 &mut out,

@@ -7,6 +7,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use super::checkers::history::{Level, NEVER, Outcome};
+use super::consumers::{self, Consumers};
 use super::listeners::{self, Listeners};
 use super::random::Random;
 use super::replies;
@@ -53,6 +54,7 @@ struct Connection {
 pub struct Clients {
     pub keys: Keys,
     pub listeners: Listeners,
+    pub consumers: Consumers,
     clients: Vec<Option<Connection>>,
     /// By id, from one on.
     pub operations: Vec<Operation>,
@@ -72,6 +74,7 @@ impl Clients {
             operations: Vec::new(),
             sessions: 0,
             listeners: Listeners::default(),
+            consumers: Consumers::default(),
             think_max_us,
             wanted: None,
             stopped: false,
@@ -99,6 +102,8 @@ impl Clients {
     pub fn act(&mut self, world: &mut World, client: usize) {
         if client >= listeners::FIRST {
             return if self.stopped {
+            } else if client >= consumers::FIRST {
+                self.consumers.act(world, client)
             } else {
                 self.listeners.act(world, client)
             };
@@ -209,6 +214,9 @@ impl Clients {
 
     /// Something comes over a client's connection.
     pub fn hear(&mut self, world: &mut World, client: usize, stream: StreamId, parcel: Parcel) {
+        if client >= consumers::FIRST {
+            return self.consumers.hear(world, client, stream, parcel);
+        }
         if client >= listeners::FIRST {
             return self.listeners.hear(world, client, stream, parcel);
         }

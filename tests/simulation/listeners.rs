@@ -263,6 +263,6 @@ impl Connection {
     }
 }
 
-fn text(reply: &Reply) -> &str {
+pub fn text(reply: &Reply) -> &str {
     if let Reply::Text(bytes) = reply { std::str::from_utf8(bytes).expect("text") } else { "" }
 }

@@ -4,7 +4,8 @@
 //! All chance comes from one seed, so a failure is reproduced by its seed:
 //! `PONTOON_SEED=17 cargo test --test simulation a_cluster`. `PONTOON_SEEDS=5000` runs that many, from `PONTOON_SEED` or
 //! zero on, on all cores; `PONTOON_SIMULATE_S=60` lets things go wrong for so many virtual seconds, `PONTOON_FIRST_FAILURE=1`
-//! ends with the first seed that fails, `PONTOON_LISTENERS=1` gives every seed publishers and subscribers.
+//! ends with the first seed that fails, `PONTOON_LISTENERS=1` gives every seed publishers and subscribers,
+//! `PONTOON_CONSUMERS=1` a stream with producers and consumers.
 //! Deliberately absent: sockets and threads around the engines, the catalog's own
 //! group, wiped disks.
 
@@ -12,6 +13,7 @@
 mod checkers;
 mod clients;
 mod clock;
+mod consumers;
 mod edits;
 mod eviction;
 mod faults;
@@ -75,6 +77,8 @@ struct Report {
     slots_moved: usize,
     evicted: u64,
     delivered: usize,
+    /// Entries that readers of a stream have got.
+    consumed: usize,
     faults: BTreeMap<&'static str, u64>,
 }
 
@@ -90,6 +94,9 @@ fn run(seed: u64, seconds: u64) -> Report {
     let mut clients = Clients::new(&mut world, setting.clients, setting.think_max_us);
     if seed % 3 == 1 || env::var_os("PONTOON_LISTENERS").is_some() {
         clients.listeners.start(&mut world);
+    }
+    if seed % 3 == 2 || env::var_os("PONTOON_CONSUMERS").is_some() {
+        clients.consumers.start(&mut world);
     }
     world.schedule(500_000, Due::NextFault);
     if let Some(every_us) = setting.transfer_every_us {
@@ -117,7 +124,7 @@ fn judge(world: &mut World, clients: &mut Clients) -> Report {
     }
     clients.stopped = true;
     let stopped_us = world.now_us;
-    while !clients.listeners.are_served(world, stopped_us) {
+    while !(clients.listeners.are_served(world, stopped_us) && clients.consumers.are_served(world, stopped_us)) {
         (0..500).for_each(|_| step(world, clients, None));
     }
     clients.listeners.check_order(world);
@@ -133,6 +140,7 @@ fn judge(world: &mut World, clients: &mut Clients) -> Report {
     compare_states(world);
     let finals: Vec<Reply> = clients.keys.all.iter().map(|key| look(world, key)).collect();
     history::check(&clients.operations, &clients.keys.all, (world.now_us + 1, &finals), world.clocks);
+    clients.consumers.check(|key, words| ask(world, key, words));
     let report = report(world, clients);
     if world.catalog.memory.config.policy.evicts() {
         eviction::squeeze(world, clients);
@@ -271,6 +279,7 @@ fn report(world: &World, clients: &Clients) -> Report {
         slots_moved: world.invariants.ownerships - edits::used_slots().len(),
         evicted: eviction::evicted_keys(world),
         delivered: clients.listeners.delivered,
+        consumed: clients.consumers.received(),
         faults: world.faults.clone(),
     }
 }
@@ -289,6 +298,7 @@ impl Report {
         self.slots_moved += other.slots_moved;
         self.evicted += other.evicted;
         self.delivered += other.delivered;
+        self.consumed += other.consumed;
         other.faults.into_iter().for_each(|(kind, count)| *self.faults.entry(kind).or_default() += count);
     }
 }
@@ -344,7 +354,7 @@ fn a_cluster_keeps_its_promises_under_faults() {
     assert!(failed.is_empty(), "{} of {count} seeds failed: {failed:?}", failed.len());
     if count >= SEEDS {
         // A simulation in which little happens proves little.
-        assert!(total.delivered as u64 > 50 * count, "{total:?}");
+        assert!(total.delivered as u64 > 50 * count && total.consumed as u64 > 20 * count, "{total:?}");
         assert!(total.written as u64 > 300 * count && total.unknown > 0 && total.refused > 0, "{total:?}");
         assert!(total.terms_led as u64 > 5 * count && total.states_installed > 0, "{total:?}");
         assert!(total.slots_moved as u64 > 5 * count && total.evicted > count, "{total:?}");

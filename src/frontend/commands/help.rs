@@ -128,6 +128,23 @@ pub(super) const SLOW_LOG: Help = &[
     ("RESET", "Forget the slow requests."),
 ];
 
+pub(super) const XGROUP: Help = &[
+    (
+        "CREATE <key> <group> (<id>|$) [MKSTREAM] [ENTRIESREAD <count>]",
+        "Create a group that reads what follows the id.",
+    ),
+    ("CREATECONSUMER <key> <group> <consumer>", "Create a consumer."),
+    ("DELCONSUMER <key> <group> <consumer>", "Delete a consumer, and what is pending for it."),
+    ("DESTROY <key> <group>", "Delete a group."),
+    ("SETID <key> <group> (<id>|$) [ENTRIESREAD <count>]", "Let a group go on after the id."),
+];
+
+pub(super) const XINFO: Help = &[
+    ("CONSUMERS <key> <group>", "Describe the consumers of a group."),
+    ("GROUPS <key>", "Describe the groups of a stream."),
+    ("STREAM <key> [FULL [COUNT <count>]]", "Describe a stream."),
+];
+
 impl Call<'_, '_> {
     /// Answers `HELP` in Redis's form.
     pub(super) fn help(&mut self, help: Help) {

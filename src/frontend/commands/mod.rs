@@ -236,6 +236,8 @@ impl Call<'_, '_> {
                 Ok(()) => self.reply.ok(),
                 Err(error) => self.reply.error(&error),
             },
+            CommandId::XGroup => self.help(help::XGROUP),
+            CommandId::XInfo => self.help(help::XINFO),
             CommandId::Ping => self.ping(),
             CommandId::Quit => return self.quit(),
             CommandId::ReadOnly => self.read_only(),

@@ -54,13 +54,13 @@ pub fn execute(spec: &CommandSpec, call: &mut WriteCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Executes a blocking command, if there is something for it; else nothing was written, and nothing changed.
+/// Executes a blocking command, if there is something for it; else nothing was written, and nothing taken.
 pub fn attempt(spec: &CommandSpec, call: &mut WriteCall<'_>) -> Result<bool, ErrorReply> {
     blocking_timeout(spec, call.args)?;
     (special(spec).attempt)(call)
 }
 
-/// What those who wait for a key may find in this value.
+/// What those who wait for a key may take from this value. Readers of streams have queues of their own.
 pub const fn offered(value: &Value) -> Option<AwaitedType> {
     match value {
         Value::List(_) => Some(AwaitedType::List),

@@ -6,6 +6,9 @@
 //! which they became ready, the clients of a key in the order in which they came, each by executing its command again,
 //! as Redis 7.2 does. A served BLMOVE may make another key ready.
 //!
+//! Readers of streams are served group by group. Those of a group are also tried when the key is removed, and get their error then. An XREAD
+//! waits with the ids that its `$` stood for when it came, and a proxy that has to ask anew is told these.
+//!
 //! Each answer is kept under its name in the [`reply_cache`](super::reply_cache). So a proxy that lost a connection or a leader can ask
 //! again, and nothing is popped twice. Time is the proxy's: it logs the end of the wait ([`Entry::Cancel`](super::Entry::Cancel)),
 //! and the answer is what this state says, the nil or what was popped before.
@@ -29,18 +32,21 @@ use super::full_key::{FullKey, OwnedKey};
 use super::random::Random;
 use super::reply_cache::{CacheLookup, CachedAnswer, Reply, ReplyCacheUsage};
 use super::store::Keyspace;
-use crate::protocol::command::{CommandSpec, resolve, resolve_at};
+use super::streams::with_fixed_ids;
+use super::value::ValueType;
+use crate::planted::{self, Bug};
+use crate::protocol::command::{CommandId, CommandSpec, resolve, resolve_at};
 use crate::protocol::errors;
 use crate::protocol::identity::{CancelHow, Identity};
 use crate::protocol::reply::ReplyWriter;
 use crate::protocol::request::{Args, Span, parse_array};
-use crate::topology::{LogTime, Slot, WriteId};
+use crate::topology::{Database, LogTime, Slot, WriteId};
 
 pub use codec::{BlockedLoader, BlockedPieces};
 use commands::attempt;
 pub use commands::{COMMANDS, execute};
-use waiting::WaitQueues;
 pub use waiting::{AwaitedType, Waiter};
+use waiting::{GroupName, WaitQueues};
 
 /// What a shard knows of blocked clients. Frozen in no time; the first change after that copies it.
 #[derive(Clone, Debug, Default)]
@@ -71,6 +77,20 @@ impl BlockedClients {
         if !self.waiting.is_empty() && self.waiting.has_key(key) && self.ready_set.insert(key.into()) {
             self.ready.push(key.into());
         }
+    }
+
+    /// Notes that a key is removed, which ends the waits of consumers.
+    #[inline]
+    pub fn note_removed(&mut self, key: FullKey<'_>) {
+        if !self.waiting.is_empty() && self.waiting.groups_for(key).any(Option::is_some) {
+            self.note_ready(key);
+        }
+    }
+
+    /// The same of all keys that a slot has of some databases.
+    pub fn note_flushed(&mut self, slot: Slot, goes: impl Fn(Database) -> bool) {
+        let waiting = Arc::clone(&self.waiting);
+        waiting.of_slot(slot).filter(|(key, _)| goes(key.database)).for_each(|(key, _)| self.note_removed(key));
     }
 
     /// Whether keys became ready.
@@ -108,6 +128,11 @@ impl Keyspace {
     /// Those who wait for keys of a slot: each key, and who waits for it in order.
     pub(super) fn waiters_of(&self, slot: Slot) -> impl Iterator<Item = (FullKey<'_>, Vec<WriteId>)> {
         self.blocking.waiting.of_slot(slot)
+    }
+
+    /// Whether somebody waits for a key.
+    pub fn is_awaited(&self, database: Database, key: &[u8]) -> bool {
+        self.blocking.waiting.has_key(FullKey::new(database, key))
     }
 
     /// How many clients wait.
@@ -168,6 +193,9 @@ impl Keyspace {
         if spec.key_positions(args).any(|position| args.get(position).len() > key_bytes_max) {
             ReplyWriter::new(out, resp3).error(&errors::too_large("the key", key_bytes_max));
         } else if !self.try_to_serve(spec, args, seed, resp3, out) {
+            let is_fixed = spec.id == CommandId::XRead && !planted::is(Bug::DollarNotFixed);
+            let fixed = is_fixed.then(|| with_fixed_ids(self, args)).flatten();
+            let request = fixed.as_deref().unwrap_or(request);
             let waiter = Waiter::new(identity.id, resp3, self.selection.database, spec, args, request);
             if self.blocking.waiting.has_room_for(&waiter) {
                 Arc::make_mut(&mut self.blocking.waiting).add(waiter);
@@ -192,10 +220,10 @@ impl Keyspace {
             return Applied::Nothing;
         }
         let waiter = if waits { Arc::make_mut(&mut self.blocking.waiting).remove(identity.id) } else { None };
-        let (slot, resp3) = waiter.map_or((slot, resp3), |waiter| (waiter.slot(), waiter.resp3));
+        let (slot, resp3) = waiter.as_ref().map_or((slot, resp3), |waiter| (waiter.slot(), waiter.resp3));
         let mut reply = Vec::new();
         let answer = match how {
-            CancelHow::Gone => CachedAnswer::Gone,
+            CancelHow::Gone => waiter.and_then(|waiter| waiter.asks_again()).unwrap_or(CachedAnswer::Gone),
             CancelHow::Timeout => {
                 ReplyWriter::new(&mut reply, resp3).null_array();
                 CachedAnswer::Reply(Reply::new(&reply))
@@ -224,6 +252,8 @@ impl Keyspace {
     }
 
     fn serve_key(&mut self, key: &[u8], spans: &mut Vec<Span>) {
+        let groups: Vec<GroupName> = self.blocking.waiting.groups_for(self.selected(key)).cloned().collect();
+        groups.iter().for_each(|group| self.serve_readers(key, group, spans));
         let mut after = None;
         loop {
             self.remove_if_expired(key);
@@ -236,6 +266,22 @@ impl Keyspace {
         }
     }
 
+    /// Where one of a group finds nothing, the others would not either. Each XREAD has its own ids.
+    fn serve_readers(&mut self, key: &[u8], group: &GroupName, spans: &mut Vec<Span>) {
+        let mut after = None;
+        while let Some((number, waiter)) = self.blocking.waiting.next_reader(self.selected(key), group, after) {
+            self.remove_if_expired(key);
+            if group.is_none() && self.peek(key).is_none_or(|record| record.value.value_type() != ValueType::Stream) {
+                return;
+            }
+            after = Some(number);
+            self.serve(&waiter, spans);
+            if group.is_some() && self.blocking.waiting.contains(waiter.id) {
+                return;
+            }
+        }
+    }
+
     /// Executes a waiting command again, and lets its client go unless it still finds nothing.
     fn serve(&mut self, waiter: &Waiter, spans: &mut Vec<Span>) {
         if parse_array(&waiter.request, spans).is_err() {
@@ -244,7 +290,8 @@ impl Keyspace {
         let args = Args::new(&waiter.request, spans);
         let Ok(spec) = resolve(args) else { return };
         if let Some(slot) = self.foreign_slot(spec, args, self.selection) {
-            return self.let_go(waiter.id, slot);
+            self.let_go(waiter.id, slot);
+            return;
         }
         let mut reply = Vec::new();
         // No blocking command chooses at random.
@@ -275,7 +322,7 @@ impl Keyspace {
         spec.key_positions(args).for_each(|position| self.remove_if_expired(args.get(position)));
         let start = out.len();
         let reply = ReplyWriter::within(out, resp3, most);
-        // No blocking command asks what time it is.
+        // Blocking commands ask only for the date, which is the same in all slots.
         let time = self.time_of(None, self.log_time);
         let mut call = WriteCall { keyspace: self, args, reply, random: Random::new(seed), time };
         match attempt(spec, &mut call) {

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use super::super::reply_cache::{CachedAnswer, Reply};
 use super::super::store::Keyspace;
-use super::waiting::Waiter;
+use super::waiting::{AwaitedType, Waiter};
 use super::{BlockedClients, commands};
 use crate::planted::{self, Bug};
-use crate::protocol::command::{CommandSpec, resolve};
+use crate::protocol::command::{ASK_AGAIN, CommandId, CommandSpec, StreamRead, resolve};
 use crate::protocol::request::{Args, parse_array};
 use crate::topology::{Database, Slot, WriteId};
 
@@ -21,7 +22,9 @@ impl Waiter {
         request: &[u8],
     ) -> Self {
         let (awaited, keys) = (commands::special(spec).awaited, commands::awaited_keys(spec, args));
-        Self { id, awaited, resp3, database, keys, request: request.into() }
+        let read = (spec.id == CommandId::XReadGroup).then(|| StreamRead::parse(args, true).ok()).flatten();
+        let group = read.and_then(|read| read.member(args)).map(|(group, _)| group.into());
+        Self { id, awaited, group, resp3, database, keys, request: request.into() }
     }
 
     /// The client whose request this is, as another replica or shard has it.
@@ -40,6 +43,13 @@ impl Waiter {
     pub fn mode(&self) -> u8 {
         let database = if planted::is(Bug::WaiterLosesDatabase) { Database::FIRST } else { self.database };
         database.byte() << 1 | u8::from(self.resp3)
+    }
+
+    /// What an XREAD is answered that is let go without entries: its proxy is to ask again, with the ids that `$` stood for.
+    pub(super) fn asks_again(&self) -> Option<CachedAnswer> {
+        let is_xread = self.awaited == AwaitedType::Stream && self.group.is_none();
+        (is_xread && !planted::is(Bug::DollarAskedAgain))
+            .then(|| CachedAnswer::Reply(Reply::new(&[ASK_AGAIN, &self.request].concat())))
     }
 
     /// The first slot of its request, be it waited for or only put into, that is none of these.
@@ -78,7 +88,9 @@ impl Keyspace {
 
     /// Lets those go who wait for keys of these slots, which are about to leave together, and of others.
     pub(in super::super) fn let_go_of_parted(&mut self, slots: &[Slot]) {
-        self.let_go_of(slots, |waiter| waiter.slot_outside(slots).is_some());
+        for waiter in self.let_go_of(slots, |waiter| waiter.slot_outside(slots).is_some()) {
+            waiter.asks_again().into_iter().for_each(|answer| self.remember(waiter.id, waiter.slot(), answer));
+        }
     }
 
     /// Lets all go who wait for keys of these slots.
@@ -86,22 +98,24 @@ impl Keyspace {
         self.let_go_of(slots, |_| true);
     }
 
-    fn let_go_of(&mut self, slots: &[Slot], which: impl Fn(&Waiter) -> bool) {
+    fn let_go_of(&mut self, slots: &[Slot], which: impl Fn(&Waiter) -> bool) -> Vec<Arc<Waiter>> {
+        let mut gone = Vec::new();
         if self.blocking.waiting.is_empty() {
-            return;
+            return gone;
         }
         for slot in slots {
             for id in self.blocking.waiting.names_of_slot(*slot) {
                 if self.blocking.waiting.find(id).is_some_and(&which) {
-                    self.let_go(id, *slot);
+                    gone.extend(self.let_go(id, *slot));
                 }
             }
         }
+        gone
     }
 
-    pub(super) fn let_go(&mut self, id: WriteId, slot: Slot) {
-        if Arc::make_mut(&mut self.blocking.waiting).remove(id).is_some() {
-            self.blocking.parted.push((id, slot));
-        }
+    pub(super) fn let_go(&mut self, id: WriteId, slot: Slot) -> Option<Arc<Waiter>> {
+        let waiter = Arc::make_mut(&mut self.blocking.waiting).remove(id)?;
+        self.blocking.parted.push((id, slot));
+        Some(waiter)
     }
 }

@@ -25,7 +25,12 @@ pub enum AwaitedType {
     List,
     /// A sorted set.
     SortedSet,
+    /// Entries of a stream.
+    Stream,
 }
+
+/// Of readers of streams; none for XREAD.
+pub type GroupName = Option<Box<[u8]>>;
 
 /// A blocked client.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,6 +39,8 @@ pub struct Waiter {
     pub id: WriteId,
     /// What it waits for.
     pub awaited: AwaitedType,
+    /// The consumer group that it reads in, if it does.
+    pub group: GroupName,
     /// Whether it speaks RESP3.
     pub resp3: bool,
     /// The database of its keys.
@@ -47,7 +54,8 @@ pub struct Waiter {
 impl Waiter {
     /// What it takes in memory, roughly.
     pub fn bytes(&self) -> usize {
-        let keys: usize = self.keys.iter().map(|key| WAITER_KEY_BYTES + 2 * key.len()).sum();
+        let group = self.group.as_ref().map_or(0, |group| WAITER_KEY_BYTES + group.len());
+        let keys: usize = self.keys.iter().map(|key| WAITER_KEY_BYTES + 2 * key.len() + group).sum();
         WAITER_BYTES + self.request.len() + keys
     }
 
@@ -68,8 +76,16 @@ pub struct WaitQueues {
     queues: BTreeMap<(Slot, Database), Queues>,
 }
 
-/// The numbers of those who wait, by key.
-type Queues = BTreeMap<Box<[u8]>, BTreeSet<u64>>;
+/// By key.
+type Queues = BTreeMap<Box<[u8]>, Queue>;
+
+/// The numbers of those who wait for one key.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Queue {
+    all: BTreeSet<u64>,
+    /// Those of them who read streams, by group: an entry is for one of a group, so the others are not tried.
+    readers: BTreeMap<GroupName, BTreeSet<u64>>,
+}
 
 impl WaitQueues {
     /// How many wait.
@@ -105,12 +121,29 @@ impl WaitQueues {
 
     /// Whether somebody waits for a key.
     pub fn has_key(&self, key: FullKey<'_>) -> bool {
-        self.queues.get(&(key.slot(), key.database)).is_some_and(|queues| queues.contains_key(key.bytes))
+        self.queue(key).is_some()
+    }
+
+    /// The groups in which somebody waits for entries of a key.
+    pub fn groups_for(&self, key: FullKey<'_>) -> impl Iterator<Item = &GroupName> {
+        self.queue(key).into_iter().flat_map(|queue| queue.readers.keys())
+    }
+
+    /// The first of a group who waits for a key after the one with this number.
+    pub fn next_reader(&self, key: FullKey<'_>, group: &GroupName, after: Option<u64>) -> Option<(u64, Arc<Waiter>)> {
+        self.next_in(self.queue(key)?.readers.get(group)?, after)
     }
 
     /// The first who waits for a key after the one with this number.
     pub fn next_for(&self, key: FullKey<'_>, after: Option<u64>) -> Option<(u64, Arc<Waiter>)> {
-        let queue = self.queues.get(&(key.slot(), key.database))?.get(key.bytes)?;
+        self.next_in(&self.queue(key)?.all, after)
+    }
+
+    fn queue(&self, key: FullKey<'_>) -> Option<&Queue> {
+        self.queues.get(&(key.slot(), key.database))?.get(key.bytes)
+    }
+
+    fn next_in(&self, queue: &BTreeSet<u64>, after: Option<u64>) -> Option<(u64, Arc<Waiter>)> {
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
         let number = *queue.range((start, Bound::Unbounded)).next()?;
         self.waiters.get(&number).map(|waiter| (number, Arc::clone(waiter)))
@@ -135,7 +168,11 @@ impl WaitQueues {
         self.next_number += 1;
         for key in &waiter.keys {
             let queues = self.queues.entry((waiter.database.slot(key), waiter.database)).or_default();
-            queues.entry(key.clone()).or_default().insert(number);
+            let queue = queues.entry(key.clone()).or_default();
+            queue.all.insert(number);
+            if waiter.awaited == AwaitedType::Stream {
+                queue.readers.entry(waiter.group.clone()).or_default().insert(number);
+            }
         }
         self.bytes += waiter.bytes();
         self.numbers.insert(waiter.id, number);
@@ -151,8 +188,11 @@ impl WaitQueues {
             let place = (waiter.database.slot(key), waiter.database);
             let Some(queues) = self.queues.get_mut(&place) else { continue };
             if let Some(queue) = queues.get_mut(key) {
-                queue.remove(&number);
-                if queue.is_empty() {
+                queue.all.remove(&number);
+                if queue.readers.get_mut(&waiter.group).is_some_and(|rest| rest.remove(&number) && rest.is_empty()) {
+                    queue.readers.remove(&waiter.group);
+                }
+                if queue.all.is_empty() {
                     queues.remove(key);
                 }
             }
@@ -176,8 +216,9 @@ impl WaitQueues {
 
     fn queues_of(&self, slot: Slot) -> impl Iterator<Item = (FullKey<'_>, &BTreeSet<u64>)> {
         let databases = self.queues.range((slot, Database::FIRST)..=(slot, Database::HIDDEN));
-        databases
-            .flat_map(|((_, database), queues)| queues.iter().map(|(key, queue)| (FullKey::new(*database, key), queue)))
+        databases.flat_map(|((_, database), queues)| {
+            queues.iter().map(|(key, queue)| (FullKey::new(*database, key), &queue.all))
+        })
     }
 }
 
@@ -195,6 +236,7 @@ mod tests {
         Waiter {
             id: id(sequence),
             awaited: AwaitedType::List,
+            group: None,
             resp3: false,
             database: Database::FIRST,
             keys,

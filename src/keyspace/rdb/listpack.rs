@@ -78,6 +78,44 @@ impl<'a> Iterator for Listpack<'a> {
     }
 }
 
+/// A listpack that is being written.
+#[derive(Debug, Default)]
+pub struct ListpackWriter {
+    entries: Vec<u8>,
+    count: usize,
+}
+
+impl ListpackWriter {
+    pub fn number(&mut self, number: i64) {
+        match number {
+            0..=0x7f => self.entry(&[number as u8], &[]),
+            -0x1000..=0xfff => self.entry(&(0xc000 | number as u16 & 0x1fff).to_be_bytes(), &[]),
+            _ if i32::try_from(number).is_ok() => self.entry(&[0xf3], &number.to_le_bytes()[..4]),
+            _ => self.entry(&[0xf4], &number.to_le_bytes()),
+        }
+    }
+
+    pub fn string(&mut self, bytes: &[u8]) {
+        let [a, b, c, d] = (bytes.len() as u32).to_le_bytes();
+        match bytes.len() {
+            0..=0x3f => self.entry(&[0x80 | a], bytes),
+            0x40..=0xfff => self.entry(&[0xe0 | b, a], bytes),
+            _ => self.entry(&[0xf0, a, b, c, d], bytes),
+        }
+    }
+
+    pub fn finish(self) -> Vec<u8> {
+        let (total, count) = (self.entries.len() as u32 + 7, u16::try_from(self.count).unwrap_or(COUNT_UNKNOWN));
+        [&total.to_le_bytes()[..], &count.to_le_bytes(), &self.entries, &[END]].concat()
+    }
+
+    fn entry(&mut self, head: &[u8], rest: &[u8]) {
+        let (length, length_bytes) = length_behind(head.len() + rest.len());
+        [head, rest, &length[..length_bytes]].iter().for_each(|bytes| self.entries.extend_from_slice(bytes));
+        self.count += 1;
+    }
+}
+
 /// A number of three bytes.
 pub fn integer_of_24_bits([a, b, c]: [u8; 3]) -> i64 {
     i64::from(i32::from_le_bytes([0, a, b, c]) >> 8)

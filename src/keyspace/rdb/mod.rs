@@ -2,14 +2,15 @@
 //! footer of version and checksum. Pure: bytes in, values out, and the other way.
 //!
 //! Written are the plain forms alone (strings, lists, sets, hashes, sorted sets with binary scores), which every server
-//! since Redis 4.0 reads; a hash with field expiries has no form but Valkey's. Read is all that Redis 2.2 to 7.2 and
+//! since Redis 4.0 reads; a hash with field expiries has no form but Valkey's, and a stream has that of Redis 7.0.
+//! Read is all that Redis 2.2 to 7.2 and
 //! Valkey 9.1 write for these types, the packed forms included (`listpack`, `ziplist`, `zipmap`, `intset`), and strings
 //! compressed by LZF.
 //!
 //! Invariants: no bytes make the decoder panic; memory follows the bytes received, but for compressed strings, whose sum
 //! is at most [`EXPANDED_BYTES_MAX`]; what says the same thing twice, or more than it has to, is an error.
 //!
-//! Deliberately absent: streams, modules and the forms of Redis 7.4 and later; whole files.
+//! Deliberately absent: modules and the forms of Redis 7.4 and later; whole files.
 
 mod crc64;
 mod element;
@@ -19,6 +20,7 @@ mod intset;
 mod listpack;
 mod lzf;
 mod read;
+mod stream;
 mod write;
 mod ziplist;
 mod zipmap;
@@ -37,7 +39,9 @@ pub use write::dump;
 const VERSION_OF_REDIS_7_2: u16 = 11;
 /// The version of Valkey 9, which is none of Redis.
 const VERSION_OF_VALKEY_9: u16 = 80;
-/// The version with all forms that are written here but Valkey's: the lower, the more servers read it.
+/// The version of streams as they are written here.
+const VERSION_OF_REDIS_7_0: u16 = 10;
+/// The version with all other forms that are written here: the lower, the more servers read it.
 const VERSION_OF_REDIS_4_0: u16 = 8;
 const VERSION_BYTES: usize = 2;
 const CHECKSUM_BYTES: usize = 8;
@@ -73,10 +77,13 @@ mod form {
     pub const SORTED_SET_ZIPLIST: u8 = 12;
     pub const HASH_ZIPLIST: u8 = 13;
     pub const LIST_QUICKLIST: u8 = 14;
+    pub const STREAM: u8 = 15;
     pub const HASH_LISTPACK: u8 = 16;
     pub const SORTED_SET_LISTPACK: u8 = 17;
     pub const LIST_QUICKLIST_2: u8 = 18;
+    pub const STREAM_2: u8 = 19;
     pub const SET_LISTPACK: u8 = 20;
+    pub const STREAM_3: u8 = 21;
     pub const HASH_WITH_EXPIRIES: u8 = 22;
 }
 

@@ -8,7 +8,8 @@ use super::intset::intset;
 use super::listpack::Listpack;
 use super::ziplist::Ziplist;
 use super::zipmap::Zipmap;
-use super::{EXPANDED_BYTES_MAX, RdbError, form};
+use super::{EXPANDED_BYTES_MAX, RdbError, form, stream};
+use crate::protocol::command::STREAMS_FROM;
 use crate::topology::Level;
 
 const TWICE: RdbError = RdbError::Malformed("an item that is there twice");
@@ -29,11 +30,12 @@ const NO_EXPIRY: i64 = -1;
 /// It is no object of a known form, not whole, or followed by more.
 pub fn decode(object: &[u8], string_bytes_max: usize, level: Level) -> Result<Value, RdbError> {
     let mut input = Input::new(object, string_bytes_max, EXPANDED_BYTES_MAX);
-    let value = value(&mut input, ItemOrder::of_level(level))?;
+    let value = value(&mut input, level)?;
     if input.is_empty() { Ok(value) } else { Err(RdbError::Malformed("bytes behind its end")) }
 }
 
-fn value(input: &mut Input<'_>, order: ItemOrder) -> Result<Value, RdbError> {
+fn value(input: &mut Input<'_>, level: Level) -> Result<Value, RdbError> {
+    let order = ItemOrder::of_level(level);
     let value = match input.byte()? {
         form::STRING => return Ok(Value::String(input.string()?.with_bytes(Text::encode))),
         form::LIST => list(strings(input, 1)?)?.into_value(),
@@ -52,6 +54,9 @@ fn value(input: &mut Input<'_>, order: ItemOrder) -> Result<Value, RdbError> {
         form::SORTED_SET_TEXT => sorted_set(input, text_score)?.into_value(),
         form::SORTED_SET_ZIPLIST => sorted_set_of_pairs(Ziplist::new(&input.packed()?)?)?.into_value(),
         form::SORTED_SET_LISTPACK => sorted_set_of_pairs(Listpack::new(&input.packed()?)?)?.into_value(),
+        form @ (form::STREAM | form::STREAM_2 | form::STREAM_3) if level >= STREAMS_FROM => {
+            stream::read(input, form)?.into_value()
+        }
         _ => return Err(RdbError::Malformed("an object of unknown form")),
     };
     Ok(value)

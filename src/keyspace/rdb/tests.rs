@@ -44,6 +44,7 @@ fn describe(value: &Value) -> String {
             })
             .collect(),
         Value::SortedSet(set) => set.iter().map(|(member, score)| format!("{}={score}", word(member))).collect(),
+        Value::Stream(stream) => vec![stream.length().to_string()],
     };
     words.sort();
     format!("{} {}", value.type_name(), words.join(" "))

@@ -2,7 +2,7 @@
 
 use super::super::slot_time::SlotTime;
 use super::super::value::{Hash, SortedSet, Value};
-use super::{VERSION_OF_REDIS_4_0, VERSION_OF_VALKEY_9, form, length, seal};
+use super::{VERSION_OF_REDIS_4_0, VERSION_OF_REDIS_7_0, VERSION_OF_VALKEY_9, form, length, seal, stream};
 use crate::protocol::numbers::parse_i64;
 
 /// A field's expiry that is none.
@@ -33,6 +33,10 @@ fn write_object(out: &mut Vec<u8>, value: &Value, time: SlotTime) -> u16 {
         }
         Value::SortedSet(set) => write_sorted_set(out, set),
         Value::Hash(hash) => return write_hash(out, hash, time),
+        Value::Stream(it) => {
+            stream::write(out, it);
+            return VERSION_OF_REDIS_7_0;
+        }
     }
     VERSION_OF_REDIS_4_0
 }
@@ -71,11 +75,13 @@ fn write_strings<'a>(out: &mut Vec<u8>, strings: impl ExactSizeIterator<Item = &
 pub(super) fn write_string(out: &mut Vec<u8>, bytes: &[u8]) {
     match parse_i64(bytes).and_then(|number| i32::try_from(number).ok()) {
         Some(number) => write_number(out, number),
-        None => {
-            write_length(out, bytes.len() as u64);
-            out.extend_from_slice(bytes);
-        }
+        None => write_raw(out, bytes),
     }
+}
+
+pub(super) fn write_raw(out: &mut Vec<u8>, bytes: &[u8]) {
+    write_length(out, bytes.len() as u64);
+    out.extend_from_slice(bytes);
 }
 
 fn write_number(out: &mut Vec<u8>, number: i32) {
@@ -91,7 +97,7 @@ fn write_number(out: &mut Vec<u8>, number: i32) {
     }
 }
 
-fn write_length(out: &mut Vec<u8>, number: u64) {
+pub(super) fn write_length(out: &mut Vec<u8>, number: u64) {
     if number < 1 << length::SHORT_BITS {
         out.push(number as u8);
     } else if number < 1 << (length::SHORT_BITS + 8) {

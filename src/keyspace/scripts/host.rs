@@ -14,7 +14,7 @@ use super::fault::uncaught;
 use super::prices::{self, CALL_STEPS, KEPT_KEY_STEPS, MATCHED_BYTES, MEMORY_BYTES_MAX};
 use crate::lua::{Lua, LuaHost, LuaResult, LuaValue, Raised};
 use crate::protocol::access::{Denial, Rights};
-use crate::protocol::command::{CommandError, CommandId, CommandSpec, Flag, Route, lookup, resolve_at};
+use crate::protocol::command::{CommandError, CommandGroup, CommandId, CommandSpec, Flag, Route, lookup, resolve_at};
 use crate::protocol::messages::Notice;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::reply::ReplyWriter;
@@ -207,8 +207,16 @@ impl<'a> ScriptHost<'a> {
             }
             Err(_) => return Err(UNKNOWN_COMMAND.into()),
         };
+        let reads_streams = spec.group == CommandGroup::Stream;
+        if reads_streams && spec.may_wait(args) {
+            return Err(ScriptError::quoting(
+                "ERR ",
+                args.name(),
+                " command is not allowed with BLOCK option from scripts",
+            ));
+        }
         // As in Redis 7.0. `BLMPOP` and `BZMPOP` are allowed there, and do not wait.
-        let waits = spec.is_blocking() && !matches!(spec.id, CommandId::BLMPop | CommandId::BZMPop);
+        let waits = spec.is_blocking() && !reads_streams && !matches!(spec.id, CommandId::BLMPop | CommandId::BZMPop);
         if waits || spec.flags.has(Flag::NoScript) {
             return Err(NOT_ALLOWED.into());
         }

@@ -8,8 +8,8 @@
 
 use super::super::full_key::FullKey;
 use super::super::store::Keyspace;
-use super::super::value::Value;
-use super::super::{geo, hyperloglog};
+use super::super::value::{Collection, Stream, Value};
+use super::super::{geo, hyperloglog, streams};
 use crate::protocol::command::{CommandId, CommandSpec, Flag};
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::reply_scan::integer;
@@ -89,6 +89,8 @@ enum Work {
     Slots,
     /// It passes all keys.
     Keys,
+    /// It looks for entries of streams, or delivers them.
+    Streams,
 }
 
 #[rustfmt::skip]
@@ -112,6 +114,9 @@ const LISTED: &[(Work, &[&str])] = &[
     (Work::Unites, &["pfcount", "pfdebug", "pfmerge"]),
     (Work::Slots, &["flushall", "flushdb", "randomkey"]),
     (Work::Keys, &["keys"]),
+    (Work::Streams, &[
+        "xack", "xadd", "xautoclaim", "xclaim", "xdel", "xgroup", "xinfo", "xpending", "xrange", "xread", "xreadgroup", "xrevrange", "xtrim",
+    ]),
 ];
 
 static WORK: [Option<Work>; CommandId::COUNT] = {
@@ -176,6 +181,10 @@ pub fn of_command(keyspace: &Keyspace, database: Database, spec: &CommandSpec, a
         Work::Unites => count * REGISTERS_STEPS,
         Work::Slots => SLOT_COUNT as u64 / 16 + keyspace.occupied().len() as u64 * ITEM_STEPS + keys() / 16,
         Work::Keys => slots + keys() * ITEM_STEPS,
+        Work::Streams => {
+            let find = |key: &[u8]| Stream::of(&keyspace.record(FullKey::new(database, key))?.value);
+            streams::searches(spec, args, find).saturating_mul(SEARCH_STEPS)
+        }
     };
     work.saturating_add(SEARCH_STEPS * (count - 1))
 }
@@ -189,6 +198,8 @@ pub fn of_change(keyspace: &Keyspace, spec: &CommandSpec, args: Args<'_>, before
             keyspace.peek(args.get(1)).map_or(0, |record| built(&record.value))
         }
         name if name.starts_with("zremrange") => integer(reply).map_or(0, i64::unsigned_abs) * BUILD_STEPS,
+        // These pass what they remove.
+        "xadd" | "xtrim" | "xgroup|destroy" => of_stored_bytes(keyspace.usage().bytes.abs_diff(before)),
         _ => of_stored_bytes(keyspace.usage().bytes.saturating_sub(before)),
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! A string is its bytes. A collection is its items, each part of an item as `u32 length | bytes`, little endian: a
 //! list's elements; a set's members; a hash's fields, each with its value and its expiry in eight big-endian bytes or
-//! none; a sorted set's members, each with its score in eight bytes. The `form` says which, and with which encoding and order; the
-//! `size` says how many bytes or items there are.
+//! none; a sorted set's members, each with its score in eight bytes; the rows of a [`Stream`], each behind its prefix. The `form` says
+//! which, and with which encoding and order; the `size` says how many bytes or items there are.
 //!
 //! Invariant: memory follows the bytes received, never a claimed size; what cannot be is an error, never a panic.
 
@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use super::{
     Collection, Encoding, Hash, HashEncoding, ItemOrder, List, ListEncoding, Set, SetEncoding, SortedSet,
-    SortedSetEncoding, Text, Value,
+    SortedSetEncoding, Stream, Text, Value,
 };
 use crate::keyspace::record::ExpireAt;
 
@@ -22,6 +22,7 @@ const FORM_LIST: u8 = 0x10;
 const FORM_SET: u8 = 0x20;
 const FORM_HASH: u8 = 0x30;
 const FORM_SORTED_SET: u8 = 0x40;
+const FORM_STREAM: u8 = 0x50;
 /// The forms of a `listpack` in insertion order (level 1).
 const FORM_INSERTED_SET: u8 = 0x29;
 const FORM_INSERTED_HASH: u8 = 0x38;
@@ -63,6 +64,7 @@ impl Value {
             Self::Set(set) => FORM_SET | set.encoding() as u8,
             Self::Hash(hash) => FORM_HASH | hash.encoding() as u8,
             Self::SortedSet(set) => FORM_SORTED_SET | set.encoding() as u8,
+            Self::Stream(_) => FORM_STREAM,
         }
     }
 
@@ -77,6 +79,7 @@ impl Value {
             FORM_SET => Set::new(order_of(form)).into_value(),
             FORM_HASH => Hash::new(order_of(form)).into_value(),
             FORM_SORTED_SET => SortedSet::default().into_value(),
+            FORM_STREAM => Stream::without_items().into_value(),
             _ => return Err("a value of unknown form"),
         };
         // As the replicas have it that came here without a restart.
@@ -99,6 +102,7 @@ impl Value {
         let low = form & 0x0f;
         match (self, form & 0xf0) {
             (Self::String(_), 0) if form <= FORM_RAW => {}
+            (Self::Stream(_), FORM_STREAM) if low == 0 => {}
             (Self::List(list), FORM_LIST) => {
                 Arc::make_mut(list).set_encoding(word(&[ListEncoding::ListPack, ListEncoding::QuickList], low)?);
             }
@@ -135,6 +139,7 @@ impl Value {
             Self::Set(set) => set.len() as u64,
             Self::Hash(hash) => hash.len() as u64,
             Self::SortedSet(set) => set.len() as u64,
+            Self::Stream(stream) => stream.len() as u64,
         }
     }
 
@@ -148,6 +153,10 @@ impl Value {
             Self::Set(set) => !set.tree().iter_from(from.item).all(|item| pen.item(item.parts::<1>())),
             Self::Hash(hash) => !hash.tree().iter_from(from.item).all(|item| pen.item(item.parts::<3>())),
             Self::SortedSet(set) => !set.tree().iter_from(from.item).all(|item| pen.item(item.parts::<2>())),
+            Self::Stream(stream) => {
+                let mut rows = stream.tree().iter_from(from.item);
+                !rows.all(|row| pen.item([&row.prefix().to_be_bytes(), row.part(0), row.part(1)]))
+            }
         };
         unfinished.then_some(pen.place)
     }
@@ -204,6 +213,7 @@ enum Parts {
     Set(Set),
     Hash(Hash),
     SortedSet(SortedSet),
+    Stream(Stream),
 }
 
 impl ValueBuilder {
@@ -218,6 +228,7 @@ impl ValueBuilder {
             FORM_SET => Parts::Set(Set::new(order_of(form))),
             FORM_HASH => Parts::Hash(Hash::new(order_of(form))),
             FORM_SORTED_SET => Parts::SortedSet(SortedSet::default()),
+            FORM_STREAM => Parts::Stream(Stream::without_items()),
             _ => return Err("a value of unknown form"),
         };
         if size == 0 && !matches!(parts, Parts::String) {
@@ -277,6 +288,7 @@ impl ValueBuilder {
             Parts::Set(set) => set.into_value(),
             Parts::Hash(hash) => hash.into_value(),
             Parts::SortedSet(set) => set.into_value(),
+            Parts::Stream(stream) => stream.into_value(),
         };
         value.take_form(self.form)?;
         Ok(value)
@@ -300,6 +312,7 @@ impl ValueBuilder {
             Parts::Set(set) => Some(set.clone().into_value()),
             Parts::Hash(hash) => Some(hash.clone().into_value()),
             Parts::SortedSet(set) => Some(set.clone().into_value()),
+            Parts::Stream(stream) => Some(stream.clone().into_value()),
         };
         (items.filter(|_| self.missing < self.size), &self.rest)
     }
@@ -312,6 +325,7 @@ impl ValueBuilder {
             Parts::Set(set) => set.heap_bytes(),
             Parts::Hash(hash) => hash.heap_bytes(),
             Parts::SortedSet(set) => set.heap_bytes(),
+            Parts::Stream(stream) => stream.heap_bytes(),
         };
         items + self.rest.len() as u64
     }
@@ -324,6 +338,7 @@ impl ValueBuilder {
             Parts::Set(set) => Some(set.into_value()),
             Parts::Hash(hash) => Some(hash.into_value()),
             Parts::SortedSet(set) => Some(set.into_value()),
+            Parts::Stream(stream) => Some(stream.into_value()),
         }
     }
 
@@ -360,6 +375,11 @@ impl ValueBuilder {
                     if !set.put(member, score.ok_or("a score that is no number")?) {
                         return Err(TWICE);
                     }
+                    length
+                }
+                Parts::Stream(stream) => {
+                    let Some((row, length)) = item(rest) else { break };
+                    stream.insert_item(stream.len(), row)?;
                     length
                 }
             };
@@ -443,6 +463,8 @@ mod tests {
             integers.into_value(),
             hash.into_value(),
             sorted.into_value(),
+            Stream::default().into_value(),
+            crate::keyspace::streams::example(300).into_value(),
         ]
     }
 
@@ -491,7 +513,7 @@ mod tests {
     #[test]
     fn what_cannot_be_is_an_error() {
         assert!(ValueBuilder::new(3, 1).is_err());
-        assert!(ValueBuilder::new(0x50, 1).is_err());
+        assert!(ValueBuilder::new(0x60, 1).is_err());
         assert!(ValueBuilder::new(FORM_LIST, 0).is_err());
         let build = |form, size, bytes: &[u8]| {
             let mut builder = ValueBuilder::new(form, size)?;
@@ -509,5 +531,9 @@ mod tests {
         assert!(build(FORM_SORTED_SET, 1, &[one, &b"\x08\0\0\0\0\0\0\0\0\0\xf8\x7f"[..]].concat()).is_err(), "NaN");
         assert!(build(FORM_HASH, 1, &[&one[..], one, one].concat()).is_err(), "no expiry");
         assert!(build(FORM_INTEGER, 1, b"a").is_err());
+        let head = pieces(&Stream::default().into_value(), 100).concat();
+        assert!(build(FORM_STREAM, 1, &head).is_ok());
+        assert!(build(FORM_STREAM, 2, &head.repeat(2)).is_err(), "twice");
+        assert!(build(FORM_STREAM, 1, &[&head[..12], one, one].concat()).is_err(), "no head");
     }
 }

@@ -18,6 +18,7 @@ mod patcher;
 mod set;
 mod short_bytes;
 mod sorted_set;
+mod stream;
 mod text;
 
 use std::sync::Arc;
@@ -30,6 +31,7 @@ pub use patch::PatchPlace;
 pub use patcher::{Patcher, Patching};
 pub use set::{Set, SetEncoding, sort_numbers};
 pub use sorted_set::{LexBound, LexRange, ScoreRange, SortedSet, SortedSetEncoding, Updated};
+pub use stream::{Consumer, ConsumerGroup, LastDelivery, Stream, StreamEntry, StreamHead, StreamId};
 pub use text::{Encoding, INTEGER_TEXT_BYTES_MAX, Text};
 
 use super::record::ExpireAt;
@@ -47,6 +49,8 @@ pub enum Value {
     Hash(Arc<Hash>),
     /// Members with scores, in the order of the scores.
     SortedSet(Arc<SortedSet>),
+    /// Entries in the order of their ids, and the groups that consume them.
+    Stream(Arc<Stream>),
 }
 
 /// Which type a value has.
@@ -63,11 +67,13 @@ pub enum ValueType {
     Hash = 3,
     /// A sorted set.
     SortedSet = 4,
+    /// A stream.
+    Stream = 5,
 }
 
 impl ValueType {
     /// All types.
-    pub const ALL: [Self; 5] = [Self::String, Self::List, Self::Set, Self::Hash, Self::SortedSet];
+    pub const ALL: [Self; 6] = [Self::String, Self::List, Self::Set, Self::Hash, Self::SortedSet, Self::Stream];
 
     /// What `TYPE` says.
     pub const fn name(self) -> &'static str {
@@ -77,6 +83,7 @@ impl ValueType {
             Self::Set => "set",
             Self::Hash => "hash",
             Self::SortedSet => "zset",
+            Self::Stream => "stream",
         }
     }
 }
@@ -123,6 +130,7 @@ collection!(List);
 collection!(Set);
 collection!(Hash);
 collection!(SortedSet);
+collection!(Stream);
 
 impl Value {
     /// The bytes on the heap.
@@ -133,6 +141,7 @@ impl Value {
             Self::Set(set) => set.heap_bytes() as usize,
             Self::Hash(hash) => hash.heap_bytes() as usize,
             Self::SortedSet(set) => set.heap_bytes() as usize,
+            Self::Stream(stream) => stream.heap_bytes() as usize,
         }
     }
 
@@ -143,6 +152,7 @@ impl Value {
             (Self::Set(set), Self::Set(other)) => set.tree().unshared_bytes(other.tree()),
             (Self::Hash(hash), Self::Hash(other)) => hash.unshared_bytes(other),
             (Self::SortedSet(set), Self::SortedSet(other)) => set.unshared_bytes(other),
+            (Self::Stream(stream), Self::Stream(other)) => stream.tree().unshared_bytes(other.tree()),
             _ => self.heap_bytes() as u64,
         }
     }
@@ -155,6 +165,7 @@ impl Value {
             Self::Set(_) => ValueType::Set,
             Self::Hash(_) => ValueType::Hash,
             Self::SortedSet(_) => ValueType::SortedSet,
+            Self::Stream(_) => ValueType::Stream,
         }
     }
 
@@ -171,6 +182,7 @@ impl Value {
             Self::Set(set) => set.encoding().name(),
             Self::Hash(hash) => hash.encoding().name(),
             Self::SortedSet(set) => set.encoding().name(),
+            Self::Stream(_) => "stream",
         }
     }
 

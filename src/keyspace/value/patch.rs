@@ -20,6 +20,8 @@ use super::Value;
 pub(super) const HEADER_BYTES: usize = 16;
 /// In the place of a count: there is no more.
 pub(super) const END: u32 = u32::MAX;
+/// Shorter prefixes follow from the parts. One of this length, a `Stream`'s, is sent before them.
+const SENT_PREFIX: usize = 8;
 /// Items that one operation drops at most.
 const DROPPED_MAX: usize = 4096;
 /// The end of a gap is looked at for items that are the same, if it has no more than so many.
@@ -66,6 +68,7 @@ impl Value {
             (Self::Set(new), Self::Set(base)) => pen.write_items(new.tree(), base.tree()),
             (Self::Hash(new), Self::Hash(base)) => pen.write_items(new.tree(), base.tree()),
             (Self::SortedSet(new), Self::SortedSet(base)) => pen.write_items(new.tree(), base.tree()),
+            (Self::Stream(new), Self::Stream(base)) => pen.write_items(new.tree(), base.tree()),
             _ => true,
         };
         if is_over {
@@ -149,7 +152,7 @@ impl Pen<'_> {
     ) -> bool {
         if self.place.byte > 0
             && let Some(item) = new.get(self.place.item as usize)
-            && !self.put_item(&item.parts::<PARTS>())
+            && !self.put_item::<PREFIX, PARTS>(&item)
         {
             return false;
         }
@@ -200,7 +203,7 @@ impl Pen<'_> {
             }
             *self.visits = self.visits.saturating_sub(1);
             written += 1;
-            is_whole = self.put_item(&item.parts::<PARTS>());
+            is_whole = self.put_item::<PREFIX, PARTS>(&item);
             if !is_whole {
                 break;
             }
@@ -210,10 +213,11 @@ impl Pen<'_> {
     }
 
     /// Writes what is left of an item; whether all of it is written.
-    fn put_item<const PARTS: usize>(&mut self, parts: &[&[u8]; PARTS]) -> bool {
+    fn put_item<const PREFIX: usize, const PARTS: usize>(&mut self, item: &PackedItem<'_, PREFIX>) -> bool {
         let mut skip = self.place.byte as usize;
         let mut room = self.room().max(1);
-        for part in parts {
+        let prefix = item.prefix().to_be_bytes();
+        for part in (PREFIX == SENT_PREFIX).then_some(&prefix[..]).into_iter().chain(item.parts::<PARTS>()) {
             for bytes in [&(part.len() as u32).to_le_bytes()[..], part] {
                 let left = &bytes[skip.min(bytes.len())..];
                 skip = skip.saturating_sub(bytes.len());

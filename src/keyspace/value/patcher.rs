@@ -170,6 +170,7 @@ impl Patcher {
         match &mut self.value {
             Value::String(_) => {}
             Value::List(list) => Arc::make_mut(list).remove_range(at..at + count),
+            Value::Stream(stream) => Arc::make_mut(stream).remove_items(at..at + count),
             Value::Set(set) => {
                 let set = Arc::make_mut(set);
                 for _ in 0..count {
@@ -228,6 +229,11 @@ impl Patcher {
                 let set = Arc::make_mut(set);
                 let is_new = set.put(member, score.ok_or("a score that is no number")?);
                 (length, is_new && set.tree().get(at).is_some_and(|item| item.part(0) == member))
+            }
+            Value::Stream(stream) => {
+                let Some((row, length)) = item(bytes) else { return Ok(None) };
+                Arc::make_mut(stream).insert_item(at, row)?;
+                (length, true)
             }
         };
         if !is_there {

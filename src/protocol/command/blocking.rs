@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use super::{CommandId, CommandSpec, Flag};
+use super::stream_read::stream_options;
+use super::{CommandGroup, CommandId, CommandSpec, Flag, StreamRead};
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_float;
 use crate::protocol::request::Args;
@@ -10,10 +11,20 @@ use crate::protocol::request::Args;
 /// Time-outs must leave room for the present time in milliseconds, as in Redis.
 const MILLISECONDS_MAX: i64 = i64::MAX - (1 << 42);
 
+/// In the place of the reply to a blocking command, before another request: the wait has ended without an answer, and is to go on as that.
+pub const ASK_AGAIN: &[u8] = b"+AGAIN\r\n";
+
 impl CommandSpec {
     /// Whether its client may have to wait, and is one of a shard's own: Redis servers judge theirs.
     pub const fn is_blocking(&self) -> bool {
         self.flags.has(Flag::Blocking) && !self.id.is_foreign()
+    }
+
+    /// Whether the client of this request may have to wait. Reads of streams say so among their options.
+    #[inline]
+    pub fn may_wait(&self, args: Args<'_>) -> bool {
+        self.flags.has(Flag::Blocking)
+            && (self.group != CommandGroup::Stream || stream_options(args).any(|at| args.is(at, "block")))
     }
 }
 
@@ -22,11 +33,18 @@ impl CommandSpec {
 /// # Errors
 /// What is wrong with the time-out, or with what Redis looks at before it.
 pub fn blocking_timeout(spec: &CommandSpec, args: Args<'_>) -> Result<Option<Duration>, &'static str> {
+    if spec.group == CommandGroup::Stream {
+        return StreamRead::parse(args, spec.is_write()).map(|read| read.timeout);
+    }
     let is_end = |at| args.is(at, "left") || args.is(at, "right");
     if spec.id == CommandId::BLMove && (!is_end(3) || !is_end(4)) {
         return Err(errors::SYNTAX);
     }
-    match parse_float(args.get(timeout_position(spec, args))).ok_or(errors::TIMEOUT_NOT_A_FLOAT)?.thousandfold() {
+    timeout_of(parse_float(args.get(timeout_position(spec, args))).ok_or(errors::TIMEOUT_NOT_A_FLOAT)?.thousandfold())
+}
+
+pub(super) const fn timeout_of(milliseconds: i64) -> Result<Option<Duration>, &'static str> {
+    match milliseconds {
         ..0 => Err(errors::TIMEOUT_NEGATIVE),
         0 => Ok(None),
         milliseconds if milliseconds > MILLISECONDS_MAX => Err(errors::TIMEOUT_OUT_OF_RANGE),
@@ -34,7 +52,7 @@ pub fn blocking_timeout(spec: &CommandSpec, args: Args<'_>) -> Result<Option<Dur
     }
 }
 
-/// Which argument of a blocking command says how long.
+/// Which argument of a blocking command says how long, unless it reads streams.
 pub fn timeout_position(spec: &CommandSpec, args: Args<'_>) -> usize {
     if matches!(spec.id, CommandId::BLMPop | CommandId::BZMPop) { 1 } else { args.len() - 1 }
 }
@@ -66,6 +84,7 @@ mod tests {
         assert_eq!(timeout_of("BRPOPLPUSH a b 4"), seconds(4));
         assert_eq!(timeout_of("BLMOVE a b LEFT right 4"), seconds(4));
         assert_eq!(timeout_of("BLMOVE a b LEFT up x"), Err(errors::SYNTAX));
+        assert_eq!(timeout_of("XREADGROUP GROUP block 1 BLOCK 2000 STREAMS a >"), seconds(2));
         assert_eq!(timeout_of("BLPOP a x"), Err("ERR timeout is not a float or out of range"));
         assert_eq!(timeout_of("BLPOP a -1"), Err("ERR timeout is negative"));
         assert_eq!(timeout_of("BLPOP a 0x7FFFFFFFFFFFFFFF"), Err("ERR timeout is out of range"));

@@ -115,6 +115,8 @@ told_apart! {
     Publish PubSub SPublish
     // By how they name a script.
     Eval Eval_Ro FCall FCall_Ro Script
+    // By how they wait for entries, or are answered without a shard.
+    XGroup XInfo XRead XReadGroup
     // By how they are undone.
     Append
 }

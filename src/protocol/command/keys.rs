@@ -1,6 +1,7 @@
 //! Where the keys are among the arguments of a request.
 
 use super::flags::{KeyFlag, KeyFlags};
+use super::stream_read::stream_options;
 use super::{CommandId, CommandSpec};
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::request::Args;
@@ -72,7 +73,7 @@ impl KeyPlace {
             Self::SortStore => only(sort_target(args)),
             Self::GeoStore { options } => only(geo_target(args, options.into())),
             Self::Streams => {
-                let first = (stream_options(args)..count).find(|at| args.is(*at, "streams")).map_or(count, |at| at + 1);
+                let first = stream_options(args).find(|at| args.is(*at, "streams")).map_or(count, |at| at + 1);
                 (first, first + (count - first) / 2, 1)
             }
             Self::Unknown => (0, 0, 1),
@@ -115,11 +116,6 @@ fn geo_target(args: Args<'_>, options: usize) -> Option<usize> {
         target = rest.next().or(target);
     }
     target
-}
-
-/// Where the options of a read of streams begin: a group and a consumer may have the name of an option.
-pub fn stream_options(args: Args<'_>) -> usize {
-    if args.len() > 1 && args.is(1, "group") { 4 } else { 1 }
 }
 
 /// The position of the key that SORT stores to.
@@ -224,6 +220,9 @@ mod tests {
             ("sort k by store get store limit 0 store desc", &["k"]),
             ("sort k store a STORE b alpha", &["k", "b"]),
             ("sort k store", &["k"]),
+            ("xread count 1 streams a b 0 0", &["a", "b"]),
+            ("xreadgroup count 1 group streams streams noack streams a >", &["a"]),
+            ("xreadgroup group g c block", &[]),
         ];
         for (line, expected) in cases {
             assert_eq!(keys(line), *expected, "{line}");

@@ -8,17 +8,22 @@ mod id;
 mod keys;
 mod lookup;
 mod slots;
+mod stream_read;
 mod table;
 
-pub use blocking::{blocking_timeout, timeout_position};
+pub use blocking::{ASK_AGAIN, blocking_timeout, timeout_position};
 pub use flags::{Category, Flag, KeyFlag};
 pub use id::{CommandId, CommandRow};
-pub use keys::{KeyPlace, KeyPositions, KeySpec, stream_options};
+pub use keys::{KeyPlace, KeyPositions, KeySpec};
 pub use lookup::{CommandError, all, all_with_foreign, lookup, lookup_full, resolve, resolve_at, resolve_with_foreign};
 pub use slots::KeySlots;
+pub use stream_read::StreamRead;
 
 use crate::protocol::request::Args;
 use crate::topology::Level;
+
+/// The level from which on a cluster has streams.
+pub const STREAMS_FROM: Level = Level(1);
 
 /// Who answers a command, and how it is put together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -175,6 +180,7 @@ pub enum CommandGroup {
     Server,
     Set,
     SortedSet,
+    Stream,
     String,
     Transactions,
 }
@@ -196,6 +202,7 @@ impl CommandGroup {
             Self::Server => "server",
             Self::Set => "set",
             Self::SortedSet => "sorted-set",
+            Self::Stream => "stream",
             Self::String => "string",
             Self::Transactions => "transactions",
         }

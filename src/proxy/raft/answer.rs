@@ -10,7 +10,7 @@ use crate::cluster_view::routing::NodeIndex;
 use crate::frontend::Frontend;
 use crate::frontend::metrics::Outcome;
 use crate::frontend::request::{RequestKey, State};
-use crate::protocol::command::Merge;
+use crate::protocol::command::{ASK_AGAIN, Merge};
 use crate::protocol::coverage;
 use crate::protocol::errors;
 use crate::protocol::frame::{ReadLevel, ReplyHead};
@@ -22,6 +22,11 @@ impl Frontend<RaftShards> {
     /// A node answered a request.
     pub(super) fn take_reply(&mut self, node: NodeIndex, head: ReplyHead, body: &[u8], large: Option<Bytes>) {
         let Some(key) = self.requests.find(head.id).filter(|k| self.is_handed_to(*k, node)) else { return };
+        if self.requests[key].backend.kind == PendingKind::Block
+            && let Some(request) = body.strip_prefix(ASK_AGAIN)
+        {
+            return self.ask_again(key, node, request);
+        }
         self.came_back(key);
         if self.clients[self.requests[key].client as usize].session.listens() {
             self.track(key, node, head);

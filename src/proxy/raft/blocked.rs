@@ -13,14 +13,14 @@ use std::time::Duration;
 
 use super::RaftShards;
 use super::request::PendingKind;
-use crate::cluster_view::routing::ShardIndex;
+use crate::cluster_view::routing::{NodeIndex, ShardIndex};
 use crate::frontend::metrics::{CommandClass, Outcome};
 use crate::frontend::request::{Answer, RequestKey, State};
 use crate::frontend::route::Place;
 use crate::frontend::{Frontend, NOBODY};
 use crate::net::Moment;
 use crate::protocol::errors;
-use crate::protocol::frame::RefusalReason;
+use crate::protocol::frame::{Refusal, RefusalReason};
 use crate::protocol::identity::{CancelHow, Identity};
 use crate::protocol::reply::ReplyWriter;
 use crate::topology::{LogTime, Selection, SessionId, Slot, WriteId};
@@ -53,7 +53,8 @@ impl Frontend<RaftShards> {
         let until = timeout.map(|timeout| self.now + timeout);
         let id = self.next_name(key);
         let request = &mut self.requests[request_key];
-        request.backend.kind = PendingKind::Block;
+        // Also an XREAD waits in the log.
+        (request.write, request.backend.kind) = (true, PendingKind::Block);
         request.backend.identity = Some(Identity { id, low: id.sequence, born: LogTime(0) });
         request.deadline = self.now + FOREVER;
         let client = &mut self.clients[key as usize];
@@ -102,6 +103,14 @@ impl Frontend<RaftShards> {
             self.cancel_wait(key, how);
         }
         false
+    }
+
+    /// A wait has ended without an answer. It goes on as this request, under another name.
+    #[cold]
+    pub(super) fn ask_again(&mut self, request_key: RequestKey, node: NodeIndex, request: &[u8]) {
+        self.requests[request_key].fill_with(request.to_vec());
+        let id = self.requests.id(request_key);
+        self.take_refusal(node, Refusal { id, reason: RefusalReason::Cancelled, leader: None, moved: None });
     }
 
     /// Ends the waits whose time is over.

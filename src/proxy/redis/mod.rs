@@ -187,10 +187,6 @@ impl Backend for RedisShards {
     }
 
     #[inline]
-    fn may_block(spec: &CommandSpec, args: Args<'_>) -> bool {
-        spec.flags.has(Flag::Blocking) && take::may_wait(spec, args)
-    }
-
     /// Functions and modules, and databases.
     fn is_of_servers(spec: &CommandSpec) -> bool {
         matches!(spec.id, CommandId::Function | CommandId::Module | CommandId::Select | CommandId::SwapDb)

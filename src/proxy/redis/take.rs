@@ -8,7 +8,7 @@ use crate::frontend::request::{Answer, RequestKey};
 use crate::frontend::route::Place;
 use crate::frontend::scatter::Scatter;
 use crate::frontend::{Frontend, Taken};
-use crate::protocol::command::{CommandId, CommandSpec, Merge, Route, stream_options};
+use crate::protocol::command::{CommandId, CommandSpec, Merge, Route};
 use crate::protocol::errors;
 use crate::protocol::frame::ReadLevel;
 use crate::protocol::request::{Args, write_array};
@@ -179,11 +179,4 @@ pub fn fill_transaction(request: &mut Request, transaction: &[u8]) {
     request.backend.own = is_guarded;
     request.backend.replies = sent.count() as u32 + 2 + u32::from(is_guarded);
     request.fill_with([question, MULTI, sent.requests(), EXEC].concat());
-}
-
-/// Whether a client may have to wait for a command that can block. Reads of streams say so among their options; what they name after
-/// `GROUP` may be any word.
-pub fn may_wait(spec: &CommandSpec, args: Args<'_>) -> bool {
-    !spec.name.starts_with("xread")
-        || (stream_options(args)..args.len()).take_while(|at| !args.is(*at, "streams")).any(|at| args.is(at, "block"))
 }

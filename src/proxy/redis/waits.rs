@@ -7,7 +7,7 @@ use super::RedisShards;
 use super::own::unblocked_reply;
 use crate::frontend::Frontend;
 use crate::frontend::request::RequestKey;
-use crate::protocol::command::{blocking_timeout, timeout_position};
+use crate::protocol::command::{CommandGroup, CommandSpec, blocking_timeout, timeout_position};
 use crate::protocol::identity::CancelHow;
 use crate::protocol::request::{Args, parse_array, write_array};
 
@@ -47,7 +47,9 @@ fn rest(request: &[u8], waited: Duration) -> Rest {
     let mut spans = Vec::new();
     let Ok(()) = parse_array(request, &mut spans) else { return Rest::Unknown };
     let args = Args::new(request, &spans);
-    let Some(spec) = crate::protocol::command::resolve(args).ok().filter(|spec| spec.is_blocking()) else {
+    // What `$` stood for at the last leader is not known here.
+    let can_go_on = |spec: &&CommandSpec| spec.is_blocking() && spec.group != CommandGroup::Stream;
+    let Some(spec) = crate::protocol::command::resolve(args).ok().filter(can_go_on) else {
         return Rest::Unknown;
     };
     let left = match blocking_timeout(spec, args) {

@@ -12,6 +12,7 @@ pub const MIXED: Mix = Mix {
         (15, Generator::hash_command),
         (10, Generator::geo_command),
         (8, Generator::hyperloglog_command),
+        (20, Generator::stream_command),
         (40, Generator::key_command),
     ],
     keys: &KEYS,

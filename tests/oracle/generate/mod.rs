@@ -14,6 +14,7 @@ mod mixed;
 mod sets;
 mod sort;
 mod sorted_sets;
+mod streams;
 mod strings;
 
 pub use databases::DATABASES;
@@ -25,6 +26,7 @@ pub use mixed::MIXED;
 pub use sets::SETS;
 pub use sort::{SORT, is_set};
 pub use sorted_sets::SORTED_SETS;
+pub use streams::{ONE_STREAM, STREAMS};
 pub use strings::STRINGS;
 
 use rand::prelude::*;
@@ -108,13 +110,15 @@ pub struct Generator {
     mix: &'static Mix,
     random: StdRng,
     start_seconds: u64,
+    /// The time in the ids of new entries.
+    stream_ms: u64,
     /// What has to come next.
     queued: Option<Command>,
 }
 
 impl Generator {
     pub fn new(mix: &'static Mix, seed: u64, now_ms: u64) -> Self {
-        Self { mix, random: StdRng::seed_from_u64(seed), start_seconds: now_ms / 1000, queued: None }
+        Self { mix, random: StdRng::seed_from_u64(seed), start_seconds: now_ms / 1000, stream_ms: 240, queued: None }
     }
 
     pub fn flip(&mut self) -> bool {
@@ -268,7 +272,7 @@ impl Generator {
             b"HGETEX",
         ];
         let is_hexpire = command[0].starts_with(b"H") && command[0].windows(6).any(|part| part == b"EXPIRE");
-        match is_hexpire || timed.contains(&command[0].as_slice()) {
+        match is_hexpire || command[0].starts_with(b"X") || timed.contains(&command[0].as_slice()) {
             true => self.pick(&["0", "-5", "abc", "1.5", "", "\0\u{ff}"]).into(),
             false if self.flip() => self.integer(),
             false => self.value(),

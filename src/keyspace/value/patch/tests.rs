@@ -1,6 +1,6 @@
 //! Patches of random values: whatever was done to a copy, what is made of the original is the copy.
 
-use super::super::{Collection, End, Text};
+use super::super::{Collection, End, LastDelivery, Stream, StreamHead, StreamId, Text};
 use super::super::{FieldExpiry, Hash, List, Patcher, Patching, Set, SortedSet, StreamPlace, ValueBuilder};
 use super::*;
 use crate::keyspace::random::Random;
@@ -63,6 +63,7 @@ impl Changer {
         match value {
             Value::String(text) => self.change_string(text),
             Value::List(_) => self.change_list(List::of_mut(value).unwrap()),
+            Value::Stream(_) => self.change_stream(Stream::of_mut(value).unwrap()),
             Value::Set(_) => {
                 let set = Set::of_mut(value).unwrap();
                 let item = self.item();
@@ -117,6 +118,27 @@ impl Changer {
         }
     }
 
+    fn change_stream(&mut self, stream: &mut Stream) {
+        let (item, name, head) = (self.item(), [self.draw(5) as u8], stream.head());
+        let group = stream.group(b"g").or_else(|| stream.add_group(b"g", StreamId::MIN, None)).unwrap();
+        let id = StreamId { ms: self.draw(head.last.ms as usize) as u64, sequence: 0 };
+        match self.draw(12) {
+            0 => _ = stream.delete(id),
+            1 => _ = stream.acknowledge(group, id),
+            2 => stream.trim(stream.length().min(1)),
+            3 if self.draw(50) == 0 => _ = stream.remove_consumer(group, &name),
+            3..6 => {
+                let consumer = stream.consumer(group, &name).unwrap_or_else(|| stream.add_consumer(group, &name, 1));
+                stream.deliver(group, id, LastDelivery::to(consumer, 1, 1));
+            }
+            _ => {
+                let last = StreamId { ms: head.last.ms + 1, sequence: 0 };
+                stream.push(last, [&b"field"[..], &item].into_iter());
+                stream.set_head(StreamHead { last, ..head });
+            }
+        }
+    }
+
     fn change_list(&mut self, list: &mut List) {
         let (at, item) = (self.draw(list.len() + 1), self.item());
         match self.draw(8) {
@@ -137,6 +159,7 @@ fn examples(changer: &mut Changer) -> Vec<Value> {
         Set::default().into_value(),
         Hash::default().into_value(),
         SortedSet::default().into_value(),
+        Stream::default().into_value(),
     ]);
     for value in &mut values[1..] {
         while value.stream_size() < 1500 {

@@ -2,7 +2,7 @@
 //!
 //! What counts is where their keys are, whether they write, and what access control needs. `COMMAND` does not tell of them.
 
-use Category::{PubSub, Scripting, Stream};
+use Category::{PubSub, Scripting};
 
 use super::*;
 
@@ -19,14 +19,6 @@ const fn write(name: &'static str, arity: i8) -> CommandSpec {
     foreign(name, arity).flags(&[Write])
 }
 
-const fn fast_write(name: &'static str, arity: i8) -> CommandSpec {
-    foreign(name, arity).flags(&[Write, Fast])
-}
-
-const fn read(name: &'static str, arity: i8) -> CommandSpec {
-    foreign(name, arity).flags(&[Read])
-}
-
 /// For leaders, as writes are, though it is none to access control.
 const fn at_leader(name: &'static str, arity: i8, category: Category) -> CommandSpec {
     write(name, arity).only(&[category, Slow])
@@ -38,13 +30,9 @@ const fn script(name: &'static str, access: Flag) -> CommandSpec {
     foreign(name, -3).flags(&[access, MovableKeys]).keys(keys).only(&[Scripting, Slow])
 }
 
-const READS: &[KeySpec] = &[key(1, &[Ro, Access])];
 const UPDATES: &[KeySpec] = &[key(1, &[Rw, Update])];
-const SECOND_READ: &[KeySpec] = &[key(2, &[Ro, Access])];
-const SECOND: &[KeySpec] = &[key(2, &[Rw, Update])];
 const COUNTED: &[KeySpec] = &[counted_keys(2, &[Rw, Access, Update])];
 const COUNTED_READ: &[KeySpec] = &[counted_keys(2, &[Ro, Access])];
-const STREAMS: &[KeySpec] = &[READS[0].at(KeyPlace::Streams)];
 
 /// By name.
 #[rustfmt::skip]
@@ -77,31 +65,9 @@ pub(in crate::protocol::command) static FOREIGN: &[CommandSpec] = &[
     ]),
     write("spublish", 3).keys(UPDATES).only(&[PubSub, Category::Fast]),
     listen("ssubscribe", -2), listen("subscribe", -2), listen("sunsubscribe", -1), listen("unsubscribe", -1),
-    fast_write("xack", -4).on(Stream, UPDATES), fast_write("xadd", -5).on(Stream, UPDATES),
-    fast_write("xautoclaim", -6).on(Stream, UPDATES), fast_write("xclaim", -6).on(Stream, UPDATES),
-    fast_write("xdel", -3).on(Stream, UPDATES),
-    command("xgroup", -2).subcommands(&[
-        write("xgroup|create", -5).on(Stream, SECOND), write("xgroup|createconsumer", 5).on(Stream, SECOND),
-        write("xgroup|delconsumer", 5).on(Stream, SECOND), write("xgroup|destroy", 4).on(Stream, SECOND),
-        at_leader("xgroup|help", 2, Stream), write("xgroup|setid", -5).on(Stream, SECOND),
-    ]),
-    command("xinfo", -2).subcommands(&[
-        read("xinfo|consumers", 4).on(Stream, SECOND_READ), read("xinfo|groups", 3).on(Stream, SECOND_READ),
-        at_leader("xinfo|help", 2, Stream), read("xinfo|stream", -3).on(Stream, SECOND_READ),
-    ]),
-    foreign("xlen", 2).flags(&[Read, Fast]).on(Stream, &[key(1, &[Ro])]),
-    read("xpending", -3).on(Stream, READS), read("xrange", -4).on(Stream, READS),
-    foreign("xread", -4).flags(&[Read, Blocking]).on(Stream, STREAMS).categories(&[Category::Blocking]),
-    foreign("xreadgroup", -7).flags(&[Write, Blocking]).on(Stream, STREAMS).categories(&[Category::Blocking]),
-    read("xrevrange", -4).on(Stream, READS), fast_write("xsetid", -3).on(Stream, UPDATES), write("xtrim", -4).on(Stream, UPDATES),
 ];
 
 impl CommandSpec {
-    /// It is about keys of this type.
-    const fn on(self, category: Category, keys: &'static [KeySpec]) -> Self {
-        self.categories(&[category]).keys(keys)
-    }
-
     /// These categories, and none that follow from its flags.
     const fn only(mut self, categories: &[Category]) -> Self {
         self.categories = Categories::of(categories);

@@ -19,6 +19,7 @@ pub(super) mod scripting;
 mod server;
 mod sets;
 mod sorted_sets;
+mod streams;
 mod strings;
 mod transactions;
 
@@ -41,6 +42,7 @@ const TABLES: &[&[CommandSpec]] = &[
     sorted_sets::SORTED_SETS,
     geo::GEO,
     hyperloglog::HYPERLOGLOG,
+    streams::STREAMS,
     blocking::BLOCKING,
     keys::KEYS,
     connection::CONNECTION,

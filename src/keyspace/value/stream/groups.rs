@@ -1,0 +1,187 @@
+//! The consumer groups of a stream, their consumers, and what is pending for these.
+//!
+//! Invariants: a group or consumer has the `name` row of its number; an id is `pending` in a group exactly if it is `owned` there by the
+//! consumer that its delivery names.
+
+use std::ops::{Range, RangeInclusive};
+
+use super::super::super::packed::Iter;
+use super::rows::{CONSUMER, GROUP, GROUPS_MAX, IdKey, NAME, OWNED, PENDING, id_of};
+use super::{Consumer, ConsumerGroup, LastDelivery, Stream, StreamId};
+
+/// The prefixes that are about one group, of each kind.
+const GROUP_PREFIXES: u64 = 1 << u32::BITS;
+
+impl Stream {
+    /// The groups with their names, in the order of those.
+    pub fn groups(&self) -> impl ExactSizeIterator<Item = (&[u8], ConsumerGroup)> {
+        self.rows_of(GROUP).map(|row| (row.part(0), ConsumerGroup::decode(row)))
+    }
+
+    /// The group of this name.
+    pub fn group(&self, name: &[u8]) -> Option<ConsumerGroup> {
+        self.rows.find(GROUP, name).map(ConsumerGroup::decode)
+    }
+
+    /// Adds a group of a new name; none: there are too many.
+    pub fn add_group(&mut self, name: &[u8], last: StreamId, read: Option<u64>) -> Option<ConsumerGroup> {
+        let group = ConsumerGroup { number: self.take_number(NAME, GROUPS_MAX, &[])?, last, read };
+        self.set_group(name, group);
+        Some(group)
+    }
+
+    /// Stores how far a group has come.
+    pub fn set_group(&mut self, name: &[u8], group: ConsumerGroup) {
+        self.set_row(GROUP, name, &group.encode());
+    }
+
+    /// Removes a group with all that it has; false: there is none.
+    pub fn remove_group(&mut self, name: &[u8]) -> bool {
+        let Some(group) = self.group(name) else { return false };
+        for prefix in [CONSUMER, NAME, PENDING, OWNED].map(|kind| group.prefix(kind)) {
+            self.rows.remove_range(self.ranks(prefix..prefix + GROUP_PREFIXES));
+        }
+        self.rows.remove_found(NAME | u64::from(group.number), &[]);
+        self.rows.remove_found(GROUP, name)
+    }
+
+    /// The consumers of a group with their names, in the order of those.
+    pub fn consumers(&self, group: ConsumerGroup) -> impl ExactSizeIterator<Item = (&[u8], Consumer)> {
+        self.rows_of(group.prefix(CONSUMER)).map(|row| (row.part(0), Consumer::decode(row)))
+    }
+
+    /// The consumer of this name.
+    pub fn consumer(&self, group: ConsumerGroup, name: &[u8]) -> Option<Consumer> {
+        self.rows.find(group.prefix(CONSUMER), name).map(Consumer::decode)
+    }
+
+    /// Adds a consumer of a new name, who was seen then.
+    pub fn add_consumer(&mut self, group: ConsumerGroup, name: &[u8], seen_ms: u64) -> Consumer {
+        let number = self.take_number(group.prefix(NAME), u32::MAX, name).expect("no memory holds so many consumers");
+        let consumer = Consumer { number, seen_ms, active_ms: None };
+        self.set_consumer(group, name, consumer);
+        consumer
+    }
+
+    /// Stores the times of a consumer.
+    pub fn set_consumer(&mut self, group: ConsumerGroup, name: &[u8], consumer: Consumer) {
+        self.set_row(group.prefix(CONSUMER), name, &consumer.encode());
+    }
+
+    /// Removes a consumer, and what is pending for it; how much that was.
+    pub fn remove_consumer(&mut self, group: ConsumerGroup, name: &[u8]) -> Option<usize> {
+        let consumer = self.consumer(group, name)?;
+        let ids: Vec<StreamId> = self.pending_ids(group, Some(consumer), Self::ALL).collect();
+        for id in &ids {
+            self.acknowledge(group, *id);
+        }
+        self.rows.remove_found(group.prefix(NAME) | u64::from(consumer.number), &[]);
+        self.rows.remove_found(group.prefix(CONSUMER), name);
+        Some(ids.len())
+    }
+
+    /// Those of these ids that are pending in a group, or for one of its consumers.
+    pub fn pending_ids(
+        &self,
+        group: ConsumerGroup,
+        consumer: Option<Consumer>,
+        ids: RangeInclusive<StreamId>,
+    ) -> impl DoubleEndedIterator<Item = StreamId> + ExactSizeIterator {
+        let prefix = consumer.map_or(group.prefix(PENDING), |consumer| owned(group, consumer.number));
+        let rank = |id| self.rank(prefix, IdKey::of(id).whole());
+        let (start, end) = (rank(*ids.start()), ids.end().next().map_or_else(|| self.rank(prefix + 1, &[]), rank));
+        self.rows.range(start..end.max(start)).map(id_of)
+    }
+
+    /// The same with their deliveries.
+    pub fn pending(
+        &self,
+        group: ConsumerGroup,
+        consumer: Option<Consumer>,
+        ids: RangeInclusive<StreamId>,
+    ) -> impl Iterator<Item = (StreamId, LastDelivery)> {
+        self.pending_ids(group, consumer, ids).filter_map(move |id| Some((id, self.delivery(group, id)?)))
+    }
+
+    /// How many ids are pending in a group, or for one of its consumers.
+    pub fn pending_count(&self, group: ConsumerGroup, consumer: Option<Consumer>) -> usize {
+        self.pending_ids(group, consumer, Self::ALL).len()
+    }
+
+    /// The delivery of an id that is pending.
+    pub fn delivery(&self, group: ConsumerGroup, id: StreamId) -> Option<LastDelivery> {
+        self.rows.find(group.prefix(PENDING), IdKey::of(id).whole()).map(LastDelivery::decode)
+    }
+
+    /// The name of the consumer that has got a delivery.
+    pub fn recipient(&self, group: ConsumerGroup, delivery: LastDelivery) -> &[u8] {
+        self.rows.find(group.prefix(NAME) | u64::from(delivery.consumer), &[]).map_or(&[], |row| row.part(1))
+    }
+
+    /// Makes an id pending, whoever had it before.
+    pub fn deliver(&mut self, group: ConsumerGroup, id: StreamId, delivery: LastDelivery) {
+        let (key, prefix) = (IdKey::of(id), group.prefix(PENDING));
+        let before = match self.rows.search(prefix, key.whole()) {
+            Ok(rank) => {
+                let before = self.rows.get(rank).map(|row| LastDelivery::decode(row).consumer);
+                self.rows.overwrite(rank, 1, &delivery.encode());
+                before
+            }
+            Err(rank) => {
+                self.rows.insert(rank, prefix, &[key.whole().into(), delivery.encode()[..].into()]);
+                None
+            }
+        };
+        if before != Some(delivery.consumer) {
+            if let Some(consumer) = before {
+                self.rows.remove_found(owned(group, consumer), key.whole());
+            }
+            self.set_row(owned(group, delivery.consumer), key.whole(), &[]);
+        }
+    }
+
+    /// An id is pending no more; false: it was not.
+    pub fn acknowledge(&mut self, group: ConsumerGroup, id: StreamId) -> bool {
+        let Some(delivery) = self.delivery(group, id) else { return false };
+        let key = IdKey::of(id);
+        self.rows.remove_found(owned(group, delivery.consumer), key.whole());
+        self.rows.remove_found(group.prefix(PENDING), key.whole())
+    }
+
+    /// Adds the `name` row of the least free number behind a prefix. So numbers never run out, however many come and go.
+    fn take_number(&mut self, prefix: u64, most: u32, name: &[u8]) -> Option<u32> {
+        let ranks = self.ranks(prefix + 1..prefix + GROUP_PREFIXES);
+        // Up to the first gap each number is one more than its place.
+        let (mut low, mut high) = (0, ranks.len());
+        while low < high {
+            let middle = usize::midpoint(low, high);
+            match self.rows.get(ranks.start + middle)?.prefix() - prefix == middle as u64 + 1 {
+                true => low = middle + 1,
+                false => high = middle,
+            }
+        }
+        let number = u32::try_from(low + 1).ok().filter(|number| *number <= most)?;
+        self.set_row(prefix | u64::from(number), &[], name);
+        Some(number)
+    }
+
+    /// A row that is there has a second part of this length.
+    fn set_row(&mut self, prefix: u64, first: &[u8], second: &[u8]) {
+        match self.rows.search(prefix, first) {
+            Ok(rank) => self.rows.overwrite(rank, 1, second),
+            Err(rank) => self.rows.insert(rank, prefix, &[first.into(), second.into()]),
+        }
+    }
+
+    fn ranks(&self, prefixes: Range<u64>) -> Range<usize> {
+        self.rank(prefixes.start, &[])..self.rank(prefixes.end, &[])
+    }
+
+    fn rows_of(&self, prefix: u64) -> Iter<'_, 8, 2> {
+        self.rows.range(self.ranks(prefix..prefix + 1))
+    }
+}
+
+const fn owned(group: ConsumerGroup, consumer: u32) -> u64 {
+    group.prefix(OWNED) | consumer as u64
+}

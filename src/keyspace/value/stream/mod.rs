@@ -1,0 +1,190 @@
+//! A stream of Redis: entries in the order of their ids, and the groups that consume them.
+//!
+//! All of it is one packed tree in order (`rows`), so snapshots, moves, patches and digests treat it as any other collection. The head is the
+//! first item: a stream without entries is no empty collection. Entries are the last, so new ones fill their leaves. Nothing is counted
+//! twice: a length is a difference of ranks.
+//!
+//! Invariant: every item has the form of its kind. That rows agree with each other is kept by `groups`; where they do not, nothing panics.
+
+mod fields;
+mod groups;
+mod id;
+mod rows;
+
+use std::ops::{Range, RangeInclusive};
+
+pub use fields::EntryFields;
+pub use id::StreamId;
+pub use rows::{Consumer, ConsumerGroup, LastDelivery, StreamHead};
+use rows::{ENTRY, HEAD, IdKey, StreamRow, id_of};
+
+use super::super::packed::{Packed, PackedPart};
+
+/// A stream (see the module).
+#[derive(Clone, Debug)]
+pub struct Stream {
+    rows: Packed<8, 2>,
+}
+
+/// One entry where it lies.
+#[derive(Clone, Copy, Debug)]
+pub struct StreamEntry<'a> {
+    /// Its id.
+    pub id: StreamId,
+    /// What it says.
+    pub fields: EntryFields<'a>,
+}
+
+impl<'a> StreamEntry<'a> {
+    fn of(row: StreamRow<'a>) -> Self {
+        Self { id: id_of(row), fields: EntryFields::new(row.part(1)) }
+    }
+}
+
+impl Default for Stream {
+    fn default() -> Self {
+        let mut stream = Self::without_items();
+        stream.set_head(StreamHead::default());
+        stream
+    }
+}
+
+impl Stream {
+    /// All ids.
+    pub const ALL: RangeInclusive<StreamId> = StreamId::MIN..=StreamId::MAX;
+
+    /// How many items it has, of all kinds.
+    pub const fn len(&self) -> usize {
+        self.rows.len()
+    }
+
+    /// What it costs in memory, roughly.
+    pub const fn heap_bytes(&self) -> u64 {
+        self.rows.heap_bytes()
+    }
+
+    /// What it knows beside its entries.
+    #[inline]
+    pub fn head(&self) -> StreamHead {
+        self.head_row().map(StreamHead::decode).unwrap_or_default()
+    }
+
+    /// Changes that. The last id stays at least that of the last entry.
+    #[inline]
+    pub fn set_head(&mut self, head: StreamHead) {
+        match self.head_row() {
+            Some(_) => self.rows.overwrite(0, 1, &head.encode()),
+            None => self.rows.insert(0, HEAD, &[PackedPart::Bytes(&[]), PackedPart::Bytes(&head.encode())]),
+        }
+    }
+
+    /// How many entries it has.
+    pub fn length(&self) -> usize {
+        self.rows.len() - self.rank(ENTRY, &[])
+    }
+
+    /// The entries with these ids.
+    pub fn entries(
+        &self,
+        ids: RangeInclusive<StreamId>,
+    ) -> impl DoubleEndedIterator<Item = StreamEntry<'_>> + ExactSizeIterator {
+        let start = self.rank_of_entry(*ids.start());
+        let end = ids.end().next().map_or(self.rows.len(), |after| self.rank_of_entry(after));
+        self.rows.range(start..end.max(start)).map(StreamEntry::of)
+    }
+
+    /// The entries with greater ids than this one.
+    pub fn entries_after(&self, id: StreamId) -> impl ExactSizeIterator<Item = StreamEntry<'_>> {
+        self.rows.iter_from(id.next().map_or(self.rows.len(), |next| self.rank_of_entry(next))).map(StreamEntry::of)
+    }
+
+    /// The entry with this id.
+    pub fn entry(&self, id: StreamId) -> Option<StreamEntry<'_>> {
+        let key = IdKey::of(id);
+        let (prefix, part) = key.of_entry();
+        self.rows.find(prefix, part).map(StreamEntry::of)
+    }
+
+    /// The entry that is the first of the last so many, which are at most all.
+    pub fn first_of_last(&self, count: usize) -> Option<StreamEntry<'_>> {
+        let row = self.rows.get(self.rows.len().checked_sub(count)?)?;
+        (row.prefix() >= ENTRY).then(|| StreamEntry::of(row))
+    }
+
+    /// The id of the first entry; the least where there is none.
+    pub fn first_id(&self) -> StreamId {
+        self.first_of_last(self.length()).map_or(StreamId::MIN, |entry| entry.id)
+    }
+
+    /// Adds an entry whose id is greater than all others. The head is the caller's.
+    #[inline]
+    pub fn push<'a>(&mut self, id: StreamId, strings: impl ExactSizeIterator<Item = &'a [u8]> + Clone) {
+        let key = IdKey::of(id);
+        let (prefix, part) = key.of_entry();
+        fields::with_packed(strings, |fields| self.rows.push(prefix, &[PackedPart::Bytes(part), fields]));
+    }
+
+    /// Deletes an entry; false: there is none. It stays pending where it is.
+    pub fn delete(&mut self, id: StreamId) -> bool {
+        let key = IdKey::of(id);
+        let (prefix, part) = key.of_entry();
+        let was_there = self.rows.remove_found(prefix, part);
+        if was_there {
+            let head = self.head();
+            self.set_head(StreamHead { deleted: head.deleted.max(id), ..head });
+        }
+        was_there
+    }
+
+    /// Removes the first so many entries, which are at most all.
+    pub fn trim(&mut self, count: usize) {
+        let start = self.rank(ENTRY, &[]);
+        self.rows.remove_range(start..start + count);
+    }
+
+    /// Not even a head: what is put together from items begins so.
+    pub(super) fn without_items() -> Self {
+        Self { rows: Packed::default() }
+    }
+
+    pub(super) const fn tree(&self) -> &Packed<8, 2> {
+        &self.rows
+    }
+
+    /// Puts in an item that came as bytes, with its prefix as the first of them.
+    ///
+    /// # Errors
+    /// It is no row of a stream, or has another place.
+    pub(super) fn insert_item(&mut self, at: usize, [prefix, first, second]: [&[u8]; 3]) -> Result<(), &'static str> {
+        let prefix = prefix.try_into().map(u64::from_be_bytes).ok();
+        let prefix = prefix.filter(|it| rows::is_valid(*it, first, second)).ok_or("an item that no stream has")?;
+        let order = |at: usize| self.rows.get(at).map(|row| (row.prefix(), row.part(0)).cmp(&(prefix, first)));
+        let follows = at.checked_sub(1).is_none_or(|before| order(before).is_some_and(|order| order.is_lt()));
+        if !follows || order(at).is_some_and(|order| order.is_le()) {
+            return Err("items of a stream that are out of order");
+        }
+        self.rows.insert(at, prefix, &[first.into(), second.into()]);
+        Ok(())
+    }
+
+    pub(super) fn remove_items(&mut self, range: Range<usize>) {
+        self.rows.remove_range(range);
+    }
+
+    #[inline]
+    fn head_row(&self) -> Option<StreamRow<'_>> {
+        self.rows.get(0).filter(|row| row.prefix() == HEAD)
+    }
+
+    /// How many items come before this one, be it there or not.
+    fn rank(&self, prefix: u64, part: &[u8]) -> usize {
+        let (Ok(rank) | Err(rank)) = self.rows.search(prefix, part);
+        rank
+    }
+
+    fn rank_of_entry(&self, id: StreamId) -> usize {
+        let key = IdKey::of(id);
+        let (prefix, part) = key.of_entry();
+        self.rank(prefix, part)
+    }
+}

@@ -1,0 +1,213 @@
+//! What the items of a stream's tree are. The top byte of an item's prefix says its kind; numbers in the second part are little endian.
+//!
+//! | kind | rest of the prefix | first part | second part |
+//! | --- | --- | --- | --- |
+//! | head | | | last id, greatest deleted id, entries added |
+//! | group | | name | number, last delivered id, entries read |
+//! | consumer | group | name | number, when seen, when active |
+//! | name | group, consumer | | the consumer's name |
+//! | pending | group | id | consumer, when delivered, how often |
+//! | owned | group, consumer | id | |
+//! | entry | upper seven bytes of the id's time | rest of the id | [fields and values](super::fields) |
+//!
+//! Groups and consumers are numbered from 1, so that a long name is stored twice, not with all that is pending. The numbers of groups have
+//! rows of the kind `name` too, as if they were the consumers of a group 0.
+
+use super::super::super::packed::PackedItem;
+use super::{EntryFields, StreamId};
+
+pub(super) type StreamRow<'a> = PackedItem<'a, 8>;
+
+const KIND_SHIFT: u32 = 56;
+pub(super) const HEAD: u64 = 0;
+pub(super) const GROUP: u64 = 1 << KIND_SHIFT;
+pub(super) const CONSUMER: u64 = 2 << KIND_SHIFT;
+pub(super) const NAME: u64 = 3 << KIND_SHIFT;
+pub(super) const PENDING: u64 = 4 << KIND_SHIFT;
+pub(super) const OWNED: u64 = 5 << KIND_SHIFT;
+pub(super) const ENTRY: u64 = 6 << KIND_SHIFT;
+/// A group's number has 24 bits.
+pub(super) const GROUPS_MAX: u32 = (1 << 24) - 1;
+/// In the place of a number that is not known.
+const NONE: u64 = u64::MAX;
+
+/// What a stream knows beside its entries.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct StreamHead {
+    /// No entry has a greater id, and a new one must.
+    pub last: StreamId,
+    /// The greatest id that `XDEL` has deleted.
+    pub deleted: StreamId,
+    /// How many entries were ever added.
+    pub added: u64,
+}
+
+/// A consumer group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ConsumerGroup {
+    pub(super) number: u32,
+    /// The last id that was delivered.
+    pub last: StreamId,
+    /// How many entries were added up to that one, where that is known.
+    pub read: Option<u64>,
+}
+
+/// A consumer. Times are dates in milliseconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Consumer {
+    pub(super) number: u32,
+    /// When it last asked for entries.
+    pub seen_ms: u64,
+    /// When it last got one.
+    pub active_ms: Option<u64>,
+}
+
+/// An entry that was delivered and is not acknowledged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LastDelivery {
+    pub(super) consumer: u32,
+    /// The date of the last delivery.
+    pub at_ms: u64,
+    /// How many there were.
+    pub count: u64,
+}
+
+impl StreamHead {
+    #[inline]
+    pub(super) fn encode(self) -> [u8; 40] {
+        encode([self.last.ms, self.last.sequence, self.deleted.ms, self.deleted.sequence, self.added])
+    }
+
+    #[inline]
+    pub(super) fn decode(row: StreamRow<'_>) -> Self {
+        let [ms, sequence, deleted_ms, deleted_sequence, added] = decode(row);
+        let deleted = StreamId { ms: deleted_ms, sequence: deleted_sequence };
+        Self { last: StreamId { ms, sequence }, deleted, added }
+    }
+}
+
+impl ConsumerGroup {
+    pub(super) fn encode(self) -> [u8; 32] {
+        encode([self.number.into(), self.last.ms, self.last.sequence, self.read.unwrap_or(NONE)])
+    }
+
+    pub(super) fn decode(row: StreamRow<'_>) -> Self {
+        let [number, ms, sequence, read] = decode(row);
+        Self { number: number as u32 & GROUPS_MAX, last: StreamId { ms, sequence }, read: known(read) }
+    }
+
+    /// The prefix of its rows of a kind; those of its consumers follow.
+    pub(super) const fn prefix(self, kind: u64) -> u64 {
+        kind | (self.number as u64) << u32::BITS
+    }
+}
+
+impl Consumer {
+    pub(super) fn encode(self) -> [u8; 24] {
+        encode([self.number.into(), self.seen_ms, self.active_ms.unwrap_or(NONE)])
+    }
+
+    pub(super) fn decode(row: StreamRow<'_>) -> Self {
+        let [number, seen_ms, active_ms] = decode(row);
+        Self { number: number as u32, seen_ms, active_ms: known(active_ms) }
+    }
+}
+
+impl LastDelivery {
+    /// One to this consumer.
+    pub const fn to(consumer: Consumer, at_ms: u64, count: u64) -> Self {
+        Self { consumer: consumer.number, at_ms, count }
+    }
+
+    /// Whether it was at least so long ago.
+    pub fn is_idle(self, idle_ms_min: i64, now_ms: u64) -> bool {
+        i128::from(now_ms.saturating_sub(self.at_ms)) >= idle_ms_min.into()
+    }
+
+    pub(super) fn encode(self) -> [u8; 24] {
+        encode([self.consumer.into(), self.at_ms, self.count])
+    }
+
+    pub(super) fn decode(row: StreamRow<'_>) -> Self {
+        let [consumer, at_ms, count] = decode(row);
+        Self { consumer: consumer as u32, at_ms, count }
+    }
+}
+
+/// An id as short bytes that sort as it does: the time, then the sequence without zeros in front and behind its length.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct IdKey {
+    bytes: [u8; 17],
+    length: usize,
+}
+
+impl IdKey {
+    #[inline]
+    pub fn of(StreamId { ms, sequence }: StreamId) -> Self {
+        let (mut bytes, digits) = ([0; 17], 8 - sequence.leading_zeros() / 8);
+        bytes[..8].copy_from_slice(&ms.to_be_bytes());
+        bytes[8] = digits as u8;
+        bytes[9..].copy_from_slice(&sequence.unbounded_shl(64 - 8 * digits).to_be_bytes());
+        Self { bytes, length: if digits == 0 { 8 } else { 9 + digits as usize } }
+    }
+
+    /// The first part of a row that is about the id.
+    pub fn whole(&self) -> &[u8] {
+        &self.bytes[..self.length]
+    }
+
+    /// The prefix and the first part of its entry.
+    #[inline]
+    pub fn of_entry(&self) -> (u64, &[u8]) {
+        (ENTRY | big_endian(&self.bytes[..7]), &self.bytes[7..self.length])
+    }
+}
+
+/// The id that a row is about.
+#[inline]
+pub(super) fn id_of(row: StreamRow<'_>) -> StreamId {
+    id_at(row.prefix(), row.part(0))
+}
+
+#[inline]
+fn id_at(prefix: u64, part: &[u8]) -> StreamId {
+    let (upper, time_bytes) = if prefix >= ENTRY { (prefix << 8, 1) } else { (0, 8) };
+    let (time, sequence) = part.split_at(time_bytes.min(part.len()));
+    StreamId { ms: upper | big_endian(time), sequence: big_endian(sequence.get(1..).unwrap_or_default()) }
+}
+
+/// Whether an item has the form of its kind.
+pub(super) fn is_valid(prefix: u64, first: &[u8], second: &[u8]) -> bool {
+    let key = || IdKey::of(id_at(prefix, first));
+    match prefix >> KIND_SHIFT << KIND_SHIFT {
+        HEAD => prefix == HEAD && first.is_empty() && second.len() == 40,
+        GROUP => prefix == GROUP && second.len() == 32,
+        CONSUMER => prefix as u32 == 0 && second.len() == 24,
+        NAME => first.is_empty(),
+        PENDING => prefix as u32 == 0 && key().whole() == first && second.len() == 24,
+        OWNED => key().whole() == first && second.is_empty(),
+        ENTRY => key().of_entry().1 == first && EntryFields::is_valid(second),
+        _ => false,
+    }
+}
+
+#[inline]
+fn big_endian(bytes: &[u8]) -> u64 {
+    bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
+}
+
+fn known(number: u64) -> Option<u64> {
+    (number != NONE).then_some(number)
+}
+
+#[inline]
+fn encode<const NUMBERS: usize, const BYTES: usize>(numbers: [u64; NUMBERS]) -> [u8; BYTES] {
+    let bytes = numbers.map(u64::to_le_bytes);
+    bytes.as_flattened().try_into().expect("eight bytes for each number")
+}
+
+#[inline]
+fn decode<const NUMBERS: usize>(row: StreamRow<'_>) -> [u64; NUMBERS] {
+    let (numbers, _) = row.part(1).as_chunks();
+    std::array::from_fn(|at| u64::from_le_bytes(numbers[at]))
+}

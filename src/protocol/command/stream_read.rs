@@ -1,0 +1,88 @@
+//! The options of XREAD and XREADGROUP. They say where the keys are and how long the client waits, so proxy and shard read them alike.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use super::blocking::timeout_of;
+use crate::protocol::errors;
+use crate::protocol::numbers::parse_i64;
+use crate::protocol::request::Args;
+
+const TIMEOUT_NOT_AN_INTEGER: &str = "ERR timeout is not an integer or out of range";
+const UNBALANCED: &str = "ERR Unbalanced 'xread' list of streams: for each stream key an ID or '$' must be specified.";
+const UNBALANCED_IN_GROUP: &str =
+    "ERR Unbalanced 'xreadgroup' list of streams: for each stream key an ID or '>' must be specified.";
+const GROUP_OF_XREAD: &str = "ERR The GROUP option is only supported by XREADGROUP. You called XREAD instead.";
+const NO_ACK_OF_XREAD: &str = "ERR The NOACK option is only supported by XREADGROUP. You called XREAD instead.";
+const NO_GROUP: &str = "ERR Missing GROUP option for XREADGROUP";
+
+/// What a read of streams asks for.
+#[derive(Clone, Debug)]
+pub struct StreamRead {
+    /// How long it waits if it has `BLOCK`; none: for ever.
+    pub timeout: Option<Duration>,
+    /// How many entries of each stream it wants at most.
+    pub count: usize,
+    /// Whether what is delivered is not to be pending.
+    pub no_ack: bool,
+    /// The positions of its keys. As many ids follow.
+    pub keys: Range<usize>,
+    /// The position of the group; the consumer follows.
+    group: Option<usize>,
+}
+
+impl StreamRead {
+    /// Reads XREAD, or XREADGROUP.
+    ///
+    /// # Errors
+    /// What is wrong with its options.
+    pub fn parse(args: Args<'_>, of_group: bool) -> Result<Self, &'static str> {
+        let mut read = Self { timeout: None, count: usize::MAX, no_ack: false, keys: 0..0, group: None };
+        for at in stream_options(args) {
+            let more = args.len() - at - 1;
+            let number = |error| parse_i64(args.get(at + 1)).ok_or(error);
+            match () {
+                () if args.is(at, "block") && more > 0 => read.timeout = timeout_of(number(TIMEOUT_NOT_AN_INTEGER)?)?,
+                () if args.is(at, "count") && more > 0 => {
+                    let count = usize::try_from(number(errors::NOT_AN_INTEGER)?).ok();
+                    read.count = count.filter(|count| *count > 0).unwrap_or(usize::MAX);
+                }
+                () if args.is(at, "streams") && more % 2 == 1 => {
+                    return Err(if of_group { UNBALANCED_IN_GROUP } else { UNBALANCED });
+                }
+                () if args.is(at, "streams") => read.keys = at + 1..at + 1 + more / 2,
+                () if args.is(at, "group") && more > 1 => {
+                    read.group = Some(of_group.then_some(at + 1).ok_or(GROUP_OF_XREAD)?)
+                }
+                () if args.is(at, "noack") => read.no_ack = of_group.then_some(true).ok_or(NO_ACK_OF_XREAD)?,
+                () => return Err(errors::SYNTAX),
+            }
+        }
+        match read.group {
+            _ if read.keys.is_empty() => Err(errors::SYNTAX),
+            None if of_group => Err(NO_GROUP),
+            _ => Ok(read),
+        }
+    }
+
+    /// Each key with its id.
+    pub fn streams<'a>(&self, args: Args<'a>) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
+        args.from(self.keys.start).zip(args.from(self.keys.end))
+    }
+
+    /// The group and the consumer of XREADGROUP.
+    pub fn member<'a>(&self, args: Args<'a>) -> Option<(&'a [u8], &'a [u8])> {
+        self.group.map(|at| (args.get(at), args.get(at + 1)))
+    }
+}
+
+/// The positions of the options, up to `STREAMS`. Their values are passed over: a group may have the name of an option.
+pub(super) fn stream_options(args: Args<'_>) -> impl Iterator<Item = usize> {
+    let next = move |at: &usize| match () {
+        () if *at >= args.len() || args.is(*at, "streams") => None,
+        () if args.is(*at, "group") => Some(at + 3),
+        () if args.is(*at, "block") || args.is(*at, "count") => Some(at + 2),
+        () => Some(at + 1),
+    };
+    std::iter::successors(Some(1), next).filter(move |at| *at < args.len())
+}

@@ -1,0 +1,67 @@
+//! Commands on streams.
+
+use super::Category::{Blocking as Blocks, Stream};
+use super::*;
+use crate::protocol::command::STREAMS_FROM;
+
+const VARIES: &[&str] = &["nondeterministic_output"];
+const READS: &[KeySpec] = &[key(1, &[Ro, Access])];
+const UPDATES: &[KeySpec] = &[key(1, &[Rw, Update])];
+const DELETES: &[KeySpec] = &[key(1, &[Rw, Delete])];
+const ADDS: &[KeySpec] = &[UPDATES[0].note("It may trim too, so it updates.")];
+const LISTED: &[KeySpec] = &[READS[0].at(KeyPlace::Streams)];
+const SECOND_READ: &[KeySpec] = &[key(2, &[Ro, Access])];
+const SECOND_INSERT: &[KeySpec] = &[key(2, &[Rw, Insert])];
+const SECOND_DELETE: &[KeySpec] = &[key(2, &[Rw, Delete])];
+
+const fn row(name: &'static str, arity: i8, flags: &[Flag], keys: &'static [KeySpec]) -> CommandSpec {
+    command(name, arity).flags(flags).keys(keys).one_shard().categories(&[Stream])
+}
+
+const fn help(name: &'static str) -> CommandSpec {
+    command(name, 2).flags(&[Loading, Stale]).categories(&[Stream]).about("5.0.0", "O(1)", "Lists the subcommands.")
+}
+
+impl CommandSpec {
+    const fn about(self, since: &'static str, complexity: &'static str, summary: &'static str) -> Self {
+        self.level(STREAMS_FROM).docs(CommandGroup::Stream, since, complexity, summary)
+    }
+}
+
+const ONE: &str = "O(log(N))";
+const EACH: &str = "O(M*log(N)) for M entries";
+const RUN: &str = "O(log(N)+M) for M entries";
+
+#[rustfmt::skip]
+pub(super) const STREAMS: &[CommandSpec] = &[
+    row("xack", -4, &[Write, Fast], UPDATES).about("5.0.0", EACH, "Acknowledges entries that a group has got."),
+    row("xadd", -5, &[Write, DenyOom, Fast], ADDS).tips(VARIES).about("5.0.0", ONE, "Appends an entry to a stream."),
+    row("xautoclaim", -6, &[Write, Fast], DELETES).tips(VARIES)
+        .about("6.2.0", EACH, "Gives a consumer the entries that have been pending for long."),
+    row("xclaim", -6, &[Write, Fast], UPDATES).tips(VARIES).about("5.0.0", EACH, "Gives pending entries to another consumer."),
+    row("xdel", -3, &[Write, Fast], DELETES).about("5.0.0", EACH, "Deletes entries of a stream."),
+    command("xgroup", -2).about("5.0.0", "Depends on subcommand.", "Changes consumer groups.").subcommands(&[
+        row("xgroup|create", -5, &[Write, DenyOom], SECOND_INSERT).about("5.0.0", ONE, "Creates a consumer group."),
+        row("xgroup|createconsumer", 5, &[Write, DenyOom], SECOND_INSERT).about("6.2.0", ONE, "Creates a consumer."),
+        row("xgroup|delconsumer", 5, &[Write], SECOND_DELETE).about("5.0.0", EACH, "Deletes a consumer and what is pending for it."),
+        row("xgroup|destroy", 4, &[Write], SECOND_DELETE).about("5.0.0", RUN, "Deletes a consumer group."),
+        help("xgroup|help"),
+        row("xgroup|setid", -5, &[Write], &[key(2, &[Rw, Update])]).about("5.0.0", ONE, "Sets where a consumer group goes on."),
+    ]),
+    command("xinfo", -2).about("5.0.0", "Depends on subcommand.", "Describes a stream.").subcommands(&[
+        row("xinfo|consumers", 4, &[Read], SECOND_READ).tips(VARIES).about("5.0.0", ONE, "Describes the consumers of a group."),
+        row("xinfo|groups", 3, &[Read], SECOND_READ).about("5.0.0", ONE, "Describes the consumer groups of a stream."),
+        help("xinfo|help"),
+        row("xinfo|stream", -3, &[Read], SECOND_READ).about("5.0.0", ONE, "Describes a stream."),
+    ]),
+    row("xlen", 2, &[Read, Fast], &[key(1, &[Ro])]).about("5.0.0", ONE, "Counts the entries of a stream."),
+    row("xpending", -3, &[Read], READS).tips(VARIES).about("5.0.0", EACH, "Lists what a group has got and not acknowledged."),
+    row("xrange", -4, &[Read], READS).about("5.0.0", RUN, "Returns the entries in a range of ids."),
+    row("xread", -4, &[Read, Blocking, MovableKeys], LISTED).categories(&[Blocks])
+        .about("5.0.0", RUN, "Returns the entries of streams after given ids, waiting for one if need be."),
+    row("xreadgroup", -7, &[Write, Blocking, MovableKeys], LISTED).categories(&[Blocks])
+        .about("5.0.0", EACH, "Delivers entries to a consumer of a group, waiting for one if need be."),
+    row("xrevrange", -4, &[Read], READS).about("5.0.0", RUN, "Returns the entries in a range of ids, the last first."),
+    row("xsetid", -3, &[Write, DenyOom, Fast], UPDATES).about("5.0.0", ONE, "Sets the last id of a stream."),
+    row("xtrim", -4, &[Write], DELETES).tips(VARIES).about("5.0.0", RUN, "Deletes the oldest entries of a stream."),
+];
