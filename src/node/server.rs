@@ -382,7 +382,8 @@ pub async fn run_turns(shared: SharedNode) {
                 node.engine.tick(now, wall, &mut node.connections);
                 sockets::tick(node);
                 node.log.look_around(now);
-                is_stirred = ticks.may_sleep() && node.engine.is_restless();
+                let has_timeouts = node.connections.clients.as_ref().is_some_and(|clients| clients.has_timeouts());
+                is_stirred = ticks.may_sleep() && (has_timeouts || node.engine.is_restless());
                 ticked += 1;
                 if (ticked.is_multiple_of(DISK_LOOK_TICKS) || passed > 1)
                     && let Some(free) = node.data.free_bytes()

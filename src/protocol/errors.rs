@@ -220,7 +220,7 @@ pub const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 /// More blocked clients than a shard keeps.
 pub const TOO_MANY_BLOCKED: &str = "ERR too many clients are blocked in this shard";
 /// A blocking command on a node's own port.
-pub const BLOCKING_NEEDS_A_PROXY: &str = "ERR blocking commands need a proxy: a node's own port does not wait";
+pub const BLOCKING_NEEDS_A_PROXY: &str = "ERR blocking pops need a proxy: a node's own port waits only for streams";
 /// A command about messages on a node's own port.
 pub const MESSAGES_NEED_A_PROXY: &str = "ERR messages need a proxy: a node's own port has none";
 /// A command about all keys on a node's own port, where there are several shards.

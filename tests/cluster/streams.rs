@@ -40,6 +40,31 @@ fn await_waiting(cluster: &Cluster, shard: &str, count: u64) {
 }
 
 #[test]
+fn clients_of_a_nodes_own_port_wait_for_entries() {
+    let cluster = Cluster::start(1, &[&[1]], &[]);
+    let address = &cluster.nodes["n1"].address;
+    let (mut control, mut waiter) = (connect(address), connect(address));
+    let create = cmd("XGROUP").arg(&["CREATE", "s", "g", "$", "MKSTREAM"]).clone();
+    until("streams are there", || create.exec(&mut control).map_err(|error| error.to_string()));
+    assert_eq!(read(&mut waiter, "XREAD BLOCK 20 STREAMS s $").unwrap(), []);
+    let id: String = cmd("CLIENT").arg("ID").query::<u64>(&mut waiter).unwrap().to_string();
+    for (line, ending, answer) in [
+        ("XREADGROUP GROUP g c BLOCK 0 STREAMS s >", &["XADD", "s", "5-5", "n", "7"][..], Ok(1)),
+        ("XREAD BLOCK 0 STREAMS s $", &["CLIENT", "UNBLOCK", &id], Ok(0)),
+        ("XREADGROUP GROUP g c BLOCK 0 STREAMS s >", &["DEL", "s"], Err(Some("NOGROUP".to_owned()))),
+    ] {
+        std::thread::scope(|scope| {
+            let waiting = scope.spawn(|| read(&mut waiter, line));
+            await_waiting(&cluster, "a", 1);
+            cmd(ending[0]).arg(&ending[1..]).exec(&mut control).unwrap();
+            let got = waiting.join().unwrap();
+            assert_eq!(got.map(|entries| entries.len()).map_err(|error| error.code().map(str::to_owned)), answer);
+        });
+    }
+    cluster.end();
+}
+
+#[test]
 fn every_entry_comes_once_while_its_leader_dies_and_its_slot_moves() {
     let mut cluster = Cluster::start(3, &[ALL, ALL], &["--snapshot-entries", "200"]);
     cluster.start_proxy(&["--deadline-ms", "20000"]);

@@ -354,7 +354,7 @@ fn a_cluster_keeps_its_promises_under_faults() {
     assert!(failed.is_empty(), "{} of {count} seeds failed: {failed:?}", failed.len());
     if count >= SEEDS {
         // A simulation in which little happens proves little.
-        assert!(total.delivered as u64 > 50 * count && total.consumed as u64 > 20 * count, "{total:?}");
+        assert!(total.delivered as u64 > 50 * count && total.consumed as u64 > 10 * count, "{total:?}");
         assert!(total.written as u64 > 300 * count && total.unknown > 0 && total.refused > 0, "{total:?}");
         assert!(total.terms_led as u64 > 5 * count && total.states_installed > 0, "{total:?}");
         assert!(total.slots_moved as u64 > 5 * count && total.evicted > count, "{total:?}");

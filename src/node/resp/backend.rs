@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::send_queue::{Follows, SendQueue};
+use super::waits::{OwnWaits, named};
 use crate::cluster_view::routing::ShardIndex;
 use crate::frontend::metrics::WorkerStats;
 use crate::frontend::request::{Request, RequestKey, State};
@@ -18,7 +19,7 @@ use crate::net::Moment;
 use crate::node::answers::Ticket;
 use crate::node::connections::Connections;
 use crate::node::engine::Engine;
-use crate::protocol::command::{CommandError, CommandId, CommandSpec, Route, resolve_at};
+use crate::protocol::command::{CommandError, CommandGroup, CommandId, CommandSpec, Route, resolve_at};
 use crate::protocol::errors;
 use crate::protocol::frame::{RefusalReason, RequestHead};
 use crate::protocol::identity::CancelHow;
@@ -28,10 +29,14 @@ use crate::protocol::numbers::parse_i64;
 use crate::protocol::patience;
 use crate::protocol::request::Args;
 use crate::protocol::request_kind::{ReadKind, RequestKind, WriteKind};
-use crate::topology::{Catalog, DATABASES_FROM, Epoch, Level, LogIndex, LogTime, ShardId, ShardName, Slot, Spread};
+use crate::topology::{
+    Catalog, DATABASES_FROM, Epoch, Level, LogIndex, LogTime, ShardId, ShardName, Slot, Spread, WriteId,
+};
 
 /// The place of a connection in the tickets of plain RESP clients: no connection has it.
 const NO_CONNECTION: u32 = u32::MAX;
+/// The id of what no client has asked.
+const NO_REQUEST: u64 = u64::MAX;
 
 /// The plain RESP clients of a node.
 pub type Clients = Frontend<OwnReplicas>;
@@ -47,6 +52,7 @@ pub struct OwnReplicas {
     /// Clients (place and id) that want to know what the node has, before that is counted.
     curious: Vec<(u32, u64)>,
     facts: Option<NodeFacts>,
+    pub(super) waits: OwnWaits,
 }
 
 /// What `INFO` and `WAIT` tell of the whole node.
@@ -73,6 +79,10 @@ pub struct OwnRequest {
     shard: ShardId,
     transaction: bool,
     follows: Follows,
+    /// Its name, if it is one that waits.
+    pub(super) wait: Option<WriteId>,
+    /// Whether its replica has taken it, so that it may wait on in the log.
+    is_held: bool,
 }
 
 impl Backend for OwnReplicas {
@@ -84,7 +94,14 @@ impl Backend for OwnReplicas {
     const CUTS_REQUESTS: bool = false;
 
     fn new(_: &Settings, _: Moment) -> Self {
-        Self { catalog: None, level: Level::FIRST, due: Vec::new(), curious: Vec::new(), facts: None }
+        Self {
+            catalog: None,
+            level: Level::FIRST,
+            due: Vec::new(),
+            curious: Vec::new(),
+            facts: None,
+            waits: OwnWaits::default(),
+        }
     }
 
     fn new_client(&self) -> SendQueue {
@@ -127,6 +144,7 @@ impl Backend for OwnReplicas {
         let place = match spec.route {
             Route::Cursor => side.backend.place_of_cursor(args),
             Route::EveryShard(_) => side.backend.only_shard(),
+            _ if spec.group == CommandGroup::Stream => return side.take_stream_read(client, spec, args),
             _ => Err(errors::BLOCKING_NEEDS_A_PROXY),
         };
         match place {
@@ -188,13 +206,22 @@ impl Backend for OwnReplicas {
         }
     }
 
-    /// Nobody waits here.
-    fn end_wait(_: &mut Clients, _: u32, _: CancelHow) {}
+    fn end_wait(side: &mut Clients, client: u32, how: CancelHow) {
+        side.clients[client as usize].blocked.into_iter().for_each(|key| side.end_wait_now(key, how));
+    }
+
     /// An answer that comes finds nothing.
-    fn withdraw(_: &mut Clients, _: RequestKey) {}
+    fn withdraw(side: &mut Clients, key: RequestKey) {
+        side.forget_ending(key);
+    }
+
     fn client_leaves(_: &mut Clients, _: u32) {}
     fn settle(_: &mut Clients) {}
-    fn tick(_: &mut Clients) {}
+
+    fn tick(side: &mut Clients) {
+        side.find_due_waits();
+    }
+
     /// Replicas answer in time.
     fn expire(_: &mut Clients) {}
 
@@ -275,7 +302,9 @@ impl Clients {
             };
             return Some(self.send(key, follows, client_id));
         }
-        None
+        let (key, cancel) = self.next_cancel()?;
+        // Its own reply is for nobody: the request that waits is answered.
+        Some(self.addressed(key, NO_REQUEST, RequestKind::Write(cancel), 0))
     }
 
     fn send(&mut self, key: RequestKey, follows: Follows, client_id: u64) -> Sent {
@@ -283,13 +312,22 @@ impl Clients {
         let request = &mut self.requests[key];
         request.state = State::Handed;
         request.backend.follows = follows;
-        let shard = request.backend.shard;
-        // Nothing is sent again here, so writes need no name.
+        // Nothing is sent again here, so only waits need a name.
         let kind = match (request.write, request.backend.transaction) {
+            _ if let Some(name) = request.backend.wait => RequestKind::Write(WriteKind::Block(named(name))),
             (_, true) => RequestKind::Write(WriteKind::Transaction(None)),
             (true, false) => RequestKind::Write(WriteKind::Command(None)),
             (false, false) => RequestKind::Read(ReadKind { after_writes: follows == Follows::Writes, covers: false }),
         };
+        let large = request.large.clone();
+        let addressed = self.addressed(key, id, kind, client_id);
+        Sent { bytes: self.requests.lend(key), large, ..addressed }
+    }
+
+    /// A request without its bytes, for the shard of this one.
+    fn addressed(&self, key: RequestKey, id: u64, kind: RequestKind, client_id: u64) -> Sent {
+        let request = &self.requests[key];
+        let shard = request.backend.shard;
         let head = RequestHead {
             id,
             shard,
@@ -306,8 +344,7 @@ impl Clients {
         };
         let ticket =
             Ticket { connection: NO_CONNECTION, connection_generation: 0, id, client: client_id, generation: 0, shard };
-        let large = request.large.clone();
-        Sent { head, ticket, bytes: self.requests.lend(key), large }
+        Sent { head, ticket, bytes: Vec::new(), large: None }
     }
 
     /// Whether somebody still wants the answer.
@@ -328,6 +365,7 @@ impl Clients {
         let Some(key) = self.find(ticket) else { return };
         let request = &self.requests[key];
         let text = match (reason, leader) {
+            _ if request.backend.is_held => errors::OUTCOME_UNKNOWN.to_owned(),
             (
                 RefusalReason::NotLeader
                 | RefusalReason::NotOwner
@@ -352,6 +390,7 @@ impl Clients {
     }
 
     fn finish(&mut self, key: RequestKey, reply: &[u8]) {
+        self.forget_ending(key);
         let request = &self.requests[key];
         let (client, follows) = (request.client, request.backend.follows);
         if self.clients[client as usize].backend.answered(follows) {
@@ -370,12 +409,21 @@ pub fn answer_requests<S>(
     (now, wall): (Moment, LogTime),
 ) -> bool {
     let mut any = false;
-    while let Some(sent) = connections.clients.as_mut().and_then(|clients| clients.next_request()) {
+    while let Some(mut sent) = connections.clients.as_mut().and_then(|clients| clients.next_request()) {
         any = true;
+        if let RequestKind::Write(WriteKind::Block(named) | WriteKind::Cancel { named, .. }) = &mut sent.head.kind
+            && let Some(replica) = engine.replica(sent.head.shard)
+        {
+            named.identity.born = replica.status(now, wall).log_time;
+        }
         let body = sent.large.as_deref().unwrap_or(&sent.bytes);
         engine.request(&sent.head, body, sent.ticket, now, wall, connections);
-        if let Some(clients) = &mut connections.clients {
+        if let Some(clients) = connections.clients.as_mut().filter(|_| sent.head.id != NO_REQUEST) {
             clients.requests.give_back(sent.head.id, sent.bytes);
+            if let Some(key) = clients.find(sent.ticket) {
+                let request = &mut clients.requests[key].backend;
+                request.is_held = request.wait.is_some();
+            }
         }
     }
     any

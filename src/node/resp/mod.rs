@@ -2,13 +2,15 @@
 //! nothing is retried, a request is of one shard.
 //!
 //! What faces clients is [`Frontend`], as in a proxy. `backend` gives it this node's replicas in place of shards, free of IO, and `send_queue` keeps
-//! each client's requests in order. `sockets` reads, writes and closes. A node to which no such client ever came has none of this.
+//! each client's requests in order. `waits` has those that wait for streams.
+//! `sockets` reads, writes and closes. A node to which no such client ever came has none of this.
 
 mod backend;
 mod send_queue;
 pub mod sockets;
 #[cfg(test)]
 mod tests;
+mod waits;
 
 use std::sync::Arc;
 
@@ -30,7 +32,7 @@ const PIPELINE_DEPTH_MAX: u32 = 16_384;
 const OUTPUT_BYTES_MAX: usize = 64 << 20;
 
 /// The side that faces plain RESP clients, before the first of them comes.
-fn new_clients(server_state: Arc<ServerState>, access: AccessControl, clock: &Clock) -> Clients {
+fn new_clients(server_state: Arc<ServerState>, access: AccessControl, clock: &Clock, session: SessionId) -> Clients {
     let stats = Arc::new(WorkerStats::default());
     let constant = ServerStats {
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -55,7 +57,7 @@ fn new_clients(server_state: Arc<ServerState>, access: AccessControl, clock: &Cl
         name: String::new(),
         workers: 1,
         seed: 0,
-        session: SessionId(0),
+        session,
     };
     let mut clients = Frontend::new(settings, Shared { stats, process, server_state }, clock.now());
     clients.tick(clock.now(), clock.wall());

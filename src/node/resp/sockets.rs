@@ -13,13 +13,13 @@ use super::{Clients, NodeFacts, answer_requests, new_clients};
 use crate::frontend::access::AccessControl;
 use crate::frontend::outbox::{Outbox, SLICES_MAX};
 use crate::frontend::{Action, Session};
-use crate::net::Moment;
 use crate::net::tls::Stream;
+use crate::net::{Entropy, Moment};
 use crate::node::engine::Engine;
 use crate::node::handshake;
 use crate::node::server::{Node, SharedNode};
 use crate::protocol::frame::ReadLevel;
-use crate::topology::ShardId;
+use crate::topology::{SessionId, ShardId};
 
 /// Bytes that one read takes off a socket. They are worked on before another client's turn; more of a large request is read at once.
 const READ_BYTES: usize = 16 * 1024;
@@ -106,7 +106,7 @@ fn open(node: &mut Node, stream: &Rc<Stream>, go_on: &Rc<Notify>) -> (u32, u64) 
     let (server_state, clock) = (&node.server_state, &node.clock);
     let clients = node.connections.clients.get_or_insert_with(|| {
         let access = AccessControl::awaiting(&node.file.borrow().users, false);
-        Box::new(new_clients(Arc::clone(server_state), access, clock))
+        Box::new(new_clients(Arc::clone(server_state), access, clock, SessionId(Entropy::system().next_u128())))
     });
     clients.at(clock.now());
     node.sockets.opened += 1;

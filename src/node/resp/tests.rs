@@ -14,7 +14,7 @@ use crate::node::engine::{Engine, EngineOptions};
 use crate::protocol::frame::{ReadLevel, RefusalReason};
 use crate::protocol::key_counts::KeyCounts;
 use crate::protocol::request_kind::{ReadKind, RequestKind, WriteKind};
-use crate::topology::{Catalog, ClusterId, LogIndex, NodeName, ReplicaId, ShardsConfig};
+use crate::topology::{Catalog, ClusterId, LogIndex, NodeName, ReplicaId, SessionId, ShardsConfig};
 
 struct Port {
     engine: Engine,
@@ -30,8 +30,12 @@ impl Port {
         let catalog = Arc::new(Catalog::found(ClusterId(1), 0, &file, &BTreeMap::new()));
         let mut engine = Engine::new(NodeName::new("n1"), EngineOptions::default(), 0);
         engine.adopt_catalog(catalog.clone());
-        let mut clients =
-            new_clients(Arc::default(), crate::frontend::access::AccessControl::default(), &Clock::system());
+        let mut clients = new_clients(
+            Arc::default(),
+            crate::frontend::access::AccessControl::default(),
+            &Clock::system(),
+            SessionId(0),
+        );
         let client = clients.client_opened(Session::new(1, ReadLevel::Session, Moment::default()), None, None);
         let mut connections = Connections::default();
         (connections.clients, connections.catalog) = (Some(clients.into()), Some(catalog));
@@ -107,14 +111,14 @@ fn a_refusal_names_the_leader_where_one_is_known() {
 }
 
 #[test]
-fn a_request_is_of_one_shard_and_nobody_waits() {
+fn a_request_is_of_one_shard_and_nobody_waits_to_pop() {
     let mut port = Port::new(&["a", "b"]);
     assert!(port.say("MGET a b c d e f g h\r\nDBSIZE\r\nBLPOP k 0\r\nSCAN 7777777777777777\r\n").is_empty());
     let heard = port.heard();
     let errors: Vec<&str> = heard.split("\r\n").collect();
     assert!(errors[0].starts_with("-CROSSSLOT"), "{heard}");
     assert_eq!(errors[1], "-ERR this command concerns every shard: ask a proxy");
-    assert_eq!(errors[2], "-ERR blocking commands need a proxy: a node's own port does not wait");
+    assert_eq!(errors[2], "-ERR blocking pops need a proxy: a node's own port waits only for streams");
     assert_eq!(Port::new(&["a"]).say("MGET a b c d\r\nDBSIZE\r\nSCAN 0\r\n").len(), 3, "there is one shard");
 }
 
