@@ -159,6 +159,11 @@ pub trait Backend: Sized + Debug + 'static {
     /// What a client watches or queued may have changed.
     fn session_changed(_side: &mut Frontend<Self>, _client: u32) {}
 
+    /// Whether a client subscribes to something.
+    fn is_subscriber(side: &Frontend<Self>, client: u32) -> bool {
+        side.clients[client as usize].session.is_subscriber()
+    }
+
     /// Whether these rights allow all channels that a client listens to.
     fn may_listen(_side: &Frontend<Self>, _client: u32, _rights: &Rights) -> bool {
         true

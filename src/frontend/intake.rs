@@ -129,6 +129,18 @@ impl<B: Backend> Frontend<B> {
         keys.into_iter().for_each(|key| self.client_ended(key));
     }
 
+    /// Follows the parameter `timeout`. Who waits for a reply or for messages is not idle.
+    pub(super) fn close_idle_clients(&mut self) {
+        let Some(idle_max) = self.server_state.parameters.idle_max() else { return };
+        let is_idle = |client: &Client<B>| {
+            let since = client.session.idle_since().map(|since| since.max(client.progress));
+            client.is_done() && client.input.is_empty() && since.is_some_and(|since| self.now.since(since) > idle_max)
+        };
+        let idle = self.real_clients().filter(|(key, client)| is_idle(client) && !B::is_subscriber(self, *key));
+        let idle: Vec<u32> = idle.map(|(key, _)| key).collect();
+        idle.into_iter().for_each(|key| self.close_client(key));
+    }
+
     fn close_if_done(&mut self, key: u32) {
         if self.clients.get(key as usize).is_some_and(|client| client.closing && client.is_done()) {
             self.close_client(key);

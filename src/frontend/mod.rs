@@ -325,6 +325,7 @@ impl<B: Backend> Frontend<B> {
             self.next_deadline_scan = now + DEADLINE_SCAN;
             B::expire(self);
             self.watch_readers();
+            self.close_idle_clients();
             self.forget_former_monitors();
             self.report();
         }

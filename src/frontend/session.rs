@@ -175,7 +175,7 @@ impl Session {
     }
 
     #[inline]
-    fn is_subscriber(&self) -> bool {
+    pub(super) fn is_subscriber(&self) -> bool {
         self.listening.as_ref().is_some_and(|listening| listening.counts != [0; 3])
     }
 
@@ -245,6 +245,11 @@ impl Session {
     /// Whether the client said `MONITOR`.
     pub(super) const fn is_monitor(&self) -> bool {
         self.is_monitor
+    }
+
+    /// When its last request came. None for a monitor, which is never idle.
+    pub(super) fn idle_since(&self) -> Option<Moment> {
+        (!self.is_monitor).then_some(self.last_request)
     }
 
     /// Follows `MONITOR`; returns whether that is new.

@@ -395,7 +395,7 @@ fn parameters(options: &ProxyOptions, address: SocketAddr, workers: usize) -> Pa
         ("bind", address.ip().to_string()),
         ("maxclients", (options.limits.connections_max * workers).to_string()),
     ];
-    Parameters::with(&values, &["maxclients"])
+    Parameters::with(&values, &["maxclients", "timeout"])
 }
 
 fn refused(address: SocketAddr, error: &std::io::Error) -> ProxyError {

@@ -250,3 +250,21 @@ fn resp3_and_the_connection_commands() {
     assert_eq!(keys, ["a", "b"]);
     cluster.end();
 }
+
+#[test]
+fn idle_clients_are_disconnected_when_that_is_asked_for() {
+    use redis::cmd;
+    let cluster = Cluster::start(1, &[&[1]], &[]);
+    let [mut admin, mut idle, mut subscriber, mut waiter] = [(); 4].map(|()| cluster.connect());
+    let mut subscriber = subscriber.as_pubsub();
+    subscriber.subscribe("news").unwrap();
+    waiter.send_packed_command(&cmd("BLPOP").arg("jobs").arg(0).get_packed_command()).unwrap();
+    cmd("CLIENT").arg("SETNAME").arg("sleeper").exec(&mut idle).unwrap();
+    cmd("CONFIG").arg("SET").arg("timeout").arg(1).exec(&mut admin).unwrap();
+    let list = crate::harness::until("the idle client gone", || {
+        let list: String = cmd("CLIENT").arg("LIST").query(&mut cluster.connect()).map_err(|e| e.to_string())?;
+        if list.contains("sleeper") { Err(list) } else { Ok(list) }
+    });
+    assert!(list.contains("cmd=subscribe") && list.contains("cmd=blpop"), "{list}");
+    cluster.end();
+}

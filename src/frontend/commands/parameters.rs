@@ -9,6 +9,7 @@
 use std::collections::HashMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use super::parameter_kind::ParameterKind::{self, *};
 
@@ -64,7 +65,7 @@ const TABLE: &[(&str, &str, ParameterKind)] = &[
     (SLOW_LOG_MICROSECONDS, "10000", Number(-1, i64::MAX)), (SLOW_LOG_ENTRIES, "128", COUNT),
     ("stop-writes-on-bgsave-error", "yes", Switch), ("stream-node-max-bytes", "4096", Bytes(0)),
     ("stream-node-max-entries", "100", COUNT), ("supervised", "no", Fixed), ("tcp-backlog", "511", Fixed),
-    ("tcp-keepalive", "300", INT), ("timeout", "0", INT), ("tracking-table-max-keys", "1000000", COUNT),
+    ("tcp-keepalive", "300", INT), (IDLE_SECONDS, "0", INT), ("tracking-table-max-keys", "1000000", COUNT),
     ("unixsocket", "", Fixed), ("zset-max-listpack-entries", "128", COUNT), ("zset-max-listpack-value", "64", Bytes(0)),
 ];
 
@@ -96,10 +97,11 @@ const LIMITS: &[(&str, &str)] = &[
     ("proto-max-bulk-len", "keys and values have limits of their own here"),
     ("protected-mode", "users are kept in shards.toml"),
     ("tcp-keepalive", "clients that are silent are asked after 300 seconds here"),
-    ("timeout", "idle clients are not disconnected here, only those that died"),
+    (IDLE_SECONDS, "a node does not disconnect idle clients: set it on a proxy"),
 ];
 
 const CLIENTS_MAX: &str = "maxclients";
+const IDLE_SECONDS: &str = "timeout";
 pub(super) const MEMORY_LIMIT: &str = "maxmemory";
 pub(super) const EVICTION_POLICY: &str = "maxmemory-policy";
 /// Why those two are refused where the cluster cannot be asked.
@@ -119,6 +121,7 @@ pub struct Parameters {
     slow_log_entries: AtomicUsize,
     memory_limit_bytes: AtomicU64,
     clients_max: AtomicU64,
+    idle_seconds: AtomicU64,
     /// The [`LIMITS`] that this process follows.
     followed: &'static [&'static str],
     /// As many clients as the process can have.
@@ -134,6 +137,7 @@ impl Default for Parameters {
             slow_log_entries: AtomicUsize::new(128),
             memory_limit_bytes: AtomicU64::new(0),
             clients_max: AtomicU64::new(u64::MAX),
+            idle_seconds: AtomicU64::new(0),
             followed: &[],
             clients_possible: u64::MAX,
         }
@@ -181,6 +185,11 @@ impl Parameters {
         self.clients_max.load(Ordering::Relaxed)
     }
 
+    /// After how long an idle client is disconnected, if at all.
+    pub fn idle_max(&self) -> Option<Duration> {
+        Some(Duration::from_secs(self.idle_seconds.load(Ordering::Relaxed))).filter(|idle| !idle.is_zero())
+    }
+
     /// Whether this process keeps a limit by itself.
     pub(super) fn follows(&self, name: &str) -> bool {
         self.followed.contains(&name)
@@ -224,6 +233,7 @@ impl Parameters {
                 self.slow_log_entries.store(entries, Ordering::Relaxed);
             }
             (CLIENTS_MAX, Some(number)) => self.clients_max.store(number.unsigned_abs(), Ordering::Relaxed),
+            (IDLE_SECONDS, Some(number)) => self.idle_seconds.store(number.unsigned_abs(), Ordering::Relaxed),
             (MEMORY_LIMIT, _) => self.memory_limit_bytes.store(value.parse().unwrap_or(0), Ordering::Relaxed),
             _ => {}
         }

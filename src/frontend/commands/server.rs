@@ -32,7 +32,11 @@ impl Call<'_, '_> {
         server_stats.last_save.max(started).max(self.context.server_state.saved_at.load(Relaxed))
     }
 
+    /// Tests of client libraries have errors echoed. That touches nothing.
     pub(super) fn debug(&mut self) {
+        if self.args.len() == 3 && self.args.is(1, "error") {
+            return self.reply.error(&String::from_utf8_lossy(self.args.get(2)).replace(['\r', '\n'], " "));
+        }
         self.reply.error(errors::DEBUG_NOT_ALLOWED);
     }
 

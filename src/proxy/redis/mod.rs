@@ -239,6 +239,10 @@ impl Backend for RedisShards {
         side.mark_aside(client);
     }
 
+    fn is_subscriber(side: &RedisFrontend, client: u32) -> bool {
+        side.clients[client as usize].backend.listening.is_some()
+    }
+
     fn may_listen(side: &RedisFrontend, client: u32, rights: &Rights) -> bool {
         side.topics_of(client).all(|topic| rights.allows_channel(&topic.name, topic.kind == SubscriptionKind::Pattern))
     }

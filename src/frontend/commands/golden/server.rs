@@ -241,6 +241,8 @@ fn the_server_is_described() {
         Stats not supported for the current allocator
         > DEBUG SLEEP 1
         -ERR DEBUG command not allowed. If the enable-debug-command option is set to \"local\", you can run it from a...
+        > DEBUG ERROR 'LOADING not yet'
+        -LOADING not yet
         > CLUSTER INFO
         -ERR This instance has cluster support disabled
         > WAITAOF 1 5 0

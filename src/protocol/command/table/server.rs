@@ -78,7 +78,7 @@ pub(super) const SERVER: &[CommandSpec] = &[
                 .docs(CommandGroup::Server, "2.0.0", "O(N)", "Changes parameters of this process."),
         ]),
     command("debug", -2).flags(&[Admin, NoScript, Loading, Stale])
-        .docs(CommandGroup::Server, "1.0.0", "Depends on subcommand.", "Commands for debugging, which are switched off."),
+        .docs(CommandGroup::Server, "1.0.0", "Depends on subcommand.", "Commands for debugging, which are switched off but for ERROR."),
     command("info", -1).flags(&[Loading, Stale]).categories(&[Dangerous])
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
         .docs(CommandGroup::Server, "1.0.0", "O(1)", "Describes the server."),
