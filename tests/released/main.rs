@@ -146,23 +146,26 @@ fn still_there(list: &str, mut look: impl FnMut() -> BTreeSet<String>) {
 
 #[test]
 fn stored_data_opens_and_answers_as_it_did() {
-    let mut samples: Vec<PathBuf> = std::fs::read_dir(here()).unwrap().map(|entry| entry.unwrap().path()).collect();
-    samples.retain(|path| path.is_dir());
-    assert!(!samples.is_empty());
-    alone(|| samples.iter().for_each(|sample| opens_and_answers(sample)));
+    let samples = (1..).map(|format| here().join(format!("{format}"))).take_while(|path| path.is_dir());
+    // Each sample was made from the one before, and so owes its answers too.
+    let mut expected = Vec::new();
+    for sample in samples {
+        let written = std::fs::read(sample.join("expected.json")).unwrap();
+        expected.extend(serde_json::from_slice::<Vec<Json>>(&written).unwrap());
+        alone(|| opens_and_answers(&sample, &expected));
+    }
+    assert!(!expected.is_empty());
 }
 
-fn opens_and_answers(sample: &Path) {
+fn opens_and_answers(sample: &Path, expected: &[Json]) {
     let dir = tempfile::tempdir().unwrap();
     let unpacked = Command::new("tar").arg("-xJf").arg(sample.join("data.tar.xz")).arg("-C").arg(dir.path()).status();
     assert!(unpacked.unwrap().success(), "{} needs tar and xz-utils", sample.display());
-    let expected: Vec<Json> = serde_json::from_slice(&std::fs::read(sample.join("expected.json")).unwrap()).unwrap();
     let config = dir.path().join("shards.toml");
 
     let first = Revived::start(dir.path());
     let mut connection = first.connect();
-    assert!(!expected.is_empty());
-    answers_are_as_written(&mut connection, &expected);
+    answers_are_as_written(&mut connection, expected);
     still_there("metrics.txt", || first.admin.iter().flat_map(|address| metrics(address)).collect());
     still_there("status-keys.txt", || status_keys(&config));
     // Written in turn by the old release and this one.
@@ -175,7 +178,7 @@ fn opens_and_answers(sample: &Path) {
     let mut connection = again.connect();
     let removed: usize = redis::cmd("DEL").arg(&names).query(&mut connection).unwrap();
     assert_eq!(removed, names.len());
-    answers_are_as_written(&mut connection, &expected);
+    answers_are_as_written(&mut connection, expected);
     // From here on the state is of the newest level.
     until("the upgrade is finished", || {
         let mut command = Command::new(env!("CARGO_BIN_EXE_pontoon"));
@@ -184,7 +187,7 @@ fn opens_and_answers(sample: &Path) {
     });
     redis::cmd("MSET").arg(&pairs).exec(&mut connection).unwrap();
     redis::cmd("DEL").arg(&names).exec(&mut connection).unwrap();
-    answers_are_as_written(&mut connection, &expected);
+    answers_are_as_written(&mut connection, expected);
     verify(&config);
 }
 
