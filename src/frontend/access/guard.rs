@@ -262,7 +262,9 @@ impl<B: Backend> Frontend<B> {
                 self.backend.resolve(args).is_ok_and(|spec| user.rights.check(spec, args).is_ok())
             }
         });
-        may_wait && B::may_listen(self, key, &user.rights)
+        let tracking = self.clients[key as usize].session.tracking();
+        let may_track = tracking.iter().flat_map(|it| &it.prefixes).all(|prefix| user.rights.allows_prefix(prefix));
+        may_wait && may_track && B::may_listen(self, key, &user.rights)
     }
 }
 

@@ -73,6 +73,7 @@ impl KeyRights {
                 self.check_listing(option.map_or(b"*", |at| args.get(at + 1)))
             }
             CommandId::RandomKey => all(READ),
+            _ if spec.name == "client|tracking" => self.check_tracking(args),
             _ if spec.keys.is_empty() && spec.is_write() && spec.categories.has(Category::Keyspace) => all(WRITE),
             _ => match spec.keys.iter().find(|keys| keys.place == KeyPlace::Unknown) {
                 Some(keys) if matches!(spec.name, "sort" | "sort_ro") => all(keys.flags).or_else(|_| check_sort(args)),
@@ -102,11 +103,29 @@ impl KeyRights {
 
     /// Whether all keys may be read that a client's pattern can match.
     fn check_listing(&self, wanted: &[u8]) -> Result<(), Denial> {
-        let covers = |pattern: &Pattern| {
-            *pattern.glob == *wanted || pattern.prefix.as_ref().is_some_and(|prefix| wanted.starts_with(prefix))
-        };
         let is_one_key = literal_start(wanted) == wanted && self.allows(wanted, READ);
-        if is_one_key || self.letting(READ).any(covers) { Ok(()) } else { Err(Denial::Listing) }
+        let is_a_rule = self.letting(READ).any(|pattern| *pattern.glob == *wanted);
+        if is_one_key || is_a_rule || self.allows_prefix(wanted) { Ok(()) } else { Err(Denial::Listing) }
+    }
+
+    /// Whether all keys may be read that begin with this.
+    pub(super) fn allows_prefix(&self, start: &[u8]) -> bool {
+        self.letting(READ).any(|pattern| pattern.prefix.as_ref().is_some_and(|prefix| start.starts_with(prefix)))
+    }
+
+    /// `BCAST` tells the name of each key that is written under its prefixes. Without one that is all keys.
+    fn check_tracking(&self, args: Args<'_>) -> Result<(), Denial> {
+        let (mut words, mut broadcasts, mut has_prefix) = (args.from(3), false, false);
+        while let Some(word) = words.next() {
+            broadcasts |= word.eq_ignore_ascii_case(b"bcast");
+            if word.eq_ignore_ascii_case(b"prefix") {
+                has_prefix = true;
+                if words.next().is_some_and(|prefix| !self.allows_prefix(prefix)) {
+                    return Err(Denial::Listing);
+                }
+            }
+        }
+        if broadcasts && !has_prefix { self.check_listing(b"*") } else { Ok(()) }
     }
 }
 

@@ -119,6 +119,11 @@ impl Rights {
         self.grants.iter().any(|grant| grant.allows_channel(name, is_pattern))
     }
 
+    /// Whether the user may go on tracking all keys that begin with this.
+    pub fn allows_prefix(&self, prefix: &[u8]) -> bool {
+        self.grants.iter().any(|grant| grant.keys.as_ref().is_none_or(|keys| keys.allows_prefix(prefix)))
+    }
+
     /// A denial in words, without a key or a channel.
     pub fn reason(&self, denial: Denial, spec: &CommandSpec) -> String {
         let (user, name) = (&self.user, spec.name);
