@@ -139,7 +139,7 @@ impl TlsSurvey {
             );
         }
         for Surveyed { process, report, .. } in &self.processes {
-            lines.extend(report.troubles.iter().map(|trouble| format!("{process} does not use {trouble}")));
+            lines.extend(report.troubles.iter().map(|trouble| format!("{process} ignores new files: {trouble}")));
         }
         lines
     }
