@@ -12,6 +12,8 @@ pub type LastSeen = BTreeMap<IpAddr, u64>;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct UsersReport {
+    /// The version of the file by whose users one process has counted.
+    pub version: u64,
     /// By name; users of whom nothing was counted are left out.
     pub usage: BTreeMap<String, UserUsage>,
     /// Who came without a login in the last hour.

@@ -63,7 +63,13 @@ fn users_are_turned_on_and_rotated_under_load() {
         });
         std::fs::rename(&edit, cluster.config()).unwrap();
         until("the file is followed", || ask(&mut unnamed, "PING").err().ok_or_else(String::new));
+        until("`status` knows the connection", || {
+            let shop = &cluster.status()["logins"]["users"][1];
+            (shop["connections"] != 0).then_some(()).ok_or_else(|| shop.to_string())
+        });
         let (second, said) = run(&cluster, "user rotate shop");
+        let shop = &cluster.status()["logins"]["users"][1];
+        assert_ne!(shop["old_password"], 0, "an operator who waits for 0 would go on too early: {shop}");
         log_in(address, &second);
         *password.write().unwrap() = second;
         until("`status` counts who uses the old password", || {
@@ -146,6 +152,21 @@ fn a_blocked_client_stays_while_its_keys_are_allowed() {
     assert!(goes.join().unwrap().is_err());
     ask(&mut log_in(address, "one"), "LPUSH a x").unwrap();
     stays.join().unwrap().unwrap();
+    cluster.end();
+}
+
+#[test]
+fn a_client_tracks_a_prefix_while_it_may_read_all_keys_under_it() {
+    let cluster = closed_cluster(&[1], "~a:* ~b:* +@all");
+    let [mut stays, mut goes] = ["a:", "b:"].map(|prefix| {
+        let mut client = log_in(&cluster.proxies[0].address, "one");
+        assert!(ask(&mut client, "CLIENT TRACKING ON BCAST").unwrap_err().contains("No permissions"));
+        ask(&mut client, &format!("CLIENT TRACKING ON BCAST PREFIX {prefix}")).unwrap();
+        client
+    });
+    run(&cluster, "user set shop resetkeys ~a:*");
+    until("it is closed", || ask(&mut goes, "PING").err().ok_or_else(String::new));
+    ask(&mut stays, "PING").unwrap();
     cluster.end();
 }
 

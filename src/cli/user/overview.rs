@@ -34,11 +34,26 @@ struct UserRow {
 
 /// What all proxies and nodes tell together; none without a cluster.
 pub fn usage(gathered: &Gathered) -> Option<UsersReport> {
-    gathered.catalog.as_ref()?;
-    let mut sum = UsersReport::default();
-    proxies(gathered).iter().for_each(|proxy| sum.add(&proxy.users));
-    gathered.answers.iter().filter_map(|answer| answer.report.as_ref().ok()).for_each(|node| sum.add(&node.users));
+    let catalog = gathered.catalog.as_ref()?;
+    let (users, mut sum) = (catalog.users().unwrap_or_default(), UsersReport::default());
+    let mut add = |mut report: UsersReport| {
+        if report.version < catalog.version {
+            assume_old_passwords(&mut report, &users);
+        }
+        sum.add(&report);
+    };
+    proxies(gathered).iter().for_each(|proxy| add(proxy.users.clone()));
+    gathered.answers.iter().filter_map(|answer| answer.report.as_ref().ok()).for_each(|node| add(node.users.clone()));
     Some(sum)
+}
+
+/// A report from before the last edit may not know the newest password. An operator who read 0 would drop one that is in use.
+fn assume_old_passwords(report: &mut UsersReport, users: &UserList) {
+    for (name, usage) in &mut report.usage {
+        if users.get(name).is_some_and(|user| user.rules.passwords.len() > 1) {
+            usage.old_password = usage.connections;
+        }
+    }
 }
 
 impl UsersOverview {

@@ -79,6 +79,7 @@ impl AccessControl {
         let users = self.users();
         let usage = users.listed().map(|user| (user.config.name.clone(), user.usage()));
         UsersReport {
+            version: users.version,
             usage: usage.filter(|(_, usage)| !usage.is_nothing()).collect(),
             without_login: self.without_login.recent(now),
         }
@@ -86,7 +87,7 @@ impl AccessControl {
 
     /// The same, as lines of `INFO`.
     pub fn lines(&self, now: Moment) -> Vec<(String, String)> {
-        let UsersReport { usage, without_login } = self.report(now);
+        let UsersReport { usage, without_login, .. } = self.report(now);
         let addresses: Vec<String> = without_login.keys().map(ToString::to_string).collect();
         let mut lines = vec![
             ("login_required".to_owned(), u8::from(self.users().needs_login).to_string()),
