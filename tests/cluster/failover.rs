@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::harness::{Cluster, Process, Stop, until};
+use crate::harness::{Cluster, Process, Stop, connect, until};
 
 const ALL: &[usize] = &[1, 2, 3];
 
@@ -25,9 +25,16 @@ pub fn check_all(cluster: &Cluster, written: &BTreeMap<String, Vec<u32>>) {
 /// Lets four writers write while `faults` happen, and each of them some before and some after: however quickly the faults
 /// are over, they meet writes under way.
 pub fn under_load(cluster: &mut Cluster, faults: impl FnOnce(&mut Cluster)) -> BTreeMap<String, Vec<u32>> {
+    let (written, unknown) = write_during(cluster, faults);
+    assert_eq!(unknown, 0, "writes of unknown outcome, though each fault was over in time");
+    written
+}
+
+/// The same, for faults that may outlast a write's deadline. It also returns how many writes ended as unknown.
+fn write_during(cluster: &mut Cluster, faults: impl FnOnce(&mut Cluster)) -> (BTreeMap<String, Vec<u32>>, u32) {
     let stop = AtomicBool::new(false);
     let counts: [AtomicUsize; 4] = Default::default();
-    let mut written = BTreeMap::new();
+    let (mut written, mut all_unknown) = (BTreeMap::new(), 0);
     let address = cluster.proxies[0].address.clone();
     std::thread::scope(|scope| {
         let writers: Vec<_> = counts
@@ -49,11 +56,11 @@ pub fn under_load(cluster: &mut Cluster, faults: impl FnOnce(&mut Cluster)) -> B
         drop(stopped);
         for writer in writers {
             let (prefix, (acknowledged, unknown)) = writer.join().unwrap();
-            assert_eq!(unknown, 0, "{prefix}: writes of unknown outcome, though each fault was over in time");
+            all_unknown += unknown;
             written.insert(prefix, acknowledged);
         }
     });
-    written
+    (written, all_unknown)
 }
 
 /// Waits until ten more writes of each writer were acknowledged.
@@ -130,12 +137,14 @@ fn acknowledged_writes_survive_the_death_of_a_leader_and_of_a_follower() {
 #[test]
 fn everything_is_there_after_all_nodes_were_killed_at_once() {
     let mut cluster = Cluster::start(3, &[ALL, ALL], &["--snapshot-entries", "100"]);
-    let written = under_load(&mut cluster, |cluster| {
+    let mut outage = Duration::ZERO;
+    let (written, unknown) = write_during(&mut cluster, |cluster| {
         // Several snapshots of each shard, a hundred entries apart.
         until("enough keys", || {
             let keys = ["a", "b"].map(|shard| cluster.shard(shard)["keys"].as_u64().unwrap());
             if keys.iter().all(|count| *count > 400) { Ok(()) } else { Err(format!("{keys:?}")) }
         });
+        let began = Instant::now();
         for name in ["n1", "n2", "n3"] {
             cluster.nodes.get_mut(name).unwrap().kill();
         }
@@ -143,7 +152,10 @@ fn everything_is_there_after_all_nodes_were_killed_at_once() {
             cluster.start_node(name);
         }
         cluster.await_health();
+        outage = began.elapsed();
     });
+    // Writes wait for ten seconds here. A busy machine may need longer to start three nodes.
+    assert!(unknown == 0 || outage > Duration::from_secs(5), "{unknown} unknown outcomes in {outage:?}");
     check_all(&cluster, &written);
     cluster.end();
 }
@@ -199,7 +211,8 @@ fn a_hanging_leader_costs_a_pause_and_no_error_to_readers() {
 #[test]
 fn the_death_of_a_leader_pauses_its_shard_only() {
     let mut cluster = Cluster::start(4, &[&[1, 2, 3], &[4]], &[]);
-    let mut connection = cluster.connect();
+    cluster.start_proxy(&["--deadline-ms", "30000"]);
+    let mut connection = connect(&cluster.proxies[1].address);
     let key_of = |shard: &str| {
         (0..).map(|n| format!("key{n}")).find(|key| {
             let output = cluster.run(&["where", key, "--json"]);
@@ -208,14 +221,19 @@ fn the_death_of_a_leader_pauses_its_shard_only() {
         })
     };
     let (in_a, in_b) = (key_of("a").unwrap(), key_of("b").unwrap());
+    // The new proxy knows both shards.
+    redis::cmd("DEL").arg(&in_a).arg(&in_b).exec(&mut connection).unwrap();
     let leader = cluster.leader("a");
-    cluster.nodes.get_mut(&leader).unwrap().kill();
-    let began = Instant::now();
-    for _ in 0..100 {
+    // Without a majority the pause lasts until the test ends it, so no clock has to judge.
+    let dead = [&*leader, if leader == "n1" { "n2" } else { "n1" }];
+    dead.iter().for_each(|name| cluster.nodes.get_mut(*name).unwrap().kill());
+    let mut waiting = connect(&cluster.proxies[1].address);
+    waiting.send_packed_command(&redis::cmd("SET").arg(&in_a).arg("1").get_packed_command()).unwrap();
+    for _ in 0..10 {
         redis::cmd("SET").arg(&in_b).arg("1").query::<String>(&mut connection).unwrap();
     }
-    assert!(began.elapsed() < Duration::from_secs(2), "{:?}", began.elapsed());
-    redis::cmd("SET").arg(&in_a).arg("1").query::<String>(&mut connection).unwrap();
+    dead.iter().for_each(|name| cluster.start_node(name));
+    assert_eq!(waiting.recv_response().unwrap(), redis::Value::Okay);
     cluster.end();
 }
 

@@ -41,11 +41,14 @@ fn edits_take_effect_without_dropping_a_connection() {
     cluster.start_node("n4");
     await_version(&cluster, 3);
     cluster.await_health();
-    until("the new shard's share", || {
-        let shard = cluster.shard("b");
-        let is_half = shard["slots"].as_u64().is_some_and(|slots| (8191..=8193).contains(&slots));
-        if is_half { Ok(()) } else { Err(shard.to_string()) }
-    });
+    // In steps: a busy machine takes its time, and only standing still is a failure.
+    for least in [2048, 4096, 6144, 8191] {
+        until("the new shard's share", || {
+            let shard = cluster.shard("b");
+            let has_grown = shard["slots"].as_u64().is_some_and(|slots| (least..=8193).contains(&slots));
+            if has_grown { Ok(()) } else { Err(shard.to_string()) }
+        });
+    }
     set(&mut connection);
 
     // Gone and back.
