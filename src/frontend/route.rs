@@ -116,7 +116,12 @@ impl<B: Backend> Frontend<B> {
             return Taken::Later;
         }
         if self.selects_too_early(spec, args) {
-            return self.refuse_without_owner(key);
+            let taken = self.refuse_without_owner(key);
+            // What was piped behind it must not go to another database.
+            if taken == Taken::Yes {
+                self.end_client(key);
+            }
+            return taken;
         }
         if let Some(taken) = B::take_connection(self, key, spec, args) {
             return taken;

@@ -76,3 +76,23 @@ fn a_database_is_spread_only_when_it_is_empty() {
     assert_eq!(said, "OK OK 1 1 3 4 2 OK OK 2");
     cluster.end();
 }
+
+#[test]
+fn nothing_is_taken_behind_a_select_that_could_not_be_answered() {
+    use std::io::{Read, Write};
+    let mut cluster = Cluster::start(1, &[&[1]], &[]);
+    let with_users = cluster.dir.path().join("users.toml");
+    let text = std::fs::read_to_string(cluster.config()).unwrap();
+    std::fs::write(&with_users, text + "[[user]]\nname = 'default'\nrules = 'on nopass ~* &* +@all'\n").unwrap();
+    cluster.nodes.remove("n1").unwrap().kill();
+    for config in [cluster.config(), with_users] {
+        cluster.start_proxy_with(&config, &["--deadline-ms", "200"]);
+        let mut stream = std::net::TcpStream::connect(&cluster.proxies.last().unwrap().address).unwrap();
+        stream.write_all(b"SELECT 1\r\nSET k v\r\nQUIT\r\n").unwrap();
+        let mut heard = String::new();
+        stream.read_to_string(&mut heard).unwrap();
+        assert!(heard.starts_with("-UNAVAILABLE") && heard.lines().count() == 1, "{heard}");
+    }
+    cluster.start_node("n1");
+    cluster.end();
+}

@@ -238,8 +238,9 @@ impl Clients {
         let done = connection.waiting.is_empty() && used > 0;
         for (id, answer) in answered {
             let Some(id) = id else {
+                // A proxy that has not heard of its cluster refuses `SELECT`, and closes the connection.
                 assert!(
-                    !matches!(answer, replies::Answer::Error(_)),
+                    !matches!(&answer, replies::Answer::Error(text) if !text.starts_with("UNAVAILABLE")),
                     "a connection is refused its setting: {answer:?}"
                 );
                 continue;

@@ -125,7 +125,13 @@ impl<B: Backend> Frontend<B> {
         if spec.id == CommandId::Watch {
             self.clients[key as usize].session.transaction_mut().watch_failed();
         }
-        self.refuse(key, spec, if spec.route == Route::Connection { errors::USERS_UNKNOWN } else { errors::NO_OWNER })
+        let error = if spec.route == Route::Connection { errors::USERS_UNKNOWN } else { errors::NO_OWNER };
+        let taken = self.refuse(key, spec, error);
+        // What was piped behind it must not go to another database.
+        if spec.id == CommandId::Select {
+            self.end_client(key);
+        }
+        taken
     }
 
     /// Without a denial it is a script that would escape the rules.
