@@ -97,10 +97,11 @@ fn verdict(reply: &str) -> &'static str {
         .unwrap_or("allowed")
 }
 
-/// The reply to a user's request. Those that block or are about the server are only queued, which has them judged.
+/// The reply to a user's request. Those that block, subscribe or are about the server are only queued, which has them judged.
 fn make(client: &mut Client, user: &str, spec: &CommandSpec, request: &str) -> String {
     assert_eq!(client.ask(&format!("AUTH {user} x")), "+OK");
-    if !spec.keys.is_empty() && !spec.flags.has(Flag::Blocking) && spec.name != "watch" {
+    let changes_connection = spec.name == "watch" || spec.name.ends_with("subscribe");
+    if !spec.keys.is_empty() && !spec.flags.has(Flag::Blocking) && !changes_connection {
         return client.ask(request);
     }
     assert_eq!(client.ask("MULTI"), "+OK");
