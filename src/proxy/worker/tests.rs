@@ -138,7 +138,9 @@ fn the_addresses_of_a_name_are_tried_from_the_one_whose_turn_it_is() {
     let addrs: Vec<SocketAddr> = there.iter().map(|listener| listener.local_addr().unwrap()).collect();
     for turn in 0..3 {
         worker.connect(NODE, "no port".to_owned(), turn);
-        let attempt = worker.next_attempt - 1;
+        // The true answer for that name may come at any moment, and is to be for an earlier attempt.
+        let attempt = worker.next_attempt;
+        (worker.links[0].attempt, worker.next_attempt) = (attempt, attempt + 1);
         worker.resolved(NODE, attempt, Ok(addrs.clone()));
         turn_until(&mut worker, |worker| worker.engine.backend.links.connected.len() == turn + 1);
         assert_eq!(worker.links[0].stream.as_ref().unwrap().peer_addr().unwrap(), addrs[turn % 2]);
