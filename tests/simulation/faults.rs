@@ -154,7 +154,8 @@ impl Plan {
         if random.per_mille(400) {
             // One kind of fault again and again finds what a mixture hides.
             let only = random.below(chances.len());
-            chances[only] = 60;
+            // Clocks are set only where no process ends.
+            chances[only] = if KINDS[only].0 == Kind::ClocksSet { 0 } else { 60 };
         }
         if random.per_mille(500) {
             // While all clocks agree, it is known when a key expires.
