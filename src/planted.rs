@@ -57,6 +57,42 @@ pub enum Bug {
     VictimSparedLocally,
     /// A volatile policy chooses among all keys.
     PersistentEvicted,
+    /// A locked slot is read, written and swept.
+    LockedSlotsOpen,
+    /// A locked slot is frozen for a move.
+    LockedSlotsFreeze,
+    /// A transaction over shards that comes again is decided again.
+    DecidedWithoutRecord,
+    /// The work of a lock is done at the time of its end.
+    WorkAtLaterTime,
+    /// A value that is lent may expire on its way.
+    LentKeyExpires,
+    /// A transaction over shards goes through whatever it watches.
+    WatchedElsewhereIgnored,
+    /// A coordinator that is asked gives up an attempt whose decision is in its log.
+    AbortedWhileDeciding,
+    /// A leader ends the locks of a later term's attempts.
+    AbortedByStaleLeader,
+    /// A decision is forgotten before its lock has ended.
+    DecisionForgottenEarly,
+    /// A participant that has no such lock does the work under any lock of the same coordinator.
+    LockNumberIgnored,
+    /// An attempt waits for a lock whatever it holds.
+    LocksInAnyOrder,
+    /// A leader that has not heard of a lock says that it has ended.
+    FinishedByWhoIsBehind,
+    /// A shard retires with decisions that participants have not heard.
+    RetiredWithDecisions,
+    /// A participant takes a coordinator that its catalog does not know for a retired one.
+    UnknownShardRetired,
+    /// A request overtakes one of its client that waits for a lock.
+    HeldLineOvertaken,
+    /// A proxy sends a transaction over shards before its client's earlier requests are answered.
+    AcrossOvertakes,
+    /// After a transaction over shards, `session` reads go by the floors from before.
+    FirstReadsWeak,
+    /// A wait over shards ends while its pop is on its way.
+    PopTimedOutEarly,
     /// A follower whose node is full does not tell its leader.
     DebtsUntold,
     /// A snapshot that takes the place of a log says of the writes waiting there that they were dropped
@@ -116,6 +152,24 @@ pub const ALL: &[(Bug, &str)] = &[
     (Bug::RewrittenEvicted, "rewritten-evicted"),
     (Bug::VictimSparedLocally, "victim-spared-locally"),
     (Bug::PersistentEvicted, "persistent-evicted"),
+    (Bug::LockedSlotsOpen, "locked-slots-open"),
+    (Bug::LockedSlotsFreeze, "locked-slots-freeze"),
+    (Bug::DecidedWithoutRecord, "decided-without-record"),
+    (Bug::WorkAtLaterTime, "work-at-later-time"),
+    (Bug::LentKeyExpires, "lent-key-expires"),
+    (Bug::WatchedElsewhereIgnored, "watched-elsewhere-ignored"),
+    (Bug::AbortedWhileDeciding, "aborted-while-deciding"),
+    (Bug::AbortedByStaleLeader, "aborted-by-stale-leader"),
+    (Bug::DecisionForgottenEarly, "decision-forgotten-early"),
+    (Bug::LockNumberIgnored, "lock-number-ignored"),
+    (Bug::LocksInAnyOrder, "locks-in-any-order"),
+    (Bug::FinishedByWhoIsBehind, "finished-by-who-is-behind"),
+    (Bug::RetiredWithDecisions, "retired-with-decisions"),
+    (Bug::UnknownShardRetired, "unknown-shard-retired"),
+    (Bug::HeldLineOvertaken, "held-line-overtaken"),
+    (Bug::AcrossOvertakes, "across-overtakes"),
+    (Bug::FirstReadsWeak, "first-reads-weak"),
+    (Bug::PopTimedOutEarly, "pop-timed-out-early"),
     (Bug::DebtsUntold, "debts-untold"),
     (Bug::DroppedBySnapshot, "dropped-by-snapshot"),
     (Bug::CompactedBeforeSnapshot, "compacted-before-snapshot"),

@@ -17,7 +17,7 @@ use crate::protocol::patience;
 use crate::topology::balance::Weigh;
 use crate::topology::config::check_name;
 use crate::topology::config::{EvictionPolicy, parse_bytes};
-use crate::topology::{HostPort, NodeName};
+use crate::topology::{HostPort, NodeName, ShardName};
 
 const SHORT_MS: u64 = patience::SHORT.as_millis() as u64;
 const LONGEST_MS: u64 = patience::LONGEST.as_millis() as u64;
@@ -90,6 +90,8 @@ pub enum Command {
     User(UserArgs),
     /// Let leaders leave a node, for maintenance
     EvictLeaders(EvictArgs),
+    /// End the locks that transactions of a lost shard hold in other shards
+    ReleaseLocks(ReleaseLocksArgs),
     /// Spread leaders evenly over hosts, with the fewest transfers
     Balance(BalanceArgs),
     /// Show which process runs which release, and what to do next to replace an older one
@@ -392,6 +394,22 @@ pub struct EvictArgs {
     pub json: bool,
 }
 
+/// `pontoon release-locks`.
+#[derive(Clone, Debug, Args)]
+pub struct ReleaseLocksArgs {
+    /// The shard that is lost for ever
+    #[arg(value_parser = shard_name)]
+    pub shard: ShardName,
+    /// The cluster's file
+    #[arg(long, env = "PONTOON_CONFIG", default_value = "shards.toml")]
+    pub config: PathBuf,
+    #[command(flatten)]
+    pub secret: SecretFlag,
+    /// Print the result as JSON
+    #[arg(long)]
+    pub json: bool,
+}
+
 /// `pontoon balance`.
 #[derive(Clone, Debug, Args)]
 pub struct BalanceArgs {
@@ -496,6 +514,11 @@ pub fn name(text: &str) -> Result<&str, String> {
 /// The name of a node.
 pub fn node_name(text: &str) -> Result<NodeName, String> {
     name(text).map(NodeName::new)
+}
+
+/// The name of a shard.
+pub fn shard_name(text: &str) -> Result<ShardName, String> {
+    name(text).map(ShardName::new)
 }
 
 /// The address of a node.

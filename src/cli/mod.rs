@@ -21,6 +21,7 @@ mod init;
 mod keys;
 mod listeners;
 mod locate;
+mod locks;
 mod log_output;
 mod logging;
 mod membership;
@@ -91,6 +92,7 @@ fn dispatch(command: Command, log: &Log) -> anyhow::Result<ExitCode> {
         Command::Secret(args) => block_on(secret::run(&args)),
         Command::User(args) => block_on(user::run(&args, log)),
         Command::Balance(args) => block_on(balance::run(&args)),
+        Command::ReleaseLocks(args) => block_on(locks::release(&args)),
         Command::EvictLeaders(args) => block_on(evict::run(&args)),
         Command::Upgrade(args) => block_on(upgrade::run(&args)),
         Command::Verify(args) => return block_on(async { Ok(verify::run(&args).await) }),

@@ -12,6 +12,7 @@ use super::access_plan::AccessPlan;
 use super::databases::DatabaseStatus;
 use super::gather::Gathered;
 use super::user::overview::UsersPlan;
+use crate::protocol::across::ACROSS_FROM;
 use crate::protocol::control::{Hindrance, SlotUsage};
 use crate::topology::plan::{Fate, Plan, PlannedMove, PlannedNode, PlannedShard};
 use crate::topology::{CatalogOutcome, NodeName, ShardId, ShardName};
@@ -51,6 +52,9 @@ pub struct Outlook {
     stalls: Vec<Hindrance>,
     /// What is wrong with databases.
     databases: Vec<String>,
+    /// Whether the cluster's level has no requests over several shards.
+    #[serde(skip)]
+    parting_breaks: bool,
 }
 
 /// Keys and their bytes.
@@ -90,6 +94,7 @@ impl Outlook {
             unforeseen: foreseen.as_ref().err().cloned(),
             waits: foreseen.ok(),
             stalls: stalls(&plan, gathered),
+            parting_breaks: gathered.catalog.as_ref().is_some_and(|catalog| catalog.level < ACROSS_FROM),
             users: UsersPlan::default(),
             access: None,
             databases: DatabaseStatus::all(gathered).into_iter().filter_map(|database| database.warning).collect(),
@@ -164,11 +169,11 @@ impl Outlook {
         plan.memory.iter().for_each(|config| line(format!("memory changes: {config}")));
         self.stalls.iter().for_each(|hindrance| line(format!("stands still: {hindrance}")));
         self.databases.iter().for_each(|warning| line(format!("warning: {warning}")));
-        for parting in &plan.parting {
+        for parting in plan.parting.iter().filter(|_| self.parting_breaks) {
             let parts = parting.parts.iter().map(|(shard, slots)| format!("{slots} in {shard}"));
             line(format!(
                 "warning: the slots of shard {} part ({}): what works over several of its slots now, like MULTI or SMOVE with keys \
-                 without a common {{hash tag}}, fails with CROSSSLOT once they are apart",
+                 without a common {{hash tag}}, fails with CROSSSLOT once they are apart, until `pontoon upgrade` has raised the level",
                 parting.shard,
                 parts.collect::<Vec<_>>().join(", ")
             ));
@@ -304,8 +309,10 @@ shard b: new, on n1; slots 0 -> 8191
 slots a -> b: 8191 with 30 keys, 30.0 KiB
 8191 of 16384 slots move, 30 keys, 30.0 KiB
 stands still: shard `a`: no node that answers leads it, so its slots neither leave nor come until one does
-warning: the slots of shard a part (8193 in a, 8191 in b)";
-        assert!(text.starts_with(expected), "{text}");
+";
+        assert_eq!(text, expected);
+        let at_first_level = Outlook { parting_breaks: true, ..outlook.clone() }.text();
+        assert!(at_first_level.contains("warning: the slots of shard a part (8193 in a, 8191 in b)"));
         assert_eq!(outlook.refusal(), None);
     }
 

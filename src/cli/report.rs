@@ -11,6 +11,7 @@ use serde::Serialize;
 use super::balance::HostLeaders;
 use super::databases::DatabaseStatus;
 use super::gather::Gathered;
+use super::locks::LockStatus;
 use super::membership::{MemberInTransit, StoppedReplica, is_lost};
 use super::memory::MemoryStatus;
 use super::progress::ClusterProgress;
@@ -120,6 +121,9 @@ pub struct ShardStatus {
     /// Its scripts, if it has had any.
     #[serde(skip_serializing_if = "Option::is_none")]
     scripts: Option<crate::protocol::script::ScriptsReport>,
+    /// Its locked slots, by coordinator.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    locks: Vec<LockStatus>,
     /// Whether all disks that had its data are gone.
     lost: bool,
     /// How many replicas vote, as its leader knows; unknown without one.
@@ -215,7 +219,10 @@ impl StatusReport {
             (None, Some(proxy)) => format!("the file of {proxy}: {}", file.reason),
             (None, None) => format!("this file: {}", file.reason),
         });
+        let locks =
+            self.shards.iter().flat_map(|shard| shard.locks.iter().filter_map(|locks| locks.remark(&shard.name)));
         lost.chain(stopped)
+            .chain(locks)
             .chain(self.progress.lines())
             .chain(changes)
             .chain(self.databases.iter().filter_map(|database| database.warning.clone()))
@@ -470,6 +477,7 @@ fn shard(gathered: &Gathered, catalog: &Catalog, record: &ShardRecord) -> ShardS
             orphan: replica.is_some_and(|replica| replica.orphan),
         }
     };
+    let locks = best.into_iter().flat_map(|(_, replica)| &replica.activity.locks);
     let wanted = record.replicas.iter().map(|replica| (replica, false));
     let leaving = record.leaving.iter().map(|replica| (replica, true));
     ShardStatus {
@@ -486,6 +494,7 @@ fn shard(gathered: &Gathered, catalog: &Catalog, record: &ShardRecord) -> ShardS
         lost: is_lost(record, &reports),
         clients_blocked: best.map_or(0, |(_, replica)| replica.activity.clients_blocked),
         scripts: best.and_then(|(_, replica)| replica.activity.scripts),
+        locks: locks.map(|locks| LockStatus::of(locks, gathered, catalog)).collect(),
         voters: leader.map(|(_, replica)| replica.voters.len()),
         replicas_wanted: record.replicas.len(),
         replicas: wanted.chain(leaving).map(view).collect(),

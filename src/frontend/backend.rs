@@ -65,6 +65,10 @@ pub trait Backend: Sized + Debug + 'static {
     fn forwards_calls(&self) -> bool {
         false
     }
+    /// Whether a shard can coordinate a request whose keys are of several; none: that is not known yet.
+    fn coordinates(&self) -> Option<bool> {
+        Some(false)
+    }
     /// What a shard is called.
     fn shard_name(&self, shard: ShardIndex) -> &ShardName;
     /// Which databases are spread.
@@ -136,6 +140,11 @@ pub trait Backend: Sized + Debug + 'static {
 
     /// Sends a request on its way to its shard. `many`: it has keys of several slots.
     fn launch(side: &mut Frontend<Self>, request: RequestKey, many: bool);
+
+    /// Sends a command or a transaction on its way to the shard that coordinates it.
+    fn launch_across(_side: &mut Frontend<Self>, _request: RequestKey) {
+        unreachable!("no shard does: `coordinates`");
+    }
 
     /// Lets every shard answer `command`; `whole` is the request whose parts those are.
     fn ask_all(_side: &mut Frontend<Self>, _whole: RequestKey, _spec: &'static CommandSpec, _command: &[u8]) {

@@ -12,6 +12,7 @@
 //! Invariants: replies leave in the order of the requests; a request is answered exactly once; an idle client owns no buffers.
 
 pub mod access;
+pub mod across;
 pub mod backend;
 pub mod client;
 pub mod command_stats;

@@ -1,10 +1,11 @@
-//! `MULTI` to `EXEC`, and `WATCH` (docs/internals/proxy.md): a transaction is put together in the client's session, and goes to its shard
-//! as one request.
+//! `MULTI` to `EXEC`, and `WATCH` (docs/internals/proxy.md): a transaction is put together in the client's session, and goes as one
+//! request to its shard, or to the one that coordinates its shards.
 //!
 //! Two answers change what the client's later requests mean, so none of those is taken before: that to `WATCH` (what is read from then
 //! on may not be older than what is watched: floors, R3), and that to an `EXEC` with commands of the connection among the queued ones,
 //! which are carried out only if the shard carried out its own.
 
+use super::across::Destination;
 use super::backend::{Backend, Taken};
 use super::metrics::CommandClass;
 use super::request::Answer;
@@ -74,20 +75,21 @@ impl<B: Backend> Frontend<B> {
     fn take_watch(&mut self, key: u32, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
         let selection = self.selection(key);
         let slots = spec.slots(args, selection);
-        let shard = match self.shard_with(key, slots.clone()) {
-            Ok(shard) => shard.expect("WATCH has a key"),
-            Err(Misplaced::SeveralShards) => return self.fail_watch(key, errors::CROSS_SLOT),
-            Err(Misplaced::NoOwner) => {
-                let taken = self.wait_for_owner(key);
-                return if taken == Taken::Yes { self.fail_watch(key, errors::NO_OWNER) } else { taken };
-            }
+        let first = selection.database.slot(args.get(1));
+        let shard = match (self.shard_with(key, slots.clone()), self.backend.coordinates()) {
+            (Err(Misplaced::SeveralShards), Some(false)) => return self.fail_watch(key, errors::CROSS_SLOT),
+            (Ok(_), _) | (Err(Misplaced::SeveralShards), Some(true)) => self.backend.owner(first),
+            (Err(_), _) => None,
         };
+        let Some(shard) = shard else { return self.watch_without_owner(key) };
         let added = args.from(1).map(|watched| Transaction::default().bytes_with(watched.len())).sum();
         if let Some(error) = self.too_much(key, added) {
             return self.fail_watch(key, &error);
         }
-        let first = selection.database.slot(args.get(1));
         let many = slots.clone().any(|slot| slot != first);
+        if many && self.backend.coordinates() == Some(true) && self.backend.forwards_calls() {
+            return self.watch_by_slot(key, spec, args);
+        }
         if many && B::must_wait_for(self, key, slots) {
             return self.postpone(key);
         }
@@ -103,6 +105,11 @@ impl<B: Backend> Frontend<B> {
         self.await_answer(request_key);
         self.launch(request_key, Place { shard, slot: Some(first), many });
         Taken::Yes
+    }
+
+    pub(super) fn watch_without_owner(&mut self, key: u32) -> Taken {
+        let taken = self.wait_for_owner(key);
+        if taken == Taken::Yes { self.fail_watch(key, errors::NO_OWNER) } else { taken }
     }
 
     fn fail_watch(&mut self, key: u32, error: &str) -> Taken {
@@ -136,15 +143,15 @@ impl<B: Backend> Frontend<B> {
     pub(super) fn take_queued(&mut self, key: u32, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
         let before = self.next_selection(key);
         let selection = selected(args, before).filter(|_| self.backend.has_databases() == Some(true)).unwrap_or(before);
-        let is_of_all =
-            matches!(spec.route, Route::EveryShard(_) | Route::Cursor) && !spec.is_about_home(selection.database);
+        let is_of_all = spec.is_beyond_locks(selection.database);
         if is_of_all && self.backend.shards().nth(1).is_some() || B::is_of_servers(spec) {
             return self.refuse_queued(key, &errors::every_shard_in_multi(spec.name));
         }
-        match self.shard_with(key, spec.slots(args, selection)) {
-            Ok(_) if !self.selects_too_early(spec, args) => {}
-            Err(Misplaced::SeveralShards) => return self.refuse_queued(key, errors::CROSS_SLOT),
-            Ok(_) | Err(Misplaced::NoOwner) => {
+        match (self.shard_with(key, spec.slots(args, selection)), self.backend.coordinates()) {
+            (Ok(_), _) if !self.selects_too_early(spec, args) => {}
+            (Err(Misplaced::SeveralShards), Some(true)) => {}
+            (Err(Misplaced::SeveralShards), Some(false)) => return self.refuse_queued(key, errors::CROSS_SLOT),
+            _ => {
                 let taken = self.wait_for_owner(key);
                 return if taken == Taken::Yes { self.refuse_queued(key, errors::NO_OWNER) } else { taken };
             }
@@ -180,9 +187,19 @@ impl<B: Backend> Frontend<B> {
             Ok(None) if concerns_shard => self.backend.shards().next().ok_or(Misplaced::NoOwner).map(Some),
             placed => placed,
         };
-        match shard {
+        let transaction = self.clients[key as usize].session.transaction_mut();
+        let (slot, many) = (transaction.first_slot(), transaction.slots().nth(1).is_some());
+        let destination = match shard {
+            Ok(shard) => Ok(shard.map(|shard| Destination::Shard(Place { shard, slot, many }))),
+            Err(Misplaced::SeveralShards) if self.backend.coordinates() != Some(false) => {
+                let Ok(place) = self.find_coordinator(key, slot) else { return Taken::Later };
+                place.map(|place| Some(Destination::Coordinator(place))).ok_or(Misplaced::NoOwner)
+            }
+            Err(misplaced) => Err(misplaced),
+        };
+        match destination {
             Ok(_) if self.must_ask_for_views(key) => Taken::Later,
-            Ok(shard) => self.send_exec(key, spec, shard),
+            Ok(destination) => self.send_exec(key, spec, destination),
             Err(Misplaced::SeveralShards) => {
                 self.stats.cross_slot.add(1);
                 self.abort(key, errors::CROSS_SLOT)
@@ -200,24 +217,25 @@ impl<B: Backend> Frontend<B> {
         self.say_here(key, |reply| reply.error(&errors::exec_abort(error)))
     }
 
-    fn send_exec(&mut self, key: u32, spec: &'static CommandSpec, shard: Option<ShardIndex>) -> Taken {
+    fn send_exec(&mut self, key: u32, spec: &'static CommandSpec, destination: Option<Destination>) -> Taken {
         let transaction = self.clients[key as usize].session.transaction_mut();
-        let (many, is_guarded) = (transaction.slots().nth(1).is_some(), transaction.watches());
+        let many = matches!(destination, Some(Destination::Shard(Place { many: true, .. })));
+        let (is_guarded, goes_alone) = (transaction.watches(), transaction.scripts.goes_alone);
         let is_of_messages = |spec: &CommandSpec, _: Args<'_>| spec.categories.has(Category::PubSub);
         let has_messages = transaction.plan().is_some_and(|plan| plan.any_here(is_of_messages));
         let slots = if many { transaction.slots().collect() } else { Vec::new() };
         if many && B::must_wait_for(self, key, slots.into_iter()) {
             return self.postpone(key);
         }
-        if (has_messages || B::TELLS_CLIENTS_APART && is_guarded) && self.must_drain(key) {
+        if (has_messages || goes_alone || B::TELLS_CLIENTS_APART && is_guarded) && self.must_drain(key) {
             return Taken::Later;
         }
         let transaction = self.clients[key as usize].session.take_transaction();
-        let (slot, selection) = (transaction.first_slot(), transaction.first_selection());
+        let selection = transaction.first_selection();
         self.stats.transactions.add(1);
         let mut body = Vec::new();
         let plan = transaction.send(&mut body);
-        let Some(shard) = shard else {
+        let Some(destination) = destination else {
             if plan.any_here(|spec, args| self.wants_keys(spec, args)) {
                 let whole = self.claim_whole(key, spec, 0);
                 self.count_keys_for(whole, NO_REPLIES, Some(Box::new(plan)));
@@ -233,7 +251,7 @@ impl<B: Backend> Frontend<B> {
             }
             return self.say_here(key, |out| out.raw(&reply));
         };
-        let is_awaited = !plan.is_shards_alone() || B::TELLS_CLIENTS_APART && is_guarded;
+        let is_awaited = !plan.is_shards_alone() || goes_alone || B::TELLS_CLIENTS_APART && is_guarded;
         let request_key = self.claim_whole(key, spec, body.len());
         let request = &mut self.requests[request_key];
         (request.write, request.class, request.answer) = (true, CommandClass::Write, Answer::Exec(Box::new(plan)));
@@ -242,7 +260,7 @@ impl<B: Backend> Frontend<B> {
         if is_awaited {
             self.await_answer(request_key);
         }
-        self.launch(request_key, Place { shard, slot, many });
+        self.launch_to(request_key, destination);
         Taken::Yes
     }
 

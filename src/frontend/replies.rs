@@ -13,6 +13,7 @@ use super::metrics::CommandClass;
 use super::outbox::{COPY_BYTES_MAX, Outbox};
 use super::request::{Answer, Request, RequestKey, State};
 use super::scatter::{PartReply, Scatter, merge_replies};
+use crate::protocol::across::NEEDS_LOCKS;
 use crate::protocol::key_counts::DatabaseKeys;
 use crate::protocol::reply::ReplyWriter;
 use crate::protocol::reply_scan::{is_error, is_null};
@@ -36,6 +37,7 @@ impl<B: Backend> Frontend<B> {
     #[inline]
     pub fn answer(&mut self, key: RequestKey, body: &[u8], large: Option<Bytes>) {
         match self.requests[key].answer {
+            Answer::Plain if self.requests[key].delivery.awaited => self.conclude(key, body, large),
             Answer::Plain => self.deliver(key, body, large),
             Answer::Part(whole) => {
                 self.requests[key].keep_reply(body, large);
@@ -53,16 +55,12 @@ impl<B: Backend> Frontend<B> {
     fn answer_specially(&mut self, key: RequestKey, body: &[u8], large: Option<Bytes>) {
         let client_key = self.requests[key].client;
         let answer = large.as_deref().unwrap_or(body);
+        if answer == NEEDS_LOCKS {
+            return self.send_under_locks(key);
+        }
         let mut reply = Vec::new();
         match std::mem::replace(&mut self.requests[key].answer, Answer::Plain) {
-            Answer::Watch(keys) => {
-                let database = self.requests[key].selection.database;
-                self.clients[client_key as usize]
-                    .session
-                    .transaction_mut()
-                    .watched_at(database, &keys, answer, &mut reply);
-                self.weigh_transaction(client_key);
-            }
+            Answer::Watch(keys) => reply = self.watched(key, &keys, answer),
             Answer::Exec(plan) => {
                 let is_aborted = is_null(answer) || answer.starts_with(b"-EXECABORT ");
                 self.stats.transactions_aborted.add(u64::from(is_aborted));
@@ -96,6 +94,15 @@ impl<B: Backend> Frontend<B> {
             Answer::Plain | Answer::Part(_) | Answer::Scatter(_) => return self.conclude(key, body, large),
         }
         self.answer_with(key, reply);
+    }
+
+    /// Takes the versions of keys that a request has asked for. Returns what its client reads.
+    fn watched(&mut self, key: RequestKey, keys: &[Box<[u8]>], versions: &[u8]) -> Vec<u8> {
+        let (client_key, database, mut reply) =
+            (self.requests[key].client, self.requests[key].selection.database, Vec::new());
+        self.clients[client_key as usize].session.transaction_mut().watched_at(database, keys, versions, &mut reply);
+        self.weigh_transaction(client_key);
+        reply
     }
 
     /// Gives the client an answer that was put together here.
@@ -195,6 +202,9 @@ impl<B: Backend> Frontend<B> {
             };
         }
         merged.scatter.parts.iter().for_each(|part| self.requests.free(*part));
+        if !merged.scatter.watched.is_empty() {
+            merged.bytes = self.watched(whole, &merged.scatter.watched, &merged.bytes);
+        }
         merged
     }
 

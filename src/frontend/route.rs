@@ -182,9 +182,19 @@ impl<B: Backend> Frontend<B> {
     /// The same for a request that is taken now; else what became of it.
     #[inline]
     pub fn find_place(&mut self, key: u32, spec: &CommandSpec, args: Args<'_>) -> Result<Place, Taken> {
-        let selection = self.selection(key);
-        match self.place(spec, args, selection) {
-            Ok(place) if place.many && B::must_wait_for(self, key, spec.slots(args, selection)) => {
+        self.accept_place(key, spec, args, self.place(spec, args, self.selection(key)))
+    }
+
+    #[inline]
+    pub(super) fn accept_place(
+        &mut self,
+        key: u32,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        placed: Result<Place, Misplaced>,
+    ) -> Result<Place, Taken> {
+        match placed {
+            Ok(place) if place.many && B::must_wait_for(self, key, spec.slots(args, self.selection(key))) => {
                 Err(self.postpone(key))
             }
             Ok(place) => Ok(place),
@@ -195,10 +205,10 @@ impl<B: Backend> Frontend<B> {
 
     #[inline]
     pub fn take_one_shard(&mut self, key: u32, spec: &CommandSpec, args: Args<'_>, large: Option<Bytes>) -> Taken {
-        match self.find_place(key, spec, args) {
-            Ok(place) => {
+        match self.find_destination(key, spec, args) {
+            Ok(destination) => {
                 let request = self.prepare(key, spec, args.bytes(), large);
-                self.launch(request, place);
+                self.launch_to(request, destination);
                 Taken::Yes
             }
             Err(taken) => taken,

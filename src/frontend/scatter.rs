@@ -36,6 +36,8 @@ pub struct Scatter {
     pub info: bool,
     /// The transaction in which that `INFO` was queued.
     pub queued_in: Option<Box<ReplyPlan>>,
+    /// The keys whose versions the replies are, of a `WATCH`.
+    pub watched: Vec<Box<[u8]>>,
 }
 
 impl Scatter {
@@ -50,6 +52,7 @@ impl Scatter {
             rng: 0,
             info: false,
             queued_in: None,
+            watched: Vec::new(),
         }
     }
 

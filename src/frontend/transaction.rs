@@ -4,8 +4,7 @@
 //! shards and commands of the connection may be queued side by side: the shard answers its own with one array, and
 //! [`ReplyPlan`] says where in the reply the others go, which the caller carries out when the shard has answered.
 //!
-//! Invariants: all slots of a transaction, those of watched keys included, were one shard's when it was put together; a
-//! broken transaction holds no requests; a transaction after a failed `WATCH` is never sent.
+//! Invariants: a broken transaction holds no requests; a transaction after a failed `WATCH` is never sent.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -299,7 +298,7 @@ impl Transaction {
         self.slots.iter().copied().filter(|_| !self.is_about_all).chain(all)
     }
 
-    /// Queues a request whose slots are of the transaction's shard. A broken transaction only counts it. `selection` holds for it and
+    /// Queues a request. A broken transaction only counts it. `selection` holds for it and
     /// those behind it.
     pub fn queue(&mut self, spec: &CommandSpec, args: Args<'_>, selection: Selection) {
         let bytes = self.bytes_with(args.bytes().len());

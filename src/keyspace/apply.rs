@@ -143,6 +143,7 @@ impl Keyspace {
                 self.apply_step(step);
                 Ok(Applied::Nothing)
             }
+            Entry::Across { step, .. } => self.apply_across(step, out),
             Entry::Cancel { how, resp3, slot, identity, .. } => Ok(self.apply_cancel(identity, how, resp3, slot)),
         }
     }

@@ -80,11 +80,14 @@ impl Frozen {
     }
 }
 
-/// Blocked clients, replies to writes, and what scripts have left.
+/// Blocked clients, replies to writes, what scripts have left, locks and decisions.
 fn digest_of_remembered(frozen: &Frozen) -> u64 {
-    let (mut pieces, mut scripts) = (frozen.blocked(), frozen.scripts.clone());
+    let (mut pieces, mut scripts, mut ledger) = (frozen.blocked(), frozen.scripts.clone(), frozen.ledger.clone());
     let (mut hash, mut piece) = (Xxh3::new(), Vec::new());
-    while pieces.write(PIECE_BYTES, &mut piece) || scripts.write(PIECE_BYTES, &mut piece) {
+    while pieces.write(PIECE_BYTES, &mut piece)
+        || scripts.write(PIECE_BYTES, &mut piece)
+        || ledger.write(PIECE_BYTES, &mut piece)
+    {
         hash.update(&piece);
         piece.clear();
     }

@@ -17,6 +17,7 @@
 //! | 16 mark | `u64 id` |
 //! | 17 source | `u8 replaces all`, the source; from level 1 on |
 //! | 18 script sum | `u64 index`, `u64 sum`; from level 1 on |
+//! | 20 across | a [step of a transaction over several shards](crate::protocol::across::AcrossStep); from level 1 on |
 //! | 32 to 40 | [steps of moves](super::moves::Step) |
 //!
 //! A client's entry says which [ownership](super::Keyspace::ownership) its leader had seen when it proposed it: what slots
@@ -42,6 +43,7 @@ const KIND_REJECT: u8 = 6;
 const KIND_MARK: u8 = 16;
 const KIND_SOURCE: u8 = 17;
 const KIND_SCRIPT_SUM: u8 = 18;
+const KIND_ACROSS: u8 = 20;
 const KIND_BLOCK: u8 = 8;
 const KIND_CANCEL: u8 = 9;
 const KIND_COVER: u8 = 10;
@@ -214,6 +216,13 @@ pub enum Entry<'a> {
         /// The step.
         step: Step<'a>,
     },
+    /// A step of a transaction over several shards.
+    Across {
+        /// The leader's proposal for log time.
+        time: LogTime,
+        /// An [`AcrossStep`](crate::protocol::across::AcrossStep).
+        step: &'a [u8],
+    },
     /// A blocked client waits no longer.
     Cancel {
         /// The leader's proposal for log time.
@@ -280,6 +289,7 @@ impl<'a> Entry<'a> {
             | Self::Source { time, .. }
             | Self::ScriptSum { time, .. }
             | Self::Move { time, .. }
+            | Self::Across { time, .. }
             | Self::Mark { time, .. } => *time,
         }
     }
@@ -288,7 +298,7 @@ impl<'a> Entry<'a> {
     pub const fn request_bytes(&self) -> usize {
         match self {
             Self::Write { request, .. } | Self::Block { request, .. } => request.len(),
-            Self::Exec { body, .. } | Self::Split { body, .. } => body.len(),
+            Self::Exec { body, .. } | Self::Split { body, .. } | Self::Across { step: body, .. } => body.len(),
             _ => 0,
         }
     }
@@ -322,6 +332,7 @@ impl<'a> Entry<'a> {
             | Self::Source { .. }
             | Self::ScriptSum { .. }
             | Self::Move { .. }
+            | Self::Across { .. }
             | Self::Mark { .. } => u64::MAX,
         }
     }
@@ -343,6 +354,7 @@ impl<'a> Entry<'a> {
             Self::Block { .. } => KIND_BLOCK,
             Self::Cancel { .. } => KIND_CANCEL,
             Self::Cover { .. } => KIND_COVER,
+            Self::Across { .. } => KIND_ACROSS,
             Self::Move { step, .. } => step.kind(),
         };
         out.extend_from_slice(&[first_byte(level), kind]);
@@ -369,7 +381,7 @@ impl<'a> Entry<'a> {
                 out.extend_from_slice(&slot.number().to_le_bytes());
                 out.extend_from_slice(&keys_max.to_le_bytes());
             }
-            Self::Evict { victims, .. } => out.extend_from_slice(victims),
+            Self::Evict { victims: bytes, .. } | Self::Across { step: bytes, .. } => out.extend_from_slice(bytes),
             Self::Mark { id, .. } => out.extend_from_slice(&id.0.to_le_bytes()),
             Self::ScriptSum { index, sum, .. } => super::item_stream::put_numbers(out, &[index.0, *sum]),
             Self::Source { replaces_all, source, .. } => {
@@ -387,6 +399,12 @@ impl<'a> Entry<'a> {
     /// Whether these are the bytes of a step of a slot's move, if of an entry at all.
     pub fn is_move(bytes: &[u8]) -> bool {
         bytes.get(1).is_some_and(|kind| (KIND_FIRST..=KIND_LAST).contains(kind))
+    }
+
+    /// The step of a transaction over several shards that these bytes are, if they are one.
+    #[inline]
+    pub fn across_step(bytes: &'a [u8]) -> Option<&'a [u8]> {
+        if bytes.get(1) == Some(&KIND_ACROSS) { bytes.get(2 + size_of::<LogTime>()..) } else { None }
     }
 
     /// Reads one entry that fills `bytes`.
@@ -425,6 +443,7 @@ impl<'a> Entry<'a> {
                 Ok(Self::Reject { time, transaction: transaction == 1, identity, parts })
             }
             KIND_FIRST..=KIND_LAST => Ok(Self::Move { time, step: Step::decode(*kind, rest)? }),
+            KIND_ACROSS => Ok(Self::Across { time, step: rest }),
             KIND_TICK => end(rest, Self::Tick { time }),
             KIND_CLOCK => {
                 let (distance, rest) = take(rest)?;

@@ -18,6 +18,7 @@
 //! Deliberately absent: clocks, files, sockets; duplicates and sessions (named writes, R9), which are judged around this machine;
 //! memory limits, which are judged before anything is proposed.
 
+mod across;
 mod apply;
 mod bits;
 mod blocking;
@@ -73,6 +74,7 @@ mod transaction;
 mod undo;
 mod value;
 
+pub use across::{AttemptPart, Execution, ExecutionStart, LockLedger, SlotLock, Trial, Workbench};
 pub use apply::{Applied, Read, ReadAt};
 pub use blocking::Served;
 pub use entry::{Entry, level_of, put_rejected};

@@ -17,7 +17,7 @@ use crate::topology::{LogTime, Slot};
 const RAISED_MS: u64 = 100;
 
 /// Log times that are less apart are taken to agree: what a shard says of its own comes late. Where it does not, a duration is off by that.
-const AGREEING_MS: u64 = 500;
+pub(super) const AGREEING_MS: u64 = 500;
 
 /// The present, as a slot has it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! [`Keyspace`]: the slots of one shard, the sums over them, and the few primitives that every command is made of.
 //!
-//! Invariants: `owned` and `totals` always agree with `slots`; nothing outside of this file and `undo`
+//! Invariants: `totals` always agrees with `slots`; nothing outside of this file and `undo`
 //! changes a slot. All but `garbage`, `spans`, `selection`, `sizes`, `eviction`, `recorder` and `draws` is replicated state.
 //!
 //! A key that is given as bytes is one of the selected database. Only an entry selects one, so whatever a read may call takes a [`FullKey`].
@@ -8,6 +8,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use super::across::LockLedger;
 use super::blocking::BlockedClients;
 use super::events::{EventClass, Recorder};
 use super::eviction::Eviction;
@@ -47,7 +48,6 @@ pub struct Keyspace {
     pub(super) level: Level,
     pub(super) limits: ValueLimits,
     slots: Box<[Option<Arc<SlotData>>]>,
-    owned: SlotSet,
     totals: Totals,
     pub(super) garbage: Garbage,
     /// Room for the arguments of the request that is being applied.
@@ -58,6 +58,8 @@ pub struct Keyspace {
     pub(super) reply_cache: ReplyCache,
     /// Slots on their way.
     pub(super) moves: Moves,
+    /// Locks and decisions of transactions over several shards.
+    pub(super) ledger: LockLedger,
     /// Sources, budget and counts of scripts.
     pub(super) scripts: super::scripts::Scripts,
     /// The database of the command that is being applied; the default between entries.
@@ -111,13 +113,13 @@ impl Keyspace {
             level: Level::FIRST,
             limits: ValueLimits::default(),
             slots: vec![None; SLOT_COUNT].into(),
-            owned: SlotSet::default(),
             totals: Totals::default(),
             garbage: Garbage::default(),
             spans: Vec::new(),
             blocking: BlockedClients::default(),
             reply_cache: ReplyCache::default(),
             moves: Moves::default(),
+            ledger: LockLedger::default(),
             scripts: Default::default(),
             selection: Selection::DEFAULT,
             seen: u64::MAX,
@@ -130,7 +132,7 @@ impl Keyspace {
 
     /// Takes an empty slot into ownership, at the shard's birth. A slot that is owned already keeps its data.
     pub fn own(&mut self, slot: Slot, epoch: Epoch) {
-        if !self.owned.contains(slot) {
+        if !self.totals.owned.contains(slot) {
             self.install(slot, SlotData::new(epoch));
             self.moves.note_founded(slot, epoch);
         }
@@ -143,22 +145,27 @@ impl Keyspace {
 
     /// Whether the slot is owned.
     pub(super) fn has(&self, slot: Slot) -> bool {
-        self.owned.contains(slot)
+        self.totals.owned.contains(slot)
     }
 
-    /// Whether the slot is owned, and was when the entry that is being applied was proposed (docs/internals/consistency.md: judged at apply, R5).
+    /// Whether the slot is owned and not locked, and was owned when the entry that is being applied was proposed (docs/internals/consistency.md: judged at apply, R5).
     pub(super) fn admits(&self, slot: Slot) -> bool {
-        self.owned.contains(slot) && !self.moves.is_gained_after(slot, self.seen)
+        self.totals.owned.contains(slot) && !self.is_locked(slot) && !self.moves.is_gained_after(slot, self.seen)
+    }
+
+    #[inline]
+    fn is_locked(&self, slot: Slot) -> bool {
+        self.ledger.closes(slot) && !planted::is(Bug::LockedSlotsOpen)
     }
 
     /// The same of all slots.
     pub(super) fn admits_all(&self) -> bool {
-        self.seen >= self.ownership() && self.owned.len() == SLOT_COUNT
+        self.seen >= self.ownership() && self.totals.owned.len() == SLOT_COUNT && self.ledger.locks().is_empty()
     }
 
     /// The slots owned.
     pub const fn owned(&self) -> &SlotSet {
-        &self.owned
+        &self.totals.owned
     }
 
     /// The shard's clock.
@@ -210,7 +217,8 @@ impl Keyspace {
     /// most `removals_max` together: the leader logs a [`Sweep`](super::Entry::Sweep) for each.
     pub fn due_sweeps(&self, clock: LogTime, removals_max: usize) -> Vec<(Slot, u32)> {
         let (mut left, mut sweeps) = (removals_max, Vec::new());
-        for &(_, slot) in self.totals.timers.iter().take_while(|(at, _)| at.get() <= clock.get()) {
+        let due = self.totals.timers.iter().take_while(|(at, _)| at.get() <= clock.get());
+        for &(_, slot) in due.filter(|(_, slot)| !self.is_locked(*slot)) {
             let count = self.slot(slot).map_or(0, |data| data.count_expired(clock, left));
             sweeps.push((slot, count as u32));
             left -= count;
@@ -231,6 +239,16 @@ impl Keyspace {
         let data = self.slot(database.slot(key))?;
         let live = self.live(FullKey::new(database, key), self.log_time);
         Some(live.map_or_else(|| data.absent_version(database, self.position(key)), |record| record.version))
+    }
+
+    /// A number that changes with each change in a slot. None: it is not owned.
+    pub fn slot_version(&self, slot: Slot) -> Option<u64> {
+        self.slot(slot).map(SlotData::version)
+    }
+
+    /// How many items a key holds, if it is there.
+    pub fn items_of(&self, database: Database, key: &[u8]) -> Option<u64> {
+        self.live(FullKey::new(database, key), self.log_time).map(|record| record.value.stream_size())
     }
 
     /// A key of the selected database.
@@ -475,6 +493,7 @@ impl Keyspace {
     pub(super) fn sweep(&mut self, slot: Slot, removals_max: u32) {
         let (now, mut left) = (self.log_time, removals_max as usize);
         while left > 0
+            && !self.is_locked(slot)
             && let Some((database, record)) = self.slot(slot).and_then(|data| data.first_due(now))
         {
             let due = self.moves.notes(slot).then(|| record.key.clone());
@@ -524,7 +543,7 @@ impl Keyspace {
     pub(super) fn take_out(&mut self, slot: Slot) -> Option<Arc<SlotData>> {
         let data = self.slots[slot.index()].take()?;
         self.totals.take(slot, &data);
-        self.owned.set(slot, false);
+        self.totals.owned.set(slot, false);
         Some(data)
     }
 
@@ -543,22 +562,24 @@ impl Keyspace {
     }
 
     /// Makes `data` the data of a slot that is not owned so far.
-    pub(super) fn install(&mut self, slot: Slot, data: SlotData) {
+    pub(super) fn install(&mut self, slot: Slot, data: impl Into<Arc<SlotData>>) {
+        let data = data.into();
         debug_assert!(self.slots[slot.index()].is_none(), "a slot's data is taken out before other data comes in");
         self.totals.add(slot, &data);
         self.totals.has_shifts |= data.shift_ms != 0;
-        self.owned.set(slot, true);
-        self.slots[slot.index()] = Some(Arc::new(data));
+        self.totals.owned.set(slot, true);
+        self.slots[slot.index()] = Some(data);
     }
 
     /// Lets the times of all slots be so much further ahead of log time.
     pub(super) fn shift_all(&mut self, by_ms: i64) {
         self.totals.has_shifts = true;
+        self.ledger.shift(by_ms);
         for data in self.slots.iter_mut().flatten().chain(self.moves.frozen_mut()) {
             Arc::make_mut(data).shift_ms += by_ms;
         }
         let due = |slot| Some((self.slot(slot)?.next_expiry()?, slot));
-        self.totals.timers = self.owned.iter().filter_map(due).collect();
+        self.totals.timers = self.totals.owned.iter().filter_map(due).collect();
     }
 
     /// A number that differs from call to call, for choices that no two replicas need to make alike.

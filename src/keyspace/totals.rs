@@ -28,6 +28,8 @@ pub struct Usage {
 pub struct Totals {
     /// Of all databases.
     pub usage: Usage,
+    /// The slots that there are.
+    pub owned: SlotSet,
     /// The slots that hold keys.
     pub occupied: SlotSet,
     /// When something expires, by log time.
@@ -43,6 +45,7 @@ impl Default for Totals {
         let others = [KeyCounts::default(); Database::COUNT];
         Self {
             usage: Usage::default(),
+            owned: SlotSet::default(),
             occupied: SlotSet::default(),
             timers: BTreeSet::new(),
             has_shifts: false,

@@ -7,7 +7,11 @@ use crate::protocol::request_kind::{RequestKind, WriteKind};
 
 /// Whether a request, if it is a write, makes an entry that can be applied. `spans` is room to work in.
 pub fn can_be_logged(kind: &RequestKind, body: &[u8], spans: &mut Vec<Span>) -> bool {
-    let RequestKind::Write(kind) = kind else { return true };
+    let kind = match kind {
+        RequestKind::Read(_) | RequestKind::Listen => return true,
+        RequestKind::Across(kind) => return kind.body(body).is_whole(spans),
+        RequestKind::Write(kind) => kind,
+    };
     match kind {
         WriteKind::Command(_) | WriteKind::Transaction(_) | WriteKind::Cover(_) | WriteKind::Split(_) => {
             kind.body(body).is_whole(spans)

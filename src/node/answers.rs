@@ -36,6 +36,11 @@ pub trait Answers {
     fn hold_line(&mut self, ticket: Ticket);
     /// Whether somebody would still take the answer: the connection is open, and its other end gives signs of life.
     fn is_awaited(&self, ticket: Ticket, now: Moment) -> bool;
+    /// Whether an earlier request of its generation was refused, or nobody can tell any more: then it must not be taken
+    /// (docs/internals/consistency.md: in order, R1).
+    fn is_refused(&self, _ticket: Ticket) -> bool {
+        false
+    }
     /// Who follows the logs for listeners, if anybody does.
     fn hub(&mut self) -> Option<&mut Hub> {
         None

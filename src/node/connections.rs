@@ -464,6 +464,16 @@ impl<S> Answers for Connections<S> {
         }
     }
 
+    fn is_refused(&self, ticket: Ticket) -> bool {
+        match self.slab.get(ticket.connection as usize).filter(|it| it.generation == ticket.connection_generation) {
+            Some(Connection { dialect: Dialect::Proxy(refused), .. }) => {
+                refused.is_refused(ticket.client, ticket.shard, ticket.generation)
+            }
+            Some(_) => false,
+            None => !self.clients.as_ref().is_some_and(|clients| clients.awaits(ticket)),
+        }
+    }
+
     fn is_awaited(&self, ticket: Ticket, now: Moment) -> bool {
         let Some(connection) = self.slab.get(ticket.connection as usize) else {
             return self.clients.as_ref().is_some_and(|clients| clients.awaits(ticket));

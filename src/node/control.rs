@@ -7,11 +7,11 @@ use super::node_data::NodeDataError;
 use super::server::Node;
 use super::{preflight, registration, upgrade};
 use crate::protocol::control::{
-    ActivityReport, ControlReply, ControlRequest, DiskReport, NodeReport, ProxyReport, ReplicaReport, SlotUsage,
-    TypeReport, Welcome,
+    ActivityReport, ControlReply, ControlRequest, DiskReport, NodeReport, ProxyReport, ReleasedSlot, ReplicaReport,
+    SlotUsage, TypeReport, Welcome,
 };
 use crate::protocol::frame::{FrameError, Kind, put_numbered, split_numbered};
-use crate::protocol::verification::{MarkDigests, MarkId};
+use crate::protocol::verification::{MarkDigests, MarkId, SlotKeys};
 use crate::topology::{Catalog, CatalogCommand, LogIndex, Release, ShardId, ShardName};
 
 /// Answers one question, at once or when the catalog's group has decided.
@@ -70,6 +70,7 @@ pub fn handle(node: &mut Node, key: usize, payload: &[u8]) -> Result<(), FrameEr
             return Ok(());
         }
         Ok(ControlRequest::SlotUsage { shard }) => slot_usage(node, shard),
+        Ok(ControlRequest::ReleaseLocks { shard, coordinator }) => release_locks(node, shard, coordinator),
         Ok(ControlRequest::Register { name, incarnation, disk_lost }) => {
             let ticket = node.connections.ticket(key, id, 0, 0, ShardId::CATALOG);
             registration::take(node, ticket, name, incarnation, disk_lost);
@@ -166,6 +167,25 @@ fn slot_usage(node: &Node, shard: ShardId) -> ControlReply {
     ControlReply::SlotUsage(held.map(|(slot, size)| SlotUsage { slot, keys: size.keys, bytes: size.bytes }).collect())
 }
 
+fn release_locks(node: &mut Node, shard: ShardId, coordinator: ShardId) -> ControlReply {
+    /// Of each slot.
+    const KEYS_MAX: usize = 20;
+    let (now, wall) = (node.clock.now(), node.clock.wall());
+    let released = node.engine.release_locks((shard, coordinator), now, wall, &mut node.connections);
+    node.wake.notify_one();
+    let Some((slots, state)) =
+        released.zip(node.engine.replica(shard).and_then(|replica| Some(replica.machine.keyspace()?.freeze())))
+    else {
+        return ControlReply::Error("it does not lead the shard now".to_owned());
+    };
+    tracing::warn!(%shard, %coordinator, slots = slots.len(), "an operator ends locks without their work");
+    let with_keys = |slot| {
+        let SlotKeys { keys, next, .. } = state.slot_keys(slot, 0, KEYS_MAX)?;
+        Some(ReleasedSlot { slot, keys: keys.into_iter().map(|it| it.key).collect(), has_more: next.is_some() })
+    };
+    ControlReply::Released(slots.into_iter().filter_map(with_keys).collect())
+}
+
 fn report(node: &Node) -> NodeReport {
     const DIFFERS: &str = "scripts ran differently there than on the leader, whose state it is being sent";
     let catalog = node.engine.catalog();
@@ -191,7 +211,8 @@ fn report(node: &Node) -> NodeReport {
             types: types.collect(),
             databases: replica.machine.databases(),
             activity: replica.machine.keyspace().map_or_else(ActivityReport::default, |keyspace| ActivityReport {
-                clients_blocked: keyspace.waiter_count(),
+                clients_blocked: keyspace.waiter_count() + replica.across.listeners.count() as u64,
+                locks: keyspace.ledger().report(status.log_time),
                 scripts: keyspace.scripts_report(),
             }),
             slots: replica.machine.slots(),

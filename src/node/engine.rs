@@ -7,6 +7,7 @@
 //!
 //! Invariant: at most one batch is with the log; the next one gathers meanwhile.
 
+mod across;
 mod activity;
 mod clocks;
 mod eviction;
@@ -144,8 +145,8 @@ pub struct Engine {
     slots_move: bool,
     /// When the last tick came.
     ticked: Option<Moment>,
-    /// Messages about moves between shards whose leaders are both here.
-    letters: VecDeque<Vec<u8>>,
+    /// Messages between shards whose leaders are both here.
+    letters: VecDeque<(Kind, Vec<u8>)>,
     memory: Memory,
     batch: WriteBatch,
     /// Requests that came since the last batch was taken.
@@ -394,6 +395,9 @@ impl Engine {
                 replica.expire_waiting(&mut turn);
                 replica.cancel_gone(&turn);
             }
+            if let Some(catalog) = &self.catalog {
+                replica.tick_across(catalog, &mut turn);
+            }
             if due(HAND_BACK_TICKS) {
                 replica.hand_back_reads(&mut turn);
             }
@@ -530,6 +534,7 @@ impl Engine {
         replica.account();
         replica.answer_reads(&mut turn);
         self.drive_moves(&mut replica, &mut turn);
+        self.drive_across(&mut replica, &mut turn);
         replica.group.compact(self.options.window_bytes_max);
         let due = self.options.snapshot_bytes.max(replica.snapshot_bytes);
         let snapshot = replica.applied_bytes > due || replica.applied_entries > self.options.snapshot_entries;

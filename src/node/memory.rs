@@ -166,8 +166,17 @@ impl Memory {
             return false;
         }
         let before_last = growth.0.split_last().map_or(0, |(_, before)| before.iter().map(|(.., new)| new).sum());
-        let kept = if self.policy().evicts() { self.0.pinned_bytes.get() } else { self.used_bytes() };
-        kept + before_last > limit
+        self.kept_bytes() + before_last > limit
+    }
+
+    /// How much may be added until it is full.
+    pub fn room_bytes(&self) -> u64 {
+        if self.limit_bytes() == 0 { u64::MAX } else { self.limit_bytes().saturating_sub(self.kept_bytes()) }
+    }
+
+    /// What cannot be evicted.
+    fn kept_bytes(&self) -> u64 {
+        if self.policy().evicts() { self.0.pinned_bytes.get() } else { self.used_bytes() }
     }
 
     /// What is new of what a request reaches, after those that are in flight and those before it in `growth`.

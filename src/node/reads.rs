@@ -221,8 +221,13 @@ impl Reads {
 
     /// Whether some of them follow writes.
     pub fn follow_writes(&self) -> bool {
+        self.any(|read| read.after_writes)
+    }
+
+    /// Whether one of them is like this.
+    pub fn any(&self, is_it: impl FnMut(&WaitingRead) -> bool) -> bool {
         let asked = self.questions.iter().flat_map(|q| &q.reads);
-        self.unasked.iter().chain(asked).chain(self.applied.iter().map(|(_, read)| read)).any(|read| read.after_writes)
+        self.unasked.iter().chain(asked).chain(self.applied.iter().map(|(_, read)| read)).any(is_it)
     }
 
     /// Whether none waits.

@@ -9,6 +9,7 @@
 //! - When a write is refused, every later write of the same client in the log is refused as well (in order, R1): overwriting
 //!   an index overwrites all that follow it.
 
+mod across;
 mod backlog;
 mod counts;
 mod divergence;
@@ -28,6 +29,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::across::Across;
 use super::answers::{Answers, Ticket};
 use super::audit;
 use super::blocked::Blocked;
@@ -197,10 +199,8 @@ pub struct Replica {
     /// Since when no leader has been known.
     leaderless: Option<Moment>,
     sweeping: sweeping::Sweeping,
-    /// Whether one of the proposals is a tick.
-    tick_proposed: bool,
-    /// Whether one of the proposals says how far the wall clock is off.
-    distance_proposed: bool,
+    /// Transactions over several shards.
+    pub across: Box<Across>,
     /// The requests of blocked clients that this replica holds as leader.
     pub(super) blocked: Blocked,
     /// Slots on their way from here and to here.
@@ -254,8 +254,7 @@ impl Replica {
             level: Level::FIRST,
             leaderless: None,
             sweeping: sweeping::Sweeping::default(),
-            tick_proposed: false,
-            distance_proposed: false,
+            across: Box::default(),
             blocked: Blocked::default(),
             moving: moving::Moving::default(),
             pulse: Pulse::default(),
@@ -295,7 +294,16 @@ impl Replica {
             return self.refuse(ticket, RefusalReason::DeadlinePassed, turn);
         }
         let deadline = turn.now + Duration::from_millis(u64::from(head.remaining_ms));
+        if !self.across.guards() || self.passes_locks(head, body, (ticket, deadline), turn) {
+            self.take(head, body, ticket, deadline, turn);
+        }
+    }
+
+    #[inline]
+    fn take(&mut self, head: &RequestHead, body: &[u8], ticket: Ticket, deadline: Moment, turn: &mut Turn<'_>) {
         match &head.kind {
+            RequestKind::Across(kind) => self.coordinate(head, *kind, body, (ticket, deadline), turn),
+            RequestKind::Listen => self.listen(head, body, ticket, turn),
             RequestKind::Read(kind) => self.read(head, *kind, body, ticket, deadline, turn),
             RequestKind::Write(kind) => self.write(head, kind, body, ticket, deadline, turn),
         }
@@ -369,7 +377,6 @@ impl Replica {
 
     /// `false`: nothing was proposed, and all are refused, the reads that follow them as well.
     fn propose_writes(&mut self, turn: &mut Turn<'_>) -> bool {
-        (self.tick_proposed, self.distance_proposed) = (false, false);
         let (entries, waiting) = self.proposals.take();
         let (first, term) = match self.group.propose(entries) {
             Ok(proposed) => proposed,
@@ -385,10 +392,13 @@ impl Replica {
                 for (_, read) in std::mem::take(&mut self.reads_after_proposals) {
                     self.refuse(read.ticket, reason, turn);
                 }
+                self.across.proposed(self.group.last_index(), false);
+                self.carry_out_across(None, turn);
                 return false;
             }
         };
         self.sweeping.proposed(self.group.last_index());
+        self.across.proposed(self.group.last_index(), true);
         self.writes.extend(waiting.map(|(position, waiting)| {
             let index = LogIndex(first.0 + position.entry as u64);
             WaitingWrite { index, term, part: position.part, since: turn.now, waiting }
@@ -441,6 +451,9 @@ impl Replica {
             Ok(EntryOutcome::Nothing) => self.compare_sums(data, (part.index, part.term), turn.now),
             Ok(done) => outcome = done,
             Err(error) => self.fail(format!("index {}: {error}", part.index)),
+        }
+        if let Some(step) = Entry::across_step(data) {
+            self.across.applied(step);
         }
         failpoints::applied(self, data, outcome);
         if let Some(before) = audited {
@@ -537,13 +550,13 @@ impl Replica {
         self.leading = leads.then(|| self.begin_time(turn));
         self.sweeping = sweeping::Sweeping::default();
         self.moving.leadership_changed();
+        self.reset_across(leads, turn);
         if leads {
             self.await_blocked(turn.now);
             self.log_first_clock(turn);
         } else {
             self.release_blocked(turn);
             self.release_held(turn);
-            (self.tick_proposed, self.distance_proposed) = (false, false);
             self.refuse_proposals(turn);
             for (_, read) in std::mem::take(&mut self.reads_after_proposals) {
                 self.refuse(read.ticket, RefusalReason::NotLeader, turn);
@@ -565,6 +578,7 @@ impl Replica {
     /// Tells whoever waits that the replica does nothing more for them, those who read for this reason. What was proposed may still
     /// take effect.
     pub fn abandon(&mut self, reason: RefusalReason, turn: &mut Turn<'_>) {
+        self.reset_across(false, turn);
         self.release_blocked(turn);
         self.release_held(turn);
         let writes = std::mem::take(&mut self.writes).into_iter().chain(std::mem::take(&mut self.displaced));

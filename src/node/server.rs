@@ -323,6 +323,7 @@ impl Node {
             Kind::Debt => self.engine.peer_debt(message.payload),
             Kind::Acknowledged => self.engine.peer_reminds(message.payload),
             Kind::Move => self.engine.peer_move(message.payload, now, wall, &mut self.connections),
+            Kind::Across => self.engine.peer_across(message.payload, now, wall, &mut self.connections),
             Kind::Control => control::handle(self, key, message.payload)?,
             // A proxy may have been led here by an address: the first catalog comes from nodes that this one's own file names.
             Kind::Catalog if self.data.cluster().is_none() => {

@@ -177,6 +177,13 @@ pub enum ControlRequest {
         /// The shard.
         shard: ShardId,
     },
+    /// End the locks that a lost shard has in another, without their work. Answered by that one's leader with [`ControlReply::Released`].
+    ReleaseLocks {
+        /// Where the locks are.
+        shard: ShardId,
+        /// Whose they are.
+        coordinator: ShardId,
+    },
     /// Let go of what is kept for a mark, and count how the comparison ended. Answered with [`ControlReply::Done`].
     EndVerification {
         /// The shard.
@@ -223,8 +230,32 @@ pub enum ControlReply {
     SlotKeys(Option<SlotKeys>),
     /// What the slots hold that have any key.
     SlotUsage(Vec<SlotUsage>),
+    /// The locks of these slots are being ended.
+    Released(Vec<ReleasedSlot>),
     /// It was done.
     Done,
+}
+
+/// A slot whose lock was ended without its work.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReleasedSlot {
+    /// The slot.
+    pub slot: Slot,
+    /// Some of its keys, with everything escaped that is not printable ASCII.
+    pub keys: Vec<String>,
+    /// Whether it has others.
+    pub has_more: bool,
+}
+
+/// The locks that the transactions of one coordinator have in a shard.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LockReport {
+    /// The coordinator.
+    pub coordinator: ShardId,
+    /// Their slots.
+    pub slots: Vec<Slot>,
+    /// The age of the oldest.
+    pub oldest_ms: u64,
 }
 
 /// Why a change of a shard cannot be made while the nodes are as they are.
@@ -427,7 +458,7 @@ pub struct DatabaseReport {
 }
 
 /// What the clients of a replica do besides reading and writing.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ActivityReport {
     /// Clients that wait for its keys.
     #[serde(default)]
@@ -435,6 +466,9 @@ pub struct ActivityReport {
     /// Its scripts, if it has had any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scripts: Option<super::script::ScriptsReport>,
+    /// Its locked slots.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub locks: Vec<LockReport>,
 }
 
 /// A replica, as its node sees it.

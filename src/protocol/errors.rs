@@ -276,8 +276,20 @@ pub fn exec_abort(error: &str) -> String {
 
 /// A command about all keys, in a transaction of a cluster with several shards.
 pub fn every_shard_in_multi(command: &str) -> String {
-    format!("CROSSSLOT '{command}' concerns every shard and cannot be part of a transaction, which is of one shard")
+    format!("CROSSSLOT '{command}' concerns every shard and cannot be part of a transaction")
 }
+
+/// More would have to go from shard to shard than may.
+pub fn too_long_to_travel(bytes: u64) -> String {
+    let (mebibytes, most) = (bytes.div_ceil(1 << 20), super::across::TRAVEL_BYTES_MAX >> 20);
+    format!(
+        "CROSSSLOT {mebibytes} MiB would have to go from shard to shard, and {most} MiB may; give the keys one {{hash tag}}"
+    )
+}
+
+/// A script that was stopped for a key which it did not declare.
+pub const NON_LOCAL_KEY: &str =
+    "ERR Script attempted to access a non local key in a cluster node; it has changed nothing";
 
 /// A read that found more than a reply can hold.
 pub const REPLY_TOO_LONG: &str = "ERR the reply is too long: ask for less at a time";

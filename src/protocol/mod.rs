@@ -1,6 +1,7 @@
 //! Bytes and their meaning, without IO: RESP, the proxy-node frames, the command table, the texts of errors.
 
 pub mod access;
+pub mod across;
 pub mod command;
 pub mod control;
 pub mod coverage;
@@ -26,6 +27,7 @@ pub mod tls_report;
 pub mod transaction;
 pub mod users_report;
 pub mod verification;
+pub mod wire;
 
 /// The Redis whose commands and replies these are.
 pub const REDIS_VERSION: &str = "7.2.6";

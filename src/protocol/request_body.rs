@@ -66,20 +66,33 @@ impl RequestBody<'_> {
 
     /// Appends the slots of its keys, first the one that its record belongs to. One may be there several times.
     pub fn put_slots(self, selection: Selection, spans: &mut Vec<Span>, slots: &mut Vec<Slot>) {
+        self.find_slot(selection, spans, |slot| {
+            slots.push(*slot);
+            false
+        });
+    }
+
+    /// The first of those slots of which `is_it` says so.
+    pub fn find_slot(
+        self,
+        selection: Selection,
+        spans: &mut Vec<Span>,
+        mut is_it: impl FnMut(&Slot) -> bool,
+    ) -> Option<Slot> {
+        let mut found = None;
         if let Self::Transaction(body) = self
             && let Ok(sent) = transaction::split(body, spans)
         {
-            slots.extend(sent.watched().map(|(database, key, _)| database.slot(key)));
+            found = sent.watched().map(|(database, key, _)| database.slot(key)).find(&mut is_it);
         }
-        let is_about_all = self.any_selected(selection, spans, |args, selection| {
-            let Ok(spec) = resolve(args) else { return false };
-            slots.extend(spec.slots(args, selection));
-            // Alone it is sent for some slots.
-            matches!(self, Self::Transaction(_)) && spec.is_about_all_slots(selection.database)
-        });
-        if is_about_all {
-            slots.extend(Slot::all());
-        }
+        let is_about_all = found.is_none()
+            && self.any_selected(selection, spans, |args, selection| {
+                let Ok(spec) = resolve(args) else { return false };
+                found = spec.slots(args, selection).find(&mut is_it);
+                // Alone it is sent for some slots.
+                found.is_some() || matches!(self, Self::Transaction(_)) && spec.is_about_all_slots(selection.database)
+            });
+        found.or_else(|| is_about_all.then(|| Slot::all().find(is_it)).flatten())
     }
 }
 

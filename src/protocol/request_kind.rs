@@ -14,6 +14,11 @@ pub enum RequestKind {
     Read(ReadKind),
     /// To change the state, by an entry of the log.
     Write(WriteKind),
+    /// To be carried out over the shards of its keys, with this one as [coordinator](super::across). From level 1 on.
+    Across(AcrossKind),
+    /// A read of one key that is to wait for a while as long as it finds nothing. Without a body: the client's others wait no longer. From
+    /// level 1 on.
+    Listen,
 }
 
 /// One command that changes nothing.
@@ -49,6 +54,22 @@ pub enum WriteKind {
     },
 }
 
+/// A command or a [transaction](super::transaction) whose keys may be of any shards.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AcrossKind {
+    /// It has a name, also if it only reads.
+    pub named: Named,
+    /// Which of the two it is.
+    pub is_transaction: bool,
+}
+
+impl AcrossKind {
+    /// How the bytes behind its head are to be read.
+    pub const fn body<'a>(&self, bytes: &'a [u8]) -> RequestBody<'a> {
+        if self.is_transaction { RequestBody::Transaction(bytes) } else { RequestBody::Command(bytes) }
+    }
+}
+
 /// What is known of a write that may be sent again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Named {
@@ -62,7 +83,7 @@ impl RequestKind {
     /// Whether the request changes data.
     #[inline]
     pub const fn is_write(&self) -> bool {
-        matches!(self, Self::Write(_))
+        matches!(self, Self::Write(_) | Self::Across(_))
     }
 }
 

@@ -403,8 +403,8 @@ impl Client<'_> {
         if self.random.random_range(0..10) < 3 {
             return self.read(Kind::Bank, key);
         }
-        let account = |number: usize| format!("{{bank{key}}}:{number}");
-        let log = format!("{{bank{key}}}:log");
+        let account = |number: usize| bank_key(key, number);
+        let log = bank_key(key, ACCOUNTS);
         let from = self.random.random_range(0..ACCOUNTS);
         let to = (from + self.random.random_range(1..ACCOUNTS)) % ACCOUNTS;
         let amount: i64 = self.random.random_range(1..100);
@@ -436,11 +436,16 @@ impl Client<'_> {
     }
 }
 
+/// An account; behind the last one, the log. Every other bank is in one slot.
+fn bank_key(bank: u64, number: usize) -> String {
+    if bank.is_multiple_of(2) { format!("{{bank{bank}}}:{number}") } else { format!("bank{bank}:{number}") }
+}
+
 /// The transaction that reads all accounts and the log.
 pub fn bank_read(key: u64) -> Vec<Vec<String>> {
     let mut accounts = vec!["MGET".to_owned()];
-    accounts.extend((0..ACCOUNTS).map(|number| format!("{{bank{key}}}:{number}")));
-    let log = ["LRANGE", &format!("{{bank{key}}}:log"), "0", "-1"].map(str::to_owned).to_vec();
+    accounts.extend((0..ACCOUNTS).map(|number| bank_key(key, number)));
+    let log = ["LRANGE", &bank_key(key, ACCOUNTS), "0", "-1"].map(str::to_owned).to_vec();
     vec![vec!["MULTI".to_owned()], accounts, log, vec!["EXEC".to_owned()]]
 }
 

@@ -1,4 +1,4 @@
-//! Accounts in one slot. A transfer is one transaction: take, give, and note its number in a log; so the order of all
+//! Accounts. A transfer is one transaction: take, give, and note its number in a log; so the order of all
 //! transfers is known, and with it every balance at every moment.
 
 use std::collections::HashMap;

@@ -61,25 +61,6 @@ fn commands_of_many_keys_are_split_and_merged() {
 }
 
 #[test]
-fn commands_that_cannot_be_split_need_one_shard() {
-    let cluster = cluster();
-    let mut connection = cluster.connect();
-    assert_eq!(ask::<i64>(&mut connection, &["MSETNX", "{t}a", "1", "{t}b", "2"]).unwrap(), 1);
-    assert_eq!(ask::<String>(&mut connection, &["RENAME", "{t}a", "{t}c"]).unwrap(), "OK");
-    let shard_of = |key: &str| {
-        let output = cluster.run(&["where", key, "--json"]);
-        serde_json::from_slice::<serde_json::Value>(&output.stdout).unwrap()["shard"].to_string()
-    };
-    let home = shard_of("k0");
-    let away = (1..).map(|n| format!("k{n}")).find(|k| shard_of(k) != home).unwrap();
-    let near = (1..).map(|n| format!("k{n}")).find(|k| shard_of(k) == home).unwrap();
-    let error = ask::<i64>(&mut connection, &["MSETNX", "k0", "1", &away, "2"]).unwrap_err();
-    assert_eq!(error.code(), Some("CROSSSLOT"), "{error}");
-    assert_eq!(ask::<i64>(&mut connection, &["MSETNX", "k0", "1", &near, "2"]).unwrap(), 1);
-    cluster.end();
-}
-
-#[test]
 fn a_scan_goes_over_all_shards_and_finds_every_key_once() {
     let cluster = cluster();
     let mut connection = cluster.connect();

@@ -25,7 +25,6 @@ fn printed(cluster: &Cluster, args: &[&str]) -> String {
 #[test]
 fn a_whole_database_is_one_server_wherever_its_slot_goes() {
     let cluster = Cluster::start(3, &[ALL, ALL], &[]);
-    assert!(say(&cluster, "MSETNX a 1 b 2 c 3 d 4").starts_with("CROSSSLOT"));
     assert_eq!(
         say(&cluster, "SET a 0; SELECT 1; MSETNX a 1 b 2 c 3 d 4; RENAME d e; DBSIZE; SCAN 0 MATCH e"),
         "OK OK 1 OK 4 0 e"
@@ -66,8 +65,8 @@ fn a_database_is_spread_only_when_it_is_empty() {
     });
     assert_eq!(say(&cluster, "SELECT 1; GET k; FLUSHDB"), "OK v OK");
     until("it is spread", || {
-        let said = say(&cluster, "SELECT 1; SINTER a b c d");
-        if said.starts_with("OK CROSSSLOT") { Ok(()) } else { Err(said) }
+        let said = say(&cluster, "SELECT 1; MULTI; DBSIZE");
+        if said.starts_with("OK OK CROSSSLOT") { Ok(()) } else { Err(said) }
     });
     let said = say(
         &cluster,

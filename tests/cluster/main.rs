@@ -7,6 +7,7 @@ mod first;
 mod harness;
 mod transactions;
 
+mod across;
 mod addresses;
 mod balance;
 mod blocking;

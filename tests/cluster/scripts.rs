@@ -94,11 +94,12 @@ fn scripts_find_their_shard_and_do_without_the_other() {
             &[
                 (&["SET", key, "1"], "+OK"),
                 (&["EVAL", keyless, "0", key], ":2"),
-                (&["EVAL", of_all, "1", key], "-ERR Script attempted to access a non local key"),
-                (&["INCR", key], ":3"),
+                (&["EVAL", of_all, "1", key], "$-1"),
+                (&["GET", key], "$1|3"),
             ],
         );
     }
+    keys.iter().for_each(|key| talk(&first, &[(&["SET", key, "3"], "+OK")]));
     talk(&first, &[(&["SELECT", "1"], "+OK"), (&["EVAL", of_all, "0"], "$-1"), (&["DBSIZE"], ":16")]);
 
     // What one proxy changes, another one hears of.

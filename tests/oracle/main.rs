@@ -6,6 +6,7 @@
 //! is, which the fields that expire are compared with if there is one. Every difference that is allowed is a
 //! [`compare::Rule`]. After a difference both sides are emptied, so that one mistake does not hide the next.
 
+mod across;
 mod compare;
 mod dump;
 mod events;
@@ -49,13 +50,13 @@ fn fields_that_expire() {
         println!("no valkey-server in the PATH, and none in PONTOON_VALKEY_SERVER: nothing is compared");
         return;
     };
-    run_beside(&server, &generate::FIELD_EXPIRIES, 60_000);
+    run_beside(&server, Replay::new(), &generate::FIELD_EXPIRIES, 60_000);
 }
 
 #[test]
 fn transactions_with_and_without_watched_keys() {
     let seed = setting("PONTOON_SEED").unwrap_or_else(rand::random);
-    transactions::run(&generate::STRINGS, seed, setting("PONTOON_COMMANDS").unwrap_or(6_000));
+    transactions::run(Replay::new(), &generate::STRINGS, seed, setting("PONTOON_COMMANDS").unwrap_or(6_000));
 }
 
 #[test]
@@ -105,17 +106,16 @@ fn setting<T: std::str::FromStr<Err: std::fmt::Debug>>(name: &str) -> Option<T> 
 
 /// Compares the replies to this many commands with those of Redis.
 fn run(mix: &'static Mix, commands: usize) {
-    run_beside(&RedisServer::start(), mix, commands);
+    run_beside(&RedisServer::start(), Replay::new(), mix, commands);
 }
 
 /// Compares the replies to this many commands with those of a server.
-fn run_beside(server: &RedisServer, mix: &'static Mix, commands: usize) {
+fn run_beside(server: &RedisServer, mut replay: Replay, mix: &'static Mix, commands: usize) {
     let commands = setting("PONTOON_COMMANDS").unwrap_or(commands);
     let seed = setting("PONTOON_SEED").unwrap_or_else(rand::random);
     println!("PONTOON_SEED={seed}");
     let mut connections = [server.connect(2), server.connect(3)];
     let comparison = Comparison::with(&mut connections[0]);
-    let mut replay = Replay::new();
     let mut generator = Generator::new(mix, seed, replay::wall_ms());
     let (mut done, mut differences) = (0, BTreeMap::<String, Vec<String>>::new());
     // All since both sides were last emptied.

@@ -2,16 +2,21 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use pontoon::keyspace::{Applied, Entry, Keyspace, Read, ReadAt, Recording};
+use pontoon::keyspace::{Applied, Entry, ExecutionStart, Keyspace, Read, ReadAt, Recording, Workbench};
 use pontoon::protocol::command::resolve;
 use pontoon::protocol::messages::{Notice, event_messages, notices};
 use pontoon::protocol::request::{Args, parse_array, write_array};
-use pontoon::protocol::transaction::{put, selected};
+use pontoon::protocol::request_body::RequestBody;
+use pontoon::protocol::transaction::{next_request, put, selected};
 use pontoon::topology::{Epoch, Level, LogTime, Selection, Slot, Spread};
+
+use crate::across::{carry_out, owner};
 
 pub struct Replay {
     keyspace: Keyspace,
     selection: Selection,
+    /// Where requests over several shards are tried; none: there is one shard.
+    bench: Option<Workbench>,
 }
 
 /// The wall clock that Redis has too.
@@ -26,7 +31,28 @@ impl Replay {
         Slot::all().for_each(|slot| keyspace.own(slot, Epoch(1)));
         keyspace.rise(Level::NEWEST);
         // Numbers 0 and 2 are spread.
-        Self { keyspace, selection: Spread(0b101).selection(0) }
+        Self { keyspace, selection: Spread(0b101).selection(0), bench: None }
+    }
+
+    pub fn over_shards() -> Self {
+        Self { bench: Some(Workbench::default()), ..Self::new() }
+    }
+
+    /// The reply to a request whose keys are in several shards; none: they are not, or it needs all keys.
+    fn coordinate(&mut self, body: RequestBody<'_>, mut requests: &[u8], resp3: bool) -> Option<Vec<u8>> {
+        let (bench, selection, mut spans, mut slots) = (self.bench.as_mut()?, self.selection, Vec::new(), Vec::new());
+        while let Some(request) = next_request(&mut requests, &mut spans) {
+            resolve(Args::new(request, &spans)).ok().filter(|spec| !spec.is_beyond_locks(selection.database))?;
+        }
+        body.put_slots(selection, &mut spans, &mut slots);
+        slots.iter().find(|slot| owner(**slot) != owner(slots[0]))?;
+        let (body, is_transaction) = match body {
+            RequestBody::Command(bytes) => (bytes.into(), false),
+            RequestBody::Transaction(bytes) => (bytes.into(), true),
+            _ => unreachable!("a command or a transaction"),
+        };
+        let start = ExecutionStart { body, is_transaction, selection, resp3, slots, seed: 1, date_us: 0 };
+        Some(carry_out(&mut self.keyspace, bench, start))
     }
 
     /// What brings a connection of the other side to the database that is selected here.
@@ -43,6 +69,9 @@ impl Replay {
         if let Some(selection) = selected(Args::new(&request, &spans), self.selection) {
             self.selection = selection;
             return b"+OK\r\n".to_vec();
+        }
+        if let Some(reply) = self.coordinate(RequestBody::Command(&request), &request, resp3) {
+            return reply;
         }
         let (time, selection) = (LogTime(wall_ms()), self.selection);
         if logged || resolve(Args::new(&request, &spans)).ok().is_none_or(|spec| spec.is_write()) {
@@ -70,6 +99,9 @@ impl Replay {
         commands.iter().for_each(|command| write_array(&mut requests, command.iter().map(Vec::as_slice)));
         let selection = self.selection;
         put(&mut body, watched.iter().map(|&(key, version)| (selection.database, key, version)), &requests);
+        if let Some(reply) = self.coordinate(RequestBody::Transaction(&body), &requests, resp3) {
+            return reply;
+        }
         let entry =
             Entry::Exec { seen: 0, selection, time: LogTime(wall_ms()), seed: 1, resp3, identity: None, body: &body };
         assert_eq!(self.apply(entry, &mut out), Applied::Reply);

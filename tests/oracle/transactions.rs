@@ -17,13 +17,13 @@ const QUEUED: usize = 6;
 const WATCHED: usize = 3;
 
 /// Compares the replies to this many transactions.
-pub fn run(mix: &'static Mix, seed: u64, transactions: usize) {
+pub fn run(mut replay: Replay, mix: &'static Mix, seed: u64, transactions: usize) {
     println!("PONTOON_SEED={seed}");
     let server = RedisServer::start();
     let mut connections = [server.connect(2), server.connect(3)];
     let mut other = server.connect(2);
     let comparison = Comparison::with(&mut other);
-    let (mut replay, mut generator) = (Replay::new(), Generator::new(mix, seed, replay::wall_ms()));
+    let mut generator = Generator::new(mix, seed, replay::wall_ms());
     let (mut done, mut aborted, mut aborted_by_us_alone) = (0, 0, 0);
     for _ in 0..transactions {
         let resp3 = generator.flip();

@@ -6,13 +6,14 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use super::across;
 use super::checkers::history::{Level, NEVER, Outcome};
 use super::consumers::{self, Consumers};
 use super::listeners::{self, Listeners};
 use super::random::Random;
 use super::replies;
 use super::streams::{Host, Parcel, StreamId};
-use super::workload::{self, Action, Keys, Mood, Wish, command};
+use super::workload::{self, Action, Key, Keys, Mood, Wish, command};
 use super::world::{Due, World};
 
 /// How much later than its deadline a request may be answered: the node's own deadline, the way back, ticks.
@@ -34,6 +35,8 @@ pub struct Operation {
     pub end_us: u64,
     /// None while it waits.
     pub outcome: Option<Outcome>,
+    /// How many of its requests may go alone, so that the deadlines of later ones begin when they are answered.
+    turns: u64,
     proxy: usize,
 }
 
@@ -188,8 +191,12 @@ impl Clients {
         let names: Vec<&str> = keys.iter().map(|key| self.keys.all[*key].name.as_str()).collect();
         let is_script = world.catalog.spread == workload::SPREAD && names.len() == 1 && world.random.per_mille(150);
         let script = is_script.then(|| workload::script(&mut world.random));
-        let (request, replies) = action.requests(&names, script.as_deref());
-        let database = self.keys.all[keys[0]].database;
+        let key @ &Key { database, is_apart, .. } = &self.keys.all[keys[0]];
+        let (request, replies) = if is_apart {
+            across::requests(&action, key, (connection.level, session), &mut world.random)
+        } else {
+            action.requests(&names, script.as_deref())
+        };
         if std::mem::replace(&mut connection.database, database) != database {
             bytes.extend(command(&["SELECT", &database.to_string()]));
             connection.waiting.push_back((None, 1));
@@ -207,6 +214,7 @@ impl Clients {
             start_us: world.now_us,
             end_us: NEVER,
             outcome: None,
+            turns: if is_apart { 2 } else { is_script.into() },
             proxy: connection.proxy,
         });
         waits
@@ -251,7 +259,9 @@ impl Clients {
                 && world.now_us < operation.start_us + world.deadline_us
                 && world.clocks.true_until_us == NEVER;
             assert!(!is_early, "at {} us: an unknown outcome before the deadline: {operation:?}", world.now_us);
-            let outcome = workload::outcome(&operation.action, answer);
+            let (action, key) = (&operation.action, &self.keys.all[operation.keys[0]]);
+            let outcome =
+                if key.is_apart { across::outcome(action, key, answer) } else { workload::outcome(action, answer) };
             self.end(world, id, outcome);
         }
         if done {
@@ -289,10 +299,18 @@ impl Clients {
         if operation.outcome.is_some() {
             return;
         }
+        let pipeline = self.operations[..id as usize].iter().rev().take_while(|it| it.session == operation.session);
+        let pipeline = pipeline.take_while(|it| it.start_us == operation.start_us);
+        let turns: u64 = pipeline.map(|it| it.turns).sum();
+        let start_us = operation.start_us + turns * world.deadline_us;
+        if world.now_us < start_us + world.deadline_us + GRACE_US {
+            return world
+                .schedule(start_us + world.deadline_us + GRACE_US - world.now_us, Due::Patience { operation: id });
+        }
         let excused = proxy.paused || proxy.hindered_us > operation.start_us;
         assert!(excused, "at {} us: operation {id} was never answered: {operation:?}", world.now_us);
         let again = if proxy.paused { GRACE_US } else { world.deadline_us + GRACE_US };
-        let second = world.now_us > operation.start_us + 4 * (world.deadline_us + GRACE_US) + 20_000_000;
+        let second = world.now_us > start_us + 4 * (world.deadline_us + GRACE_US) + 20_000_000;
         assert!(!second, "at {} us: operation {id} was never answered: {operation:?}", world.now_us);
         world.schedule(again, Due::Patience { operation: id });
     }

@@ -84,7 +84,7 @@ impl Consumers {
     pub fn start(&mut self, world: &mut World) {
         let place = world.random.below(tags().count());
         let (kind, tag) = tags().nth(place).expect("one of them");
-        self.key = Some(Key { kind, place, name: format!("{{{tag}}}:stream"), database: 0 });
+        self.key = Some(Key { kind, place, name: format!("{{{tag}}}:stream"), database: 0, is_apart: false });
         (0..ROLES.len()).for_each(|number| world.schedule(200_000, Due::Client { client: FIRST + number }));
     }
 

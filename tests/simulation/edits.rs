@@ -330,6 +330,7 @@ impl World {
 pub fn used_slots() -> Vec<Slot> {
     let mut slots: Vec<Slot> = workload::tags().map(|(_, tag)| Slot::of_key(tag.as_bytes())).collect();
     slots.extend(workload::SPREAD.selection(1).database.home());
+    slots.push(super::across::script_slot());
     slots.sort_unstable();
     slots.dedup();
     slots

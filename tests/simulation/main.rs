@@ -5,10 +5,11 @@
 //! `PONTOON_SEED=17 cargo test --test simulation a_cluster`. `PONTOON_SEEDS=5000` runs that many, from `PONTOON_SEED` or
 //! zero on, on all cores; `PONTOON_SIMULATE_S=60` lets things go wrong for so many virtual seconds, `PONTOON_FIRST_FAILURE=1`
 //! ends with the first seed that fails, `PONTOON_LISTENERS=1` gives every seed publishers and subscribers,
-//! `PONTOON_CONSUMERS=1` a stream with producers and consumers.
+//! `PONTOON_CONSUMERS=1` a stream with producers and consumers, `PONTOON_APART=1` keys with parts in several shards.
 //! Deliberately absent: sockets and threads around the engines, the catalog's own
 //! group, wiped disks.
 
+mod across;
 #[path = "../checkers/mod.rs"]
 mod checkers;
 mod clients;
@@ -76,6 +77,8 @@ struct Report {
     /// Times that a slot got another owner, or came back.
     slots_moved: usize,
     evicted: u64,
+    /// Requests over several shards.
+    coordinated: u64,
     delivered: usize,
     /// Entries that readers of a stream have got.
     consumed: usize,
@@ -128,7 +131,7 @@ fn judge(world: &mut World, clients: &mut Clients) -> Report {
         (0..500).for_each(|_| step(world, clients, None));
     }
     clients.listeners.check_order(world);
-    while !(clients.idle() && world.unsettled().is_empty() && agreed(world)) {
+    while !(clients.idle() && world.unsettled().is_empty() && across::is_over(world) && agreed(world)) {
         assert!(
             world.now_us < healed_us + HEALED_WITHIN_US + AGREE_WITHIN_US,
             "the replicas do not come together, or a client waits for ever: {:#?}, {:#?}",
@@ -228,6 +231,7 @@ fn look(world: &World, key: &Key) -> Reply {
     let name = key.name.as_str();
     let list = |name: &str| ask(world, key, &["LRANGE", name, "0", "-1"]);
     match key.kind {
+        _ if key.is_apart => across::look(key, &|words| ask(world, key, words)),
         Kind::Register | Kind::Counter | Kind::Split | Kind::Fleeting => ask(world, key, &["GET", name]),
         Kind::List | Kind::Queue => list(name),
         Kind::Set => ask(world, key, &["SMEMBERS", name]),
@@ -277,6 +281,7 @@ fn report(world: &World, clients: &Clients) -> Report {
         states_installed: world.invariants.states_installed,
         compared: world.invariants.compared,
         slots_moved: world.invariants.ownerships - edits::used_slots().len(),
+        coordinated: across::decided(world),
         evicted: eviction::evicted_keys(world),
         delivered: clients.listeners.delivered,
         consumed: clients.consumers.received(),
@@ -297,6 +302,7 @@ impl Report {
         self.compared += other.compared;
         self.slots_moved += other.slots_moved;
         self.evicted += other.evicted;
+        self.coordinated += other.coordinated;
         self.delivered += other.delivered;
         self.consumed += other.consumed;
         other.faults.into_iter().for_each(|(kind, count)| *self.faults.entry(kind).or_default() += count);
@@ -356,6 +362,7 @@ fn a_cluster_keeps_its_promises_under_faults() {
         // A simulation in which little happens proves little.
         assert!(total.delivered as u64 > 50 * count && total.consumed as u64 > 10 * count, "{total:?}");
         assert!(total.written as u64 > 300 * count && total.unknown > 0 && total.refused > 0, "{total:?}");
+        assert!(total.coordinated > 2 * count, "{total:?}");
         assert!(total.terms_led as u64 > 5 * count && total.states_installed > 0, "{total:?}");
         assert!(total.slots_moved as u64 > 5 * count && total.evicted > count, "{total:?}");
     }

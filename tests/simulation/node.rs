@@ -295,6 +295,9 @@ impl World {
                     Ok(Some(message)) if message.kind == Kind::Move => {
                         engine.peer_move(message.payload, now, wall, &mut running.connections);
                     }
+                    Ok(Some(message)) if message.kind == Kind::Across => {
+                        engine.peer_across(message.payload, now, wall, &mut running.connections);
+                    }
                     _ => {}
                 }
             }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use pontoon::topology::{Catalog, ClusterId, Incarnation, Level, ShardsConfig, SlotRange};
 
+use super::across;
 use super::edits::{Draft, used_slots};
 use super::random::Random;
 
@@ -43,7 +44,7 @@ impl Setting {
         let shards = if random.per_mille(300) { 3 } else { 2 };
         let replicas = if nodes == 5 && random.per_mille(300) { 5 } else { 3 };
         // As clusters are that this release founds; the others are raised on their way, or not.
-        let level = if random.per_mille(600) { Level::NEWEST } else { Level::FIRST };
+        let level = if random.per_mille(600) || across::is_everywhere() { Level::NEWEST } else { Level::FIRST };
         let counts_elapsed = level > Level::FIRST && random.per_mille(350);
         let shards: Vec<Vec<usize>> =
             (0..shards).map(|shard| (0..replicas).map(|i| (shard + i) % nodes).collect()).collect();

@@ -5,6 +5,7 @@
 
 use pontoon::topology::{Catalog, Spread};
 
+use super::across;
 use super::checkers::append::Append;
 use super::checkers::bank::Bank;
 use super::checkers::counter::Counter;
@@ -92,6 +93,8 @@ pub struct Key {
     pub place: usize,
     pub name: String,
     pub database: u8,
+    /// Whether it has [parts in several slots](super::across).
+    pub is_apart: bool,
 }
 
 pub struct Keys {
@@ -124,6 +127,7 @@ pub struct Wish {
 impl Keys {
     pub fn new(random: &mut Random, catalog: &Catalog) -> Self {
         let (has_databases, is_cache) = (catalog.spread == SPREAD, catalog.memory.config.policy.evicts());
+        let apart_per_mille = if has_databases { across::share_per_mille(random) } else { 0 };
         let key = |(place, (kind, tag))| {
             // Keys that are written together are of one database.
             let database = if !has_databases {
@@ -133,7 +137,8 @@ impl Keys {
             } else {
                 random.below(3) as u8
             };
-            Key { kind, place, name: format!("{{{tag}}}0"), database }
+            let is_apart = kind != Kind::Split && database != 1 && random.per_mille(apart_per_mille);
+            Key { kind, place, name: format!("{{{tag}}}0"), database, is_apart }
         };
         let all: Vec<Key> = tags().enumerate().map(key).collect();
         let current = (0..all.len()).map(|key| (key, 0)).collect();
@@ -169,7 +174,7 @@ impl Keys {
     /// The key that is used at a place now.
     fn take(&mut self, place: usize) -> usize {
         let (key, used) = self.current[place];
-        let Key { kind, ref name, database, .. } = self.all[key];
+        let Key { kind, ref name, database, is_apart, .. } = self.all[key];
         let is_register = matches!(kind, Kind::Register | Kind::Split | Kind::Fleeting);
         if used < if is_register { OPERATIONS_PER_REGISTER } else { OPERATIONS_PER_KEY } {
             self.current[place].1 += 1;
@@ -178,7 +183,7 @@ impl Keys {
         let end = name.find('}').expect("a tag");
         let number: usize = name[end + 1..].parse().expect("a number");
         let name = format!("{}{}", &name[..=end], number + 1);
-        self.all.push(Key { kind, place, name, database });
+        self.all.push(Key { kind, place, name, database, is_apart });
         self.current[place] = (self.all.len() - 1, 1);
         self.all.len() - 1
     }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use crate::cli::args::{host_port, name, node_name};
+use crate::cli::args::{host_port, node_name, shard_name};
 use crate::cli::keys::SecretFlag;
 use crate::topology::config::edit::Edit;
 use crate::topology::{HostPort, NodeConfig, NodeName, ShardConfig, ShardName, ShardSettings};
@@ -151,8 +151,4 @@ impl ReshardAction {
             Self::Show { .. } => return None,
         })
     }
-}
-
-fn shard_name(text: &str) -> Result<ShardName, String> {
-    name(text).map(ShardName::new)
 }

@@ -52,6 +52,7 @@ worker_stats! {
         requests: "client_requests", "Requests of clients";
         answered_here: "answered_here", "Requests that needed no shard";
         cross_slot: "cross_slot", "Requests refused because their keys are of several shards";
+        straying_calls: "straying_calls", "Calls of scripts that were stopped for keys that they had not declared";
         reroutes: "rerouted_requests", "Requests that followed their slots to another shard";
         moves_learned: "slot_moves_learned", "Refusals that told first where a slot had moved to";
         transactions: "transactions", "Transactions that were to be carried out";

@@ -4,15 +4,18 @@
 //! of its own, so calling a known script takes no lock.
 
 use std::collections::HashMap;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::protocol::script::{ScriptFlags, Sha};
+use crate::protocol::script::{CallHead, ScriptFlags, Sha};
 
 /// Past one of these, the half that was not called for the longest is forgotten. Some programs write their data into their scripts.
 const SCRIPTS_MAX: usize = 10_000;
 const BYTES_MAX: usize = 64 << 20;
+/// The first so many calls of a script are not pipelined, where there are several shards.
+const PROBATION_CALLS: u32 = 64;
+const STRAYS: u32 = u32::MAX;
 
 /// A script or a function, with all that a call of it needs.
 #[derive(Debug)]
@@ -28,11 +31,52 @@ pub struct Callee {
     /// A `SCRIPT FLUSH` before this date does not concern it.
     given_ms: AtomicU64,
     used_ms: AtomicU64,
+    /// Whether it joins strings, as a script does that makes the names of keys.
+    joins_strings: bool,
+    /// How many more calls go alone, to see whether it keeps to its keys; or [`STRAYS`].
+    probation: AtomicU32,
 }
 
 impl Callee {
     pub(super) fn new(sha: Sha, source: Arc<[u8]>, flags: ScriptFlags, function: Vec<u8>) -> Self {
-        Self { sha, source, flags, function, given_ms: AtomicU64::new(0), used_ms: AtomicU64::new(0) }
+        let (joins_strings, probation) =
+            (memchr::memmem::find(&source, b"..").is_some(), AtomicU32::new(PROBATION_CALLS));
+        Self {
+            sha,
+            source,
+            flags,
+            function,
+            given_ms: AtomicU64::new(0),
+            used_ms: AtomicU64::new(0),
+            joins_strings,
+            probation,
+        }
+    }
+
+    /// What clients call it by.
+    pub fn name(&self) -> String {
+        String::from_utf8_lossy(&CallHead { sha: self.sha, function: &self.function, ..CallHead::default() }.name())
+            .into()
+    }
+
+    /// Whether the next call may use keys of other shards that it does not declare. Those whose keys have a hash tag hardly do.
+    pub(super) fn may_stray(&self, is_tagged: impl FnOnce() -> bool) -> bool {
+        let left = self.probation.load(Relaxed);
+        if left != 0 && left != STRAYS {
+            // Two workers may count the same call.
+            let _ = self.probation.compare_exchange(left, left - 1, Relaxed, Relaxed);
+        }
+        left != 0 || self.joins_strings && !is_tagged()
+    }
+
+    /// Whether a call has done so.
+    pub(super) fn strays(&self) -> bool {
+        self.probation.load(Relaxed) == STRAYS
+    }
+
+    /// One has. Returns whether it was the first.
+    pub fn note_straying(&self) -> bool {
+        self.probation.swap(STRAYS, Relaxed) != STRAYS
     }
 
     pub(super) fn note_given(&self, date_ms: u64) {

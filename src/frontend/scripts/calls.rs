@@ -2,10 +2,12 @@
 //!
 //! A call without keys goes to the slot that its SHA would have as a key. If the first key that it uses is of another shard it has done
 //! nothing, and is sent there, once. So that nothing overtakes it, and it nothing, it is its client's only request meanwhile.
+//! So is a call that may use keys of other shards which it does not declare: it is sent again then, to be run under locks.
 
 use std::sync::Arc;
 
 use super::super::Frontend;
+use super::super::across::Destination;
 use super::super::backend::{Backend, Taken};
 use super::super::request::{Answer, Request, RequestKey, State};
 use super::super::route::Place;
@@ -16,6 +18,7 @@ use crate::protocol::numbers::parse_i64;
 use crate::protocol::request::{Args, parse_array, write_array};
 use crate::protocol::script::{CallHead, NO_FUNCTION, NO_SCRIPT, SHORT_SOURCE_BYTES_MAX, ScriptFlags, Sha};
 use crate::topology::Slot;
+use crate::topology::slot::hash_tag;
 
 /// Functions are found when their calls are queued, and libraries change only with `EXEC`.
 const CALL_AFTER_CHANGE: &str = "ERR FCALL cannot follow a change of functions in the same transaction";
@@ -56,16 +59,20 @@ impl<B: Backend> Frontend<B> {
             home: (key_count == 0 && !(in_multi && is_unplaced)).then(|| database.slot(&callee.sha.hex())),
             may_move: is_unplaced && !in_multi && self.backend.forwards_calls(),
             is_traced: !in_multi && self.is_monitored(),
+            may_lock: self.backend.coordinates() == Some(true),
             shortage: None,
             function: &callee.function,
             rights: user.as_ref().map_or(&[], |user| &user.script_rights),
             source: has_source.then_some(&callee.source),
         };
-        Ok(if in_multi {
-            self.queue_call(key, spec, args, head)
-        } else {
-            self.send_call(key, spec, args, &head, &callee)
-        })
+        let is_tagged = || args.from(3).take(key_count).all(|key| hash_tag(key).len() < key.len());
+        let is_parted = head.may_lock && !database.is_whole() && self.backend.forwards_calls();
+        let goes_alone = head.may_move || is_parted && (in_multi || callee.may_stray(is_tagged)) || callee.strays();
+        if !in_multi {
+            return Ok(self.send_call(key, spec, args, (&head, goes_alone), &callee));
+        }
+        self.clients[key as usize].session.transaction_mut().scripts.goes_alone |= goes_alone;
+        Ok(self.queue_call(key, spec, args, head))
     }
 
     fn named_script(&mut self, key: u32, sha: Sha) -> Result<Arc<Callee>, NotSent> {
@@ -111,21 +118,23 @@ impl<B: Backend> Frontend<B> {
         key: u32,
         spec: &CommandSpec,
         args: Args<'_>,
-        head: &CallHead<'_>,
+        (head, goes_alone): (&CallHead<'_>, bool),
         callee: &Arc<Callee>,
     ) -> Taken {
         if self.pause.holds(self.now, || !head.read_only) {
             return self.postpone(key);
         }
-        if head.may_move && self.must_drain(key) {
+        if goes_alone && self.must_drain(key) {
             return Taken::Later;
         }
-        let place = match head.home {
-            Some(slot) => self.place_of_slot(slot).ok_or_else(|| self.refuse_without_owner(key)),
-            None => self.find_place(key, spec, args),
+        let destination = match head.home {
+            Some(slot) => {
+                self.place_of_slot(slot).map(Destination::Shard).ok_or_else(|| self.refuse_without_owner(key))
+            }
+            None => self.find_destination(key, spec, args),
         };
-        let place = match place {
-            Ok(place) => place,
+        let destination = match destination {
+            Ok(destination) => destination,
             Err(taken) => return taken,
         };
         let request_key = self.claim_whole(key, spec, args.bytes().len());
@@ -135,10 +144,10 @@ impl<B: Backend> Frontend<B> {
         head.write(args, &mut call);
         request.fill_with(call);
         request.answer = Answer::Script(ScriptAnswer::Call(Arc::clone(callee)));
-        if head.may_move {
+        if goes_alone {
             self.await_answer(request_key);
         }
-        self.launch(request_key, place);
+        self.launch_to(request_key, destination);
         Taken::Yes
     }
 
@@ -162,7 +171,7 @@ impl<B: Backend> Frontend<B> {
 }
 
 impl<B: Backend> Request<B> {
-    /// Puts its source into a call that a replica refused for want of it.
+    /// Puts its source into a call: a replica has refused it for want of that, or a coordinator is to run it.
     pub fn attach_source(&mut self) {
         let Answer::Script(ScriptAnswer::Call(callee)) = &self.answer else { return };
         let source = Arc::clone(&callee.source);

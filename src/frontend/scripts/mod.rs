@@ -217,4 +217,6 @@ pub struct QueuedScripts {
     changes_functions: bool,
     /// Whether it changes libraries or flushes scripts.
     pub changes_registry: bool,
+    /// Whether one of its scripts may have to be run under locks after all, so that nothing else of its client may be on its way.
+    pub goes_alone: bool,
 }

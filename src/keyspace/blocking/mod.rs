@@ -35,6 +35,7 @@ use super::store::Keyspace;
 use super::streams::with_fixed_ids;
 use super::value::ValueType;
 use crate::planted::{self, Bug};
+use crate::protocol::across::ACROSS_FROM;
 use crate::protocol::command::{CommandId, CommandSpec, resolve, resolve_at};
 use crate::protocol::errors;
 use crate::protocol::identity::{CancelHow, Identity};
@@ -177,8 +178,9 @@ impl Keyspace {
                 return Ok(Applied::Reply);
             }
         };
-        if let Some(slot) = self.foreign_slot(spec, args, self.selection) {
-            return Ok(Applied::NotOwner(slot));
+        let slot = spec.slots(args, self.selection).next().unwrap_or_else(|| Slot::of_key(b""));
+        if let Some(foreign) = self.foreign_slot(spec, args, self.selection) {
+            return Ok(self.turn_waiter_away(identity, slot, foreign, out));
         }
         self.reply_cache.hear(identity, self.log_time);
         if self.blocking.waiting.contains(identity.id) {
@@ -188,7 +190,6 @@ impl Keyspace {
             return Ok(known);
         }
         let start = out.len();
-        let slot = spec.slots(args, self.selection).next().unwrap_or_else(|| Slot::of_key(b""));
         let key_bytes_max = self.limits.key_bytes_max as usize;
         if spec.key_positions(args).any(|position| args.get(position).len() > key_bytes_max) {
             ReplyWriter::new(out, resp3).error(&errors::too_large("the key", key_bytes_max));
@@ -205,6 +206,19 @@ impl Keyspace {
         }
         self.remember(identity.id, slot, CachedAnswer::Reply(Reply::new(&out[start..])));
         Ok(Applied::Reply)
+    }
+
+    /// Its proxy will go on waiting under another name. So it has to hear now if it was served before, and must not be served after.
+    fn turn_waiter_away(&mut self, identity: Identity, record: Slot, foreign: Slot, out: &mut Vec<u8>) -> Applied {
+        if self.level() < ACROSS_FROM || !self.has(record) {
+            return Applied::NotOwner(foreign);
+        }
+        self.reply_cache.hear(identity, self.log_time);
+        if !self.has(foreign) {
+            self.let_go(identity.id, foreign);
+        }
+        let known = if self.blocking.waiting.contains(identity.id) { None } else { self.known(identity, out) };
+        known.unwrap_or(Applied::NotOwner(foreign))
     }
 
     /// Applies the end of a wait. Where the request is not known, its end is remembered: it may be on its way.
@@ -291,7 +305,7 @@ impl Keyspace {
         let Ok(spec) = resolve(args) else { return };
         if let Some(slot) = self.foreign_slot(spec, args, self.selection) {
             self.let_go(waiter.id, slot);
-            return;
+            return waiter.asks_again().into_iter().for_each(|answer| self.remember(waiter.id, waiter.slot(), answer));
         }
         let mut reply = Vec::new();
         // No blocking command chooses at random.

@@ -128,6 +128,9 @@ impl Keyspace {
     pub(super) fn apply_evict(&mut self, victims: &[u8]) {
         let (before, now_ms) = (self.usage(), self.log_time.get());
         for Victim { address, version } in Victim::decode_all(victims).flatten() {
+            if self.ledger.closes(address.slot) {
+                continue;
+            }
             let is_chosen = |record: &&Record| record.version == version || planted::is(Bug::RewrittenEvicted);
             let Some(record) = self.records_at(address).find(is_chosen) else { continue };
             if planted::is(Bug::VictimSparedLocally) && self.stamp_of(record).idle_ms(now_ms) == 0 {

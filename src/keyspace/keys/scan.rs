@@ -2,7 +2,7 @@
 //!
 //! A cursor is `slot << 32 | position`: where the walk goes on, whatever was added or removed meanwhile. All keys of one
 //! position are returned together, so a key that is there during the whole walk is returned exactly once. The walk ends
-//! at the first slot that this shard does not own: the proxy takes the cursor to that slot's owner
+//! at the first slot that this shard does not own, or that is locked: the proxy takes the cursor to that slot's owner
 //! (docs/internals/consistency.md: each slot once, R15). The walk over a whole database begins and ends in its one slot.
 
 use super::super::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Word, integer};
@@ -123,7 +123,10 @@ fn walk<'a>(call: &ReadCall<'a>, cursor: Cursor, count: u64, mut visit: impl FnM
     let (keyspace, database) = (call.keyspace, call.selection.database);
     let (mut from, end) = match database.home() {
         Some(home) => (Cursor { slot: home.index(), ..cursor }, home.index() + 1),
-        None => (cursor, keyspace.owned().next_out(cursor.slot).map_or(SLOT_COUNT, Slot::index)),
+        None => {
+            let closed = [keyspace.owned().next_out(cursor.slot), keyspace.ledger().next_closed(cursor.slot)];
+            (cursor, closed.into_iter().flatten().map(Slot::index).min().unwrap_or(SLOT_COUNT))
+        }
     };
     let (mut visited, mut last) = (0, None);
     while let Some(slot) = keyspace.occupied().next_in(from.slot).filter(|slot| slot.index() < end) {

@@ -11,6 +11,7 @@ use super::super::store::Keyspace;
 use super::Moves;
 use super::changes::Changes;
 use super::step::ExportEndHow;
+use crate::planted::{self, Bug};
 use crate::topology::{Epoch, LogTime, MoveId, Revision, ShardId, Slot, SlotEpoch};
 
 /// A move at its source: what it is, and how far it has come.
@@ -148,10 +149,12 @@ impl Keyspace {
     }
 
     pub(super) fn freeze_export(&mut self, number: u64, round: u32) {
-        if !self.next_round(number, round) {
+        let slots = self.slots_of_export(number);
+        // The work of a lock would find its slot gone.
+        let is_locked = slots.iter().any(|slot| self.ledger.closes(*slot)) && !planted::is(Bug::LockedSlotsFreeze);
+        if is_locked || !self.next_round(number, round) {
             return;
         }
-        let slots = self.slots_of_export(number);
         for slot in &slots {
             let data = self.take_out(*slot);
             self.moves.copying.set(*slot, false);

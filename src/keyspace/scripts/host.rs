@@ -36,7 +36,12 @@ pub enum StateAccess<'a> {
     Logged(&'a mut Keyspace),
     /// It runs on one replica, as a read.
     Reading(&'a Keyspace),
+    /// It runs at a coordinator, and its keys are wherever they are locked.
+    Remote(&'a Keyspace, &'a mut RemoteCall<'a>),
 }
+
+/// Appends the reply to a command; `false`: it has not come yet.
+pub type RemoteCall<'a> = dyn FnMut(&'static CommandSpec, Args<'_>, ReadAt, &mut Vec<u8>) -> bool + 'a;
 
 /// Room for one command and its reply.
 #[derive(Debug, Default)]
@@ -72,7 +77,7 @@ pub struct ScriptHost<'a> {
     has_written: bool,
     has_used_keys: bool,
     /// What `TIME` has told.
-    time_us: Option<u64>,
+    pub time_us: Option<u64>,
 }
 
 impl LuaHost for ScriptHost<'_> {
@@ -132,7 +137,7 @@ impl<'a> ScriptHost<'a> {
     pub const fn keyspace(&self) -> &Keyspace {
         match &self.state {
             StateAccess::Logged(keyspace) => keyspace,
-            StateAccess::Reading(keyspace) => keyspace,
+            StateAccess::Reading(keyspace) | StateAccess::Remote(keyspace, _) => keyspace,
         }
     }
 
@@ -145,7 +150,7 @@ impl<'a> ScriptHost<'a> {
     pub const fn reply_end(&self) -> usize {
         match &self.state {
             StateAccess::Logged(keyspace) => keyspace.sizes.reply_end,
-            StateAccess::Reading(_) => usize::MAX,
+            StateAccess::Reading(_) | StateAccess::Remote(..) => usize::MAX,
         }
     }
 
@@ -163,6 +168,9 @@ impl<'a> ScriptHost<'a> {
             let args = Args::new(request, spans);
             reply.clear();
             match self.admit(args) {
+                Ok(spec) if self.is_remote() && (spec.publishes() || spec.route != Route::Connection) => {
+                    self.execute_remotely(spec, args, reply).map_err(|stop| self.halt(lua, stop))?;
+                }
                 Ok(spec) if spec.publishes() => self.publish(lua, spec, args, reply)?,
                 Ok(spec) if spec.route == Route::Connection => self.answer_here(spec, args, reply),
                 Ok(spec) => self.execute(lua, spec, args, reply)?,
@@ -311,6 +319,26 @@ impl<'a> ScriptHost<'a> {
         lua.charge(matched / MATCHED_BYTES + kept + prices::of_change(keyspace, spec, args, bytes_before, out))
     }
 
+    const fn is_remote(&self) -> bool {
+        matches!(self.state, StateAccess::Remote(..))
+    }
+
+    fn execute_remotely(
+        &mut self,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<(), ScriptStop> {
+        let at = ReadAt { resp3: self.resp3, ..self.at };
+        if spec.is_beyond_locks(at.selection.database) {
+            return Err(ScriptStop::AllKeys);
+        }
+        match &mut self.state {
+            StateAccess::Remote(_, shards) => shards(spec, args, at, out).then_some(()).ok_or(ScriptStop::Waits),
+            StateAccess::Logged(_) | StateAccess::Reading(_) => Err(ScriptStop::Fault),
+        }
+    }
+
     fn carry_out(&mut self, spec: &CommandSpec, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), ScriptStop> {
         let at = ReadAt { resp3: self.resp3, ..self.at };
         let foreign = match &mut self.state {
@@ -321,6 +349,7 @@ impl<'a> ScriptHost<'a> {
                 keyspace.scripts.journal.end_command();
                 if let Applied::NotOwner(slot) = applied { Some(slot) } else { None }
             }
+            StateAccess::Remote(..) => return Err(ScriptStop::Fault),
             StateAccess::Reading(keyspace) => match keyspace.read_command(spec, args, at, MEMORY_BYTES_MAX, out) {
                 Read::NotOwner(slot) => Some(slot),
                 Read::Unsettled => return Err(ScriptStop::Unsettled),
@@ -330,6 +359,7 @@ impl<'a> ScriptHost<'a> {
         let is = |error: &str| out.strip_prefix(b"-").is_some_and(|text| text.starts_with(error.as_bytes()));
         match foreign {
             Some(slot) if self.head.may_move && !self.has_used_keys => Err(ScriptStop::Elsewhere(slot)),
+            Some(_) if self.head.may_lock => Err(ScriptStop::NeedsLocks),
             Some(_) => Err(ScriptStop::ForeignKey),
             None if is(errors::REPLY_TOO_LONG) || is(errors::WRITTEN_REPLY_TOO_LONG) => Err(ScriptStop::Memory),
             None => Ok(()),

@@ -32,12 +32,13 @@ pub use fault::is_panic_caught;
 pub use sources::SourceKind;
 pub use state::{ScriptItems, ScriptState, ScriptStateLoader};
 
-use self::host::{CallBuffers, ScriptHost, StateAccess};
+use self::host::{CallBuffers, RemoteCall, ScriptHost, StateAccess};
 use self::prices::{RUN_STEPS, STEPS_MAX};
 use self::sources::CompiledCache;
 use super::apply::{Read, ReadAt};
 use super::store::Keyspace;
 use crate::lua::Bytecode;
+use crate::protocol::across::NEEDS_LOCKS;
 use crate::protocol::command::CommandSpec;
 use crate::protocol::errors;
 use crate::protocol::reply::ReplyWriter;
@@ -60,10 +61,14 @@ pub enum ScriptStop {
     AllKeys,
     /// As a read, it met a key that expires between log time and its clock.
     Unsettled,
+    /// It used a key that is not served here, and is to be run under locks.
+    NeedsLocks,
+    /// Under locks, it called a command whose reply has not come.
+    Waits,
 }
 
 impl ScriptStop {
-    const fn error(self) -> &'static str {
+    pub const fn error(self) -> &'static str {
         match self {
             Self::Steps => "ERR Script ran for too long and was stopped; it has changed nothing",
             Self::Memory => "ERR Script used more than 64 MiB of memory and was stopped; it has changed nothing",
@@ -71,8 +76,8 @@ impl ScriptStop {
             Self::AllKeys => {
                 "ERR Script used a command over all keys of a database that is spread over several shards; it has changed nothing"
             }
-            Self::ForeignKey | Self::Elsewhere(_) | Self::Unsettled => {
-                "ERR Script attempted to access a non local key in a cluster node; it has changed nothing"
+            Self::ForeignKey | Self::Elsewhere(_) | Self::Unsettled | Self::NeedsLocks | Self::Waits => {
+                errors::NON_LOCAL_KEY
             }
         }
     }
@@ -80,6 +85,7 @@ impl ScriptStop {
     fn write(self, out: &mut Vec<u8>) {
         match self {
             Self::Elsewhere(slot) => write_elsewhere(slot, out),
+            Self::NeedsLocks => out.extend_from_slice(NEEDS_LOCKS),
             _ => ReplyWriter::new(out, false).error(self.error()),
         }
     }
@@ -96,6 +102,21 @@ pub struct ScriptCounts {
     pub over_budget: u64,
     /// Calls that were stopped for keys of other shards.
     pub foreign_keys: u64,
+}
+
+/// One run of a call whose commands other shards carry out.
+#[derive(Clone, Copy, Debug)]
+pub struct RemoteRun<'a> {
+    /// Of the call.
+    pub head: CallHead<'a>,
+    /// Of the script, or of its library.
+    pub source: &'a [u8],
+    /// The client's protocol and database.
+    pub at: ReadAt,
+    /// The randomness that it may use.
+    pub seed: u64,
+    /// What `TIME` tells.
+    pub date_us: u64,
 }
 
 /// All that a keyspace has for scripts.
@@ -201,7 +222,7 @@ impl Keyspace {
             out.truncate(start);
             out.shrink_to(start * 2);
             self.recorder.truncate(noticed);
-            if is_transaction {
+            if is_transaction && stop != ScriptStop::NeedsLocks {
                 ReplyWriter::new(out, false).error(&errors::exec_abort(stop.error()));
             } else {
                 stop.write(out);
@@ -296,6 +317,25 @@ impl Keyspace {
         }
         Ok(Read::Answered)
     }
+
+    /// Runs a call without a look at any key here. `shards` appends the reply to a command, or says that it has none yet.
+    pub(super) fn run_remotely<'a>(
+        &'a self,
+        RemoteRun { head, source, at, seed, date_us }: RemoteRun<'a>,
+        args: Args<'_>,
+        steps_left: &mut u64,
+        shards: &'a mut RemoteCall<'a>,
+        out: &mut Vec<u8>,
+    ) -> Result<(), ScriptStop> {
+        let Ok(code) = self.scripts.code_of(&head, source).inspect_err(|error| error.write(out)) else { return Ok(()) };
+        let mut host = ScriptHost::new(StateAccess::Remote(self, shards), head, at, seed, self.scripts.buffers.take());
+        host.time_us = Some(date_us);
+        let allowed = STEPS_MAX.min(*steps_left);
+        let mut left = allowed;
+        let ran = run(host, &code, args, &mut left, out);
+        *steps_left -= allowed - left;
+        ran
+    }
 }
 
 /// Runs a call, and counts it.
@@ -316,7 +356,7 @@ fn run(
     scripts.read_nothing.set(!host.has_read);
     scripts.buffers.replace(buffers);
     scripts.count(|counts| {
-        counts.runs += 1;
+        counts.runs += u64::from(ran != Err(ScriptStop::Waits));
         counts.steps += RUN_STEPS + before - *steps_left;
         counts.over_budget += u64::from(matches!(ran, Err(ScriptStop::Steps | ScriptStop::Memory)));
         counts.foreign_keys += u64::from(matches!(ran, Err(ScriptStop::ForeignKey | ScriptStop::AllKeys)));

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::super::across::LedgerLoader;
 use super::super::blocking::BlockedLoader;
 use super::super::error::SnapshotError;
 use super::super::full_key::{FullKey, OwnedKey};
@@ -15,8 +16,8 @@ use super::super::slot_data::SlotData;
 use super::super::store::Keyspace;
 use super::super::value::{Value, ValueBuilder};
 use super::{
-    CHECKSUM_BYTES, FORMAT_FIRST, FORMAT_LEVELS, KIND_BLOCKED, KIND_END, KIND_HEADER, KIND_KEYS, KIND_MOVES,
-    KIND_SCRIPTS, KIND_SLOT, KIND_VALUE, MAGIC, PAYLOAD_BYTES_MAX, RECORD_HEAD_BYTES,
+    CHECKSUM_BYTES, FORMAT_FIRST, FORMAT_LEVELS, KIND_BLOCKED, KIND_END, KIND_HEADER, KIND_KEYS, KIND_LEDGER,
+    KIND_MOVES, KIND_SCRIPTS, KIND_SLOT, KIND_VALUE, MAGIC, PAYLOAD_BYTES_MAX, RECORD_HEAD_BYTES,
 };
 use crate::topology::{Database, Epoch, Level, LogTime, Slot};
 
@@ -48,6 +49,7 @@ struct Loading {
     /// Blocked clients and moves, until the first slot.
     before: Option<(BlockedLoader, MovesLoader)>,
     scripts: ScriptStateLoader,
+    ledger: LedgerLoader,
     /// Data aside that is to come.
     aside: VecDeque<Aside>,
 }
@@ -119,7 +121,7 @@ impl Loader {
     fn record_length(&self, bytes: &[u8]) -> Result<Option<usize>, SnapshotError> {
         let Some(head) = bytes.first_chunk::<RECORD_HEAD_BYTES>() else { return Ok(None) };
         let payload = u32::from_le_bytes([head[1], head[2], head[3], head[4]]) as usize;
-        if payload > PAYLOAD_BYTES_MAX || !(KIND_HEADER..=KIND_SCRIPTS).contains(&head[0]) {
+        if payload > PAYLOAD_BYTES_MAX || !(KIND_HEADER..=KIND_LEDGER).contains(&head[0]) {
             return Err(self.damaged("not the head of a record"));
         }
         let length = RECORD_HEAD_BYTES + payload + CHECKSUM_BYTES;
@@ -147,6 +149,7 @@ impl Loader {
             (Stage::Slots(loading), KIND_BLOCKED) => loading.blocked(payload)?,
             (Stage::Slots(loading), KIND_MOVES) => loading.moves(payload)?,
             (Stage::Slots(loading), KIND_SCRIPTS) => loading.scripts.push(std::mem::take(&mut payload.0))?,
+            (Stage::Slots(loading), KIND_LEDGER) => loading.ledger.push(std::mem::take(&mut payload.0))?,
             (Stage::Slots(loading), KIND_SLOT) => loading.begin_slot(payload)?,
             (Stage::Slots(loading), KIND_KEYS) => loading.keys(payload)?,
             (Stage::Slots(loading), KIND_VALUE) => loading.value_rest(payload)?,
@@ -192,6 +195,7 @@ fn header(payload: &mut Payload<'_>) -> Result<Loading, LoadFault> {
         slot: None,
         before,
         scripts: ScriptStateLoader::default(),
+        ledger: LedgerLoader::default(),
         aside: VecDeque::new(),
     })
 }
@@ -282,6 +286,7 @@ impl Loading {
             return Err("fewer slots or keys than announced".into());
         }
         self.keyspace.scripts.state = std::mem::take(&mut self.scripts).finish()?;
+        self.keyspace.ledger = std::mem::take(&mut self.ledger).finish()?;
         Ok(std::mem::replace(&mut self.keyspace, Keyspace::new(0)))
     }
 }

@@ -13,6 +13,7 @@
 //! | blocked | bytes of the stream of blocked clients and remembered writes (`blocking::codec`); before the first slot |
 //! | moves | bytes of the stream of moves (`moves::codec`); before the first slot |
 //! | scripts | bytes of the stream of `scripts::state`; from version 6 on |
+//! | ledger | bytes of the stream of locks and decisions (`across::codec`); from version 6 on |
 //! | end | `u64 keys of all slots` |
 //!
 //! First come the slots that are served, in order; then data that is aside, in the order in which the moves have it.
@@ -25,6 +26,7 @@ mod writer;
 
 use std::sync::Arc;
 
+use super::across::LedgerItems;
 use super::blocking::BlockedPieces;
 use super::item_stream::ItemPieces;
 use super::limits::ValueLimits;
@@ -58,6 +60,7 @@ const KIND_END: u8 = 5;
 const KIND_BLOCKED: u8 = 6;
 const KIND_MOVES: u8 = 7;
 const KIND_SCRIPTS: u8 = 8;
+const KIND_LEDGER: u8 = 9;
 /// `u8 kind | u32 payload length`.
 const RECORD_HEAD_BYTES: usize = 5;
 const CHECKSUM_BYTES: usize = 8;
@@ -79,6 +82,7 @@ pub struct Frozen {
     blocked: Box<BlockedPieces>,
     moves: Box<MovesPieces>,
     pub(super) scripts: Box<ItemPieces<ScriptItems>>,
+    pub(super) ledger: Box<ItemPieces<LedgerItems>>,
 }
 
 impl Keyspace {
@@ -101,6 +105,7 @@ impl Keyspace {
             blocked: Box::new(self.blocking.freeze(reply_cache)),
             moves: Box::new(self.moves.clone().pieces()),
             scripts: Box::new(self.scripts.state.freeze()),
+            ledger: Box::new(self.ledger.freeze()),
         }
     }
 }

@@ -8,8 +8,8 @@ use super::super::record::Record;
 use super::super::slot_data::SlotData;
 use super::super::value::StreamPlace;
 use super::{
-    FORMAT_FIRST, FORMAT_LEVELS, Frozen, KIND_BLOCKED, KIND_END, KIND_HEADER, KIND_KEYS, KIND_MOVES, KIND_SCRIPTS,
-    KIND_SLOT, KIND_VALUE, MAGIC, RECORD_HEAD_BYTES,
+    FORMAT_FIRST, FORMAT_LEVELS, Frozen, KIND_BLOCKED, KIND_END, KIND_HEADER, KIND_KEYS, KIND_LEDGER, KIND_MOVES,
+    KIND_SCRIPTS, KIND_SLOT, KIND_VALUE, MAGIC, RECORD_HEAD_BYTES,
 };
 use crate::topology::{Database, SLOT_COUNT, Slot};
 
@@ -31,6 +31,8 @@ enum Place {
     /// Moves.
     Moves,
     Scripts,
+    /// Locks and decisions.
+    Ledger,
     /// The head of the first slot at or after this one.
     Slot(usize),
     /// A record of a slot; with a place in its value, the rest of that.
@@ -57,9 +59,14 @@ impl Pieces {
     fn step(&mut self, piece: &mut Vec<u8>) {
         match self.at {
             Place::Header => self.header(piece),
-            Place::Blocked => self.blocked(piece),
-            Place::Moves => self.moves(piece),
-            Place::Scripts => self.scripts(piece),
+            Place::Blocked => {
+                self.items(piece, KIND_BLOCKED, Place::Moves, |it, room, out| it.blocked.write(room, out))
+            }
+            Place::Moves => self.items(piece, KIND_MOVES, Place::Scripts, |it, room, out| it.moves.write(room, out)),
+            Place::Scripts => {
+                self.items(piece, KIND_SCRIPTS, Place::Ledger, |it, room, out| it.scripts.write(room, out))
+            }
+            Place::Ledger => self.items(piece, KIND_LEDGER, Place::Slot(0), |it, room, out| it.ledger.write(room, out)),
             Place::Slot(from) => self.slot(piece, from),
             Place::Record(place, value) => {
                 let data = self.frozen.slots[place.slot].clone().expect("only slots that are there get records");
@@ -100,30 +107,19 @@ impl Pieces {
         self.at = Place::Blocked;
     }
 
-    fn blocked(&mut self, piece: &mut Vec<u8>) {
+    /// One record of a stream of items; when `write` has nothing left, `next` follows.
+    fn items(
+        &mut self,
+        piece: &mut Vec<u8>,
+        kind: u8,
+        next: Place,
+        write: fn(&mut Frozen, usize, &mut Vec<u8>) -> bool,
+    ) {
         let mut bytes = Vec::new();
-        if self.frozen.blocked.write(self.piece_bytes.saturating_sub(piece.len()), &mut bytes) {
-            self.record(piece, KIND_BLOCKED, |out| out.extend_from_slice(&bytes));
+        if write(&mut self.frozen, self.piece_bytes.saturating_sub(piece.len()), &mut bytes) {
+            self.record(piece, kind, |out| out.extend_from_slice(&bytes));
         } else {
-            self.at = Place::Moves;
-        }
-    }
-
-    fn moves(&mut self, piece: &mut Vec<u8>) {
-        let mut bytes = Vec::new();
-        if self.frozen.moves.write(self.piece_bytes.saturating_sub(piece.len()), &mut bytes) {
-            self.record(piece, KIND_MOVES, |out| out.extend_from_slice(&bytes));
-        } else {
-            self.at = Place::Scripts;
-        }
-    }
-
-    fn scripts(&mut self, piece: &mut Vec<u8>) {
-        let mut bytes = Vec::new();
-        if self.frozen.scripts.write(self.piece_bytes.saturating_sub(piece.len()), &mut bytes) {
-            self.record(piece, KIND_SCRIPTS, |out| out.extend_from_slice(&bytes));
-        } else {
-            self.at = Place::Slot(0);
+            self.at = next;
         }
     }
 

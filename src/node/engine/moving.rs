@@ -13,9 +13,9 @@ use crate::protocol::frame::{Kind, put_message};
 use crate::protocol::moves::{MoveBody, MoveMessage};
 use crate::topology::{LogTime, NodeName, ShardId};
 
-/// Bytes that may wait for a peer before nothing of a move is added: what keeps groups alive goes over the same link.
+/// Bytes that may wait for a peer before nothing of a move or a transaction is added: what keeps groups alive goes over the same link.
 const MOVE_BYTES_MAX: usize = PEER_BYTES_MAX / 16;
-/// Messages about moves between two leaders of this node that are handled in one go.
+/// Messages between two leaders of this node that are handled in one go.
 const LETTERS_MAX: usize = 64;
 /// Ticks between two looks at how moves go on.
 pub(super) const LOOK_TICKS: u64 = 10;
@@ -53,7 +53,7 @@ impl Engine {
         let (scratch, spans) = (&mut self.scratch, &mut self.spans);
         let mut turn = Turn { now, wall, answers, scratch, spans, seed: 0 };
         let letters = replica.hear_of_move(&message, &catalog, &self.bucket, &mut turn);
-        self.post(letters);
+        self.post(Kind::Move, letters);
         self.mark(shard);
     }
 
@@ -61,8 +61,11 @@ impl Engine {
     pub(super) fn deliver_letters(&mut self, now: Moment, wall: LogTime, answers: &mut dyn Answers) -> bool {
         let count = self.letters.len().min(LETTERS_MAX);
         for _ in 0..count {
-            let Some(letter) = self.letters.pop_front() else { break };
-            self.peer_move(&letter, now, wall, answers);
+            match self.letters.pop_front() {
+                Some((Kind::Move, letter)) => self.peer_move(&letter, now, wall, answers),
+                Some((_, letter)) => self.peer_across(&letter, now, wall, answers),
+                None => break,
+            }
         }
         count > 0
     }
@@ -74,7 +77,7 @@ impl Engine {
         }
         let Some(catalog) = &self.catalog else { return };
         let letters = replica.drive_moves(catalog, &self.bucket, turn);
-        self.post(letters);
+        self.post(Kind::Move, letters);
     }
 
     /// Once in a while: counts, and makes sure that there are links to those whom slots are moved with.
@@ -86,7 +89,7 @@ impl Engine {
             let (scratch, spans) = (&mut self.scratch, &mut self.spans);
             let mut turn = Turn { now, wall, answers: &mut *answers, scratch, spans, seed: 0 };
             let letters = replica.look_at_moves(&catalog, &self.bucket, &mut turn);
-            self.post(letters);
+            self.post(Kind::Move, letters);
         }
         self.meet_movers();
     }
@@ -115,16 +118,16 @@ impl Engine {
         }
     }
 
-    fn post(&mut self, letters: Vec<Letter>) {
+    pub(super) fn post(&mut self, kind: Kind, letters: Vec<Letter>) {
         for (to, letter) in letters {
             let Some(node) = self.homes.get(&to) else { continue };
             if *node == self.node {
-                self.letters.push_back(letter);
+                self.letters.push_back((kind, letter));
                 continue;
             }
             let Some(outbox) = self.peers.get_mut(node) else { continue };
             if outbox.connected && outbox.frames.len() <= MOVE_BYTES_MAX {
-                put_message(&mut outbox.frames, Kind::Move, |out| out.extend_from_slice(&letter));
+                put_message(&mut outbox.frames, kind, |out| out.extend_from_slice(&letter));
             }
         }
     }

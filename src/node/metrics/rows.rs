@@ -5,6 +5,7 @@ use super::super::engine::{Engine, Room};
 use super::super::replica::Replica;
 use crate::keyspace::{Keyspace, ReplyCacheUsage, ScriptCounts, Usage};
 use crate::net::Moment;
+use crate::protocol::control::LockReport;
 use crate::protocol::frame::{ReplicaStatus, Role};
 use crate::protocol::verification::Verdict;
 use crate::topology::{Catalog, LogTime};
@@ -32,6 +33,7 @@ pub struct OfReplica<'a> {
     pub usage: Usage,
     remembered: ReplyCacheUsage,
     scripts: ScriptCounts,
+    locks: Vec<LockReport>,
     catalog: Option<&'a Catalog>,
 }
 
@@ -40,7 +42,8 @@ impl<'a> OfReplica<'a> {
         let remembered = replica.machine.keyspace().map(Keyspace::reply_cache_usage).unwrap_or_default();
         let (status, usage) = (replica.status(now, LogTime(0)), replica.machine.usage());
         let scripts = replica.machine.keyspace().map(Keyspace::script_counts).unwrap_or_default();
-        Self { replica, status, usage, remembered, scripts, catalog }
+        let locks = replica.machine.keyspace().map(|it| it.ledger().report(status.log_time)).unwrap_or_default();
+        Self { replica, status, usage, remembered, scripts, locks, catalog }
     }
 }
 
@@ -97,6 +100,14 @@ pub const REPLICA_GAUGES: &[ReplicaRow] = &[
     ("clients_blocked", "Clients that wait for a key",
         |of| of.replica.machine.keyspace().map_or(0, Keyspace::waiter_count)),
     ("clients_held", "Requests of blocked clients that this leader holds", |of| of.replica.blocked() as u64),
+    ("clients_listening", "Keys here that clients wait for together with keys of other shards",
+        |of| of.replica.across.listeners.count() as u64),
+    ("locked_slots", "Slots that transactions over several shards have locked",
+        |of| of.locks.iter().map(|it| it.slots.len() as u64).sum()),
+    ("oldest_lock_milliseconds", "The age of the oldest lock", |of| of.locks.iter().map(|it| it.oldest_ms).max().unwrap_or(0)),
+    ("lock_waiters", "Requests and transactions that wait for a lock", |of| of.replica.across.waiting() as u64),
+    ("open_decisions", "Committed work that other shards have not confirmed",
+        |of| of.replica.machine.keyspace().map_or(0, |it| it.ledger().decisions().len() as u64)),
     ("moves_copying", "Batches of slots that are copied from here to other shards", |of| of.replica.move_phases()[0]),
     ("moves_frozen", "Batches of slots whose requests wait to hear who serves them", |of| of.replica.move_phases()[1]),
     ("moves_coming", "Batches of slots that come from other shards", |of| of.replica.move_phases()[2]),
@@ -131,6 +142,10 @@ pub const REPLICA_COUNTERS: &[ReplicaRow] = &[
         |of| of.replica.moving.moved().slots),
     ("moved_keys", "Their keys", |of| of.replica.moving.moved().keys),
     ("moved_bytes", "Bytes sent for them, changes included", |of| of.replica.moving.moved().bytes),
+    ("coordinated_requests", "Requests over several shards that this replica has decided",
+        |of| of.replica.across.counts().decided),
+    ("coordinated_microseconds", "How long they took together", |of| of.replica.across.counts().took.as_micros() as u64),
+    ("coordinated_restarts", "Attempts at them that began again", |of| of.replica.across.counts().restarts),
     ("script_runs", "Calls of scripts and functions that ran here, reads too", |of| of.scripts.runs),
     ("script_steps", "Steps that they took", |of| of.scripts.steps),
     ("script_stops_over_budget", "Calls that were stopped for their steps or their memory", |of| of.scripts.over_budget),

@@ -357,6 +357,38 @@ fn r14_a_shard_that_is_closing_gives_all_away_and_may_retire_once_the_catalog_kn
 }
 
 #[test]
+fn r14_nor_before_its_decisions_are_carried_out() {
+    use crate::protocol::across::{AcrossStep, LockDecision};
+    use crate::protocol::identity::Identity;
+    use crate::protocol::wire::Wire;
+    use crate::topology::{SessionId, WriteId};
+
+    let mut nodes = Nodes::led();
+    let (slot, leader) = (nodes.fill(1)[0].1, nodes.leader(A).unwrap());
+    let time = nodes.keyspace(A, leader).log_time();
+    let apply = |nodes: &mut Nodes, step: AcrossStep<'_>| {
+        let mut entry = Vec::new();
+        crate::keyspace::Entry::Across { time, step: &step.encoded() }.encode(Level::FIRST, &mut entry);
+        nodes.engines[leader].replica_mut(A).unwrap().machine.apply(&entry, &mut Vec::new()).unwrap();
+    };
+    let identity = Identity { id: WriteId { session: SessionId(99), sequence: 0 }, low: 0, born: time };
+    let decisions = &LockDecision::There { shard: B, lock: 1, work: &[] }.encoded();
+    apply(&mut nodes, AcrossStep::Decide { attempt: 1, identity, slot, reply: b"+OK\r\n", decisions });
+    nodes.catalog.shards.iter_mut().find(|shard| shard.id == A).unwrap().closing = true;
+    nodes.want(Slot::all(), B);
+    let is_empty =
+        |nodes: &Nodes| nodes.catalog.slot_count(A) == 0 && nodes.keyspace(A, leader).exports().next().is_none();
+    assert!((0..4000).any(|_| {
+        nodes.tick();
+        is_empty(&nodes)
+    }));
+    nodes.ticks(20);
+    assert!(!nodes.replica(A, leader).may_retire(&nodes.catalog));
+    apply(&mut nodes, AcrossStep::Forget { decisions });
+    assert!(nodes.replica(A, leader).may_retire(&nodes.catalog));
+}
+
+#[test]
 fn a_slot_whose_last_piece_is_sent_again_keeps_its_time_though_log_time_was_raised() {
     let mut nodes = Nodes::led();
     nodes.engines.iter_mut().for_each(|engine| engine.take_on(Level::NEWEST));

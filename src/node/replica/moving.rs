@@ -18,6 +18,7 @@ use crate::node::moves::{
     Bucket, MoveAction, MoveOptions, MoveTarget, Moved, PendingRequest, PendingRequests, Source, SourceContext,
     TargetContext,
 };
+use crate::planted::{self, Bug};
 use crate::protocol::control::MovesReport;
 use crate::protocol::frame::RefusalReason;
 use crate::protocol::moves::{MoveMessage, set_finish_time};
@@ -65,9 +66,9 @@ impl Moving {
         !self.frozen.is_empty() && self.frozen.contains(&slot)
     }
 
-    /// Whether any slot is.
-    pub fn has_frozen(&self) -> bool {
-        !self.frozen.is_empty()
+    /// Whether slots may have come or gone since the start, or are about to: a proxy may know less.
+    pub fn may_have_moved(&self) -> bool {
+        self.steps > 1 || !self.frozen.is_empty()
     }
 
     /// Whether a write may be taken now, or outruns the copy of its slot.
@@ -126,6 +127,10 @@ impl Replica {
         let Some(keyspace) = self.machine.keyspace() else {
             return self.refuse(ticket, RefusalReason::Loading, turn);
         };
+        if keyspace.ledger().closes(slot) {
+            // It will wait for the lock at the leader.
+            return self.refuse(ticket, RefusalReason::Behind, turn);
+        }
         if let Some(epoch) = keyspace.owns(slot) {
             // It came back after the entry was proposed.
             let here = SlotLocation { slot, owner: self.shard, epoch };
@@ -324,7 +329,7 @@ impl Replica {
         unreported
     }
 
-    /// Whether nothing of the shard is needed any more: it takes no slots, has none, gives none away, and the catalog knows of
+    /// Whether nothing of the shard is needed any more: it takes no slots, has none, gives none away, has no decisions, and the catalog knows of
     /// every slot that it gave away who has it since (docs/internals/consistency.md: closing shards, R14).
     pub fn may_retire(&self, catalog: &Catalog) -> bool {
         let Some(keyspace) = self.machine.keyspace().filter(|_| self.leading.is_some()) else { return false };
@@ -333,10 +338,11 @@ impl Replica {
             && keyspace.owned().is_empty()
             && keyspace.exports().next().is_none()
             && keyspace.imports().next().is_none()
+            && (keyspace.ledger().decisions().is_empty() || planted::is(Bug::RetiredWithDecisions))
             && keyspace.past().all(|(slot, past)| past.gone.is_none_or(|(_, epoch)| is_known(slot, epoch)))
     }
 
-    fn log_step(&mut self, step: Step<'_>, turn: &Turn<'_>) {
+    pub(super) fn log_step(&mut self, step: Step<'_>, turn: &Turn<'_>) {
         let Some(leading) = self.leading else { return };
         let time = leading.at(turn.now, turn.wall, self.machine.log_time());
         self.propose_own(&Entry::Move { time, step });
@@ -353,7 +359,8 @@ impl Replica {
                     }
                     letters.push((to, message));
                 }
-                MoveAction::Log(step) => self.log_step(step, turn),
+                MoveAction::Log(step) if self.may_log(&step, turn.now) => self.log_step(step, turn),
+                MoveAction::Log(_) => {}
             }
         }
         self.moving.actions = actions;

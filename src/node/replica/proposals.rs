@@ -42,6 +42,10 @@ pub struct Proposals {
     sealed: Vec<Bytes>,
     pack: Pack,
     waiting: Vec<(Position, EntryWaiter)>,
+    /// Whether one of them is a tick.
+    pub(super) has_tick: bool,
+    /// Whether one of them says how far the wall clock is off.
+    pub(super) has_distance: bool,
     /// Void when entries are taken and not proposed.
     pub(super) sources: super::scripts::LoggedSources,
 }
@@ -83,6 +87,7 @@ impl Proposals {
     /// The entries for the log, and who waits for them.
     pub fn take(&mut self) -> (Vec<Bytes>, impl Iterator<Item = (Position, EntryWaiter)>) {
         self.seal();
+        (self.has_tick, self.has_distance) = (false, false);
         (std::mem::take(&mut self.sealed), self.waiting.drain(..))
     }
 }

@@ -54,7 +54,7 @@ impl Default for ReadOptions {
 /// The requests of one client that keep their order.
 pub(super) type Line = (u32, u32, u64, u32);
 
-const fn line_of(ticket: &Ticket) -> Line {
+pub(super) const fn line_of(ticket: &Ticket) -> Line {
     (ticket.connection, ticket.connection_generation, ticket.client, ticket.generation)
 }
 

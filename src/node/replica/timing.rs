@@ -64,7 +64,7 @@ impl Replica {
     }
 
     pub(super) fn propose_tick(&mut self, time: LogTime) {
-        if !std::mem::replace(&mut self.tick_proposed, true) {
+        if !std::mem::replace(&mut self.proposals.has_tick, true) {
             self.propose_own(&Entry::Tick { time });
         }
     }
@@ -73,11 +73,11 @@ impl Replica {
     /// has its dates told by it.
     pub(super) fn log_distance(&mut self, time: LogTime, turn: &Turn<'_>) {
         let (Some(leading), Some(keyspace)) = (self.leading, self.machine.keyspace()) else { return };
-        if !leading.is_elapsed() || self.distance_proposed {
+        if !leading.is_elapsed() || self.proposals.has_distance {
             return;
         }
         if let Some(distance_ms) = distance_to_log(keyspace.wall_distance_ms(), turn.wall, time) {
-            self.distance_proposed = true;
+            self.proposals.has_distance = true;
             self.propose_own(&Entry::Clock { time, distance_ms });
         }
     }

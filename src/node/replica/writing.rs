@@ -124,10 +124,9 @@ impl Replica {
         }
     }
 
-    /// A slot of a write that is not served here as far as is applied. Whatever apply would say of the write, it is turned away
-    /// now: if the slot is about to come, apply would refuse this one, which was proposed before, and take the next one of
-    /// its client, proposed after (in order, R1). A write of several slots that may have been taken is for apply alone: only there
-    /// its record is looked up.
+    /// A slot of a write that is not served here as far as is applied. Whatever apply would say of the write, it is turned away now: apply
+    /// would refuse this one and take the next one of its client, and this one would be carried out behind it, elsewhere or when the slot
+    /// has come (in order, R1). A write of several slots that was taken, or may have been, is for apply alone: there its record is looked up.
     fn foreign_on_arrival(
         &self,
         first: Slot,
@@ -141,13 +140,12 @@ impl Replica {
         if is_foreign(&first) {
             return Some(first);
         }
-        let may_come = keyspace.imports().next().is_some() || self.moving.has_frozen();
-        if !may_come || kind.is_retried() || matches!(kind, WriteKind::Cancel { .. }) {
+        let may_have_moved = self.moving.may_have_moved() || keyspace.imports().next().is_some();
+        if !may_have_moved || matches!(kind, WriteKind::Cancel { .. }) {
             return None;
         }
-        let mut slots = Vec::new();
-        kind.body(body).put_slots(selection, spans, &mut slots);
-        slots.into_iter().find(is_foreign)
+        let is_known = || self.was_taken(kind) || kind.is_retried() && self.is_forgotten(kind, keyspace.log_time());
+        kind.body(body).find_slot(selection, spans, is_foreign).filter(|_| !is_known())
     }
 
     fn turn_away(&mut self, ticket: Ticket, slot: Slot, deadline: Moment, turn: &mut Turn<'_>) {

@@ -1,7 +1,7 @@
 //! Which slots a request is about, by its keys and its database. Proxy and apply ask here, so that they agree.
 
 use super::flags::KeyFlags;
-use super::{CommandId, CommandSpec, KeyPlace, KeyPositions, KeySpec, Route};
+use super::{CommandId, CommandSpec, KeyFlag, KeyPlace, KeyPositions, KeySpec, Route};
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::request::Args;
 use crate::protocol::script::home_slot;
@@ -49,23 +49,50 @@ impl CommandSpec {
         matches!(self.route, Route::EveryShard(_)) && !self.is_about_home(database)
     }
 
+    /// Whether it is that, or goes through them with a cursor: no lock covers it.
+    pub const fn is_beyond_locks(&self, database: Database) -> bool {
+        matches!(self.route, Route::EveryShard(_) | Route::Cursor) && !self.is_about_home(database)
+    }
+
     fn keys_and_homes(&self, args: Args<'_>, selection: Selection) -> (&'static [KeySpec], [Option<Slot>; 2]) {
         if self.route == Route::Script
             && let Some(home) = home_slot(self, args)
         {
             return (ALL_OF_IT, [Some(home); 2]);
         }
-        let (keys, number) = match self.id {
-            CommandId::Move => (MOVED, Some(2)),
+        let keys = match self.id {
+            CommandId::Move => MOVED,
             // Sharded channels look like keys to clients alone.
-            _ if self.route == Route::Connection => (&[][..], None),
-            CommandId::Copy => (self.keys, (4..args.len()).rev().find(|at| args.is(at - 1, "db"))),
-            _ if self.is_about_home(selection.database) => (ALL_OF_IT, None),
-            _ => (self.keys, None),
+            _ if self.route == Route::Connection => &[][..],
+            _ if self.is_about_home(selection.database) => ALL_OF_IT,
+            _ => self.keys,
+        };
+        (keys, [selection.database.home(), self.later_database(args, selection).home()])
+    }
+
+    /// The database of the keys after the first.
+    fn later_database(&self, args: Args<'_>, selection: Selection) -> Database {
+        let number = match self.id {
+            CommandId::Move => Some(2),
+            CommandId::Copy => (4..args.len()).rev().find(|at| args.is(at - 1, "db")),
+            _ => None,
         };
         // What is no database gets its error from the command.
-        let target = number.and_then(|at| selection.select(parse_i64(args.get(at))?));
-        (keys, [selection.database.home(), target.unwrap_or(selection).database.home()])
+        number.and_then(|at| selection.select(parse_i64(args.get(at))?)).unwrap_or(selection).database
+    }
+
+    /// The keys of a request with their databases, and whether it may look at the value of each, or only at whether there is one.
+    pub fn full_keys<'a>(&self, args: Args<'a>, selection: Selection) -> Vec<(Database, &'a [u8], bool)> {
+        let later = self.later_database(args, selection);
+        if self.id == CommandId::Move {
+            return vec![(selection.database, args.get(1), true), (later, args.get(1), false)];
+        }
+        let (mut positions, mut keys) = (self.key_positions(args), Vec::new());
+        while let Some((position, flags)) = positions.next_with_flags() {
+            let database = if keys.is_empty() { selection.database } else { later };
+            keys.push((database, args.get(position), !flags.has(KeyFlag::Ow)));
+        }
+        keys
     }
 }
 

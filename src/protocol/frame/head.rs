@@ -2,7 +2,7 @@
 
 use super::{FrameError, u32_at, u64_at};
 use crate::protocol::identity::{CancelHow, IDENTITY_BYTES, Identity};
-use crate::protocol::request_kind::{Named, ReadKind, RequestKind, WriteKind};
+use crate::protocol::request_kind::{AcrossKind, Named, ReadKind, RequestKind, WriteKind};
 use crate::topology::{Epoch, LogIndex, Selection, ShardId, Slot};
 
 /// The level that a read was asked at (docs/internals/consistency.md: read levels, P3). The numbers are those of frames.
@@ -85,6 +85,9 @@ const WRITE_COVER: u8 = FLAG_WRITE | FLAG_COVERS;
 const SELECTS: u8 = 8;
 /// In the place of a reason to cancel: a blocking command.
 const BLOCKS: u8 = 8;
+/// In the same place: a request over several shards, and a listener.
+const ACROSS: u8 = 9;
+const LISTENS: u8 = 10;
 
 const fn flag(flag: u8, is_set: bool) -> u8 {
     if is_set { flag } else { 0 }
@@ -127,6 +130,15 @@ impl RequestHead {
                 }
                 kind.named()
             }
+            RequestKind::Across(kind) => {
+                head[50] |= FLAG_WRITE | flag(FLAG_TRANSACTION, kind.is_transaction);
+                head[51] |= ACROSS << 4;
+                Some(&kind.named)
+            }
+            RequestKind::Listen => {
+                head[51] |= LISTENS << 4;
+                None
+            }
         };
         if let Some(named) = named {
             head[50] |= FLAG_IDENTITY | flag(FLAG_RETRIED, named.retried);
@@ -148,6 +160,7 @@ impl RequestHead {
         let unnamed = REQUEST_HEAD_BYTES + if self.selection.is_default() { 0 } else { Selection::BYTES };
         match &self.kind {
             RequestKind::Write(write) if write.named().is_some() => unnamed + IDENTITY_BYTES,
+            RequestKind::Across(_) => unnamed + IDENTITY_BYTES,
             _ => unnamed,
         }
     }
@@ -206,6 +219,11 @@ fn kind_of(flags: u8, wait: u8, slot: Option<Slot>, named: Option<Named>) -> Opt
         (0 | FLAG_COVERS, 0) => {
             let after_writes = flags & FLAG_AFTER_WRITES != 0;
             return Some(RequestKind::Read(ReadKind { after_writes, covers: flags & FLAG_COVERS != 0 }));
+        }
+        (0, LISTENS) => return slot.map(|_| RequestKind::Listen),
+        (FLAG_WRITE | WRITE_TRANSACTION, ACROSS) => {
+            let kind = AcrossKind { named: named?, is_transaction: flags & FLAG_TRANSACTION != 0 };
+            return slot.map(|_| RequestKind::Across(kind));
         }
         (FLAG_WRITE, 0) => WriteKind::Command(named),
         (FLAG_WRITE, BLOCKS) => WriteKind::Block(named?),
@@ -375,7 +393,13 @@ mod tests {
             let needs_write = transaction || split || wait != 0;
             let needs_name = split || retried || wait != 0;
             let is_wait = matches!(wait, 0 | 8) || matches!(wait, 1..=3) && has_slot;
-            level < 3 && is_wait && forms < 2 && (write || !needs_write) && (named || !needs_name)
+            let is_whole = has_slot && !split && !covers;
+            level < 3
+                && match wait {
+                    ACROSS => is_whole && write && named,
+                    LISTENS => is_whole && !write && !transaction && (named || !retried),
+                    _ => is_wait && forms < 2 && (write || !needs_write) && (named || !needs_name),
+                }
         };
         for (flags, last) in (0..=255).flat_map(|flags| (0..=255).map(move |last| (flags, last))) {
             for slot in [[255, 255], [1, 0]] {

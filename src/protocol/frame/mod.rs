@@ -80,6 +80,8 @@ pub enum Kind {
     Reads = 55,
     /// Follower to leader, from level 1 on: `u64 shard | u64 bytes to evict | u64 bytes held | u64 index`.
     Debt = 56,
+    /// Node to node, from level 1 on: one message about a transaction over several shards ([`across`](super::across)).
+    Across = 57,
     /// Operator or node to node: `u64 id`, then a JSON request.
     Control = 64,
     /// Its answer: `u64 id`, then JSON.
@@ -111,6 +113,7 @@ impl Kind {
             54 => Self::LongRaft,
             55 => Self::Reads,
             56 => Self::Debt,
+            57 => Self::Across,
             64 => Self::Control,
             65 => Self::ControlReply,
             _ => return None,

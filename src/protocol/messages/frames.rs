@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use super::wire::{Wire, wire_enum};
 use super::{NoticeKind, TopicKind};
 use crate::protocol::frame::{FrameError, Kind, put_message};
+use crate::protocol::wire::{Wire, wire_enum};
 use crate::topology::{SessionId, ShardId};
 
 /// Names the feed of what a node relays. The catalog has no feed, so its id is free.

@@ -3,7 +3,6 @@
 mod frames;
 mod notice;
 mod topics;
-mod wire;
 
 pub use frames::{FeedPosition, FromHub, LANES, RELAY, ToHub};
 pub use notice::{EventClass, Notice, NoticeKind, event_messages, notices};

@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use super::wire::{Wire, wire_enum};
+use crate::protocol::wire::{Wire, wire_enum};
 use crate::topology::SessionId;
 
 wire_enum! {

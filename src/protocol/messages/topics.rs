@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use super::wire::{Wire, wire_enum};
 use crate::protocol::glob;
+use crate::protocol::wire::{Wire, wire_enum};
 
 const KINDS: usize = 6;
 

@@ -16,6 +16,7 @@ const HAS_SOURCE: u8 = 1;
 const MAY_MOVE: u8 = 2;
 const LACKS_MEMORY: u8 = 4;
 const LACKS_DISK: u8 = 8;
+const MAY_LOCK: u8 = 16;
 const IS_TRACED: u8 = 128;
 const NO_HOME: u16 = u16::MAX;
 const FIXED_BYTES: usize = 32;
@@ -56,6 +57,8 @@ pub struct CallHead<'a> {
     pub may_move: bool,
     /// Whether its sender wants to hear [which commands it gave](super::ScriptTrace).
     pub is_traced: bool,
+    /// Whether its sender wants to hear if it [needs locks](crate::protocol::across::NEEDS_LOCKS).
+    pub may_lock: bool,
     /// The leader's verdict.
     pub shortage: Option<Shortage>,
     /// The function's name; empty for a script.
@@ -77,7 +80,7 @@ impl<'a> CallHead<'a> {
         let (sha, rest) = rest.split_first_chunk()?;
         let (function, rest) = split_sized(rest)?;
         let (rights, source) = split_sized(rest)?;
-        let shortage = match marks & !(HAS_SOURCE | MAY_MOVE | IS_TRACED) {
+        let shortage = match marks & !(HAS_SOURCE | MAY_MOVE | MAY_LOCK | IS_TRACED) {
             0 => None,
             LACKS_MEMORY => Some(Shortage::Memory),
             LACKS_DISK => Some(Shortage::Disk),
@@ -90,6 +93,7 @@ impl<'a> CallHead<'a> {
             home: Slot::new(u16::from_le_bytes([low, high])),
             may_move: marks & MAY_MOVE != 0,
             is_traced: marks & IS_TRACED != 0,
+            may_lock: marks & MAY_LOCK != 0,
             shortage,
             function,
             rights,
@@ -108,6 +112,7 @@ impl<'a> CallHead<'a> {
         let marks = mark(HAS_SOURCE, self.source.is_some())
             | mark(MAY_MOVE, self.may_move)
             | mark(IS_TRACED, self.is_traced)
+            | mark(MAY_LOCK, self.may_lock)
             | mark(LACKS_MEMORY, self.shortage == Some(Shortage::Memory))
             | mark(LACKS_DISK, self.shortage == Some(Shortage::Disk));
         out.extend_from_slice(&[marks, self.flags.0]);
@@ -145,6 +150,11 @@ pub fn is_call(request: &[u8]) -> bool {
 /// Whether it is worth parsing a transaction for calls.
 pub fn may_have_calls(transaction: &[u8]) -> bool {
     memchr::memmem::find(transaction, b"\nEVALSHA").is_some()
+}
+
+/// How many calls a request or a transaction has at most.
+pub fn calls_max(bytes: &[u8]) -> usize {
+    memchr::memmem::find_iter(bytes, b"\nEVALSHA").count()
 }
 
 /// Appends the answer to a call that has done nothing, since the first key that it uses is of this slot. No client gets it.

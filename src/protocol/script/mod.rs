@@ -9,7 +9,9 @@ mod lookup;
 mod shebang;
 mod trace;
 
-pub use call::{CallHead, SHORT_SOURCE_BYTES_MAX, Shortage, is_call, may_have_calls, read_elsewhere, write_elsewhere};
+pub use call::{
+    CallHead, SHORT_SOURCE_BYTES_MAX, Shortage, calls_max, is_call, may_have_calls, read_elsewhere, write_elsewhere,
+};
 pub use lookup::{FunctionRecord, LibraryRecord, LookupReply, write_lookup};
 pub use shebang::{BAD_NAME, ScriptFlags, is_name, library_name, without_shebang};
 pub use trace::{ScriptTrace, split_trace, traced_commands};
@@ -158,6 +160,7 @@ mod tests {
                 read_only,
                 home: Slot::new(home),
                 may_move: !read_only,
+                may_lock: read_only,
                 shortage: [None, Some(Shortage::Memory), Some(Shortage::Disk)][usize::from(home % 3)],
                 function: &function,
                 rights: &rights,

@@ -8,8 +8,9 @@ use super::request::PendingKind;
 use super::{RaftShards, Request};
 use crate::cluster_view::routing::NodeIndex;
 use crate::frontend::Frontend;
-use crate::frontend::metrics::Outcome;
+use crate::frontend::metrics::{CommandClass, Outcome};
 use crate::frontend::request::{RequestKey, State};
+use crate::planted::{self, Bug};
 use crate::protocol::command::{ASK_AGAIN, Merge};
 use crate::protocol::coverage;
 use crate::protocol::errors;
@@ -57,6 +58,7 @@ impl Frontend<RaftShards> {
         let request = &self.requests[key];
         if request.write || request.backend.strong {
             queue.confirmed_at = queue.confirmed_at.max(request.backend.handed_at);
+            queue.doubts_floor = false;
         }
         let go_on = queue.handed == 0 && (queue.closed || queue.waiting().is_some());
         if !queue.closed {
@@ -72,13 +74,25 @@ impl Frontend<RaftShards> {
     pub(super) fn finish(&mut self, key: RequestKey, body: &[u8], large: Option<Bytes>) {
         let request = &self.requests[key];
         let (client, is_wait) = (request.client, matches!(request.backend.kind, PendingKind::Block));
-        if request.backend.holds {
+        let (holds, is_across) = (request.backend.holds, matches!(request.backend.kind, PendingKind::Across { .. }));
+        if is_wait || is_across {
+            self.doubt_floors(client);
+        }
+        if holds {
             self.release(key);
         }
         if is_wait {
             self.forget_wait(client);
         }
         self.answer(key, body, large);
+    }
+
+    /// A client has written to shards that have not told it their indexes, or has got an element that tells it of what others wrote. Its
+    /// next read of each shard has to see that.
+    pub(super) fn doubt_floors(&mut self, client_key: u32) {
+        let client = &mut self.clients[client_key as usize].backend;
+        client.doubts_floors = !planted::is(Bug::FirstReadsWeak);
+        client.queues.iter_mut().for_each(|queue| queue.doubts_floor = client.doubts_floors);
     }
 
     /// Counts an answer, by its shard and by the node that a read went to.
@@ -139,6 +153,8 @@ pub fn failure_text(outcome: Outcome, request: &Request, has_leader: bool) -> Co
     let text = match outcome {
         Outcome::Error if request.is_transaction() => return errors::exec_abort(errors::DISK_FULL).into(),
         Outcome::Error => errors::DISK_FULL,
+        // One over several shards goes into the log.
+        _ if request.write && request.class == CommandClass::Read => errors::READ_TIMED_OUT,
         Outcome::Unknown => errors::OUTCOME_UNKNOWN,
         _ if request.write => errors::NOT_SENT,
         _ if has_leader || request.state == State::Handed => errors::READ_TIMED_OUT,

@@ -130,7 +130,9 @@ impl Frontend<RaftShards> {
 
     /// Asks the shard to end a client's wait; what it says then is the client's answer.
     pub(super) fn cancel_wait(&mut self, key: u32, how: CancelHow) {
-        let Some(wait) = self.clients[key as usize].backend.wait.as_deref().copied() else { return };
+        let Some(wait) = self.clients[key as usize].backend.wait.as_deref().copied() else {
+            return self.cancel_wait_across(key, how);
+        };
         if wait.cancel.is_some() {
             return;
         }
@@ -159,8 +161,11 @@ impl Frontend<RaftShards> {
             (wait.cancel, wait.ending) = (Some(cancel), Some(how));
         }
         self.launch(cancel, Place { shard, slot: Some(slot), many: false });
-        if self.backend.routing.owner(slot) != Some(shard) {
-            // The old owner would tell it, unless it is in trouble; the new one knows of the wait what the old one knew.
+        let client = &mut self.clients[key as usize].backend;
+        let at = client.queue_at(shard);
+        if self.backend.routing.owner(slot) != Some(shard) || client.queues[at].has_misplaced {
+            // Nothing is handed over behind it. The old owner would tell it, unless it is in trouble or has got the slot back; the new one
+            // knows of the wait what the old one knew.
             self.recall_those(
                 |f| f.backend.kind == PendingKind::Block && f.backend.identity == Some(identity),
                 |_| true,

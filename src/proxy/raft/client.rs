@@ -3,6 +3,7 @@
 use super::blocked::Wait;
 use super::memory::MemoryQuestion;
 use super::queue::RequestQueue;
+use super::waits_across::WaitAcross;
 use crate::cluster_view::routing::ShardIndex;
 use crate::topology::Slot;
 
@@ -23,6 +24,10 @@ pub struct RaftClient {
     pub held: u32,
     /// What it waits for, while it is blocked.
     pub wait: Option<Box<Wait>>,
+    /// The same, where its keys are of several shards.
+    pub wait_across: Option<Box<WaitAcross>>,
+    /// Whether it may know of something at a shard that it has never asked.
+    pub doubts_floors: bool,
     /// Requests on their way that end a wait; one may outlive the wait.
     pub cancels: u32,
     /// The sequence of its last blocking command.
@@ -42,6 +47,8 @@ impl RaftClient {
             misplaced: Vec::new(),
             held: 0,
             wait: None,
+            wait_across: None,
+            doubts_floors: false,
             cancels: 0,
             sequence: 0,
             memory_question: None,
@@ -54,6 +61,7 @@ impl RaftClient {
             Ok(at) => at,
             Err(at) => {
                 self.queues.insert(at, RequestQueue::new(shard, self.generation, self.born_at));
+                self.queues[at].doubts_floor = self.doubts_floors;
                 at
             }
         }

@@ -95,6 +95,16 @@ impl Frontend<RaftShards> {
         }
     }
 
+    /// Tells the node that has a listener that none of its client listens there any more. Nobody waits for the answer.
+    pub(super) fn stop_listening_at(&mut self, listener: RequestKey) {
+        let request = &self.requests[listener];
+        let (node, client) = (request.backend.node, &mut self.clients[request.client as usize]);
+        let at = client.backend.queue_at(request.shard);
+        let head = head(0, client.id, request, None, &client.backend.queues[at], &self.backend.routing, self.now);
+        self.backend.links[node.at()].put_request(&head, &[], None);
+        self.mark_node(node);
+    }
+
     /// Looks at every queue that waits for a node or a moment.
     pub(super) fn go_on_with_queues(&mut self) {
         for (client_key, id, shard) in std::mem::take(&mut self.backend.listed) {
@@ -430,7 +440,11 @@ fn level_of(routing: &RoutingTable, queue: &RequestQueue, request: &Request) -> 
     let came_since = |slot| routing.changed_at(slot) > queue.confirmed_at;
     let is_sure = queue.confirmed_at >= routing.shard(queue.shard).gained_at
         || !request.backend.many && !request.slot.is_none_or(came_since);
-    if request.level == ReadLevel::Session && !is_sure { ReadLevel::Strong } else { request.level }
+    if request.level == ReadLevel::Session && (!is_sure || queue.doubts_floor) {
+        ReadLevel::Strong
+    } else {
+        request.level
+    }
 }
 
 fn head(

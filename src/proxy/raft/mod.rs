@@ -27,6 +27,7 @@ mod roster;
 mod take;
 #[cfg(test)]
 mod tests;
+mod waits_across;
 mod write_ids;
 
 use std::collections::BTreeSet;
@@ -45,6 +46,7 @@ use crate::frontend::{Backend, Frontend, ServerStats, Settings, Taken};
 use crate::keyspace::Random;
 use crate::net::Moment;
 use crate::protocol::access::Rights;
+use crate::protocol::across::ACROSS_FROM;
 use crate::protocol::command::{CommandError, CommandId, CommandSpec, Merge, Route, resolve, resolve_at};
 use crate::protocol::errors;
 use crate::protocol::identity::CancelHow;
@@ -150,6 +152,10 @@ impl Backend for RaftShards {
     /// A shard counts before it has slots.
     fn forwards_calls(&self) -> bool {
         self.catalog.as_ref().is_none_or(|(catalog, _)| catalog.data_shards().len() > 1)
+    }
+
+    fn coordinates(&self) -> Option<bool> {
+        self.offers(ACROSS_FROM)
     }
 
     fn shard_name(&self, shard: ShardIndex) -> &ShardName {
@@ -260,6 +266,11 @@ impl Backend for RaftShards {
         side.enter_queue(request);
     }
 
+    fn launch_across(side: &mut RaftFrontend, request: RequestKey) {
+        side.requests[request].make_across();
+        Self::launch(side, request, false);
+    }
+
     fn ask_all(side: &mut RaftFrontend, whole: RequestKey, spec: &'static CommandSpec, command: &[u8]) {
         side.count_keys(whole, spec, command);
     }
@@ -270,8 +281,11 @@ impl Backend for RaftShards {
         }
     }
 
-    fn answered(side: &mut RaftFrontend, cancel: RequestKey, _: &[u8], _: Option<Bytes>) {
-        side.finish_cancel(cancel);
+    fn answered(side: &mut RaftFrontend, request: RequestKey, body: &[u8], large: Option<Bytes>) {
+        match side.requests[request].backend.kind {
+            PendingKind::Cancel { .. } => side.finish_cancel(request),
+            _ => side.stage_answered(request, large.as_deref().unwrap_or(body)),
+        }
     }
 
     fn end_wait(side: &mut RaftFrontend, client: u32, how: CancelHow) {
@@ -308,6 +322,7 @@ impl Backend for RaftShards {
 
     fn client_leaves(side: &mut RaftFrontend, client: u32) {
         side.abandon_wait(client);
+        side.forget_wait_across(client);
         side.stop_listening(client);
     }
 

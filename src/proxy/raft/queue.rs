@@ -39,6 +39,8 @@ pub struct RequestQueue {
     /// Up to which change of the routing table the floor shows what became of the shard's slots: a slot that came here since may
     /// have gone on, been written to, and a replica that is behind does not know.
     pub confirmed_at: u64,
+    /// Whether the client has heard elsewhere of what happened here, so that its next read has to be `strong`.
+    pub doubts_floor: bool,
     /// Named by frames; raised after a refusal.
     pub generation: u32,
     /// The node that has the handed requests.
@@ -73,6 +75,7 @@ impl RequestQueue {
             shard,
             floor: LogIndex(0),
             confirmed_at,
+            doubts_floor: false,
             generation,
             node: NodeIndex(0),
             handed: 0,

@@ -6,13 +6,13 @@ use super::Request;
 use super::covering::Cover;
 use super::write_ids::WriteIds;
 use crate::cluster_view::routing::NodeIndex;
-use crate::frontend::request::RequestKey;
+use crate::frontend::request::{Answer, RequestKey};
 use crate::protocol::command::{Flag, Merge, resolve};
 use crate::protocol::frame::RefusalReason;
 use crate::protocol::identity::{CancelHow, Identity};
 use crate::protocol::request::{Args, Span, parse_array};
 use crate::protocol::request_body::RequestBody;
-use crate::protocol::request_kind::{Named, ReadKind, RequestKind, WriteKind};
+use crate::protocol::request_kind::{AcrossKind, Named, ReadKind, RequestKind, WriteKind};
 use crate::protocol::split::{next_part, put_ordinal};
 use crate::topology::{LogTime, SessionId, Slot, WriteId};
 
@@ -31,6 +31,13 @@ pub enum PendingKind {
     Split(SplitParts),
     /// A [transaction](crate::protocol::transaction).
     Transaction,
+    /// A command or a transaction over keys of any shards. It follows the slot of its record alone.
+    Across {
+        /// Which of the two.
+        is_transaction: bool,
+    },
+    /// A read that waits for a while as long as it finds nothing.
+    Listen,
     /// A blocking command.
     Block,
     /// The end of the wait that has the same name.
@@ -62,9 +69,9 @@ impl PendingKind {
     /// How many of the worker's names it takes, if it writes.
     pub const fn names(self) -> usize {
         match self {
-            Self::Command | Self::Cover | Self::Transaction => 1,
+            Self::Command | Self::Cover | Self::Transaction | Self::Across { .. } => 1,
             Self::Split(parts) => parts.count as usize,
-            Self::Block | Self::Cancel { .. } => 0,
+            Self::Block | Self::Cancel { .. } | Self::Listen => 0,
         }
     }
 }
@@ -169,11 +176,15 @@ impl Request {
     pub const fn kind(&self, named: Option<Named>) -> RequestKind {
         let it = &self.backend;
         let Some(named) = named else {
+            if matches!(it.kind, PendingKind::Listen) {
+                return RequestKind::Listen;
+            }
             let covers = matches!(it.kind, PendingKind::Cover);
             return RequestKind::Read(ReadKind { after_writes: it.after_writes, covers });
         };
         RequestKind::Write(match it.kind {
-            PendingKind::Command => WriteKind::Command(Some(named)),
+            PendingKind::Across { is_transaction } => return RequestKind::Across(AcrossKind { named, is_transaction }),
+            PendingKind::Command | PendingKind::Listen => WriteKind::Command(Some(named)),
             PendingKind::Cover => WriteKind::Cover(Some(named)),
             PendingKind::Split(_) => WriteKind::Split(named),
             PendingKind::Transaction => WriteKind::Transaction(Some(named)),
@@ -215,26 +226,32 @@ impl Request {
     /// Its bytes as what they are.
     pub fn parsed_body(&self) -> RequestBody<'_> {
         match self.backend.kind {
-            PendingKind::Command | PendingKind::Block | PendingKind::Cancel { .. } => RequestBody::Command(self.body()),
             PendingKind::Cover => RequestBody::Cover(self.body()),
             PendingKind::Split(_) => RequestBody::Split(self.body()),
-            PendingKind::Transaction => RequestBody::Transaction(self.body()),
+            _ if self.is_transaction() => RequestBody::Transaction(self.body()),
+            _ => RequestBody::Command(self.body()),
         }
     }
 
     /// Whether its bytes are a transaction.
     pub const fn is_transaction(&self) -> bool {
-        matches!(self.backend.kind, PendingKind::Transaction)
+        matches!(self.backend.kind, PendingKind::Transaction | PendingKind::Across { is_transaction: true })
+    }
+
+    /// Makes it one that its shard coordinates. It has no name.
+    pub const fn make_across(&mut self) {
+        let is_transaction = matches!(self.answer, Answer::Exec(_));
+        (self.write, self.backend.many, self.backend.kind) = (true, false, PendingKind::Across { is_transaction });
     }
 
     /// Whether its node has no work with it: a blocked client may wait there for days, and is asked for again.
     pub const fn is_idle(&self) -> bool {
-        matches!(self.backend.kind, PendingKind::Block)
+        matches!(self.backend.kind, PendingKind::Block | PendingKind::Listen)
     }
 
     /// Whether it is a read that can keep a node busy for so long that it is taken for dead.
     pub fn may_take_long(&self) -> bool {
-        if self.write {
+        if self.write || self.is_idle() {
             return false;
         }
         if self.backend.kind == PendingKind::Cover || self.body().len() > LIGHT_BYTES_MAX {

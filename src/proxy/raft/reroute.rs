@@ -12,12 +12,12 @@
 //! None of this costs the requests of slots that stay anything but the comparison of two numbers: how many changes the
 //! table has seen, and how many when the client's queues were last looked through.
 
-use super::request::PendingKind;
+use super::request::{PendingKind, RaftRequest};
 use super::{RaftShards, Request};
 use crate::cluster_view::routing::{Heard, NodeIndex, ShardIndex, Standing};
-use crate::frontend::Frontend;
 use crate::frontend::metrics::Outcome;
-use crate::frontend::request::{RequestKey, State};
+use crate::frontend::request::{Answer, RequestKey, State};
+use crate::frontend::{Backend, Frontend};
 use crate::protocol::command::{Route, resolve};
 use crate::protocol::errors;
 use crate::protocol::frame::Refusal;
@@ -33,7 +33,9 @@ enum Place {
     Pieces,
     /// They are, and it cannot. Since it may have been executed before, the shard that has its record is asked for that.
     Record(ShardIndex),
-    /// They are, and it cannot.
+    /// They are, and it cannot. This shard coordinates them.
+    Across(ShardIndex),
+    /// They are, and nobody does.
     Parted,
 }
 
@@ -170,12 +172,21 @@ impl Frontend<RaftShards> {
         let at = client.backend.queue_at(shard);
         let queue = &mut client.backend.queues[at];
         queue.has_misplaced = false;
-        let (mut next, mut queues, mut parted) = (queue.first(), Vec::new(), Vec::new());
+        let (mut next, mut queues, mut parted, mut waits) = (queue.first(), Vec::new(), Vec::new(), Vec::new());
         while let Some(key) = next.filter(|key| !is_held || self.requests[*key].backend.holds) {
             next = self.requests[key].backend.next_in_queue.some();
             match self.place_of(key) {
                 Place::Shard(to) | Place::Record(to) => self.move_to(key, to, &mut queues),
                 Place::Pieces => self.cut_again(key, &mut queues),
+                Place::Across(_) if self.requests[key].backend.kind == PendingKind::Block => {
+                    waits.push(self.requests.id(key))
+                }
+                Place::Across(to) => {
+                    self.give_back_name(key);
+                    self.requests[key].make_across();
+                    self.requests[key].attach_source();
+                    self.move_to(key, to, &mut queues);
+                }
                 Place::Parted => parted.push(self.requests.id(key)),
             }
         }
@@ -185,15 +196,18 @@ impl Frontend<RaftShards> {
                 self.answer_parted(key);
             }
         }
+        for id in waits {
+            self.requests.find(id).into_iter().for_each(|key| self.go_on_waiting_across(key));
+        }
         queues.sort_unstable();
         queues.dedup();
         queues.retain(|queue| *queue != shard);
         queues
     }
 
-    /// If it has to be asked whether one of a queue's requests was executed, they go one after the other from the first on, and
-    /// nothing else of their client is handed over, moved or taken: what comes later may be about any of their slots, and
-    /// those go different ways.
+    /// If one of a queue's requests is for several shards by now, or it has to be asked whether it was executed, they go one after the other
+    /// from the first on, and nothing else of their client is handed over, moved or taken: what comes later may be about any of their
+    /// slots, and those go different ways.
     fn hold_if_unsure(&mut self, client_key: u32, shard: ShardIndex) {
         let client = &mut self.clients[client_key as usize];
         let at = client.backend.queue_at(shard);
@@ -201,7 +215,8 @@ impl Frontend<RaftShards> {
         let (mut next, mut is_unsure) = (Some(first), false);
         while let Some(key) = next {
             next = self.requests[key].backend.next_in_queue.some();
-            is_unsure |= self.requests[key].backend.many && matches!(self.place_of(key), Place::Record(_));
+            is_unsure |=
+                self.requests[key].backend.many && matches!(self.place_of(key), Place::Record(_) | Place::Across(_));
         }
         if is_unsure {
             self.hold(first);
@@ -245,6 +260,8 @@ impl Frontend<RaftShards> {
             Place::Pieces
         } else if request.write && request.backend.maybe_taken {
             Place::Record(first)
+        } else if self.backend.coordinates() == Some(true) && !matches!(request.answer, Answer::Watch(_)) {
+            Place::Across(first)
         } else {
             Place::Parted
         }
@@ -271,6 +288,20 @@ impl Frontend<RaftShards> {
         client.backend.queues[at].put(&mut self.requests, key);
         queues.push(to);
         self.stats.reroutes.add(1);
+    }
+
+    /// No shard keeps a blocked client any more whose keys are of several by now.
+    fn go_on_waiting_across(&mut self, key: RequestKey) {
+        let (gone, client_key) = (self.given_up_wait(key), self.requests[key].client);
+        let wait = self.clients[client_key as usize].backend.wait.as_deref().copied();
+        self.leave_queue(key);
+        self.forget_wait(client_key);
+        if self.requests[key].backend.holds {
+            self.release(key);
+        }
+        self.requests[key].backend = RaftRequest::default();
+        gone.into_iter().for_each(|gone| self.tell_gone(gone));
+        self.wait_across(key, wait.and_then(|wait| wait.until), wait.and_then(|wait| wait.ending));
     }
 
     /// Answers a request whose keys are of several shards by now.

@@ -1,6 +1,7 @@
 //! Requests on their way into the queues of their shards: those that are simply for a shard, and those that are taken in their own way.
 
 use super::RaftShards;
+use crate::frontend::across::Destination;
 use crate::frontend::request::{Answer, RequestKey, State};
 use crate::frontend::route::Place;
 use crate::frontend::{Frontend, Taken};
@@ -19,8 +20,15 @@ impl Frontend<RaftShards> {
                 return Taken::Yes;
             }
         };
-        let place = match self.find_place(key, spec, args) {
-            Ok(place) => place,
+        let place = match self.find_destination(key, spec, args) {
+            Ok(Destination::Shard(place)) => place,
+            Ok(Destination::Coordinator(place)) => {
+                let request = self.prepare(key, spec, args.bytes(), None);
+                self.requests[request].shard = place.shard;
+                self.block(request);
+                self.wait_across(request, timeout.map(|timeout| self.now + timeout), None);
+                return Taken::Yes;
+            }
             Err(taken) => return taken,
         };
         let request = self.prepare(key, spec, args.bytes(), None);

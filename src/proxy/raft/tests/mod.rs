@@ -1,5 +1,6 @@
 //! The engine among nodes that do as the story says: no socket, no clock, every byte through the real frames.
 
+mod across;
 mod blocked;
 mod catalog_sync;
 mod deadlines;
@@ -268,6 +269,8 @@ impl World {
                     let (revision, _) = split_numbered(message.payload).unwrap();
                     self.nodes[node].given.push(Revision(revision));
                 }
+                // Of rosters and listeners.
+                _ if !self.catalog.level.is_first() => {}
                 other => panic!("{other:?}"),
             }
         }

@@ -1,0 +1,117 @@
+//! Slots that transactions have locked: what `status` says of them, and `pontoon release-locks SHARD`, which ends those of a lost shard.
+
+use std::fmt::Write;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use serde::Serialize;
+
+use super::args::ReleaseLocksArgs;
+use super::gather::{Gathered, gather};
+use super::plan::catalog_of;
+use super::{print, print_json};
+use crate::cluster_view::config_file;
+use crate::protocol::control::{ControlReply, ControlRequest, LockReport, ReleasedSlot};
+use crate::topology::{Catalog, ShardId, ShardName, Slot};
+
+/// A lock lasts a millisecond or two, and a second through a failover.
+const REMARKABLE_MS: u64 = 1000;
+/// How often, and how many times, the nodes are asked whether the locks have ended.
+const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const LOOKS_MAX: usize = 100;
+
+/// The locks that one coordinator has in a shard.
+#[derive(Debug, Serialize)]
+pub struct LockStatus {
+    coordinator: ShardName,
+    coordinator_has_leader: bool,
+    slots: Vec<Slot>,
+    oldest_ms: u64,
+}
+
+impl LockStatus {
+    pub fn of(report: &LockReport, gathered: &Gathered, catalog: &Catalog) -> Self {
+        let name = catalog.shard(report.coordinator).map(|shard| shard.name.clone());
+        Self {
+            coordinator: name.unwrap_or_else(|| ShardName::new(&report.coordinator.to_string())),
+            coordinator_has_leader: gathered.leader(report.coordinator).is_some(),
+            slots: report.slots.clone(),
+            oldest_ms: report.oldest_ms,
+        }
+    }
+
+    /// What there is to say, if they are old.
+    pub fn remark(&self, shard: &ShardName) -> Option<String> {
+        let Self { coordinator, slots, oldest_ms, .. } = self;
+        let why = if self.coordinator_has_leader { "whose leader has not ended them" } else { "which has no leader" };
+        let (slots, seconds) = (count_of(slots.len(), "slot"), oldest_ms / 1000);
+        (*oldest_ms >= REMARKABLE_MS).then(|| {
+            format!("shard {shard}: {slots} locked for {seconds} s by transactions of shard {coordinator}, {why}")
+        })
+    }
+}
+
+/// What `--json` prints of a shard in which locks were ended.
+#[derive(Debug, Serialize)]
+struct ReleasedLocks {
+    shard: ShardName,
+    slots: Vec<ReleasedSlot>,
+}
+
+pub async fn release(args: &ReleaseLocksArgs) -> anyhow::Result<()> {
+    let config = config_file::load_cluster(&args.config)?;
+    let operator = args.secret.operator("release-locks", &args.config)?;
+    let gathered = gather(&operator, &config).await;
+    let (catalog, name) = (catalog_of(&gathered)?, &args.shard);
+    let coordinator = catalog.shard_named(name).with_context(|| format!("there is no shard `{name}`"))?.id;
+    if let Some((node, _)) = gathered.leader(coordinator) {
+        bail!("refused: node {node} leads shard {name}, and ends its locks by itself");
+    }
+    let (targets, mut released) = (gathered.targets(), Vec::new());
+    for shard in catalog.data_shards().iter().filter(|shard| has_locks(&gathered, shard.id, coordinator)) {
+        let leader = gathered.leader(shard.id).map(|(node, _)| node);
+        let Some(target) = targets.iter().find(|target| Some(&target.node) == leader) else { continue };
+        match operator.ask(target, &ControlRequest::ReleaseLocks { shard: shard.id, coordinator }).await? {
+            ControlReply::Released(slots) => released.push(ReleasedLocks { shard: shard.name.clone(), slots }),
+            other => bail!("shard {}: an answer to another question: {other:?}", shard.name),
+        }
+    }
+    if args.json { print_json(&released) } else { print(text_of(&released, name).trim_end()) }?;
+    for _ in 0..LOOKS_MAX {
+        let gathered = gather(&operator, &config).await;
+        if !catalog.data_shards().iter().any(|shard| has_locks(&gathered, shard.id, coordinator)) {
+            return Ok(());
+        }
+        tokio::time::sleep(LOOK_INTERVAL).await;
+    }
+    bail!("some locks of shard {name} have not ended: `pontoon status` says where")
+}
+
+/// Whether the leader of another shard says that the coordinator has locks there.
+fn has_locks(gathered: &Gathered, shard: ShardId, coordinator: ShardId) -> bool {
+    let locks = gathered.leader(shard).into_iter().flat_map(|(_, replica)| &replica.activity.locks);
+    locks.into_iter().any(|lock| lock.coordinator == coordinator)
+}
+
+fn text_of(released: &[ReleasedLocks], coordinator: &ShardName) -> String {
+    let mut out = String::new();
+    let mut line = |text: String| writeln!(out, "{text}").expect("a String takes all text");
+    if released.is_empty() {
+        line(format!("no shard that has a leader has locks of shard {coordinator}"));
+    }
+    for ReleasedLocks { shard, slots } in released {
+        line(format!(
+            "shard {shard}: {} released; these may lack their half of a transaction:",
+            count_of(slots.len(), "slot")
+        ));
+        for ReleasedSlot { slot, keys, has_more } in slots {
+            let keys = if keys.is_empty() { "no keys".to_owned() } else { keys.join(", ") };
+            line(format!("  slot {slot}: {keys}{}", if *has_more { ", ..." } else { "" }));
+        }
+    }
+    out
+}
+
+fn count_of(count: usize, thing: &str) -> String {
+    format!("{count} {thing}{}", if count == 1 { "" } else { "s" })
+}

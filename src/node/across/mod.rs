@@ -1,0 +1,358 @@
+//! Transactions over several shards (docs/internals/transactions.md): what the leaders do, step by step.
+//!
+//! ```text
+//!   coordinator's leader                         each participant's leader, the coordinator's own too
+//!   takes the request          --- Lock --->     logs Lock
+//!                              <-- Tried ---     tries the operations on a copy
+//!   needs more answers         --- Try ---->
+//!                              <-- Tried ---
+//!   logs Decide, which ends
+//!   its own locks; replies     -- Finish --->    logs Finish, which does the work
+//!   logs Forget                <- Finished --
+//! ```
+//!
+//! [`Across`] is pure: the shard's [`Keyspace`], messages and the time come in, [`AcrossAction`]s come out. All that decides is in the logs
+//! (`keyspace/across/`). What is in here is lost with the leadership: proxies ask again by name, and participants ask the next leader.
+//!
+//! Invariant: a leader takes part only when it has applied all that was in its log before. So it knows every lock and decision that there is.
+
+mod attempt;
+mod coordinator;
+mod listeners;
+mod participant;
+#[cfg(test)]
+mod tests;
+mod waiting;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+pub use attempt::AcrossRequest;
+pub use listeners::Listeners;
+pub use waiting::HeldRequest;
+
+use self::coordinator::Coordinator;
+use self::participant::Participant;
+use super::answers::Ticket;
+use crate::keyspace::{Keyspace, Step};
+use crate::net::Moment;
+use crate::planted::{self, Bug};
+use crate::protocol::across::{AcrossBody, AcrossMessage, AcrossStep};
+use crate::protocol::frame::RefusalReason;
+use crate::protocol::script::Shortage;
+use crate::protocol::wire::Wire;
+use crate::topology::{Catalog, LogIndex, ReplicaId, ShardId, Slot, Term};
+
+/// How long after a message it is sent again, unless it was answered.
+const REPEAT: Duration = Duration::from_millis(50);
+/// A lock lasts a millisecond or two. One of this age is in trouble, and so is a shard that says nothing for so long.
+const PATIENCE: Duration = Duration::from_millis(100);
+
+/// How much longer a message of this length may take.
+const fn time_for(bytes: usize) -> Duration {
+    Duration::from_micros(bytes as u64 / 16)
+}
+
+/// What a leader knows while it works.
+pub struct AcrossContext<'a> {
+    /// Its shard.
+    pub shard: ShardId,
+    /// Its term.
+    pub term: Term,
+    /// Its state.
+    pub keyspace: &'a Keyspace,
+    /// The cluster.
+    pub catalog: &'a Catalog,
+    /// The monotonic clock.
+    pub now: Moment,
+    /// The wall clock, as the log would tell it.
+    pub date_ms: u64,
+    /// What it lacks for writes that add data.
+    pub shortage: Option<Shortage>,
+    /// What its node has left of its memory.
+    pub room_bytes: u64,
+    /// Whether there is room in the log for new locks.
+    pub may_lock: bool,
+    /// Whether the node has time for scripts.
+    pub may_run_scripts: bool,
+}
+
+impl AcrossContext<'_> {
+    /// Whether a shard is gone for good. One that the catalog does not know yet is not.
+    fn is_retired(&self, shard: ShardId) -> bool {
+        let was_known = shard < self.catalog.next_shard || planted::is(Bug::UnknownShardRetired);
+        was_known && self.catalog.shard(shard).is_none()
+    }
+}
+
+/// Who of a shard is sent a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Addressee {
+    /// This replica.
+    Replica(ReplicaId),
+    /// The one that spoke for it last; without one, all.
+    Leader,
+    /// All replicas: the leader is among them.
+    All,
+}
+
+/// What is to be done, in this order.
+#[derive(Debug)]
+pub enum AcrossAction {
+    /// Put this [`AcrossStep`] into the log; its outcome answers the ticket, until then.
+    Log(Vec<u8>, Option<(Ticket, Moment)>),
+    /// Put the `Freeze` of a move into the log.
+    Freeze(Step<'static>),
+    /// Send this [`AcrossBody`] to a shard.
+    Send(ShardId, Addressee, Vec<u8>),
+    /// Nothing was changed by this request.
+    Refuse(Ticket, RefusalReason),
+    /// The slot of this request's record is not served here.
+    Elsewhere(Ticket, Slot, Moment),
+    /// These requests of one client have waited for a lock, and are taken now.
+    Resume(Vec<HeldRequest>),
+}
+
+/// The actions so far.
+#[derive(Debug, Default)]
+pub struct AcrossActions(pub Vec<AcrossAction>);
+
+impl AcrossActions {
+    fn send(&mut self, shard: ShardId, to: Addressee, body: AcrossBody<'_>) {
+        self.0.push(AcrossAction::Send(shard, to, body.encoded()));
+    }
+
+    fn log(&mut self, step: AcrossStep<'_>, waiting: Option<(Ticket, Moment)>) {
+        self.0.push(AcrossAction::Log(step.encoded(), waiting));
+    }
+
+    fn refuse(&mut self, ticket: Ticket, reason: RefusalReason) {
+        self.0.push(AcrossAction::Refuse(ticket, reason));
+    }
+}
+
+/// What a leader counts.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct AcrossCounts {
+    /// Requests that it has decided as coordinator.
+    pub decided: u64,
+    /// How long they took together.
+    pub took: Duration,
+    /// Attempts that it gave up to begin again.
+    pub restarts: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Phase {
+    #[default]
+    Following,
+    /// It leads, and takes part when this is applied.
+    Settling {
+        until: LogIndex,
+    },
+    Leading,
+}
+
+/// A step of this leader that is applied.
+#[derive(Clone, Copy, Debug)]
+enum Effect {
+    Locked(u64),
+    Decided(u64),
+    Finished(u64),
+}
+
+/// The transactions that a replica takes part in.
+#[derive(Debug, Default)]
+pub struct Across {
+    phase: Phase,
+    coordinator: Coordinator,
+    participant: Participant,
+    effects: Vec<Effect>,
+    /// Who spoke for each other shard last.
+    leaders: BTreeMap<ShardId, ReplicaId>,
+    /// Whether requests have to be shown to [`Self::admit`].
+    guards: bool,
+    /// Whether something is among the entries that are about to be proposed.
+    has_unproposed: bool,
+    /// What is to be done.
+    pub actions: AcrossActions,
+    /// What is to be sent, and to which replica.
+    pub letters: Vec<(ReplicaId, Vec<u8>)>,
+    /// Clients that wait for keys of several shards.
+    pub listeners: Listeners,
+}
+
+impl Across {
+    /// Whether requests have to be shown to [`Self::admit`].
+    #[inline]
+    pub const fn guards(&self) -> bool {
+        self.guards
+    }
+
+    /// Whether [`Self::work`] has something to do.
+    #[inline]
+    pub fn has_work(&self) -> bool {
+        self.guards
+            || !self.effects.is_empty()
+            || self.coordinator.has_arrivals()
+            || matches!(self.phase, Phase::Settling { .. })
+    }
+
+    /// Whether something waits for a moment.
+    pub fn is_busy(&self) -> bool {
+        self.guards || self.coordinator.is_busy()
+    }
+
+    /// What it has counted.
+    pub const fn counts(&self) -> AcrossCounts {
+        self.coordinator.counts
+    }
+
+    /// Requests and attempts that wait for a lock.
+    pub fn waiting(&self) -> usize {
+        self.participant.waiting.len()
+    }
+
+    /// Who spoke for a shard last.
+    pub fn leader_of(&self, shard: ShardId) -> Option<ReplicaId> {
+        self.leaders.get(&shard).copied()
+    }
+
+    /// Forgets all. `until`: it leads, and goes on when that is applied. If it `may_have_locks`, it takes no requests until then:
+    /// nobody can say which of them have to wait.
+    pub fn reset(&mut self, until: Option<LogIndex>, may_have_locks: bool) {
+        self.coordinator.reset(&mut self.actions);
+        std::mem::take(&mut self.participant).waiting.refuse_all(&mut self.actions);
+        self.phase = until.map_or(Phase::Following, |until| Phase::Settling { until });
+        self.effects.clear();
+        (self.guards, self.has_unproposed) = (until.is_some() && may_have_locks, false);
+    }
+
+    /// An entry of its own is about to be proposed.
+    pub const fn note_unproposed(&mut self) {
+        self.has_unproposed = true;
+    }
+
+    /// What was to be proposed is in the log, which ends there, or it was dropped.
+    #[inline]
+    pub fn proposed(&mut self, last: LogIndex, is_in_log: bool) {
+        match std::mem::take(&mut self.has_unproposed) {
+            true if is_in_log => self.participant.proposed(last),
+            // Its view of the locks is wrong by these entries.
+            true => self.reset(Some(last), true),
+            false => {}
+        }
+    }
+
+    /// A step was applied.
+    pub fn applied(&mut self, step: &[u8]) {
+        let effect = match AcrossStep::decoded(step).filter(|_| self.phase == Phase::Leading) {
+            Some(AcrossStep::Lock { lock, .. }) => Effect::Locked(lock),
+            Some(AcrossStep::Decide { attempt, .. }) => Effect::Decided(attempt),
+            Some(AcrossStep::Finish { lock, .. }) => Effect::Finished(lock),
+            Some(AcrossStep::Forget { .. }) | None => return,
+        };
+        self.effects.push(effect);
+    }
+
+    /// Takes a request that this shard is to coordinate.
+    pub fn coordinate(&mut self, request: AcrossRequest) {
+        self.coordinator.arrive(request);
+    }
+
+    /// Whether a request about these slots is taken now. If not, it waits for a lock, as `held` makes it.
+    ///
+    /// # Errors
+    /// It can neither be taken nor wait.
+    pub fn admit(
+        &mut self,
+        keyspace: &Keyspace,
+        (ticket, is_read): (Ticket, bool),
+        slots: Vec<Slot>,
+        held: impl FnOnce(Vec<Slot>) -> HeldRequest,
+    ) -> Result<bool, RefusalReason> {
+        if self.phase != Phase::Leading {
+            return Err(RefusalReason::Busy);
+        }
+        self.participant.admit(keyspace, (ticket, is_read), slots, held, &mut self.actions)
+    }
+
+    /// Whether the `Freeze` of these slots is logged now. If not, it comes back as an action when their locks have ended, or not at all.
+    pub fn admit_freeze(&mut self, step: &Step<'static>, slots: Vec<Slot>, now: Moment) -> bool {
+        if self.phase != Phase::Leading {
+            return true;
+        }
+        self.guards = true;
+        self.participant.admit_freeze(step, slots, now)
+    }
+
+    /// Takes what the leader of a shard says.
+    pub fn hear(&mut self, message: &AcrossMessage<'_>, context: &AcrossContext<'_>) {
+        if self.phase != Phase::Leading {
+            return;
+        }
+        // What is applied may be what it asks about.
+        self.take_effects(context);
+        self.leaders.insert(message.from, message.replica);
+        self.coordinator.note_heard(message.from);
+        match message.body {
+            AcrossBody::Lock { .. }
+            | AcrossBody::Try { .. }
+            | AcrossBody::Finish { .. }
+            | AcrossBody::Withdraw { .. } => {
+                self.participant.hear(message, context, &mut self.actions);
+            }
+            _ => self.coordinator.hear(message, context, &mut self.participant, &mut self.actions),
+        }
+        self.review(context);
+    }
+
+    /// Does what has become possible. The state has all up to `applied`.
+    pub fn work(&mut self, applied: LogIndex, context: &AcrossContext<'_>) {
+        match self.phase {
+            Phase::Settling { until } if applied >= until => {
+                self.phase = Phase::Leading;
+                self.participant.inherit(context);
+                self.coordinator.inherit(context);
+            }
+            Phase::Following | Phase::Settling { .. } => return,
+            Phase::Leading => {}
+        }
+        self.take_effects(context);
+        self.participant.end_freezes(applied);
+        self.coordinator.begin_arrivals(context, &mut self.participant, &mut self.actions);
+        self.review(context);
+    }
+
+    /// Says again what was not answered, and ends waits.
+    pub fn tick(&mut self, context: &AcrossContext<'_>) {
+        if self.phase == Phase::Leading {
+            self.take_effects(context);
+            self.coordinator.tick(context, &mut self.participant, &mut self.actions);
+            self.participant.tick(context, &mut self.actions);
+            self.review(context);
+        }
+    }
+
+    /// Ends all locks of a coordinator that is lost, without their work. Returns their slots; none: it cannot tell yet.
+    pub fn release(&mut self, coordinator: ShardId, context: &AcrossContext<'_>) -> Option<Vec<Slot>> {
+        let slots = (self.phase == Phase::Leading).then(|| self.participant.release(coordinator, &mut self.actions))?;
+        self.review(context);
+        Some(slots)
+    }
+
+    fn take_effects(&mut self, context: &AcrossContext<'_>) {
+        for effect in std::mem::take(&mut self.effects) {
+            match effect {
+                Effect::Locked(lock) => self.participant.locked(lock, context, &mut self.actions),
+                Effect::Decided(attempt) => self.coordinator.decided(attempt, context, &mut self.actions),
+                Effect::Finished(lock) => self.participant.finished(lock, &mut self.actions),
+            }
+        }
+    }
+
+    fn review(&mut self, context: &AcrossContext<'_>) {
+        self.participant.review(context, &mut self.actions);
+        self.guards = self.participant.is_busy() || !context.keyspace.ledger().locks().is_empty();
+    }
+}

@@ -1,0 +1,64 @@
+//! Transactions between the shards of this node and others: their messages, and the links that these go over.
+
+use super::{Engine, NodeAction, PeerOutbox, Replica, Turn};
+use crate::net::Moment;
+use crate::node::answers::Answers;
+use crate::node::replica::Letter;
+use crate::protocol::across::AcrossMessage;
+use crate::protocol::frame::Kind;
+use crate::protocol::wire::Wire;
+use crate::topology::{LogTime, ShardId, Slot};
+
+impl Engine {
+    /// Takes one message about a transaction from another node.
+    pub fn peer_across(&mut self, payload: &[u8], now: Moment, wall: LogTime, answers: &mut dyn Answers) {
+        self.activity.note();
+        let Some(message) = AcrossMessage::decoded(payload) else {
+            return tracing::warn!("message dropped: it is none about a transaction");
+        };
+        let Some((catalog, replica)) = self.catalog.as_ref().zip(self.replicas.get_mut(&message.to)) else { return };
+        if replica.failed.is_none() {
+            let (scratch, spans) = (&mut self.scratch, &mut self.spans);
+            replica.hear_across(&message, catalog, &mut Turn { now, wall, answers, scratch, spans, seed: 0 });
+            // Its turn sends what it has to say.
+            self.mark(message.to);
+        }
+    }
+
+    /// Ends the locks that a lost coordinator has in a shard that is led here. Returns their slots; none: it is not.
+    pub fn release_locks(
+        &mut self,
+        (shard, coordinator): (ShardId, ShardId),
+        now: Moment,
+        wall: LogTime,
+        answers: &mut dyn Answers,
+    ) -> Option<Vec<Slot>> {
+        self.mark(shard);
+        let (catalog, replica) = self.catalog.as_ref().zip(self.replicas.get_mut(&shard))?;
+        let (scratch, spans) = (&mut self.scratch, &mut self.spans);
+        replica.release_locks(coordinator, catalog, &mut Turn { now, wall, answers, scratch, spans, seed: 0 })
+    }
+
+    /// Lets a replica do its part, if it leads.
+    #[inline]
+    pub(super) fn drive_across(&mut self, replica: &mut Replica, turn: &mut Turn<'_>) {
+        if let Some(catalog) = self.catalog.as_ref().filter(|_| replica.failed.is_none()) {
+            replica.drive_across(catalog, turn);
+        }
+        if !replica.across.letters.is_empty() {
+            let letters = std::mem::take(&mut replica.across.letters);
+            self.meet(&letters);
+            self.post(Kind::Across, letters);
+        }
+    }
+
+    /// Nodes are linked from the first transaction that their shards share. Its messages are lost until then, and sent again.
+    fn meet(&mut self, letters: &[Letter]) {
+        for node in letters.iter().filter_map(|(to, _)| self.homes.get(to)) {
+            if *node != self.node && !self.peers.contains_key(node) {
+                self.peers.insert(node.clone(), PeerOutbox::default());
+                self.actions.push(NodeAction::PeersChanged);
+            }
+        }
+    }
+}

@@ -1,0 +1,212 @@
+//! Enums and structs as bytes: a tag for the variant, then the fields in order. Numbers are little endian, and byte strings follow their `u32` length.
+
+use std::time::Duration;
+
+use super::identity::{IDENTITY_BYTES, Identity};
+use super::script::Shortage;
+use crate::topology::{Database, Epoch, LogTime, ReplicaId, Selection, SessionId, ShardId, Slot, SlotLocation, Term};
+
+/// What can be a field.
+pub trait Wire<'a>: Sized {
+    /// Appends it.
+    fn put(&self, out: &mut Vec<u8>);
+    /// Cuts one off `rest`; none: that starts with something else.
+    fn take(rest: &mut &'a [u8]) -> Option<Self>;
+
+    /// Its bytes.
+    fn encoded(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        self.put(&mut out);
+        out
+    }
+
+    /// The one that is all of `bytes`.
+    fn decoded(mut bytes: &'a [u8]) -> Option<Self> {
+        Self::take(&mut bytes).filter(|_| bytes.is_empty())
+    }
+
+    /// Those that follow each other in `bytes`.
+    fn all_in(mut bytes: &'a [u8]) -> impl Iterator<Item = Self> {
+        std::iter::from_fn(move || Self::take(&mut bytes))
+    }
+
+    /// Whether `bytes` has nothing else.
+    fn fill(mut bytes: &'a [u8]) -> bool {
+        while !bytes.is_empty() {
+            if Self::take(&mut bytes).is_none() {
+                return false;
+            }
+        }
+        true
+    }
+}
+
+macro_rules! numbers {
+    ($($number:ty)*) => {$(
+        impl Wire<'_> for $number {
+            fn put(&self, out: &mut Vec<u8>) {
+                out.extend_from_slice(&self.to_le_bytes());
+            }
+
+            fn take(rest: &mut &[u8]) -> Option<Self> {
+                Some(Self::from_le_bytes(rest.split_off(..size_of::<Self>())?.try_into().ok()?))
+            }
+        }
+    )*};
+}
+numbers!(u8 u16 u32 u64 u128 i64);
+
+/// Types that are written as another one.
+macro_rules! written_as {
+    ($($own:ty => $other:ty: $to:expr, $from:expr;)*) => {$(
+        impl Wire<'_> for $own {
+            fn put(&self, out: &mut Vec<u8>) {
+                let to: fn(Self) -> $other = $to;
+                to(*self).put(out);
+            }
+
+            fn take(rest: &mut &[u8]) -> Option<Self> {
+                let from: fn($other) -> Option<Self> = $from;
+                <$other>::take(rest).and_then(from)
+            }
+        }
+    )*};
+}
+written_as! {
+    bool => u8: u8::from, |byte| Some(byte != 0);
+    Duration => u64: |span| span.as_micros() as u64, |micros| Some(Duration::from_micros(micros));
+    SessionId => u128: |session| session.0, |bits| Some(SessionId(bits));
+    ShardId => u64: ShardId::get, |number| Some(ShardId(number));
+    ReplicaId => u64: ReplicaId::get, |number| Some(ReplicaId(number));
+    Term => u64: Term::get, |number| Some(Term(number));
+    Epoch => u64: Epoch::get, |number| Some(Epoch(number));
+    LogTime => u64: LogTime::get, |number| Some(LogTime(number));
+    Slot => u16: Slot::number, Slot::new;
+    Database => u8: Database::byte, Database::from_byte;
+    Shortage => bool: |it| it == Shortage::Disk, |is_disk| Some(if is_disk { Shortage::Disk } else { Shortage::Memory });
+}
+
+impl Wire<'_> for Selection {
+    fn put(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.encode());
+    }
+
+    fn take(rest: &mut &[u8]) -> Option<Self> {
+        let bytes = rest.split_off(..Self::BYTES)?.try_into().ok()?;
+        if bytes == Self::DEFAULT.encode() { Some(Self::DEFAULT) } else { Self::decode(bytes) }
+    }
+}
+
+impl Wire<'_> for Identity {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.encode(out);
+    }
+
+    fn take(rest: &mut &[u8]) -> Option<Self> {
+        Some(Self::decode(rest.split_off(..IDENTITY_BYTES)?.try_into().ok()?))
+    }
+}
+
+impl Wire<'_> for SlotLocation {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.slot.put(out);
+        self.owner.put(out);
+        self.epoch.put(out);
+    }
+
+    fn take(rest: &mut &[u8]) -> Option<Self> {
+        Some(Self { slot: Wire::take(rest)?, owner: Wire::take(rest)?, epoch: Wire::take(rest)? })
+    }
+}
+
+impl<'a> Wire<'a> for &'a [u8] {
+    fn put(&self, out: &mut Vec<u8>) {
+        (self.len() as u32).put(out);
+        out.extend_from_slice(self);
+    }
+
+    fn take(rest: &mut &'a [u8]) -> Option<Self> {
+        let length = u32::take(rest)?;
+        rest.split_off(..length as usize)
+    }
+}
+
+impl<'a, T: Wire<'a>> Wire<'a> for Option<T> {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.is_some().put(out);
+        self.iter().for_each(|value| value.put(out));
+    }
+
+    fn take(rest: &mut &'a [u8]) -> Option<Self> {
+        if bool::take(rest)? { T::take(rest).map(Some) } else { Some(None) }
+    }
+}
+
+/// Defines an enum together with its bytes, so that the two cannot differ.
+macro_rules! wire_enum {
+    (
+        $(#[$doc:meta])* pub enum $name:ident $(<$life:lifetime>)? {
+            $($(#[$variant_doc:meta])* $variant:ident $({ $($field:ident: $kind:ty),* })? = $tag:literal,)*
+        }
+    ) => {
+        $(#[$doc])*
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[allow(missing_docs, reason = "a variant's comment names its fields")]
+        pub enum $name $(<$life>)? {
+            $($(#[$variant_doc])* $variant $({ $($field: $kind),* })?,)*
+        }
+
+        impl $(<$life>)? $name $(<$life>)? {
+            const fn tag(&self) -> u8 {
+                match self {
+                    $(Self::$variant { .. } => $tag,)*
+                }
+            }
+        }
+
+        impl<'a> Wire<'a> for $name $(<$life>)? {
+            fn put(&self, out: &mut Vec<u8>) {
+                out.push(self.tag());
+                match self {
+                    $(Self::$variant $({ $($field),* })? => {
+                        $($($field.put(out);)*)?
+                    })*
+                }
+            }
+
+            fn take(rest: &mut &'a [u8]) -> Option<Self> {
+                match u8::take(rest)? {
+                    $($tag => Some(Self::$variant $({ $($field: Wire::take(rest)?),* })?),)*
+                    _ => None,
+                }
+            }
+        }
+    };
+}
+pub(crate) use wire_enum;
+
+/// The same for a struct.
+macro_rules! wire_struct {
+    (
+        $(#[$doc:meta])* pub struct $name:ident $(<$life:lifetime>)? {
+            $($(#[$field_doc:meta])* pub $field:ident: $kind:ty,)*
+        }
+    ) => {
+        $(#[$doc])*
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub struct $name $(<$life>)? {
+            $($(#[$field_doc])* pub $field: $kind,)*
+        }
+
+        impl<'a> Wire<'a> for $name $(<$life>)? {
+            fn put(&self, out: &mut Vec<u8>) {
+                $(self.$field.put(out);)*
+            }
+
+            fn take(rest: &mut &'a [u8]) -> Option<Self> {
+                Some(Self { $($field: Wire::take(rest)?,)* })
+            }
+        }
+    };
+}
+pub(crate) use wire_struct;

@@ -1,0 +1,66 @@
+//! Requests over several shards. Our side has three, by the numbers of the slots: each tries its operations on its own slots alone, and does
+//! only the work that it is sent.
+
+use pontoon::keyspace::{Entry, Execution, ExecutionStart, Keyspace, Workbench};
+use pontoon::protocol::across::{AcrossStep, LockName, SlotList};
+use pontoon::protocol::wire::Wire;
+use pontoon::topology::{LogTime, ShardId, Slot, Term};
+
+use crate::generate::{self, Mix};
+use crate::redis_server::RedisServer;
+use crate::replay::{Replay, wall_ms};
+use crate::{run_beside, setting, transactions};
+
+const MIXES: [&Mix; 9] = {
+    use generate::{DATABASES, GEO, HYPERLOGLOGS, LISTS, MIXED, SETS, SORTED_SETS, STREAMS, STRINGS};
+    [&STRINGS, &LISTS, &SETS, &SORTED_SETS, &STREAMS, &GEO, &HYPERLOGLOGS, &DATABASES, &MIXED]
+};
+
+#[test]
+fn commands_over_three_shards() {
+    for mix in MIXES {
+        run_beside(&RedisServer::start(), Replay::over_shards(), mix, 8_000);
+    }
+}
+
+#[test]
+fn transactions_over_three_shards() {
+    let seed = setting("PONTOON_SEED").unwrap_or_else(rand::random);
+    transactions::run(Replay::over_shards(), &generate::STRINGS, seed, setting("PONTOON_COMMANDS").unwrap_or(3_000));
+}
+
+pub fn owner(slot: Slot) -> ShardId {
+    ShardId(1 + u64::from(slot.number() % 3))
+}
+
+/// Does what the leaders do, and returns the reply.
+pub fn carry_out(keyspace: &mut Keyspace, bench: &mut Workbench, start: ExecutionStart) -> Vec<u8> {
+    let (time, mut execution, mut trials) = (LogTime(wall_ms()), Execution::new(start, &owner), Vec::new());
+    let log = |keyspace: &mut Keyspace, step: AcrossStep<'_>| {
+        keyspace
+            .apply(&Entry::Across { time, step: &step.encoded() }, &mut Vec::new())
+            .expect("a step of our own making");
+    };
+    loop {
+        let reply = execution.run(keyspace, &owner);
+        for of in &execution.parts()[trials.len()..] {
+            let lock = keyspace.ledger().last_lock() + 1;
+            let name = LockName { coordinator: ShardId(1), term: Term(1), attempt: lock, part: 0 };
+            log(keyspace, AcrossStep::Lock { lock, name, slots: SlotList::new(&of.slots, &mut Vec::new()) });
+            trials.push((lock, keyspace.trial(lock, u64::MAX).expect("no slot is in two parts")));
+        }
+        if let Some(reply) = reply {
+            for (part, (lock, _)) in trials.into_iter().enumerate() {
+                log(keyspace, AcrossStep::Finish { lock, work: &execution.work(part) });
+            }
+            return reply;
+        }
+        let mut tried = 0;
+        for (part, (_, trial)) in trials.iter_mut().enumerate() {
+            let mut answers = Vec::new();
+            tried += bench.try_all(keyspace, trial, execution.parts()[part].untried(), &mut answers);
+            execution.take_answers(part, &answers);
+        }
+        assert!(tried > 0, "it waits for nothing: {execution:?}");
+    }
+}
