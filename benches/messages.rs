@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use pontoon::net::readiness::Readiness;
 use rig::cluster::{Cluster, binary};
+use rig::compare;
 use rig::processes::{Running, free_port, listens, wait};
 
 const SUBSCRIBERS: usize = 100;
@@ -45,17 +46,6 @@ fn main() {
             (cpu() - before).as_secs_f64() * 1e6 / WRITES as f64
         })
     });
-}
-
-fn compare(what: &str, round: impl Fn() -> [f64; 2]) {
-    let count = std::env::var("ROUNDS").map_or(5, |text| text.parse().expect("a number"));
-    let mut rounds: Vec<_> =
-        (0..count).map(|_| round()).map(|[first, second]| [first, second, first / second]).collect();
-    let columns = [0, 1, 2].map(|at| {
-        rounds.sort_by(|one, other| one[at].total_cmp(&other[at]));
-        format!("{:.2} ({:.2} to {:.2})", rounds[count / 2][at], rounds[0][at], rounds[count - 1][at])
-    });
-    println!("| {what} | {} |", columns.join(" | "));
 }
 
 fn load(port: u16, clients: usize, requests: usize, request: &str) {
