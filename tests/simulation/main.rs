@@ -30,6 +30,7 @@ mod random;
 mod replies;
 mod setting;
 mod streams;
+mod telling;
 mod voter;
 mod workload;
 mod world;

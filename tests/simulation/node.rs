@@ -9,16 +9,14 @@ use pontoon::node::machine::{FrozenMachine, MachineLoader};
 use pontoon::node::node_data::NodeDataError;
 use pontoon::node::proxy_link;
 use pontoon::protocol::control::Hello;
-use pontoon::protocol::frame::{
-    Assembler, Heartbeat, Kind, PREAMBLE, Refusal, ReplyHead, RequestHead, put_message, split_frame,
-};
-use pontoon::protocol::messages::{FromHub, ToHub};
+use pontoon::protocol::frame::{Assembler, Heartbeat, Kind, put_message, split_frame};
 use pontoon::topology::{Level, LogTime, ReplicaId, ShardId, Term};
 
 use super::faults::Fault;
 use super::member::{Incoming, Reader, Running};
 use super::setting::INCARNATION;
 use super::streams::{Host, Parcel, StreamId};
+use super::telling::frames;
 use super::world::{Block, Due, World};
 
 /// How long it takes others at most to hear that a process is gone.
@@ -635,30 +633,6 @@ impl World {
 /// Whether a disk stopped because its machine did.
 fn is_power_cut(error: &str) -> bool {
     error.contains("the machine has stopped")
-}
-
-/// The requests, replies and refusals in what is sent, in words.
-fn frames(bytes: &[u8]) -> Vec<String> {
-    let mut told = Vec::new();
-    let mut rest = if bytes.starts_with(&PREAMBLE) { &bytes[PREAMBLE.len()..] } else { bytes };
-    while let Ok(Some(frame)) = split_frame(rest) {
-        rest = &rest[frame.consumed..];
-        match frame.kind {
-            Kind::Request => told.extend(
-                RequestHead::decode(frame.payload).map(|(head, body)| format!("{head:?} {}", body.escape_ascii())),
-            ),
-            Kind::Reply => told.extend(
-                ReplyHead::decode(frame.payload).map(|(head, body)| format!("{head:?} {}", body.escape_ascii())),
-            ),
-            Kind::Messages => {
-                told.extend(ToHub::decode(frame.payload).map(|frame| format!("{frame:?}")));
-                told.extend(FromHub::decode(frame.payload).map(|frame| format!("{frame:?}")));
-            }
-            Kind::Refusal => told.extend(Refusal::decode(frame.payload).map(|refusal| format!("{refusal:?}"))),
-            _ => {}
-        }
-    }
-    told
 }
 
 /// Takes all whole frames of what came over a connection, as the shell does. Returns what is to be sent at once.

@@ -299,3 +299,15 @@ fn a_client_may_go_before_the_request_that_ended_its_wait_comes_back() {
     w.reply(0, &gone, 21, "");
     w.nothing_left();
 }
+
+#[test]
+fn a_wait_ends_in_time_though_its_slot_has_gone_and_come_back() {
+    let mut w = World::new();
+    let (c, k) = (w.client(), key_of(0, 1));
+    w.send(c, &["BLPOP", &k, "0.5"]);
+    let got = w.take(0);
+    w.teach_by_catalog(&k, 1, 10);
+    w.tick(500);
+    let (wait, cancel) = (w.take(0), w.take(0));
+    assert_eq!((wait.identity(), cancel.cancels()), (got.identity(), Some(CancelHow::Timeout)));
+}

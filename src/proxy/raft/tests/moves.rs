@@ -383,7 +383,7 @@ fn r10_whether_a_command_of_parted_keys_was_executed_is_asked_where_its_record_i
 }
 
 impl World {
-    fn teach_by_catalog(&mut self, key: &str, owner: u64, epoch: u64) {
+    pub fn teach_by_catalog(&mut self, key: &str, owner: u64, epoch: u64) {
         let slot = slot_of(key).number();
         self.change_catalog(|catalog| {
             let at = catalog.slots.iter().position(|range| (range.first..=range.last).contains(&slot)).unwrap();
@@ -397,18 +397,6 @@ impl World {
             catalog.slots.splice(at..at, pieces.into_iter().flatten());
         });
     }
-}
-
-#[test]
-fn a_wait_ends_in_time_though_its_slot_has_gone_and_come_back() {
-    let mut w = World::new();
-    let (c, k) = (w.client(), key_of(0, 1));
-    w.send(c, &["BLPOP", &k, "0.5"]);
-    let got = w.take(0);
-    w.teach_by_catalog(&k, 1, 10);
-    w.tick(500);
-    let (wait, cancel) = (w.take(0), w.take(0));
-    assert_eq!((wait.identity(), cancel.cancels()), (got.identity(), Some(CancelHow::Timeout)));
 }
 
 #[test]

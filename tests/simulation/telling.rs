@@ -1,0 +1,28 @@
+//! Frames in words, for whoever follows a run with `PONTOON_TELL`.
+
+use pontoon::protocol::frame::{Kind, PREAMBLE, Refusal, ReplyHead, RequestHead, split_frame};
+use pontoon::protocol::messages::{FromHub, ToHub};
+
+/// The requests, replies and refusals in what is sent, in words.
+pub fn frames(bytes: &[u8]) -> Vec<String> {
+    let mut told = Vec::new();
+    let mut rest = if bytes.starts_with(&PREAMBLE) { &bytes[PREAMBLE.len()..] } else { bytes };
+    while let Ok(Some(frame)) = split_frame(rest) {
+        rest = &rest[frame.consumed..];
+        match frame.kind {
+            Kind::Request => told.extend(
+                RequestHead::decode(frame.payload).map(|(head, body)| format!("{head:?} {}", body.escape_ascii())),
+            ),
+            Kind::Reply => told.extend(
+                ReplyHead::decode(frame.payload).map(|(head, body)| format!("{head:?} {}", body.escape_ascii())),
+            ),
+            Kind::Messages => {
+                told.extend(ToHub::decode(frame.payload).map(|frame| format!("{frame:?}")));
+                told.extend(FromHub::decode(frame.payload).map(|frame| format!("{frame:?}")));
+            }
+            Kind::Refusal => told.extend(Refusal::decode(frame.payload).map(|refusal| format!("{refusal:?}"))),
+            _ => {}
+        }
+    }
+    told
+}
