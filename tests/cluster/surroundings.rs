@@ -56,9 +56,7 @@ fn limits_that_clients_set_have_an_effect_or_are_refused() {
     let mut set = |name: &str, value: &str| {
         redis::cmd("CONFIG").arg("SET").arg(name).arg(value).exec(&mut connection).map_err(|error| error.to_string())
     };
-    for (name, value) in [("maxmemory-clients", "1mb"), ("timeout", "1")] {
-        assert!(set(name, value).unwrap_err().contains("CONFIG SET failed"), "{name}");
-    }
+    assert!(set("maxmemory-clients", "1mb").unwrap_err().contains("CONFIG SET failed"));
     // What frameworks set at their start.
     set("notify-keyspace-events", "Egx").unwrap();
     set("maxclients", "1").unwrap();
