@@ -26,7 +26,18 @@ const STRICTER: [&str; 6] = ["keys", "scan", "randomkey", "flushall", "flushdb",
 /// They are not queued in a transaction, or Redis refuses them before it looks at the user.
 const DRY_ONLY: [&str; 7] = ["exec", "discard", "quit", "reset", "debug", "save", "shutdown"];
 /// Only a cluster of nodes serves them, and this proxy is in front of a Redis server.
-const OF_NODES: [&str; 5] = ["function|help", "function|kill", "script|debug", "script|help", "script|kill"];
+const OF_NODES: [&str; 10] = [
+    "function|help",
+    "function|kill",
+    "module|help",
+    "module|load",
+    "module|loadex",
+    "module|unload",
+    "restore-asking",
+    "script|debug",
+    "script|help",
+    "script|kill",
+];
 
 struct Maker {
     random: Random,
@@ -159,6 +170,8 @@ fn random_rules_and_requests_get_the_verdicts_of_redis() {
                 let mut compare = |[ours, theirs]: [String; 2], is_dry: bool| {
                     let is_stricter =
                         STRICTER.contains(&spec.name) && ours.contains("all keys") && verdict(&theirs) == "allowed";
+                    // What no user may send to Redis servers is refused before the user is looked at.
+                    let is_stricter = is_stricter || !is_dry && ours.contains("is not for clients of a proxy");
                     let by_text = is_exact && (is_dry || verdict(&theirs) != "allowed");
                     let is_same = if by_text { ours == theirs } else { verdict(&ours) == verdict(&theirs) };
                     assert!(is_same || is_stricter, "{rules}\n{request}\nours: {ours}\ntheirs: {theirs}");
