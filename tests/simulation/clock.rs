@@ -7,9 +7,13 @@ use pontoon::net::clock::TimeSource;
 use pontoon::net::{Clock, Moment};
 use pontoon::topology::LogTime;
 
+use super::member::Running;
+
 /// Where the wall clocks start.
 const EPOCH_MS: i64 = 1_700_000_000_000;
 const TRUE_RATE: u64 = 1000;
+/// How long after its start a node may have heard the time from old entries alone.
+const FRESH_US: u64 = 600_000;
 
 /// What the clocks of all machines are good for, when it is judged how long something took.
 #[derive(Clone, Copy, Debug)]
@@ -18,6 +22,17 @@ pub struct Clocks {
     pub true_until_us: u64,
     /// How exactly the log counts elapsed time.
     pub inexact_us: u64,
+}
+
+impl Clocks {
+    /// A node that leads soon after a restart takes the last entries of the log for new. Log time is late by their age then, and the next
+    /// leader makes up for it.
+    pub fn note_leaders(&mut self, running: &Running, now_us: u64) {
+        let is_fresh = running.since_us > 0 && now_us < running.since_us + FRESH_US;
+        if is_fresh && running.engine.replicas().any(|replica| replica.group.leads()) {
+            self.inexact_us = self.inexact_us.max(FRESH_US);
+        }
+    }
 }
 
 pub struct MachineClock {

@@ -56,6 +56,8 @@ pub struct Running {
     pub readers: BTreeMap<StreamId, Reader>,
     /// Shards of which something is being destroyed.
     pub removals: BTreeSet<ShardId>,
+    /// When it started.
+    pub since_us: u64,
 }
 
 /// What came over a connection and is not taken yet.
@@ -136,6 +138,7 @@ impl Member {
             connections: Connections::default(),
             readers: BTreeMap::new(),
             removals: leftovers.into_iter().collect(),
+            since_us: 0,
         });
         self.off = false;
         Ok(())

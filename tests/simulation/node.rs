@@ -105,6 +105,7 @@ impl World {
             return self.died(node, &error);
         }
         self.invariants.started(node);
+        self.members[node].running.iter_mut().for_each(|running| running.since_us = self.now_us);
         let phase = self.random.within(0, TICK.as_micros() as u64);
         self.send_to(node, phase, Happening::Tick);
         let over = self.members[node].clock.takes_us(LEASES_OVER_US);
@@ -466,6 +467,7 @@ impl World {
         for replica in running.engine.replicas() {
             noted ^= self.invariants.observe(node, self.now_us, replica);
         }
+        self.clocks.note_leaders(running, self.now_us);
         self.note(noted);
     }
 
