@@ -5,7 +5,9 @@
 //! a row does not compile. A row without a function fails the test below.
 
 use super::call::{BlockingCommand, CommandResult, Commands, Handler, NOT_OF_A_SHARD, ReadCall, WriteCall};
-use super::{bits, blocking, geo, hashes, hyperloglog, keys, lists, sets, sorted_sets, streams, strings, transaction};
+use super::{
+    bits, blocking, geo, hashes, hyperloglog, keys, lists, memcached, sets, sorted_sets, streams, strings, transaction,
+};
 use crate::protocol::command::{CommandId, CommandSpec};
 
 const FAMILIES: &[&[Commands]] = &[
@@ -16,6 +18,7 @@ const FAMILIES: &[&[Commands]] = &[
     hyperloglog::COMMANDS,
     keys::COMMANDS,
     lists::COMMANDS,
+    memcached::COMMANDS,
     sets::COMMANDS,
     sorted_sets::COMMANDS,
     streams::COMMANDS,

@@ -46,6 +46,7 @@ mod item_stream;
 mod keys;
 mod limits;
 mod lists;
+mod memcached;
 mod moves;
 mod pack;
 mod packed;

@@ -381,6 +381,18 @@ impl Keyspace {
         base.into_iter().for_each(|value| self.discard(value));
     }
 
+    /// Gives a key other bytes. If it is there, it keeps its expiry and the notes of its string.
+    #[inline]
+    pub(super) fn replace_text(&mut self, key: &[u8], mut text: Text) {
+        let record = self.peek(key);
+        if let Some(Value::String(old)) = record.map(|record| &record.value)
+            && old.has_notes()
+        {
+            text = text.with_notes(old.notes());
+        }
+        self.put(key, Value::String(text), record.and_then(|record| record.expire_at));
+    }
+
     /// Changes a string in place; none: no such string.
     pub(super) fn edit_text<R>(&mut self, key: &[u8], change: impl FnOnce(&mut Text) -> R) -> Option<R> {
         self.edit(key, |value| match value {

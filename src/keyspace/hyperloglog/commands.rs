@@ -2,7 +2,7 @@
 
 use super::super::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Write, WriteCall};
 use super::super::events::EventClass;
-use super::super::value::{Text, Value};
+use super::super::value::Text;
 use super::registers::{Observation, REGISTERS, Ranks, count_ranks, estimate};
 use super::sketch::{DENSE_BYTES, Sketch, add_in_place};
 
@@ -26,7 +26,7 @@ fn pfadd(call: &mut WriteCall<'_>) -> CommandResult {
             call.keyspace.edit_text(key, |text| text.edit(|bytes| add_in_place(bytes, rest)));
         } else {
             sketch.add(rest);
-            let value = sketch.into_value();
+            let value = sketch.into_text();
             replace(call, key, value);
         }
         call.notify(EventClass::String, "pfadd", key);
@@ -56,7 +56,7 @@ fn pfmerge(call: &mut WriteCall<'_>) -> CommandResult {
         sketch.make_dense();
     }
     sketch.merge(&ranks);
-    let value = sketch.into_value();
+    let value = sketch.into_text();
     replace(call, key, value);
     call.notify(EventClass::String, "pfadd", key);
     call.reply.ok();
@@ -78,7 +78,6 @@ fn unite<'a>(
 }
 
 /// Sets a key to a changed sketch, and keeps its expiry. Runs shift and shrink, which no change of a string in place may do.
-pub fn replace(call: &mut WriteCall<'_>, key: &[u8], value: Value) {
-    let expire_at = call.keyspace.peek(key).and_then(|record| record.expire_at);
-    call.keyspace.put(key, value, expire_at);
+pub fn replace(call: &mut WriteCall<'_>, key: &[u8], text: Text) {
+    call.keyspace.replace_text(key, text);
 }

@@ -31,7 +31,7 @@ fn pfdebug(call: &mut WriteCall<'_>) -> CommandResult {
             sketch.unite_into(&mut ranks);
             if !is_dense {
                 sketch.make_dense();
-                let value = sketch.into_value();
+                let value = sketch.into_text();
                 replace(call, key, value);
             }
             if word == b"GETREG" {

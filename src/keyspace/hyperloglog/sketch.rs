@@ -123,8 +123,8 @@ impl<'a> Sketch<'a> {
     }
 
     /// As the value of a key.
-    pub fn into_value(self) -> Value {
-        Value::String(Text::raw(self.0.into_owned()))
+    pub fn into_text(self) -> Text {
+        Text::raw(self.0.into_owned())
     }
 
     fn registers(&self) -> &[u8] {

@@ -2,7 +2,7 @@
 
 use super::super::call::{CommandResult, Commands, Write, WriteCall, integer};
 use super::super::events::EventClass;
-use super::super::value::{Text, Value};
+use super::super::value::Text;
 use crate::protocol::errors;
 use crate::protocol::numbers::{LongDouble, format_float, parse_float};
 
@@ -52,10 +52,7 @@ fn incrbyfloat(call: &mut WriteCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Keeps the expiry of a key that is there.
 fn store(call: &mut WriteCall<'_>, key: &[u8], text: Text, event: &str) {
-    let value = Value::String(text);
-    let expire_at = call.keyspace.peek(key).and_then(|record| record.expire_at);
-    call.keyspace.put(key, value, expire_at);
+    call.keyspace.replace_text(key, text);
     call.notify(EventClass::String, event, key);
 }

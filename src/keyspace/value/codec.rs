@@ -1,6 +1,6 @@
 //! Values as streams of bytes, cut anywhere: what snapshots and slot moves ship.
 //!
-//! A string is its bytes. A collection is its items, each part of an item as `u32 length | bytes`, little endian: a
+//! A string is its bytes, then its [notes](super::Notes) if it has any. A collection is its items, each part of an item as `u32 length | bytes`, little endian: a
 //! list's elements; a set's members; a hash's fields, each with its value and its expiry in eight big-endian bytes or
 //! none; a sorted set's members, each with its score in eight bytes; the rows of a [`Stream`], each behind its prefix. The `form` says
 //! which, and with which encoding and order; the `size` says how many bytes or items there are.
@@ -18,6 +18,8 @@ use crate::keyspace::record::ExpireAt;
 const FORM_INTEGER: u8 = 0;
 const FORM_PLAIN: u8 = 1;
 const FORM_RAW: u8 = 2;
+/// A string with notes (level 1).
+const FORM_NOTED: u8 = 3;
 const FORM_LIST: u8 = 0x10;
 const FORM_SET: u8 = 0x20;
 const FORM_HASH: u8 = 0x30;
@@ -53,6 +55,7 @@ impl Value {
     /// What kind of stream it is.
     pub fn stream_form(&self) -> u8 {
         match self {
+            Self::String(text) if text.has_notes() => FORM_NOTED,
             Self::String(text) => match text.encoding() {
                 Encoding::Int => FORM_INTEGER,
                 Encoding::Embstr => FORM_PLAIN,
@@ -101,7 +104,7 @@ impl Value {
         }
         let low = form & 0x0f;
         match (self, form & 0xf0) {
-            (Self::String(_), 0) if form <= FORM_RAW => {}
+            (Self::String(_), 0) if form <= FORM_NOTED => {}
             (Self::Stream(_), FORM_STREAM) if low == 0 => {}
             (Self::List(list), FORM_LIST) => {
                 Arc::make_mut(list).set_encoding(word(&[ListEncoding::ListPack, ListEncoding::QuickList], low)?);
@@ -124,7 +127,7 @@ impl Value {
 
     /// A string whose stream is all there, and what follows it; none if it is no string or not all there.
     pub fn from_short_stream(form: u8, size: u64, bytes: &[u8]) -> Option<(Result<Self, &'static str>, &[u8])> {
-        if form > FORM_RAW {
+        if form > FORM_NOTED {
             return None;
         }
         let (text, rest) = bytes.split_at_checked(usize::try_from(size).ok()?)?;
@@ -134,7 +137,7 @@ impl Value {
     /// How many bytes (strings) or items (collections) the stream has.
     pub fn stream_size(&self) -> u64 {
         match self {
-            Self::String(text) => text.len() as u64,
+            Self::String(text) => text.with_stream(<[u8]>::len) as u64,
             Self::List(list) => list.len() as u64,
             Self::Set(set) => set.len() as u64,
             Self::Hash(hash) => hash.len() as u64,
@@ -148,7 +151,7 @@ impl Value {
     pub fn write_stream(&self, from: StreamPlace, room: usize, out: &mut Vec<u8>) -> Option<StreamPlace> {
         let mut pen = Pen { place: from, end: out.len() + room.max(1), out };
         let unfinished = match self {
-            Self::String(text) => text.with_bytes(|bytes| !pen.write(&mut { from.byte }, bytes)),
+            Self::String(text) => text.with_stream(|bytes| !pen.write(&mut { from.byte }, bytes)),
             Self::List(list) => !list.tree().iter_from(from.item).all(|item| pen.item(item.parts::<1>())),
             Self::Set(set) => !set.tree().iter_from(from.item).all(|item| pen.item(item.parts::<1>())),
             Self::Hash(hash) => !hash.tree().iter_from(from.item).all(|item| pen.item(item.parts::<3>())),
@@ -223,7 +226,7 @@ impl ValueBuilder {
     /// There is no such form, or a collection without items.
     pub fn new(form: u8, size: u64) -> Result<Self, &'static str> {
         let parts = match form & 0xf0 {
-            0 if form <= FORM_RAW => Parts::String,
+            0 if form <= FORM_NOTED => Parts::String,
             FORM_LIST => Parts::List(List::default()),
             FORM_SET => Parts::Set(Set::new(order_of(form))),
             FORM_HASH => Parts::Hash(Hash::new(order_of(form))),
@@ -283,6 +286,7 @@ impl ValueBuilder {
         }
         let mut value = match self.parts {
             Parts::String if self.form == FORM_RAW => Value::String(Text::raw(Arc::unwrap_or_clone(self.rest))),
+            Parts::String if self.form == FORM_NOTED => noted_string(Arc::unwrap_or_clone(self.rest))?,
             Parts::String => string_of(self.form, &self.rest)?,
             Parts::List(list) => list.into_value(),
             Parts::Set(set) => set.into_value(),
@@ -401,8 +405,13 @@ pub(super) fn string_of(form: u8, bytes: &[u8]) -> Result<Value, &'static str> {
             text.stored_integer().map(|_| text).ok_or("a number that is none")?
         }
         FORM_PLAIN => Text::plain(bytes),
+        FORM_NOTED => return noted_string(bytes.to_vec()),
         _ => Text::raw_copy(bytes),
     }))
+}
+
+fn noted_string(stream: Vec<u8>) -> Result<Value, &'static str> {
+    Text::of_noted_stream(stream).map(Value::String).ok_or("a string without the notes of its form")
 }
 
 pub(super) fn expiry_of(bytes: &[u8]) -> Result<Option<ExpireAt>, &'static str> {
@@ -458,6 +467,8 @@ mod tests {
             Value::String(Text::encode(b"12")),
             Value::String(Text::encode(b"")),
             Value::String(Text::raw(vec![b'x'; 5000])),
+            Value::String(Text::noted(b"", super::super::Notes { flags: 7, is_stale: true, is_won: false })),
+            Value::String(Text::noted(&[b'x'; 5000], super::super::Notes { flags: 7, ..Default::default() })),
             list.into_value(),
             set.into_value(),
             integers.into_value(),
@@ -512,7 +523,7 @@ mod tests {
 
     #[test]
     fn what_cannot_be_is_an_error() {
-        assert!(ValueBuilder::new(3, 1).is_err());
+        assert!(ValueBuilder::new(4, 1).is_err());
         assert!(ValueBuilder::new(0x60, 1).is_err());
         assert!(ValueBuilder::new(FORM_LIST, 0).is_err());
         let build = |form, size, bytes: &[u8]| {
@@ -531,6 +542,9 @@ mod tests {
         assert!(build(FORM_SORTED_SET, 1, &[one, &b"\x08\0\0\0\0\0\0\0\0\0\xf8\x7f"[..]].concat()).is_err(), "NaN");
         assert!(build(FORM_HASH, 1, &[&one[..], one, one].concat()).is_err(), "no expiry");
         assert!(build(FORM_INTEGER, 1, b"a").is_err());
+        for stream in [&b"abcd"[..], b"\0\0\0\0\0", b"abcd\x04"] {
+            assert!(build(FORM_NOTED, stream.len() as u64, stream).is_err(), "no notes");
+        }
         let head = pieces(&Stream::default().into_value(), 100).concat();
         assert!(build(FORM_STREAM, 1, &head).is_ok());
         assert!(build(FORM_STREAM, 2, &head.repeat(2)).is_err(), "twice");

@@ -32,7 +32,7 @@ pub use patcher::{Patcher, Patching};
 pub use set::{Set, SetEncoding, sort_numbers};
 pub use sorted_set::{LexBound, LexRange, ScoreRange, SortedSet, SortedSetEncoding, Updated};
 pub use stream::{Consumer, ConsumerGroup, LastDelivery, Stream, StreamEntry, StreamHead, StreamId};
-pub use text::{Encoding, INTEGER_TEXT_BYTES_MAX, Text};
+pub use text::{Encoding, INTEGER_TEXT_BYTES_MAX, Notes, Text};
 
 use super::record::ExpireAt;
 

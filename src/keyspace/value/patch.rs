@@ -62,7 +62,7 @@ impl Value {
         let mut pen = Pen { place: from, end: out.len() + room.max(1), visits, out };
         let is_over = match (self, base) {
             (Self::String(new), Self::String(base)) => {
-                new.with_bytes(|new| base.with_bytes(|base| pen.write_string(new, base)))
+                new.with_stream(|new| base.with_stream(|base| pen.write_string(new, base)))
             }
             (Self::List(new), Self::List(base)) => pen.write_items(new.tree(), base.tree()),
             (Self::Set(new), Self::Set(base)) => pen.write_items(new.tree(), base.tree()),

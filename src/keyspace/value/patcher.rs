@@ -43,6 +43,8 @@ pub struct Patching {
 impl Patcher {
     /// Begins with the earlier state; form and size are those of the later one.
     pub fn new(value: Value, form: u8, size: u64) -> Self {
+        // A patch is about the stream, notes included. `finish` tells them from the bytes again.
+        let value = if let Value::String(text) = value { Value::String(text.into_stream()) } else { value };
         Self { value, form, size, at: 0, left: 0, is_over: false, rest: Arc::default() }
     }
 

@@ -24,6 +24,13 @@ impl ShortBytes {
         Self { len, start: NonNull::from(Box::<[u8]>::leak(bytes.into())).cast() }
     }
 
+    /// A copy of both, one after the other.
+    pub fn joined(first: &[u8], second: &[u8]) -> Self {
+        let bytes = [first, second].concat().into_boxed_slice();
+        let len = u16::try_from(bytes.len()).expect("longer strings are shared");
+        Self { len, start: NonNull::from(Box::leak(bytes)).cast() }
+    }
+
     const fn boxed(&self) -> NonNull<[u8]> {
         NonNull::slice_from_raw_parts(self.start, self.len as usize)
     }

@@ -1,7 +1,10 @@
 //! Strings: a number, a few bytes in place, a small box, or, past [`BOXED_BYTES_MAX`], shared. A shared string is changed
 //! in place while nothing else holds it, so that APPEND, SETRANGE and SETBIT stay cheap on large values.
 //!
-//! Invariant: the form follows from the content and `raw` alone, so that replicas and restored snapshots agree.
+//! A string that memcached's clients have given flags or marks has those behind its bytes ([`Notes`]), in forms of its own: other strings
+//! pay nothing for them.
+//!
+//! Invariant: the form follows from the content, the notes and `raw` alone, so that replicas and restored snapshots agree.
 
 use std::borrow::Cow;
 use std::io::Write;
@@ -31,6 +34,41 @@ enum Form {
     Inline { raw: bool, len: u8, bytes: [u8; INLINE_BYTES_MAX] },
     Boxed { raw: bool, bytes: ShortBytes },
     Shared(Arc<Vec<u8>>),
+    NotedBoxed(ShortBytes),
+    NotedShared(Arc<Vec<u8>>),
+}
+
+/// What memcached's clients keep beside a string (level 1). By default nothing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Notes {
+    /// The client's own number, which mostly says how the bytes are encoded.
+    pub flags: u32,
+    /// Whether it was invalidated, and is served until somebody sets it anew.
+    pub is_stale: bool,
+    /// Whether a client was told to set it anew.
+    pub is_won: bool,
+}
+
+impl Notes {
+    /// What they take behind a string: the flags, little endian, and a byte of marks.
+    const BYTES: usize = 5;
+
+    fn to_bytes(self) -> [u8; Self::BYTES] {
+        let [a, b, c, d] = self.flags.to_le_bytes();
+        [a, b, c, d, u8::from(self.is_stale) | u8::from(self.is_won) << 1]
+    }
+
+    /// Those that `stream` ends with, if it does.
+    fn behind(stream: &[u8]) -> Option<Self> {
+        let &[a, b, c, d, marks] = stream.last_chunk()?;
+        let notes = Self { flags: u32::from_le_bytes([a, b, c, d]), is_stale: marks & 1 != 0, is_won: marks & 2 != 0 };
+        (marks < 4 && notes != Self::default()).then_some(notes)
+    }
+}
+
+/// The bytes of a string that has notes behind them.
+fn before_notes(stream: &[u8]) -> &[u8] {
+    &stream[..stream.len() - Notes::BYTES]
 }
 
 /// What `OBJECT ENCODING` says of a string.
@@ -84,6 +122,79 @@ impl Text {
         Self::form(bytes, true)
     }
 
+    /// A string with notes; without any, as a client set it.
+    pub fn noted(bytes: &[u8], notes: Notes) -> Self {
+        if notes == Notes::default() {
+            return Self::encode(bytes);
+        }
+        let length = bytes.len() + Notes::BYTES;
+        if length > BOXED_BYTES_MAX {
+            return Self::of_noted([bytes, &notes.to_bytes()].concat());
+        }
+        Self(Form::NotedBoxed(ShortBytes::joined(bytes, &notes.to_bytes())))
+    }
+
+    /// The string with notes whose [stream](Self::with_stream) this is; none if it ends with no notes.
+    pub fn of_noted_stream(stream: Vec<u8>) -> Option<Self> {
+        Notes::behind(&stream).map(|_| Self::of_noted(stream))
+    }
+
+    fn of_noted(stream: Vec<u8>) -> Self {
+        if stream.len() > BOXED_BYTES_MAX {
+            return Self(Form::NotedShared(Arc::new(stream)));
+        }
+        Self(Form::NotedBoxed(ShortBytes::new(&stream)))
+    }
+
+    /// Its notes.
+    #[inline]
+    pub fn notes(&self) -> Notes {
+        self.noted_stream().and_then(Notes::behind).unwrap_or_default()
+    }
+
+    /// Whether it has flags that are not 0.
+    #[inline]
+    pub fn has_flags(&self) -> bool {
+        self.notes().flags != 0
+    }
+
+    /// Whether it has flags or marks.
+    #[inline]
+    pub const fn has_notes(&self) -> bool {
+        matches!(self.0, Form::NotedBoxed(_) | Form::NotedShared(_))
+    }
+
+    /// The same bytes with other notes.
+    pub fn with_notes(self, notes: Notes) -> Self {
+        if self.notes() == notes { self } else { self.with_bytes(|bytes| Self::noted(bytes, notes)) }
+    }
+
+    /// Calls `read` with what snapshots and moves ship: the bytes, then the notes if there are any.
+    pub fn with_stream<R>(&self, read: impl FnOnce(&[u8]) -> R) -> R {
+        match self.noted_stream() {
+            Some(stream) => read(stream),
+            None => self.with_bytes(read),
+        }
+    }
+
+    /// A string without notes whose bytes are the stream of this one.
+    pub fn into_stream(self) -> Self {
+        match self.0 {
+            Form::NotedBoxed(stream) => Self::raw_copy(&stream),
+            Form::NotedShared(stream) => Self(Form::Shared(stream)),
+            _ => self,
+        }
+    }
+
+    #[inline]
+    fn noted_stream(&self) -> Option<&[u8]> {
+        match &self.0 {
+            Form::NotedBoxed(stream) => Some(stream),
+            Form::NotedShared(stream) => Some(stream),
+            _ => None,
+        }
+    }
+
     fn form(bytes: &[u8], raw: bool) -> Self {
         if bytes.len() <= INLINE_BYTES_MAX {
             let mut inline = [0; INLINE_BYTES_MAX];
@@ -109,6 +220,8 @@ impl Text {
             Form::Inline { len, bytes, .. } => &bytes[..usize::from(*len)],
             Form::Boxed { bytes, .. } => bytes,
             Form::Shared(bytes) => bytes,
+            Form::NotedBoxed(stream) => before_notes(stream),
+            Form::NotedShared(stream) => before_notes(stream),
         }
     }
 
@@ -119,6 +232,8 @@ impl Text {
             Form::Inline { len, bytes, .. } => Cow::Borrowed(&bytes[..usize::from(*len)]),
             Form::Boxed { bytes, .. } => Cow::Borrowed(bytes),
             Form::Shared(bytes) => Cow::Borrowed(bytes),
+            Form::NotedBoxed(stream) => Cow::Borrowed(before_notes(stream)),
+            Form::NotedShared(stream) => Cow::Borrowed(before_notes(stream)),
         }
     }
 
@@ -130,8 +245,8 @@ impl Text {
     /// Reads from where its bytes are, so that they are at hand.
     pub fn fetch(&self) -> u64 {
         match &self.0 {
-            Form::Boxed { bytes, .. } => bytes.first().copied().map_or(0, u64::from),
-            Form::Shared(bytes) => bytes.len() as u64,
+            Form::Boxed { bytes, .. } | Form::NotedBoxed(bytes) => bytes.first().copied().map_or(0, u64::from),
+            Form::Shared(bytes) | Form::NotedShared(bytes) => bytes.len() as u64,
             Form::Integer(_) | Form::Inline { .. } => 0,
         }
     }
@@ -157,15 +272,32 @@ impl Text {
         }
     }
 
-    /// Changes the bytes in place; from then on the string is `raw`.
+    /// Changes the bytes in place; from then on the string is `raw`. Its notes stay.
     pub fn edit<R>(&mut self, change: impl FnOnce(&mut Vec<u8>) -> R) -> R {
         if let Form::Shared(shared) = &mut self.0 {
             return change(Arc::make_mut(shared));
         }
-        let mut bytes = self.with_bytes(<[u8]>::to_vec);
+        let notes = self.notes();
+        let mut bytes = self.take_bytes();
         let result = change(&mut bytes);
-        *self = Self::raw(bytes);
+        *self = Self::built(bytes, notes);
         result
+    }
+
+    /// Its bytes, which are not copied if they are many and nothing else holds them.
+    fn take_bytes(&mut self) -> Vec<u8> {
+        let Form::NotedShared(stream) = &mut self.0 else { return self.with_bytes(<[u8]>::to_vec) };
+        let mut bytes = std::mem::take(Arc::make_mut(stream));
+        bytes.truncate(bytes.len() - Notes::BYTES);
+        bytes
+    }
+
+    fn built(mut bytes: Vec<u8>, notes: Notes) -> Self {
+        if notes == Notes::default() {
+            return Self::raw(bytes);
+        }
+        bytes.extend_from_slice(&notes.to_bytes());
+        Self::of_noted(bytes)
     }
 
     /// What `OBJECT ENCODING` says.
@@ -183,8 +315,8 @@ impl Text {
         match &self.0 {
             Form::Integer(_) | Form::Inline { .. } => 0,
             Form::Boxed { bytes, .. } if bytes.len() <= UNCOUNTED_BYTES_MAX => 0,
-            Form::Boxed { bytes, .. } => bytes.len() + 8,
-            Form::Shared(bytes) => bytes.len() + 64,
+            Form::Boxed { bytes, .. } | Form::NotedBoxed(bytes) => bytes.len() + 8,
+            Form::Shared(bytes) | Form::NotedShared(bytes) => bytes.len() + 64,
         }
     }
 }
@@ -223,6 +355,22 @@ mod tests {
         let mut number = Text::integer(12);
         number.edit(|bytes| bytes.push(b'3'));
         assert_eq!((number.encoding(), number.as_integer()), (Encoding::Raw, Some(123)));
+    }
+
+    #[test]
+    fn notes_are_no_part_of_the_bytes_and_outlive_edits() {
+        let notes = Notes { flags: 0xdead_beef, is_stale: false, is_won: true };
+        for length in [0, 1, 13, 1018, 1019, 1020, 1024, 5000] {
+            let bytes = vec![b'x'; length];
+            let mut text = Text::noted(&bytes, notes);
+            let before = text.clone();
+            text.edit(|bytes| bytes.push(b'y'));
+            assert_eq!((&*before.as_bytes(), before.len(), before.notes()), (&bytes[..], length, notes));
+            assert_eq!(text, Text::noted(&[&bytes[..], b"y"].concat(), notes));
+            assert_eq!(text.with_stream(|stream| Text::of_noted_stream(stream.to_vec())), Some(text));
+            assert_eq!(before.with_notes(Notes::default()), Text::encode(&bytes));
+        }
+        assert_eq!(Text::noted(b"12", notes).as_integer(), Some(12));
     }
 
     #[test]

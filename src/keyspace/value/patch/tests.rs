@@ -1,6 +1,6 @@
 //! Patches of random values: whatever was done to a copy, what is made of the original is the copy.
 
-use super::super::{Collection, End, LastDelivery, Stream, StreamHead, StreamId, Text};
+use super::super::{Collection, End, LastDelivery, Notes, Stream, StreamHead, StreamId, Text};
 use super::super::{FieldExpiry, Hash, List, Patcher, Patching, Set, SortedSet, StreamPlace, ValueBuilder};
 use super::*;
 use crate::keyspace::random::Random;
@@ -108,7 +108,11 @@ impl Changer {
     fn change_string(&mut self, text: &mut Text) {
         let at = self.draw(text.len());
         let more = vec![b'a' + self.draw(20) as u8; self.draw(300)];
-        match self.draw(3) {
+        match self.draw(4) {
+            3 => {
+                let notes = Notes { flags: self.draw(2) as u32, is_stale: false, is_won: self.draw(3) == 0 };
+                *text = text.clone().with_notes(notes);
+            }
             0 => text.edit(|bytes| bytes.extend_from_slice(&more)),
             1 => text.edit(|bytes| bytes[at] ^= 1),
             _ => text.edit(|bytes| {

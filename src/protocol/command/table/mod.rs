@@ -12,6 +12,7 @@ mod hashes;
 mod hyperloglog;
 mod keys;
 mod lists;
+mod memcached;
 mod messages;
 mod numbered;
 mod replication;
@@ -36,6 +37,7 @@ use crate::topology::Level;
 
 const TABLES: &[&[CommandSpec]] = &[
     strings::STRINGS,
+    memcached::MEMCACHED,
     lists::LISTS,
     sets::SETS,
     hashes::HASHES,
@@ -188,7 +190,7 @@ mod tests {
     const REDIS: &str = include_str!("redis_7_2.txt");
     /// What valkey-server 9.1.2 says of the commands on expiring fields, which Redis 7.2 does not have.
     const VALKEY: &str = include_str!("valkey_9_1.txt");
-    /// Pontoon's own.
+    /// Pontoon's own, besides those for memcached.
     const NOT_REDIS: [&str; 1] = ["client|reads"];
 
     fn row(spec: &CommandSpec) -> std::string::String {
@@ -221,7 +223,7 @@ mod tests {
     fn every_row_is_what_redis_says() {
         let specs = COMMANDS.iter().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
         let mut checked = 0;
-        for spec in specs.filter(|spec| !NOT_REDIS.contains(&spec.name)) {
+        for spec in specs.filter(|spec| !NOT_REDIS.contains(&spec.name) && !spec.name.starts_with("mc.")) {
             let expected = REDIS.lines().chain(VALKEY.lines()).find(|line| line.split(' ').next() == Some(spec.name));
             let expected = expected.map(|line| match spec.name {
                 // Ours does not write its count into the key.
