@@ -3,17 +3,21 @@
 use super::super::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Word, Write, WriteCall, integer};
 use super::super::events::EventClass;
 use super::super::eviction::Stamp;
+use super::super::rdb::file::{Untaken, translate};
 use super::super::rdb::{RdbError, decode, dump, unseal};
 use super::super::record::ExpireAt;
 use super::super::slot_time::SlotTime;
 use super::super::value::Value;
 use crate::protocol::errors;
 use crate::protocol::request::Args;
-use crate::topology::EvictionPolicy;
+use crate::topology::{EvictionPolicy, Level};
 
 /// The commands here.
 pub const COMMANDS: Commands =
     &[("restore", Write(restore)), ("restore-asking", Write(restore)), ("dump", Read(dump_key))];
+
+/// The level from which on values of Redis 7.4 and later are taken.
+const TRANSLATED_FROM: Level = Level(1);
 
 const BUSY_KEY: &str = "BUSYKEY Target key name already exists.";
 const INVALID_TTL: &str = "ERR Invalid TTL value, must be >= 0";
@@ -94,9 +98,7 @@ fn restore(call: &mut WriteCall<'_>) -> CommandResult {
         return Err(errors::invalid_expire("restore").into());
     }
     let string_bytes_max = call.keyspace.limits.value_bytes_max as usize;
-    let value = unseal(call.args.get(3))
-        .and_then(|object| decode(object, string_bytes_max, call.keyspace.level))
-        .map_err(text_of)?;
+    let value = value_of(call.args.get(3), string_bytes_max, call.keyspace.level).map_err(text_of)?;
     let left = live(value, time).filter(|_| expire_at.is_none_or(|at| at.get() > time.now_ms));
     match left {
         Some(value) => {
@@ -109,6 +111,16 @@ fn restore(call: &mut WriteCall<'_>) -> CommandResult {
     }
     call.reply.ok();
     Ok(())
+}
+
+fn value_of(payload: &[u8], string_bytes_max: usize, level: Level) -> Result<Value, RdbError> {
+    let payload = if level >= TRANSLATED_FROM { translate(payload) } else { Ok(payload.into()) };
+    let payload = payload.map_err(|untaken| match untaken {
+        Untaken::NoValue(error) => error,
+        Untaken::TooLarge => RdbError::TooLarge,
+        Untaken::Module(_) | Untaken::Array => RdbError::Malformed("an object of unknown form"),
+    })?;
+    decode(unseal(&payload)?, string_bytes_max, level)
 }
 
 /// A value whose fields expire at dates, without those that are expired; none: nothing is left of it.
@@ -193,6 +205,15 @@ mod tests {
         let field = b"\x16\x01\x01a\x01v\xf4\x01\0\0\0\0\0\0";
         assert_eq!(restore(&mut keyspace, 1000, "0", field, "REPLACE"), "+OK\r\n");
         assert_eq!(read(&keyspace, 1000, "EXISTS k"), ":0\r\n");
+    }
+
+    #[test]
+    fn values_of_redis_7_4_need_their_level() {
+        let mut payload = b"\x18\x64\0\0\0\0\0\0\0\x01\x03\x01a\x01v".to_vec();
+        seal(&mut payload, 12);
+        assert_eq!(value_of(&payload, 10, Level::FIRST).err(), Some(RdbError::Footer));
+        let Ok(Value::Hash(hash)) = value_of(&payload, 10, TRANSLATED_FROM) else { panic!("no hash") };
+        assert_eq!(hash.next_expiry(), ExpireAt::new(102));
     }
 
     #[test]

@@ -34,7 +34,11 @@ const fn tables() -> [[u64; 256]; STEP_BYTES] {
 
 /// The checksum.
 pub fn crc64(bytes: &[u8]) -> u64 {
-    let mut sum = 0_u64;
+    crc64_from(0, bytes)
+}
+
+/// The checksum of bytes whose checksum is `sum`, and these behind them.
+pub fn crc64_from(mut sum: u64, bytes: &[u8]) -> u64 {
     let (steps, rest) = bytes.as_chunks::<STEP_BYTES>();
     for step in steps {
         let mixed = (sum ^ u64::from_le_bytes(*step)).to_le_bytes();

@@ -10,10 +10,11 @@
 //! Invariants: no bytes make the decoder panic; memory follows the bytes received, but for compressed strings, whose sum
 //! is at most [`EXPANDED_BYTES_MAX`]; what says the same thing twice, or more than it has to, is an error.
 //!
-//! Deliberately absent: modules and the forms of Redis 7.4 and later; whole files.
+//! Whole files are read by `file`, which also writes the forms of Redis 7.4 and later anew. Deliberately absent: modules.
 
 mod crc64;
 mod element;
+pub mod file;
 mod functions;
 mod input;
 mod intset;
@@ -35,8 +36,10 @@ pub use functions::{decode_libraries, dump_libraries};
 pub use read::decode;
 pub use write::dump;
 
-/// The newest version of Redis's format that is read; the versions after it were never Valkey's.
+/// The newest version of Redis's format that is decoded; the versions after it were never Valkey's.
 const VERSION_OF_REDIS_7_2: u16 = 11;
+/// The newest that is translated.
+const VERSION_OF_REDIS_8_10: u16 = 15;
 /// The version of Valkey 9, which is none of Redis.
 const VERSION_OF_VALKEY_9: u16 = 80;
 /// The version of streams as they are written here.
@@ -45,6 +48,12 @@ const VERSION_OF_REDIS_7_0: u16 = 10;
 const VERSION_OF_REDIS_4_0: u16 = 8;
 const VERSION_BYTES: usize = 2;
 const CHECKSUM_BYTES: usize = 8;
+/// An expiry that is none.
+const NO_EXPIRY: i64 = -1;
+/// The lengths of a score's text that are no lengths.
+const SCORE_LOWEST: u8 = 255;
+const SCORE_HIGHEST: u8 = 254;
+const SCORE_NONE: u8 = 253;
 
 /// What all compressed strings of one value may come to. They grow to nearly a hundred times of what was received.
 pub const EXPANDED_BYTES_MAX: usize = 256 * 1024 * 1024;
@@ -110,9 +119,21 @@ pub fn seal(object: &mut Vec<u8>, version: u16) {
 /// # Errors
 /// The footer does not fit, or is of a version that is not known.
 pub fn unseal(payload: &[u8]) -> Result<&[u8], RdbError> {
+    match version_of(payload) {
+        Some(..=VERSION_OF_REDIS_7_2 | VERSION_OF_VALKEY_9) => open(payload),
+        _ => Err(RdbError::Footer),
+    }
+}
+
+/// The version that a footer says.
+fn version_of(payload: &[u8]) -> Option<u16> {
+    let (sealed, _) = payload.split_last_chunk::<CHECKSUM_BYTES>()?;
+    sealed.last_chunk().copied().map(u16::from_le_bytes)
+}
+
+/// The object before a footer that fits, of whatever version.
+fn open(payload: &[u8]) -> Result<&[u8], RdbError> {
     let (sealed, checksum) = payload.split_last_chunk::<CHECKSUM_BYTES>().ok_or(RdbError::Footer)?;
-    let (object, version) = sealed.split_last_chunk::<VERSION_BYTES>().ok_or(RdbError::Footer)?;
-    let version = u16::from_le_bytes(*version);
-    let known = version <= VERSION_OF_REDIS_7_2 || version == VERSION_OF_VALKEY_9;
-    if known && crc64(sealed) == u64::from_le_bytes(*checksum) { Ok(object) } else { Err(RdbError::Footer) }
+    let (object, _) = sealed.split_last_chunk::<VERSION_BYTES>().ok_or(RdbError::Footer)?;
+    if crc64(sealed) == u64::from_le_bytes(*checksum) { Ok(object) } else { Err(RdbError::Footer) }
 }

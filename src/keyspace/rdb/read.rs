@@ -8,7 +8,7 @@ use super::intset::intset;
 use super::listpack::Listpack;
 use super::ziplist::Ziplist;
 use super::zipmap::Zipmap;
-use super::{EXPANDED_BYTES_MAX, RdbError, form, stream};
+use super::{EXPANDED_BYTES_MAX, NO_EXPIRY, RdbError, SCORE_HIGHEST, SCORE_LOWEST, SCORE_NONE, form, stream};
 use crate::protocol::command::STREAMS_FROM;
 use crate::topology::Level;
 
@@ -17,12 +17,6 @@ const TWICE: RdbError = RdbError::Malformed("an item that is there twice");
 const NODE_PLAIN: u64 = 1;
 /// A list's node is a listpack.
 const NODE_PACKED: u64 = 2;
-/// The lengths of a score's text that are no lengths.
-const SCORE_LOWEST: u8 = 255;
-const SCORE_HIGHEST: u8 = 254;
-const SCORE_NONE: u8 = 253;
-/// A field's expiry that is none.
-const NO_EXPIRY: i64 = -1;
 
 /// The value that an object without its footer is at this level. No string in it may be longer than `string_bytes_max`.
 ///

@@ -11,11 +11,11 @@ use crate::topology::Level;
 
 const STRING_BYTES_MAX: usize = 1024 * 1024;
 
-fn load(payload: &[u8]) -> Result<Value, RdbError> {
+pub(super) fn load(payload: &[u8]) -> Result<Value, RdbError> {
     unseal(payload).and_then(|object| decode(object, STRING_BYTES_MAX, Level::NEWEST))
 }
 
-fn sealed(object: &[u8], version: u16) -> Vec<u8> {
+pub(super) fn sealed(object: &[u8], version: u16) -> Vec<u8> {
     let mut payload = object.to_vec();
     seal(&mut payload, version);
     payload
@@ -31,7 +31,7 @@ fn word(bytes: &[u8]) -> String {
 }
 
 /// A value in one line; long strings of one letter as `x*100`.
-fn describe(value: &Value) -> String {
+pub(super) fn describe(value: &Value) -> String {
     let mut words: Vec<String> = match value {
         Value::String(text) => return format!("string {}", text.with_bytes(word)),
         Value::List(list) => return format!("list {}", list.iter().map(word).collect::<Vec<_>>().join(" ")),

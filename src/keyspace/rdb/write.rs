@@ -2,11 +2,8 @@
 
 use super::super::slot_time::SlotTime;
 use super::super::value::{Hash, SortedSet, Value};
-use super::{VERSION_OF_REDIS_4_0, VERSION_OF_REDIS_7_0, VERSION_OF_VALKEY_9, form, length, seal, stream};
+use super::{NO_EXPIRY, VERSION_OF_REDIS_4_0, VERSION_OF_REDIS_7_0, VERSION_OF_VALKEY_9, form, length, seal, stream};
 use crate::protocol::numbers::parse_i64;
-
-/// A field's expiry that is none.
-const NO_EXPIRY: i64 = -1;
 
 /// What DUMP returns of a value; fields that are expired are left out.
 pub fn dump(value: &Value, time: SlotTime) -> Vec<u8> {

@@ -1,0 +1,91 @@
+//! Why an RDB cannot be read on, and why one key of it cannot be taken.
+
+use std::{fmt, io};
+
+use super::super::RdbError;
+use super::source::OBJECT_BYTES_MAX;
+
+/// What is wrong with an RDB.
+#[derive(Debug, thiserror::Error)]
+pub enum RdbFault {
+    /// There are no more bytes.
+    #[error("the RDB is cut short")]
+    CutShort,
+    /// What it is read from failed.
+    #[error("{0}")]
+    Io(io::Error),
+    /// It does not begin as one.
+    #[error("this is no RDB")]
+    NoRdb,
+    /// Of a newer server.
+    #[error("the RDB is of version {0}, which is not known here")]
+    Version(u16),
+    /// Some byte is not what was written.
+    #[error("the RDB is damaged: its checksum does not fit")]
+    Checksum,
+    /// Where such an object ends cannot be known.
+    #[error("the RDB is damaged, or has a type that is not known here (number {0})")]
+    UnknownForm(u8),
+    /// Only its module knows where the value ends.
+    #[error("the RDB has a value of the module type {0} in a form from before Redis 4.0, which cannot be passed over")]
+    OldModule(String),
+    /// No server writes this.
+    #[error("the RDB is damaged: {0}")]
+    Malformed(&'static str),
+}
+
+impl From<RdbError> for RdbFault {
+    fn from(error: RdbError) -> Self {
+        Self::Malformed(match error {
+            RdbError::Malformed(what) => what,
+            RdbError::Footer | RdbError::TooLarge => "a string that is too long",
+        })
+    }
+}
+
+/// A fault, and where it was found.
+#[derive(Debug)]
+pub struct RdbFileError {
+    /// What is wrong.
+    pub fault: RdbFault,
+    /// How many bytes were read.
+    pub at: u64,
+    /// The beginning of the last name of a key that was read.
+    pub last_key: Option<Vec<u8>>,
+    /// Whether the value of that key was being read.
+    pub inside_key: bool,
+}
+
+impl fmt::Display for RdbFileError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.fault)?;
+        let at = self.at;
+        match (&self.fault, &self.last_key) {
+            (RdbFault::NoRdb | RdbFault::Version(_), _) => Ok(()),
+            // The damage may be anywhere before.
+            (RdbFault::Checksum, _) => write!(f, " the {at} bytes"),
+            (_, None) => write!(f, ", at byte {at}, before the first key"),
+            (_, Some(key)) if self.inside_key => write!(f, ", at byte {at}, in the key \"{}\"", key.escape_ascii()),
+            (_, Some(key)) => write!(f, ", at byte {at}, behind the key \"{}\"", key.escape_ascii()),
+        }
+    }
+}
+
+impl std::error::Error for RdbFileError {}
+
+/// Why a key cannot be taken.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Untaken {
+    /// With the name of the type, as `TYPE` says it.
+    #[error("a value of the module type {0}")]
+    Module(String),
+    /// The type of Redis 8.8.
+    #[error("a value of the type array")]
+    Array,
+    /// More than is held in memory for one key.
+    #[error("a value of more than {} MiB", OBJECT_BYTES_MAX >> 20)]
+    TooLarge,
+    /// A payload of `DUMP` that is none.
+    #[error(transparent)]
+    NoValue(RdbError),
+}

@@ -1,0 +1,275 @@
+//! A whole RDB as it is read from a file or a socket: one item after the other, each key with a payload for RESTORE. No IO
+//! of its own: it takes any `Read`, from which it asks for a few bytes at a time, so that should have a buffer.
+//!
+//! Read are versions 1 to 15 of Redis, which up to 11 are Valkey's too, and version 80 of Valkey.
+//!
+//! Invariants: no byte behind the checksum is read, since commands may follow; memory follows the bytes that came, not
+//! those that were announced; the items count only if the last one is followed by the end and not by an error.
+//!
+//! Deliberately absent: what is inside an object is not checked, RESTORE does that; the age and the frequency of a key.
+
+mod error;
+mod object;
+mod source;
+
+#[cfg(test)]
+mod samples;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeSet, VecDeque};
+use std::io::Read;
+
+pub use error::{RdbFault, RdbFileError, Untaken};
+use object::RdbDialect;
+pub use object::translate;
+use source::RdbBytes;
+
+use super::{NO_EXPIRY, VERSION_OF_REDIS_8_10, VERSION_OF_VALKEY_9};
+
+/// `REDIS0011` or `VALKEY080`.
+const HEAD_BYTES: usize = 9;
+const FIRST_VERSION_WITH_CHECKSUM: u16 = 5;
+/// So much of a key's name is told in an error.
+const NAME_BYTES_MAX: usize = 200;
+/// So many different things that are left out are told.
+const NOTES_MAX: usize = 100;
+
+/// What stands between the keys.
+mod opcode {
+    /// Redis: what modules keep beside the next key. Valkey: slots that are on their way to this server.
+    pub const KEY_META_OR_SLOT_IMPORT: u8 = 243;
+    pub const SLOT_INFO: u8 = 244;
+    pub const FUNCTION: u8 = 245;
+    pub const FUNCTION_BEFORE_7_0: u8 = 246;
+    pub const MODULE_AUX: u8 = 247;
+    pub const IDLE: u8 = 248;
+    pub const FREQUENCY: u8 = 249;
+    pub const AUX: u8 = 250;
+    pub const RESIZE: u8 = 251;
+    pub const EXPIRY_MS: u8 = 252;
+    pub const EXPIRY_SECONDS: u8 = 253;
+    pub const SELECT: u8 = 254;
+    pub const END: u8 = 255;
+}
+
+/// A key with its value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RdbKey {
+    /// The number of its database.
+    pub database: u32,
+    /// Its name.
+    pub name: Vec<u8>,
+    /// Unix time, at least 1; it may have passed.
+    pub expire_at_ms: Option<u64>,
+    /// What RESTORE takes.
+    pub payload: Vec<u8>,
+}
+
+/// One thing that an RDB has.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RdbItem {
+    /// A key.
+    Key(RdbKey),
+    /// A key that cannot be taken.
+    Untaken {
+        /// The number of its database.
+        database: u32,
+        /// Its name.
+        name: Vec<u8>,
+        /// Why.
+        reason: Untaken,
+    },
+    /// The source of a library, for `FUNCTION LOAD`.
+    Library(Vec<u8>),
+    /// What the server says of itself, such as `redis-ver` or `repl-stream-db`. Before Redis 7 also scripts, as `lua`.
+    Aux {
+        /// Its name.
+        name: Vec<u8>,
+        /// Its value.
+        value: Vec<u8>,
+    },
+    /// A sentence for the operator, about something that is no key and is left out. Each comes once.
+    Note(String),
+}
+
+/// The items of an RDB. After an error there are no more.
+#[derive(Debug)]
+pub struct RdbReader<R> {
+    source: RdbBytes<R>,
+    /// Known once the head is read.
+    dialect: Option<RdbDialect>,
+    database: u32,
+    /// The beginning of the last name that was read, and whether its value is still being read.
+    last_key: Option<Vec<u8>>,
+    inside_key: bool,
+    notes: Notes,
+    ended: bool,
+}
+
+#[derive(Debug, Default)]
+struct Notes {
+    all: BTreeSet<String>,
+    untold: VecDeque<String>,
+}
+
+impl Notes {
+    fn add(&mut self, note: &str) {
+        if self.all.len() < NOTES_MAX && !self.all.contains(note) {
+            self.all.insert(note.to_owned());
+            self.untold.push_back(note.to_owned());
+        }
+    }
+}
+
+/// Whether an RDB may begin with these bytes, of which six are enough.
+pub fn begins_as_rdb(bytes: &[u8]) -> bool {
+    bytes.starts_with(b"REDIS0") || bytes.starts_with(b"VALKEY")
+}
+
+impl<R: Read> RdbReader<R> {
+    /// Reads nothing yet.
+    pub fn new(read: R) -> Self {
+        let (source, notes) = (RdbBytes::new(read), Notes::default());
+        Self { source, dialect: None, database: 0, last_key: None, inside_key: false, notes, ended: false }
+    }
+
+    /// How many bytes it has read.
+    pub const fn bytes_read(&self) -> u64 {
+        self.source.position()
+    }
+
+    /// What it reads from.
+    pub const fn get_ref(&self) -> &R {
+        self.source.get_ref()
+    }
+
+    /// What it reads from; after the last item, at the first byte behind the RDB.
+    pub fn into_inner(self) -> R {
+        self.source.into_inner()
+    }
+
+    /// Reads on by one opcode, or to the end of one key.
+    fn step(&mut self) -> Result<Option<RdbItem>, RdbFault> {
+        let Some(dialect) = self.dialect else {
+            self.dialect = Some(dialect_of(self.source.chunk()?)?);
+            return Ok(None);
+        };
+        let source = &mut self.source;
+        match source.byte()? {
+            opcode::AUX => return Ok(Some(RdbItem::Aux { name: source.string()?, value: source.string()? })),
+            opcode::FUNCTION => return Ok(Some(RdbItem::Library(source.string()?))),
+            opcode::FUNCTION_BEFORE_7_0 => return Ok(Some(RdbItem::Library(self.old_library()?))),
+            opcode::SELECT => {
+                let number = u32::try_from(source.length()?);
+                self.database = number.map_err(|_| RdbFault::Malformed("the number of a database is too high"))?;
+            }
+            opcode::RESIZE => source.pass_lengths(2)?,
+            opcode::SLOT_INFO => source.pass_lengths(3)?,
+            opcode::KEY_META_OR_SLOT_IMPORT if dialect.is_valkey_9() => self.slot_import()?,
+            opcode::MODULE_AUX => {
+                let name = object::pass_module(source)?;
+                self.notes.add(&format!("what the module of the type {name} keeps beside its keys is left out"));
+            }
+            opcode::END => self.end(dialect)?,
+            first => return self.key(first, dialect).map(Some),
+        }
+        Ok(None)
+    }
+
+    /// A key, with what is said of it before its form.
+    fn key(&mut self, mut next: u8, dialect: RdbDialect) -> Result<RdbItem, RdbFault> {
+        let (source, database, mut expiry) = (&mut self.source, self.database, NO_EXPIRY);
+        loop {
+            match next {
+                opcode::EXPIRY_MS => expiry = i64::from_le_bytes(source.chunk()?),
+                opcode::EXPIRY_SECONDS => expiry = i64::from(i32::from_le_bytes(source.chunk()?)) * 1000,
+                opcode::IDLE => source.pass_lengths(1)?,
+                opcode::FREQUENCY => source.pass(1)?,
+                opcode::KEY_META_OR_SLOT_IMPORT if dialect.is_after_redis_7_2() => {
+                    object::pass_key_meta(source)?;
+                    self.notes.add("what modules have attached to keys is left out; the keys are taken");
+                }
+                _ => break,
+            }
+            next = source.byte()?;
+        }
+        let anatomy = dialect.anatomy(next)?;
+        let name = source.string()?;
+        let told = self.last_key.get_or_insert_default();
+        told.clear();
+        told.extend_from_slice(&name[..name.len().min(NAME_BYTES_MAX)]);
+        self.inside_key = true;
+        let payload = object::payload(source, next, anatomy, dialect, &mut |note| self.notes.add(note))?;
+        self.inside_key = false;
+        // The beginning of time is as long gone as the moment after it.
+        let expire_at_ms = (expiry != NO_EXPIRY).then(|| expiry.max(1).unsigned_abs());
+        Ok(match payload {
+            Ok(payload) => RdbItem::Key(RdbKey { database, name, expire_at_ms, payload }),
+            Err(reason) => RdbItem::Untaken { database, name, reason },
+        })
+    }
+
+    /// Name, engine, perhaps a description, source: as the release candidates of Redis 7.0 wrote a library.
+    fn old_library(&mut self) -> Result<Vec<u8>, RdbFault> {
+        let (name, engine) = (self.source.string()?, self.source.string()?);
+        let described = self.source.length()? != 0;
+        self.source.pass_strings(described.into())?;
+        Ok([&b"#!"[..], &engine, b" name=", &name, b"\n", &self.source.string()?].concat())
+    }
+
+    /// The name of a job, and its ranges of slots.
+    fn slot_import(&mut self) -> Result<(), RdbFault> {
+        self.source.pass_strings(1)?;
+        let ranges = self.source.length()?;
+        self.source.pass_lengths(ranges.saturating_mul(2))?;
+        self.notes.add("slots were moving to this server: of their keys, those of the server that gave them count");
+        Ok(())
+    }
+
+    fn end(&mut self, dialect: RdbDialect) -> Result<(), RdbFault> {
+        if dialect.version >= FIRST_VERSION_WITH_CHECKSUM {
+            let (computed, stated) = (self.source.checksum(), u64::from_le_bytes(self.source.chunk()?));
+            // A server with `rdbchecksum no` writes zero.
+            if stated != 0 && stated != computed {
+                return Err(RdbFault::Checksum);
+            }
+        }
+        self.ended = true;
+        Ok(())
+    }
+}
+
+impl<R: Read> Iterator for RdbReader<R> {
+    type Item = Result<RdbItem, RdbFileError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        while !self.ended {
+            if let Some(note) = self.notes.untold.pop_front() {
+                return Some(Ok(RdbItem::Note(note)));
+            }
+            match self.step() {
+                Ok(None) => {}
+                Ok(Some(item)) => return Some(Ok(item)),
+                Err(fault) => {
+                    self.ended = true;
+                    let (at, last_key, inside_key) = (self.bytes_read(), self.last_key.take(), self.inside_key);
+                    return Some(Err(RdbFileError { fault, at, last_key, inside_key }));
+                }
+            }
+        }
+        None
+    }
+}
+
+fn dialect_of(head: [u8; HEAD_BYTES]) -> Result<RdbDialect, RdbFault> {
+    let (digits, known) = match head.strip_prefix(b"REDIS") {
+        Some(digits) => (digits, 1..=VERSION_OF_REDIS_8_10),
+        None => (head.strip_prefix(b"VALKEY").ok_or(RdbFault::NoRdb)?, VERSION_OF_VALKEY_9..=VERSION_OF_VALKEY_9),
+    };
+    if !digits.iter().all(u8::is_ascii_digit) {
+        return Err(RdbFault::NoRdb);
+    }
+    let version = digits.iter().fold(0, |number, digit| number * 10 + u16::from(digit - b'0'));
+    if known.contains(&version) { Ok(RdbDialect { version }) } else { Err(RdbFault::Version(version)) }
+}

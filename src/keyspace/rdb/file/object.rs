@@ -1,0 +1,287 @@
+//! One object of an RDB into a payload for RESTORE. Most are copied as they are, which needs only to know where they end.
+//! The forms that Redis has since 7.4 are written anew: a hash with expiries in Valkey's form, a stream in that of Redis 7.2.
+
+use std::borrow::Cow;
+use std::io::Read;
+
+use super::super::element::Element;
+use super::super::listpack::Listpack;
+use super::super::write::{write_length, write_raw};
+use super::super::{
+    NO_EXPIRY, RdbError, SCORE_NONE, VERSION_OF_REDIS_7_2, VERSION_OF_REDIS_8_10, VERSION_OF_VALKEY_9, form, open,
+    seal, version_of,
+};
+use super::source::RdbBytes;
+use super::{RdbFault, Untaken, opcode};
+
+const ID_BYTES: u64 = 16;
+const TIME_BYTES: u64 = 8;
+
+/// The forms that RESTORE is never given. The first two of Redis's hashes are of its release candidates.
+mod foreign {
+    pub const MODULE_BEFORE_4_0: u8 = 6;
+    pub const MODULE: u8 = 7;
+    pub const HASH_WITH_DATES: u8 = 22;
+    pub const HASH_LISTPACK_WITH_DATES: u8 = 23;
+    pub const HASH_FROM_EARLIEST: u8 = 24;
+    pub const HASH_LISTPACK_FROM_EARLIEST: u8 = 25;
+    pub const STREAM_WITH_PRODUCERS: u8 = 26;
+    pub const STREAM_WITH_RELEASED: u8 = 27;
+    pub const ARRAY: u8 = 28;
+}
+
+/// Whose numbers these are: from 22 on those of Redis and Valkey differ.
+#[derive(Clone, Copy, Debug)]
+pub struct RdbDialect {
+    pub version: u16,
+}
+
+/// What an object is made of.
+#[derive(Clone, Copy, Debug)]
+pub enum Anatomy {
+    String,
+    /// A count of items, each of so many lengths, then strings, then bytes.
+    Items(u64, u64, u64),
+    TextScores,
+    Stream,
+    RedisHash,
+    RedisHashListpack,
+    Module,
+    OldModule,
+    Array,
+}
+
+impl RdbDialect {
+    pub const fn is_valkey_9(self) -> bool {
+        self.version == VERSION_OF_VALKEY_9
+    }
+
+    pub const fn is_after_redis_7_2(self) -> bool {
+        self.version > VERSION_OF_REDIS_7_2 && self.version <= VERSION_OF_REDIS_8_10
+    }
+
+    pub const fn anatomy(self, form: u8) -> Result<Anatomy, RdbFault> {
+        Ok(match form {
+            form::STRING
+            | form::HASH_ZIPMAP..=form::HASH_ZIPLIST
+            | form::HASH_LISTPACK
+            | form::SORTED_SET_LISTPACK
+            | form::SET_LISTPACK => Anatomy::String,
+            form::LIST | form::SET | form::LIST_QUICKLIST => Anatomy::Items(0, 1, 0),
+            form::LIST_QUICKLIST_2 => Anatomy::Items(1, 1, 0),
+            form::HASH => Anatomy::Items(0, 2, 0),
+            form::SORTED_SET => Anatomy::Items(0, 1, 8),
+            form::SORTED_SET_TEXT => Anatomy::TextScores,
+            form::STREAM | form::STREAM_2 | form::STREAM_3 => Anatomy::Stream,
+            foreign::MODULE => Anatomy::Module,
+            foreign::MODULE_BEFORE_4_0 => Anatomy::OldModule,
+            form::HASH_WITH_EXPIRIES if self.is_valkey_9() => Anatomy::Items(0, 2, TIME_BYTES),
+            _ if !self.is_after_redis_7_2() => return Err(RdbFault::UnknownForm(form)),
+            foreign::HASH_WITH_DATES | foreign::HASH_FROM_EARLIEST => Anatomy::RedisHash,
+            foreign::HASH_LISTPACK_WITH_DATES | foreign::HASH_LISTPACK_FROM_EARLIEST => Anatomy::RedisHashListpack,
+            foreign::STREAM_WITH_PRODUCERS | foreign::STREAM_WITH_RELEASED => Anatomy::Stream,
+            foreign::ARRAY => Anatomy::Array,
+            _ => return Err(RdbFault::UnknownForm(form)),
+        })
+    }
+}
+
+/// What `DUMP` of Redis 7.4 or later returned, as a payload in the forms that are decoded here. Any other stays as it is.
+///
+/// # Errors
+/// It is of a type that is not known here, or damaged.
+pub fn translate(dumped: &[u8]) -> Result<Cow<'_, [u8]>, Untaken> {
+    let dialect = version_of(dumped).map(|version| RdbDialect { version });
+    let Some(dialect) = dialect.filter(|dialect| dialect.is_after_redis_7_2()) else { return Ok(dumped.into()) };
+    let mut source = RdbBytes::new(open(dumped).map_err(Untaken::NoValue)?);
+    let mut read = || {
+        let mut form = source.byte()?;
+        if form == opcode::KEY_META_OR_SLOT_IMPORT {
+            pass_key_meta(&mut source)?;
+            form = source.byte()?;
+        }
+        payload(&mut source, form, dialect.anatomy(form)?, dialect, &mut |_| ())
+    };
+    let malformed = |what| Err(Untaken::NoValue(RdbError::Malformed(what)));
+    match read() {
+        Ok(payload) if source.get_ref().is_empty() => payload.map(Cow::Owned),
+        Ok(_) => malformed("bytes behind its end"),
+        Err(RdbFault::Malformed(what)) => malformed(what),
+        Err(RdbFault::CutShort) => malformed("cut short"),
+        Err(_) => malformed("an object of unknown form"),
+    }
+}
+
+/// Reads an object to its end, whether it can be taken or not.
+pub fn payload<R: Read>(
+    source: &mut RdbBytes<R>,
+    form: u8,
+    anatomy: Anatomy,
+    dialect: RdbDialect,
+    note: &mut dyn FnMut(&str),
+) -> Result<Result<Vec<u8>, Untaken>, RdbFault> {
+    let written = match anatomy {
+        Anatomy::Module => return Ok(Err(Untaken::Module(pass_module(source)?))),
+        Anatomy::OldModule => return Err(RdbFault::OldModule(module_name(source.length()?))),
+        Anatomy::Array => return pass_array(source).map(|()| Err(Untaken::Array)),
+        Anatomy::RedisHash | Anatomy::RedisHashListpack => form::HASH_WITH_EXPIRIES,
+        Anatomy::Stream => form.min(form::STREAM_3),
+        Anatomy::String | Anatomy::Items(..) | Anatomy::TextScores => form,
+    };
+    source.kept = Some(Vec::with_capacity(128));
+    source.keep(|kept| kept.push(written));
+    match anatomy {
+        Anatomy::Items(lengths, strings, bytes) => each(source, |source| {
+            source.pass_lengths(lengths)?;
+            source.pass_strings(strings)?;
+            source.pass(bytes)
+        }),
+        Anatomy::TextScores => each(source, |source| {
+            source.pass_strings(1)?;
+            let length = source.byte()?;
+            source.pass(if length < SCORE_NONE { length.into() } else { 0 })
+        }),
+        Anatomy::Stream => stream(source, form, note),
+        Anatomy::RedisHash => redis_hash(source, form),
+        Anatomy::RedisHashListpack => redis_hash_listpack(source, form),
+        _ => source.pass_strings(1),
+    }?;
+    let Some(mut payload) = source.kept.take() else { return Ok(Err(Untaken::TooLarge)) };
+    let expires = written == form::HASH_WITH_EXPIRIES;
+    seal(&mut payload, if expires { VERSION_OF_VALKEY_9 } else { dialect.version.min(VERSION_OF_REDIS_7_2) });
+    Ok(Ok(payload))
+}
+
+/// A count, and so many items. Each takes a byte at least, so a false count ends with the bytes.
+fn each<R: Read>(
+    source: &mut RdbBytes<R>,
+    mut item: impl FnMut(&mut RdbBytes<R>) -> Result<(), RdbFault>,
+) -> Result<(), RdbFault> {
+    (0..source.length()?).try_for_each(|_| item(source))
+}
+
+/// A field's expiry as Valkey writes it; Redis's zero is none.
+fn valkey_expiry(ms: u64) -> [u8; 8] {
+    (if ms == 0 { NO_EXPIRY } else { i64::try_from(ms).unwrap_or(i64::MAX) }).to_le_bytes()
+}
+
+/// Each field behind its expiry, which in the later form counts from the millisecond before the earliest.
+fn redis_hash<R: Read>(source: &mut RdbBytes<R>, form: u8) -> Result<(), RdbFault> {
+    let earliest =
+        if form == foreign::HASH_FROM_EARLIEST { u64::from_le_bytes(source.aside(RdbBytes::chunk)?) } else { 1 };
+    each(source, |source| {
+        let ms =
+            source.aside(RdbBytes::length)?.checked_sub(1).map_or(0, |later| earliest.saturating_add(later).max(1));
+        source.pass_strings(2)?;
+        source.keep(|kept| kept.extend_from_slice(&valkey_expiry(ms)));
+        Ok(())
+    })
+}
+
+/// Names, values and dates in turn.
+fn redis_hash_listpack<R: Read>(source: &mut RdbBytes<R>, form: u8) -> Result<(), RdbFault> {
+    if form == foreign::HASH_LISTPACK_FROM_EARLIEST {
+        source.aside(|source| source.pass(TIME_BYTES))?;
+    }
+    let packed = source.string()?;
+    let count = Listpack::new(&packed)?.try_fold(0, |count, element| element.map(|_| count + 1))?;
+    if count % 3 != 0 {
+        return Err(RdbFault::Malformed("a field without an expiry"));
+    }
+    source.keep(|kept| write_length(kept, count / 3));
+    for (at, element) in Listpack::new(&packed)?.enumerate() {
+        match element? {
+            string if at % 3 < 2 => source.keep(|kept| string.with_bytes(|bytes| write_raw(kept, bytes))),
+            Element::Integer(ms @ 0..) => source.keep(|kept| kept.extend_from_slice(&valkey_expiry(ms.unsigned_abs()))),
+            _ => return Err(RdbFault::Malformed("an expiry that is none")),
+        }
+    }
+    Ok(())
+}
+
+fn stream<R: Read>(source: &mut RdbBytes<R>, form: u8, note: &mut dyn FnMut(&str)) -> Result<(), RdbFault> {
+    each(source, |source| source.pass_strings(2))?;
+    // Its length and last id; later also the first id, the highest that was deleted, and how many were added.
+    source.pass_lengths(if form >= form::STREAM_2 { 8 } else { 3 })?;
+    each(source, |source| group(source, form))?;
+    if form < foreign::STREAM_WITH_PRODUCERS {
+        return Ok(());
+    }
+    source.aside(|source| {
+        source.pass_lengths(2)?;
+        each(source, |source| {
+            note("what streams remember of their producers (XADD with IDMP) is left out");
+            source.pass_strings(1)?;
+            each(source, |source| source.pass_strings(1).and_then(|()| source.pass_lengths(2)))
+        })?;
+        source.pass_lengths(2)
+    })
+}
+
+fn group<R: Read>(source: &mut RdbBytes<R>, form: u8) -> Result<(), RdbFault> {
+    source.pass_strings(1)?;
+    source.pass_lengths(if form >= form::STREAM_2 { 3 } else { 2 })?;
+    each(source, |source| source.pass(ID_BYTES + TIME_BYTES).and_then(|()| source.pass_lengths(1)))?;
+    let (count_at, consumers) = (source.kept.as_ref().map_or(0, Vec::len), source.aside(RdbBytes::length)?);
+    for _ in 0..consumers {
+        source.pass_strings(1)?;
+        source.pass(if form >= form::STREAM_3 { 2 * TIME_BYTES } else { TIME_BYTES })?;
+        each(source, |source| source.pass(ID_BYTES))?;
+    }
+    // Pending entries that XNACK released have no consumer. Redis shows them under an empty name, so one of that name gets them.
+    let released = if form >= foreign::STREAM_WITH_RELEASED { source.aside(RdbBytes::length)? } else { 0 };
+    source.keep(|kept| {
+        let mut count = Vec::new();
+        write_length(&mut count, consumers.saturating_add(u64::from(released > 0)));
+        kept.splice(count_at..count_at, count);
+        if released > 0 {
+            write_raw(kept, b"");
+            // Seen at the beginning of time, and never active.
+            kept.extend([0, u64::MAX].into_iter().flat_map(u64::to_le_bytes));
+            write_length(kept, released);
+        }
+    });
+    source.pass(released.saturating_mul(ID_BYTES))
+}
+
+/// Goes over what a module wrote, and returns the name of its type.
+pub fn pass_module<R: Read>(source: &mut RdbBytes<R>) -> Result<String, RdbFault> {
+    let id = source.length()?;
+    pass_module_values(source).map(|()| module_name(id))
+}
+
+/// Each value stands behind its kind: an integer with or without sign, a float, a double, a string.
+fn pass_module_values<R: Read>(source: &mut RdbBytes<R>) -> Result<(), RdbFault> {
+    loop {
+        match source.length()? {
+            0 => return Ok(()),
+            1 | 2 => source.pass_lengths(1),
+            3 => source.pass(4),
+            4 => source.pass(8),
+            5 => source.pass_strings(1),
+            _ => Err(RdbFault::Malformed("a module's value of unknown kind")),
+        }?;
+    }
+}
+
+/// Nine letters of six bits, above ten bits of version.
+fn module_name(id: u64) -> String {
+    const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+    (0..9).map(|at| char::from(LETTERS[(id >> (58 - 6 * at)) as usize % LETTERS.len()])).collect()
+}
+
+/// Goes over what modules attached to a key: each behind four bytes that name it.
+pub fn pass_key_meta<R: Read>(source: &mut RdbBytes<R>) -> Result<(), RdbFault> {
+    each(source, |source| source.pass(4).and_then(|()| pass_module_values(source)))
+}
+
+/// A count, perhaps a cursor, then each element behind its index and kind: a string, an integer, a double, a short string.
+fn pass_array<R: Read>(source: &mut RdbBytes<R>) -> Result<(), RdbFault> {
+    let (count, has_cursor) = (source.length()?, source.length()? != 0);
+    source.pass_lengths(has_cursor.into())?;
+    (0..count).try_for_each(|_| match (source.length()?, source.length()?).1 {
+        0 | 3 => source.pass_strings(1),
+        1 | 2 => source.pass(8),
+        _ => Err(RdbFault::Malformed("an array's element of unknown kind")),
+    })
+}
