@@ -22,6 +22,8 @@ pub struct DatabaseStatus {
     keys: u64,
     /// Of one that is whole.
     bytes: Option<u64>,
+    /// Whether an import holds its expiry.
+    expiry_held: bool,
     /// What is wrong with it.
     pub warning: Option<String>,
 }
@@ -38,9 +40,10 @@ impl DatabaseStatus {
                 answer.and_then(|answer| answer.report.as_ref().ok()).map_or(0, |it| it.memory_limit_bytes);
             for held in &leader.databases {
                 let (number, shard) = (held.database.number(), held.database.is_whole().then(|| shard.name.clone()));
-                let status = Self { number, shard, keys: 0, bytes: held.bytes, warning: None };
+                let status = Self { number, shard, keys: 0, bytes: held.bytes, expiry_held: false, warning: None };
                 let status = all.entry((number, held.database)).or_insert(status);
                 status.keys += held.keys;
+                status.expiry_held |= held.is_held;
                 status.warning = status.trouble(catalog.spread.shows(held.database), limit_bytes);
             }
         }
@@ -65,6 +68,11 @@ impl DatabaseStatus {
                 "database {number} has {keys} keys from before `spread` changed, which no client sees: change it back to see them; FLUSHALL removes them"
             ));
         }
+        if self.expiry_held {
+            return Some(format!(
+                "database {number}: nothing expires until its import ends; `pontoon import --release --db {number} --to PROXY` gives that up"
+            ));
+        }
         let (shard, bytes) = (self.shard.as_ref()?, self.bytes?);
         let is_large = *keys >= WHOLE_KEYS_MAX || limit_bytes > 0 && bytes >= limit_bytes / WHOLE_MEMORY_PART;
         is_large.then(|| {
@@ -84,6 +92,7 @@ mod tests {
             shard: Some(ShardName::new("a")),
             keys,
             bytes: Some(1000),
+            expiry_held: false,
             warning: None,
         };
         assert_eq!([0, 4004, 4000].map(|limit| whole(5).trouble(true, limit).is_some()), [false, false, true]);

@@ -12,7 +12,7 @@ use super::call::{CommandResult, ErrorReply, NOT_OF_A_SHARD, ReadCall};
 use super::error::EntryError;
 use super::keys;
 use super::store::Keyspace;
-use crate::protocol::command::{CommandId, resolve};
+use crate::protocol::command::{CommandId, resolve, resolve_at};
 use crate::protocol::coverage::{self, SlotRuns};
 use crate::protocol::errors;
 use crate::protocol::identity::Identity;
@@ -51,6 +51,10 @@ impl Keyspace {
         let done = match spec.id {
             CommandId::DbSize => {
                 reply.integer(self.key_counts(&covered, selection.database).all as i64);
+                Ok(())
+            }
+            CommandId::ImportHeld => {
+                reply.integer(self.held_slots(covered.slots(), selection.database));
                 Ok(())
             }
             // The section about keys: all others are a proxy's.
@@ -96,7 +100,15 @@ impl Keyspace {
     }
 
     fn cover(&mut self, wanted: &SlotRuns, args: Args<'_>, resp3: bool, out: &mut Vec<u8>) -> Applied {
-        let Ok(flush @ (CommandId::FlushAll | CommandId::FlushDb)) = resolve(args).map(|spec| spec.id) else {
+        let command = resolve_at(args, self.level()).map(|spec| spec.id);
+        if let Ok(command @ (CommandId::ImportHold | CommandId::ImportRelease)) = command {
+            let covered = self.covered(wanted);
+            coverage::put(out, &covered);
+            self.set_hold(covered.slots(), command == CommandId::ImportHold);
+            ReplyWriter::new(out, resp3).ok();
+            return Applied::Reply;
+        }
+        let Ok(flush @ (CommandId::FlushAll | CommandId::FlushDb)) = command else {
             // Who asks in the log for what changes nothing gets it as of this position.
             let at = ReadAt { clock: self.log_time(), resp3, selection: self.selection };
             // At the first level it had no end.
@@ -153,7 +165,9 @@ mod tests {
             let words = std::iter::once(spec.name).chain(std::iter::repeat("*")).take(spec.arity.unsigned_abs().into());
             write_array(&mut request, words.map(str::as_bytes).collect::<Vec<_>>().into_iter());
             parse_array(&request, &mut spans).unwrap();
-            whole().cover(&SlotRuns::all(), Args::new(&request, &spans), false, &mut out);
+            let mut keyspace = whole();
+            keyspace.rise(spec.level);
+            keyspace.cover(&SlotRuns::all(), Args::new(&request, &spans), false, &mut out);
             let refused = out.ends_with(format!("{NOT_OF_A_SHARD}\r\n").as_bytes());
             assert!(!refused, "{}: `cover` and `read_covering` do not know it", spec.name);
         }

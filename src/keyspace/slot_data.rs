@@ -20,6 +20,8 @@ pub struct SlotData {
     pub epoch: Epoch,
     /// How far its time is ahead of log time.
     pub shift_ms: i64,
+    /// A bit for each database in which nothing expires (`keys::hold`).
+    pub holds: u32,
     /// Of the whole database that lies here, from its first removal on.
     pub removals: Option<Box<LastRemovals>>,
     version: u64,
@@ -78,6 +80,22 @@ impl SlotData {
     /// The present here when log time is `clock`.
     pub const fn now_ms(&self, clock: LogTime) -> u64 {
         clock.get().saturating_add_signed(self.shift_ms)
+    }
+
+    /// What has expired in a database when log time is `clock`: all up to this time.
+    pub const fn expired_until_ms(&self, database: Database, clock: LogTime) -> u64 {
+        if self.is_held(database) { 0 } else { self.now_ms(clock) }
+    }
+
+    /// Whether expiry is held in a database.
+    pub const fn is_held(&self, database: Database) -> bool {
+        self.holds as u64 >> database.byte() & 1 == 1
+    }
+
+    /// Begins or ends the hold of a database of clients.
+    pub const fn set_held(&mut self, database: Database, is_held: bool) {
+        let bit = (1_u64 << database.byte()) as u32;
+        self.holds = if is_held { self.holds | bit } else { self.holds & !bit };
     }
 
     /// The version counter.
@@ -145,7 +163,8 @@ impl SlotData {
     /// The earliest expiry of a key or a field, by log time.
     #[inline]
     pub fn next_expiry(&self) -> Option<ExpireAt> {
-        let at = if self.tables.others.is_empty() { self.tables.first.next_expiry()? } else { self.earliest()?.0 };
+        let is_plain = self.tables.others.is_empty() && self.holds == 0;
+        let at = if is_plain { self.tables.first.next_expiry()? } else { self.earliest()?.0 };
         Some(shifted(at, self.shift_ms.saturating_neg()))
     }
 
@@ -235,7 +254,9 @@ impl SlotData {
 
     /// How many keys and fields are expired at `log_time`, as far as `most`.
     pub fn count_expired(&self, log_time: LogTime, most: usize) -> usize {
-        self.tables().map(|(_, table)| table.count_expired(self.now_ms(log_time), most)).sum::<usize>().min(most)
+        let count =
+            |(database, table): (_, &Table)| table.count_expired(self.expired_until_ms(database, log_time), most);
+        self.tables().map(count).sum::<usize>().min(most)
     }
 
     /// Removes the key that is [due first](Self::first_due), or at most `fields_max` expired fields of it. None: nothing is due.
@@ -256,7 +277,7 @@ impl SlotData {
     /// What the slot is after all keys of some databases are gone at once.
     pub fn without(&self, goes: impl Fn(Database) -> bool) -> Self {
         let version = self.version + 1;
-        let mut rest = Self::with_versions(self.epoch, version, version);
+        let mut rest = Self { holds: self.holds, ..Self::with_versions(self.epoch, version, version) };
         for (database, table) in self.tables().filter(|(database, _)| !goes(*database)) {
             *rest.tables.of(database) = table.clone();
             rest.shift_ms = self.shift_ms;
@@ -269,7 +290,8 @@ impl SlotData {
 
     /// The earliest expiry by the slot's time, and in which database.
     fn earliest(&self) -> Option<(ExpireAt, Database)> {
-        self.tables().filter_map(|(database, table)| Some((table.next_expiry()?, database))).min()
+        let expiring = self.tables().filter(|(database, _)| !self.is_held(*database));
+        expiring.filter_map(|(database, table)| Some((table.next_expiry()?, database))).min()
     }
 }
 

@@ -11,7 +11,7 @@
 use super::full_key::FullKey;
 use super::record::ExpireAt;
 use super::store::Keyspace;
-use crate::topology::{LogTime, Slot};
+use crate::topology::LogTime;
 
 /// A log time that is less behind that of another shard is raised to it at the expense of the shard's own keys: clocks are not more exact.
 const RAISED_MS: u64 = 100;
@@ -22,21 +22,33 @@ pub(super) const AGREEING_MS: u64 = 500;
 /// The present, as a slot has it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SlotTime {
-    /// Milliseconds, as expiries have them.
+    /// Milliseconds, as expiries have them: all up to here has expired. Zero in a database whose expiry is held.
     pub now_ms: u64,
-    /// How far the wall clock is ahead of it.
+    /// How far the present is ahead of that: zero, unless expiry is held.
+    pub held_ms: u64,
+    /// How far the wall clock is ahead of the present.
     pub distance_ms: i64,
 }
 
 impl SlotTime {
+    /// The present, also where expiry is held.
+    pub const fn present_ms(self) -> u64 {
+        self.now_ms + self.held_ms
+    }
+
+    /// How long it is until something expires.
+    pub const fn left_ms(self, at: ExpireAt) -> u64 {
+        at.get().saturating_sub(self.present_ms())
+    }
+
     /// What a time that a client gives is added to: the present, or the beginning of 1970.
     pub const fn origin_ms(self, is_date: bool) -> i64 {
-        if is_date { self.distance_ms.saturating_neg() } else { self.now_ms.cast_signed() }
+        if is_date { self.distance_ms.saturating_neg() } else { self.present_ms().cast_signed() }
     }
 
     /// What the wall clock shows now.
     pub const fn date_ms(self) -> u64 {
-        self.now_ms.saturating_add_signed(self.distance_ms)
+        self.present_ms().saturating_add_signed(self.distance_ms)
     }
 
     /// What the wall clock shows when something expires.
@@ -58,13 +70,12 @@ impl Keyspace {
 
     /// The present in the slot of a key when log time is `clock`. Without a key it is log time.
     pub(super) fn time_of(&self, key: Option<FullKey<'_>>, clock: LogTime) -> SlotTime {
-        let shift_ms = key.filter(|_| self.has_shifts()).map_or(0, |key| self.shift_ms(key.slot()));
-        SlotTime { now_ms: clock.get().saturating_add_signed(shift_ms), distance_ms: self.wall_distance_ms - shift_ms }
-    }
-
-    /// How far the time of a slot is ahead of log time.
-    pub(super) fn shift_ms(&self, slot: Slot) -> i64 {
-        if self.has_shifts() { self.slot(slot).map_or(0, |data| data.shift_ms) } else { 0 }
+        let key = key.filter(|_| self.has_shifts() || self.has_holds());
+        let Some((database, data)) = key.and_then(|key| Some((key.database, self.slot(key.slot())?))) else {
+            return SlotTime { now_ms: clock.get(), held_ms: 0, distance_ms: self.wall_distance_ms };
+        };
+        let now_ms = data.expired_until_ms(database, clock);
+        SlotTime { now_ms, held_ms: data.now_ms(clock) - now_ms, distance_ms: self.wall_distance_ms - data.shift_ms }
     }
 
     /// How far the time of slots that come when log time is `other` at their shard is to be set forward against log time here.

@@ -199,13 +199,24 @@ impl Keyspace {
         self.totals.keys_of(database)
     }
 
-    /// The databases of clients that have keys here.
+    /// The databases of clients that have keys here, or a hold on expiry.
     pub fn databases(&self) -> Vec<DatabaseReport> {
+        let holds =
+            if self.has_holds() { self.slots.iter().flatten().fold(0, |all, data| all | data.holds) } else { 0 };
         let report = |database: Database| {
             let bytes = database.home().and_then(|slot| self.slot(slot)).map(|data| data.sums(database).held.bytes());
-            DatabaseReport { database, keys: self.keys_of(database).all, bytes }
+            DatabaseReport {
+                database,
+                keys: self.keys_of(database).all,
+                bytes,
+                is_held: holds >> database.byte() & 1 == 1,
+            }
         };
-        Database::all().filter(|it| *it != Database::HIDDEN && self.keys_of(*it).all > 0).map(report).collect()
+        Database::all()
+            .filter(|it| *it != Database::HIDDEN)
+            .map(report)
+            .filter(|it| it.keys > 0 || it.is_held)
+            .collect()
     }
 
     /// When the next key expires.
@@ -276,6 +287,11 @@ impl Keyspace {
     /// Whether a slot may have a time that is not log time.
     pub(super) const fn has_shifts(&self) -> bool {
         self.totals.has_shifts
+    }
+
+    /// Whether expiry is held anywhere.
+    pub(super) const fn has_holds(&self) -> bool {
+        self.totals.held_slots > 0
     }
 
     /// The owned slots that hold keys.

@@ -36,6 +36,8 @@ pub struct Totals {
     pub timers: BTreeSet<(ExpireAt, Slot)>,
     /// Whether a slot may have a time that is not log time.
     pub has_shifts: bool,
+    /// The slots in which expiry is held for some database.
+    pub held_slots: u32,
     /// The keys of each database but the first, which has the rest.
     others: [KeyCounts; Database::COUNT],
 }
@@ -49,6 +51,7 @@ impl Default for Totals {
             occupied: SlotSet::default(),
             timers: BTreeSet::new(),
             has_shifts: false,
+            held_slots: 0,
             others,
         }
     }
@@ -97,6 +100,7 @@ impl Totals {
     pub fn add(&mut self, slot: Slot, data: &SlotData) {
         data.tables().for_each(|(database, table)| self.exchange(database, &Sums::default(), &table.sums()));
         self.occupied.set(slot, data.keys() > 0);
+        self.held_slots += u32::from(data.holds != 0);
         self.set_timer(slot, None, data.next_expiry());
     }
 
@@ -104,6 +108,7 @@ impl Totals {
     pub fn take(&mut self, slot: Slot, data: &SlotData) {
         data.tables().for_each(|(database, table)| self.exchange(database, &table.sums(), &Sums::default()));
         self.occupied.set(slot, false);
+        self.held_slots -= u32::from(data.holds != 0);
         self.set_timer(slot, data.next_expiry(), None);
     }
 }

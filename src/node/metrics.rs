@@ -175,6 +175,8 @@ fn holdings(registry: &mut Registry, replicas: &[PublishedReplica]) {
         for held in &replica.databases {
             let labels: Labels =
                 vec![("shard", replica.shard.clone()), ("database", held.database.number().to_string())];
+            let help = "1 while an import holds the expiry of this database";
+            gauges.push((("database_expiry_held", help, u64::from(held.is_held)), labels.clone()));
             gauges.push((("database_keys", "Keys by database, as this node's replica has them", held.keys), labels));
         }
     }
@@ -271,7 +273,12 @@ mod tests {
             gauges: vec![("term", "", 1)],
             counters: vec![("reads", "", 1)],
             held,
-            databases: vec![DatabaseReport { database: crate::topology::Database::FIRST, keys: 1, bytes: None }],
+            databases: vec![DatabaseReport {
+                database: crate::topology::Database::FIRST,
+                keys: 1,
+                bytes: None,
+                is_held: false,
+            }],
         };
         let mut root = Registry::default();
         holdings(root.sub_registry_with_prefix("pontoon_shard"), &[replica]);

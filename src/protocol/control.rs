@@ -455,6 +455,9 @@ pub struct DatabaseReport {
     pub keys: u64,
     /// Their bytes and those of their values, of one that is whole.
     pub bytes: Option<u64>,
+    /// Whether its expiry is held for an import.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_held: bool,
 }
 
 /// What the clients of a replica do besides reading and writing.

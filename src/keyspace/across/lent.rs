@@ -37,7 +37,8 @@ impl Keyspace {
         let time = self.time_of(Some(key), self.log_time);
         let (form, size) = (value.stream_form(), value.stream_size());
         let expire_at = record.expire_at.map_or(0, ExpireAt::get);
-        let mut lent = LentHead { now_ms: time.now_ms, distance_ms: time.distance_ms, expire_at, form, size }.encoded();
+        let mut lent =
+            LentHead { now_ms: time.present_ms(), distance_ms: time.distance_ms, expire_at, form, size }.encoded();
         match value.write_stream(StreamPlace::default(), bytes_max, &mut lent) {
             Some(_) => Err(value.heap_bytes().max(bytes_max + 1) as u64),
             None => Ok(lent),
@@ -53,7 +54,7 @@ impl Keyspace {
         });
         let Ok(mut value) = built else { return };
         let here = self.time_of(Some(self.selected(key)), self.log_time);
-        let by_duration_ms = here.now_ms.cast_signed().saturating_sub(head.now_ms.cast_signed());
+        let by_duration_ms = here.present_ms().cast_signed().saturating_sub(head.now_ms.cast_signed());
         let by_date_ms = head.distance_ms.saturating_sub(here.distance_ms);
         let by_ms = if by_date_ms.abs_diff(by_duration_ms) < AGREEING_MS { by_date_ms } else { by_duration_ms };
         if by_ms != 0 {

@@ -147,9 +147,12 @@ impl Keyspace {
     ) -> Result<(), u64> {
         let slots: Vec<Slot> = keys.iter().map(|key| key.slot()).collect();
         self.without_trace(&slots, |it| {
+            // Guests expire as little as their hosts do.
+            let mut empty = SlotData::default();
+            empty.holds = slots.iter().filter_map(|slot| it.slot(*slot)).fold(0, |all, data| all | data.holds);
             for slot in &slots {
                 if !it.has(*slot) {
-                    it.install(*slot, SlotData::default());
+                    it.install(*slot, empty.clone());
                 }
             }
             Operation::all_in(guests).for_each(|guest| it.operate(guest, reply));

@@ -116,7 +116,7 @@ fn httl(call: &mut ReadCall<'_>, unit: TimeUnit, absolute: bool) -> CommandResul
             None => ABSENT,
             Some(None) => WITHOUT_EXPIRY,
             Some(Some(at)) => {
-                let ms = if absolute { call.time.date_of(at) } else { at.get() - call.now_ms() };
+                let ms = if absolute { call.time.date_of(at) } else { call.time.left_ms(at) };
                 (if unit == TimeUnit::Seconds { (ms + 500) / 1000 } else { ms }) as i64
             }
         };

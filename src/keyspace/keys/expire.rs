@@ -134,7 +134,7 @@ fn ttl(call: &mut ReadCall<'_>, form: TtlForm) -> CommandResult {
         None => -2,
         Some(None) => -1,
         Some(Some(at)) => {
-            let ms = if form.absolute { call.time.date_of(at) } else { at.get() - call.now_ms() };
+            let ms = if form.absolute { call.time.date_of(at) } else { call.time.left_ms(at) };
             (if form.seconds { (ms + 500) / 1000 } else { ms }) as i64
         }
     };

@@ -2,6 +2,7 @@
 
 mod dump;
 mod expire;
+mod hold;
 mod inspect;
 mod rename;
 mod scan;
@@ -18,6 +19,7 @@ use super::call::Commands;
 pub const COMMANDS: &[Commands] = &[
     dump::COMMANDS,
     expire::COMMANDS,
+    hold::COMMANDS,
     inspect::COMMANDS,
     rename::COMMANDS,
     scan::COMMANDS,

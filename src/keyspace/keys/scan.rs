@@ -133,7 +133,7 @@ fn walk<'a>(call: &ReadCall<'a>, cursor: Cursor, count: u64, mut visit: impl FnM
         let start = if slot.index() == from.slot { from.position } else { 0 };
         let data = keyspace.slot(slot);
         let records = data.and_then(|data| data.table(database)).map(Table::records);
-        let now_ms = data.map_or(0, |data| data.now_ms(call.clock));
+        let now_ms = data.map_or(0, |data| data.expired_until_ms(call.selection.database, call.clock));
         let start = u32::try_from(start).ok().map(HashPosition);
         let rest = records.zip(start).into_iter().flat_map(|(records, start)| records.range_from(at_or_after(start)));
         for record in rest {

@@ -95,7 +95,7 @@ fn random_record<'a>(call: &ReadCall<'a>, total: u64, is_wanted: impl Fn(Slot) -
         for slot in occupied() {
             let data = keyspace.slot(slot)?;
             let Some(table) = data.table(call.selection.database) else { continue };
-            let (records, now_ms) = (table.records(), data.now_ms(call.clock));
+            let (records, now_ms) = (table.records(), data.expired_until_ms(call.selection.database, call.clock));
             match rank.checked_sub(records.len() as u64) {
                 Some(rest) => rank = rest,
                 None => return records.nth(rank as usize).filter(|record| !record.is_expired(now_ms)),
@@ -111,7 +111,7 @@ fn random_record<'a>(call: &ReadCall<'a>, total: u64, is_wanted: impl Fn(Slot) -
 
 /// The records of a database in a slot that are not expired when log time is `clock`.
 fn live(data: &SlotData, database: Database, clock: LogTime) -> impl Iterator<Item = &Record> {
-    let now_ms = data.now_ms(clock);
+    let now_ms = data.expired_until_ms(database, clock);
     let records = data.table(database).into_iter().flat_map(|table| table.records().iter());
     records.filter(move |record| !record.is_expired(now_ms))
 }

@@ -206,6 +206,7 @@ impl Staging<'_> {
                     self.reply_cache.merge_answer(id.session, kept);
                 }
                 PieceItem::Shift(shift_ms) => Arc::make_mut(&mut self.imported(self.slot)?.data).shift_ms = shift_ms,
+                PieceItem::Holds(holds) => Arc::make_mut(&mut self.imported(self.slot)?.data).holds = holds,
                 PieceItem::Forgotten(until) => self.reply_cache.merge_forgotten_until(until),
                 PieceItem::Waiter { id, mode, request } => {
                     let waiter = Waiter::of(id, mode, request)?;

@@ -13,6 +13,7 @@
 //! | 8 forgotten | `u64 log time` until which sessions were forgotten |
 //! | 10 patch | `u64` version of the value that the target has, then as a key; a patch in the place of the value |
 //! | 11 shift | `i64 milliseconds` by which the slot's time is ahead of its shard's log time, if it is; from level 1 on |
+//! | 55 holds | `u32`, a bit for each database whose expiry is held, if any is; from level 1 on |
 //! | 9 waiter | `u128 session`, `u64 sequence`, `u8` [mode](Waiter::mode), `u32 length`, request |
 //!
 //! An unfinished value is dropped if the next item is not more of it. So is an unfinished patch, together with its key.
@@ -42,6 +43,7 @@ const WAITER: u8 = 9;
 const PATCH: u8 = 10;
 const SHIFT: u8 = 11;
 const RESET_OTHER: u8 = 12;
+const HOLDS: u8 = 55;
 
 /// What is wrong with a piece.
 pub type Fault = &'static str;
@@ -109,6 +111,8 @@ pub enum PieceItem<'a> {
     Forgotten(LogTime),
     /// How far the slot's time is ahead of its shard's log time.
     Shift(i64),
+    /// The databases whose expiry is held.
+    Holds(u32),
     /// A blocked client.
     Waiter { id: WriteId, mode: u8, request: &'a [u8] },
 }
@@ -190,6 +194,12 @@ pub fn put_shift(out: &mut Vec<u8>, shift_ms: i64) {
     out.extend_from_slice(&shift_ms.to_le_bytes());
 }
 
+/// Says in which databases of the slot expiry is held.
+pub fn put_holds(out: &mut Vec<u8>, holds: u32) {
+    out.push(HOLDS);
+    out.extend_from_slice(&holds.to_le_bytes());
+}
+
 /// Writes a blocked client.
 pub fn put_waiter(out: &mut Vec<u8>, waiter: &Waiter) {
     put_id(out, WAITER, waiter.id);
@@ -244,6 +254,7 @@ impl<'a> Items<'a> {
             }
             FORGOTTEN => PieceItem::Forgotten(LogTime(self.u64()?)),
             SHIFT => PieceItem::Shift(i64::from_le_bytes(self.array()?)),
+            HOLDS => PieceItem::Holds(u32::from_le_bytes(self.array()?)),
             WAITER => {
                 let (id, [mode]) = (self.id()?, self.array()?);
                 PieceItem::Waiter { id, mode, request: self.bytes()? }

@@ -230,6 +230,10 @@ impl Keyspace {
                         if self.level >= FORGOTTEN_LAST_FROM {
                             piece::put_forgotten(&mut pen.out, self.reply_cache.forgotten_until());
                         }
+                        for (slot, data) in frozen.iter().filter(|(_, data)| data.holds != 0) {
+                            pen.slot(*slot);
+                            piece::put_holds(&mut pen.out, data.holds);
+                        }
                         for (slot, data) in frozen.into_iter().filter(|(_, data)| data.shift_ms != 0) {
                             pen.slot(slot);
                             piece::put_shift(&mut pen.out, data.shift_ms);

@@ -176,7 +176,7 @@ fn fields_that_are_expired_are_not_dumped() {
     }
     let value = hash.into_value();
     let seen = |now_ms| {
-        let payload = dump(&value, SlotTime { now_ms, distance_ms: 0 });
+        let payload = dump(&value, SlotTime { now_ms, ..SlotTime::default() });
         (payload[0], describe(&load(&payload).unwrap()))
     };
     assert_eq!(seen(0), (22, "hash a=v b=v@100 c=v@200".to_owned()));

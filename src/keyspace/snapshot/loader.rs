@@ -241,6 +241,7 @@ impl Loading {
         let mut data = SlotData::with_versions(epoch, version, last_removal);
         if !self.keyspace.level.is_first() {
             data.shift_ms = i64::from_le_bytes(payload.array()?);
+            data.holds = u32::from_le_bytes(payload.array()?);
         }
         if !payload.0.is_empty() {
             data.removals = Some(Box::new(LastRemovals::read(std::mem::take(&mut payload.0))?));

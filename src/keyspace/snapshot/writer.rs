@@ -144,6 +144,7 @@ impl Pieces {
             out.push(u8::from(aside.is_some()));
             if !is_first {
                 out.extend_from_slice(&data.shift_ms.to_le_bytes());
+                out.extend_from_slice(&data.holds.to_le_bytes());
             }
             data.removals.iter().for_each(|removals| removals.put(out));
         });

@@ -40,6 +40,15 @@ impl CommandId {
     /// Its name is no identifier.
     #[allow(non_upper_case_globals, reason = "as the names below")]
     pub const RestoreAsking: Self = Self::named("restore-asking");
+    /// Its name is no identifier.
+    #[allow(non_upper_case_globals, reason = "as the names below")]
+    pub const ImportHeld: Self = Self::named("import.held");
+    /// Its name is no identifier.
+    #[allow(non_upper_case_globals, reason = "as the names below")]
+    pub const ImportHold: Self = Self::named("import.hold");
+    /// Its name is no identifier.
+    #[allow(non_upper_case_globals, reason = "as the names below")]
+    pub const ImportRelease: Self = Self::named("import.release");
     /// What only Redis servers know, all together.
     #[allow(non_upper_case_globals, reason = "as the names below")]
     pub const Foreign: Self = Self(0);
