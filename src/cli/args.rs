@@ -8,6 +8,7 @@ use clap::builder::Resettable;
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 
 use super::cluster_clients::ClusterClientFlags;
+use super::import::args::ImportArgs;
 use super::keys::{KeyFlags, SecretFlag};
 use super::reshard::args::ReshardArgs;
 use super::secret::SecretArgs;
@@ -88,6 +89,8 @@ pub enum Command {
     Secret(SecretArgs),
     /// Edit the users in the shards.toml: add and remove them, rotate their passwords
     User(UserArgs),
+    /// Bring in the data of a running Redis, a file or a cache
+    Import(Box<ImportArgs>),
     /// Let leaders leave a node, for maintenance
     EvictLeaders(EvictArgs),
     /// End the locks that transactions of a lost shard hold in other shards
@@ -502,7 +505,7 @@ fn bytes(text: &str) -> Result<u64, String> {
 }
 
 /// A number of bytes above zero.
-fn rate(text: &str) -> Result<u64, String> {
+pub fn rate(text: &str) -> Result<u64, String> {
     bytes(text).and_then(|rate| if rate > 0 { Ok(rate) } else { Err("nothing would ever move".to_owned()) })
 }
 

@@ -6,7 +6,7 @@
 //! | 1 | refused, invalid, or not possible now; the reason is on standard error |
 //! | 2 | the command line itself is wrong |
 //!
-//! `verify` has codes of its own.
+//! `verify` and `import` have codes of their own.
 
 mod access_plan;
 pub mod args;
@@ -17,6 +17,7 @@ mod databases;
 mod dev;
 mod evict;
 mod gather;
+mod import;
 mod init;
 mod keys;
 mod listeners;
@@ -95,6 +96,7 @@ fn dispatch(command: Command, log: &Log) -> anyhow::Result<ExitCode> {
         Command::ReleaseLocks(args) => block_on(locks::release(&args)),
         Command::EvictLeaders(args) => block_on(evict::run(&args)),
         Command::Upgrade(args) => block_on(upgrade::run(&args)),
+        Command::Import(args) => return block_on(import::run(*args)),
         Command::Verify(args) => return block_on(async { Ok(verify::run(&args).await) }),
     };
     done.map(|()| ExitCode::SUCCESS)

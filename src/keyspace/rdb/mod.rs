@@ -12,6 +12,7 @@
 //!
 //! Whole files are read by `file`, which also writes the forms of Redis 7.4 and later anew. Deliberately absent: modules.
 
+mod contents;
 mod crc64;
 mod element;
 pub mod file;
@@ -31,6 +32,7 @@ mod samples;
 #[cfg(test)]
 mod tests;
 
+pub use contents::ValueContents;
 use crc64::crc64;
 pub use functions::{decode_libraries, dump_libraries};
 pub use read::decode;

@@ -23,7 +23,11 @@ const NODE_PACKED: u64 = 2;
 /// # Errors
 /// It is no object of a known form, not whole, or followed by more.
 pub fn decode(object: &[u8], string_bytes_max: usize, level: Level) -> Result<Value, RdbError> {
-    let mut input = Input::new(object, string_bytes_max, EXPANDED_BYTES_MAX);
+    whole_value(Input::new(object, string_bytes_max, EXPANDED_BYTES_MAX), level)
+}
+
+/// The value that is all of the input.
+pub(super) fn whole_value(mut input: Input<'_>, level: Level) -> Result<Value, RdbError> {
     let value = value(&mut input, level)?;
     if input.is_empty() { Ok(value) } else { Err(RdbError::Malformed("bytes behind its end")) }
 }

@@ -67,8 +67,7 @@ impl Certificate {
     pub fn read(chain: &[u8], key: &[u8], authorities: &[u8]) -> Result<Self, CertificateError> {
         let provider = super::provider();
         let chain = certificates(chain, CHAIN)?;
-        let key = PrivateKeyDer::from_pem_slice(without_mark(key)).map_err(|_| CertificateError::NoKey)?;
-        let key = provider.key_provider.load_private_key(key).map_err(|_| CertificateError::UnsupportedKey)?;
+        let key = signing_key(key, &provider)?;
         // Not by rustls's own check: that refuses certificates of version 1, which `openssl x509 -req` makes and clients take.
         let leaf = CertificateInner::<Raw>::from_der(&chain[0]).map_err(|_| CertificateError::Malformed(CHAIN))?;
         let public = leaf.tbs_certificate().subject_public_key_info().to_der();
@@ -103,6 +102,34 @@ impl Certificate {
             ClientPolicy::Certificate => self.mutual.clone(),
         }
     }
+}
+
+/// How a client meets servers that these authorities vouch for. It shows a certificate of its own, unless `chain` is empty.
+///
+/// # Errors
+/// [`CertificateError`].
+pub fn client_config(
+    chain: &[u8],
+    key: &[u8],
+    authorities: &[u8],
+) -> Result<Arc<rustls::ClientConfig>, CertificateError> {
+    let (provider, mut roots) = (super::provider(), RootCertStore::empty());
+    // A system's list may have some that rustls does not read.
+    if roots.add_parsable_certificates(certificates(authorities, AUTHORITIES)?).0 == 0 {
+        return Err(CertificateError::Malformed(AUTHORITIES));
+    }
+    let builder = rustls::ClientConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions();
+    let builder = builder.expect("ring has TLS 1.2 and 1.3").with_root_certificates(roots);
+    if chain.is_empty() {
+        return Ok(Arc::new(builder.with_no_client_auth()));
+    }
+    let shown = CertifiedKey::new(certificates(chain, CHAIN)?, signing_key(key, &provider)?);
+    Ok(Arc::new(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(shown)))))
+}
+
+fn signing_key(pem: &[u8], provider: &CryptoProvider) -> Result<Arc<dyn rustls::sign::SigningKey>, CertificateError> {
+    let key = PrivateKeyDer::from_pem_slice(without_mark(pem)).map_err(|_| CertificateError::NoKey)?;
+    provider.key_provider.load_private_key(key).map_err(|_| CertificateError::UnsupportedKey)
 }
 
 fn verifier(

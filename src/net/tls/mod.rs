@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use rustls::crypto::CryptoProvider;
 
-pub use certificate::{CERTIFICATE_FILES, Certificate, CertificateError};
+pub use certificate::{CERTIFICATE_FILES, Certificate, CertificateError, client_config};
 pub use keyring::{Keyring, TlsCounts, TlsCredentials};
 pub use secret::{Fingerprint, LinkKey, SECRET_PREFIX, SecretError, new_secret, read_secrets, secret_lines};
 pub use session::{FIRST_READ_BYTES, TlsSession};

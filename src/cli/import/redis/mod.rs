@@ -1,0 +1,4 @@
+//! A running Redis or Valkey as the source.
+
+pub mod scan;
+pub mod server;

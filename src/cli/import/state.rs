@@ -1,0 +1,76 @@
+//! The directory of an import: small JSON files that are replaced whole, and a lock that keeps a second importer out.
+
+#![allow(clippy::disallowed_methods, reason = "an operator's command on the operator's own disk")]
+
+use std::fs::{self, File, TryLockError};
+use std::io::{ErrorKind, Write};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, bail, ensure};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+const LOCK: &str = "import.lock";
+
+/// A directory that this process has locked.
+pub struct StateDirectory {
+    pub path: PathBuf,
+    _lock: File,
+}
+
+impl StateDirectory {
+    /// Makes it if it is not there. It will hold the source's data, so nobody else may read it.
+    pub fn open(path: &Path) -> Result<Self> {
+        let failed = || format!("{} cannot be used", path.display());
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(path).with_context(failed)?;
+        let is_ours = path.join(LOCK).exists() || fs::read_dir(path).with_context(failed)?.next().is_none();
+        ensure!(is_ours, "{} has other files: --state needs a directory of its own", path.display());
+        let lock = File::create(path.join(LOCK)).with_context(failed)?;
+        match lock.try_lock() {
+            Ok(()) => Ok(Self { path: path.to_owned(), _lock: lock }),
+            Err(TryLockError::WouldBlock) => {
+                bail!(
+                    "another import is running with {}: stop it (Ctrl-C), and this one goes on where it was",
+                    path.display()
+                )
+            }
+            Err(TryLockError::Error(error)) => Err(error).with_context(failed),
+        }
+    }
+
+    /// Removes the files whose names begin in one of these ways.
+    pub fn remove(&self, beginnings: &[&str]) -> Result<()> {
+        for entry in fs::read_dir(&self.path)? {
+            let entry = entry?;
+            if beginnings.iter().any(|beginning| entry.file_name().to_string_lossy().starts_with(beginning)) {
+                fs::remove_file(entry.path())
+                    .with_context(|| format!("{} cannot be removed", entry.path().display()))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// What a file says; none: it is not there.
+    pub fn load<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>> {
+        let path = self.path.join(name);
+        match fs::read(&path) {
+            Ok(bytes) => serde_json::from_slice(&bytes).with_context(|| format!("{} is damaged", path.display())),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error).with_context(|| format!("{} cannot be read", path.display())),
+        }
+    }
+
+    /// Replaces a file. It is on disk when this returns.
+    pub fn save(&self, name: &str, value: &impl Serialize) -> Result<()> {
+        let (path, new) = (self.path.join(name), self.path.join(format!("{name}.new")));
+        let write = || {
+            let mut file = File::create(&new)?;
+            file.write_all(&serde_json::to_vec(value)?)?;
+            file.sync_data()?;
+            fs::rename(&new, &path)?;
+            File::open(&self.path)?.sync_all()
+        };
+        write().with_context(|| format!("{} cannot be written", path.display()))
+    }
+}
