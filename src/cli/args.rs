@@ -81,6 +81,8 @@ pub enum Command {
     Where(WhereArgs),
     /// Compare the replicas of every shard
     Verify(VerifyArgs),
+    /// Write all data as an RDB file that Redis loads
+    Export(super::export::ExportArgs),
     /// Show what a shards.toml would change
     Plan(PlanArgs),
     /// Edit the shards.toml in place: add, remove and resize shards and nodes

@@ -16,6 +16,7 @@ mod cluster_clients;
 mod databases;
 mod dev;
 mod evict;
+mod export;
 mod gather;
 mod import;
 mod init;
@@ -97,6 +98,7 @@ fn dispatch(command: Command, log: &Log) -> anyhow::Result<ExitCode> {
         Command::EvictLeaders(args) => block_on(evict::run(&args)),
         Command::Upgrade(args) => block_on(upgrade::run(&args)),
         Command::Import(args) => return block_on(import::run(*args)),
+        Command::Export(args) => block_on(export::run(&args)),
         Command::Verify(args) => return block_on(async { Ok(verify::run(&args).await) }),
     };
     done.map(|()| ExitCode::SUCCESS)

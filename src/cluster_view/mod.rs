@@ -3,6 +3,7 @@
 pub mod accepted;
 pub mod admin;
 pub mod config_file;
+pub mod export;
 pub mod follow;
 pub mod health;
 pub mod last_status;

@@ -384,6 +384,11 @@ impl OperatorConnection {
         Ok(Self { channel, welcome, next_id: 1 })
     }
 
+    /// The node.
+    pub const fn target(&self) -> &Target {
+        &self.channel.target
+    }
+
     /// What the node said about itself.
     pub const fn welcome(&self) -> &Welcome {
         &self.welcome
@@ -394,6 +399,14 @@ impl OperatorConnection {
     /// # Errors
     /// As [`Operator::ask`].
     pub async fn ask(&mut self, request: &ControlRequest) -> Result<ControlReply, OperatorError> {
+        self.ask_for_bytes(request).await.map(|(reply, _)| reply)
+    }
+
+    /// The same, with the bytes that go with the answer.
+    ///
+    /// # Errors
+    /// As [`Operator::ask`].
+    pub async fn ask_for_bytes(&mut self, request: &ControlRequest) -> Result<(ControlReply, Vec<u8>), OperatorError> {
         let id = self.next_id;
         self.next_id += 1;
         let mut out = Vec::new();
@@ -404,9 +417,10 @@ impl OperatorConnection {
         if answered != id {
             return Err(target.refused("an answer to another question"));
         }
-        match serde_json::from_slice(body).map_err(|e| target.refused(format!("an unknown answer: {e}")))? {
+        let (json, bytes) = memchr::memchr(0, body).map_or((body, &[][..]), |at| (&body[..at], &body[at + 1..]));
+        match serde_json::from_slice(json).map_err(|e| target.refused(format!("an unknown answer: {e}")))? {
             ControlReply::Error(reason) => Err(target.refused(reason)),
-            reply => Ok(reply),
+            reply => Ok((reply, bytes.to_vec())),
         }
     }
 }

@@ -39,6 +39,7 @@ pub mod scripted;
 pub mod scripts;
 pub mod server_stats;
 mod session;
+pub mod sync;
 #[cfg(test)]
 mod tests;
 pub mod transaction;
@@ -144,6 +145,8 @@ pub enum Action {
     Redirect(listening::Redirected),
     /// All workers are to give these lines to their monitors: [`Frontend::show_monitors`].
     ShowMonitors(Vec<u8>),
+    /// A client (place and id) is to get an RDB file of all data: [`Frontend::take_sync_news`].
+    Export(u32, u64, sync::SyncWish),
 }
 
 /// One worker's clients, and the backend that serves them.

@@ -256,7 +256,7 @@ impl<B: Backend> Frontend<B> {
 
     /// The client's output, with a buffer.
     #[inline]
-    fn output(&mut self, client_key: u32) -> &mut Outbox {
+    pub(super) fn output(&mut self, client_key: u32) -> &mut Outbox {
         let client = &mut self.clients[client_key as usize];
         if client.output.is_empty() {
             client.progress = self.now;

@@ -5,6 +5,7 @@ use std::fmt::Write;
 use super::access::Seat;
 use super::listening::{Listening, Tracking, TrackingMode};
 use super::server_stats::{ClientView, ConnectionInfo};
+use super::sync::SyncWish;
 use super::transaction::Transaction;
 use crate::net::clock::Moment;
 use crate::protocol::command::CommandSpec;
@@ -40,6 +41,7 @@ pub(super) struct Labels {
     pub(super) name: Vec<u8>,
     pub(super) library_name: Vec<u8>,
     pub(super) library_version: Vec<u8>,
+    pub(super) sync_wish: SyncWish,
 }
 
 /// Which replies a client gets.
@@ -80,6 +82,15 @@ impl Session {
     /// The connection's id, as `CLIENT ID` tells it.
     pub const fn id(&self) -> u64 {
         self.id
+    }
+
+    /// What it has said by `REPLCONF`.
+    pub fn sync_wish(&self) -> SyncWish {
+        self.labels.as_ref().map(|labels| labels.sync_wish).unwrap_or_default()
+    }
+
+    pub(super) fn sync_wish_mut(&mut self) -> &mut SyncWish {
+        &mut self.labels.get_or_insert_default().sync_wish
     }
 
     /// Whether the client speaks RESP3.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::engine::Room;
 use super::node_data::NodeDataError;
 use super::server::Node;
-use super::{preflight, registration, upgrade};
+use super::{export, preflight, registration, upgrade};
 use crate::protocol::control::{
     ActivityReport, ControlReply, ControlRequest, DiskReport, NodeReport, ProxyReport, ReleasedSlot, ReplicaReport,
     SlotUsage, TypeReport, Welcome,
@@ -99,6 +99,12 @@ pub fn handle(node: &mut Node, key: usize, payload: &[u8]) -> Result<(), FrameEr
             }
             ControlReply::Error("nothing is kept of this mark any more".to_owned())
         }
+        Ok(ControlRequest::Export { id: mark, question }) => {
+            let (reply, bytes) = export::answer(node, mark, question);
+            let json = serde_json::to_vec(&reply).expect("an answer is plain data");
+            put(node, key, id, &[&json[..], &[0], &bytes].concat());
+            return Ok(());
+        }
         Ok(ControlRequest::EndVerification { shard, id: mark, verdict }) => {
             if node.marks.let_go(shard, mark)
                 && let Some(replica) = node.engine.replica_mut(shard)
@@ -126,7 +132,7 @@ enum Digests {
     Not(Box<ControlReply>),
 }
 
-fn digests(node: &Node, shard: ShardId, mark: MarkId, index: LogIndex) -> Digests {
+fn digests(node: &mut Node, shard: ShardId, mark: MarkId, index: LogIndex) -> Digests {
     let Some(replica) = node.engine.replica(shard) else {
         return Digests::Not(Box::new(ControlReply::Error("it has no replica of the shard".to_owned())));
     };
@@ -134,6 +140,7 @@ fn digests(node: &Node, shard: ShardId, mark: MarkId, index: LogIndex) -> Digest
         return Digests::Not(Box::new(ControlReply::Error(format!("the replica stopped: {reason}"))));
     }
     let applied = replica.applied();
+    node.wake.notify_one();
     Digests::Not(Box::new(ControlReply::Digests(match node.marks.digests(shard, mark) {
         Some(Some(json)) => return Digests::Here(json),
         None if applied >= index => MarkDigests::Passed,

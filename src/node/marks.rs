@@ -1,11 +1,11 @@
-//! States at marks (`pontoon verify`): kept for as long as an operator compares them, and read by a thread that nobody waits
+//! States at marks (`pontoon verify`, exports): kept for as long as an operator reads them, and read by a thread that nobody waits
 //! for.
 //!
 //! A replica that applies a mark freezes its state, which is cheap; everything that reads keys, and the freeing of a frozen
 //! state, is done one piece of work after the other on another thread. A frozen state makes writes copy what they change,
-//! so it is let go of when the operator is done, or after `KEPT`.
+//! so it is let go of when the operator is done, or has not come back for `KEPT`.
 //!
-//! Invariant: at most `KEPT_PER_SHARD_MAX` states are kept of a shard; the oldest goes first.
+//! Invariant: at most `KEPT_PER_SHARD_MAX` states are kept of a shard; the one that was not asked for longest goes first.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -19,18 +19,22 @@ use tokio::task::spawn_local;
 use super::answers::{Answers, Ticket};
 use super::server::{Node, SharedNode};
 use crate::keyspace::Frozen;
+use crate::keyspace::rdb::RdbCursor;
 use crate::net::Moment;
 use crate::net::scheduling::yield_to_others;
 use crate::protocol::control::ControlReply;
+use crate::protocol::export::{ExportContents, ExportCounts, ExportPlan};
 use crate::protocol::verification::{MarkDigests, MarkId};
 use crate::topology::{LogIndex, ShardId, Slot};
 
 /// How long a state is kept at most.
 const KEPT: Duration = Duration::from_secs(60);
 /// How many states of one shard are kept.
-const KEPT_PER_SHARD_MAX: usize = 2;
+const KEPT_PER_SHARD_MAX: usize = 6;
 /// Keys in one answer to a question for the keys of a slot.
 const LISTED_KEYS_MAX: usize = 10_000;
+/// The bytes of one piece of an export. The node's thread copies them.
+const PIECE_BYTES: usize = 256 * 1024;
 
 /// A state as it was just after a mark.
 #[derive(Debug)]
@@ -47,21 +51,48 @@ pub struct Marked {
 struct Kept {
     shard: ShardId,
     id: MarkId,
+    index: LogIndex,
     since: Moment,
     state: Arc<Frozen>,
-    /// The answer to who asks for the digests, once they are known.
-    json: Option<Arc<[u8]>>,
+    /// Whether somebody has asked for the digests, and the answer once they are known.
+    json: Option<Option<Arc<[u8]>>>,
+    reading: Reading,
+}
+
+/// How far an export has read a state.
+#[derive(Debug, Default)]
+enum Reading {
+    #[default]
+    Nothing,
+    Begun(ExportPlan),
+    /// The next piece is being made.
+    Working,
+    /// It is made; if it is empty, that was all.
+    Ready(Box<RdbCursor>, Vec<u8>),
+}
+
+/// What there is for an export.
+#[derive(Debug)]
+pub enum NextPiece {
+    /// Nothing yet.
+    Pending,
+    /// Bytes of the file.
+    Bytes(Vec<u8>),
+    /// Nothing more.
+    End(ExportCounts),
 }
 
 enum Work {
     Digest { shard: ShardId, id: MarkId, index: LogIndex, state: Arc<Frozen> },
     List { state: Arc<Frozen>, slot: Slot, from: u64, ticket: Ticket },
-    Free(Arc<Frozen>),
+    Export { shard: ShardId, id: MarkId, state: Arc<Frozen>, cursor: Box<RdbCursor> },
+    Free(Box<Kept>),
 }
 
 enum Done {
     Digested { shard: ShardId, id: MarkId, json: Arc<[u8]> },
     Listed { ticket: Ticket, json: Vec<u8> },
+    Exported { shard: ShardId, id: MarkId, cursor: Box<RdbCursor>, piece: Vec<u8> },
     Freed,
 }
 
@@ -77,24 +108,60 @@ impl Marks {
     /// Takes the state of a replica at a mark, to be read.
     pub fn keep(&mut self, shard: ShardId, marked: Marked, now: Moment) {
         let Marked { id, index, state } = marked;
-        let state = Arc::new(state);
-        self.work.push_back(Work::Digest { shard, id, index, state: Arc::clone(&state) });
-        self.kept.push(Kept { shard, id, since: now, state, json: None });
-        if self.kept.iter().filter(|kept| kept.shard == shard).count() > KEPT_PER_SHARD_MAX
-            && let Some(oldest) = self.kept.iter().position(|kept| kept.shard == shard)
+        let (state, reading) = (Arc::new(state), Reading::Nothing);
+        self.kept.push(Kept { shard, id, index, since: now, state, json: None, reading });
+        let of_shard = || self.kept.iter().enumerate().filter(|(_, kept)| kept.shard == shard);
+        if of_shard().count() > KEPT_PER_SHARD_MAX
+            && let Some((oldest, _)) = of_shard().min_by_key(|(_, kept)| kept.since)
         {
             self.free(oldest);
         }
     }
 
     /// The answer that carries the digests. `None`: nothing is kept of this mark; `Some(None)`: they are being made.
-    pub fn digests(&self, shard: ShardId, id: MarkId) -> Option<Option<Arc<[u8]>>> {
-        self.find(shard, id).map(|kept| kept.json.clone())
+    pub fn digests(&mut self, shard: ShardId, id: MarkId) -> Option<Option<Arc<[u8]>>> {
+        let kept = find(&mut self.kept, shard, id)?;
+        let json = kept.json.get_or_insert_with(|| {
+            self.work.push_back(Work::Digest { shard, id, index: kept.index, state: Arc::clone(&kept.state) });
+            None
+        });
+        Some(json.clone())
+    }
+
+    /// Lets an export read a state from its beginning. `None`: nothing is kept of this mark, or it is being read.
+    pub fn begin_export(&mut self, shard: ShardId, id: MarkId, plan: ExportPlan) -> Option<ExportContents> {
+        let kept = find(&mut self.kept, shard, id).filter(|kept| !matches!(kept.reading, Reading::Working))?;
+        kept.reading = Reading::Begun(plan);
+        Some(kept.state.contents())
+    }
+
+    /// Hands a piece out, and has the next one made meanwhile. `None`: no export reads such a state.
+    pub fn next_piece(&mut self, shard: ShardId, id: MarkId, now: Moment) -> Option<NextPiece> {
+        let kept = find(&mut self.kept, shard, id)?;
+        kept.since = now;
+        let (cursor, next) = match std::mem::take(&mut kept.reading) {
+            Reading::Nothing => return None,
+            Reading::Ready(cursor, piece) if piece.is_empty() => return Some(NextPiece::End(cursor.counts())),
+            Reading::Ready(cursor, piece) => (Some(cursor), NextPiece::Bytes(piece)),
+            Reading::Begun(plan) => (Some(Box::new(RdbCursor::new(&kept.state, plan))), NextPiece::Pending),
+            Reading::Working => (None, NextPiece::Pending),
+        };
+        kept.reading = Reading::Working;
+        self.work.extend(cursor.map(|cursor| Work::Export { shard, id, state: Arc::clone(&kept.state), cursor }));
+        Some(next)
+    }
+
+    /// Of the states at a mark keeps those of these shards, from now on.
+    pub fn keep_only(&mut self, id: MarkId, shards: &[ShardId], now: Moment) {
+        while let Some(other) = self.kept.iter().position(|kept| kept.id == id && !shards.contains(&kept.shard)) {
+            self.free(other);
+        }
+        self.kept.iter_mut().filter(|kept| kept.id == id).for_each(|kept| kept.since = now);
     }
 
     /// Answers `ticket` with the keys of a slot. `false`: nothing is kept of this mark, and nobody will answer.
     pub fn list(&mut self, shard: ShardId, id: MarkId, slot: Slot, from: u64, ticket: Ticket) -> bool {
-        let Some(state) = self.find(shard, id).map(|kept| Arc::clone(&kept.state)) else { return false };
+        let Some(state) = find(&mut self.kept, shard, id).map(|kept| Arc::clone(&kept.state)) else { return false };
         self.work.push_back(Work::List { state, slot, from, ticket });
         true
     }
@@ -112,13 +179,9 @@ impl Marks {
         }
     }
 
-    fn find(&self, shard: ShardId, id: MarkId) -> Option<&Kept> {
-        self.kept.iter().find(|kept| (kept.shard, kept.id) == (shard, id))
-    }
-
     fn free(&mut self, position: usize) {
         let kept = self.kept.remove(position);
-        self.work.push_back(Work::Free(kept.state));
+        self.work.push_back(Work::Free(Box::new(kept)));
     }
 
     /// The next piece of work; none: the worker ends.
@@ -131,13 +194,23 @@ impl Marks {
     fn done(&mut self, done: Done, answers: &mut dyn Answers) {
         match done {
             Done::Digested { shard, id, json } => {
-                let kept = self.kept.iter_mut().find(|kept| (kept.shard, kept.id) == (shard, id));
-                kept.into_iter().for_each(|kept| kept.json = Some(Arc::clone(&json)));
+                if let Some(kept) = find(&mut self.kept, shard, id) {
+                    kept.json = Some(Some(json));
+                }
+            }
+            Done::Exported { shard, id, cursor, piece } => {
+                if let Some(kept) = find(&mut self.kept, shard, id) {
+                    kept.reading = Reading::Ready(cursor, piece);
+                }
             }
             Done::Listed { ticket, json } => answers.reply(ticket, LogIndex(0), &json),
             Done::Freed => {}
         }
     }
+}
+
+fn find(kept: &mut [Kept], shard: ShardId, id: MarkId) -> Option<&mut Kept> {
+    kept.iter_mut().find(|kept| (kept.shard, kept.id) == (shard, id))
 }
 
 impl Work {
@@ -153,8 +226,12 @@ impl Work {
                 let keys = state.slot_keys(slot, from, LISTED_KEYS_MAX);
                 Done::Listed { ticket, json: json(&ControlReply::SlotKeys(keys)) }
             }
-            Self::Free(state) => {
-                drop(state);
+            Self::Export { shard, id, state, mut cursor } => {
+                let piece = cursor.piece(&state, PIECE_BYTES);
+                Done::Exported { shard, id, cursor, piece }
+            }
+            Self::Free(kept) => {
+                drop(kept);
                 Done::Freed
             }
         }

@@ -26,6 +26,7 @@ pub mod connections;
 mod control;
 mod cpu_pressure;
 pub mod engine;
+mod export;
 pub mod failpoints;
 mod handshake;
 pub mod hub;

@@ -3,12 +3,13 @@
 //!
 //! One answer to each question, and the error forms are the same for all: `{"error": text}`, or
 //! `{"not_leader": {"leader": name}}` where only the leader of the group can answer. Unknown fields are ignored, so that
-//! an older end understands a newer one; an unknown question is an error.
+//! an older end understands a newer one; an unknown question is an error. Bytes that go with an answer follow its JSON, behind a zero.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::export::{ExportAnswer, ExportQuestion};
 use super::frame::Role;
 use super::tls_report::TlsReport;
 use super::users_report::UsersReport;
@@ -172,6 +173,13 @@ pub enum ControlRequest {
         /// How many keys to skip, in hash order.
         from: u64,
     },
+    /// A step of an export. Answered with [`ControlReply::Export`].
+    Export {
+        /// The id of its marks.
+        id: MarkId,
+        /// The step.
+        question: ExportQuestion,
+    },
     /// What does each slot of a shard hold? Answered by any of its replicas with [`ControlReply::SlotUsage`].
     SlotUsage {
         /// The shard.
@@ -228,6 +236,8 @@ pub enum ControlReply {
     Digests(MarkDigests),
     /// What the slot's keys were like; none: the replica did not own the slot.
     SlotKeys(Option<SlotKeys>),
+    /// What came of a step of an export.
+    Export(ExportAnswer),
     /// What the slots hold that have any key.
     SlotUsage(Vec<SlotUsage>),
     /// The locks of these slots are being ended.

@@ -6,6 +6,7 @@ pub mod command;
 pub mod control;
 pub mod coverage;
 pub mod errors;
+pub mod export;
 pub mod frame;
 pub mod glob;
 pub mod identity;

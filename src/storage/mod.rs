@@ -6,7 +6,8 @@
 //! - [`snapshot`]: one file per group that replaces the head of its log;
 //! - [`identity`]: the data directory, whose it is and what must be known before anything else;
 //! - [`document`]: small JSON documents, replaced whole;
-//! - [`reserve`]: space for what must be written though the disk is full.
+//! - [`reserve`]: space for what must be written though the disk is full;
+//! - [`whole_file`]: a file for an operator, there whole or not at all.
 //!
 //! Invariants: nothing is answered as durable before its sync returned; a failed write or sync of the log is final;
 //! damage is reported and never repaired by a guess. Deliberately absent: caches, threads, compression, encryption.
@@ -19,6 +20,7 @@ pub mod log;
 pub mod reserve;
 pub mod simulated;
 pub mod snapshot;
+pub mod whole_file;
 
 pub use disk::{Disk, DiskFile, DiskLock};
 pub use error::StorageError;
@@ -27,3 +29,4 @@ pub use log::{LogOptions, LogUsage, Recovered, RecoveredEntry, RecoveredGroup, S
 pub use reserve::Reserve;
 pub use simulated::SimulatedDisk;
 pub use snapshot::{SnapshotReader, SnapshotWriter};
+pub use whole_file::WholeFile;

@@ -66,6 +66,8 @@ pub struct ServerState {
     pub saved_at: AtomicU64,
     /// How many connections have said `MONITOR`.
     pub monitors: AtomicUsize,
+    /// How many are being sent an RDB file.
+    pub exports: AtomicUsize,
     /// What clients of Redis Cluster are told.
     pub cluster: ClusterPresence,
     /// What `SLOWLOG` reads.

@@ -1,7 +1,7 @@
 //! Commands by which a Redis server saves its data and passes it on.
 //!
 //! A write is on the disks of a majority before it is answered, so whoever asks for that has it already. Nobody follows a proxy, and it
-//! follows nobody.
+//! follows nobody. Who wants just a file gets one by [`SYNC`](super::super::sync).
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -49,17 +49,34 @@ impl Call<'_, '_> {
         }
     }
 
-    /// The refusal comes with the `SYNC` that follows, where tools show it.
+    /// A replica is refused with the `SYNC` that follows, where its log shows it.
     pub(super) fn configure_replica(&mut self) {
         let args = self.args;
         if args.len().is_multiple_of(2) {
             return self.reply.error(errors::SYNTAX);
         }
         match (1..args.len()).step_by(2).find(|at| !REPLICA_OPTIONS.iter().any(|option| args.is(*at, option))) {
-            None => self.reply.ok(),
+            None => self.note_sync_wish(),
             Some(at) if args.is(at, "ack") || args.is(at, "getack") => self.refuse_replication(),
             Some(at) => self.error_quoting("ERR Unrecognized REPLCONF option: ", args.get(at), ""),
         }
+    }
+
+    fn note_sync_wish(&mut self) {
+        let (args, mut wish) = (self.args, self.session.sync_wish());
+        for at in (1..args.len()).step_by(2) {
+            wish.takes_mark |= args.is(at, "capa") && args.is(at + 1, "eof");
+            wish.listens |= args.is(at, "listening-port");
+            if args.is(at, "rdb-only") {
+                wish.file_only = args.is(at + 1, "1");
+            } else if args.is(at, "rdb-filter-only") && args.is(at + 1, "functions") {
+                wish.functions_only = true;
+            } else if args.is(at, "rdb-filter-only") {
+                return self.error_quoting("ERR Unsupported rdb-filter-only option: ", args.get(at + 1), "");
+            }
+        }
+        *self.session.sync_wish_mut() = wish;
+        self.reply.ok();
     }
 
     pub(super) fn replica_of(&mut self) {

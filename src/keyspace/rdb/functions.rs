@@ -12,12 +12,14 @@ const VERSION_OF_REDIS_7_0: u16 = 10;
 /// The payload with these sources.
 pub fn dump_libraries<'a>(sources: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     let mut payload = Vec::new();
-    for source in sources {
-        payload.push(OPCODE_FUNCTION);
-        write_string(&mut payload, source);
-    }
+    sources.for_each(|source| write_library(&mut payload, source));
     seal(&mut payload, VERSION_OF_REDIS_7_0);
     payload
+}
+
+pub(super) fn write_library(out: &mut Vec<u8>, source: &[u8]) {
+    out.push(OPCODE_FUNCTION);
+    write_string(out, source);
 }
 
 /// The sources in a payload, which may come to `bytes_max`.

@@ -15,6 +15,7 @@
 mod contents;
 mod crc64;
 mod element;
+mod export;
 pub mod file;
 mod functions;
 mod input;
@@ -34,6 +35,7 @@ mod tests;
 
 pub use contents::ValueContents;
 use crc64::crc64;
+pub use export::{RdbCursor, RdbFrame};
 pub use functions::{decode_libraries, dump_libraries};
 pub use read::decode;
 pub use write::dump;
@@ -96,6 +98,7 @@ mod form {
     pub const SET_LISTPACK: u8 = 20;
     pub const STREAM_3: u8 = 21;
     pub const HASH_WITH_EXPIRIES: u8 = 22;
+    pub const HASH_OF_REDIS_7_4: u8 = 24;
 }
 
 /// The first bits of a length, and what they announce.

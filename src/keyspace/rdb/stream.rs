@@ -156,7 +156,6 @@ pub fn write(out: &mut Vec<u8>, stream: &Stream) {
         write_node(&mut nodes, &node);
         node_count += 1;
     }
-    out.push(form::STREAM_2);
     write_length(out, node_count);
     out.append(&mut nodes);
     let head = stream.head();

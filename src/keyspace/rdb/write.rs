@@ -8,54 +8,66 @@ use crate::protocol::numbers::parse_i64;
 /// What DUMP returns of a value; fields that are expired are left out.
 pub fn dump(value: &Value, time: SlotTime) -> Vec<u8> {
     let mut out = Vec::with_capacity(value.heap_bytes() + 64);
-    let version = write_object(&mut out, value, time);
+    out.push(0);
+    out[0] = write_object(&mut out, value, time);
+    let version = match out[0] {
+        form::HASH_WITH_EXPIRIES => VERSION_OF_VALKEY_9,
+        form::STREAM_2 => VERSION_OF_REDIS_7_0,
+        _ => VERSION_OF_REDIS_4_0,
+    };
     seal(&mut out, version);
     out
 }
 
-/// The version that the object is of.
-fn write_object(out: &mut Vec<u8>, value: &Value, time: SlotTime) -> u16 {
+/// Writes what follows the form of an object, and returns that form.
+pub(super) fn write_object(out: &mut Vec<u8>, value: &Value, time: SlotTime) -> u8 {
     match value {
         Value::String(text) => {
-            out.push(form::STRING);
             text.with_bytes(|bytes| write_string(out, bytes));
+            form::STRING
         }
         Value::List(list) => {
-            out.push(form::LIST);
             write_strings(out, list.iter());
+            form::LIST
         }
         Value::Set(set) => {
-            out.push(form::SET);
             write_strings(out, set.iter());
+            form::SET
         }
-        Value::SortedSet(set) => write_sorted_set(out, set),
-        Value::Hash(hash) => return write_hash(out, hash, time),
+        Value::SortedSet(set) => {
+            write_sorted_set(out, set);
+            form::SORTED_SET
+        }
+        Value::Hash(hash) => {
+            let expire = hash.iter().any(|field| field.expire_at.is_some() && !field.is_expired(time.now_ms));
+            write_hash(out, hash, time, expire)
+        }
         Value::Stream(it) => {
             stream::write(out, it);
-            return VERSION_OF_REDIS_7_0;
+            form::STREAM_2
         }
     }
-    VERSION_OF_REDIS_4_0
 }
 
-fn write_hash(out: &mut Vec<u8>, hash: &Hash, time: SlotTime) -> u16 {
-    let live = || hash.iter().filter(|field| !field.is_expired(time.now_ms));
-    let expire = live().any(|field| field.expire_at.is_some());
-    out.push(if expire { form::HASH_WITH_EXPIRIES } else { form::HASH });
+/// The same of a hash, without the expiries of its fields.
+pub(super) fn write_plain_hash(out: &mut Vec<u8>, hash: &Hash, time: SlotTime) -> u8 {
+    write_hash(out, hash, time, false)
+}
+
+fn write_hash(out: &mut Vec<u8>, hash: &Hash, time: SlotTime, with_expiries: bool) -> u8 {
     write_length(out, hash.live_len(time.now_ms) as u64);
-    for field in live() {
+    for field in hash.iter().filter(|field| !field.is_expired(time.now_ms)) {
         write_string(out, field.name);
         write_string(out, field.value);
-        if expire {
+        if with_expiries {
             let ms = field.expire_at.map_or(NO_EXPIRY, |at| i64::try_from(time.date_of(at)).unwrap_or(i64::MAX));
             out.extend_from_slice(&ms.to_le_bytes());
         }
     }
-    if expire { VERSION_OF_VALKEY_9 } else { VERSION_OF_REDIS_4_0 }
+    if with_expiries { form::HASH_WITH_EXPIRIES } else { form::HASH }
 }
 
 fn write_sorted_set(out: &mut Vec<u8>, set: &SortedSet) {
-    out.push(form::SORTED_SET);
     write_length(out, set.len() as u64);
     // From the highest down, as Redis does: its list of scores grows fastest at the front.
     for (member, score) in set.iter().rev() {

@@ -29,6 +29,7 @@ use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub use fault::is_panic_caught;
+pub use registry::library_sources;
 pub use sources::SourceKind;
 pub use state::{ScriptItems, ScriptState, ScriptStateLoader};
 

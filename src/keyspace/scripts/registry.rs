@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::full_key::FullKey;
 use super::super::rdb::{self, RdbError};
-use super::super::record::Record;
+use super::super::record::{HashPosition, Record};
 use super::super::slot_data::Changed;
 use super::super::store::Keyspace;
+use super::super::table::Table;
 use super::super::value::{Collection, Hash, Text, Value};
 use super::interpreter::functions_of;
 use super::prices;
@@ -213,6 +214,12 @@ impl Keyspace {
         Some(ScriptsReport { loaded, libraries, runs, over_budget, foreign_keys })
             .filter(|it| *it != ScriptsReport::default())
     }
+}
+
+/// The sources of the libraries in the table of the hidden database.
+pub fn library_sources(table: &Table, seed: u64) -> impl Iterator<Item = &[u8]> {
+    let all = table.find(HashPosition::of_key(LIBRARIES, seed), LIBRARIES).and_then(|record| Hash::of(&record.value));
+    all.into_iter().flat_map(Hash::iter).filter_map(|field| Some(LibraryRecord::read(field.value)?.source))
 }
 
 fn too_large() -> ScriptError {

@@ -116,6 +116,10 @@ impl Frozen {
         self.log_time
     }
 
+    pub(super) const fn wall_distance_ms(&self) -> i64 {
+        self.wall_distance_ms
+    }
+
     pub(super) const fn seed(&self) -> u64 {
         self.seed
     }

@@ -60,7 +60,12 @@ impl Coordinator {
     }
 
     pub fn is_busy(&self) -> bool {
-        !(self.attempts.is_empty() && self.paused.is_empty() && self.unfinished.is_empty() && self.finished.is_empty())
+        self.has_begun_any() || !self.finished.is_empty()
+    }
+
+    /// Whether a request is under way, or its work not done everywhere.
+    pub fn has_begun_any(&self) -> bool {
+        !(self.attempts.is_empty() && self.paused.is_empty() && self.unfinished.is_empty())
     }
 
     pub fn note_heard(&mut self, shard: ShardId) {

@@ -20,6 +20,7 @@ mod attempt;
 mod coordinator;
 mod listeners;
 mod participant;
+mod standstill;
 #[cfg(test)]
 mod tests;
 mod waiting;
@@ -33,6 +34,7 @@ pub use waiting::HeldRequest;
 
 use self::coordinator::Coordinator;
 use self::participant::Participant;
+use self::standstill::Standstill;
 use super::answers::Ticket;
 use crate::keyspace::{Keyspace, Step};
 use crate::net::Moment;
@@ -174,6 +176,8 @@ pub struct Across {
     guards: bool,
     /// Whether something is among the entries that are about to be proposed.
     has_unproposed: bool,
+    /// The last one.
+    standstill: Option<Standstill>,
     /// What is to be done.
     pub actions: AcrossActions,
     /// What is to be sent, and to which replica.
@@ -200,7 +204,7 @@ impl Across {
 
     /// Whether something waits for a moment.
     pub fn is_busy(&self) -> bool {
-        self.guards || self.coordinator.is_busy()
+        self.guards || self.coordinator.is_busy() || self.stands_still()
     }
 
     /// What it has counted.
@@ -225,6 +229,7 @@ impl Across {
         std::mem::take(&mut self.participant).waiting.refuse_all(&mut self.actions);
         self.phase = until.map_or(Phase::Following, |until| Phase::Settling { until });
         self.effects.clear();
+        self.standstill = None;
         (self.guards, self.has_unproposed) = (until.is_some() && may_have_locks, false);
     }
 
@@ -283,7 +288,7 @@ impl Across {
             return true;
         }
         self.guards = true;
-        self.participant.admit_freeze(step, slots, now)
+        !self.stands_still() && self.participant.admit_freeze(step, slots, now)
     }
 
     /// Takes what the leader of a shard says.
@@ -320,7 +325,7 @@ impl Across {
         }
         self.take_effects(context);
         self.participant.end_freezes(applied);
-        self.coordinator.begin_arrivals(context, &mut self.participant, &mut self.actions);
+        self.begin_arrivals(context);
         self.review(context);
     }
 
@@ -328,6 +333,9 @@ impl Across {
     pub fn tick(&mut self, context: &AcrossContext<'_>) {
         if self.phase == Phase::Leading {
             self.take_effects(context);
+            if self.stands_still() {
+                self.begin_arrivals(context);
+            }
             self.coordinator.tick(context, &mut self.participant, &mut self.actions);
             self.participant.tick(context, &mut self.actions);
             self.review(context);
@@ -339,6 +347,13 @@ impl Across {
         let slots = (self.phase == Phase::Leading).then(|| self.participant.release(coordinator, &mut self.actions))?;
         self.review(context);
         Some(slots)
+    }
+
+    fn begin_arrivals(&mut self, context: &AcrossContext<'_>) {
+        self.end_standstill_by(context.now);
+        if !self.stands_still() {
+            self.coordinator.begin_arrivals(context, &mut self.participant, &mut self.actions);
+        }
     }
 
     fn take_effects(&mut self, context: &AcrossContext<'_>) {

@@ -72,6 +72,12 @@ impl Participant {
         !self.closed.is_empty() || self.waiting.len() > 0
     }
 
+    /// Whether a `Freeze` is in the log and not applied, or waits for locks.
+    pub fn is_freezing(&self) -> bool {
+        let waits = |place| matches!(self.waiting.at(place).by, Claimant::Move(_));
+        !self.freezes.is_empty() || self.waiting.places().into_iter().any(waits)
+    }
+
     /// Whether these slots could be locked at once.
     pub fn is_free(&self, slots: &[Slot]) -> bool {
         !slots.iter().any(|slot| self.closed.contains_key(slot) || self.waiting.claimed.contains(slot))

@@ -6,6 +6,7 @@ use crate::protocol::frame::{REQUEST_HEAD_BYTES, RequestHead};
 use crate::protocol::identity::Identity;
 use crate::protocol::request::{Args, parse_array, write_array};
 use crate::protocol::transaction;
+use crate::protocol::verification::MarkId;
 use crate::topology::{ClusterId, Epoch, Level, LogTime, Selection, SessionId, ShardsConfig, WriteId};
 
 const FILE: &str = "version = 1\n[[node]]\nname = 'n'\naddr = 'n:1'\n[[shard]]\nname = 'a'\nnodes = ['n']\n\
@@ -261,4 +262,22 @@ fn behind_a_request_that_waits_for_a_lock_all_of_its_client_do() {
     assert_eq!(taken, [false, false, true]);
     settle(&mut a, &mut b, "1");
     assert_eq!(b.resumed, [1, 2]);
+}
+
+#[test]
+fn who_stands_still_ends_what_it_has_begun_and_begins_nothing() {
+    let ((mut a, mut b), id) = (pair_deciding(), MarkId(1));
+    assert_eq!(a.across.stand_still(id, &a.keyspace, a.now), Some(false));
+    assert_eq!(a.across.stand_still(MarkId(2), &a.keyspace, a.now), None, "for one at a time");
+    a.add(10);
+    assert_eq!(a.across.stand_still(id, &a.keyspace, a.now), Some(false), "the other's work is not done");
+    a.tell(&mut b);
+    b.commit();
+    b.tell(&mut a);
+    assert_eq!(a.across.stand_still(id, &a.keyspace, a.now), Some(true));
+    assert_eq!([a.count(), b.count()], ["1"; 2]);
+    // Nobody comes back.
+    a.tick(Duration::from_secs(1));
+    assert!(!a.across.go_on(id, a.now));
+    settle(&mut a, &mut b, "11");
 }

@@ -6,8 +6,9 @@ use crate::node::answers::Answers;
 use crate::node::replica::Letter;
 use crate::protocol::across::AcrossMessage;
 use crate::protocol::frame::Kind;
+use crate::protocol::verification::MarkId;
 use crate::protocol::wire::Wire;
-use crate::topology::{LogTime, ShardId, Slot};
+use crate::topology::{LogTime, ShardId, Slot, Term};
 
 impl Engine {
     /// Takes one message about a transaction from another node.
@@ -37,6 +38,21 @@ impl Engine {
         let (catalog, replica) = self.catalog.as_ref().zip(self.replicas.get_mut(&shard))?;
         let (scratch, spans) = (&mut self.scratch, &mut self.spans);
         replica.release_locks(coordinator, catalog, &mut Turn { now, wall, answers, scratch, spans, seed: 0 })
+    }
+
+    /// Lets a leader begin nothing that spans shards. Returns its term once all is over that had begun; the outer none: it cannot.
+    pub fn stand_still(&mut self, shard: ShardId, id: MarkId, now: Moment) -> Option<Option<Term>> {
+        self.activity.note();
+        let replica = self.replicas.get_mut(&shard)?;
+        let is_still = replica.across.stand_still(id, replica.machine.keyspace()?, now)?;
+        Some(is_still.then(|| replica.group.term()))
+    }
+
+    /// Lets it go on. Returns its term if it has stood still until now.
+    pub fn go_on(&mut self, shard: ShardId, id: MarkId, now: Moment) -> Option<Term> {
+        self.mark(shard);
+        let replica = self.replicas.get_mut(&shard)?;
+        replica.across.go_on(id, now).then(|| replica.group.term())
     }
 
     /// Lets a replica do its part, if it leads.

@@ -192,13 +192,14 @@ fn carry_out(clients: &mut Clients, sockets: &mut Sockets, action: Action) {
         Action::Kill(ids) => clients.kill(&ids),
         Action::Pause(until, writes_only) => clients.pause(until, writes_only),
         Action::Unblock(id, how) => clients.unblock(id, how),
-        // Only backends with connections ask for the first six, and only one worker of several for the last.
+        // Only backends with connections ask for the first seven, and only one worker of several for the last.
         Action::Connect(..)
         | Action::ConnectInTurn(..)
         | Action::SoundOut(..)
         | Action::Disconnect(_)
         | Action::Redirect(_)
         | Action::CatalogLearned(_)
+        | Action::Export(..)
         | Action::CollectViews(..) => {}
     }
 }

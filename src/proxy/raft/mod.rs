@@ -216,6 +216,8 @@ impl Backend for RaftShards {
             CommandId::Client if args.is(1, "tracking") && args.is(2, "on") => {
                 side.backend.offers(MESSAGES_FROM).is_none().then(|| side.refuse_without_owner(client))
             }
+            CommandId::Sync if side.backend.offers(Level(1)).is_none() => Some(side.refuse_without_owner(client)),
+            CommandId::Sync => side.take_sync(client, spec),
             CommandId::Cluster => side.await_roster(client),
             CommandId::Config | CommandId::Info => side.await_memory(client, spec, args),
             // `FUNCTION FLUSH` is answered here only when it is known that the cluster has no functions.

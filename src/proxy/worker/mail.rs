@@ -35,6 +35,8 @@ pub enum Mail {
     Redirected(Redirected),
     /// Give these lines to the clients that said `MONITOR`.
     ShowMonitors(bytes::Bytes),
+    /// Pass this on to a client that said `SYNC`.
+    Sync(super::sync::SyncRoute, crate::frontend::sync::SyncNews),
     /// Stop accepting, answer what was asked, close.
     Drain,
     /// End now.

@@ -12,6 +12,7 @@ mod link_tls;
 mod links;
 mod lookups;
 mod mail;
+mod sync;
 #[cfg(test)]
 mod tests;
 mod write_coalescing;
@@ -321,6 +322,7 @@ impl<B: BackendLinks> Worker<B> {
                     let lines = bytes::Bytes::from(lines);
                     self.tell_all(|| Mail::ShowMonitors(lines.clone()));
                 }
+                Action::Export(key, id, wish) => self.export((key, id), wish),
                 Action::Kill(ids) => self.tell_all(|| Mail::Kill(ids.clone())),
                 Action::Unblock(id, how) => self.tell_all(|| Mail::Unblock(id, how)),
                 Action::Pause(until, writes_only) => self.tell_all(|| Mail::Pause(until, writes_only)),
@@ -349,6 +351,11 @@ impl<B: BackendLinks> Worker<B> {
                 Mail::Unblock(id, how) => self.engine.unblock(id, how),
                 Mail::Redirected(it) => B::take_redirected(&mut self.engine, it),
                 Mail::ShowMonitors(lines) => self.engine.show_monitors(&lines),
+                Mail::Sync(route, news) => {
+                    if !self.engine.take_sync_news(route.client.0, route.client.1, news) {
+                        route.room.close();
+                    }
+                }
                 Mail::Drain => self.drain(),
                 Mail::Stop => self.done = true,
             }

@@ -36,7 +36,7 @@ const NAME_BYTES_MAX: usize = 200;
 const NOTES_MAX: usize = 100;
 
 /// What stands between the keys.
-mod opcode {
+pub(super) mod opcode {
     /// Redis: what modules keep beside the next key. Valkey: slots that are on their way to this server.
     pub const KEY_META_OR_SLOT_IMPORT: u8 = 243;
     pub const SLOT_INFO: u8 = 244;

@@ -31,7 +31,7 @@ pub(super) const REPLICATION: &[CommandSpec] = &[
         .keys(&[key(1, &[Ow, Update])]).one_shard().categories(&[Keyspace, Dangerous])
         .docs(CommandGroup::Server, "3.0.0", "O(1)", "RESTORE, as a server of a Redis Cluster sends it."),
     admin("slaveof", 3, &[Admin, NoScript, Stale, NoAsyncLoading], "1.0.0", NOT_FOLLOWED).deprecated("5.0.0", "`REPLICAOF`"),
-    admin("sync", 1, &[Admin, NoScript, NoAsyncLoading, NoMulti], "1.0.0", NOT_FOLLOWED),
+    admin("sync", 1, &[Admin, NoScript, NoAsyncLoading, NoMulti], "1.0.0", "Sends all data as an RDB file, and ends the connection."),
     command("waitaof", 4).flags(&[NoScript]).categories(&[Connection]).level(Level(1))
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
         .docs(CommandGroup::Generic, "7.2.0", "O(1)", "Says on how many disks the writes of the connection are."),

@@ -1,0 +1,216 @@
+//! One cut through all shards: a mark in each log, such that nothing which spans shards is between them.
+//!
+//! Every leader stands still: it begins no transaction over shards and freezes no slot, and says when those that had begun are over. All
+//! other requests go on. When all stand still, all log a mark, and go on. That takes a few commits.
+//!
+//! A cut counts if every leader stood still until all marks were logged, and still led then. A second mark in the same term proves that:
+//! a leader that was replaced may not know it yet.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::super::operator::{Operator, OperatorConnection, OperatorError, Target};
+use super::{ASK_INTERVAL, Exporter};
+use crate::protocol::control::{ControlReply, ControlRequest};
+use crate::protocol::export::{ExportAnswer, ExportContents, ExportPlan, ExportQuestion};
+use crate::protocol::verification::MarkId;
+use crate::topology::{Catalog, SLOT_COUNT, ShardId, Term};
+
+/// How long a node may take to say what it leads, or to hear what it is to keep.
+const NODE_PATIENCE: Duration = Duration::from_secs(1);
+
+/// See the module.
+#[derive(Debug)]
+pub struct Cut {
+    pub operator: Operator,
+    pub plan: ExportPlan,
+    pub shards: Vec<CutShard>,
+    id: MarkId,
+    /// The nodes that have answered.
+    nodes: Vec<Target>,
+}
+
+/// A shard, and who keeps its state.
+#[derive(Clone, Debug)]
+pub struct CutShard {
+    pub shard: ShardId,
+    pub leader: Target,
+    pub contents: ExportContents,
+}
+
+/// A connection to the leader of a shard, and what has come of the steps so far.
+struct Leader {
+    shard: ShardId,
+    target: Target,
+    connection: Option<OperatorConnection>,
+    term: Option<Term>,
+    contents: Option<ExportContents>,
+}
+
+/// What all leaders do at once.
+#[derive(Clone, Copy)]
+enum CutStep {
+    Connect,
+    StandStill,
+    Mark(MarkId),
+    GoOn,
+    Begin(ExportPlan),
+}
+
+impl Cut {
+    /// One try.
+    pub async fn make(exporter: &Exporter) -> Result<Self, String> {
+        let (catalog, nodes, mut leaders) = find_leaders(exporter).await?;
+        let Exporter { dialect, functions_only, .. } = *exporter;
+        let plan = ExportPlan { dialect, spread: catalog.spread, functions_only };
+        let (id, proof) = (MarkId(exporter.entropy.next()), MarkId(exporter.entropy.next()));
+        let mut cut = Self { operator: exporter.operator.clone(), plan, shards: Vec::new(), id, nodes };
+        cut.step(&mut leaders, CutStep::Connect).await?;
+        let marked = async {
+            cut.step(&mut leaders, CutStep::StandStill).await?;
+            cut.step(&mut leaders, CutStep::Mark(id)).await
+        };
+        let marked = marked.await;
+        // Whatever came of it, clients wait.
+        let mut made = marked.and(cut.step(&mut leaders, CutStep::GoOn).await);
+        if made.is_ok() {
+            made = cut.step(&mut leaders, CutStep::Mark(proof)).await;
+            cut.keep(proof, &[]).await;
+        }
+        if made.is_ok() {
+            made = cut.step(&mut leaders, CutStep::Begin(plan)).await;
+        }
+        let shard = |it: Leader| Some(CutShard { shard: it.shard, leader: it.target, contents: it.contents? });
+        cut.shards = leaders.into_iter().filter_map(shard).collect();
+        let made = made.and_then(|()| cut.has_each_slot_once());
+        cut.keep_from(if made.is_ok() { 0 } else { cut.shards.len() }).await;
+        made.map(|()| cut)
+    }
+
+    pub async fn ask(
+        &self,
+        connection: &mut OperatorConnection,
+        question: ExportQuestion,
+    ) -> Result<(ExportAnswer, Vec<u8>), OperatorError> {
+        ask(connection, self.id, question).await
+    }
+
+    /// Lets nodes keep the states of the shards from this place on, and no others.
+    pub async fn keep_from(&self, first: usize) {
+        self.keep(self.id, &self.shards[first..]).await;
+    }
+
+    async fn keep(&self, id: MarkId, kept: &[CutShard]) {
+        let mut told = JoinSet::new();
+        for node in self.nodes.iter().cloned() {
+            let shards = kept.iter().filter(|it| it.leader.node == node.node).map(|it| it.shard).collect();
+            let (operator, request) =
+                (self.operator.clone(), ControlRequest::Export { id, question: ExportQuestion::Keep(shards) });
+            told.spawn(async move { operator.ask_all_within(&[node], &request, NODE_PATIENCE).await });
+        }
+        // Who does not hear it lets go by itself, and says so if it is read.
+        told.join_all().await;
+    }
+
+    /// Takes a step with all leaders. Each has answered or failed when it returns.
+    async fn step(&self, leaders: &mut Vec<Leader>, step: CutStep) -> Result<(), String> {
+        let (mut steps, operator, id) = (JoinSet::new(), Arc::new(self.operator.clone()), self.id);
+        for mut leader in leaders.drain(..) {
+            let operator = Arc::clone(&operator);
+            steps.spawn(async move { (leader.take(step, &operator, id).await, leader) });
+        }
+        let (outcomes, back): (Vec<_>, Vec<_>) = steps.join_all().await.into_iter().unzip();
+        *leaders = back;
+        leaders.sort_by_key(|leader| leader.shard);
+        outcomes.into_iter().collect::<Result<(), OperatorError>>().map_err(|error| error.to_string())
+    }
+
+    fn has_each_slot_once(&self) -> Result<(), String> {
+        let mut owners = vec![0_u32; SLOT_COUNT];
+        self.shards.iter().flat_map(|shard| &shard.contents.slots).for_each(|slot| owners[slot.index()] += 1);
+        match owners.iter().position(|owners| *owners != 1) {
+            Some(slot) => Err(format!("{} shards serve slot {slot}", owners[slot])),
+            None => Ok(()),
+        }
+    }
+}
+
+impl Leader {
+    async fn take(&mut self, step: CutStep, operator: &Operator, id: MarkId) -> Result<(), OperatorError> {
+        let shard = self.shard;
+        let connection = match &mut self.connection {
+            Some(connection) => connection,
+            None => self.connection.insert(operator.connect(&self.target).await?),
+        };
+        let question = match step {
+            CutStep::Connect => return Ok(()),
+            CutStep::Mark(id) => {
+                return match connection.ask(&ControlRequest::Mark { shard, id }).await? {
+                    ControlReply::Marked(place) if Some(place.term) == self.term => Ok(()),
+                    _ => Err(self.target.refused("it does not lead the shard any more")),
+                };
+            }
+            CutStep::StandStill => ExportQuestion::StandStill(shard),
+            CutStep::GoOn => ExportQuestion::GoOn(shard),
+            CutStep::Begin(plan) => ExportQuestion::Begin(shard, plan),
+        };
+        loop {
+            match ask(connection, id, question.clone()).await?.0 {
+                ExportAnswer::Pending => sleep(ASK_INTERVAL).await,
+                ExportAnswer::Still(term) if *self.term.get_or_insert(term) == term => return Ok(()),
+                ExportAnswer::Contents(contents) => {
+                    self.contents = Some(contents);
+                    return Ok(());
+                }
+                _ => return Err(self.target.refused("it does not lead the shard any more")),
+            }
+        }
+    }
+}
+
+async fn ask(
+    connection: &mut OperatorConnection,
+    id: MarkId,
+    question: ExportQuestion,
+) -> Result<(ExportAnswer, Vec<u8>), OperatorError> {
+    match connection.ask_for_bytes(&ControlRequest::Export { id, question }).await? {
+        (ControlReply::Export(answer), bytes) => Ok((answer, bytes)),
+        _ => Err(connection.target().refused("an answer to another question")),
+    }
+}
+
+/// The newest catalog, the nodes that answer, and the leader of each shard.
+async fn find_leaders(exporter: &Exporter) -> Result<(Catalog, Vec<Target>, Vec<Leader>), String> {
+    let Exporter { operator, targets, .. } = exporter;
+    let answers = operator.ask_all_within(targets, &ControlRequest::Catalog, NODE_PATIENCE).await;
+    let problem = answers.iter().find_map(|answer| answer.as_ref().err()).map(ToString::to_string);
+    let catalogs = answers.into_iter().filter_map(|answer| match answer {
+        Ok(ControlReply::Catalog(catalog)) => catalog,
+        _ => None,
+    });
+    let catalog = catalogs.max_by_key(|catalog| catalog.revision);
+    let catalog = catalog.ok_or_else(|| problem.unwrap_or_else(|| "there is no cluster yet".to_owned()))?;
+    let known = |node| targets.iter().find(|target| target.node == node).cloned();
+    let all = catalog
+        .nodes
+        .iter()
+        .map(|(node, record)| known(node.clone()).unwrap_or_else(|| Target::at(node.clone(), record.addr.clone())));
+    let all: Vec<Target> = all.collect();
+    let answers = operator.ask_all_within(&all, &ControlRequest::Leaders, NODE_PATIENCE).await;
+    let reports = all.into_iter().zip(answers).filter_map(|(target, answer)| match answer {
+        Ok(ControlReply::Leaders(report)) => Some((target, report.leading)),
+        _ => None,
+    });
+    let reports: Vec<_> = reports.collect();
+    let mut leaders = Vec::new();
+    for record in catalog.data_shards() {
+        let claims = reports.iter().flat_map(|(target, leading)| leading.iter().map(move |it| (target, it)));
+        let leader = claims.filter(|(_, it)| it.shard == record.id).max_by_key(|(_, it)| it.term);
+        let (target, _) = leader.ok_or_else(|| format!("shard {} has no leader", record.name))?;
+        leaders.push(Leader { shard: record.id, target: target.clone(), connection: None, term: None, contents: None });
+    }
+    Ok((*catalog, reports.into_iter().map(|(target, _)| target).collect(), leaders))
+}

@@ -1,0 +1,235 @@
+//! Frozen states as an RDB file: each state as pieces of bounded length, and the frame around the pieces of all.
+//!
+//! Invariant: the same state and plan give the same bytes, so a file can be measured before it is sent.
+
+use super::super::record::{HashPosition, Record};
+use super::super::scripts::library_sources;
+use super::super::slot_data::SlotData;
+use super::super::slot_time::SlotTime;
+use super::super::snapshot::Frozen;
+use super::super::table::at_or_after;
+use super::super::value::{Hash, Value, ValueType};
+use super::crc64::crc64_from;
+use super::file::opcode;
+use super::write::{write_length, write_object, write_plain_hash, write_string};
+use super::{VERSION_OF_REDIS_4_0, VERSION_OF_REDIS_7_0, form, functions};
+use crate::protocol::export::{ExportContents, ExportCounts, ExportPlan, RdbDialect};
+use crate::topology::{Database, Slot};
+
+/// The beginning and the end of a file.
+#[derive(Debug, Default)]
+pub struct RdbFrame {
+    checksum: u64,
+}
+
+impl RdbFrame {
+    /// The first bytes of a file that is made at this second.
+    pub fn head(dialect: RdbDialect, needs_redis_7: bool, unix_seconds: u64) -> Vec<u8> {
+        let version = if needs_redis_7 { VERSION_OF_REDIS_7_0 } else { VERSION_OF_REDIS_4_0 };
+        let mut out = match dialect {
+            RdbDialect::Plain => format!("REDIS{version:04}").into_bytes(),
+            RdbDialect::Redis74 => b"REDIS0012".to_vec(),
+            RdbDialect::Valkey9 => b"VALKEY080".to_vec(),
+        };
+        out.push(opcode::AUX);
+        write_string(&mut out, b"ctime");
+        write_string(&mut out, unix_seconds.to_string().as_bytes());
+        out
+    }
+
+    /// Takes note of the next bytes of the file, from its head on.
+    pub fn note(&mut self, bytes: &[u8]) {
+        self.checksum = crc64_from(self.checksum, bytes);
+    }
+
+    /// The last bytes.
+    pub fn tail(mut self) -> Vec<u8> {
+        self.note(&[opcode::END]);
+        [&[opcode::END][..], &self.checksum.to_le_bytes()].concat()
+    }
+}
+
+impl Frozen {
+    /// What an export has to know beforehand.
+    pub fn contents(&self) -> ExportContents {
+        let usage = self.usage();
+        ExportContents {
+            slots: Slot::all().filter(|slot| self.slot(*slot).is_some()).collect(),
+            keys: usage.keys,
+            needs_redis_7: usage.by_type.of(ValueType::Stream).keys > 0 || self.library_sources().next().is_some(),
+        }
+    }
+
+    fn library_sources(&self) -> impl Iterator<Item = &[u8]> {
+        let table = Database::HIDDEN.home().and_then(|home| self.slot(home)?.table(Database::HIDDEN));
+        table.into_iter().flat_map(|table| library_sources(table, self.seed()))
+    }
+}
+
+/// How far a state has been read.
+#[derive(Debug)]
+pub struct RdbCursor {
+    plan: ExportPlan,
+    /// The first key that is not written; none: all are.
+    next: Option<(Slot, Database, HashPosition)>,
+    selected: Option<u8>,
+    /// Bytes that are written, and how many of them were handed out. A value is written whole.
+    written: Vec<u8>,
+    handed: usize,
+    counts: ExportCounts,
+}
+
+impl RdbCursor {
+    /// At the beginning of a state.
+    pub fn new(state: &Frozen, plan: ExportPlan) -> Self {
+        let (mut written, mut counts) = (Vec::new(), ExportCounts::default());
+        for source in state.library_sources() {
+            functions::write_library(&mut written, source);
+            counts.libraries += 1;
+        }
+        let first = Slot::all().next().filter(|_| !plan.functions_only);
+        let next = first.map(|slot| (slot, Database::FIRST, HashPosition(0)));
+        Self { plan, next, selected: None, written, handed: 0, counts }
+    }
+
+    /// What was written so far.
+    pub const fn counts(&self) -> ExportCounts {
+        self.counts
+    }
+
+    /// The next bytes, `bytes_max` at most. None are left when it is empty.
+    pub fn piece(&mut self, state: &Frozen, bytes_max: usize) -> Vec<u8> {
+        if self.written.len() - self.handed < bytes_max {
+            self.written = self.written.split_off(std::mem::take(&mut self.handed));
+            self.next = self.next.and_then(|from| self.write_from(state, from, bytes_max));
+        }
+        let from = self.handed;
+        self.handed = self.written.len().min(from + bytes_max);
+        self.written[from..self.handed].to_vec()
+    }
+
+    /// Writes keys until there are so many bytes; returns where to go on.
+    fn write_from(
+        &mut self,
+        state: &Frozen,
+        from: (Slot, Database, HashPosition),
+        bytes: usize,
+    ) -> Option<(Slot, Database, HashPosition)> {
+        let slots = Slot::all().skip(from.0.index()).filter_map(|slot| Some((slot, state.slot(slot)?)));
+        for (slot, data) in slots {
+            let (time, spread) = (time_of(state, data), self.plan.spread);
+            let tables = data.tables().filter(|(it, _)| spread.shows(*it) && (slot, *it) >= (from.0, from.1));
+            for (database, table) in tables {
+                let start = if (slot, database) == (from.0, from.1) { from.2 } else { HashPosition(0) };
+                let mut last = None;
+                for record in table.records().range_from(at_or_after(start)) {
+                    // Keys that share a position stay together, since the cursor cannot tell them apart.
+                    if self.written.len() >= bytes && last != Some(record.position) {
+                        return Some((slot, database, record.position));
+                    }
+                    last = Some(record.position);
+                    if !record.is_expired(time.now_ms) {
+                        self.write_record(database, record, time);
+                    }
+                }
+            }
+        }
+        None
+    }
+
+    fn write_record(&mut self, database: Database, record: &Record, time: SlotTime) {
+        let out = &mut self.written;
+        if self.selected.replace(database.number()) != Some(database.number()) {
+            out.push(opcode::SELECT);
+            write_length(out, database.number().into());
+        }
+        if let Some(at) = record.expire_at {
+            out.push(opcode::EXPIRY_MS);
+            out.extend_from_slice(&time.date_of(at).min(i64::MAX.unsigned_abs()).to_le_bytes());
+        }
+        // In a file the key stands between an object's form and its content.
+        let form_at = out.len();
+        out.push(0);
+        write_string(out, record.key.as_bytes());
+        out[form_at] = match (&record.value, self.plan.dialect) {
+            (Value::Hash(hash), RdbDialect::Plain) if first_expiry(hash, time).is_some() => {
+                self.counts.without_field_expiries += 1;
+                write_plain_hash(out, hash, time)
+            }
+            (Value::Hash(hash), RdbDialect::Redis74) => write_hash_of_redis(out, hash, time),
+            (value, _) => write_object(out, value, time),
+        };
+        self.counts.keys += 1;
+    }
+}
+
+fn time_of(state: &Frozen, data: &SlotData) -> SlotTime {
+    SlotTime { now_ms: data.now_ms(state.log_time()), distance_ms: state.wall_distance_ms() - data.shift_ms }
+}
+
+/// The date at which the first of the fields that live expires.
+fn first_expiry(hash: &Hash, time: SlotTime) -> Option<u64> {
+    hash.next_expiry()?;
+    let live = hash.iter().filter(|field| !field.is_expired(time.now_ms));
+    live.filter_map(|field| field.expire_at).min().map(|at| time.date_of(at))
+}
+
+/// The first expiry, then the fields: each behind its distance from that, plus one, or zero if it has none.
+fn write_hash_of_redis(out: &mut Vec<u8>, hash: &Hash, time: SlotTime) -> u8 {
+    let Some(first) = first_expiry(hash, time) else { return write_plain_hash(out, hash, time) };
+    out.extend_from_slice(&first.to_le_bytes());
+    write_length(out, hash.live_len(time.now_ms) as u64);
+    for field in hash.iter().filter(|field| !field.is_expired(time.now_ms)) {
+        write_length(out, field.expire_at.map_or(0, |at| time.date_of(at) - first + 1));
+        write_string(out, field.name);
+        write_string(out, field.value);
+    }
+    form::HASH_OF_REDIS_7_4
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::super::tests::{apply, whole};
+    use super::*;
+    use crate::topology::Spread;
+
+    fn exported(state: &Frozen, dialect: RdbDialect, piece_bytes: usize) -> (Vec<u8>, ExportCounts) {
+        let mut cursor = RdbCursor::new(state, ExportPlan { dialect, spread: Spread::DEFAULT, functions_only: false });
+        let pieces = std::iter::from_fn(|| Some(cursor.piece(state, piece_bytes)).filter(|piece| !piece.is_empty()));
+        let pieces: Vec<Vec<u8>> = pieces.collect();
+        assert!(pieces.iter().all(|piece| piece.len() <= piece_bytes));
+        (pieces.concat(), cursor.counts())
+    }
+
+    #[test]
+    fn the_bytes_are_the_same_however_they_are_cut() {
+        let mut keyspace = whole();
+        for number in 0..200 {
+            apply(&mut keyspace, 1000, &format!("SET {{t}}{number} {}", "v".repeat(number + 1)));
+            apply(&mut keyspace, 1000, &format!("SET k{number} v PX {}", number + 1));
+        }
+        apply(&mut keyspace, 1100, &format!("RPUSH large {}", ["element"; 500].join(" ")));
+        let state = keyspace.freeze();
+        let (bytes, counts) = exported(&state, RdbDialect::Plain, 1 << 20);
+        assert_eq!(counts.keys, 200 + 100 + 1, "what has expired is left out");
+        for piece_bytes in [1, 7, 300] {
+            assert_eq!(exported(&state, RdbDialect::Plain, piece_bytes), (bytes.clone(), counts));
+        }
+    }
+
+    #[test]
+    fn each_dialect_has_its_form_for_fields_that_expire() {
+        let mut keyspace = whole();
+        apply(&mut keyspace, 1000, "HSET h f v");
+        apply(&mut keyspace, 1000, "HPEXPIREAT h 2000 FIELDS 1 f");
+        let (state, date) = (keyspace.freeze(), 2000_u64.to_le_bytes());
+        for (dialect, object, lacking) in [
+            (RdbDialect::Plain, b"\x04\x01h\x01\x01f\x01v".to_vec(), 1),
+            (RdbDialect::Redis74, [&b"\x18\x01h"[..], &date, b"\x01\x01\x01f\x01v"].concat(), 0),
+            (RdbDialect::Valkey9, [&b"\x16\x01h\x01\x01f\x01v"[..], &date].concat(), 0),
+        ] {
+            let (bytes, counts) = exported(&state, dialect, 100);
+            assert_eq!((&bytes[2..], counts.without_field_expiries), (&object[..], lacking), "{dialect:?}");
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! A moment in which a leader begins nothing that spans shards, so that the marks of all shards make one cut (`cluster_view/export/cut.rs`).
+//!
+//! Invariant: it ends by itself, and with the leadership.
+
+use std::time::Duration;
+
+use super::{Across, Phase};
+use crate::keyspace::Keyspace;
+use crate::net::Moment;
+use crate::protocol::verification::MarkId;
+
+/// Transactions wait so long at most, which is well within their deadline.
+const STANDSTILL_MAX: Duration = Duration::from_secs(1);
+
+/// For whom the leader stands still, and until when.
+#[derive(Clone, Copy, Debug)]
+pub struct Standstill {
+    id: MarkId,
+    until: Moment,
+    is_over: bool,
+}
+
+impl Across {
+    /// Stands still. Returns whether all is over that had begun; none: it does not lead, stands still for another, or has done so for too long.
+    pub fn stand_still(&mut self, id: MarkId, keyspace: &Keyspace, now: Moment) -> Option<bool> {
+        self.end_standstill_by(now);
+        let standstill = match self.standstill {
+            _ if self.phase != Phase::Leading => return None,
+            Some(it) if it.id == id || !it.is_over => it,
+            _ => *self.standstill.insert(Standstill { id, until: now + STANDSTILL_MAX, is_over: false }),
+        };
+        let is_moving = self.participant.is_freezing() || keyspace.exports().any(|export| export.is_frozen());
+        (standstill.id == id && !standstill.is_over).then(|| !self.coordinator.has_begun_any() && !is_moving)
+    }
+
+    /// Returns whether it has stood still until now.
+    pub fn go_on(&mut self, id: MarkId, now: Moment) -> bool {
+        self.end_standstill_by(now);
+        self.standstill.as_mut().is_some_and(|it| it.id == id && !std::mem::replace(&mut it.is_over, true))
+    }
+
+    pub(super) fn stands_still(&self) -> bool {
+        self.standstill.is_some_and(|it| !it.is_over)
+    }
+
+    pub(super) fn end_standstill_by(&mut self, now: Moment) {
+        self.standstill.iter_mut().for_each(|it| it.is_over |= now >= it.until);
+    }
+}

@@ -1,0 +1,140 @@
+//! The file for a client that said `SYNC`: a thread reads it from the nodes, and posts it to the client's worker.
+//!
+//! Invariant: at most `PIECES_MAX` pieces are in the proxy. The next is read when the client's socket has taken one.
+
+use std::io::{Error, ErrorKind};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout;
+
+use super::{Mail, Postbox, Worker};
+use crate::cluster_view::export::{ExportError, Exporter, FrozenCluster};
+use crate::cluster_view::operator::{Operator, Target};
+use crate::frontend::sync::{SyncNews, SyncWish};
+use crate::net::Entropy;
+use crate::protocol::export::{ExportCounts, RdbDialect};
+use crate::proxy::links::BackendLinks;
+
+const PIECES_MAX: usize = 4;
+/// Files that a process makes at one time. Each makes the nodes keep a state.
+const EXPORTS_MAX: usize = 2;
+/// How long elections are waited for.
+const CUT_PATIENCE: Duration = Duration::from_secs(10);
+/// How long a client may read nothing. Nodes keep their states for longer.
+const UNREAD_MAX: Duration = Duration::from_secs(30);
+
+/// The way of a file to a client (place and id). The worker closes `room` when the client is gone.
+#[derive(Clone, Debug)]
+pub struct SyncRoute {
+    pub(super) client: (u32, u64),
+    pub(super) room: Arc<Semaphore>,
+    home: Postbox,
+}
+
+/// Its room is free again when the bytes are sent.
+struct HeldPiece {
+    bytes: Vec<u8>,
+    _room: OwnedSemaphorePermit,
+}
+
+impl AsRef<[u8]> for HeldPiece {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl<B: BackendLinks> Worker<B> {
+    pub(super) fn export(&mut self, client: (u32, u64), wish: SyncWish) {
+        let home = self.peers[self.number].clone();
+        let route = SyncRoute { client, room: Arc::new(Semaphore::new(PIECES_MAX)), home };
+        let Some(catalog) = self.catalog.load_full() else { return route.refuse("no cluster is known yet") };
+        let state = Arc::clone(&self.shared.server_state);
+        if state.exports.fetch_update(Relaxed, Relaxed, |count| (count < EXPORTS_MAX).then_some(count + 1)).is_err() {
+            return route.refuse("this proxy is sending two files already");
+        }
+        let (cluster, keyring) = (Some(catalog.cluster), self.shared.process.keyring.clone());
+        let exporter = Exporter {
+            operator: Operator { cluster, keyring, ..Operator::new("proxy") },
+            targets: catalog.nodes.iter().map(|(node, it)| Target::at(node.clone(), it.addr.clone())).collect(),
+            dialect: RdbDialect::Plain,
+            functions_only: wish.functions_only,
+            clock: self.clock.clone(),
+            entropy: Entropy::system(),
+        };
+        let (its_route, its_state) = (route.clone(), Arc::clone(&state));
+        let send = move || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+            let end = match runtime {
+                Ok(runtime) => runtime.block_on(its_route.send(&exporter, wish)),
+                Err(error) => SyncNews::Refused(error.to_string()),
+            };
+            its_state.exports.fetch_sub(1, Relaxed);
+            its_route.post(end);
+        };
+        if let Err(error) = std::thread::Builder::new().name("pontoon-sync".to_owned()).spawn(send) {
+            state.exports.fetch_sub(1, Relaxed);
+            route.refuse(&error.to_string());
+        }
+    }
+}
+
+impl SyncRoute {
+    /// Sends all but the last news, which it returns.
+    async fn send(&self, exporter: &Exporter, wish: SyncWish) -> SyncNews {
+        let mut frozen = match exporter.freeze(CUT_PATIENCE).await {
+            Ok(frozen) => frozen,
+            Err(error) => return SyncNews::Refused(error.to_string()),
+        };
+        let mark = format!("{:032x}{:08x}", exporter.entropy.next_u128(), exporter.entropy.next() as u32);
+        let sent = self.send_file(&mut frozen, wish.takes_mark.then_some(mark)).await;
+        frozen.end().await;
+        match sent {
+            Ok(ExportCounts { keys, without_field_expiries: 0, without_flags: 0, .. }) => {
+                tracing::info!(client = self.client.1, keys, "an RDB file was sent");
+            }
+            Ok(counts) => tracing::warn!(client = self.client.1, ?counts, "an RDB file was sent that lacks something"),
+            Err(error) => {
+                tracing::warn!(client = self.client.1, "an RDB file was not sent whole: {error}");
+                return SyncNews::Broken;
+            }
+        }
+        SyncNews::Done
+    }
+
+    /// Without a mark to end with, the file is read twice: first for its length.
+    async fn send_file(&self, frozen: &mut FrozenCluster, mark: Option<String>) -> Result<ExportCounts, ExportError> {
+        let mut length = 0;
+        if mark.is_none() {
+            let measure = async |piece: Vec<u8>| {
+                length += piece.len();
+                if self.room.is_closed() { Err(ErrorKind::BrokenPipe.into()) } else { Ok(()) }
+            };
+            frozen.write(true, measure).await?;
+        }
+        let head = mark.as_ref().map_or_else(|| format!("${length}\r\n"), |mark| format!("$EOF:{mark}\r\n"));
+        self.send_piece(head.into_bytes()).await?;
+        let counts = frozen.write(false, async |piece| self.send_piece(piece).await).await?;
+        // With the end of a line it is a string to any client.
+        self.send_piece(mark.unwrap_or_else(|| "\r\n".to_owned()).into_bytes()).await?;
+        Ok(counts)
+    }
+
+    async fn send_piece(&self, bytes: Vec<u8>) -> std::io::Result<()> {
+        let room = timeout(UNREAD_MAX, Arc::clone(&self.room).acquire_owned()).await;
+        let room = room.map_err(|_| Error::other("the client does not read"))?;
+        let piece = HeldPiece { bytes, _room: room.map_err(|_| Error::other("the client is gone"))? };
+        if self.post(SyncNews::Bytes(Bytes::from_owner(piece))) { Ok(()) } else { Err(Error::other("the proxy ends")) }
+    }
+
+    fn refuse(&self, reason: &str) {
+        self.post(SyncNews::Refused(reason.to_owned()));
+    }
+
+    fn post(&self, news: SyncNews) -> bool {
+        self.home.send(Mail::Sync(self.clone(), news))
+    }
+}
