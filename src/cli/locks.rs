@@ -80,11 +80,23 @@ pub async fn release(args: &ReleaseLocksArgs) -> anyhow::Result<()> {
     for _ in 0..LOOKS_MAX {
         let gathered = gather(&operator, &config).await;
         if !catalog.data_shards().iter().any(|shard| has_locks(&gathered, shard.id, coordinator)) {
-            return Ok(());
+            return all_were_asked(&gathered, catalog, coordinator);
         }
         tokio::time::sleep(LOOK_INTERVAL).await;
     }
     bail!("some locks of shard {name} have not ended: `pontoon status` says where")
+}
+
+fn all_were_asked(gathered: &Gathered, catalog: &Catalog, coordinator: ShardId) -> anyhow::Result<()> {
+    let others = catalog.data_shards().iter().filter(|shard| shard.id != coordinator);
+    let unled: Vec<&str> = others.filter(|it| gathered.leader(it.id).is_none()).map(|it| it.name.as_str()).collect();
+    if !unled.is_empty() {
+        bail!(
+            "these shards have no leader, and may still have locks: {}. Run it again when they have one",
+            unled.join(", ")
+        );
+    }
+    Ok(())
 }
 
 /// Whether the leader of another shard says that the coordinator has locks there.
@@ -101,7 +113,7 @@ fn text_of(released: &[ReleasedLocks], coordinator: &ShardName) -> String {
     }
     for ReleasedLocks { shard, slots } in released {
         line(format!(
-            "shard {shard}: {} released; these may lack their half of a transaction:",
+            "shard {shard}: {} released; these may lack their part of a transaction:",
             count_of(slots.len(), "slot")
         ));
         for ReleasedSlot { slot, keys, has_more } in slots {

@@ -96,5 +96,10 @@ fn the_locks_of_a_lost_shard_are_shown_and_ended() {
         assert!(ask::<i64>(&mut cluster.connect(), &format!("INCR {b}")) > 0);
         cluster.proxies[0].kill();
     });
+    ["n1", "n2"].iter().for_each(|node| cluster.nodes.get_mut(*node).unwrap().kill());
+    until("a shard that cannot be asked is named", || {
+        let released = said(&cluster, &["release-locks", "a"]);
+        released.contains("may still have locks: b").then_some(()).ok_or(released)
+    });
     cluster.abandon();
 }

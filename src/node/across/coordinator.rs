@@ -180,6 +180,10 @@ impl Coordinator {
         let shard = message.from;
         let name = match message.body {
             AcrossBody::Finished { lock } => return self.forget(shard, lock),
+            AcrossBody::DiskFull { name } if self.runs(name, context) && !self.attempts[&name.attempt].is_deciding => {
+                let attempt = self.give_up(name.attempt, actions);
+                return actions.refuse(attempt.request.ticket, RefusalReason::DiskFull);
+            }
             AcrossBody::Tried { name, lock, .. } | AcrossBody::Ask { name, lock } if !self.runs(name, context) => {
                 return self.answer_about(name, lock, message, context, actions);
             }

@@ -75,6 +75,8 @@ pub struct AcrossContext<'a> {
     pub room_bytes: u64,
     /// Whether there is room in the log for new locks.
     pub may_lock: bool,
+    /// Whether the disks of a majority have no room for anything.
+    pub is_disk_full: bool,
     /// Whether the node has time for scripts.
     pub may_run_scripts: bool,
 }

@@ -199,6 +199,9 @@ impl Participant {
     fn grant(&mut self, wish: LockWish, slots: Vec<Slot>, context: &AcrossContext<'_>, actions: &mut AcrossActions) {
         let (name, asker, keyspace) = (wish.name, Addressee::Replica(wish.asker), context.keyspace);
         let foreign = slots.iter().find(|slot| keyspace.owns(**slot).is_none());
+        if foreign.is_none() && context.is_disk_full {
+            return actions.send(name.coordinator, asker, AcrossBody::DiskFull { name });
+        }
         if foreign.is_some() || !context.may_lock || self.locks.len() >= LOCKS_MAX {
             let moved = foreign.and_then(|slot| keyspace.location(*slot));
             return actions.send(name.coordinator, asker, AcrossBody::Refused { name, moved });

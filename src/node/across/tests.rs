@@ -28,6 +28,8 @@ struct Leader {
     sent: Vec<Vec<u8>>,
     /// The ids of requests that have waited.
     resumed: Vec<u64>,
+    refused: Vec<RefusalReason>,
+    is_disk_full: bool,
 }
 
 fn request(words: &[&str]) -> Vec<u8> {
@@ -48,7 +50,19 @@ impl Leader {
         keyspace.rise(Level::NEWEST);
         across.reset(Some(LogIndex(0)), false);
         let (term, now, log, sent, resumed) = (Term(term), Moment::default(), Vec::new(), Vec::new(), Vec::new());
-        let mut leader = Self { shard, term, keyspace, catalog, now, across, log, sent, resumed };
+        let mut leader = Self {
+            shard,
+            term,
+            keyspace,
+            catalog,
+            now,
+            across,
+            log,
+            sent,
+            resumed,
+            refused: Vec::new(),
+            is_disk_full: false,
+        };
         leader.commit();
         leader
     }
@@ -79,7 +93,8 @@ impl Leader {
             date_ms: TIME.get(),
             shortage: None,
             room_bytes: u64::MAX,
-            may_lock: true,
+            may_lock: !self.is_disk_full,
+            is_disk_full: self.is_disk_full,
             may_run_scripts: true,
         };
         work(&mut self.across, &context);
@@ -90,6 +105,7 @@ impl Leader {
                 AcrossAction::Send(to, _, body) if to == self.shard => own.push(body),
                 AcrossAction::Send(.., body) => self.sent.push(body),
                 AcrossAction::Resume(line) => self.resumed.extend(line.iter().map(|held| held.ticket.id)),
+                AcrossAction::Refuse(_, reason @ RefusalReason::DiskFull) => self.refused.push(reason),
                 other => panic!("{other:?}"),
             }
         }
@@ -280,4 +296,14 @@ fn who_stands_still_ends_what_it_has_begun_and_begins_nothing() {
     a.tick(Duration::from_secs(1));
     assert!(!a.across.go_on(id, a.now));
     settle(&mut a, &mut b, "11");
+}
+
+#[test]
+fn a_participant_without_room_has_the_request_refused_for_that() {
+    let (mut a, mut b) = pair_deciding();
+    settle(&mut a, &mut b, "1");
+    b.is_disk_full = true;
+    a.add(10);
+    settle(&mut a, &mut b, "1");
+    assert_eq!(a.refused, [RefusalReason::DiskFull]);
 }

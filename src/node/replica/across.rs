@@ -160,6 +160,7 @@ impl Replica {
             shortage,
             room_bytes: self.memory.room_bytes(),
             may_lock: self.room.room > Room::Nothing && !self.is_full() && !self.memory.is_eviction_behind(),
+            is_disk_full: self.room.room == Room::Nothing && !self.room.is_elsewhere,
             may_run_scripts: self.backlog.pace.has_room(),
         };
         let result = work(&mut self.across, &context);

@@ -56,6 +56,8 @@ wire_enum! {
         Finished { lock: u64 } = 7,
         /// Participant: what is to become of this lock? No answer: it is still needed.
         Ask { name: LockName, lock: u64 } = 8,
+        /// Participant: its disks have no room for a lock.
+        DiskFull { name: LockName } = 9,
     }
 }
 
