@@ -76,7 +76,7 @@ pub async fn run(args: &ExportArgs) -> anyhow::Result<()> {
         bail!("exports come with level 1: `pontoon upgrade` says how to get there");
     }
     let whole = (!to_stdout).then(|| WholeFile::create(&args.file)).transpose();
-    let whole = whole.map_err(ExportError::Output).with_context(|| format!("cannot write {name}"))?;
+    let whole = whole.map_err(ExportError::from).with_context(|| format!("cannot write {name}"))?;
     let (dialect, loaded_by) = match args.loaders {
         Loaders::Any => (RdbDialect::Plain, "Redis 4.0 and later, and Valkey"),
         Loaders::Redis74 => (RdbDialect::Redis74, "Redis 7.4 and later"),

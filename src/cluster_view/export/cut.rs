@@ -24,7 +24,7 @@ const NODE_PATIENCE: Duration = Duration::from_secs(1);
 
 /// See the module.
 #[derive(Debug)]
-pub struct Cut {
+pub struct MarkCut {
     pub operator: Operator,
     pub plan: ExportPlan,
     pub shards: Vec<CutShard>,
@@ -60,7 +60,7 @@ enum CutStep {
     Begin(ExportPlan),
 }
 
-impl Cut {
+impl MarkCut {
     /// One try.
     pub async fn make(exporter: &Exporter) -> Result<Self, String> {
         let (catalog, nodes, mut leaders) = find_leaders(exporter).await?;

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use self::cut::{Cut, CutShard};
+use self::cut::{CutShard, MarkCut};
 use super::operator::{Operator, OperatorError, Target};
 use crate::keyspace::rdb::RdbFrame;
 use crate::net::{Clock, Entropy, Moment};
@@ -33,10 +33,22 @@ pub enum ExportError {
     NoCut(String),
     /// A node failed while it was read.
     #[error("the export broke off: {0}")]
-    Node(#[from] OperatorError),
+    Node(OperatorError),
     /// The bytes were not taken.
-    #[error("{}", super::os_reason(.0))]
-    Output(#[from] std::io::Error),
+    #[error("{0}")]
+    Output(String),
+}
+
+impl From<OperatorError> for ExportError {
+    fn from(error: OperatorError) -> Self {
+        Self::Node(error)
+    }
+}
+
+impl From<std::io::Error> for ExportError {
+    fn from(error: std::io::Error) -> Self {
+        Self::Output(super::os_reason(&error))
+    }
 }
 
 /// Who exports, and what.
@@ -59,7 +71,7 @@ pub struct Exporter {
 /// A cluster as it was at one cut. Nodes keep it until [`Self::end`], or for a minute after it was last read.
 #[derive(Debug)]
 pub struct FrozenCluster {
-    cut: Cut,
+    cut: MarkCut,
     clock: Clock,
     head: Vec<u8>,
     kept_at: Moment,
@@ -73,7 +85,7 @@ impl Exporter {
     pub async fn freeze(&self, patience: Duration) -> Result<FrozenCluster, ExportError> {
         let deadline = self.clock.now() + patience;
         let cut = loop {
-            match Cut::make(self).await {
+            match MarkCut::make(self).await {
                 Ok(cut) => break cut,
                 Err(reason) if self.clock.now() + TRY_INTERVAL >= deadline => return Err(ExportError::NoCut(reason)),
                 Err(reason) => tracing::debug!("no cut yet: {reason}"),

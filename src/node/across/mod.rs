@@ -34,7 +34,7 @@ pub use waiting::HeldRequest;
 
 use self::coordinator::Coordinator;
 use self::participant::Participant;
-use self::standstill::Standstill;
+use self::standstill::LeaderStandstill;
 use super::answers::Ticket;
 use crate::keyspace::{Keyspace, Step};
 use crate::net::Moment;
@@ -179,7 +179,7 @@ pub struct Across {
     /// Whether something is among the entries that are about to be proposed.
     has_unproposed: bool,
     /// The last one.
-    standstill: Option<Standstill>,
+    standstill: Option<LeaderStandstill>,
     /// What is to be done.
     pub actions: AcrossActions,
     /// What is to be sent, and to which replica.

@@ -14,7 +14,7 @@ const STANDSTILL_MAX: Duration = Duration::from_secs(1);
 
 /// For whom the leader stands still, and until when.
 #[derive(Clone, Copy, Debug)]
-pub struct Standstill {
+pub(super) struct LeaderStandstill {
     id: MarkId,
     until: Moment,
     is_over: bool,
@@ -27,7 +27,7 @@ impl Across {
         let standstill = match self.standstill {
             _ if self.phase != Phase::Leading => return None,
             Some(it) if it.id == id || !it.is_over => it,
-            _ => *self.standstill.insert(Standstill { id, until: now + STANDSTILL_MAX, is_over: false }),
+            _ => *self.standstill.insert(LeaderStandstill { id, until: now + STANDSTILL_MAX, is_over: false }),
         };
         let is_moving = self.participant.is_freezing() || keyspace.exports().any(|export| export.is_frozen());
         (standstill.id == id && !standstill.is_over).then(|| !self.coordinator.has_begun_any() && !is_moving)
