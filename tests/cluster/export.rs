@@ -51,7 +51,7 @@ fn redis_loads_what_was_exported() {
     let library = "#!lua name=lib\nredis.register_function('one', function() return 1 end)";
     cmd("FUNCTION").arg("LOAD").arg(library).exec(client).unwrap();
     cmd("SET").arg("large").arg(vec![b'v'; 700_000]).exec(client).unwrap();
-    let writes = "SET text v PXAT 99999999999999|SET number 77|RPUSH list a 1 b|SADD set m|ZADD zset 1.5 m -inf n|HSET hash f v|\
+    let writes = "SET text v PXAT 99999999999999|MC.ADD number 5 0 77|RPUSH list a 1 b|SADD set m|ZADD zset 1.5 m -inf n|HSET hash f v|\
         HEXPIRE hash 9999 FIELDS 1 f|XADD stream 1-1 f v|XGROUP CREATE stream g 0|XREADGROUP GROUP g c STREAMS stream >|SELECT 3|SET third 3";
     writes.split('|').for_each(|line| ask(client, line));
     let reads = "SELECT 0|DBSIZE|GET text|PEXPIRETIME text|GET number|GET large|LRANGE list 0 -1|SMEMBERS set|ZRANGE zset 0 -1 WITHSCORES|\
@@ -60,7 +60,11 @@ fn redis_loads_what_was_exported() {
     let file = |name: &str| cluster.dir.path().join(name);
 
     let told = export(&cluster, &file("export.rdb"));
-    assert_eq!(["keys", "libraries", "without_field_expiries"].map(|name| &told[name]), [9, 1, 1], "{told}");
+    assert_eq!(
+        ["keys", "libraries", "without_field_expiries", "without_flags"].map(|name| &told[name]),
+        [9, 1, 1, 1],
+        "{told}"
+    );
     let port = cluster.proxies[0].address.rsplit(':').next().unwrap();
     for (flag, name) in [("--rdb", "marked.rdb"), ("--functions-rdb", "functions.rdb")] {
         let output = Command::new("redis-cli").args(["-p", port, flag]).arg(file(name)).output().unwrap();

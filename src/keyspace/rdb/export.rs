@@ -160,6 +160,7 @@ impl RdbCursor {
             (value, _) => write_object(out, value, time),
         };
         self.counts.keys += 1;
+        self.counts.without_flags += u64::from(matches!(&record.value, Value::String(text) if text.has_flags()));
     }
 }
 
