@@ -10,8 +10,9 @@
 
 use super::full_key::FullKey;
 use super::record::ExpireAt;
+use super::slot_data::SlotData;
 use super::store::Keyspace;
-use crate::topology::LogTime;
+use crate::topology::{Database, LogTime};
 
 /// A log time that is less behind that of another shard is raised to it at the expense of the shard's own keys: clocks are not more exact.
 const RAISED_MS: u64 = 100;
@@ -62,6 +63,14 @@ pub fn shifted(at: ExpireAt, by_ms: i64) -> ExpireAt {
     ExpireAt::new(at.get().saturating_add_signed(by_ms)).unwrap_or(ExpireAt::MIN)
 }
 
+impl SlotData {
+    /// The present in one of its databases when log time is `clock`, and the wall clock so far ahead of that.
+    pub fn time(&self, database: Database, clock: LogTime, wall_distance_ms: i64) -> SlotTime {
+        let now_ms = self.expired_until_ms(database, clock);
+        SlotTime { now_ms, held_ms: self.now_ms(clock) - now_ms, distance_ms: wall_distance_ms - self.shift_ms }
+    }
+}
+
 impl Keyspace {
     /// How far the wall clock is ahead of log time, as the log says.
     pub const fn wall_distance_ms(&self) -> i64 {
@@ -74,8 +83,7 @@ impl Keyspace {
         let Some((database, data)) = key.and_then(|key| Some((key.database, self.slot(key.slot())?))) else {
             return SlotTime { now_ms: clock.get(), held_ms: 0, distance_ms: self.wall_distance_ms };
         };
-        let now_ms = data.expired_until_ms(database, clock);
-        SlotTime { now_ms, held_ms: data.now_ms(clock) - now_ms, distance_ms: self.wall_distance_ms - data.shift_ms }
+        data.time(database, clock, self.wall_distance_ms)
     }
 
     /// How far the time of slots that come when log time is `other` at their shard is to be set forward against log time here.

@@ -4,7 +4,6 @@
 
 use super::super::record::{HashPosition, Record};
 use super::super::scripts::library_sources;
-use super::super::slot_data::SlotData;
 use super::super::slot_time::SlotTime;
 use super::super::snapshot::Frozen;
 use super::super::table::at_or_after;
@@ -117,11 +116,11 @@ impl RdbCursor {
     ) -> Option<(Slot, Database, HashPosition)> {
         let slots = Slot::all().skip(from.0.index()).filter_map(|slot| Some((slot, state.slot(slot)?)));
         for (slot, data) in slots {
-            let (time, spread) = (time_of(state, data), self.plan.spread);
+            let spread = self.plan.spread;
             let tables = data.tables().filter(|(it, _)| spread.shows(*it) && (slot, *it) >= (from.0, from.1));
             for (database, table) in tables {
                 let start = if (slot, database) == (from.0, from.1) { from.2 } else { HashPosition(0) };
-                let mut last = None;
+                let (time, mut last) = (data.time(database, state.log_time(), state.wall_distance_ms()), None);
                 for record in table.records().range_from(at_or_after(start)) {
                     // Keys that share a position stay together, since the cursor cannot tell them apart.
                     if self.written.len() >= bytes && last != Some(record.position) {
@@ -162,10 +161,6 @@ impl RdbCursor {
         self.counts.keys += 1;
         self.counts.without_flags += u64::from(matches!(&record.value, Value::String(text) if text.has_flags()));
     }
-}
-
-fn time_of(state: &Frozen, data: &SlotData) -> SlotTime {
-    SlotTime { now_ms: data.now_ms(state.log_time()), distance_ms: state.wall_distance_ms() - data.shift_ms }
 }
 
 /// The date at which the first of the fields that live expires.
