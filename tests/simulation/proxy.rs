@@ -248,7 +248,7 @@ impl World {
             Action::CatalogLearned(_) => {}
             Action::CollectViews(key, id) => running.engine.take_views(key, id, Vec::new()),
             Action::Redirect(_) => unreachable!("no client redirects invalidations"),
-            Action::ShowMonitors(_) => unreachable!("no client monitors"),
+            Action::ShowMonitors(_) | Action::Export(..) => unreachable!("no client monitors, or asks for a file"),
             Action::Kill(ids) => running.engine.kill(&ids),
             Action::Unblock(id, how) => running.engine.unblock(id, how),
             Action::Pause(until, writes_only) => running.engine.pause(until, writes_only),

@@ -220,7 +220,7 @@ impl World {
             Action::Kill(ids) => self.engine.kill(&ids),
             Action::Unblock(id, how) => self.engine.unblock(id, how),
             Action::Pause(until, writes_only) => self.engine.pause(until, writes_only),
-            Action::ShowMonitors(_) => unreachable!("no client monitors"),
+            Action::ShowMonitors(_) | Action::Export(..) => unreachable!("no client monitors, or asks for a file"),
             Action::Redirect(_) => panic!("no client redirects invalidations"),
             Action::CatalogLearned(_) => self.nodes.iter_mut().for_each(|n| n.connected = true),
         }
