@@ -158,6 +158,8 @@ pub struct DevArgs {
     pub keys: KeyFlags,
     #[command(flatten)]
     pub cluster: ClusterClientFlags,
+    #[command(flatten)]
+    pub memcached: super::memcached::MemcachedFlags,
     /// Where everything is kept
     #[arg(long, env = "PONTOON_DATA", default_value = "./pontoon-data")]
     pub data: PathBuf,
@@ -288,6 +290,8 @@ pub struct ProxyArgs {
     pub keys: KeyFlags,
     #[command(flatten)]
     pub cluster: ClusterClientFlags,
+    #[command(flatten)]
+    pub memcached: super::memcached::MemcachedFlags,
     /// The zone whose replicas are read first
     #[arg(long, env = "PONTOON_ZONE")]
     pub zone: Option<String>,
@@ -493,7 +497,7 @@ pub struct VerifyArgs {
 }
 
 /// An address to listen on: unlike a node's address it may be `0.0.0.0`, and its port may be 0.
-fn listen_address(text: &str) -> Result<SocketAddr, String> {
+pub(super) fn listen_address(text: &str) -> Result<SocketAddr, String> {
     let form = || "an address is `host:port`, like `127.0.0.1:6379` or `[::]:6379`".to_owned();
     if let Ok(address) = text.parse() {
         return Ok(address);
@@ -502,7 +506,7 @@ fn listen_address(text: &str) -> Result<SocketAddr, String> {
 }
 
 /// As in `maxmemory` of a redis.conf.
-fn bytes(text: &str) -> Result<u64, String> {
+pub(super) fn bytes(text: &str) -> Result<u64, String> {
     parse_bytes(text).ok_or_else(|| "a number of bytes is like 1000000, 512mb or 4gb".to_owned())
 }
 

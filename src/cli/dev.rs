@@ -6,7 +6,7 @@
 
 use std::fmt::Write as _;
 use std::future::{Future, poll_fn};
-use std::net::{SocketAddr, TcpListener};
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::task::Poll;
 
@@ -33,7 +33,9 @@ const PORTS: std::ops::Range<u16> = 17_000..32_000;
 
 pub async fn run(args: &DevArgs, log: &Log) -> Result<()> {
     // Before anything is made: the one thing that most often stands in the way.
-    drop(TcpListener::bind(args.listen).with_context(|| format!("cannot listen on {}", args.listen))?);
+    for address in std::iter::once(args.listen).chain(args.memcached.memcached_listen) {
+        drop(TcpListener::bind(address).with_context(|| format!("cannot listen on {address}"))?);
+    }
     let (_lock, path) = open(args)?;
     let config = config_file::load(&path)?;
     if args.max_memory_policy.is_some_and(|policy| policy != config.memory.policy) {
@@ -47,7 +49,7 @@ pub async fn run(args: &DevArgs, log: &Log) -> Result<()> {
     let mut nodes = start_nodes(&config, &path, args, &keyring, log)?;
     init::found_if_new(&Operator { keyring: keyring.clone(), ..Operator::new("init") }, &config, log).await?;
     let proxy = start_proxy(&config, &path, args, &keyring, log)?;
-    announce(summary(&config, &path, proxy.address(), args)?);
+    announce(summary(&config, &path, &proxy, args)?);
     let ended = stop_or_end(&mut nodes).await;
     tracing::info!("stopping: open requests are answered");
     proxy.drain().await;
@@ -188,14 +190,15 @@ fn start_proxy(
     options.reads = args.reads;
     options.workers = 1;
     args.cluster.apply(&mut options)?;
+    args.memcached.apply(&mut options);
     options.keyring = keyring.clone();
     options.lost_lines = log.lost();
     Ok(proxy::start(options)?)
 }
 
 /// What a new user needs.
-fn summary(config: &ShardsConfig, path: &Path, address: SocketAddr, args: &DevArgs) -> Result<String> {
-    let mut text = String::new();
+fn summary(config: &ShardsConfig, path: &Path, proxy: &proxy::Proxy, args: &DevArgs) -> Result<String> {
+    let (mut text, address) = (String::new(), proxy.address());
     writeln!(
         text,
         "Pontoon is up: {} shards over {} nodes, kept in {}",
@@ -207,6 +210,9 @@ fn summary(config: &ShardsConfig, path: &Path, address: SocketAddr, args: &DevAr
         writeln!(text, "  node {}   {}", record.name, record.addr)?;
     }
     writeln!(text, "  redis     {address}")?;
+    if let Some(address) = proxy.memcached_address() {
+        writeln!(text, "  memcached {address}")?;
+    }
     writeln!(text, "  config    {} (edit it: it is watched)", path.display())?;
     let tls = args.keys.tls.as_ref().map(|dir| {
         let trusted = Some(dir.join("ca.crt")).filter(|path| path.exists()).unwrap_or_else(|| dir.join("tls.crt"));

@@ -27,6 +27,7 @@ mod locks;
 mod log_output;
 mod logging;
 mod membership;
+mod memcached;
 mod memory;
 mod node;
 mod outlook;

@@ -66,15 +66,8 @@ impl CommandStats {
     /// A request came back from its shards, after so long.
     #[inline]
     pub fn answered(&self, command: CommandRow, took: Duration, reply: &[u8]) {
-        let answers = &self.commands[command.number()];
-        let microseconds = took.as_micros() as u64;
-        answers.microseconds.add(microseconds);
-        let bucket = u64::BITS - microseconds.saturating_sub(1).leading_zeros();
-        answers.latencies[(bucket as usize).min(LATENCY_BUCKETS - 1)].add(1);
-        if is_error(reply) {
-            answers.failed.add(1);
-            self.note_error(reply);
-        } else if command == CommandId::MGet.row() {
+        let Some(answers) = self.count_answer(command, took, reply) else { return };
+        if command == CommandId::MGet.row() {
             let (found, missed) = count_values(reply);
             answers.found.add(found);
             answers.missed.add(missed);
@@ -83,6 +76,30 @@ impl CommandStats {
         } else {
             answers.found.add(1);
         }
+    }
+
+    /// The same of one that has found so many keys, and missed so many.
+    pub fn answered_with(&self, command: CommandRow, took: Duration, reply: &[u8], (found, missed): (u64, u64)) {
+        if let Some(answers) = self.count_answer(command, took, reply) {
+            answers.found.add(found);
+            answers.missed.add(missed);
+        }
+    }
+
+    /// Returns what is counted of the command, unless the reply is an error.
+    #[inline]
+    fn count_answer(&self, command: CommandRow, took: Duration, reply: &[u8]) -> Option<&Answers> {
+        let answers = &self.commands[command.number()];
+        let microseconds = took.as_micros() as u64;
+        answers.microseconds.add(microseconds);
+        let bucket = u64::BITS - microseconds.saturating_sub(1).leading_zeros();
+        answers.latencies[(bucket as usize).min(LATENCY_BUCKETS - 1)].add(1);
+        if is_error(reply) {
+            answers.failed.add(1);
+            self.note_error(reply);
+            return None;
+        }
+        Some(answers)
     }
 
     /// Writes a reply that needs no shard, and counts it if it is an error.

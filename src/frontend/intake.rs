@@ -307,6 +307,17 @@ impl<B: Backend> Frontend<B> {
             let rest = &buffer[taken..];
             let client = &mut self.clients[key as usize];
             client.draining = false;
+            if client.session.is_memcached() {
+                match self.take_of_memcached(key, rest, &mut side, &mut spans) {
+                    Some(0) => break,
+                    Some(length) => taken += length,
+                    None => is_late = true,
+                }
+                if is_late {
+                    break;
+                }
+                continue;
+            }
             let bounds = if lacks_login { &Limits::BEFORE_LOGIN } else { &limits };
             match client.parser.parse(rest, bounds, &mut spans, &mut side) {
                 Ok(Parsed::Request { consumed, form }) => {
@@ -315,8 +326,6 @@ impl<B: Backend> Frontend<B> {
                     let large = large.map(|shared| shared.slice(taken..taken + consumed));
                     is_late = self.take_request(key, Args::new(bytes, &spans), large) == Taken::Later;
                     if is_late {
-                        self.keep_turn(key);
-                        self.stall(key);
                         break;
                     }
                     taken += consumed;
@@ -335,7 +344,10 @@ impl<B: Backend> Frontend<B> {
             }
         }
         self.parsing = Parsing { spans, side };
-        if B::HEARS_OF_OWNERS && !is_late {
+        if is_late {
+            self.keep_turn(key);
+            self.stall(key);
+        } else if B::HEARS_OF_OWNERS {
             self.clients[key as usize].waits_since = None;
         }
         taken

@@ -23,6 +23,7 @@ pub mod limits;
 pub mod listening;
 mod local;
 pub mod masters;
+pub mod memcached;
 pub mod metrics;
 mod monitor;
 mod multi;
@@ -331,6 +332,7 @@ impl<B: Backend> Frontend<B> {
             self.watch_readers();
             self.close_idle_clients();
             self.forget_former_monitors();
+            self.flush_if_due();
             self.report();
         }
         // Each once: one that is stalled again by both of its reasons would be there twice as often with each tick.

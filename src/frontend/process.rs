@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::access::AccessControl;
 use super::access::visitors::Visitors;
 use super::command_stats::CommandTotals;
+use super::memcached::MemcachedPort;
 use super::metrics::{Counter, WorkerStats};
 use super::server_stats::ServerStats;
 use crate::cluster_view::admin::LostLines;
@@ -32,6 +33,8 @@ pub struct Process {
     pub without_tls: Visitors,
     /// Who may use it.
     pub access: AccessControl,
+    /// What clients of memcached may do.
+    pub memcached: MemcachedPort,
     clock: Clock,
     started: Moment,
     /// What the counters were when `CONFIG RESETSTAT` last set them back.
@@ -73,6 +76,7 @@ impl Process {
             keyring,
             without_tls,
             access,
+            memcached: MemcachedPort::default(),
             clock,
             started,
             baseline,

@@ -15,6 +15,7 @@ use super::request::{Answer, Request, RequestKey, State};
 use super::scatter::{PartReply, Scatter, merge_replies};
 use crate::protocol::across::NEEDS_LOCKS;
 use crate::protocol::key_counts::DatabaseKeys;
+use crate::protocol::memcached::translate;
 use crate::protocol::reply::ReplyWriter;
 use crate::protocol::reply_scan::{is_error, is_null};
 use crate::protocol::script::split_trace;
@@ -139,11 +140,22 @@ impl<B: Backend> Frontend<B> {
     /// Gives the client an answer, when all before it have gone.
     #[inline]
     fn deliver(&mut self, key: RequestKey, body: &[u8], large: Option<Bytes>) {
-        let request = &mut self.requests[key];
+        let request = &self.requests[key];
         // Waiting is not slowness.
         let is_blocking = request.class == CommandClass::Blocking;
         let took = if is_blocking { Duration::ZERO } else { self.now.since(request.born) };
-        self.stats.command_stats.answered(request.command, took, large.as_deref().unwrap_or(body));
+        let reply = large.as_deref().unwrap_or(body);
+        if self.clients[request.client as usize].session.is_memcached() {
+            return self.deliver_to_memcached(key, took, reply);
+        }
+        self.stats.command_stats.answered(request.command, took, reply);
+        self.pass_on(key, body, large);
+    }
+
+    /// The same of the very bytes that it reads.
+    #[inline]
+    pub(super) fn pass_on(&mut self, key: RequestKey, body: &[u8], large: Option<Bytes>) {
+        let request = &mut self.requests[key];
         let client_key = request.client;
         if self.clients[client_key as usize].first != key {
             return request.keep_reply(body, large);
@@ -211,7 +223,19 @@ impl<B: Backend> Frontend<B> {
     /// Answers a request that needs no shard, in its place in the order of replies.
     pub fn reply_here(&mut self, key: u32, write: impl FnOnce(&mut Vec<u8>)) {
         let stats = Arc::clone(&self.stats);
-        let write = |out: &mut Vec<u8>| stats.command_stats.watch(out, write);
+        let session = &self.clients[key as usize].session;
+        let translated = session.is_memcached().then(|| session.last_command());
+        self.put_here(key, |out| {
+            let start = out.len();
+            stats.command_stats.watch(out, write);
+            if let Some(command) = translated {
+                translate(command, &out.split_off(start), out);
+            }
+        });
+    }
+
+    /// The same with the very bytes that its client reads.
+    pub(super) fn put_here(&mut self, key: u32, write: impl FnOnce(&mut Vec<u8>)) {
         if self.clients[key as usize].is_answered() {
             self.output(key).put_with(write);
             return self.mark_client(key);

@@ -97,7 +97,13 @@ impl<B: Backend> Frontend<B> {
     }
 
     #[inline]
-    fn take_ordinary(&mut self, key: u32, spec: &'static CommandSpec, args: Args<'_>, large: Option<Bytes>) -> Taken {
+    pub(super) fn take_ordinary(
+        &mut self,
+        key: u32,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+        large: Option<Bytes>,
+    ) -> Taken {
         match spec.route {
             Route::OneShard if !spec.may_wait(args) => self.take_one_shard(key, spec, args, large),
             Route::Split(merge) if B::CUTS_REQUESTS => self.take_split(key, spec, args, merge, large),
@@ -225,6 +231,9 @@ impl<B: Backend> Frontend<B> {
     ) -> Taken {
         if args.len() <= 1 + spec.key_step() {
             return self.take_one_shard(key, spec, args, large);
+        }
+        if merge == Merge::Concatenate {
+            return self.take_by_key(key, spec, args);
         }
         let database = self.selection(key).database;
         let Some(cut) = Cut::new(args, spec.key_step(), database, |slot| self.backend.owner(slot)) else {

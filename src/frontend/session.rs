@@ -8,8 +8,9 @@ use super::server_stats::{ClientView, ConnectionInfo};
 use super::sync::SyncWish;
 use super::transaction::Transaction;
 use crate::net::clock::Moment;
-use crate::protocol::command::CommandSpec;
+use crate::protocol::command::{CommandId, CommandSpec};
 use crate::protocol::frame::ReadLevel;
+use crate::protocol::memcached::MemcachedParser;
 use crate::topology::config::DEFAULT_USER;
 
 /// One client connection's state.
@@ -33,6 +34,8 @@ pub struct Session {
     labels: Option<Box<Labels>>,
     listening: Option<Box<Listening>>,
     transaction: Option<Box<Transaction>>,
+    /// Of a client of memcached.
+    memcached: Option<Box<MemcachedParser>>,
 }
 
 /// What a client calls itself.
@@ -76,7 +79,34 @@ impl Session {
             labels: None,
             listening: None,
             transaction: None,
+            memcached: None,
         }
+    }
+
+    /// One of a client of memcached. Its reads are strong: locks that are built on `add` and `get` break on a stale one.
+    pub fn of_memcached(id: u64, now: Moment) -> Self {
+        Self { memcached: Some(Box::default()), ..Self::new(id, ReadLevel::Strong, now) }
+    }
+
+    /// Whether the client speaks memcached's protocol.
+    #[inline]
+    pub const fn is_memcached(&self) -> bool {
+        self.memcached.is_some()
+    }
+
+    /// The parser of such a one.
+    pub(super) fn memcached(&mut self) -> &mut MemcachedParser {
+        self.memcached.get_or_insert_default()
+    }
+
+    /// Says whether the client wants a reply to its next request.
+    pub(super) const fn skip_next_reply(&mut self, skips: bool) {
+        self.replies = if skips { Replies::SkipNext } else { Replies::On };
+    }
+
+    /// The command of the request that was taken last.
+    pub(super) fn last_command(&self) -> CommandId {
+        self.last_command.map_or(CommandId::Foreign, |spec| spec.id)
     }
 
     /// The connection's id, as `CLIENT ID` tells it.

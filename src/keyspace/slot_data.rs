@@ -235,6 +235,11 @@ impl SlotData {
         edited.is_ok()
     }
 
+    /// Gives a key a version that it has had.
+    pub fn restore_version(&mut self, position: HashPosition, key: FullKey<'_>, version: u64) {
+        _ = self.tables.of(key.database).edit(position, key.bytes, version, |record, version| record.version = version);
+    }
+
     /// Removes a key.
     pub fn remove(&mut self, position: HashPosition, key: FullKey<'_>) -> Option<Record> {
         let record = self.tables.of(key.database).remove(position, key.bytes)?;

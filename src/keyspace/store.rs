@@ -477,6 +477,14 @@ impl Keyspace {
         self.change(slot, key.database, |data| data.set_expiry(position, key, expire_at))
     }
 
+    /// Changes a key that is there, and leaves it its version. That of its slot rises all the same.
+    pub(super) fn keeping_version(&mut self, key: &[u8], change: impl FnOnce(&mut Self)) {
+        let Some((position, version)) = self.peek(key).map(|record| (record.position, record.version)) else { return };
+        change(self);
+        let key = self.selected(key);
+        self.change(key.slot(), key.database, |data| data.restore_version(position, key, version));
+    }
+
     /// Removes a key; false: there was none.
     pub(super) fn remove(&mut self, key: &[u8]) -> bool {
         self.take(key).map(|record| self.discard(record.into_value())).is_some()

@@ -1,4 +1,4 @@
-//! Bytes and their meaning, without IO: RESP, the proxy-node frames, the command table, the texts of errors.
+//! Bytes and their meaning, without IO: RESP, memcached's protocol, the proxy-node frames, the command table, the texts of errors.
 
 pub mod access;
 pub mod across;
@@ -11,6 +11,7 @@ pub mod frame;
 pub mod glob;
 pub mod identity;
 pub mod key_counts;
+pub mod memcached;
 pub mod memory;
 pub mod messages;
 pub mod moves;

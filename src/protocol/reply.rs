@@ -121,6 +121,20 @@ impl<'a> ReplyWriter<'a> {
         self.out.extend_from_slice(b"\r\n");
     }
 
+    /// The same of bytes that are in parts.
+    #[inline]
+    pub fn bulk_of(&mut self, parts: &[&[u8]]) {
+        let length = parts.iter().map(|part| part.len()).sum();
+        if length > self.most.saturating_sub(self.out.len()) {
+            self.is_too_long = true;
+            return;
+        }
+        self.out.reserve(LINE_BYTES_MAX + length + 2);
+        self.bulk_head(length);
+        parts.iter().for_each(|part| self.out.extend_from_slice(part));
+        self.out.extend_from_slice(b"\r\n");
+    }
+
     /// `$length` alone; the bytes and the end of their line follow.
     pub fn bulk_head(&mut self, length: usize) {
         self.number(b'$', length as i64);

@@ -11,4 +11,4 @@ pub mod redis;
 mod start;
 mod worker;
 
-pub use start::{Proxy, ProxyError, ProxyOptions, start};
+pub use start::{MemcachedOptions, Proxy, ProxyError, ProxyOptions, start};

@@ -44,6 +44,17 @@ const DRAIN_LOOK: Duration = Duration::from_millis(5);
 /// that waits or watches takes a second one.
 const RESERVED_MAX: usize = 512;
 
+/// How a proxy serves clients of memcached.
+#[derive(Clone, Copy, Debug)]
+pub struct MemcachedOptions {
+    /// Where they connect; port 0 takes a free one.
+    pub listen: SocketAddr,
+    /// Whether `flush_all` is allowed.
+    pub may_flush: bool,
+    /// The longest value that they may store.
+    pub data_bytes_max: usize,
+}
+
 /// What a proxy is started with.
 #[derive(Clone, Debug)]
 pub struct ProxyOptions {
@@ -57,6 +68,8 @@ pub struct ProxyOptions {
     pub accepted: AcceptedFile,
     /// Where clients connect; port 0 takes a free one.
     pub listen: SocketAddr,
+    /// Whether it serves clients of memcached.
+    pub memcached: Option<MemcachedOptions>,
     /// Where clients of Redis Cluster reach it, if not there.
     pub announce: Option<HostPort>,
     /// Which proxies those are told of.
@@ -96,6 +109,7 @@ impl ProxyOptions {
             config,
             file: file.into(),
             listen,
+            memcached: None,
             announce: None,
             cluster_clients: ClusterClients::Shared,
             cluster_enabled: false,
@@ -136,6 +150,9 @@ pub enum ProxyError {
     /// It lacks what `[access]` demands.
     #[error("{0}")]
     Access(String),
+    /// It is to serve clients of memcached from Redis servers.
+    #[error("--memcached-listen needs Pontoon's own shards: Redis servers keep neither flags nor tokens for cas")]
+    MemcachedOverRedis,
     /// A thread or a signal handler cannot be had.
     #[error("the operating system refuses: {0}")]
     System(#[from] std::io::Error),
@@ -146,6 +163,7 @@ pub enum ProxyError {
 #[derive(Debug)]
 pub struct Proxy {
     address: SocketAddr,
+    memcached_address: Option<SocketAddr>,
     admin_address: Option<SocketAddr>,
     process: Arc<Process>,
     mail: Vec<Postbox>,
@@ -158,6 +176,11 @@ impl Proxy {
     /// Where clients connect.
     pub const fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// Where clients of memcached do.
+    pub const fn memcached_address(&self) -> Option<SocketAddr> {
+        self.memcached_address
     }
 
     /// Where metrics are served.
@@ -215,6 +238,7 @@ pub fn start(mut options: ProxyOptions) -> Result<Proxy, ProxyError> {
     }
     let listening = listen(options.listen, options.workers.max(1));
     let (address, listeners) = listening.map_err(|error| refused(options.listen, &error))?;
+    let (memcached_address, mut memcached_listeners) = listen_for_memcached(&options)?;
     let admin = options.admin_listen.map(|address| {
         let listener = TcpListener::bind(address).and_then(|l| l.set_nonblocking(true).map(|()| l));
         listener.map_err(|error| refused(address, &error))
@@ -226,7 +250,11 @@ pub fn start(mut options: ProxyOptions) -> Result<Proxy, ProxyError> {
     let mut process = Process::new(stats.clone(), server_stats(&options, address), options.clock.clone());
     process.lost_lines = options.lost_lines.clone();
     process.keyring = options.keyring.clone();
-    process.access = AccessControl::awaiting(options.file.users(), !address.ip().is_loopback());
+    let is_exposed = memcached_address.into_iter().chain([address]).any(|address| !address.ip().is_loopback());
+    process.access = AccessControl::awaiting(options.file.users(), is_exposed);
+    if let Some(MemcachedOptions { may_flush, data_bytes_max, .. }) = options.memcached {
+        (process.memcached.may_flush, process.memcached.data_bytes_max) = (may_flush, data_bytes_max);
+    }
     if let ShardsFile::Redis(config) = &options.file {
         process.access.adopt(config.version, || Some(config.users.clone()));
     }
@@ -247,6 +275,7 @@ pub fn start(mut options: ProxyOptions) -> Result<Proxy, ProxyError> {
             number,
             settings: settings(&options, count),
             listener,
+            memcached_listener: memcached_listeners.pop(),
             clock: options.clock.clone(),
             shared: Shared { stats, process: process.clone(), server_state: server_state.clone() },
             catalog: catalog.clone(),
@@ -259,11 +288,21 @@ pub fn start(mut options: ProxyOptions) -> Result<Proxy, ProxyError> {
             ShardsFile::Redis(_) => spawn_worker::<redis::RedisShards>(worker),
         }?);
     }
-    let proxy = Proxy { address, admin_address, process, mail, workers, _supervised: supervised };
+    let proxy = Proxy { address, memcached_address, admin_address, process, mail, workers, _supervised: supervised };
     if let ShardsFile::Cluster(config) = &options.file {
         proxy.tell_all(|| Mail::Upstreams(Upstreams::of_nodes(config)));
     }
     Ok(proxy)
+}
+
+/// The port for clients of memcached, and a socket for each worker, if there is to be one.
+fn listen_for_memcached(options: &ProxyOptions) -> Result<(Option<SocketAddr>, Vec<TcpListener>), ProxyError> {
+    let Some(memcached) = options.memcached else { return Ok((None, Vec::new())) };
+    if matches!(options.file, ShardsFile::Redis(_)) {
+        return Err(ProxyError::MemcachedOverRedis);
+    }
+    let listening = listen(memcached.listen, options.workers.max(1));
+    listening.map(|(address, listeners)| (Some(address), listeners)).map_err(|error| refused(memcached.listen, &error))
 }
 
 fn lack(credentials: &TlsCredentials) -> Option<ProxyError> {

@@ -66,6 +66,10 @@ worker_stats! {
         invalidations: "invalidations", "Invalidations for clients that track keys";
         message_gaps: "message_gaps", "Times that listeners missed more than nodes keep";
         listeners_dismissed: "listeners_dismissed", "Listeners disconnected after a gap, or because they did not read";
+        memcached_requests: "memcached_requests", "Requests of clients of memcached";
+        memcached_bad_requests: "memcached_bad_requests", "Those of them that were malformed, too large or not allowed";
+        memcached_hits: "memcached_hits", "Keys that those clients asked for and got";
+        memcached_misses: "memcached_misses", "Keys that they asked for in vain";
         bytes_in: "received_bytes", "Bytes from clients";
         bytes_out: "sent_bytes", "Bytes to clients";
     }

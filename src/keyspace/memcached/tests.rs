@@ -1,4 +1,4 @@
-//! Flags, marks and tokens beside the commands of Redis.
+//! Flags, marks and tokens beside the commands of Redis. What memcached itself answers is compared in `tests/memcached/`.
 
 use super::super::Keyspace;
 use super::super::tests::{apply, read, whole};
@@ -50,4 +50,21 @@ fn changes_in_place_keep_flags_and_new_values_drop_them() {
         assert!(!apply(&mut keyspace, 1, line).starts_with('-'), "{line}");
         assert_eq!(read(&keyspace, 1, &format!("MC.FLAGS {key}")), format!(":{flags}\r\n"), "{line}");
     }
+}
+
+#[test]
+fn who_has_read_an_older_value_does_not_win() {
+    let mut keyspace = newest();
+    let token = |keyspace: &Keyspace| read(keyspace, 1, "MC.MG k c").split("\r\n").nth(6).unwrap().to_owned();
+    let win = |keyspace: &mut Keyspace, token: &str| apply(keyspace, 1, &format!("MC.WIN k {token} X HD\r\n"));
+    apply(&mut keyspace, 1, "MC.ADD k 0 0 v");
+    apply(&mut keyspace, 1, "MC.MD k I");
+    let old = token(&keyspace);
+    apply(&mut keyspace, 1, "MC.MD k I");
+    let (new, digest) = (token(&keyspace), keyspace.digest());
+    assert!(win(&mut keyspace, &old).contains("HD Z X"));
+    assert_eq!(keyspace.digest(), digest);
+    assert!(win(&mut keyspace, &new).contains("HD X W"));
+    assert!(win(&mut keyspace, &new).contains("HD Z X"));
+    assert!(read(&keyspace, 1, "MC.MG k c").contains(&format!("HD c{new} Z X")));
 }

@@ -49,6 +49,12 @@ impl CommandId {
     /// Its name is no identifier.
     #[allow(non_upper_case_globals, reason = "as the names below")]
     pub const ImportRelease: Self = Self::named("import.release");
+    /// memcached's `mg` as a read.
+    #[allow(non_upper_case_globals, reason = "as the names below")]
+    pub const McMg: Self = Self::named("mc.mg");
+    /// The write that may follow from that.
+    #[allow(non_upper_case_globals, reason = "as the names below")]
+    pub const McWin: Self = Self::named("mc.win");
     /// What only Redis servers know, all together.
     #[allow(non_upper_case_globals, reason = "as the names below")]
     pub const Foreign: Self = Self(0);

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
-use super::clients::{ClientSocket, READS_PER_TURN_MAX};
+use super::clients::{ClientSocket, READS_PER_TURN_MAX, refusal};
 use super::flush::{Sender, is_blocked, with_slices};
 use super::inflow::Inflowing;
 use super::{Socket, Worker};
@@ -15,7 +15,6 @@ use crate::net::Moment;
 use crate::net::readiness::send;
 use crate::net::tls::{FIRST_BYTE, FIRST_READ_BYTES, HANDSHAKE_MAX, REFUSAL, TlsSession};
 use crate::protocol::errors;
-use crate::protocol::reply::ReplyWriter;
 use crate::proxy::links::BackendLinks;
 use crate::topology::config::ClientPolicy;
 
@@ -117,8 +116,7 @@ impl<B: BackendLinks> Worker<B> {
             }
             return true;
         } else {
-            let mut reply = Vec::new();
-            ReplyWriter::new(&mut reply, false).error(errors::TLS_REQUIRED);
+            let reply = refusal(errors::TLS_REQUIRED, self.engine.clients[key as usize].session.is_memcached());
             self.shared.process.keyring.plain_refused(socket.stream.peer_addr().ok());
             // A courtesy: whether it arrives or not, the connection is closed.
             let _ = send(&socket.stream, &reply);

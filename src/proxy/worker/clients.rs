@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use super::client_tls::Transport;
 use super::inflow::{Inflow, Inflowing};
-use super::{Socket, Worker};
+use super::{Port, Socket, Worker};
 use crate::frontend::Session;
 use crate::net::descriptors;
 use crate::net::readiness::Ready;
 use crate::protocol::errors;
+use crate::protocol::memcached::translate_error;
 use crate::protocol::reply::ReplyWriter;
 use crate::proxy::links::BackendLinks;
 use crate::topology::config::ClientPolicy;
@@ -42,17 +43,19 @@ pub struct ClientSocket {
 
 impl<B: BackendLinks> Worker<B> {
     /// Takes the connections that wait.
-    pub(super) fn accept(&mut self) {
+    pub(super) fn accept(&mut self, port: Port) {
         for _ in 0..ACCEPTED_PER_TURN_MAX {
-            let Some(accepted) = self.listener.as_ref().map(std::net::TcpListener::accept) else { return };
+            let Some(accepted) = self.listeners[port as usize].as_ref().map(std::net::TcpListener::accept) else {
+                return;
+            };
             match accepted {
                 Ok((stream, address)) => {
-                    self.exhausted_until = None;
-                    self.take_client(stream, address);
+                    self.end_exhaustion();
+                    self.take_client(stream, address, port);
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
                     // Whoever waited for a descriptor has gone.
-                    self.exhausted_until = None;
+                    self.end_exhaustion();
                     return;
                 }
                 Err(error)
@@ -70,17 +73,24 @@ impl<B: BackendLinks> Worker<B> {
                 Err(error) => tracing::debug!(%error, "a connection was not accepted"),
             }
         }
-        self.again.push(Socket::Listener);
+        self.again.push(Socket::Listener(port));
+    }
+
+    /// Connections may be waiting at the other port too, of which nobody tells again.
+    fn end_exhaustion(&mut self) {
+        if self.exhausted_until.take().is_some() {
+            self.again.extend([Port::Redis, Port::Memcached].map(Socket::Listener));
+        }
     }
 
     /// Tries again what failed for want of descriptors: nobody tells when there are some.
     pub(super) fn accept_after_exhaustion(&mut self) {
         if self.exhausted_until.is_some_and(|until| self.now >= until) {
-            self.accept();
+            self.accept(Port::Redis);
         }
     }
 
-    fn take_client(&mut self, stream: TcpStream, address: SocketAddr) {
+    fn take_client(&mut self, stream: TcpStream, address: SocketAddr, port: Port) {
         let set_up = || {
             stream.set_nonblocking(true)?;
             stream.set_nodelay(true)?;
@@ -92,8 +102,7 @@ impl<B: BackendLinks> Worker<B> {
         let clients_max = self.shared.server_state.parameters.clients_max();
         if self.engine.client_count() >= self.connections_max || self.shared.process.clients() >= clients_max {
             self.stats.connections_rejected.add(1);
-            let mut reply = Vec::new();
-            ReplyWriter::new(&mut reply, false).error(errors::TOO_MANY_CLIENTS);
+            let reply = refusal(errors::TOO_MANY_CLIENTS, port == Port::Memcached);
             // A courtesy: whether it arrives or not, the connection is closed.
             let _ = crate::net::readiness::send(&stream, &reply);
             return;
@@ -101,7 +110,11 @@ impl<B: BackendLinks> Worker<B> {
         let id = self.next_client;
         self.next_client += self.peers.len() as u64;
         let local = stream.local_addr().ok();
-        let key = self.engine.client_opened(Session::new(id, self.reads, self.now), Some(address), local);
+        let session = match port {
+            Port::Redis => Session::new(id, self.reads, self.now),
+            Port::Memcached => Session::of_memcached(id, self.now),
+        };
+        let key = self.engine.client_opened(session, Some(address), local);
         if self.clients.len() <= key as usize {
             self.clients.resize_with(key as usize + 1, || None);
         }
@@ -170,4 +183,15 @@ impl<B: BackendLinks> Worker<B> {
         self.engine.client_broke(key);
         self.clients[key as usize] = None;
     }
+}
+
+/// What a client is told whose connection is not taken.
+pub(super) fn refusal(error: &str, is_memcached: bool) -> Vec<u8> {
+    let mut reply = Vec::new();
+    if is_memcached {
+        translate_error(error, &mut reply);
+    } else {
+        ReplyWriter::new(&mut reply, false).error(error);
+    }
+    reply
 }

@@ -56,6 +56,8 @@ pub struct WorkerOptions {
     pub settings: Settings,
     /// Where its clients come in; one of several sockets of one port. It does not block.
     pub listener: TcpListener,
+    /// The same for clients of memcached, if it serves those.
+    pub memcached_listener: Option<TcpListener>,
     /// The clock.
     pub clock: Clock,
     /// What it shares with the rest of its process.
@@ -70,12 +72,19 @@ pub struct WorkerOptions {
     pub reads: ReadLevel,
 }
 
+/// Which protocol the clients speak that come in at a port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Port {
+    Redis,
+    Memcached,
+}
+
 /// What a socket is called where it is waited for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Socket {
     Client(u32),
     Link(NodeIndex),
-    Listener,
+    Listener(Port),
     Bell,
     /// No socket: the queue of clients' handshakes, which takes its turns like one.
     Handshakes,
@@ -88,7 +97,7 @@ impl Socket {
         match self {
             Self::Client(key) => key as u64,
             Self::Link(NodeIndex(node)) => 1 << Self::KIND_SHIFT | node as u64,
-            Self::Listener => 2 << Self::KIND_SHIFT,
+            Self::Listener(port) => 2 << Self::KIND_SHIFT | port as u64,
             Self::Bell | Self::Handshakes => 3 << Self::KIND_SHIFT,
         }
     }
@@ -98,7 +107,7 @@ impl Socket {
         match token >> Self::KIND_SHIFT {
             0 => Self::Client(place),
             1 => Self::Link(NodeIndex(place)),
-            2 => Self::Listener,
+            2 => Self::Listener(if place == Port::Redis as u32 { Port::Redis } else { Port::Memcached }),
             _ => Self::Bell,
         }
     }
@@ -128,7 +137,8 @@ struct Worker<B: BackendLinks> {
     write_coalescing: WriteCoalescing,
     /// Reads of clients that brought something.
     client_reads: u64,
-    listener: Option<TcpListener>,
+    /// By their ports.
+    listeners: [Option<TcpListener>; 2],
     /// Whether the process ran out of descriptors, and when it is tried again.
     exhausted_until: Option<Moment>,
     mail: Inbox,
@@ -161,7 +171,10 @@ pub fn run<B: BackendLinks>(options: WorkerOptions) -> std::io::Result<()> {
 impl<B: BackendLinks> Worker<B> {
     fn new(options: WorkerOptions) -> std::io::Result<Self> {
         let readiness = Readiness::new()?;
-        readiness.watch(&options.listener, Socket::Listener.token())?;
+        readiness.watch(&options.listener, Socket::Listener(Port::Redis).token())?;
+        if let Some(listener) = &options.memcached_listener {
+            readiness.watch(listener, Socket::Listener(Port::Memcached).token())?;
+        }
         readiness.watch(&*options.mail.bell, Socket::Bell.token())?;
         let now = options.clock.now();
         Ok(Self {
@@ -181,7 +194,7 @@ impl<B: BackendLinks> Worker<B> {
             catalog: options.catalog,
             write_coalescing: WriteCoalescing::new(now),
             client_reads: 0,
-            listener: Some(options.listener),
+            listeners: [Some(options.listener), options.memcached_listener],
             exhausted_until: None,
             mail: options.mail,
             next_client: options.number as u64 + 1,
@@ -278,7 +291,7 @@ impl<B: BackendLinks> Worker<B> {
         match Socket::of(ready.token) {
             Socket::Client(key) => self.client_ready(key, ready),
             Socket::Link(node) => self.link_ready(node, ready),
-            Socket::Listener => self.accept(),
+            Socket::Listener(port) => self.accept(port),
             Socket::Bell => self.read_mail(),
             Socket::Handshakes => self.continue_handshakes(),
         }
@@ -288,7 +301,7 @@ impl<B: BackendLinks> Worker<B> {
         match socket {
             Socket::Client(key) => self.read_client(key),
             Socket::Link(node) => self.read_link(node),
-            Socket::Listener => self.accept(),
+            Socket::Listener(port) => self.accept(port),
             Socket::Bell => self.read_mail(),
             Socket::Handshakes => self.continue_handshakes(),
         }
@@ -400,7 +413,7 @@ impl<B: BackendLinks> Worker<B> {
 
     fn drain(&mut self) {
         if !std::mem::replace(&mut self.draining, true) {
-            self.listener = None;
+            self.listeners = [None, None];
             self.engine.drain();
         }
     }

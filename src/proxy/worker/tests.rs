@@ -62,6 +62,7 @@ fn worker() -> (Worker<Shards>, SocketAddr) {
         number: 0,
         settings,
         listener,
+        memcached_listener: None,
         clock: Clock::system(),
         shared,
         catalog: Arc::default(),

@@ -1,0 +1,52 @@
+//! Numbers as memcached reads and writes them.
+//!
+//! It reads by `strtoul` and its like: white space and a sign may stand before the digits, and anything may follow white space behind
+//! them. Where it would cut a number off at 32 bits, that is none here.
+
+/// Room for the digits of any `u64`.
+const DIGITS_MAX: usize = 20;
+
+/// The digits of a number, without allocation.
+#[derive(Clone, Copy, Debug)]
+pub struct DecimalText {
+    digits: [u8; DIGITS_MAX],
+    start: usize,
+}
+
+impl DecimalText {
+    /// Those of this one.
+    #[inline]
+    pub const fn of(mut number: u64) -> Self {
+        let (mut digits, mut start) = ([0; DIGITS_MAX], DIGITS_MAX);
+        loop {
+            start -= 1;
+            digits[start] = b'0' + (number % 10) as u8;
+            number /= 10;
+            if number == 0 {
+                return Self { digits, start };
+            }
+        }
+    }
+
+    /// The digits.
+    #[inline]
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.digits[self.start..]
+    }
+}
+
+/// The number that a word is, if a `T` can hold it.
+#[inline]
+pub fn parse<T: TryFrom<i128>>(word: &[u8]) -> Option<T> {
+    let is_space = |byte: &u8| matches!(byte, b' ' | b'\t'..=b'\r');
+    let (sign, rest) = match &word[word.iter().position(|byte| !is_space(byte))?..] {
+        [b'-', rest @ ..] => (-1, rest),
+        [b'+', rest @ ..] | rest => (1, rest),
+    };
+    let (digits, behind) = rest.split_at(rest.iter().position(|byte| !byte.is_ascii_digit()).unwrap_or(rest.len()));
+    if digits.is_empty() || behind.first().is_some_and(|byte| !is_space(byte) && *byte != 0) {
+        return None;
+    }
+    let number = digits.iter().try_fold(0_u64, |sum, digit| sum.checked_mul(10)?.checked_add((digit - b'0').into()))?;
+    T::try_from(sign * i128::from(number)).ok()
+}
