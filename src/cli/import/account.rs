@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::xxh3_128;
+use xxhash_rust::xxh3::{xxh3_128, xxh3_128_with_seed};
 
 /// The file in the import's directory.
 pub const ACCOUNT_FILE: &str = "left-out.jsonl";
@@ -21,6 +21,8 @@ pub struct LeftOutAccount {
     path: Option<PathBuf>,
     /// Hashes of the lines: what is met again counts once.
     seen: HashSet<u128>,
+    /// Hashes of the keys.
+    keys: HashSet<u128>,
     reasons: BTreeMap<String, LeftOutGroup>,
 }
 
@@ -62,6 +64,10 @@ impl LeftOutAccount {
         written.with_context(|| format!("{} cannot be written", path.display()))
     }
 
+    pub fn has_key(&self, database: u32, name: &[u8]) -> bool {
+        !self.keys.is_empty() && self.keys.contains(&hash_of(database, &name.escape_ascii().to_string()))
+    }
+
     pub fn total(&self) -> u64 {
         self.seen.len() as u64
     }
@@ -74,6 +80,7 @@ impl LeftOutAccount {
         if !self.seen.insert(xxh3_128(text.as_bytes())) {
             return false;
         }
+        self.keys.extend(key.as_ref().map(|key| hash_of(db, key)));
         let group = self.reasons.entry(reason.clone()).or_insert(LeftOutGroup { reason, ..LeftOutGroup::default() });
         group.count += 1;
         if group.examples.len() < EXAMPLES_MAX {
@@ -81,6 +88,19 @@ impl LeftOutAccount {
         }
         true
     }
+}
+
+impl LeftOutGroup {
+    pub fn line(&self) -> String {
+        let Self { reason, count, examples } = self;
+        let more = if *count > examples.len() as u64 { ", ..." } else { "" };
+        let named = if examples.is_empty() { String::new() } else { format!(" ({}{more})", examples.join(", ")) };
+        format!("{count} left out: {reason}{named}")
+    }
+}
+
+fn hash_of(database: u32, name: &str) -> u128 {
+    xxh3_128_with_seed(name.as_bytes(), u64::from(database))
 }
 
 /// A key for people. Its name is escaped already.

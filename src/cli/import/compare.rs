@@ -14,10 +14,12 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::account::key_text;
 use super::connection::RespConnection;
 use super::job::ImportJob;
+use super::lock;
 use super::meter::ImportPhase;
 use super::redis::scan::{DumpReader, scan_page};
 use super::source::{KeySink, KeySource, SecondLook, SourceKey};
 use crate::keyspace::rdb::ValueContents;
+use crate::keyspace::rdb::file::translate;
 
 const BATCH_KEYS: usize = 256;
 const BATCH_BYTES: usize = 8 << 20;
@@ -140,6 +142,9 @@ impl Comparer<'_> {
     }
 
     fn judge(&mut self, key: Suspect, ours: Option<Summary>) {
+        if ours.is_none() && lock(&self.job.account).has_key(key.database, &key.name) {
+            return;
+        }
         match difference(key.theirs, ours, self.job.clock.wall().get()) {
             Some(_) if self.suspects.len() < SUSPECTS_MAX => self.suspects.push(key),
             difference => self.count(&key, ours, difference),
@@ -190,7 +195,7 @@ impl KeySink for Comparer<'_> {
             return Ok(());
         }
         if !self.job.databases().any(|database| database == key.database) {
-            return self.left_out(key.database, Some(&key.name), "there are only the databases 0 to 15");
+            return self.left_out(key.database, Some(&key.name), super::writer::NO_SUCH_DATABASE);
         }
         if self.keys_max == Some(0) {
             bail!(Enough);
@@ -246,10 +251,11 @@ impl ImportComparison {
 }
 
 fn summarize(key: &SourceKey) -> Summary {
-    let (type_name, digest) = match ValueContents::of_payload(&key.payload) {
-        Ok(contents) => (contents.type_name(), contents.digest()),
-        Err(_) => ("other", xxhash_rust::xxh3::xxh3_128(&key.payload)),
-    };
+    let (type_name, digest) =
+        match translate(&key.payload).ok().and_then(|payload| ValueContents::of_payload(&payload).ok()) {
+            Some(contents) => (contents.type_name(), contents.digest()),
+            None => ("other", xxhash_rust::xxh3::xxh3_128(&key.payload)),
+        };
     Summary { type_name, digest, expire_at_ms: key.expire_at_ms }
 }
 

@@ -49,7 +49,12 @@ pub struct ImportJob {
     record: Mutex<JobRecord>,
     /// A bit for each database in the record, to be read without its lock.
     claimed: AtomicU32,
+    /// By a signal, for good.
     is_stopping: AtomicBool,
+    /// By the import itself, which may go on in another way.
+    is_halted: AtomicBool,
+    /// Whether an earlier run may have written keys.
+    is_resumed: AtomicBool,
     /// When the bytes that were sent so far are paid for.
     paid_at: Mutex<Moment>,
 }
@@ -62,6 +67,8 @@ struct JobRecord {
     claimed: BTreeSet<u32>,
     /// All has arrived, and the holds are ended or about to be.
     is_complete: bool,
+    /// Whether it has ended by `--switch`.
+    is_switched: bool,
 }
 
 impl ImportJob {
@@ -82,6 +89,8 @@ impl ImportJob {
             record: Mutex::default(),
             claimed: AtomicU32::new(0),
             is_stopping: AtomicBool::new(false),
+            is_halted: AtomicBool::new(false),
+            is_resumed: AtomicBool::new(false),
         })
     }
 
@@ -100,7 +109,7 @@ impl ImportJob {
         }
         let is_same = before.what == what;
         let goes_on = match (before.is_complete, is_held) {
-            (true, _) => is_same && has_keys,
+            (true, _) => is_same && has_keys && (before.is_switched || !self.args.switch),
             (false, true) if is_same || before.claimed.is_empty() => is_same,
             (false, true) => bail!(
                 "{place} has an import of {} that is not finished: go on with that, or name another directory with --state",
@@ -120,9 +129,14 @@ impl ImportJob {
         }
         *lock(&self.account) = LeftOutAccount::open(state.path.join(ACCOUNT_FILE));
         self.claimed.store(record.claimed.iter().map(|database| 1 << database).sum(), Relaxed);
+        self.is_resumed.store(!record.claimed.is_empty(), Relaxed);
         let is_complete = record.is_complete;
         *lock(&self.record) = record;
         Ok(is_complete)
+    }
+
+    pub fn was_resumed(&self) -> bool {
+        self.is_resumed.load(Relaxed)
     }
 
     /// Makes sure that a database may be written to.
@@ -154,6 +168,7 @@ impl ImportJob {
     /// All has arrived: from here on nothing is written again, and keys expire.
     pub fn complete(&self) -> Result<()> {
         let mut record = lock(&self.record);
+        record.is_switched |= self.args.switch;
         record.is_complete = true;
         self.state().save(RECORD_FILE, &*record)?;
         record.claimed.iter().try_for_each(|database| self.ask(*database, &["IMPORT.RELEASE"]).map(drop))?;
@@ -227,9 +242,14 @@ impl ImportJob {
         self.is_stopping.store(true, Relaxed);
     }
 
+    /// The same, until it is taken back.
+    pub fn set_halted(&self, is_halted: bool) {
+        self.is_halted.store(is_halted, Relaxed);
+    }
+
     /// [`StopAsked`], if so.
     pub fn check(&self) -> Result<()> {
-        if self.is_stopping.load(Relaxed) { Err(StopAsked.into()) } else { Ok(()) }
+        if self.is_stopping.load(Relaxed) || self.is_halted.load(Relaxed) { Err(StopAsked.into()) } else { Ok(()) }
     }
 
     pub fn pause(&self, time: Duration) -> Result<()> {

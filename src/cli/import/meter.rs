@@ -97,9 +97,13 @@ impl ImportMeter {
         };
     }
 
+    pub fn phase(&self) -> ImportPhase {
+        lock(&self.parts).values().map(|part| part.phase).min().unwrap_or_default()
+    }
+
     pub fn read(&self, before: &MeterReading, elapsed: Duration, left_out: u64) -> MeterReading {
         let parts: Vec<PartProgress> = lock(&self.parts).values().copied().collect();
-        let phase = parts.iter().map(|part| part.phase).min().unwrap_or_default();
+        let phase = self.phase();
         let (elapsed_ms, lag_bytes) = (elapsed.as_millis() as u64, parts.iter().map(|part| part.lag_bytes).sum());
         let passed_ms = elapsed_ms.saturating_sub(before.elapsed_ms).max(1);
         let per_second = |now: u64, then: u64| now.saturating_sub(then) * 1000 / passed_ms;

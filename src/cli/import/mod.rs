@@ -10,7 +10,7 @@
 //!
 //! The work is done by threads that block. This one shows their progress, and takes signals.
 
-#![allow(dead_code, reason = "the replica and the files come next")]
+#![allow(dead_code, reason = "the files come next")]
 
 mod account;
 pub mod args;
@@ -41,6 +41,7 @@ use compare::ImportComparison;
 use connection::Doorway;
 use job::{ImportJob, StopAsked};
 use meter::{ImportPhase, MeterReading};
+use redis::ReplicaRefused;
 use redis::scan::RedisScan;
 use redis::server::RedisMaster;
 use source::KeySource;
@@ -84,11 +85,12 @@ pub async fn run(args: ImportArgs) -> Result<ExitCode> {
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     ticks.tick().await;
     let (mut reading, mut count, mut signal) = (MeterReading::default(), 0, Box::pin(signals::stop()));
+    let mut is_stopping = false;
     let ended = loop {
         tokio::select! {
             ended = &mut told => break ended?,
             () = &mut signal => {
-                ensure!(job.check().is_ok(), "stopped at once. Said again, the import goes on");
+                ensure!(!std::mem::replace(&mut is_stopping, true), "stopped at once. Said again, the import goes on");
                 job.stop();
                 signal = Box::pin(signals::stop());
             }
@@ -118,7 +120,7 @@ pub async fn run(args: ImportArgs) -> Result<ExitCode> {
         print(&outcome.text(&job, writes))?
     }
     Ok(match result {
-        Ending::Stopped if reading.phase == ImportPhase::Following && !job.args.switch => ExitCode::SUCCESS,
+        Ending::Stopped if meter.phase() == ImportPhase::Following && !job.args.switch => ExitCode::SUCCESS,
         Ending::Stopped => ExitCode::FAILURE,
         _ if outcome.comparison.is_some_and(|found| found.different > 0) => ExitCode::FAILURE,
         _ if !outcome.left_out.is_empty() => ExitCode::from(EXIT_LEFT_OUT),
@@ -155,12 +157,24 @@ fn work(job: &ImportJob) -> Result<(Ending, Option<ImportComparison>)> {
         args.db.map(|database| format!(" --db {database}")),
         args.pattern.as_ref().map(|pattern| format!(" --match {pattern:?}")),
         args.merge.then(|| " --merge".to_owned()),
+        args.scan.then(|| " --scan".to_owned()),
     ];
+    let mut comparison = None;
     if !job.begin(format!("{address}{}", chosen.into_iter().flatten().collect::<String>()))? {
-        copy::run(job, source.as_mut())?;
+        if masters.is_empty() || args.merge || args.scan {
+            copy::run(job, source.as_mut())?;
+        } else {
+            match redis::follow(job, &masters) {
+                Err(error) if error.is::<ReplicaRefused>() && !args.switch => {
+                    tracing::warn!("{error}. It is read by SCAN, so writes that come meanwhile may be missed");
+                    copy::run(job, source.as_mut())?;
+                }
+                followed => comparison = Some(followed?),
+            }
+        }
     }
     job.complete()?;
-    Ok((if args.switch { Ending::Switched } else { Ending::Imported }, None))
+    Ok((if args.switch { Ending::Switched } else { Ending::Imported }, comparison))
 }
 
 /// The reader of a source. `masters` are those of a Redis.
@@ -193,11 +207,7 @@ fn show(reading: &MeterReading, json: bool, is_logged: bool) -> Result<()> {
 impl Outcome {
     fn text(&self, job: &ImportJob, writes: bool) -> String {
         let mut lines = self.comparison.as_ref().map(ImportComparison::lines).unwrap_or_default();
-        for LeftOutGroup { reason, count, examples } in &self.left_out {
-            let more = if *count > examples.len() as u64 { ", ..." } else { "" };
-            let named = if examples.is_empty() { String::new() } else { format!(" ({}{more})", examples.join(", ")) };
-            lines.push(format!("{count} left out: {reason}{named}"));
-        }
+        lines.extend(self.left_out.iter().map(LeftOutGroup::line));
         if writes && !self.left_out.is_empty() {
             lines.push(format!("{} names them all", job.args.state.join(ACCOUNT_FILE).display()));
         }

@@ -7,6 +7,7 @@
 //! connection nothing is sent until what was on its way has settled. A write that the proxy has answered with `TIMEOUT` needs no such wait:
 //! it is in the log before the next one, or never (docs/internals/consistency.md: named writes, R9).
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -17,6 +18,7 @@ use super::connection::{RespConnection, RespValue, ServerSays, is_passing};
 use super::job::{ImportJob, RETRY_PAUSE};
 use super::source::SourceKey;
 use crate::keyspace::ValueLimits;
+use crate::keyspace::rdb::file::translate;
 use crate::keyspace::rdb::{RdbError, ValueContents};
 use crate::protocol::request::{second_argument, write_array};
 use crate::topology::{DATABASE_NUMBERS, Slot};
@@ -29,7 +31,9 @@ const REPLIES_AT_ONCE: usize = 256;
 /// A collection with a longer payload goes in pieces: one request would keep its shard busy for long, or be too large.
 const PAYLOAD_BYTES_MAX: usize = 2 << 20;
 const PIECE_BYTES: usize = 256 << 10;
-const NO_SUCH_DATABASE: &str = "there are only the databases 0 to 15";
+/// How the names begin under which large values are built.
+pub const DRAFT_PREFIX: &str = "pontoon-import:";
+pub const NO_SUCH_DATABASE: &str = "there are only the databases 0 to 15";
 
 /// See the module.
 pub struct ClusterWriter<'a> {
@@ -88,6 +92,15 @@ impl<'a> ClusterWriter<'a> {
         if key.name.len() > ValueLimits::default().key_bytes_max as usize {
             return self.job.leave_out(key.database, Some(&key.name), "its name is longer than 64 KiB");
         }
+        let translated;
+        let key = match translate(&key.payload) {
+            Ok(Cow::Borrowed(_)) => key,
+            Ok(Cow::Owned(payload)) => {
+                translated = SourceKey { name: key.name.clone(), payload, ..*key };
+                &translated
+            }
+            Err(reason) => return self.job.leave_out(key.database, Some(&key.name), &reason.to_string()),
+        };
         if key.payload.len() > PAYLOAD_BYTES_MAX {
             return match ValueContents::of_payload(&key.payload) {
                 Ok(contents) if contents.is_string() => self.restore(key),
@@ -340,6 +353,6 @@ pub fn encode(words: &[&[u8]]) -> Vec<u8> {
 /// A name in the slot of a key. It is the same in each run, so that what a crash has left is removed.
 fn draft_name(name: &[u8]) -> Vec<u8> {
     let (slot, hash) = (Slot::of_key(name), xxhash_rust::xxh3::xxh3_64(name));
-    let mut names = (0_u64..).map(|number| format!("pontoon-import:{hash:x}:{number}").into_bytes());
+    let mut names = (0_u64..).map(|number| format!("{DRAFT_PREFIX}{hash:x}:{number}").into_bytes());
     names.find(|draft| Slot::of_key(draft) == slot).expect("there is no end of names")
 }

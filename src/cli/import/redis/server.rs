@@ -23,6 +23,8 @@ pub struct RedisMaster {
     /// All instances of its cluster.
     pub peers: Vec<String>,
     knows_dates: bool,
+    /// Whether `INFO replication` names the history.
+    names_history: bool,
 }
 
 /// A section of `INFO`.
@@ -40,7 +42,10 @@ impl RedisMaster {
             ServerInfo::ask(&mut connection, "cluster").with_context(failed)?.text("cluster_enabled") == "1";
         connection.push(&["PEXPIRETIME", "pontoon-import"]);
         let knows_dates = !matches!(connection.reply()?, RespValue::Error(error) if !error.starts_with("MOVED"));
-        let master = |doorway, slots, peers| Self { doorway: Mutex::new(doorway), slots, peers, knows_dates };
+        let replication = ServerInfo::ask(&mut connection, "replication").with_context(failed)?;
+        let names_history = !replication.history().is_empty();
+        let master =
+            |doorway, slots, peers| Self { doorway: Mutex::new(doorway), slots, peers, knows_dates, names_history };
         if !is_cluster {
             return Ok(vec![master(doorway.clone(), Vec::new(), Vec::new())]);
         }
@@ -64,6 +69,11 @@ impl RedisMaster {
 
     pub const fn reader<'a>(&self, job: &'a ImportJob) -> DumpReader<'a> {
         DumpReader { knows_dates: self.knows_dates, clock: &job.clock }
+    }
+
+    /// The shortest question whose answer has its history and offset.
+    pub const fn position_request(&self) -> &'static [&'static str] {
+        if self.names_history { &["INFO", "replication"] } else { &["INFO"] }
     }
 
     /// Asks its cluster who has its slots now.
@@ -110,6 +120,18 @@ impl ServerInfo {
             Some((name.strip_prefix("db")?.parse().ok()?, part(value, "keys")?.parse().ok()?))
         };
         self.0.iter().filter_map(read).collect::<BTreeMap<_, _>>().into_iter()
+    }
+
+    /// The keys of a database that have no expiry.
+    pub fn lasting_keys(&self, database: u32) -> u64 {
+        let count = |name| part(self.text(&format!("db{database}")), name)?.parse::<u64>().ok();
+        count("keys").unwrap_or(0).saturating_sub(count("expires").unwrap_or(0))
+    }
+
+    /// Its name for the history that its offset is of.
+    pub fn history(&self) -> &str {
+        // Before Redis 4 each process had its own.
+        if self.text("master_replid").is_empty() { self.text("run_id") } else { self.text("master_replid") }
     }
 
     /// Where it is in the stream that its replicas get.
