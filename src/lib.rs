@@ -2,9 +2,10 @@
 //!
 //! Comments cite rules by name and number, as in "in order, R1": `docs/internals/consistency.md` says what each one prevents.
 //!
-//! Folders are layers, and import only from those below them: `cli`, `proxy`, `node`, `frontend`, `cluster_view`, `net` and `storage`,
+//! Folders are layers, and import only from those below them: `cli`, `proxy` and `backup`, `node`, `frontend`, `cluster_view`, `net` and `storage`,
 //! `consensus`, `keyspace`, `protocol`, `topology`, then `lua` and `planted` (held by `tests/layers.rs`).
 
+pub mod backup;
 pub mod cli;
 pub mod cluster_view;
 pub mod consensus;

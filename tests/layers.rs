@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 /// The folders of `src/` from the top to the ground. Those in one row do not import each other.
 const LAYERS: &[&[&str]] = &[
     &["cli"],
-    &["proxy"],
+    &["proxy", "backup"],
     &["node"],
     &["frontend"],
     &["cluster_view"],

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use clap::builder::Resettable;
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 
+use super::backup::args::{BackupArgs, RestoreArgs};
 use super::cluster_clients::ClusterClientFlags;
 use super::import::args::ImportArgs;
 use super::keys::{KeyFlags, SecretFlag};
@@ -83,6 +84,10 @@ pub enum Command {
     Verify(VerifyArgs),
     /// Write all data as an RDB file that Redis loads
     Export(super::export::ExportArgs),
+    /// Copy a cluster to a directory or an object store, keep the copy up to date, or check it
+    Backup(BackupArgs),
+    /// Create the cluster of a shards.toml with the data of a backup
+    Restore(RestoreArgs),
     /// Show what a shards.toml would change
     Plan(PlanArgs),
     /// Edit the shards.toml in place: add, remove and resize shards and nodes

@@ -82,7 +82,7 @@ async fn found(
 }
 
 /// The incarnations of all nodes, none of which belongs to a cluster.
-async fn identify(operator: &Operator, config: &ShardsConfig) -> anyhow::Result<BTreeMap<NodeName, Incarnation>> {
+pub async fn identify(operator: &Operator, config: &ShardsConfig) -> anyhow::Result<BTreeMap<NodeName, Incarnation>> {
     let targets = Target::of_config(config);
     let mut incarnations = BTreeMap::new();
     for answer in operator.ask_all(&targets, &ControlRequest::Identify).await {
@@ -106,7 +106,7 @@ async fn identify(operator: &Operator, config: &ShardsConfig) -> anyhow::Result<
 }
 
 /// The one act: the first node of the catalog forms it.
-async fn create(operator: &Operator, config: &ShardsConfig, catalog: &Catalog) -> anyhow::Result<()> {
+pub async fn create(operator: &Operator, config: &ShardsConfig, catalog: &Catalog) -> anyhow::Result<()> {
     let first = &catalog.catalog_shard().birth[0].node;
     let targets = Target::of_config(config);
     let target =
@@ -118,7 +118,8 @@ async fn create(operator: &Operator, config: &ShardsConfig, catalog: &Catalog) -
     }
 }
 
-async fn await_leaders(
+/// Waits until all shards have a leader, for half a minute.
+pub async fn await_leaders(
     operator: &Operator,
     config: &ShardsConfig,
     cluster: ClusterId,

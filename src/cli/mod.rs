@@ -10,6 +10,7 @@
 
 mod access_plan;
 pub mod args;
+mod backup;
 mod balance;
 mod check;
 mod cluster_clients;
@@ -100,6 +101,8 @@ fn dispatch(command: Command, log: &Log) -> anyhow::Result<ExitCode> {
         Command::Upgrade(args) => block_on(upgrade::run(&args)),
         Command::Import(args) => return block_on(import::run(*args)),
         Command::Export(args) => block_on(export::run(&args)),
+        Command::Backup(args) => block_on(backup::run(&args)),
+        Command::Restore(args) => block_on(backup::restore::run(&args, log)),
         Command::Verify(args) => return block_on(async { Ok(verify::run(&args).await) }),
     };
     done.map(|()| ExitCode::SUCCESS)

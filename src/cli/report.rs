@@ -8,6 +8,7 @@ use std::fmt::Write;
 
 use serde::Serialize;
 
+use super::backup::BackupStatus;
 use super::balance::HostLeaders;
 use super::databases::DatabaseStatus;
 use super::gather::Gathered;
@@ -64,6 +65,9 @@ pub struct StatusReport {
     logins: Option<UsersOverview>,
     /// The limit of memory, and eviction.
     memory: MemoryStatus,
+    /// The last moment that a backup has said it can restore.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    backup: Option<BackupStatus>,
     /// How the leaders lie on the hosts.
     balance: HostLeaders,
     /// What there is to say of an upgrade that is under way.
@@ -189,6 +193,7 @@ impl StatusReport {
             files: files(gathered),
             logins: UsersOverview::accepted(gathered),
             memory: MemoryStatus::of(gathered),
+            backup: BackupStatus::of(gathered),
             balance: catalog.map_or_else(HostLeaders::default, |c| HostLeaders::of(c, gathered)),
             upgrade: catalog.and_then(|c| upgrade::remark(gathered, c)),
         }
@@ -275,6 +280,7 @@ impl StatusReport {
             DatabaseStatus::lines(&self.databases),
             scripts.chain(super::listeners::line(&self.proxies)).collect(),
             self.balance.lines(),
+            self.backup.iter().map(BackupStatus::line).collect(),
         ]
         .into_iter()
         .filter(|it| !it.is_empty())

@@ -423,6 +423,16 @@ impl OperatorConnection {
             reply => Ok((reply, bytes.to_vec())),
         }
     }
+
+    /// Sends one message and waits for the next of its kind.
+    ///
+    /// # Errors
+    /// As [`Operator::ask`].
+    pub async fn exchange(&mut self, kind: Kind, payload: &[u8]) -> Result<Vec<u8>, OperatorError> {
+        let mut out = Vec::new();
+        put_message(&mut out, kind, |out| out.extend_from_slice(payload));
+        self.channel.exchange(&out, kind).await
+    }
 }
 
 #[derive(Debug)]

@@ -108,6 +108,10 @@ pub struct Group {
     terms: DurableTerm,
     /// The last entry that every member has, as the leader's last heartbeat said.
     told_everywhere: LogIndex,
+    /// Entries after this one are wanted by somebody who is no member.
+    kept_after: Option<LogIndex>,
+    /// The same of somebody who is reading them now, and for whom more are kept.
+    read_after: Option<LogIndex>,
 }
 
 impl Group {
@@ -170,6 +174,8 @@ impl Group {
             acknowledged: LastAcknowledgment::default(),
             terms: DurableTerm::of(hard_state.term),
             told_everywhere: LogIndex(0),
+            kept_after: None,
+            read_after: None,
         })
     }
 

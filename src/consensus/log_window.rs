@@ -117,8 +117,12 @@ impl LogWindow {
     }
 
     pub(super) fn entry(&self, index: LogIndex) -> Option<(Term, Bytes)> {
+        self.get(index).map(|entry| (Term(entry.term), entry.data.clone()))
+    }
+
+    pub(super) fn get(&self, index: LogIndex) -> Option<&Entry> {
         let place = index.0.checked_sub(self.start.index.0 + 1)?;
-        self.entries.get(usize::try_from(place).ok()?).map(|entry| (Term(entry.term), entry.data.clone()))
+        self.entries.get(usize::try_from(place).ok()?)
     }
 
     /// The entries after the applied point.

@@ -167,7 +167,10 @@ fn take_replicas(node: &mut Node, catalog: &Catalog) -> (Vec<(ShardId, ReplicaId
             node.data.newcomer(shard, record.id)
         };
         match made {
-            Ok(replica) => {
+            Ok(mut replica) => {
+                if born_here && shard.birth_slots.is_empty() {
+                    replica.hold_from_birth(node.clock.now());
+                }
                 let has_nothing = replica.applied() == LogIndex(0);
                 if has_nothing && shard.all_replicas().count() == 1 {
                     tracing::error!(
@@ -186,9 +189,12 @@ fn take_replicas(node: &mut Node, catalog: &Catalog) -> (Vec<(ShardId, ReplicaId
             Err(NodeDataError::Storage(error)) if error.is_out_of_space() => all_came = false,
             Err(error) => {
                 node.fail(format!("{error}{}", error.advice()));
-                break;
+                return (first_of, all_came);
             }
         }
+    }
+    if all_came && let Err(error) = node.data.forget_births() {
+        tracing::warn!("the states that a restore sent are not removed: {error}");
     }
     (first_of, all_came)
 }

@@ -69,6 +69,10 @@ pub fn handle(node: &mut Node, key: usize, payload: &[u8]) -> Result<(), FrameEr
             registration::propose_all(node, &[ticket], &commands);
             return Ok(());
         }
+        Ok(ControlRequest::Backup(progress)) => {
+            super::backup::hear(node, &progress);
+            ControlReply::Done
+        }
         Ok(ControlRequest::SlotUsage { shard }) => slot_usage(node, shard),
         Ok(ControlRequest::ReleaseLocks { shard, coordinator }) => release_locks(node, shard, coordinator),
         Ok(ControlRequest::Register { name, incarnation, disk_lost }) => {
@@ -221,6 +225,7 @@ fn report(node: &Node) -> NodeReport {
                 clients_blocked: keyspace.waiter_count() + replica.across.listeners.count() as u64,
                 locks: keyspace.ledger().report(status.log_time),
                 scripts: keyspace.scripts_report(),
+                backup_until_ms: replica.backups.until_ms,
             }),
             slots: replica.machine.slots(),
             readable: status.readable,

@@ -394,6 +394,7 @@ impl Engine {
             if due(EXPIRE_TICKS) {
                 replica.expire_waiting(&mut turn);
                 replica.cancel_gone(&turn);
+                replica.follow_holds(now);
             }
             if let Some(catalog) = &self.catalog {
                 replica.tick_across(catalog, &mut turn);

@@ -19,6 +19,7 @@ mod admission;
 pub mod answers;
 mod audit;
 mod background;
+mod backup;
 pub mod balance;
 mod blocked;
 mod cluster;

@@ -4,6 +4,7 @@
 //! back. Invariants: a shard is formed here only from the catalog's record of its birth, and only once
 //! (docs/internals/membership.md): a mark without a state means that the disk lost it, and is an error, never an empty shard.
 
+mod births;
 mod removal;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -447,11 +448,15 @@ impl NodeData {
         if let Some(replica) = self.restore(shard.id, id, shard.place(id))? {
             return Ok(replica);
         }
+        let point = SnapshotPoint::birth(shard.birth.iter().map(|r| r.id));
+        if catalog.restored_from.is_some() && !shard.birth_slots.is_empty() {
+            let state = self.birth_state(catalog.cluster, shard.id)?;
+            return self.bear((shard.id, id, shard.place(id)), point, state);
+        }
         let mut keyspace = Keyspace::new(catalog.seed);
         for range in &shard.birth_slots {
             (range.first..=range.last).filter_map(Slot::new).for_each(|slot| keyspace.own(slot, range.epoch));
         }
-        let point = SnapshotPoint::birth(shard.birth.iter().map(|r| r.id));
         self.bear((shard.id, id, shard.place(id)), point, Machine::Data(keyspace.into()))
     }
 

@@ -11,6 +11,7 @@
 
 mod across;
 mod backlog;
+mod backups;
 mod counts;
 mod divergence;
 mod evicting;
@@ -153,6 +154,8 @@ pub struct Replica {
     pub snapshot_bytes: u64,
     /// What is committed and waits for its turn.
     pub backlog: backlog::Backlog,
+    /// What is kept for backups.
+    pub backups: backups::Backups,
     divergence: divergence::Divergence,
     /// What happened since the start.
     pub counts: ReplicaCounts,
@@ -228,6 +231,7 @@ impl Replica {
             applied_entries: 0,
             snapshot_bytes,
             backlog: backlog::Backlog::default(),
+            backups: backups::Backups::default(),
             divergence: divergence::Divergence::default(),
             counts: ReplicaCounts::default(),
             memory: Memory::default(),

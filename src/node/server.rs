@@ -473,8 +473,8 @@ async fn serve_frames(shared: &SharedNode, stream: Rc<Stream>) {
             };
             consumed += frame.consumed;
             let handled = match assembler.push(frame) {
-                Ok(Some(message)) if message.kind == Kind::Snapshot => {
-                    handed_over = Some(message.payload.to_vec());
+                Ok(Some(message)) if matches!(message.kind, Kind::Snapshot | Kind::Backup) => {
+                    handed_over = Some((message.kind, message.payload.to_vec()));
                     Ok(())
                 }
                 Ok(Some(message)) => node.handle(key, message),
@@ -488,7 +488,9 @@ async fn serve_frames(shared: &SharedNode, stream: Rc<Stream>) {
     };
     let mut tail = rest;
     let ended = read_until(shared, &stream, key, &mut tail, &mut take).await;
-    if let Some(header) = handed_over {
+    if let Some((Kind::Backup, first)) = handed_over {
+        super::backup::serve(shared, &stream, first, tail).await;
+    } else if let Some((_, header)) = handed_over {
         transfer::receive(shared, &stream, &header, tail).await;
     } else if let Err(error) = ended
         && error.kind() == io::ErrorKind::InvalidData

@@ -319,7 +319,8 @@ fn keep_pieces(
     Ok((state, bytes, replaced))
 }
 
-async fn next_frame(stream: &Stream, unread: &mut Vec<u8>) -> io::Result<(Kind, Vec<u8>)> {
+/// The next frame of a connection that has a task of its own.
+pub async fn next_frame(stream: &Stream, unread: &mut Vec<u8>) -> io::Result<(Kind, Vec<u8>)> {
     loop {
         if let Some(frame) = split_frame(unread).map_err(io::Error::other)? {
             let found = (frame.kind, frame.payload.to_vec());

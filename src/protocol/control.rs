@@ -180,6 +180,8 @@ pub enum ControlRequest {
         /// The step.
         question: ExportQuestion,
     },
+    /// A backup has come so far. Answered with [`ControlReply::Done`].
+    Backup(super::backup::BackupProgress),
     /// What does each slot of a shard hold? Answered by any of its replicas with [`ControlReply::SlotUsage`].
     SlotUsage {
         /// The shard.
@@ -482,6 +484,9 @@ pub struct ActivityReport {
     /// Its locked slots.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub locks: Vec<LockReport>,
+    /// The last moment that a backup has said it can restore, in milliseconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup_until_ms: Option<u64>,
 }
 
 /// A replica, as its node sees it.

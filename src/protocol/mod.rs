@@ -2,6 +2,7 @@
 
 pub mod access;
 pub mod across;
+pub mod backup;
 pub mod command;
 pub mod control;
 pub mod coverage;

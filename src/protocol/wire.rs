@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use super::identity::{IDENTITY_BYTES, Identity};
 use super::script::Shortage;
-use crate::topology::{Database, Epoch, LogTime, ReplicaId, Selection, SessionId, ShardId, Slot, SlotLocation, Term};
+use crate::topology::{
+    ClusterId, Database, Epoch, LogIndex, LogTime, ReplicaId, Selection, SessionId, ShardId, Slot, SlotLocation, Term,
+};
 
 /// What can be a field.
 pub trait Wire<'a>: Sized {
@@ -78,6 +80,8 @@ written_as! {
     SessionId => u128: |session| session.0, |bits| Some(SessionId(bits));
     ShardId => u64: ShardId::get, |number| Some(ShardId(number));
     ReplicaId => u64: ReplicaId::get, |number| Some(ReplicaId(number));
+    ClusterId => u128: |cluster| cluster.0, |bits| Some(ClusterId(bits));
+    LogIndex => u64: LogIndex::get, |number| Some(LogIndex(number));
     Term => u64: Term::get, |number| Some(Term(number));
     Epoch => u64: Epoch::get, |number| Some(Epoch(number));
     LogTime => u64: LogTime::get, |number| Some(LogTime(number));

@@ -187,6 +187,9 @@ pub struct Catalog {
     /// The limit of memory, and what is evicted at it.
     #[serde(default, skip_serializing_if = "MemoryRecord::is_unset")]
     pub memory: MemoryRecord,
+    /// The cluster of whose backup this one was made. Its first shards are born with the states that `pontoon restore` has sent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restored_from: Option<ClusterId>,
 }
 
 impl Serialize for Catalog {
@@ -348,6 +351,7 @@ impl Catalog {
             level,
             raised,
             memory,
+            restored_from: _,
             slots: _,
             revision: _,
         } = self;

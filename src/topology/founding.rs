@@ -45,6 +45,7 @@ impl Catalog {
             level: config.level,
             raised: Revision(0),
             memory: MemoryRecord::of_file(config.memory, Revision(0)),
+            restored_from: None,
         };
         for node in &config.nodes {
             let incarnation = incarnations.get(&node.name).copied();

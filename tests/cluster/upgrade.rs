@@ -66,6 +66,8 @@ fn releases_work_side_by_side_until_the_level_is_raised() {
         for name in ["n1", "n2", "n3"] {
             replace(&mut cluster, name, &first, PONTOON);
         }
+        let (is_done, reason) = run(&cluster, &["backup", cluster.data("backup").to_str().unwrap()]);
+        assert!(!is_done && reason.contains("backups need level 1"), "{reason}");
         // And back: nothing of today's is on its disk yet.
         replace(&mut cluster, "n2", PONTOON, &first);
         verify(&cluster.dir.path().join("operators.toml"));

@@ -12,6 +12,8 @@ use crate::topology::{LogIndex, ReplicaId, Revision, Term};
 
 /// What is kept of entries that every member has: a little, for whoever still asks by mistake.
 const SPARE_WINDOW_BYTES: usize = 256 * 1024;
+/// So many times more is kept for who is reading the log: the longest value must fit.
+const READ_WINDOWS: usize = 4;
 
 /// One committed entry.
 #[derive(Clone, Debug)]
@@ -188,14 +190,33 @@ impl Group {
     pub fn compact(&mut self, bytes_max: usize) {
         let bytes = self.raw.store().bytes();
         let cut = if bytes > bytes_max {
-            self.raw.store().cut_for(bytes_max / 2, LogIndex(u64::MAX))
+            let read = self.read_after.filter(|_| bytes <= bytes_max.saturating_mul(READ_WINDOWS));
+            self.raw.store().cut_for(bytes_max / 2, read.unwrap_or(LogIndex(u64::MAX)))
         } else if bytes > SPARE_WINDOW_BYTES {
             let everywhere = self.matched_everywhere().unwrap_or(self.told_everywhere);
-            self.raw.store().cut_for(SPARE_WINDOW_BYTES, everywhere)
+            self.raw.store().cut_for(SPARE_WINDOW_BYTES, everywhere.min(self.kept_after.unwrap_or(everywhere)))
         } else {
             return;
         };
         self.raw.mut_store().compact(cut);
+    }
+
+    /// Entries after `kept` are forgotten only when there are too many, though every member has them. Of those after `read`, which are
+    /// being read now, there may be more.
+    pub const fn keep_after(&mut self, kept: Option<LogIndex>, read: Option<LogIndex>) {
+        (self.kept_after, self.read_after) = (kept, read);
+    }
+
+    /// The term of an entry, if all that follow it are in memory.
+    pub fn term_at(&self, index: LogIndex) -> Option<Term> {
+        raft::Storage::term(self.raw.store(), index.0).ok().map(Term)
+    }
+
+    /// An applied entry as it was handed out, as long as it is in memory.
+    pub fn committed_entry(&self, index: LogIndex) -> Option<Committed> {
+        let entry = self.raw.store().get(index).filter(|_| index <= self.applied().index)?;
+        let data = if entry.get_entry_type() == EntryType::EntryNormal { entry.data.clone() } else { Bytes::new() };
+        Some(Committed { index, term: Term(entry.term), data })
     }
 
     /// Lets a heartbeat say how far every member's log goes, so that followers need not keep that for the day on which they lead. The

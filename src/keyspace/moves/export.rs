@@ -87,7 +87,7 @@ impl Export {
 
 impl Moves {
     /// The slots of an export whose data is frozen, with it.
-    pub(super) fn frozen(&self, export: &Export) -> impl Iterator<Item = (Slot, &Arc<SlotData>)> {
+    pub fn frozen(&self, export: &Export) -> impl Iterator<Item = (Slot, &Arc<SlotData>)> {
         export.slots.iter().filter_map(|known| Some((known.slot, self.exported.get(&known.slot)?.frozen.as_ref()?)))
     }
 }

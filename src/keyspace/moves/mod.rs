@@ -109,6 +109,11 @@ impl Moves {
             && self.past.get(&slot).is_some_and(|past| past.gained > seen)
     }
 
+    /// The number of the newest export that there ever was.
+    pub const fn last_number(&self) -> u64 {
+        self.last_number
+    }
+
     /// Notes that a slot is owned from its shard's birth on.
     pub fn note_founded(&mut self, slot: Slot, epoch: Epoch) {
         self.past_of(slot).own(epoch);

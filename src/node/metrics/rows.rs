@@ -92,6 +92,8 @@ pub const REPLICA_GAUGES: &[ReplicaRow] = &[
     ("keys", "Keys", |of| of.usage.keys),
     ("data_bytes", "Bytes of keys and values", |of| of.usage.bytes),
     ("log_window_bytes", "Bytes of log entries in memory", |of| of.replica.group.window_bytes() as u64),
+    ("backup_until_seconds", "The last moment that a backup has said it can restore, since 1970; 0: none has since the node's start",
+        |of| of.replica.backups.until_ms.unwrap_or(0) / 1000),
     ("writes_waiting", "Writes that wait for their entries", |of| of.replica.waiting().0 as u64),
     ("reads_waiting", "Reads that wait for an index", |of| of.replica.waiting().1 as u64),
     ("last_verification",

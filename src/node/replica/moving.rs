@@ -335,6 +335,7 @@ impl Replica {
         let Some(keyspace) = self.machine.keyspace().filter(|_| self.leading.is_some()) else { return false };
         let is_known = |slot: Slot, epoch: Epoch| catalog.range_of(slot).epoch >= epoch;
         keyspace.is_closing()
+            && !self.backups.is_awaited()
             && keyspace.owned().is_empty()
             && keyspace.exports().next().is_none()
             && keyspace.imports().next().is_none()

@@ -86,6 +86,8 @@ pub enum Kind {
     Control = 64,
     /// Its answer: `u64 id`, then JSON.
     ControlReply = 65,
+    /// Operator to node and back, from level 1 on, on a connection of its own: about a [backup](super::backup).
+    Backup = 70,
 }
 
 impl Kind {
@@ -116,6 +118,7 @@ impl Kind {
             57 => Self::Across,
             64 => Self::Control,
             65 => Self::ControlReply,
+            70 => Self::Backup,
             _ => return None,
         })
     }

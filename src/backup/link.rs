@@ -1,0 +1,102 @@
+//! The way to the replicas of a shard: which to ask first, and one question after the other.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use crate::cluster_view::operator::{Operator, OperatorConnection, Target};
+use crate::net::Clock;
+use crate::protocol::backup::{BackupAnswer, BackupQuestion};
+use crate::protocol::control::{ControlReply, ControlRequest};
+use crate::protocol::frame::{Kind, Role};
+use crate::protocol::wire::Wire;
+use crate::topology::{Catalog, NodeName, ShardId, ShardsConfig};
+
+/// How long a node may take to say how it is.
+pub const PATIENCE: Duration = Duration::from_secs(1);
+/// Before the replicas of a shard are tried again.
+pub const RETRY: Duration = Duration::from_millis(200);
+pub const UNEXPECTED: &str = "an answer to another question";
+
+/// The cluster, as the tasks of a backup share it.
+#[derive(Clone)]
+pub struct ReadCluster {
+    pub operator: Operator,
+    pub file: Arc<ShardsConfig>,
+    /// The newest that was heard of.
+    pub catalog: watch::Receiver<Arc<Catalog>>,
+    pub clock: Clock,
+}
+
+impl ReadCluster {
+    pub fn catalog(&self) -> Arc<Catalog> {
+        Arc::clone(&self.catalog.borrow())
+    }
+
+    pub fn nodes(&self) -> Vec<Target> {
+        Target::of_catalog(&self.catalog(), &self.file)
+    }
+
+    /// Whether the shard was there, and is no more.
+    pub fn has_removed(&self, shard: ShardId) -> bool {
+        let catalog = self.catalog();
+        shard < catalog.next_shard && catalog.shard(shard).is_none()
+    }
+
+    /// A shard, for people.
+    pub fn name(&self, shard: ShardId) -> String {
+        self.catalog().shard(shard).map_or_else(|| format!("shard {shard}"), |it| format!("shard `{}`", it.name))
+    }
+
+    /// The nodes that have a replica of the shard and answer. The leader, whom clients wait for, comes after the followers.
+    ///
+    /// # Errors
+    /// There is none.
+    pub async fn replicas(&self, shard: ShardId) -> Result<Vec<Target>, String> {
+        let catalog = self.catalog();
+        let records = catalog.shard(shard).into_iter().flat_map(|record| record.all_replicas());
+        let targets: Vec<_> = records.filter_map(|it| Target::of_node(&catalog, &self.file, &it.node)).collect();
+        let answers = self.operator.ask_all_within(&targets, &ControlRequest::Status, PATIENCE).await;
+        let (mut found, mut trouble) = (Vec::new(), "no node has a replica that can be read".to_owned());
+        for (target, answer) in targets.into_iter().zip(answers) {
+            match answer {
+                Ok(ControlReply::Status(report)) => {
+                    let replica = report.replicas.iter().find(|replica| replica.shard == shard && replica.readable);
+                    found.extend(replica.map(|it| ((it.leader.is_none(), it.role != Role::Follower), target)));
+                }
+                Ok(_) => {}
+                Err(error) => trouble = error.to_string(),
+            }
+        }
+        found.sort_by_key(|(rank, _)| *rank);
+        if found.is_empty() { Err(trouble) } else { Ok(found.into_iter().map(|(_, target)| target).collect()) }
+    }
+}
+
+/// A connection to one node.
+pub struct BackupLink {
+    node: NodeName,
+    connection: OperatorConnection,
+    answer: Vec<u8>,
+}
+
+impl BackupLink {
+    pub async fn open(operator: &Operator, target: &Target) -> Result<Self, String> {
+        let connection = operator.connect(target).await.map_err(|error| error.to_string())?;
+        Ok(Self { node: target.node.clone(), connection, answer: Vec::new() })
+    }
+
+    /// A refusal is an error.
+    pub async fn ask(&mut self, question: BackupQuestion<'_>) -> Result<BackupAnswer<'_>, String> {
+        let answer = self.connection.exchange(Kind::Backup, &question.encoded()).await;
+        self.answer = answer.map_err(|error| error.to_string())?;
+        match BackupAnswer::decoded(&self.answer) {
+            Some(BackupAnswer::Refused { reason }) => {
+                Err(format!("node `{}`: {}", self.node, String::from_utf8_lossy(reason)))
+            }
+            Some(answer) => Ok(answer),
+            None => Err(format!("node `{}`: its answer is not understood", self.node)),
+        }
+    }
+}

@@ -1,0 +1,218 @@
+//! `pontoon backup`: takes the store over, follows the catalog, and records one span after the other.
+//!
+//! After any trouble it begins again with what the manifest says, as a process does that was killed. So there is one way to go on.
+
+mod recording;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use self::recording::{SpanEnd, SpanRecording};
+use super::link::{PATIENCE, ReadCluster};
+use super::manifest::{Manifest, TimeSpan};
+use super::{BackupError, Store};
+use crate::cluster_view::operator::Operator;
+use crate::net::{Clock, Entropy};
+use crate::protocol::backup::{BACKUPS_FROM, BackupProgress};
+use crate::protocol::control::{ControlReply, ControlRequest};
+use crate::topology::{Catalog, ClusterId, ShardId, ShardsConfig};
+
+/// Between two questions for the catalog.
+const CATALOG_PAUSE: Duration = Duration::from_millis(500);
+/// Nodes hear of the backup at least so often.
+const TELL_PAUSE: Duration = Duration::from_secs(1);
+/// Before a backup that follows begins again after trouble.
+const TROUBLE_PAUSE: Duration = Duration::from_secs(2);
+/// How often one that does not follow may fall behind.
+const GAPS_MAX: u32 = 3;
+
+/// How a backup is made.
+#[derive(Clone, Copy, Debug)]
+pub struct BackupOptions {
+    /// Whether it goes on after its first full copy.
+    pub follows: bool,
+    /// Between two segments, at most.
+    pub every: Duration,
+    /// Between two full copies, at most.
+    pub full_every: Duration,
+    /// How far back moments can be restored, at least.
+    pub keep: Duration,
+    /// How fast states are read.
+    pub bytes_per_second: u64,
+    /// How long a log may be out of reach before a backup that does not follow gives up.
+    pub patience: Duration,
+}
+
+/// What a backup has when its process ends.
+#[derive(Clone, Debug, serde::Serialize)]
+pub struct Recorded {
+    /// The cluster.
+    pub cluster: ClusterId,
+    /// Bytes of the newest full copy.
+    pub bytes: u64,
+    /// What can be restored.
+    pub spans: Vec<TimeSpan>,
+}
+
+/// What one process has for all its spans.
+struct Recorder {
+    store: Store,
+    cluster: ReadCluster,
+    options: BackupOptions,
+    /// Whose the manifest may be unless another process has come: a try to take it over may fail, and have done it all the same.
+    writers: Vec<u32>,
+    /// What nodes are to hear.
+    progress: watch::Sender<Option<BackupProgress>>,
+    stop: watch::Receiver<bool>,
+}
+
+/// Makes a backup of the cluster of this catalog, or goes on with the one that is there, until it is done or told to stop.
+///
+/// # Errors
+/// It cannot begin; or it cannot go on, and does not follow; or another process has taken the store over.
+pub async fn record(
+    store: Store,
+    operator: Operator,
+    (file, catalog): (ShardsConfig, Catalog),
+    options: BackupOptions,
+    stop: watch::Receiver<bool>,
+) -> Result<Recorded, BackupError> {
+    if catalog.level < BACKUPS_FROM {
+        return Err(BackupError::Refused(format!(
+            "backups need level {BACKUPS_FROM}, and the cluster is at {}: `pontoon upgrade` says what to do",
+            catalog.level
+        )));
+    }
+    let operator = Operator { cluster: Some(catalog.cluster), ..operator };
+    let (heard, catalog) = watch::channel(Arc::new(catalog));
+    let cluster = ReadCluster { operator, file: Arc::new(file), catalog, clock: Clock::system() };
+    let (progress, told) = watch::channel(None);
+    let mut tasks = JoinSet::new();
+    tasks.spawn(follow_catalog(cluster.clone(), heard));
+    tasks.spawn(keep_telling(cluster.clone(), told));
+    let mut recorder = Recorder { store, cluster, options, writers: Vec::new(), progress, stop };
+    let mut manifest = recorder.take_over().await?;
+    let recorded = recorder.record_spans(&mut manifest).await;
+    tasks.shutdown().await;
+    let mut last = recorder.progress.borrow().clone();
+    // One that follows may be started again, and its entries are kept for that.
+    if let Some(last) = last.as_mut().filter(|_| !options.follows) {
+        (last.stored, last.next_shard) = (Vec::new(), ShardId(u64::MAX));
+    }
+    tell(&recorder.cluster, last).await;
+    recorded?;
+    let newest = manifest.spans.last().and_then(|span| span.copies.last());
+    Ok(Recorded { cluster: manifest.cluster, bytes: newest.map_or(0, |copy| copy.bytes()), spans: manifest.times() })
+}
+
+impl Recorder {
+    async fn record_spans(&mut self, manifest: &mut Manifest) -> Result<(), BackupError> {
+        let (follows, mut gaps) = (self.options.follows, 0);
+        loop {
+            match SpanRecording::new(self, manifest).run().await {
+                Ok(SpanEnd::Done) => return Ok(()),
+                Ok(SpanEnd::Gap(reason)) if follows => {
+                    tracing::warn!("a gap: no moment can be restored until a new full copy is stored: {reason}");
+                }
+                Ok(SpanEnd::Gap(reason)) if gaps == GAPS_MAX => {
+                    return Err(BackupError::Unavailable(format!("the backup does not keep up: {reason}")));
+                }
+                Ok(SpanEnd::Gap(_)) => gaps += 1,
+                Err(BackupError::Unavailable(trouble)) if follows => *manifest = self.outlast(trouble).await?,
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Waits until the store can be written again.
+    async fn outlast(&mut self, mut trouble: String) -> Result<Manifest, BackupError> {
+        while !*self.stop.borrow() {
+            tracing::error!("the backup stands still, and tries again: {trouble}");
+            sleep(TROUBLE_PAUSE).await;
+            match self.take_over().await {
+                Err(BackupError::Unavailable(again)) => trouble = again,
+                taken => return taken,
+            }
+        }
+        Err(BackupError::Unavailable(trouble))
+    }
+
+    /// Becomes the writer of the backup, and removes what a crash has left.
+    async fn take_over(&mut self) -> Result<Manifest, BackupError> {
+        let found = self.store.run(|store| store.claim().and_then(|()| Manifest::find(store))).await?;
+        if !self.writers.is_empty() {
+            check_writer(found.as_ref(), &self.writers)?;
+        }
+        let (catalog, entropy) = (self.cluster.catalog(), Entropy::system());
+        let mut manifest = found.unwrap_or_else(|| Manifest {
+            backup: entropy.next(),
+            cluster: catalog.cluster,
+            seed: catalog.seed,
+            spread: catalog.spread,
+            writers: Vec::new(),
+            next_segment: 0,
+            spans: Vec::new(),
+            ends: None,
+        });
+        if manifest.cluster != catalog.cluster {
+            return Err(BackupError::Refused(format!(
+                "it has a backup of cluster {}, and this is cluster {}: use another place",
+                manifest.cluster, catalog.cluster
+            )));
+        }
+        // A segment that was given up may still arrive: so its name is never used again.
+        let writer = entropy.next() as u32;
+        self.writers = manifest.writer().into_iter().chain([writer]).collect();
+        manifest.writers.retain(|(first, _)| *first < manifest.next_segment);
+        manifest.writers.push((manifest.next_segment, writer));
+        let take = move |store: &Store| {
+            let found = store.list()?;
+            manifest.write(store)?;
+            manifest.remove_others(store, &found).map(|()| manifest)
+        };
+        self.store.run(take).await
+    }
+}
+
+/// An object store has no locks: a process that finds another's manifest leaves the backup to that one.
+fn check_writer(found: Option<&Manifest>, own: &[u32]) -> Result<(), BackupError> {
+    match found {
+        Some(found) if found.writer().is_some_and(|writer| own.contains(&writer)) => Ok(()),
+        Some(_) => Err(BackupError::Refused("another `pontoon backup` has taken this backup over".to_owned())),
+        None => Err(BackupError::Refused("the backup was removed while it was written".to_owned())),
+    }
+}
+
+/// Asks one node after the other for the catalog.
+async fn follow_catalog(cluster: ReadCluster, heard: watch::Sender<Arc<Catalog>>) {
+    loop {
+        for node in cluster.nodes() {
+            sleep(CATALOG_PAUSE).await;
+            let answers = cluster.operator.ask_all_within(&[node], &ControlRequest::Catalog, PATIENCE).await;
+            if let Some(Ok(ControlReply::Catalog(Some(catalog)))) = answers.into_iter().next()
+                && catalog.revision > cluster.catalog().revision
+            {
+                heard.send_replace(catalog.into());
+            }
+        }
+    }
+}
+
+async fn keep_telling(cluster: ReadCluster, mut progress: watch::Receiver<Option<BackupProgress>>) {
+    loop {
+        drop(tokio::time::timeout(TELL_PAUSE, progress.changed()).await);
+        let now = progress.borrow_and_update().clone();
+        tell(&cluster, now).await;
+    }
+}
+
+/// A node that misses it keeps more entries than it must, or hears it the next time.
+async fn tell(cluster: &ReadCluster, progress: Option<BackupProgress>) {
+    if let Some(progress) = progress {
+        cluster.operator.ask_all_within(&cluster.nodes(), &ControlRequest::Backup(progress), PATIENCE).await;
+    }
+}

@@ -1,0 +1,370 @@
+//! One span while it is recorded: entries of all shards are gathered into segments, and full copies are taken beside them.
+//!
+//! Invariant: `ends` says how far the stored segments and `runs` go together, without a gap.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+
+use super::{Recorder, check_writer};
+use crate::backup::checkpoints::{Checkpoint, Checkpoints, SealedCheckpoint};
+use crate::backup::copier::{CopiedStates, Copier};
+use crate::backup::manifest::{BackupSpan, FullCopy, LogEnds, Manifest};
+use crate::backup::segment::{self, EntryRun, SegmentHead};
+use crate::backup::tail::{LogTail, TailNews};
+use crate::backup::{BackupError, Store};
+use crate::consensus::{BIRTH_INDEX, BIRTH_TERM};
+use crate::keyspace::{Entry, Step, unpack};
+use crate::net::Moment;
+use crate::protocol::backup::{BackupProgress, EntryId};
+use crate::protocol::wire::Wire;
+use crate::topology::ShardId;
+
+/// A segment is stored when it has so many bytes. Nodes keep in memory what is not stored.
+const SEGMENT_BYTES: usize = 4 << 20;
+/// Answers of replicas that wait while a segment is stored.
+const NEWS_MAX: usize = 64;
+/// A full copy is taken when the segments since the last one have four times its bytes, and this many: they would take long to replay.
+const REPLAYED_BYTES_MIN: u64 = 1 << 30;
+/// How long a backup that is told to stop waits for the last writes.
+const LAST_WRITES: Duration = Duration::from_secs(3);
+/// Between two warnings of a log that cannot be read.
+const WARN_PAUSE: Duration = Duration::from_secs(10);
+const LOOK_PAUSE: Duration = Duration::from_millis(100);
+
+/// How a recording ends, unless it fails.
+pub enum SpanEnd {
+    /// All is stored that was asked for.
+    Done,
+    /// The span is over, and why.
+    Gap(String),
+}
+
+/// What is known of a log that is read.
+#[derive(Default)]
+struct ReadLog {
+    complete: Option<Moment>,
+    trouble: Option<String>,
+}
+
+/// A full copy that is under way.
+struct Copying {
+    first_segment: u64,
+    next_shard: ShardId,
+    /// With the moment at which the last was stored.
+    states: Option<(CopiedStates, Moment)>,
+    /// Those that were sealed since, and are complete up to that moment: its `settled`, its `floor`, and one that can be restored.
+    checkpoints: Vec<Checkpoint>,
+}
+
+pub struct SpanRecording<'a> {
+    recorder: &'a Recorder,
+    manifest: &'a mut Manifest,
+    ends: LogEnds,
+    logs: BTreeMap<ShardId, ReadLog>,
+    tails: JoinSet<()>,
+    /// For the tails that are to come.
+    sender: mpsc::Sender<(ShardId, TailNews)>,
+    news: mpsc::Receiver<(ShardId, TailNews)>,
+    /// The entries of the next segment.
+    runs: Vec<u8>,
+    checkpoints: Checkpoints,
+    sealed: Option<SealedCheckpoint>,
+    copier: JoinSet<Result<CopiedStates, BackupError>>,
+    copying: Option<Copying>,
+    /// Bytes of segments since the last full copy began.
+    logged_bytes: u64,
+    began: Moment,
+    stored: Moment,
+    warned: Moment,
+}
+
+impl<'a> SpanRecording<'a> {
+    /// Goes on with the last span, if that has not ended.
+    pub fn new(recorder: &'a Recorder, manifest: &'a mut Manifest) -> Self {
+        let (now, (sender, news)) = (recorder.cluster.clock.now(), mpsc::channel(NEWS_MAX));
+        Self {
+            recorder,
+            ends: manifest.ends.clone().unwrap_or_default(),
+            logs: BTreeMap::new(),
+            tails: JoinSet::new(),
+            sender,
+            news,
+            runs: Vec::new(),
+            checkpoints: Checkpoints::after(manifest.spans.last().map_or(0, |span| span.until_ms)),
+            sealed: None,
+            copier: JoinSet::new(),
+            copying: None,
+            logged_bytes: 0,
+            began: now,
+            stored: now,
+            warned: now,
+            manifest,
+        }
+    }
+
+    pub async fn run(mut self) -> Result<SpanEnd, BackupError> {
+        self.begin();
+        let (follows, mut stopped) = (self.recorder.options.follows, None);
+        loop {
+            self.look_at_catalog();
+            if let Some(reason) = self.wait().await? {
+                return self.end_at_gap(reason).await;
+            }
+            let now = self.now();
+            self.seal(now);
+            self.look_for_trouble(now)?;
+            if *self.recorder.stop.borrow() {
+                let stopped = *stopped.get_or_insert(now);
+                let has_all = self.sealed.as_ref().is_some_and(|sealed| sealed.complete >= stopped);
+                if !follows || has_all || now.since(stopped) > LAST_WRITES {
+                    return self.end_early().await;
+                }
+            }
+            if let Some(copy) = self.take_finished_copy() {
+                self.store(Some(copy)).await?;
+                if !follows {
+                    return Ok(SpanEnd::Done);
+                }
+            } else if self.is_segment_due(now) {
+                self.store(None).await?;
+            }
+            if self.is_copy_due() {
+                self.begin_copy();
+            }
+        }
+    }
+
+    fn now(&self) -> Moment {
+        self.recorder.cluster.clock.now()
+    }
+
+    fn begin(&mut self) {
+        if self.manifest.ends.is_some() {
+            self.ends.last.clone().into_iter().for_each(|(shard, last)| self.follow(shard, Some(last)));
+            return self.tell();
+        }
+        let catalog = self.recorder.cluster.catalog();
+        self.ends.next_shard = catalog.next_shard;
+        catalog.data_shards().iter().for_each(|shard| self.follow(shard.id, None));
+    }
+
+    fn follow(&mut self, shard: ShardId, last: Option<EntryId>) {
+        let (cluster, news) = (self.recorder.cluster.clone(), self.sender.clone());
+        self.tails.spawn(LogTail { cluster, backup: self.manifest.backup, shard, last, news }.run());
+        self.logs.insert(shard, ReadLog::default());
+        self.ends.last.extend(last.map(|last| (shard, last)));
+    }
+
+    /// Shards that were added are read from their birth on, at which they had nothing.
+    fn look_at_catalog(&mut self) {
+        while self.ends.next_shard < self.recorder.cluster.catalog().next_shard {
+            self.follow(self.ends.next_shard, Some(EntryId { index: BIRTH_INDEX, term: BIRTH_TERM }));
+            self.ends.next_shard = self.ends.next_shard.next();
+        }
+    }
+
+    /// Takes what happens next. Returns why there is a gap, if there is one.
+    async fn wait(&mut self) -> Result<Option<String>, BackupError> {
+        tokio::select! {
+            Some((shard, news)) = self.news.recv() => return Ok(self.take(shard, news).or_else(|| self.take_waiting())),
+            Some(copied) = self.copier.join_next() => {
+                let copied = copied.map_err(|error| BackupError::Unavailable(error.to_string()))??;
+                self.ends.newest_target = self.ends.newest_target.max(copied.newest_target);
+                let now = self.now();
+                self.copying.as_mut().expect("states are taken for a copy").states = Some((copied, now));
+            }
+            Some(_) = self.tails.join_next() => {}
+            () = tokio::time::sleep(LOOK_PAUSE) => {}
+        }
+        Ok(None)
+    }
+
+    /// What came while a segment was stored goes into the next one: the slower the store, the longer the segments.
+    fn take_waiting(&mut self) -> Option<String> {
+        (0..self.news.len()).find_map(|_| self.news.try_recv().ok().and_then(|(shard, news)| self.take(shard, news)))
+    }
+
+    fn take(&mut self, shard: ShardId, news: TailNews) -> Option<String> {
+        let log = self.logs.get_mut(&shard)?;
+        match news {
+            TailNews::Gap(reason) => return Some(format!("{}: {reason}", self.recorder.cluster.name(shard))),
+            TailNews::Trouble(trouble) => log.trouble = Some(trouble),
+            TailNews::Entries { bytes, last, complete, is_drained } => {
+                log.complete = log.complete.max(complete);
+                if let Some(before) = self.ends.last.insert(shard, last).filter(|_| !bytes.is_empty()) {
+                    EntryRun { shard, after: before.index, entries: &bytes }.put(&mut self.runs);
+                    self.ends.newest_target = targets(&bytes).fold(self.ends.newest_target, ShardId::max);
+                }
+                if is_drained {
+                    self.logs.remove(&shard);
+                    self.ends.last.remove(&shard);
+                }
+            }
+        }
+        None
+    }
+
+    fn seal(&mut self, now: Moment) {
+        let Some(complete) = self.logs.values().map(|log| log.complete).min().flatten() else { return };
+        let wall = self.recorder.cluster.clock.wall();
+        let Some(sealed) = self.checkpoints.advance(&self.ends, complete, now, wall) else { return };
+        if let Some(Copying { states: Some((_, stored)), checkpoints, .. }) = &mut self.copying
+            && sealed.complete >= *stored
+        {
+            checkpoints.push(sealed.checkpoint.clone());
+        }
+        self.sealed = Some(sealed);
+    }
+
+    /// One log that cannot be read holds up the whole backup.
+    fn look_for_trouble(&mut self, now: Moment) -> Result<(), BackupError> {
+        let options = self.recorder.options;
+        let waited = now.since(self.sealed.as_ref().map_or(self.began, |sealed| sealed.complete));
+        let is_due = waited > WARN_PAUSE && now.since(self.warned) > WARN_PAUSE;
+        let gives_up = !options.follows && waited > options.patience;
+        let Some((shard, log)) = self.logs.iter().min_by_key(|(_, log)| log.complete).filter(|_| is_due || gives_up)
+        else {
+            return Ok(());
+        };
+        let (shard, reason) = (self.recorder.cluster.name(*shard), log.trouble.as_deref().unwrap_or("it is slow"));
+        let trouble = format!("the backup has waited {} s for the log of {shard}: {reason}", waited.as_secs());
+        if gives_up {
+            return Err(BackupError::Unavailable(trouble));
+        }
+        tracing::warn!("{trouble}");
+        self.warned = now;
+        Ok(())
+    }
+
+    /// The span that is recorded, once it has a full copy.
+    fn span(&self) -> Option<&BackupSpan> {
+        self.manifest.spans.last().filter(|_| self.manifest.ends.is_some())
+    }
+
+    fn is_segment_due(&self, now: Moment) -> bool {
+        // A shard that is drained waits for this before it goes.
+        let is_awaited = |stored: &LogEnds| stored.last.keys().any(|shard| !self.ends.last.contains_key(shard));
+        self.runs.len() >= SEGMENT_BYTES
+            || now.since(self.stored) >= self.recorder.options.every
+            || self.manifest.ends.as_ref().is_some_and(is_awaited)
+    }
+
+    fn is_copy_due(&self) -> bool {
+        let (None, Some(sealed)) = (&self.copying, &self.sealed) else { return false };
+        let options = self.recorder.options;
+        self.span().and_then(|span| span.copies.last()).filter(|_| options.follows).is_none_or(|last| {
+            Duration::from_millis(sealed.checkpoint.noted_ms.saturating_sub(last.first_ms())) >= options.full_every
+                || self.logged_bytes > REPLAYED_BYTES_MIN.max(4 * last.bytes())
+        })
+    }
+
+    fn begin_copy(&mut self) {
+        let (first_segment, next_shard) = (self.manifest.next_segment, self.ends.next_shard);
+        let Recorder { cluster, store, options, .. } = self.recorder;
+        let (cluster, store, bytes_per_second) = (cluster.clone(), store.clone(), options.bytes_per_second);
+        let positions = self.ends.last.iter().map(|(shard, last)| (*shard, last.index)).collect();
+        self.copier.spawn(Copier { cluster, store, first_segment, bytes_per_second }.run(positions));
+        self.copying = Some(Copying { first_segment, next_shard, states: None, checkpoints: Vec::new() });
+        self.logged_bytes = 0;
+    }
+
+    fn take_finished_copy(&mut self) -> Option<FullCopy> {
+        let Copying { first_segment, next_shard, states, checkpoints } =
+            self.copying.take_if(|copying| copying.checkpoints.len() >= 3)?;
+        let (states, mut checkpoints) = (states?.0.states, checkpoints.into_iter());
+        Some(FullCopy { first_segment, next_shard, states, settled: checkpoints.next()?, floor: checkpoints.next()? })
+    }
+
+    /// Stores a segment, and then the manifest that names it, and a full copy that is finished by it.
+    async fn store(&mut self, copy: Option<FullCopy>) -> Result<(), BackupError> {
+        let written_ms = self.checkpoints.date_ms(self.recorder.cluster.clock.wall());
+        let sealed = self.sealed.as_ref().map(|sealed| sealed.checkpoint.clone());
+        let until_ms = sealed.as_ref().map_or(0, |sealed| sealed.complete_ms);
+        let bytes = segment::encode(&SegmentHead { written_ms, sealed }, &std::mem::take(&mut self.runs));
+        self.logged_bytes += bytes.len() as u64;
+        let mut next = self.manifest.clone();
+        let name = next.segment_name(next.next_segment);
+        next.next_segment += 1;
+        next.spread = self.recorder.cluster.catalog().spread;
+        let copied_bytes = copy.as_ref().map(FullCopy::bytes);
+        if copy.is_some() && next.ends.is_none() {
+            next.spans.push(BackupSpan { copies: Vec::new(), until_ms, end_segment: 0 });
+        }
+        if let Some(span) = next.spans.last_mut().filter(|_| copy.is_some() || next.ends.is_some()) {
+            span.copies.extend(copy);
+            (span.until_ms, span.end_segment) = (span.until_ms.max(until_ms), next.next_segment);
+            next.ends = Some(self.ends.clone());
+        }
+        if copied_bytes.is_some() {
+            next.keep_from(until_ms.saturating_sub(self.recorder.options.keep.as_millis() as u64));
+        }
+        self.recorder.store.run(move |store| store.write(&name, &bytes)).await?;
+        self.commit(next, copied_bytes.is_some()).await?;
+        if let Some(bytes) = copied_bytes.filter(|_| self.recorder.options.follows) {
+            tracing::info!(bytes, "a full copy is stored");
+        }
+        self.stored = self.now();
+        Ok(())
+    }
+
+    /// Replaces the manifest. `tidies`: no copy is under way, so all that it does not name can go.
+    async fn commit(&mut self, next: Manifest, tidies: bool) -> Result<(), BackupError> {
+        let commit = move |store: &Store| {
+            // Listed first: what another process writes that takes over meanwhile is not among it.
+            let found = if tidies { store.list()? } else { Vec::new() };
+            check_writer(Manifest::find(store)?.as_ref(), next.writer().as_slice())?;
+            next.write(store).map(|()| (next, found))
+        };
+        let (next, found) = self.recorder.store.run(commit).await?;
+        *self.manifest = next;
+        self.tell();
+        if tidies {
+            // Beside the recording: a day's segments take minutes to remove. What is left goes with the next full copy.
+            let (manifest, store) = (self.manifest.clone(), self.recorder.store.clone());
+            let removal = async move {
+                if let Err(error) = store.run(move |store| manifest.remove_others(store, &found)).await {
+                    tracing::warn!("old objects are not removed: {error}");
+                }
+            };
+            if self.recorder.options.follows { drop(self.tails.spawn(removal)) } else { removal.await }
+        }
+        Ok(())
+    }
+
+    /// Says what is stored. To be called when nothing is gathered.
+    fn tell(&self) {
+        self.recorder.progress.send_replace(Some(BackupProgress {
+            backup: self.manifest.backup,
+            stored: self.ends.last.iter().map(|(shard, last)| (*shard, last.index)).collect(),
+            next_shard: self.ends.next_shard,
+            until_ms: self.manifest.spans.last().map(|span| span.until_ms),
+        }));
+    }
+
+    async fn end_at_gap(mut self, reason: String) -> Result<SpanEnd, BackupError> {
+        if self.span().is_some() {
+            self.store(None).await?;
+            self.commit(Manifest { ends: None, ..self.manifest.clone() }, false).await?;
+        }
+        Ok(SpanEnd::Gap(reason))
+    }
+
+    async fn end_early(mut self) -> Result<SpanEnd, BackupError> {
+        if self.span().is_none() || !self.recorder.options.follows {
+            return Err(BackupError::Refused("stopped before its full copy was complete".to_owned()));
+        }
+        self.store(None).await.map(|()| SpanEnd::Done)
+    }
+}
+
+/// The shards that these entries begin to give slots to.
+fn targets(entries: &[u8]) -> impl Iterator<Item = ShardId> {
+    let moves = <&[u8]>::all_in(entries).flat_map(unpack).flatten().filter(|part| Entry::is_move(part));
+    moves.filter_map(|part| match Entry::decode(part) {
+        Ok(Entry::Move { step: Step::ExportStart { to, .. }, .. }) => Some(to),
+        _ => None,
+    })
+}

@@ -1,0 +1,224 @@
+//! From a backup to the slots of one moment: the states of a full copy, then entries, applied as replicas apply them.
+//!
+//! Entries that the backup had read before the moment belong to it. Of those that it read in the seconds after, the ones belong to it that
+//! their leaders dated no later. Then logs are read on as far as others [depend](super::dependencies) on them.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+
+use super::checkpoints::Checkpoint;
+use super::dependencies::{Dependencies, ShardProgress};
+use super::manifest::{BackupSpan, FullCopy, Manifest};
+use super::segment::{self, EntryRun};
+use super::{BackupError, Store};
+use crate::consensus::BIRTH_INDEX;
+use crate::keyspace::{Entry, EntryError, Keyspace, Loader, RestoredSlot, level_of, unpack};
+use crate::protocol::wire::Wire;
+use crate::topology::{Epoch, LogIndex, SLOT_COUNT, ShardId, Slot};
+
+/// The data of a cluster at one moment.
+#[derive(Debug)]
+pub struct RestoredCluster {
+    /// The moment, in milliseconds since 1970.
+    pub at_ms: u64,
+    /// Each slot once, in order.
+    pub slots: Vec<RestoredSlot>,
+}
+
+/// The data at a moment; without one, at the last that the backup has. Where a full copy is damaged, the one before it is tried.
+///
+/// # Errors
+/// The backup does not have that moment, or an object that it needs is damaged.
+pub fn restore(store: &Store, manifest: &Manifest, at_ms: Option<u64>) -> Result<RestoredCluster, BackupError> {
+    let mut failed = None;
+    for span in manifest.spans.iter().rev().take(if at_ms.is_some() { usize::MAX } else { 1 }) {
+        let moment_ms = at_ms.unwrap_or(span.until_ms);
+        for copy in span.copies.iter().rev().filter(|copy| (copy.first_ms()..=span.until_ms).contains(&moment_ms)) {
+            failed.iter().for_each(|error| tracing::warn!("an older full copy is tried: {error}"));
+            match Replay::new(store, manifest, span, copy).run(moment_ms) {
+                Err(error @ BackupError::Damaged { .. }) => failed = failed.or(Some(error)),
+                restored => return restored,
+            }
+        }
+    }
+    Err(failed.unwrap_or_else(|| BackupError::Refused("the backup does not have that moment".to_owned())))
+}
+
+/// One shard while it is replayed.
+struct Replayed {
+    keyspace: Keyspace,
+    applied: LogIndex,
+    /// The entries after that one, as far as they are read.
+    waiting: VecDeque<Bytes>,
+}
+
+pub struct Replay<'a> {
+    store: &'a Store,
+    manifest: &'a Manifest,
+    span: &'a BackupSpan,
+    copy: &'a FullCopy,
+    shards: BTreeMap<ShardId, Replayed>,
+    dependencies: Dependencies,
+    /// The objects that were asked for, in order.
+    pub read: Vec<String>,
+    /// The last moment for which all was there, so far.
+    pub reached_ms: u64,
+    reply: Vec<u8>,
+}
+
+impl<'a> Replay<'a> {
+    pub fn new(store: &'a Store, manifest: &'a Manifest, span: &'a BackupSpan, copy: &'a FullCopy) -> Self {
+        let (shards, dependencies, read) = Default::default();
+        Self { store, manifest, span, copy, shards, dependencies, read, reached_ms: 0, reply: Vec::new() }
+    }
+
+    pub fn run(&mut self, at_ms: u64) -> Result<RestoredCluster, BackupError> {
+        self.load_states()?;
+        let (ceiling, floor) = (self.read_segments(at_ms)?, &self.copy.floor);
+        // The last moment has all that the backup has, whatever the clocks of the leaders said.
+        let dated_ms = if at_ms == self.span.until_ms { u64::MAX } else { at_ms };
+        self.apply_while(|shard, it| {
+            it.applied < floor.position(shard) || it.applied < ceiling.position(shard) && it.next_date_ms() <= dated_ms
+        })?;
+        while let Some(shard) = self.unmet() {
+            if !self.apply_next(shard)? {
+                return Err(self.damaged(format!("the log of shard {shard} ends before what other shards depend on")));
+            }
+        }
+        Ok(RestoredCluster { at_ms, slots: self.take_slots()? })
+    }
+
+    fn load_states(&mut self) -> Result<(), BackupError> {
+        for (shard, state) in &self.copy.states {
+            let mut loader = Loader::new();
+            for name in self.copy.parts(*shard) {
+                loader.push(&self.read(name)?).map_err(|error| self.damaged(error))?;
+            }
+            let keyspace = loader.finish().map_err(|error| self.damaged(error))?;
+            self.dependencies.begin_with(&keyspace);
+            self.shards.insert(*shard, Replayed { keyspace, applied: state.index, waiting: VecDeque::new() });
+        }
+        Ok(())
+    }
+
+    /// Reads up to the first sealed checkpoint that has the moment, and returns that.
+    fn read_segments(&mut self, at_ms: u64) -> Result<Checkpoint, BackupError> {
+        for number in self.copy.first_segment..self.span.end_segment {
+            let bytes = Bytes::from(self.read(self.manifest.segment_name(number))?);
+            let (head, runs) = segment::decode(&bytes).ok_or_else(|| self.damaged("it is no segment"))?;
+            runs.into_iter().try_for_each(|run| self.add(run, &bytes))?;
+            if head.written_ms < at_ms {
+                self.apply_while(|_, _| true)?;
+                self.unmet();
+            }
+            match head.sealed {
+                Some(sealed) if sealed.complete_ms >= at_ms => return Ok(sealed),
+                Some(sealed) => self.reached_ms = sealed.complete_ms,
+                None => {}
+            }
+        }
+        Err(self.damaged("the segments end earlier than the manifest says"))
+    }
+
+    fn add(&mut self, run: EntryRun<'_>, segment: &Bytes) -> Result<(), BackupError> {
+        if run.shard >= self.copy.next_shard {
+            let (seed, waiting) = (self.manifest.seed, VecDeque::new());
+            let born = || Replayed { keyspace: Keyspace::new(seed), applied: BIRTH_INDEX, waiting };
+            self.shards.entry(run.shard).or_insert_with(born);
+        }
+        let Some(shard) = self.shards.get_mut(&run.shard) else { return Ok(()) };
+        let Some(known) = (shard.applied.0 + shard.waiting.len() as u64).checked_sub(run.after.0) else {
+            return Err(self.damaged(format!("entries of shard {} are missing before it", run.shard)));
+        };
+        shard.waiting.extend(<&[u8]>::all_in(run.entries).skip(known as usize).map(|entry| segment.slice_ref(entry)));
+        Ok(())
+    }
+
+    fn apply_while(&mut self, belongs: impl Fn(ShardId, &Replayed) -> bool) -> Result<(), BackupError> {
+        for shard in Vec::from_iter(self.shards.keys().copied()) {
+            while belongs(shard, &self.shards[&shard]) && self.apply_next(shard)? {}
+        }
+        Ok(())
+    }
+
+    /// `false`: no entry waits.
+    fn apply_next(&mut self, shard: ShardId) -> Result<bool, BackupError> {
+        let Some(it) = self.shards.get_mut(&shard) else { return Ok(false) };
+        let Some(entry) = it.waiting.pop_front() else { return Ok(false) };
+        it.applied = it.applied.next();
+        let (index, is_settled) = (it.applied, it.applied <= self.copy.settled.position(shard));
+        let applied = unpack(&entry).filter(|_| !entry.is_empty()).try_for_each(|part| {
+            let part = part?;
+            self.dependencies.before(shard, &it.keyspace, part, is_settled);
+            it.apply(part, &mut self.reply)?;
+            self.dependencies.after(&it.keyspace, part);
+            Ok::<(), EntryError>(())
+        });
+        applied.map(|()| true).map_err(|error| self.damaged(format!("entry {index} of shard {shard}: {error}")))
+    }
+
+    fn unmet(&mut self) -> Option<ShardId> {
+        self.dependencies.unmet(|shard| match self.shards.get(&shard) {
+            Some(it) => Some(ShardProgress::At(&it.keyspace)),
+            None => (shard >= self.copy.next_shard).then_some(ShardProgress::Unborn),
+        })
+    }
+
+    /// Of a slot that is frozen in one shard and owned by another, the later epoch counts.
+    fn take_slots(&mut self) -> Result<Vec<RestoredSlot>, BackupError> {
+        let (mut slots, mut gone) = (vec![None::<RestoredSlot>; SLOT_COUNT], vec![Epoch(0); SLOT_COUNT]);
+        for (shard, Replayed { mut keyspace, .. }) in std::mem::take(&mut self.shards) {
+            self.dependencies.end_locks(shard, &mut keyspace);
+            for (slot, past) in keyspace.past() {
+                gone[slot.index()] = gone[slot.index()].max(past.gone.map_or(Epoch(0), |(_, epoch)| epoch));
+            }
+            for found in keyspace.into_slots() {
+                let best = &mut slots[found.slot.index()];
+                if best.as_ref().is_none_or(|best| best.epoch() < found.epoch()) {
+                    *best = Some(found);
+                }
+            }
+        }
+        let newest = |(slot, found): (Slot, Option<RestoredSlot>)| {
+            let found = found.filter(|found| found.epoch() >= gone[slot.index()]);
+            found.ok_or_else(|| self.damaged(format!("no shard has slot {slot}")))
+        };
+        Slot::all().zip(slots).map(newest).collect()
+    }
+
+    fn read(&mut self, name: String) -> Result<Vec<u8>, BackupError> {
+        let bytes = self.store.read(&name);
+        self.read.push(name);
+        bytes
+    }
+
+    /// Something is wrong that shows with the object that was read last.
+    fn damaged(&self, what: impl ToString) -> BackupError {
+        BackupError::damaged(self.read.last().map_or("", String::as_str), what)
+    }
+}
+
+impl Replayed {
+    fn apply(&mut self, bytes: &[u8], reply: &mut Vec<u8>) -> Result<(), EntryError> {
+        let (entry, keyspace) = (Entry::decode(bytes)?, &mut self.keyspace);
+        keyspace.rise(level_of(bytes[0])?);
+        reply.clear();
+        keyspace.apply(&entry, reply)?;
+        // Nobody waits for any of this.
+        drop((keyspace.take_garbage(), keyspace.take_served(), keyspace.take_parted()));
+        keyspace.take_notices(|_| ());
+        Ok(())
+    }
+
+    /// What the clock of its leader showed at the next entry; zero where that says nothing.
+    fn next_date_ms(&self) -> u64 {
+        let first = self.waiting.front().and_then(|entry| unpack(entry).next()?.and_then(Entry::decode).ok());
+        let (time, distance_ms) = match first {
+            Some(Entry::Clock { time, distance_ms }) => (time, distance_ms),
+            Some(entry) => (entry.time().max(self.keyspace.log_time()), self.keyspace.wall_distance_ms()),
+            None => return 0,
+        };
+        time.get().saturating_add_signed(distance_ms)
+    }
+}

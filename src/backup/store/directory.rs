@@ -1,0 +1,67 @@
+//! A backup in a directory: a file for each object, which gets its name when it is synced.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+
+use super::Place;
+use crate::backup::BackupError;
+use crate::storage::{Disk, DiskLock, StorageError};
+
+pub struct Directory {
+    disk: Disk,
+    path: PathBuf,
+    lock: OnceLock<DiskLock>,
+}
+
+impl Directory {
+    pub fn new(disk: Disk, path: &Path) -> Self {
+        Self { disk, path: path.to_owned(), lock: OnceLock::new() }
+    }
+}
+
+impl Place for Directory {
+    fn get(&self, name: &str) -> Result<Option<Vec<u8>>, BackupError> {
+        let path = self.path.join(name);
+        match self.disk.open(&path) {
+            // A `Disk` opens files for writing too, and a backup may be mounted read-only.
+            Err(StorageError::Io { source, .. })
+                if matches!(source.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem) =>
+            {
+                let unreadable = |error| BackupError::Unavailable(format!("{}: {error}", path.display()));
+                std::fs::read(&path).map(Some).map_err(unreadable)
+            }
+            opened => Ok(opened?.map(|file| file.read_all()).transpose()?),
+        }
+    }
+
+    fn put(&self, name: &str, bytes: &[u8]) -> Result<(), BackupError> {
+        let mut file = self.disk.create(&self.path.join(format!("{name}.tmp")))?;
+        file.write_at(0, bytes)?;
+        file.sync()?;
+        file.rename(&self.disk, &self.path.join(name))?;
+        Ok(self.disk.sync_dir(&self.path)?)
+    }
+
+    fn remove(&self, name: &str) -> Result<(), BackupError> {
+        Ok(self.disk.remove(&self.path.join(name))?)
+    }
+
+    fn list(&self) -> Result<Vec<String>, BackupError> {
+        Ok(self.disk.list_dir(&self.path)?.unwrap_or_default())
+    }
+
+    fn claim(&self) -> Result<(), BackupError> {
+        if self.lock.get().is_none() {
+            self.disk.create_dir(&self.path)?;
+            drop(self.lock.set(self.disk.lock(&self.path.join("backup.lock"))?));
+        }
+        Ok(())
+    }
+}
+
+impl From<StorageError> for BackupError {
+    fn from(error: StorageError) -> Self {
+        Self::Unavailable(error.to_string())
+    }
+}

@@ -1,0 +1,80 @@
+//! Where a backup lies: objects with flat names, each written whole or not at all. All calls block.
+
+mod directory;
+
+use std::path::Path;
+use std::sync::Arc;
+
+use self::directory::Directory;
+use super::BackupError;
+use crate::storage::Disk;
+
+/// A directory or a prefix in a bucket.
+trait Place: Send + Sync {
+    /// The bytes of an object; none: there is no such object.
+    fn get(&self, name: &str) -> Result<Option<Vec<u8>>, BackupError>;
+    /// Makes or replaces an object. It is durable when this returns.
+    fn put(&self, name: &str, bytes: &[u8]) -> Result<(), BackupError>;
+    fn remove(&self, name: &str) -> Result<(), BackupError>;
+    fn list(&self) -> Result<Vec<String>, BackupError>;
+    /// Makes it ready to be written by this process, and keeps others out if it can.
+    fn claim(&self) -> Result<(), BackupError>;
+}
+
+/// A handle to the place of a backup.
+#[derive(Clone)]
+pub struct Store(Arc<dyn Place>);
+
+impl Store {
+    /// The place that a path or a URL names.
+    ///
+    /// # Errors
+    /// It is of an unknown kind, or something is missing that is needed to reach it.
+    pub fn open(url: &str) -> Result<Self, BackupError> {
+        match url.split_once("://").unwrap_or(("file", url)) {
+            ("file", path) if !path.is_empty() => Ok(Self::directory(Disk::system(), Path::new(path))),
+            _ => Err(BackupError::Refused("a backup lies in a directory".to_owned())),
+        }
+    }
+
+    /// A directory on a disk.
+    pub fn directory(disk: Disk, path: &Path) -> Self {
+        Self(Arc::new(Directory::new(disk, path)))
+    }
+
+    /// The content of an object, checked; none: there is no such object.
+    pub(super) fn find(&self, name: &str) -> Result<Option<Vec<u8>>, BackupError> {
+        self.0.get(name)?.map(|bytes| super::objects::unseal(name, bytes)).transpose()
+    }
+
+    /// The same of one that must be there.
+    pub(super) fn read(&self, name: &str) -> Result<Vec<u8>, BackupError> {
+        self.find(name)?.ok_or_else(|| BackupError::damaged(name, "it is missing"))
+    }
+
+    pub(super) fn write(&self, name: &str, content: &[u8]) -> Result<(), BackupError> {
+        self.0.put(name, &super::objects::seal(name, content))
+    }
+
+    pub(super) fn remove(&self, name: &str) -> Result<(), BackupError> {
+        self.0.remove(name)
+    }
+
+    pub(super) fn list(&self) -> Result<Vec<String>, BackupError> {
+        self.0.list()
+    }
+
+    pub(super) fn claim(&self) -> Result<(), BackupError> {
+        self.0.claim()
+    }
+
+    /// Does something with the store on a thread that may block.
+    pub(super) async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Self) -> Result<T, BackupError> + Send + 'static,
+    ) -> Result<T, BackupError> {
+        let store = self.clone();
+        let done = tokio::task::spawn_blocking(move || work(&store)).await;
+        done.map_err(|error| BackupError::Unavailable(error.to_string()))?
+    }
+}

@@ -1,0 +1,116 @@
+//! Reads the log of one shard as it grows, from whichever replica has it.
+
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use tokio::time::sleep;
+
+use super::link::{BackupLink, RETRY, ReadCluster, UNEXPECTED};
+use crate::cluster_view::operator::Target;
+use crate::net::Moment;
+use crate::protocol::backup::{ANSWERED_BYTES, BackupAnswer, BackupQuestion, EntryId};
+use crate::topology::ShardId;
+
+/// Between two questions, when there was little to read.
+const PAUSE: Duration = Duration::from_millis(50);
+/// A replica that hears nothing of its leader for so long is left for another.
+const STALE: Duration = Duration::from_secs(2);
+/// How often replicas that may have the entries are tried, when others have forgotten them.
+const TRIES_MAX: u32 = 5;
+
+/// What became of reading a log.
+#[derive(Debug)]
+pub enum TailNews {
+    /// Entries up to `last`; with them the log is complete up to a moment, if that is known.
+    Entries { bytes: Vec<u8>, last: EntryId, complete: Option<Moment>, is_drained: bool },
+    /// It cannot be read now, and why.
+    Trouble(String),
+    /// Entries are missing for good, and why. Nothing follows.
+    Gap(&'static str),
+}
+
+/// The reader of one log.
+pub struct LogTail {
+    pub cluster: ReadCluster,
+    pub backup: u64,
+    pub shard: ShardId,
+    /// The last entry that was read; none: it begins where a replica is.
+    pub last: Option<EntryId>,
+    pub news: mpsc::Sender<(ShardId, TailNews)>,
+}
+
+/// Why a replica is read no more.
+enum Left {
+    Drained,
+    Forgotten,
+}
+
+impl LogTail {
+    /// Ends when the shard is drained, or at a gap.
+    pub async fn run(mut self) {
+        let mut tries = 0;
+        while !self.cluster.has_removed(self.shard) {
+            let targets = match self.cluster.replicas(self.shard).await {
+                Ok(targets) => targets,
+                Err(trouble) => {
+                    self.tell(TailNews::Trouble(trouble)).await;
+                    Vec::new()
+                }
+            };
+            let mut forgotten = 0;
+            for target in &targets {
+                let before = self.last;
+                let left = self.read(target).await;
+                if self.last != before {
+                    (tries, forgotten) = (0, 0);
+                }
+                match left {
+                    Ok(Left::Drained) => return,
+                    Ok(Left::Forgotten) => forgotten += 1,
+                    Err(trouble) => self.tell(TailNews::Trouble(trouble)).await,
+                }
+            }
+            tries += u32::from(forgotten > 0);
+            if forgotten > 0 && (forgotten == targets.len() || tries >= TRIES_MAX) {
+                return self.tell(TailNews::Gap("no replica has the entries any more that follow the backup's")).await;
+            }
+            sleep(RETRY).await;
+        }
+        self.tell(TailNews::Gap("it was removed before the backup had the end of its log")).await;
+    }
+
+    async fn read(&mut self, target: &Target) -> Result<Left, String> {
+        let mut link = BackupLink::open(&self.cluster.operator, target).await?;
+        let (mut read, mut heard) = (Vec::new(), self.cluster.clock.now());
+        loop {
+            let asked = self.cluster.clock.now();
+            let (backup, shard, after, skip) = (self.backup, self.shard, self.last, read.len() as u64);
+            match link.ask(BackupQuestion::Log { backup, shard, after, skip }).await? {
+                BackupAnswer::Forgotten => return Ok(Left::Forgotten),
+                BackupAnswer::Unfinished { bytes } => read.extend_from_slice(bytes),
+                BackupAnswer::Entries { last, age, is_drained, bytes } => {
+                    read.extend_from_slice(bytes);
+                    let is_little = read.len() < ANSWERED_BYTES / 4;
+                    // A moment before this process began cannot be said.
+                    let complete = age.filter(|age| *age < asked.since(Moment::default())).map(|age| asked - age);
+                    heard = if read.is_empty() { heard.max(complete.unwrap_or(heard)) } else { asked };
+                    self.last = Some(last);
+                    self.tell(TailNews::Entries { bytes: std::mem::take(&mut read), last, complete, is_drained }).await;
+                    if is_drained {
+                        return Ok(Left::Drained);
+                    } else if asked.since(heard) > STALE {
+                        return Err(format!("node `{}`: its replica hears no leader", target.node));
+                    } else if is_little {
+                        sleep(PAUSE).await;
+                    }
+                }
+                _ => return Err(UNEXPECTED.to_owned()),
+            }
+        }
+    }
+
+    async fn tell(&self, news: TailNews) {
+        // Who takes no more news ends this task, too.
+        drop(self.news.send((self.shard, news)).await);
+    }
+}

@@ -1,0 +1,295 @@
+//! Backups of made-up logs whose clocks disagree, on a disk that crashes. Real clusters are in `tests/backup/`.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use super::checkpoints::Checkpoint;
+use super::manifest::{BackupSpan, FullCopy, StoredState};
+use super::segment::{self, EntryRun, SegmentHead};
+use super::*;
+use crate::consensus::BIRTH_INDEX;
+use crate::keyspace::{Entry, ExportEndHow, ExportReader, Keyspace, Next, ReadAt, Step, VERSIONS_SKIPPED};
+use crate::protocol::across::{AcrossStep, LockDecision, LockName, Operation, SlotList};
+use crate::protocol::identity::Identity;
+use crate::protocol::request::{Args, parse_array, write_array};
+use crate::protocol::wire::Wire;
+use crate::storage::SimulatedDisk;
+use crate::topology::{
+    ClusterId, Epoch, Level, LogIndex, LogTime, Revision, SLOT_COUNT, Selection, SessionId, ShardId, Slot, Spread,
+    Term, WriteId,
+};
+
+const SEED: u64 = 7;
+const BEGIN_MS: u64 = 1_000_000;
+const A: ShardId = ShardId(1);
+const B: ShardId = ShardId(2);
+/// It is added later.
+const C: ShardId = ShardId(3);
+
+struct Shard {
+    keyspace: Keyspace,
+    /// How far its clock is ahead.
+    ahead_ms: i64,
+    last: LogIndex,
+    stored: LogIndex,
+    entries: Vec<u8>,
+}
+
+/// A cluster, and its backup. `{x}` and `{z}` are in shard A, `{y}` in B.
+struct World {
+    now_ms: u64,
+    shards: BTreeMap<ShardId, Shard>,
+    machine: SimulatedDisk,
+    store: Store,
+    manifest: Manifest,
+}
+
+fn request(line: &str) -> Vec<u8> {
+    let mut request = Vec::new();
+    write_array(&mut request, Vec::from_iter(line.split(' ').map(str::as_bytes)).into_iter());
+    request
+}
+
+fn read(keyspace: &Keyspace, line: &str) -> String {
+    let (request, mut spans, mut out) = (request(line), Vec::new(), Vec::new());
+    parse_array(&request, &mut spans).unwrap();
+    let at = ReadAt { clock: LogTime(0), resp3: false, selection: Selection::DEFAULT };
+    keyspace.read(Args::new(&request, &spans), at, &mut out);
+    String::from_utf8(out).unwrap().split_whitespace().last().unwrap().to_owned()
+}
+
+impl World {
+    fn new(ahead_ms: [i64; 3]) -> Self {
+        let mut shards = BTreeMap::new();
+        for (id, ahead_ms) in [A, B, C].into_iter().zip(ahead_ms) {
+            let mut keyspace = Keyspace::new(SEED);
+            let owner = |slot| if slot == Slot::of_key(b"y") { B } else { A };
+            Slot::all().filter(|slot| owner(*slot) == id).for_each(|slot| keyspace.own(slot, Epoch(1)));
+            shards
+                .insert(id, Shard { keyspace, ahead_ms, last: BIRTH_INDEX, stored: BIRTH_INDEX, entries: Vec::new() });
+        }
+        let (machine, writers, spans) = (SimulatedDisk::new(1), vec![(0, 1)], Vec::new());
+        let store = Store::directory(machine.disk(), Path::new("/backup"));
+        store.claim().unwrap();
+        let (cluster, spread) = (ClusterId(1), Spread::DEFAULT);
+        let manifest = Manifest { backup: 1, cluster, seed: SEED, spread, writers, next_segment: 0, spans, ends: None };
+        Self { now_ms: BEGIN_MS, shards, machine, store, manifest }
+    }
+
+    fn log<'a>(&mut self, shard: ShardId, entry: impl FnOnce(LogTime) -> Entry<'a>) {
+        self.now_ms += 10;
+        let shard = self.shards.get_mut(&shard).unwrap();
+        let (entry, mut bytes) = (entry(LogTime(self.now_ms.saturating_add_signed(shard.ahead_ms))), Vec::new());
+        entry.encode(Level::NEWEST, &mut bytes);
+        shard.keyspace.rise(Level::NEWEST);
+        shard.keyspace.apply(&entry, &mut Vec::new()).unwrap();
+        bytes.as_slice().put(&mut shard.entries);
+        shard.last = shard.last.next();
+    }
+
+    fn write(&mut self, shard: ShardId, line: &str) {
+        let (request, selection) = (&request(line), Selection::DEFAULT);
+        let (resp3, identity, seen) = (false, None, u64::MAX);
+        self.log(shard, |time| Entry::Write { time, seed: 0, resp3, identity, seen, selection, request });
+    }
+
+    fn across(&mut self, shard: ShardId, step: AcrossStep<'_>) {
+        let step = &step.encoded();
+        self.log(shard, |time| Entry::Across { time, step });
+    }
+
+    /// Takes one from a key of the coordinator, and adds it to a key of a participant.
+    fn transfer(&mut self, (coordinator, from): (ShardId, &str), (shard, to): (ShardId, &str)) {
+        let name = LockName { coordinator, term: Term(1), attempt: self.now_ms, part: 0 };
+        let [own, lock] = [(coordinator, from), (shard, to)].map(|(shard, key)| {
+            let lock = self.shards[&shard].keyspace.ledger().last_lock() + 1;
+            let mut room = Vec::new();
+            let slots = SlotList::new(&[Slot::of_key(key.as_bytes())], &mut room);
+            self.across(shard, AcrossStep::Lock { lock, name, slots });
+            lock
+        });
+        let [take, work] = &[format!("DECR {from}"), format!("INCR {to}")].map(|line| {
+            Operation::Command { selection: Selection::DEFAULT, resp3: false, seed: 0, request: &request(&line) }
+                .encoded()
+        });
+        let (here, there) = (LockDecision::Here { lock: own, work: take }, LockDecision::There { shard, lock, work });
+        let id = WriteId { session: SessionId(1), sequence: self.now_ms };
+        let (identity, slot) = (Identity { id, low: 0, born: LogTime(self.now_ms) }, Slot::of_key(from.as_bytes()));
+        let decisions = &[here.encoded(), there.encoded()].concat();
+        self.across(coordinator, AcrossStep::Decide { attempt: 0, identity, slot, reply: b"+OK\r\n", decisions });
+        self.across(shard, AcrossStep::Finish { lock, work });
+        self.across(coordinator, AcrossStep::Forget { decisions: &there.encoded() });
+    }
+
+    /// Moves the slot of a key. `meanwhile` happens before the freeze.
+    fn move_slot(&mut self, key: &str, source: ShardId, to: ShardId, meanwhile: impl FnOnce(&mut Self)) {
+        let step = |world: &mut Self, shard, step: Step<'_>| world.log(shard, |time| Entry::Move { time, step });
+        let slots = vec![Slot::of_key(key.as_bytes())];
+        step(self, source, Step::ExportStart { to, revision: Revision(1), slots });
+        let export = self.shards[&source].keyspace.exports().last().unwrap().clone();
+        let (id, number, mut sequence) = (export.id(source), export.number, 0);
+        step(self, to, Step::ImportStart { id, slots: export.slots });
+        let (mut reader, mut meanwhile) = (ExportReader::default(), Some(meanwhile));
+        loop {
+            let piece = self.shards[&source].keyspace.read_export(number, &mut reader, 1 << 16).unwrap();
+            let (cursor, body) = (piece.cursor.into(), piece.body);
+            if let Next::Finish(seals) = piece.next {
+                let log_time = self.shards[&source].keyspace.log_time();
+                step(self, to, Step::ImportFinish { id, sequence, log_time, seals, body: body.into() });
+                return step(self, source, Step::ExportEnd { number, how: ExportEndHow::Gone });
+            }
+            if !body.is_empty() {
+                step(self, to, Step::ImportPiece { id, sequence, cursor, body: body.into() });
+                sequence += 1;
+            }
+            if let Some(meanwhile) = meanwhile.take_if(|_| piece.next == Next::RoundDone) {
+                meanwhile(self);
+                step(self, source, Step::Freeze { number, round: 1 });
+            }
+        }
+    }
+
+    fn checkpoint(&mut self) -> Checkpoint {
+        self.now_ms += 10;
+        let positions = self.shards.iter().map(|(id, shard)| (*id, shard.last)).collect();
+        Checkpoint { complete_ms: self.now_ms, noted_ms: self.now_ms, positions, next_shard: C.next() }
+    }
+
+    /// A full copy. `meanwhile` happens between the states of B and of A.
+    fn copy(&mut self, meanwhile: impl FnOnce(&mut Self)) -> Result<(), BackupError> {
+        let first_segment = self.manifest.next_segment;
+        let take = |world: &Self, id| {
+            let shard = &world.shards[&id];
+            let bytes = Vec::from_iter(shard.keyspace.freeze().pieces(1 << 20).flatten());
+            world.store.write(&objects::part_name(first_segment, id, 0, 1), &bytes)?;
+            Ok::<_, BackupError>((id, StoredState { index: shard.last, parts: 1, bytes: bytes.len() as u64, taken: 1 }))
+        };
+        let first = take(self, B)?;
+        meanwhile(self);
+        let (states, settled) = ([first, take(self, A)?].into(), self.checkpoint());
+        let copy = FullCopy { first_segment, next_shard: C, states, floor: settled.clone(), settled };
+        if self.manifest.spans.is_empty() {
+            self.manifest.spans.push(BackupSpan { copies: Vec::new(), until_ms: 0, end_segment: 0 });
+        }
+        self.manifest.spans[0].copies.push(copy);
+        self.segment()
+    }
+
+    fn segment(&mut self) -> Result<(), BackupError> {
+        let (sealed, mut runs) = (Some(self.checkpoint()), Vec::new());
+        for (id, shard) in self.shards.iter_mut().filter(|(_, shard)| shard.stored < shard.last) {
+            EntryRun { shard: *id, after: shard.stored, entries: &std::mem::take(&mut shard.entries) }.put(&mut runs);
+            shard.stored = shard.last;
+        }
+        let bytes = segment::encode(&SegmentHead { written_ms: self.now_ms, sealed }, &runs);
+        self.store.write(&self.manifest.segment_name(self.manifest.next_segment), &bytes)?;
+        self.manifest.next_segment += 1;
+        let span = &mut self.manifest.spans[0];
+        (span.until_ms, span.end_segment) = (self.now_ms, self.manifest.next_segment);
+        self.manifest.write(&self.store)
+    }
+
+    /// All slots in one shard, as if it were that moment.
+    fn restored(&self, at_ms: Option<u64>) -> Result<Keyspace, BackupError> {
+        let restored = restore(&self.store, &Manifest::read(&self.store)?, at_ms)?;
+        let slots = restored.slots.into_iter().map(|slot| (slot, Epoch(1))).collect();
+        Ok(Keyspace::of_slots(SEED, slots, LogTime(restored.at_ms)))
+    }
+
+    fn with_accounts(ahead_ms: [i64; 3]) -> Self {
+        let mut world = Self::new(ahead_ms);
+        [(A, "SET x 10"), (B, "SET y 10"), (A, "SET z 10")].into_iter().for_each(|(id, line)| world.write(id, line));
+        world
+    }
+}
+
+#[test]
+fn no_moment_has_half_a_transaction_or_half_a_move_whatever_the_clocks_say() {
+    for ahead_ms in [[0, 0, 0], [150, 0, -150], [-150, 0, 150], [0, 150, 0], [0, -150, 0]] {
+        let mut world = World::with_accounts(ahead_ms);
+        // The state of the coordinator has forgotten what that of the participant has not begun.
+        world.copy(|world| world.transfer((A, "x"), (B, "y"))).unwrap();
+        let from_ms = world.manifest.times()[0].from_ms;
+        world.transfer((B, "y"), (A, "x"));
+        world.move_slot("z", A, C, |world| world.transfer((B, "y"), (A, "z")));
+        world.transfer((C, "z"), (A, "x"));
+        world.move_slot("z", C, B, |world| world.transfer((A, "x"), (C, "z")));
+        world.now_ms += 200;
+        world.segment().unwrap();
+        let mut seen = Vec::new();
+        for at_ms in (from_ms..=world.now_ms).step_by(30) {
+            let keyspace = world.restored(Some(at_ms)).unwrap();
+            let amounts = ["GET x", "GET y", "GET z"].map(|line| read(&keyspace, line).parse::<i64>().unwrap());
+            assert_eq!((amounts.iter().sum::<i64>(), keyspace.owned().len()), (30, SLOT_COUNT), "{ahead_ms:?} {at_ms}");
+            seen.push(amounts);
+        }
+        seen.dedup();
+        assert_eq!(seen.last(), Some(&[10, 9, 11]), "{ahead_ms:?}");
+        assert!(seen.len() == 5 || ahead_ms != [0; 3], "{seen:?}");
+    }
+}
+
+#[test]
+fn expiries_keep_their_dates_and_versions_go_on_higher() {
+    let mut world = World::with_accounts([5000, -5000, 0]);
+    world.log(A, |time| Entry::Clock { time, distance_ms: -5000 });
+    world.log(B, |time| Entry::Clock { time, distance_ms: 5000 });
+    [(A, "PEXPIREAT x 2000000"), (B, "PEXPIREAT y 3000000")].into_iter().for_each(|(id, line)| world.write(id, line));
+    world.copy(|_| ()).unwrap();
+    let keyspace = world.restored(None).unwrap();
+    assert_eq!(["PEXPIRETIME x", "PEXPIRETIME y"].map(|line| read(&keyspace, line)), [":2000000", ":3000000"]);
+    assert_eq!(read(&keyspace, "PTTL y"), format!(":{}", 3_000_000 - world.now_ms));
+    assert_eq!(keyspace.slot_version(Slot::of_key(b"x")), Some(2 + VERSIONS_SKIPPED));
+}
+
+#[test]
+fn a_check_names_each_damaged_object_and_the_moments_that_are_left() {
+    let (mut world, mut ends) = (World::with_accounts([0; 3]), Vec::new());
+    for number in 0..5 {
+        world.write(B, "INCR y");
+        if number % 3 == 0 { world.copy(|_| ()) } else { world.segment() }.unwrap();
+        ends.push(world.now_ms);
+    }
+    let [first, second] = [0, 1].map(|copy| world.manifest.spans[0].copies[copy].first_ms());
+    let whole = vec![(first, ends[4])];
+    for (name, left) in [
+        ("manifest".to_owned(), whole.clone()),
+        ("manifest-2".to_owned(), whole.clone()),
+        (objects::part_name(3, A, 0, 1), whole),
+        (objects::part_name(0, B, 0, 1), vec![(second, ends[4])]),
+        (world.manifest.segment_name(2), vec![(first, ends[1]), (second, ends[4])]),
+        (world.manifest.segment_name(4), vec![(first, ends[3])]),
+    ] {
+        let path = Path::new("/backup").join(&name);
+        world.machine.flip(&path, 30, 4);
+        let found = check(&world.store).unwrap();
+        assert_eq!(Vec::from_iter(found.damaged.keys()), [&name]);
+        assert_eq!(Vec::from_iter(found.spans.iter().map(|span| (span.from_ms, span.until_ms))), left, "{name}");
+        assert_eq!(world.restored(None).is_ok(), found.keys == Some(3), "{name}");
+        world.machine.flip(&path, 30, 4);
+    }
+    world.manifest.keep_from(second - 1);
+    assert_eq!(world.manifest.times()[0].from_ms, first);
+    world.manifest.keep_from(u64::MAX);
+    world.manifest.write(&world.store).unwrap();
+    world.manifest.remove_others(&world.store, &world.store.list().unwrap()).unwrap();
+    assert_eq!(world.store.list().unwrap().iter().filter(|name| objects::is_data(name)).count(), 4);
+    let found = check(&world.store).unwrap();
+    assert_eq!((found.spans, found.damaged.len()), (vec![TimeSpan { from_ms: second, until_ms: ends[4] }], 0));
+}
+
+#[test]
+fn a_crash_at_any_step_leaves_the_old_backup_or_the_new() {
+    let mut seen = Vec::new();
+    for step in 1..18 {
+        let mut world = World::with_accounts([0; 3]);
+        world.copy(|_| ()).unwrap();
+        world.write(B, "INCR y");
+        world.machine.stop(step);
+        let stored = world.segment();
+        world.machine.crash();
+        seen.push(read(&world.restored(None).unwrap(), "GET y"));
+        assert!(stored.is_err() || seen.last().unwrap() == "11", "{step}");
+    }
+    assert_eq!([&seen[0], &seen[16]], ["10", "11"]);
+}

@@ -1,0 +1,96 @@
+//! `pontoon backup`, and what `status` says of backups. The work is done in `backup/`.
+
+pub mod args;
+pub mod restore;
+mod times;
+
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use serde::Serialize;
+use tokio::sync::watch;
+
+use self::args::BackupArgs;
+use super::gather::{Gathered, gather};
+use super::outlook::size;
+use super::{print, print_json, progress, signals};
+use crate::backup::{self, BackupOptions, Store};
+use crate::cluster_view::config_file;
+use crate::net::Clock;
+
+/// The last moment that a backup has told the nodes it can restore.
+#[derive(Debug, Serialize)]
+pub struct BackupStatus {
+    until_ms: u64,
+    age_ms: u64,
+}
+
+impl BackupStatus {
+    /// None: no node has heard of a backup since its start.
+    pub fn of(gathered: &Gathered) -> Option<Self> {
+        let replicas = gathered.answers.iter().flat_map(|answer| &answer.report).flat_map(|report| &report.replicas);
+        let until_ms = replicas.filter_map(|replica| replica.activity.backup_until_ms).max()?;
+        Some(Self { until_ms, age_ms: Clock::system().wall().get().saturating_sub(until_ms) })
+    }
+
+    pub fn line(&self) -> String {
+        format!("backup: up to {}, {} ago", times::date(self.until_ms), progress::duration(self.age_ms))
+    }
+}
+
+pub async fn run(args: &BackupArgs) -> anyhow::Result<()> {
+    let store = Store::open(&args.url)?;
+    if args.check {
+        return check(&store, args);
+    }
+    let config = config_file::load_edit(&args.config)?.cluster(&args.config.display().to_string())?;
+    let operator = args.secret.operator("backup", &args.config)?;
+    let gathered = gather(&operator, &config).await;
+    let catalog = match (&gathered.catalog, gathered.first_problem()) {
+        (Some(catalog), _) => catalog.clone(),
+        (None, Some(problem)) if gathered.is_silent() => bail!("no node answered: {problem}"),
+        (None, _) => bail!("there is no cluster yet: `pontoon init` creates it"),
+    };
+    let options = BackupOptions {
+        follows: args.follow,
+        every: args.every,
+        full_every: args.full_every,
+        keep: args.keep,
+        bytes_per_second: args.bytes_per_second,
+        patience: Duration::from_millis(args.timeout_ms),
+    };
+    if args.follow {
+        signals::live_on();
+    }
+    let (stopper, stop) = watch::channel(false);
+    tokio::spawn(async move {
+        signals::stop().await;
+        stopper.send_replace(true);
+    });
+    let recorded = backup::record(store, operator, (config, catalog), options, stop).await;
+    let recorded = recorded.with_context(|| args.url.clone())?;
+    if args.json {
+        return print_json(&recorded);
+    }
+    let (cluster, bytes) = (recorded.cluster, size(recorded.bytes));
+    print(&format!(
+        "backup of cluster {cluster}: its last full copy has {bytes}\n{}",
+        times::span_lines(&recorded.spans)
+    ))
+}
+
+fn check(store: &Store, args: &BackupArgs) -> anyhow::Result<()> {
+    let found = backup::check(store).with_context(|| args.url.clone())?;
+    if args.json {
+        print_json(&found)?;
+    } else {
+        let keys = found.keys.map_or_else(String::new, |keys| format!(": {keys} keys at its last moment"));
+        let damaged: String = found.damaged.iter().map(|(object, what)| format!("\n{object}: {what}")).collect();
+        print(&format!("backup of cluster {}{keys}\n{}{damaged}", found.cluster, times::span_lines(&found.spans)))?;
+    }
+    match found.damaged.len() {
+        0 if found.spans.is_empty() => bail!("{}: the backup has no full copy yet", args.url),
+        0 => Ok(()),
+        _ => bail!("{}: the backup is damaged", args.url),
+    }
+}

@@ -1,0 +1,119 @@
+//! A connection of `pontoon backup` or `pontoon restore` (`protocol::backup`): one question after the other.
+//!
+//! The node's thread only copies entries and freezes states. States are read, and written, by threads that stand back.
+//!
+//! Invariant: a connection takes the memory of a few answers, and of what writes copy while it has a frozen state.
+
+mod births;
+mod entries;
+
+use std::io;
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use self::births::Arriving;
+use super::server::{Node, SharedNode};
+use super::{background, handshake, transfer};
+use crate::net::tls::Stream;
+use crate::protocol::backup::{ANSWERED_BYTES, BACKUPS_FROM, BackupAnswer, BackupProgress, BackupQuestion};
+use crate::protocol::frame::{Kind, put_message};
+use crate::protocol::wire::Wire;
+use crate::topology::{LogIndex, ShardId};
+
+/// How long the other end may be silent. It may be waiting for its store.
+const SILENCE_MAX: Duration = Duration::from_secs(120);
+
+/// What is kept between two questions.
+#[derive(Default)]
+struct Conversation {
+    /// The pieces of a frozen state.
+    pieces: Option<mpsc::Receiver<Vec<u8>>>,
+    arriving: Option<Arriving>,
+}
+
+/// Answers until the connection ends. `first` is the first question, `unread` what came after it.
+pub async fn serve(shared: &SharedNode, stream: &Stream, first: Vec<u8>, mut unread: Vec<u8>) {
+    let (mut conversation, mut question) = (Conversation::default(), first);
+    let talk = async {
+        loop {
+            let answer = conversation.answer(shared, &question).await;
+            let answer = answer.unwrap_or_else(|reason| BackupAnswer::Refused { reason: reason.as_bytes() }.encoded());
+            let mut out = Vec::new();
+            put_message(&mut out, Kind::Backup, |out| out.extend_from_slice(&answer));
+            timeout(SILENCE_MAX, handshake::write_all(stream, &out)).await??;
+            // A socket that is ready does not wait, and requests go first.
+            tokio::task::yield_now().await;
+            match timeout(SILENCE_MAX, transfer::next_frame(stream, &mut unread)).await?? {
+                (Kind::Backup, next) => question = next,
+                _ => return Err::<(), _>(io::Error::other("something else came between its questions")),
+            }
+        }
+    };
+    if let Err(error) = talk.await {
+        tracing::debug!("the connection of a backup has ended: {error}");
+    }
+}
+
+/// Takes what a backup says of itself.
+pub fn hear(node: &mut Node, progress: &BackupProgress) {
+    let now = node.clock.now();
+    let shards: Vec<ShardId> = node.engine.replicas().map(|replica| replica.shard).collect();
+    for shard in shards.into_iter().filter(|shard| *shard != ShardId::CATALOG) {
+        node.engine.replica_mut(shard).into_iter().for_each(|replica| replica.hear_backup(progress, now));
+    }
+}
+
+impl Conversation {
+    async fn answer(&mut self, shared: &SharedNode, question: &[u8]) -> Result<Vec<u8>, String> {
+        const NO_BIRTH: &str = "no state was announced";
+        match BackupQuestion::decoded(question).ok_or("the question is not understood")? {
+            BackupQuestion::Log { backup, shard, after, skip } => {
+                let node = &mut *shared.borrow_mut();
+                check_level(node)?;
+                let now = node.clock.now();
+                node.wake.notify_one();
+                let replica = node.engine.replica_mut(shard).ok_or(NO_REPLICA)?;
+                return Ok(entries::answer(replica, backup, after, skip, now)?);
+            }
+            BackupQuestion::State { shard, at_least } => return self.freeze(&shared.borrow(), shard, at_least),
+            BackupQuestion::Next => {
+                let piece = self.pieces.as_mut().ok_or("no state is frozen")?.recv().await;
+                return Ok(BackupAnswer::Piece { bytes: &piece.unwrap_or_default() }.encoded());
+            }
+            BackupQuestion::Birth { cluster, shard } => {
+                self.arriving = Some(Arriving::begin(&shared.borrow(), cluster, shard)?);
+            }
+            BackupQuestion::Put { bytes } => {
+                self.arriving = Some(self.arriving.take().ok_or(NO_BIRTH)?.put(bytes).await?);
+            }
+            BackupQuestion::End { checksum } => self.arriving.take().ok_or(NO_BIRTH)?.end(checksum).await?,
+        }
+        Ok(BackupAnswer::Done.encoded())
+    }
+
+    fn freeze(&mut self, node: &Node, shard: ShardId, at_least: LogIndex) -> Result<Vec<u8>, String> {
+        check_level(node)?;
+        let replica = node.engine.replica(shard).ok_or(NO_REPLICA)?;
+        let (keyspace, index) = (replica.trusted_state()?, replica.applied());
+        // With a backlog the state may stand in the middle of a pack.
+        if index < at_least || !replica.backlog.is_empty() {
+            return Err(BEHIND.to_owned());
+        }
+        let (sender, pieces) = mpsc::channel(1);
+        let mut state = keyspace.freeze().pieces(ANSWERED_BYTES);
+        // Ends with its last piece, or when nobody takes them any more.
+        drop(background::spawn("backup", move || state.all(|piece| sender.blocking_send(piece).is_ok())));
+        self.pieces = Some(pieces);
+        Ok(BackupAnswer::Frozen { index, newest_target: keyspace.newest_target() }.encoded())
+    }
+}
+
+const NO_REPLICA: &str = "it has no replica of the shard";
+const BEHIND: &str = "its replica is behind the backup";
+
+fn check_level(node: &Node) -> Result<(), String> {
+    let level = node.engine.level();
+    if level < BACKUPS_FROM { Err(format!("backups need level {BACKUPS_FROM}, and it is at {level}")) } else { Ok(()) }
+}
