@@ -9,7 +9,17 @@ use super::backend::Backend;
 use super::outbox::Outbox;
 use super::request::{RequestKey, Requests};
 use crate::net::Moment;
+use crate::protocol::memcached::MemcachedParser;
 use crate::protocol::request::RequestParser;
+
+/// One for each protocol. A connection uses that of its port.
+#[derive(Debug, Default)]
+pub struct ClientParsers {
+    /// For clients of Redis.
+    pub resp: RequestParser,
+    /// For clients of memcached.
+    pub memcached: MemcachedParser,
+}
 
 /// One client connection.
 #[derive(Debug)]
@@ -23,7 +33,7 @@ pub struct Client<B: Backend> {
     /// Our end of it.
     pub local_address: Option<SocketAddr>,
     /// Where to go on in a request that is half read.
-    pub parser: RequestParser,
+    pub parsers: ClientParsers,
     /// Bytes that are not parsed yet.
     pub input: Vec<u8>,
     /// Parsing is of no use before `input` is this long.
@@ -70,7 +80,7 @@ impl<B: Backend> Client<B> {
             session,
             address: None,
             local_address: None,
-            parser: RequestParser::default(),
+            parsers: ClientParsers::default(),
             input: Vec::new(),
             input_wanted: 0,
             output: Outbox::default(),

@@ -319,7 +319,7 @@ impl<B: Backend> Frontend<B> {
                 continue;
             }
             let bounds = if lacks_login { &Limits::BEFORE_LOGIN } else { &limits };
-            match client.parser.parse(rest, bounds, &mut spans, &mut side) {
+            match client.parsers.resp.parse(rest, bounds, &mut spans, &mut side) {
                 Ok(Parsed::Request { consumed, form }) => {
                     let bytes = if form == Form::InPlace { &rest[..consumed] } else { &side };
                     let large = shared.filter(|_| form == Form::InPlace && consumed > COPY_BYTES_MAX);

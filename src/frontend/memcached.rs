@@ -52,7 +52,7 @@ impl<B: Backend> Frontend<B> {
     ) -> Option<usize> {
         let permissions = self.permissions(key);
         let client = &mut self.clients[key as usize];
-        let request = match client.session.memcached().parse(input, permissions, side, spans) {
+        let request = match client.parsers.memcached.parse(input, permissions, side, spans) {
             Ok(request) => request,
             Err(bytes_min) => {
                 client.input_wanted = bytes_min;
@@ -65,7 +65,7 @@ impl<B: Backend> Frontend<B> {
         if self.meet(key, request, input, args, large.clone()) == Taken::Later {
             return None;
         }
-        Some(self.clients[key as usize].session.memcached().advance(request, input.len()))
+        Some(self.clients[key as usize].parsers.memcached.advance(request, input.len()))
     }
 
     fn permissions(&self, key: u32) -> Permissions {

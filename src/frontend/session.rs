@@ -10,7 +10,6 @@ use super::transaction::Transaction;
 use crate::net::clock::Moment;
 use crate::protocol::command::{CommandId, CommandSpec};
 use crate::protocol::frame::ReadLevel;
-use crate::protocol::memcached::MemcachedParser;
 use crate::topology::config::DEFAULT_USER;
 
 /// One client connection's state.
@@ -28,14 +27,13 @@ pub struct Session {
     no_evict: bool,
     no_touch: bool,
     is_monitor: bool,
+    is_memcached: bool,
     /// Whether its requests need a look: it is nobody yet, its user has restrictions, or it listens.
     is_checked: bool,
     seat: Option<Box<Seat>>,
     labels: Option<Box<Labels>>,
     listening: Option<Box<Listening>>,
     transaction: Option<Box<Transaction>>,
-    /// Of a client of memcached.
-    memcached: Option<Box<MemcachedParser>>,
 }
 
 /// What a client calls itself.
@@ -74,29 +72,24 @@ impl Session {
             no_evict: false,
             no_touch: false,
             is_monitor: false,
+            is_memcached: false,
             is_checked: true,
             seat: None,
             labels: None,
             listening: None,
             transaction: None,
-            memcached: None,
         }
     }
 
     /// One of a client of memcached. Its reads are strong: locks that are built on `add` and `get` break on a stale one.
     pub fn of_memcached(id: u64, now: Moment) -> Self {
-        Self { memcached: Some(Box::default()), ..Self::new(id, ReadLevel::Strong, now) }
+        Self { is_memcached: true, ..Self::new(id, ReadLevel::Strong, now) }
     }
 
     /// Whether the client speaks memcached's protocol.
     #[inline]
     pub const fn is_memcached(&self) -> bool {
-        self.memcached.is_some()
-    }
-
-    /// The parser of such a one.
-    pub(super) fn memcached(&mut self) -> &mut MemcachedParser {
-        self.memcached.get_or_insert_default()
+        self.is_memcached
     }
 
     /// Says whether the client wants a reply to its next request.

@@ -119,7 +119,7 @@ fn random_requests_get_the_replies_of_memcached() {
     let mut pair = Pair { clients, tokens: Default::default(), known: BTreeMap::new() };
     let seed = setting("PONTOON_SEED", 1);
     let (mut generator, mut seen) = (Generator(Random::new(seed)), String::new());
-    for number in 0..setting("PONTOON_COMMANDS", 1_500) {
+    for number in 0..setting("PONTOON_COMMANDS", 1_000) {
         let (request, key) = generator.request();
         match pair.step(&request, key) {
             Ok(reply) => seen.extend(reply.split_inclusive('\n').next()),

@@ -103,7 +103,7 @@ fn a_connection_keeps_its_order_and_its_limits() {
 #[test]
 fn flags_marks_and_tokens_outlive_leaders_moves_and_restarts() {
     let (ports, all) = (free_ports(3), &[1, 2, 3][..]);
-    let mut cluster = Cluster::start_with(3, &config_text(1, &ports, &[all]), &["--snapshot-entries", "100"]);
+    let mut cluster = Cluster::start_with(3, &config_text(1, &ports, &[all]), &["--snapshot-entries", "300"]);
     let address = start_proxy(&mut cluster, &[]);
     let mut client = Client::connect(&address);
     let keys: Vec<String> = (0..12).map(|number| format!("k{number}")).collect();
@@ -135,11 +135,15 @@ fn flags_marks_and_tokens_outlive_leaders_moves_and_restarts() {
         let fresh = cluster.dir.path().join("new.toml");
         std::fs::write(&fresh, config_text(2, &ports, &[all, all])).unwrap();
         std::fs::rename(fresh, cluster.config()).unwrap();
-        until("the slots have moved", || {
-            let status = cluster.status();
-            let is_done = status["version"] == 2 && status["progress"]["slots_left"] == 0;
-            if is_done { Ok(()) } else { Err(status.to_string()) }
-        });
+        // A busy machine may take long for all of them, but not for the next.
+        let mut left = u64::MAX;
+        while left > 0 {
+            left = until("more slots have moved", || {
+                let status = cluster.status();
+                let now = status["progress"]["slots_left"].as_u64().filter(|now| status["version"] == 2 && *now < left);
+                now.ok_or_else(|| status["progress"].to_string())
+            });
+        }
     });
     assert_eq!(look(&mut client), before);
     cluster.nodes.values_mut().for_each(|node| node.kill());
