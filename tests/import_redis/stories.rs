@@ -140,7 +140,9 @@ fn a_hold_moves_with_its_slots_until_it_is_given_up() {
     let text = std::fs::read_to_string(cluster.config()).unwrap().replace("version = 1", "version = 2");
     std::fs::write(cluster.config(), text.replace("name = \"b\"\n", "name = \"b\"\nweight = 2\n")).unwrap();
     until("the move", || {
-        Some(cluster.shard("b")["slots"].clone()).filter(|slots| slots.as_u64() > Some(10_900)).ok_or(status(&cluster))
+        let shards = cluster.status()["shards"].clone();
+        let has_all = |shard: &serde_json::Value| shard["slots"].as_u64() > Some(10_900);
+        shards.as_array().and_then(|shards| shards.iter().any(has_all).then_some(())).ok_or(shards.to_string())
     });
     assert_eq!(ask(&mut ours, "IMPORT.HELD").unwrap(), Value::Int(16384));
     assert_eq!(contents(&mut ours, 0..1).len(), 201);
@@ -183,5 +185,25 @@ fn the_masters_of_a_redis_cluster_are_followed_over_a_failover() {
     importer.terminate().ends(0, "stopped");
     Importer::start(&cluster, &format!("{url} --switch --compare")).ends(0, "all 4 keys are equal");
     assert!(ask(&mut low, "DEL b").is_err() && ask(&mut spare, "DEL a").is_err());
+    cluster.end();
+}
+
+#[test]
+fn a_promoted_replica_is_the_same_source_and_another_server_is_not() {
+    let (cluster, mut source, other) = (two_shards(), Source::start(""), Source::start(""));
+    let replica = Source::start(&format!("replicaof 127.0.0.1 {}", source.port));
+    until("its replica", || if replica.info("master_link_status") == "up" { Ok(()) } else { Err(String::new()) });
+    let (mut ours, importer) = (cluster.connect(), Importer::start(&cluster, &source.url()));
+    say(&mut source.connect(), "INCR n");
+    await_answer(&mut ours, "GET n", "1", &importer);
+    say(&mut source.connect(), "INCR n");
+    await_answer(&mut ours, "GET n", "2", &importer);
+    await_answer(&mut replica.connect(), "GET n", "2", &importer);
+    source.kill();
+    importer.terminate().ends(0, "stopped");
+    say(&mut replica.connect(), "REPLICAOF NO ONE; INCR n");
+    Importer::start(&cluster, &other.url()).ends(1, "that is not finished");
+    Importer::start(&cluster, &format!("{} --switch", replica.url())).ends(0, "point clients at");
+    assert_eq!(contents(&mut ours, 0..1), contents(&mut replica.connect(), 0..1));
     cluster.end();
 }

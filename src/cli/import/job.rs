@@ -135,6 +135,13 @@ impl ImportJob {
         Ok(is_complete)
     }
 
+    /// The source of the directory's import has another address now.
+    pub fn rename_source(&self, address: &str) -> Result<()> {
+        let Some(mut record) = self.state().load::<JobRecord>(RECORD_FILE)? else { return Ok(()) };
+        record.what.replace_range(..record.what.find(' ').unwrap_or(record.what.len()), address);
+        self.state().save(RECORD_FILE, &record)
+    }
+
     pub fn was_resumed(&self) -> bool {
         self.is_resumed.load(Relaxed)
     }

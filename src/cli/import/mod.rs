@@ -5,7 +5,7 @@
 //! | `source` | what a source is: it hands keys and commands to a sink |
 //! | `copy`, `compare` | the two sinks, for sources that have an end |
 //! | `redis/` | a running Redis: as its replica, or by `SCAN` |
-//! | `writer`, `connection` | the pipeline into the cluster |
+//! | `writer`, `window`, `connection` | the pipeline into the cluster |
 //! | `job`, `state`, `account`, `meter` | what all threads share, and what outlives a run |
 //!
 //! The work is done by threads that block. This one shows their progress, and takes signals.
@@ -22,6 +22,7 @@ mod meter;
 mod redis;
 mod source;
 mod state;
+mod window;
 mod writer;
 
 use std::io::{IsTerminal, Write};
@@ -159,6 +160,9 @@ fn work(job: &ImportJob) -> Result<(Ending, Option<ImportComparison>)> {
         args.merge.then(|| " --merge".to_owned()),
         args.scan.then(|| " --scan".to_owned()),
     ];
+    if redis::has_history(job, &masters)? {
+        job.rename_source(&address.to_string())?;
+    }
     let mut comparison = None;
     if !job.begin(format!("{address}{}", chosen.into_iter().flatten().collect::<String>()))? {
         if masters.is_empty() || args.merge || args.scan {

@@ -17,17 +17,17 @@ use anyhow::{Result, bail};
 use super::connection::{RespConnection, RespValue, ServerSays, is_passing};
 use super::job::{ImportJob, RETRY_PAUSE};
 use super::source::SourceKey;
+use super::window::RequestWindow;
 use crate::keyspace::ValueLimits;
 use crate::keyspace::rdb::file::translate;
 use crate::keyspace::rdb::{RdbError, ValueContents};
+use crate::net::Moment;
 use crate::protocol::request::{second_argument, write_array};
 use crate::topology::{DATABASE_NUMBERS, Slot};
 
-/// Requests on their way at most: twice what a proxy takes of one client, so that it never waits for more.
-const SENT_MAX: usize = 2048;
 const SENT_BYTES_MAX: usize = 16 << 20;
-/// When there are too many, so many replies are read before more is sent.
-const REPLIES_AT_ONCE: usize = 256;
+/// When the window is full, one reply in so many is read before more is sent: a write to the socket for many requests.
+const READ_ONE_IN: usize = 8;
 /// A collection with a longer payload goes in pieces: one request would keep its shard busy for long, or be too large.
 const PAYLOAD_BYTES_MAX: usize = 2 << 20;
 const PIECE_BYTES: usize = 256 << 10;
@@ -39,8 +39,10 @@ pub const NO_SUCH_DATABASE: &str = "there are only the databases 0 to 15";
 pub struct ClusterWriter<'a> {
     job: &'a ImportJob,
     connection: Option<RespConnection>,
-    sent: VecDeque<Sent>,
+    /// With the moment of each.
+    sent: VecDeque<(Sent, Moment)>,
     sent_bytes: usize,
+    window: RequestWindow,
     /// What is to be sent again.
     again: Vec<Sent>,
     /// Whether anything in `sent` or `again` may be repeated.
@@ -81,7 +83,18 @@ enum Purpose {
 impl<'a> ClusterWriter<'a> {
     pub fn new(job: &'a ImportJob) -> Self {
         let (sent, again, failed) = (VecDeque::new(), Vec::new(), Vec::new());
-        Self { job, connection: None, sent, sent_bytes: 0, again, may_repeat: false, must_settle: false, failed }
+        let window = RequestWindow::SMALLEST;
+        Self {
+            job,
+            connection: None,
+            sent,
+            sent_bytes: 0,
+            window,
+            again,
+            may_repeat: false,
+            must_settle: false,
+            failed,
+        }
     }
 
     /// Writes a key, if the flags choose it.
@@ -266,9 +279,6 @@ impl<'a> ClusterWriter<'a> {
             // Who is told to stop goes on to a place where he can.
             let _ = self.job.pause(wait);
         }
-        while self.sent.len() >= SENT_MAX || self.sent_bytes >= SENT_BYTES_MAX {
-            self.receive(REPLIES_AT_ONCE)?;
-        }
         Ok(())
     }
 
@@ -277,40 +287,54 @@ impl<'a> ClusterWriter<'a> {
             self.job.persist(&self.job.target, &mut self.connection, |connection| connection.ask(&["PING"]))?;
         }
         let connection = self.connection.as_mut().expect("it was made above");
+        let now = self.job.clock.now();
         if connection.push_select(sent.database) {
-            self.sent.push_back(Sent { purpose: Purpose::Select, database: sent.database, request: Vec::new() });
+            self.sent.push_back((Sent { purpose: Purpose::Select, database: sent.database, request: Vec::new() }, now));
         }
         connection.push_encoded(&sent.request);
         self.sent_bytes += sent.request.len();
-        self.sent.push_back(sent);
+        self.sent.push_back((sent, now));
+        while self.sent.len() >= self.window.requests() || self.sent_bytes >= SENT_BYTES_MAX {
+            self.receive(self.sent.len().div_ceil(READ_ONE_IN))?;
+        }
         Ok(())
     }
 
     /// Takes up to so many replies.
     fn receive(&mut self, count: usize) -> Result<()> {
         for _ in 0..count {
-            let (Some(connection), Some(sent)) = (&mut self.connection, self.sent.pop_front()) else { break };
+            let (Some(connection), Some((sent, sent_at))) = (&mut self.connection, self.sent.pop_front()) else {
+                break;
+            };
             self.sent_bytes -= sent.request.len();
-            match connection.reply() {
+            let reply = connection.reply();
+            self.window.answered(self.job.clock.now().since(sent_at));
+            match reply {
+                // What follows it would go to the wrong database, so the proxy has closed the connection.
+                Ok(RespValue::Error(error)) if sent.purpose == Purpose::Select && is_passing(&error) => {
+                    self.lose(sent, &error)
+                }
                 Ok(RespValue::Error(error)) => self.take_error(sent, error)?,
                 Ok(_) => match sent.purpose {
                     Purpose::Key => drop(self.job.meter.keys.fetch_add(1, Relaxed)),
                     Purpose::Command(_) => drop(self.job.meter.commands.fetch_add(1, Relaxed)),
                     _ => {}
                 },
-                Err(error) => {
-                    (self.connection, self.must_settle, self.sent_bytes) = (None, true, 0);
-                    let lost = std::mem::take(&mut self.sent);
-                    std::iter::once(sent).chain(lost).for_each(|sent| self.take_unsure(sent, &error.to_string()));
-                }
+                Err(error) => self.lose(sent, &error.to_string()),
             }
         }
         Ok(())
     }
 
+    /// Gives the connection up, with this request and all behind it.
+    fn lose(&mut self, first: Sent, error: &str) {
+        (self.connection, self.must_settle, self.sent_bytes) = (None, true, 0);
+        let others = std::mem::take(&mut self.sent).into_iter().map(|(sent, _)| sent);
+        std::iter::once(first).chain(others).for_each(|sent| self.take_unsure(sent, error));
+    }
+
     fn take_error(&mut self, sent: Sent, error: String) -> Result<()> {
         if is_passing(&error) {
-            // A proxy closes the connection behind a `SELECT` that fails.
             self.take_unsure(sent, &error);
             return Ok(());
         }
@@ -329,6 +353,7 @@ impl<'a> ClusterWriter<'a> {
     }
 
     fn take_unsure(&mut self, sent: Sent, error: &str) {
+        self.window = RequestWindow::SMALLEST;
         self.job.meter.set_trouble(&self.job.target.address, Some(error.to_owned()));
         match sent.purpose {
             Purpose::Select => {}

@@ -36,8 +36,6 @@ const BATCH_BYTES: usize = 256 << 10;
 const RESERVED_BYTES: u64 = 1 << 20;
 /// Keys that are taken anew at one go. The master's clients wait meanwhile.
 const RETAKEN_KEYS_MAX: usize = 128;
-/// From this lag on, a duration in the stream would end too late.
-const LATE: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Checkpoint {
@@ -110,7 +108,7 @@ impl Follower<'_> {
         self.job.meter.enter(self.spool.part, ImportPhase::Following);
         let (mut unread, mut scan) = (Vec::new(), ReplyScan::default());
         loop {
-            let lag = self.spool.set_applied(self.at.generation, self.at.offset)?;
+            self.spool.set_applied(self.at.generation, self.at.offset)?;
             self.rest()?;
             self.spool.read(self.at.generation, self.at.offset + unread.len() as u64, BATCH_BYTES, &mut unread)?;
             let (mut commands, mut used) = (Vec::new(), 0);
@@ -119,7 +117,7 @@ impl Follower<'_> {
                 used += length;
             }
             if used > 0 {
-                self.apply(&commands, lag >= LATE)?;
+                self.apply(&commands, self.spool.is_late())?;
                 unread.drain(..used);
             }
         }

@@ -16,8 +16,15 @@ use anyhow::Result;
 use super::compare::ImportComparison;
 use super::job::{ImportJob, StopAsked};
 pub use receiver::ReplicaRefused;
-use server::RedisMaster;
+use server::{RedisMaster, ServerInfo};
 use spool::MasterSpool;
+
+/// Whether these servers go on with the history that the import has followed, as a promoted replica does.
+pub fn has_history(job: &ImportJob, masters: &[RedisMaster]) -> Result<bool> {
+    let (Some(master), Some(head)) = (masters.first(), MasterSpool::stored_head(job, 0)?) else { return Ok(false) };
+    let info = ServerInfo::ask(&mut master.doorway().connect()?, "replication")?;
+    Ok([info.history(), info.text("master_replid2")].contains(&head.history.as_str()))
+}
 
 /// Follows all masters: until it is told to stop, or with `--switch` until that is done.
 pub fn follow(job: &ImportJob, masters: &[RedisMaster]) -> Result<ImportComparison> {

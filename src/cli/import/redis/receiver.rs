@@ -18,6 +18,8 @@ use crate::net::Moment;
 
 /// How often the master is told what has come. After a snapshot without a disk it sends nothing until it is.
 const ACKNOWLEDGE_INTERVAL: Duration = Duration::from_millis(100);
+/// So long at the beginning of a stream, what comes is taken for what the master has kept meanwhile.
+const BACKLOG_TIME: Duration = Duration::from_secs(2);
 const LINE_BYTES_MAX: usize = 1024;
 /// What ends a snapshot whose length is not known beforehand.
 const MARK_BYTES: usize = 40;
@@ -94,9 +96,10 @@ impl Receiver<'_> {
             }
             _ => bail!("{address} answers PSYNC with {answer:?}"),
         }
-        let mut told_at = None;
+        let (began, mut told_at) = (job.clock.now(), None);
         loop {
-            let end = self.take(usize::MAX, |bytes| spool.append(bytes))?;
+            let end =
+                self.take(usize::MAX, |bytes| spool.append(bytes, job.clock.now().since(began) < BACKLOG_TIME))?;
             let now = job.clock.now();
             if told_at.is_none_or(|at| now.since(at) >= ACKNOWLEDGE_INTERVAL) {
                 self.connection.push(&["REPLCONF", "ACK", &end.to_string()]);

@@ -26,6 +26,7 @@ const SEGMENT_BYTES: u64 = 64 << 20;
 const HEAD_FILE: &str = "head.json";
 /// How exactly the age of the stream's bytes is known.
 const ARRIVAL_STEP: Duration = Duration::from_millis(20);
+const LATE: Duration = Duration::from_millis(500);
 const WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// The generation that was worked on is not the present one any more.
@@ -67,6 +68,8 @@ struct Shared {
     end: u64,
     /// Up to where the cluster has all; none: not even the snapshot.
     applied: Option<u64>,
+    /// Up to here the stream may be older than its arrival says.
+    backlog_end: u64,
     /// When the bytes from an offset on came.
     arrivals: VecDeque<(u64, Moment)>,
 }
@@ -75,7 +78,7 @@ impl<'a> MasterSpool<'a> {
     /// Goes on with what earlier runs have received.
     pub fn open(job: &'a ImportJob, master: &'a RedisMaster, part: usize) -> Result<Self> {
         let spool = Self { job, master, part, shared: Mutex::default(), changed: Condvar::new() };
-        let Some(head) = job.state().load::<SpoolHead>(&spool.name(HEAD_FILE))? else { return Ok(spool) };
+        let Some(head) = Self::stored_head(job, part)? else { return Ok(spool) };
         ensure!(head.slots == master.slots, SLOTS_MOVED);
         let (beginning, mut found) = (spool.name(&format!("{}.stream-", head.generation)), Vec::new());
         for entry in fs::read_dir(&job.state().path)? {
@@ -97,15 +100,21 @@ impl<'a> MasterSpool<'a> {
                 fs::remove_file(spool.segment(shared.head.generation, start))?;
             }
         }
+        shared.backlog_end = shared.end;
         shared.is_valid = !shared.segments.is_empty();
         shared.arrivals.push_back((0, job.clock.now()));
         *lock(&spool.shared) = shared;
         Ok(spool)
     }
 
+    /// The last snapshot that earlier runs have received of a master.
+    pub fn stored_head(job: &ImportJob, part: usize) -> Result<Option<SpoolHead>> {
+        job.state().load(&file_name(part, HEAD_FILE))
+    }
+
     /// The name of one of its files in the import's directory.
     pub fn name(&self, end: &str) -> String {
-        format!("source-{}.{end}", self.part)
+        file_name(self.part, end)
     }
 
     pub fn snapshot(&self, generation: u64) -> PathBuf {
@@ -153,8 +162,8 @@ impl<'a> MasterSpool<'a> {
         self.job.state().save(&self.name(HEAD_FILE), &shared.head)
     }
 
-    /// Adds to the stream; returns its end. No bytes only bring the meter up to date.
-    pub fn append(&self, bytes: &[u8]) -> Result<u64> {
+    /// Adds to the stream; returns its end. No bytes only bring the meter up to date. `is_backlog`: they may have waited at the master.
+    pub fn append(&self, bytes: &[u8], is_backlog: bool) -> Result<u64> {
         let (mut shared, now) = (lock(&self.shared), self.job.clock.now());
         ensure!(shared.is_valid, Superseded);
         if !bytes.is_empty() {
@@ -175,6 +184,9 @@ impl<'a> MasterSpool<'a> {
                 shared.arrivals.push_back((end, now));
             }
             shared.end += bytes.len() as u64;
+            if is_backlog {
+                shared.backlog_end = shared.end;
+            }
             self.changed.notify_all();
         }
         self.show_lag(&shared);
@@ -229,8 +241,8 @@ impl<'a> MasterSpool<'a> {
         }
     }
 
-    /// The cluster has all up to here. Returns the age of the oldest byte that it lacks.
-    pub fn set_applied(&self, generation: u64, offset: u64) -> Result<Duration> {
+    /// The cluster has all up to here.
+    pub fn set_applied(&self, generation: u64, offset: u64) -> Result<()> {
         let mut shared = self.current(generation)?;
         shared.applied = Some(offset);
         while shared
@@ -240,7 +252,14 @@ impl<'a> MasterSpool<'a> {
         {
             shared.arrivals.pop_front();
         }
-        Ok(self.show_lag(&shared))
+        self.show_lag(&shared);
+        Ok(())
+    }
+
+    /// Whether the next bytes for the cluster are so old that a duration in them would end too late.
+    pub fn is_late(&self) -> bool {
+        let shared = lock(&self.shared);
+        shared.applied < Some(shared.backlog_end) || self.show_lag(&shared) >= LATE
     }
 
     /// Whether the cluster has all of a history up to an offset.
@@ -282,4 +301,8 @@ impl<'a> MasterSpool<'a> {
         self.job.meter.update(self.part, |part| (part.lag_bytes, part.lag) = (lag_bytes, lag));
         lag
     }
+}
+
+fn file_name(part: usize, end: &str) -> String {
+    format!("source-{part}.{end}")
 }
