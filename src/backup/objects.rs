@@ -16,6 +16,9 @@ const TRAILER_BYTES: usize = "\nxxh3 0123456789abcdef\n".len();
 /// The manifest is there twice: without it nothing can be restored.
 pub const MANIFESTS: [&str; 2] = ["manifest", "manifest-2"];
 
+/// How the names of all others begin.
+pub const DATA_PREFIXES: [&str; 2] = ["log-", "state-"];
+
 pub fn segment_name(number: u64, writer: u32) -> String {
     format!("log-{number:010}-{writer:08x}")
 }

@@ -1,8 +1,11 @@
 //! A backup in a directory: what comes back, what is refused, and what is told.
 
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+
 use redis::{Commands, Connection, Value, cmd};
 
-use crate::harness::{Cluster, PONTOON, config_text, free_ports};
+use crate::harness::{Cluster, PONTOON, config_text, free_ports, until};
 use crate::{Follower, at, check, done, empty_nodes, now_ms, refused, spans};
 
 const LIBRARY: &str = "#!lua name=lib\nredis.register_function('seven', function() return 7 end)";
@@ -15,9 +18,19 @@ fn ask(client: &mut Connection, line: &str) -> Value {
         .unwrap_or_else(|error| panic!("{line}: {error}"))
 }
 
+/// The first line of what a client of memcached is answered, by a proxy of its own.
+fn ask_memcached(cluster: &mut Cluster, request: &str) -> String {
+    let address = format!("127.0.0.1:{}", free_ports(1)[0]);
+    cluster.start_proxy(&["--memcached-listen", &address]);
+    let mut socket = until("its port", || TcpStream::connect(&address).map_err(|error| error.to_string()));
+    socket.write_all(request.as_bytes()).unwrap();
+    BufReader::new(socket).lines().next().unwrap().unwrap()
+}
+
 #[test]
 fn all_that_a_cluster_has_comes_back_in_another_shape() {
-    let old = Cluster::start(1, &[&[1], &[1]], &[]);
+    let mut old = Cluster::start(1, &[&[1], &[1]], &[]);
+    assert_eq!(ask_memcached(&mut old, "set flagged 77 0 1\r\nv\r\n"), "STORED");
     let (mut client, dir) = (old.connect(), old.data("backup"));
     let url = dir.to_str().unwrap();
     let writes = "SET text v EX 9000;HSET hash f v g w;HEXPIRE hash 9000 FIELDS 1 f;RPUSH list a b;SADD set m;ZADD zset 1.5 m;\
@@ -51,6 +64,7 @@ fn all_that_a_cluster_has_comes_back_in_another_shape() {
     assert!(done(&new.run(&["restore", url])).contains("3 shards"));
     new.start_proxy(&[]);
     assert_eq!(contents(&mut new.connect()), contents(&mut client));
+    assert_eq!(ask_memcached(&mut new, "get flagged\r\n"), "VALUE flagged 77 1");
     new.nodes.values_mut().for_each(|node| node.kill());
     ["n1", "n2", "n3"].into_iter().for_each(|name| new.start_node(name));
     assert_eq!(contents(&mut new.connect()), contents(&mut client));

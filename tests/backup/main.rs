@@ -6,6 +6,7 @@
 #[path = "../cluster/harness.rs"]
 mod harness;
 
+mod bucket;
 mod directory;
 mod moments;
 

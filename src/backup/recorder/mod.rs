@@ -65,6 +65,8 @@ struct Recorder {
     options: BackupOptions,
     /// Whose the manifest may be unless another process has come: a try to take it over may fail, and have done it all the same.
     writers: Vec<u32>,
+    /// The objects that were there when it took over. What a crash has left of them goes when it is sure that nobody else writes.
+    found: Vec<String>,
     /// What nodes are to hear.
     progress: watch::Sender<Option<BackupProgress>>,
     stop: watch::Receiver<bool>,
@@ -94,7 +96,7 @@ pub async fn record(
     let mut tasks = JoinSet::new();
     tasks.spawn(follow_catalog(cluster.clone(), heard));
     tasks.spawn(keep_telling(cluster.clone(), told));
-    let mut recorder = Recorder { store, cluster, options, writers: Vec::new(), progress, stop };
+    let mut recorder = Recorder { store, cluster, options, writers: Vec::new(), found: Vec::new(), progress, stop };
     let mut manifest = recorder.take_over().await?;
     let recorded = recorder.record_spans(&mut manifest).await;
     tasks.shutdown().await;
@@ -113,7 +115,8 @@ impl Recorder {
     async fn record_spans(&mut self, manifest: &mut Manifest) -> Result<(), BackupError> {
         let (follows, mut gaps) = (self.options.follows, 0);
         loop {
-            match SpanRecording::new(self, manifest).run().await {
+            let found = std::mem::take(&mut self.found);
+            match SpanRecording::new(self, manifest, found).run().await {
                 Ok(SpanEnd::Done) => return Ok(()),
                 Ok(SpanEnd::Gap(reason)) if follows => {
                     tracing::warn!("a gap: no moment can be restored until a new full copy is stored: {reason}");
@@ -141,7 +144,7 @@ impl Recorder {
         Err(BackupError::Unavailable(trouble))
     }
 
-    /// Becomes the writer of the backup, and removes what a crash has left.
+    /// Becomes the writer of the backup.
     async fn take_over(&mut self) -> Result<Manifest, BackupError> {
         let found = self.store.run(|store| store.claim().and_then(|()| Manifest::find(store))).await?;
         if !self.writers.is_empty() {
@@ -172,9 +175,11 @@ impl Recorder {
         let take = move |store: &Store| {
             let found = store.list()?;
             manifest.write(store)?;
-            manifest.remove_others(store, &found).map(|()| manifest)
+            Ok((manifest, found))
         };
-        self.store.run(take).await
+        let (manifest, found) = self.store.run(take).await?;
+        self.found = found;
+        Ok(manifest)
     }
 }
 

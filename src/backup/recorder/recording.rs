@@ -62,6 +62,8 @@ struct Copying {
 pub struct SpanRecording<'a> {
     recorder: &'a Recorder,
     manifest: &'a mut Manifest,
+    /// Objects from before this process, which go with its first segment unless the manifest names them.
+    found: Vec<String>,
     ends: LogEnds,
     logs: BTreeMap<ShardId, ReadLog>,
     tails: JoinSet<()>,
@@ -83,7 +85,7 @@ pub struct SpanRecording<'a> {
 
 impl<'a> SpanRecording<'a> {
     /// Goes on with the last span, if that has not ended.
-    pub fn new(recorder: &'a Recorder, manifest: &'a mut Manifest) -> Self {
+    pub fn new(recorder: &'a Recorder, manifest: &'a mut Manifest, found: Vec<String>) -> Self {
         let (now, (sender, news)) = (recorder.cluster.clock.now(), mpsc::channel(NEWS_MAX));
         Self {
             recorder,
@@ -102,6 +104,7 @@ impl<'a> SpanRecording<'a> {
             stored: now,
             warned: now,
             manifest,
+            found,
         }
     }
 
@@ -312,16 +315,17 @@ impl<'a> SpanRecording<'a> {
 
     /// Replaces the manifest. `tidies`: no copy is under way, so all that it does not name can go.
     async fn commit(&mut self, next: Manifest, tidies: bool) -> Result<(), BackupError> {
+        let found = std::mem::take(&mut self.found);
         let commit = move |store: &Store| {
             // Listed first: what another process writes that takes over meanwhile is not among it.
-            let found = if tidies { store.list()? } else { Vec::new() };
+            let found = if tidies { store.list()? } else { found };
             check_writer(Manifest::find(store)?.as_ref(), next.writer().as_slice())?;
             next.write(store).map(|()| (next, found))
         };
         let (next, found) = self.recorder.store.run(commit).await?;
         *self.manifest = next;
         self.tell();
-        if tidies {
+        if !found.is_empty() {
             // Beside the recording: a day's segments take minutes to remove. What is left goes with the next full copy.
             let (manifest, store) = (self.manifest.clone(), self.recorder.store.clone());
             let removal = async move {

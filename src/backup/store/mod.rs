@@ -1,10 +1,14 @@
 //! Where a backup lies: objects with flat names, each written whole or not at all. All calls block.
 
+mod aws;
+mod bucket;
 mod directory;
 
 use std::path::Path;
 use std::sync::Arc;
 
+use self::aws::AwsSettings;
+use self::bucket::S3Bucket;
 use self::directory::Directory;
 use super::BackupError;
 use crate::storage::Disk;
@@ -16,6 +20,7 @@ trait Place: Send + Sync {
     /// Makes or replaces an object. It is durable when this returns.
     fn put(&self, name: &str, bytes: &[u8]) -> Result<(), BackupError>;
     fn remove(&self, name: &str) -> Result<(), BackupError>;
+    /// The names of all segments and parts, and perhaps others.
     fn list(&self) -> Result<Vec<String>, BackupError>;
     /// Makes it ready to be written by this process, and keeps others out if it can.
     fn claim(&self) -> Result<(), BackupError>;
@@ -33,7 +38,11 @@ impl Store {
     pub fn open(url: &str) -> Result<Self, BackupError> {
         match url.split_once("://").unwrap_or(("file", url)) {
             ("file", path) if !path.is_empty() => Ok(Self::directory(Disk::system(), Path::new(path))),
-            _ => Err(BackupError::Refused("a backup lies in a directory".to_owned())),
+            ("s3", place) => {
+                let bucket = S3Bucket::open(place, AwsSettings::of_process());
+                Ok(Self(Arc::new(bucket.map_err(|reason| BackupError::Refused(format!("{url}: {reason}")))?)))
+            }
+            _ => Err(BackupError::Refused("a backup lies in a directory, or at s3://BUCKET/PREFIX".to_owned())),
         }
     }
 

@@ -36,6 +36,6 @@ pub const NO_CERTIFICATE: &str = "this process has no certificate: start it with
 
 /// Who does the cryptography.
 #[allow(deprecated, reason = "ring has no post-quantum key exchange, which docs/security.md says; see Cargo.toml")]
-fn provider() -> Arc<CryptoProvider> {
+pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
