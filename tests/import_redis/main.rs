@@ -1,4 +1,4 @@
-//! `pontoon import` from real Redis servers into real clusters. `PONTOON_REDIS_SERVER` names another server than `redis-server`.
+//! `pontoon import` from real servers and their files into real clusters. `PONTOON_REDIS_SERVER` names another server than `redis-server`.
 
 #![allow(clippy::disallowed_methods, reason = "black-box tests live in real time and on a real disk")]
 
@@ -10,5 +10,7 @@ mod authority;
 mod harness;
 
 mod crashes;
+mod files;
 mod ground;
 mod stories;
+mod text_protocol;

@@ -16,7 +16,7 @@ const EXIT_CODES: &str = "Exit codes: 0 done, or stopped by a signal while it fo
 #[derive(Clone, Debug, Args)]
 #[command(after_help = EXIT_CODES)]
 pub struct ImportArgs {
-    /// redis://HOST:PORT (rediss:// with TLS), memcached://HOST:PORT, gobeansdb://HOST:PORT, an RDB or AOF file, or an appendonlydir
+    /// redis://HOST:PORT (rediss:// with TLS), memcached://HOST:PORT, gobeansdb://HOST:PORT, an RDB or AOF file (- is standard input), or an appendonlydir
     #[arg(value_parser = source, required_unless_present = "release")]
     pub source: Option<SourceAddress>,
     /// A proxy of the cluster
@@ -25,6 +25,9 @@ pub struct ImportArgs {
     /// Only keys that match this pattern
     #[arg(long = "match", value_name = "GLOB")]
     pub pattern: Option<OsString>,
+    /// Of a memcached or a GoBeansDB only the keys in this file, one a line. Needed where the source cannot list its keys
+    #[arg(long, value_name = "FILE", conflicts_with = "release")]
+    pub keys: Option<PathBuf>,
     /// Only this database
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(..i64::from(DATABASE_NUMBERS)))]
     pub db: Option<u32>,

@@ -12,7 +12,8 @@ use serde::Serialize;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::account::key_text;
-use super::connection::RespConnection;
+use super::args::SourceAddress;
+use super::connection::{RespConnection, RespValue, ServerSays};
 use super::job::ImportJob;
 use super::lock;
 use super::meter::ImportPhase;
@@ -50,6 +51,7 @@ pub struct ImportComparison {
 struct Summary {
     type_name: &'static str,
     digest: u128,
+    flags: u32,
     expire_at_ms: Option<u64>,
 }
 
@@ -103,7 +105,20 @@ pub fn run(job: &ImportJob, source: &mut dyn KeySource, keys_max: Option<u64>) -
 impl Comparer<'_> {
     fn ours(&mut self, database: u32, names: &[Vec<u8>]) -> Result<Vec<Option<SourceKey>>> {
         let reader = DumpReader { knows_dates: true, clock: &self.job.clock };
-        self.job.persist(&self.job.target, &mut self.connection, |connection| reader.read(connection, database, names))
+        let has_flags = matches!(self.job.args.source, Some(SourceAddress::Memcached(_) | SourceAddress::GoBeansDb(_)));
+        self.job.persist(&self.job.target, &mut self.connection, |connection| {
+            let mut keys = reader.read(connection, database, names)?;
+            if has_flags {
+                keys.iter().flatten().for_each(|key| connection.push(&[b"MC.FLAGS", &key.name[..]]));
+                for key in keys.iter_mut().flatten() {
+                    key.flags = match connection.reply()? {
+                        RespValue::Error(error) if !error.starts_with("WRONGTYPE") => bail!(ServerSays(error)),
+                        reply => reply.into_integer().ok().and_then(|flags| u32::try_from(flags).ok()),
+                    };
+                }
+            }
+            Ok(keys)
+        })
     }
 
     fn compare_batch(&mut self) -> Result<()> {
@@ -214,10 +229,6 @@ impl KeySink for Comparer<'_> {
         Ok(())
     }
 
-    fn command(&mut self, _: u32, _: &[&[u8]]) -> Result<()> {
-        bail!("--compare needs keys, and this source has commands: load it into a Redis, and compare with that")
-    }
-
     fn library(&mut self, _: &[u8]) -> Result<()> {
         Ok(())
     }
@@ -256,7 +267,7 @@ fn summarize(key: &SourceKey) -> Summary {
             Some(contents) => (contents.type_name(), contents.digest()),
             None => ("other", xxhash_rust::xxh3::xxh3_128(&key.payload)),
         };
-    Summary { type_name, digest, expire_at_ms: key.expire_at_ms }
+    Summary { type_name, digest, flags: key.flags.unwrap_or(0), expire_at_ms: key.expire_at_ms }
 }
 
 /// What is wrong with a key of the cluster, if anything is.
@@ -266,6 +277,7 @@ fn difference(theirs: Option<Summary>, ours: Option<Summary>, now_ms: u64) -> Op
         _ if theirs.is_none_or(is_ending) && ours.is_none_or(is_ending) && theirs.and(ours).is_none() => None,
         (Some(theirs), Some(ours)) if theirs.type_name != ours.type_name => Some("has another type"),
         (Some(theirs), Some(ours)) if theirs.digest != ours.digest => Some("has another value"),
+        (Some(theirs), Some(ours)) if theirs.flags != ours.flags => Some("has other flags"),
         (Some(theirs), Some(ours)) => match (theirs.expire_at_ms, ours.expire_at_ms) {
             (None, None) => None,
             (Some(theirs), Some(ours)) if theirs.abs_diff(ours) <= EXPIRY_SLACK_MS => None,

@@ -1,7 +1,6 @@
 //! Copies a source that has an end into the cluster, and keeps how far it is.
 //!
-//! Keys may be written twice, so a run goes on from the last checkpoint. Commands may not: after one of them a run goes on only where the
-//! last has ended in order. Else it empties its databases and begins anew.
+//! Keys may be written twice, so a run goes on from the last checkpoint. If the source has changed, it empties its databases and begins anew.
 
 use std::time::Duration;
 
@@ -11,12 +10,13 @@ use serde::{Deserialize, Serialize};
 use super::job::{ImportJob, StopAsked};
 use super::meter::ImportPhase;
 use super::source::{KeySink, KeySource, SourceKey};
-use super::writer::{ClusterWriter, encode};
+use super::writer::ClusterWriter;
 use crate::net::Moment;
-use crate::protocol::command::{CommandId, Route, resolve};
-use crate::protocol::request::{Args, Span, parse_array, second_argument};
+use crate::protocol::command::CommandId;
 
 const CHECKPOINT_FILE: &str = "copy.json";
+/// The identity of the source. It stays when the import is complete.
+const IDENTITY_FILE: &str = "identity.json";
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Default, Serialize, Deserialize)]
@@ -25,8 +25,6 @@ struct Checkpoint {
     /// So many things of the source have arrived.
     items: u64,
     mark: Option<String>,
-    /// Whether a command may have been sent.
-    has_commands: bool,
     /// Whether nothing was sent behind this checkpoint.
     is_final: bool,
 }
@@ -38,7 +36,6 @@ struct Copier<'a> {
     saved_at: Moment,
     /// What the source has handed over in this run.
     items: u64,
-    spans: Vec<Span>,
 }
 
 /// Copies all of a source.
@@ -50,23 +47,32 @@ pub fn run(job: &ImportJob, source: &mut dyn KeySource) -> Result<()> {
             job.meter.enter(0, ImportPhase::Settling);
             job.settle()?;
         }
-        if before.identity == identity && (!before.has_commands || before.is_final && identity.is_some()) {
+        if before.identity == identity {
             checkpoint =
                 Checkpoint { items: if identity.is_some() { before.items } else { 0 }, is_final: false, ..before };
         } else {
-            tracing::warn!(
-                "the import begins anew: its source has changed, or it is not known which commands have arrived"
-            );
-            job.state().save(CHECKPOINT_FILE, &Checkpoint { is_final: false, has_commands: true, ..before })?;
+            tracing::warn!("the import begins anew: its source has changed");
+            job.state().save(CHECKPOINT_FILE, &Checkpoint { is_final: false, items: 0, mark: None, ..before })?;
             writer.flush(None)?;
         }
     }
     job.state().save(CHECKPOINT_FILE, &checkpoint)?;
+    job.state().save(IDENTITY_FILE, &identity)?;
     job.meter.enter(0, ImportPhase::Copying);
     let mark = checkpoint.mark.clone();
-    let mut copier = Copier { job, writer, checkpoint, saved_at: job.clock.now(), items: 0, spans: Vec::new() };
+    let mut copier = Copier { job, writer, checkpoint, saved_at: job.clock.now(), items: 0 };
     source.read(mark.as_deref(), &mut copier)?;
     copier.save()
+}
+
+/// Of an import that is complete: makes sure that this was the source. Another file may have taken its name.
+pub fn ensure_unchanged(job: &ImportJob, source: &dyn KeySource) -> Result<()> {
+    let identity = source.identity();
+    ensure!(
+        identity.is_none() || job.state().load(IDENTITY_FILE)? == Some(identity),
+        "an import from there is complete, and the source has changed since: empty its databases to import it anew, or add to them with --merge"
+    );
+    Ok(())
 }
 
 impl Copier<'_> {
@@ -86,72 +92,14 @@ impl Copier<'_> {
 
     fn save(&mut self) -> Result<()> {
         self.writer.drain()?;
-        self.take_failed()?;
         (self.checkpoint.items, self.saved_at) = (self.checkpoint.items.max(self.items), self.job.clock.now());
         self.job.state().save(CHECKPOINT_FILE, &self.checkpoint)
-    }
-
-    fn take_failed(&mut self) -> Result<()> {
-        for failed in self.writer.take_failed() {
-            ensure!(
-                failed.is_refused,
-                "a command may or may not have arrived ({}). Said again, the import begins anew",
-                failed.error
-            );
-            let reason = format!("a command on it failed: {}", failed.error);
-            self.job.leave_out(failed.database, second_argument(&failed.request), &reason)?;
-        }
-        Ok(())
     }
 }
 
 impl KeySink for Copier<'_> {
     fn key(&mut self, key: SourceKey) -> Result<()> {
         if self.is_next()? { self.writer.key(&key) } else { Ok(()) }
-    }
-
-    fn command(&mut self, database: u32, words: &[&[u8]]) -> Result<()> {
-        ensure!(!self.job.args.merge, "--merge takes keys, and this source has commands: they need empty databases");
-        if !self.is_next()? || words.is_empty() {
-            return Ok(());
-        }
-        if !std::mem::replace(&mut self.checkpoint.has_commands, true) {
-            self.job.state().save(CHECKPOINT_FILE, &self.checkpoint)?;
-        }
-        let request = encode(words);
-        parse_array(&request, &mut self.spans)?;
-        let (job, args, name) = (self.job, Args::new(&request, &self.spans), words[0].to_ascii_uppercase());
-        let spec = match resolve(args) {
-            Ok(spec) if spec.id == CommandId::FlushAll => return self.writer.flush(None),
-            Ok(spec) if spec.id == CommandId::FlushDb => return self.writer.flush(Some(database)),
-            Ok(_) if name == b"FUNCTION" => return self.writer.function(words),
-            Ok(spec) if spec.route != Route::Connection && request.len() <= REQUEST_BYTES_MAX => spec,
-            _ if !job.wants_database(database) => return Ok(()),
-            _ => {
-                let reason = format!("the command {} cannot be executed here", name.escape_ascii());
-                return job.leave_out(database, words.get(1).copied(), &reason);
-            }
-        };
-        let (wanted, unwanted): (Vec<usize>, Vec<usize>) =
-            spec.key_positions(args).partition(|at| job.wants(database, args.get(*at)));
-        if let Some(other) = other_database(spec.id, words).filter(|other| job.wants_database(*other)) {
-            job.claim(other)?;
-            if !job.wants_database(database) {
-                return job.leave_out(other, None, "a command brings a key from a database that --db leaves out");
-            }
-        }
-        if unwanted.is_empty() && job.wants_database(database) {
-            self.writer.command(0, database, request)?;
-        } else if matches!(spec.route, Route::Split(_)) {
-            for at in wanted {
-                let part = [&words[..1], &words[at..at + spec.key_step()]].concat();
-                self.writer.command(0, database, encode(&part))?;
-            }
-        } else {
-            let reason = "a command has it together with a key that --match leaves out";
-            wanted.into_iter().try_for_each(|at| job.leave_out(database, Some(words[at]), reason))?;
-        }
-        self.take_failed()
     }
 
     fn library(&mut self, code: &[u8]) -> Result<()> {
@@ -170,9 +118,6 @@ impl KeySink for Copier<'_> {
         self.checkpoint.mark = Some(mark.to_owned());
     }
 }
-
-/// A proxy closes the connection of who sends much more.
-const REQUEST_BYTES_MAX: usize = 80 << 20;
 
 /// The database that `MOVE` or `COPY` writes to, if it names one that there is.
 pub fn other_database(command: CommandId, words: &[&[u8]]) -> Option<u32> {

@@ -17,6 +17,8 @@ use crate::cli::progress::duration;
 pub enum ImportPhase {
     #[default]
     Connecting,
+    /// A file is read to its end before anything is written.
+    Checking,
     /// Until no write of an earlier run is on its way.
     Settling,
     /// A snapshot goes into the spool.
@@ -148,6 +150,7 @@ impl MeterReading {
         let speed = size(self.bytes_per_second);
         let mut parts = vec![match self.phase {
             ImportPhase::Connecting => "connecting".to_owned(),
+            ImportPhase::Checking => format!("checking{percent}"),
             ImportPhase::Settling => "waiting until no earlier write is on its way".to_owned(),
             ImportPhase::Receiving => format!("receiving a snapshot{percent}"),
             ImportPhase::Copying => format!("copying{percent}: {keys} keys, {keys_per_second} keys/s, {speed}/s"),

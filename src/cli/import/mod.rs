@@ -2,26 +2,31 @@
 //!
 //! | file | job |
 //! | --- | --- |
-//! | `source` | what a source is: it hands keys and commands to a sink |
+//! | `source` | what a source is: it hands keys to a sink |
 //! | `copy`, `compare` | the two sinks, for sources that have an end |
 //! | `redis/` | a running Redis: as its replica, or by `SCAN` |
+//! | `files/` | an RDB or an AOF |
+//! | `memcached`, `gobeansdb` | servers that speak memcached's protocol, with `text_protocol` and `key_list` |
 //! | `writer`, `window`, `connection` | the pipeline into the cluster |
 //! | `job`, `state`, `account`, `meter` | what all threads share, and what outlives a run |
 //!
 //! The work is done by threads that block. This one shows their progress, and takes signals.
-
-#![allow(dead_code, reason = "the files come next")]
 
 mod account;
 pub mod args;
 mod compare;
 mod connection;
 mod copy;
+mod files;
+mod gobeansdb;
 mod job;
+mod key_list;
+mod memcached;
 mod meter;
 mod redis;
 mod source;
 mod state;
+mod text_protocol;
 mod window;
 mod writer;
 
@@ -155,6 +160,7 @@ fn work(job: &ImportJob) -> Result<(Ending, Option<ImportComparison>)> {
         return Ok((Ending::Compared, Some(compare::run(job, source.as_mut(), keys_max)?)));
     }
     let chosen = [
+        args.keys.as_ref().map(|path| format!(" --keys {}", path.display())),
         args.db.map(|database| format!(" --db {database}")),
         args.pattern.as_ref().map(|pattern| format!(" --match {pattern:?}")),
         args.merge.then(|| " --merge".to_owned()),
@@ -177,6 +183,7 @@ fn work(job: &ImportJob) -> Result<(Ending, Option<ImportComparison>)> {
             }
         }
     }
+    copy::ensure_unchanged(job, source.as_ref())?;
     job.complete()?;
     Ok((if args.switch { Ending::Switched } else { Ending::Imported }, comparison))
 }
@@ -187,12 +194,14 @@ fn open<'a>(
     address: &SourceAddress,
     masters: &'a [RedisMaster],
 ) -> Result<Box<dyn KeySource + 'a>> {
-    match address {
-        SourceAddress::Redis { .. } => Ok(Box::new(RedisScan::new(job, masters))),
-        SourceAddress::Memcached(_) | SourceAddress::GoBeansDb(_) | SourceAddress::Path(_) => {
-            bail!("{address} is of a kind that cannot be read")
-        }
-    }
+    let takes_names = matches!(address, SourceAddress::Memcached(_) | SourceAddress::GoBeansDb(_));
+    ensure!(takes_names || job.args.keys.is_none(), "--keys is for memcached:// and gobeansdb://");
+    Ok(match address {
+        SourceAddress::Redis { .. } => Box::new(RedisScan::new(job, masters)),
+        SourceAddress::Memcached(address) => Box::new(memcached::MemcachedSource::open(job, address)?),
+        SourceAddress::GoBeansDb(address) => Box::new(gobeansdb::GoBeansDbSource::open(job, address)?),
+        SourceAddress::Path(path) => Box::new(files::RedisFiles::check(job, path)?),
+    })
 }
 
 fn show(reading: &MeterReading, json: bool, is_logged: bool) -> Result<()> {

@@ -14,6 +14,8 @@ pub struct SourceKey {
     pub expire_at_ms: Option<u64>,
     /// As `DUMP` returns it and our `RESTORE` takes it, of any size.
     pub payload: Vec<u8>,
+    /// Of a string that comes by memcached's protocol. Such a key replaces no other.
+    pub flags: Option<u32>,
 }
 
 /// What a source says of one key when it is asked again.
@@ -51,10 +53,6 @@ pub trait KeySource: Send {
 pub trait KeySink {
     /// A key. It replaces one of its name, except with `--merge`.
     fn key(&mut self, key: SourceKey) -> Result<()>;
-
-    /// A command that is to be executed once, behind all that came before it. `SELECT`, `MULTI` and `EXEC` are not for this. `--merge` and
-    /// `--compare` refuse commands.
-    fn command(&mut self, database: u32, words: &[&[u8]]) -> Result<()>;
 
     /// The source of a library of functions.
     fn library(&mut self, code: &[u8]) -> Result<()>;

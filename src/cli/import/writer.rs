@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 
 use super::connection::{RespConnection, RespValue, ServerSays, is_passing};
 use super::job::{ImportJob, RETRY_PAUSE};
@@ -25,6 +25,8 @@ use crate::net::Moment;
 use crate::protocol::request::{second_argument, write_array};
 use crate::topology::{DATABASE_NUMBERS, Slot};
 
+/// A cluster that has no memory for so long is full. A memcached or a GoBeansDB may have far more than fits, so that is not waited out.
+const FULL_AFTER: Duration = Duration::from_secs(3);
 const SENT_BYTES_MAX: usize = 16 << 20;
 /// When the window is full, one reply in so many is read before more is sent: a write to the socket for many requests.
 const READ_ONE_IN: usize = 8;
@@ -49,6 +51,8 @@ pub struct ClusterWriter<'a> {
     may_repeat: bool,
     /// Whether a lost connection had writes on their way.
     must_settle: bool,
+    /// Since when items are refused for want of memory.
+    full_since: Option<Moment>,
     failed: Vec<FailedCommand>,
 }
 
@@ -57,8 +61,6 @@ pub struct ClusterWriter<'a> {
 pub struct FailedCommand {
     /// What the caller has called it.
     pub number: usize,
-    pub database: u32,
-    pub request: Vec<u8>,
     pub error: String,
     /// Whether it would fail again. If not, it may even have been executed.
     pub is_refused: bool,
@@ -74,6 +76,8 @@ struct Sent {
 enum Purpose {
     Select,
     Key,
+    /// A key with flags.
+    Item,
     Deletion,
     Command(usize),
     /// A command that builds a large value.
@@ -93,6 +97,7 @@ impl<'a> ClusterWriter<'a> {
             again,
             may_repeat: false,
             must_settle: false,
+            full_since: None,
             failed,
         }
     }
@@ -220,6 +225,12 @@ impl<'a> ClusterWriter<'a> {
 
     fn restore(&mut self, key: &SourceKey) -> Result<()> {
         let time = key.expire_at_ms.map_or(0, |at| at.max(1)).to_string();
+        if let Some(flags) = key.flags {
+            let add =
+                |data: &[u8]| encode(&[b"MC.ADD", &key.name, flags.to_string().as_bytes(), time.as_bytes(), data]);
+            let request = ValueContents::of_payload(&key.payload)?.with_string(add).expect("only a string has flags");
+            return self.send(Purpose::Item, key.database, request);
+        }
         let words: [&[u8]; 6] = [b"RESTORE", &key.name, time.as_bytes(), &key.payload, b"ABSTTL", b"REPLACE"];
         self.send(Purpose::Key, key.database, encode(&words[..if self.job.args.merge { 5 } else { 6 }]))
     }
@@ -272,7 +283,7 @@ impl<'a> ClusterWriter<'a> {
             self.drain()?;
         }
         let wait = self.job.spend(request.len());
-        self.may_repeat |= matches!(purpose, Purpose::Key | Purpose::Deletion);
+        self.may_repeat |= matches!(purpose, Purpose::Key | Purpose::Item | Purpose::Deletion);
         self.push(Sent { purpose, database, request })?;
         if wait > Duration::ZERO {
             self.receive(self.sent.len())?;
@@ -315,7 +326,14 @@ impl<'a> ClusterWriter<'a> {
                     self.lose(sent, &error)
                 }
                 Ok(RespValue::Error(error)) => self.take_error(sent, error)?,
+                Ok(RespValue::Integer(0)) if sent.purpose == Purpose::Item => {
+                    self.job.meter.kept.fetch_add(1, Relaxed);
+                }
                 Ok(_) => match sent.purpose {
+                    Purpose::Item => {
+                        self.full_since = None;
+                        self.job.meter.keys.fetch_add(1, Relaxed);
+                    }
                     Purpose::Key => drop(self.job.meter.keys.fetch_add(1, Relaxed)),
                     Purpose::Command(_) => drop(self.job.meter.commands.fetch_add(1, Relaxed)),
                     _ => {}
@@ -334,6 +352,14 @@ impl<'a> ClusterWriter<'a> {
     }
 
     fn take_error(&mut self, sent: Sent, error: String) -> Result<()> {
+        if sent.purpose == Purpose::Item && error.starts_with("OOM") {
+            let now = self.job.clock.now();
+            ensure!(
+                now.since(*self.full_since.get_or_insert(now)) < FULL_AFTER,
+                "the memory of the cluster is full, after {} keys of this run. Give it more, or add shards, and say the same again",
+                self.job.meter.keys.load(Relaxed)
+            );
+        }
         if is_passing(&error) {
             self.take_unsure(sent, &error);
             return Ok(());
@@ -344,7 +370,7 @@ impl<'a> ClusterWriter<'a> {
         match sent.purpose {
             Purpose::Select => bail!("{} has no database {}: {error}", self.job.target.address, sent.database),
             Purpose::Key if error.starts_with("BUSYKEY") => drop(self.job.meter.kept.fetch_add(1, Relaxed)),
-            Purpose::Key | Purpose::Deletion => {
+            Purpose::Key | Purpose::Item | Purpose::Deletion => {
                 self.job.leave_out(sent.database, second_argument(&sent.request), &error)?
             }
             Purpose::Command(_) | Purpose::Piece => self.fail(sent, error, true),
@@ -357,14 +383,14 @@ impl<'a> ClusterWriter<'a> {
         self.job.meter.set_trouble(&self.job.target.address, Some(error.to_owned()));
         match sent.purpose {
             Purpose::Select => {}
-            Purpose::Key | Purpose::Deletion => self.again.push(sent),
+            Purpose::Key | Purpose::Item | Purpose::Deletion => self.again.push(sent),
             Purpose::Command(_) | Purpose::Piece => self.fail(sent, error.to_owned(), false),
         }
     }
 
-    fn fail(&mut self, Sent { purpose, database, request }: Sent, error: String, is_refused: bool) {
+    fn fail(&mut self, Sent { purpose, .. }: Sent, error: String, is_refused: bool) {
         let number = if let Purpose::Command(number) = purpose { number } else { 0 };
-        self.failed.push(FailedCommand { number, database, request, error, is_refused });
+        self.failed.push(FailedCommand { number, error, is_refused });
     }
 }
 

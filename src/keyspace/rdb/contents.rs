@@ -30,6 +30,15 @@ impl ValueContents {
         read::whole_value(input, Level::NEWEST).map(Self)
     }
 
+    pub(in crate::keyspace) fn into_value(self) -> Value {
+        self.0
+    }
+
+    /// Calls `read` with the bytes, if it is a string.
+    pub fn with_string<R>(&self, read: impl FnOnce(&[u8]) -> R) -> Option<R> {
+        if let Value::String(text) = &self.0 { Some(text.with_bytes(read)) } else { None }
+    }
+
     /// What `TYPE` says.
     pub const fn type_name(&self) -> &'static str {
         self.0.type_name()

@@ -31,14 +31,14 @@ mod zipmap;
 #[cfg(test)]
 mod samples;
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
 
 pub use contents::ValueContents;
 use crc64::crc64;
 pub use export::{RdbCursor, RdbFrame};
 pub use functions::{decode_libraries, dump_libraries};
 pub use read::decode;
-pub use write::dump;
+pub use write::{dump, dump_string};
 
 /// The newest version of Redis's format that is decoded; the versions after it were never Valkey's.
 const VERSION_OF_REDIS_7_2: u16 = 11;

@@ -11,7 +11,7 @@ use crate::topology::Level;
 
 const STRING_BYTES_MAX: usize = 1024 * 1024;
 
-pub(super) fn load(payload: &[u8]) -> Result<Value, RdbError> {
+pub fn load(payload: &[u8]) -> Result<Value, RdbError> {
     unseal(payload).and_then(|object| decode(object, STRING_BYTES_MAX, Level::NEWEST))
 }
 
@@ -31,7 +31,7 @@ fn word(bytes: &[u8]) -> String {
 }
 
 /// A value in one line; long strings of one letter as `x*100`.
-pub(super) fn describe(value: &Value) -> String {
+pub fn describe(value: &Value) -> String {
     let mut words: Vec<String> = match value {
         Value::String(text) => return format!("string {}", text.with_bytes(word)),
         Value::List(list) => return format!("list {}", list.iter().map(word).collect::<Vec<_>>().join(" ")),

@@ -19,6 +19,15 @@ pub fn dump(value: &Value, time: SlotTime) -> Vec<u8> {
     out
 }
 
+/// What DUMP returns of a string.
+pub fn dump_string(bytes: &[u8]) -> Vec<u8> {
+    let mut out = Vec::with_capacity(bytes.len() + 32);
+    out.push(form::STRING);
+    write_raw(&mut out, bytes);
+    seal(&mut out, VERSION_OF_REDIS_4_0);
+    out
+}
+
 /// Writes what follows the form of an object, and returns that form.
 pub(super) fn write_object(out: &mut Vec<u8>, value: &Value, time: SlotTime) -> u8 {
     match value {

@@ -175,7 +175,7 @@ impl Follower<'_> {
                 _ if items <= items_done => continue,
                 RdbItem::Key(RdbKey { name, .. }) if !self.spool.master.has(&name) => bail!(SLOTS_MOVED),
                 RdbItem::Key(RdbKey { database, name, expire_at_ms, payload }) => {
-                    self.writer.key(&SourceKey { database, name, expire_at_ms, payload })?;
+                    self.writer.key(&SourceKey { database, name, expire_at_ms, payload, flags: None })?;
                 }
                 RdbItem::Untaken { database, name, reason } => {
                     self.job.leave_out(database, Some(&name), &reason.to_string())?

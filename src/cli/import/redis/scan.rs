@@ -156,7 +156,7 @@ impl DumpReader<'_> {
             ..-1 => return Ok(None),
             ms => Some(origin_ms + ms as u64),
         };
-        Ok(Some(SourceKey { database, name: name.to_vec(), expire_at_ms, payload: dump.into_bytes()? }))
+        Ok(Some(SourceKey { database, name: name.to_vec(), expire_at_ms, payload: dump.into_bytes()?, flags: None }))
     }
 }
 

@@ -21,7 +21,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::io::Read;
 
 pub use error::{RdbFault, RdbFileError, Untaken};
-use object::RdbDialect;
+use object::RdbOrigin;
 pub use object::translate;
 use source::RdbBytes;
 
@@ -37,6 +37,8 @@ const NOTES_MAX: usize = 100;
 
 /// What stands between the keys.
 pub(super) mod opcode {
+    /// Redis Enterprise alone.
+    pub const IDLE_IN_MEMORY: u8 = 107;
     /// Redis: what modules keep beside the next key. Valkey: slots that are on their way to this server.
     pub const KEY_META_OR_SLOT_IMPORT: u8 = 243;
     pub const SLOT_INFO: u8 = 244;
@@ -98,7 +100,7 @@ pub enum RdbItem {
 pub struct RdbReader<R> {
     source: RdbBytes<R>,
     /// Known once the head is read.
-    dialect: Option<RdbDialect>,
+    origin: Option<RdbOrigin>,
     database: u32,
     /// The beginning of the last name that was read, and whether its value is still being read.
     last_key: Option<Vec<u8>>,
@@ -131,7 +133,7 @@ impl<R: Read> RdbReader<R> {
     /// Reads nothing yet.
     pub fn new(read: R) -> Self {
         let (source, notes) = (RdbBytes::new(read), Notes::default());
-        Self { source, dialect: None, database: 0, last_key: None, inside_key: false, notes, ended: false }
+        Self { source, origin: None, database: 0, last_key: None, inside_key: false, notes, ended: false }
     }
 
     /// How many bytes it has read.
@@ -151,8 +153,8 @@ impl<R: Read> RdbReader<R> {
 
     /// Reads on by one opcode, or to the end of one key.
     fn step(&mut self) -> Result<Option<RdbItem>, RdbFault> {
-        let Some(dialect) = self.dialect else {
-            self.dialect = Some(dialect_of(self.source.chunk()?)?);
+        let Some(origin) = self.origin else {
+            self.origin = Some(origin_of(self.source.chunk()?)?);
             return Ok(None);
         };
         let source = &mut self.source;
@@ -166,27 +168,27 @@ impl<R: Read> RdbReader<R> {
             }
             opcode::RESIZE => source.pass_lengths(2)?,
             opcode::SLOT_INFO => source.pass_lengths(3)?,
-            opcode::KEY_META_OR_SLOT_IMPORT if dialect.is_valkey_9() => self.slot_import()?,
+            opcode::KEY_META_OR_SLOT_IMPORT if origin.is_valkey_9() => self.slot_import()?,
             opcode::MODULE_AUX => {
                 let name = object::pass_module(source)?;
                 self.notes.add(&format!("what the module of the type {name} keeps beside its keys is left out"));
             }
-            opcode::END => self.end(dialect)?,
-            first => return self.key(first, dialect).map(Some),
+            opcode::END => self.end(origin)?,
+            first => return self.key(first, origin).map(Some),
         }
         Ok(None)
     }
 
     /// A key, with what is said of it before its form.
-    fn key(&mut self, mut next: u8, dialect: RdbDialect) -> Result<RdbItem, RdbFault> {
+    fn key(&mut self, mut next: u8, origin: RdbOrigin) -> Result<RdbItem, RdbFault> {
         let (source, database, mut expiry) = (&mut self.source, self.database, NO_EXPIRY);
         loop {
             match next {
                 opcode::EXPIRY_MS => expiry = i64::from_le_bytes(source.chunk()?),
                 opcode::EXPIRY_SECONDS => expiry = i64::from(i32::from_le_bytes(source.chunk()?)) * 1000,
-                opcode::IDLE => source.pass_lengths(1)?,
+                opcode::IDLE | opcode::IDLE_IN_MEMORY => source.pass_lengths(1)?,
                 opcode::FREQUENCY => source.pass(1)?,
-                opcode::KEY_META_OR_SLOT_IMPORT if dialect.is_after_redis_7_2() => {
+                opcode::KEY_META_OR_SLOT_IMPORT if origin.is_after_redis_7_2() => {
                     object::pass_key_meta(source)?;
                     self.notes.add("what modules have attached to keys is left out; the keys are taken");
                 }
@@ -194,13 +196,13 @@ impl<R: Read> RdbReader<R> {
             }
             next = source.byte()?;
         }
-        let anatomy = dialect.anatomy(next)?;
+        let anatomy = origin.anatomy(next)?;
         let name = source.string()?;
         let told = self.last_key.get_or_insert_default();
         told.clear();
         told.extend_from_slice(&name[..name.len().min(NAME_BYTES_MAX)]);
         self.inside_key = true;
-        let payload = object::payload(source, next, anatomy, dialect, &mut |note| self.notes.add(note))?;
+        let payload = object::payload(source, next, anatomy, origin, &mut |note| self.notes.add(note))?;
         self.inside_key = false;
         // The beginning of time is as long gone as the moment after it.
         let expire_at_ms = (expiry != NO_EXPIRY).then(|| expiry.max(1).unsigned_abs());
@@ -227,8 +229,8 @@ impl<R: Read> RdbReader<R> {
         Ok(())
     }
 
-    fn end(&mut self, dialect: RdbDialect) -> Result<(), RdbFault> {
-        if dialect.version >= FIRST_VERSION_WITH_CHECKSUM {
+    fn end(&mut self, origin: RdbOrigin) -> Result<(), RdbFault> {
+        if origin.version >= FIRST_VERSION_WITH_CHECKSUM {
             let (computed, stated) = (self.source.checksum(), u64::from_le_bytes(self.source.chunk()?));
             // A server with `rdbchecksum no` writes zero.
             if stated != 0 && stated != computed {
@@ -262,7 +264,7 @@ impl<R: Read> Iterator for RdbReader<R> {
     }
 }
 
-fn dialect_of(head: [u8; HEAD_BYTES]) -> Result<RdbDialect, RdbFault> {
+fn origin_of(head: [u8; HEAD_BYTES]) -> Result<RdbOrigin, RdbFault> {
     let (digits, known) = match head.strip_prefix(b"REDIS") {
         Some(digits) => (digits, 1..=VERSION_OF_REDIS_8_10),
         None => (head.strip_prefix(b"VALKEY").ok_or(RdbFault::NoRdb)?, VERSION_OF_VALKEY_9..=VERSION_OF_VALKEY_9),
@@ -271,5 +273,5 @@ fn dialect_of(head: [u8; HEAD_BYTES]) -> Result<RdbDialect, RdbFault> {
         return Err(RdbFault::NoRdb);
     }
     let version = digits.iter().fold(0, |number, digit| number * 10 + u16::from(digit - b'0'));
-    if known.contains(&version) { Ok(RdbDialect { version }) } else { Err(RdbFault::Version(version)) }
+    if known.contains(&version) { Ok(RdbOrigin { version }) } else { Err(RdbFault::Version(version)) }
 }

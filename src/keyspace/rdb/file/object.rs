@@ -32,7 +32,7 @@ mod foreign {
 
 /// Whose numbers these are: from 22 on those of Redis and Valkey differ.
 #[derive(Clone, Copy, Debug)]
-pub struct RdbDialect {
+pub struct RdbOrigin {
     pub version: u16,
 }
 
@@ -51,7 +51,7 @@ pub enum Anatomy {
     Array,
 }
 
-impl RdbDialect {
+impl RdbOrigin {
     pub const fn is_valkey_9(self) -> bool {
         self.version == VERSION_OF_VALKEY_9
     }
@@ -91,8 +91,8 @@ impl RdbDialect {
 /// # Errors
 /// It is of a type that is not known here, or damaged.
 pub fn translate(dumped: &[u8]) -> Result<Cow<'_, [u8]>, Untaken> {
-    let dialect = version_of(dumped).map(|version| RdbDialect { version });
-    let Some(dialect) = dialect.filter(|dialect| dialect.is_after_redis_7_2()) else { return Ok(dumped.into()) };
+    let origin = version_of(dumped).map(|version| RdbOrigin { version });
+    let Some(origin) = origin.filter(|origin| origin.is_after_redis_7_2()) else { return Ok(dumped.into()) };
     let mut source = RdbBytes::new(open(dumped).map_err(Untaken::NoValue)?);
     let mut read = || {
         let mut form = source.byte()?;
@@ -100,7 +100,7 @@ pub fn translate(dumped: &[u8]) -> Result<Cow<'_, [u8]>, Untaken> {
             pass_key_meta(&mut source)?;
             form = source.byte()?;
         }
-        payload(&mut source, form, dialect.anatomy(form)?, dialect, &mut |_| ())
+        payload(&mut source, form, origin.anatomy(form)?, origin, &mut |_| ())
     };
     let malformed = |what| Err(Untaken::NoValue(RdbError::Malformed(what)));
     match read() {
@@ -117,7 +117,7 @@ pub fn payload<R: Read>(
     source: &mut RdbBytes<R>,
     form: u8,
     anatomy: Anatomy,
-    dialect: RdbDialect,
+    origin: RdbOrigin,
     note: &mut dyn FnMut(&str),
 ) -> Result<Result<Vec<u8>, Untaken>, RdbFault> {
     let written = match anatomy {
@@ -148,7 +148,7 @@ pub fn payload<R: Read>(
     }?;
     let Some(mut payload) = source.kept.take() else { return Ok(Err(Untaken::TooLarge)) };
     let expires = written == form::HASH_WITH_EXPIRIES;
-    seal(&mut payload, if expires { VERSION_OF_VALKEY_9 } else { dialect.version.min(VERSION_OF_REDIS_7_2) });
+    seal(&mut payload, if expires { VERSION_OF_VALKEY_9 } else { origin.version.min(VERSION_OF_REDIS_7_2) });
     Ok(Ok(payload))
 }
 

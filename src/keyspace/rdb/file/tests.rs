@@ -105,7 +105,7 @@ fn what_else_a_file_may_have() {
     let values = b"\x01\x05\x02\x40\xff\x03abcd\x04abcdefgh\x05\x02{}\0";
     let cases: &[(&str, Pieces<'_>, &[&str])] = &[
         ("REDIS0006", &[b"\xfd\x10\0\0\0\0\x01k\x01v\0\x01n\x01v"], &["0 k@16000: string v", "0 n: string v"]),
-        ("REDIS0009", &[b"\xfc\0\0\0\0\0\0\0\0\xf8\x41\0\xf9\x07\0\x01k\x01v"], &["0 k@1: string v"]),
+        ("REDIS0009", &[b"\xfc\0\0\0\0\0\0\0\0\xf8\x41\0\x6b\x05\xf9\x07\0\x01k\x01v"], &["0 k@1: string v"]),
         ("REDIS0009", &[b"\x07\x01j", module, values], &["0 j: a value of the module type ReJSON-RL"]),
         (
             "REDIS0009",

@@ -1,0 +1,56 @@
+//! Lines of a text file as editors save it.
+
+use std::io::{BufRead, Read};
+
+use anyhow::{Context, Result, ensure};
+
+const LINE_BYTES_MAX: u64 = 64 << 10;
+const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+
+/// The lines that are not blank, without the space around them.
+pub struct TextLines<R> {
+    text: R,
+    line: Vec<u8>,
+    /// Of the last line, from 1.
+    number: u64,
+}
+
+impl<R: BufRead> TextLines<R> {
+    pub const fn new(text: R) -> Self {
+        Self { text, line: Vec::new(), number: 0 }
+    }
+
+    pub fn next_line(&mut self) -> Result<Option<&[u8]>> {
+        loop {
+            self.line.clear();
+            self.number += 1;
+            if self.text.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut self.line)? == 0 {
+                return Ok(None);
+            }
+            let is_wide = self.number == 1
+                && (self.line.contains(&0) || matches!(self.line[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..]));
+            ensure!(!is_wide, "it is in UTF-16, or no text: save it as UTF-8");
+            ensure!((self.line.len() as u64) < LINE_BYTES_MAX, "line {} is longer than 64 KiB", self.number);
+            if self.line.starts_with(BYTE_ORDER_MARK) {
+                self.line.drain(..BYTE_ORDER_MARK.len());
+            }
+            ensure!(
+                !self.line.trim_ascii().contains(&b'\r'),
+                "line {} has a CR in it: lines end with LF, or CR LF",
+                self.number
+            );
+            if !self.line.trim_ascii().is_empty() {
+                return Ok(Some(self.line.trim_ascii()));
+            }
+        }
+    }
+}
+
+/// Calls `each` with every line. Its errors get the line's number.
+pub fn each_line(text: impl BufRead, mut each: impl FnMut(&[u8]) -> Result<()>) -> Result<()> {
+    let mut lines = TextLines::new(text);
+    while let Some(line) = lines.next_line()? {
+        each(line).with_context(|| format!("line {}", lines.number))?;
+    }
+    Ok(())
+}
