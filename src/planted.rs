@@ -7,6 +7,16 @@
 /// A rule that is not kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bug {
+    /// Leases run while a shard has no leader.
+    LeasesByLogTime,
+    /// A task that is taken again keeps the token of its last worker.
+    TokenGivenAgain,
+    /// A task of a lane is ready while another one is taken.
+    LaneIgnored,
+    /// A share is given to another member before its holder has stopped.
+    SharesMoveAtOnce,
+    /// The result of a task that was handed out without a leader is merged though the task was put anew.
+    OrphanCoversUpdate,
     /// Messages that acknowledge or vote leave when their batch is handed to the disk.
     AcknowledgedBeforeSync,
     /// A snapshot is written of a state that lacks its backlog.
@@ -127,6 +137,11 @@ pub enum Bug {
 /// All of them, with their names.
 #[cfg(feature = "planted")]
 pub const ALL: &[(Bug, &str)] = &[
+    (Bug::LeasesByLogTime, "leases-by-log-time"),
+    (Bug::TokenGivenAgain, "token-given-again"),
+    (Bug::LaneIgnored, "lane-ignored"),
+    (Bug::SharesMoveAtOnce, "shares-move-at-once"),
+    (Bug::OrphanCoversUpdate, "orphan-covers-update"),
     (Bug::AcknowledgedBeforeSync, "acknowledged-before-sync"),
     (Bug::SnapshotBesideBacklog, "snapshot-beside-backlog"),
     (Bug::VoteNotSynced, "vote-not-synced"),

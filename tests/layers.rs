@@ -41,12 +41,13 @@ const FIELDS_MAX_OF: &[(&str, usize)] = &[
     ("Worker", 30),
 ];
 /// How an error for clients begins.
-const ERROR_CODES: [&str; 17] = [
+const ERROR_CODES: [&str; 18] = [
     "BUSYGROUP",
     "BUSYKEY",
     "CROSSSLOT",
     "ERR",
     "EXECABORT",
+    "FULL",
     "MISCONF",
     "MOVED",
     "NOAUTH",

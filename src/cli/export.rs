@@ -19,7 +19,7 @@ use super::{print, print_json};
 use crate::cluster_view::config_file;
 use crate::cluster_view::export::{ExportError, Exporter, FrozenCluster};
 use crate::net::{Clock, Entropy};
-use crate::protocol::export::{ExportCounts, RdbDialect};
+use crate::protocol::export::{ExportCounts, ExportDialect};
 use crate::storage::WholeFile;
 
 /// `pontoon export`.
@@ -78,14 +78,14 @@ pub async fn run(args: &ExportArgs) -> anyhow::Result<()> {
     let whole = (!to_stdout).then(|| WholeFile::create(&args.file)).transpose();
     let whole = whole.map_err(ExportError::from).with_context(|| format!("cannot write {name}"))?;
     let (dialect, loaded_by) = match args.loaders {
-        Loaders::Any => (RdbDialect::Plain, "Redis 4.0 and later, and Valkey"),
-        Loaders::Redis74 => (RdbDialect::Redis74, "Redis 7.4 and later"),
-        Loaders::Valkey9 => (RdbDialect::Valkey9, "Valkey 9 and later"),
+        Loaders::Any => (ExportDialect::Plain, "Redis 4.0 and later, and Valkey"),
+        Loaders::Redis74 => (ExportDialect::Redis74, "Redis 7.4 and later"),
+        Loaders::Valkey9 => (ExportDialect::Valkey9, "Valkey 9 and later"),
     };
     let (targets, clock, entropy) = (gathered.targets(), Clock::system(), Entropy::system());
     let exporter = Exporter { operator, targets, dialect, functions_only: false, clock, entropy };
     let mut frozen = exporter.freeze(Duration::from_millis(args.timeout_ms)).await?;
-    let needs_redis_7 = dialect == RdbDialect::Plain && frozen.needs_redis_7();
+    let needs_redis_7 = dialect == ExportDialect::Plain && frozen.needs_redis_7();
     let written = write(&mut frozen, whole).await;
     frozen.end().await;
     let (bytes, counts) = written.with_context(|| format!("{name} was not written"))?;
@@ -113,12 +113,13 @@ async fn write(frozen: &mut FrozenCluster, whole: Option<WholeFile>) -> Result<(
 
 impl Exported {
     fn text(&self) -> String {
-        let ExportCounts { keys, libraries, without_field_expiries, without_flags } = self.counts;
+        let ExportCounts { keys, libraries, without_field_expiries, without_flags, queues_left_out } = self.counts;
         let mut lines = vec![format!("keys: {keys}, in {}; for {}", size(self.bytes), self.loaded_by)];
         let others = [
             (libraries, "libraries of functions", ""),
             (without_field_expiries, "hashes whose fields lost their expiry", "; --for redis-7.4 or valkey-9 keeps it"),
             (without_flags, "strings that lost memcached's flags", "; RDB has no place for them"),
+            (queues_left_out, "queues and groups that were left out", "; RDB has no form for them, a backup has"),
         ];
         let others = others.into_iter().filter(|(count, ..)| *count > 0);
         lines.extend(others.map(|(count, what, advice)| format!("{what}: {count}{advice}")));

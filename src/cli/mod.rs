@@ -35,6 +35,7 @@ mod outlook;
 mod plan;
 mod progress;
 mod proxy;
+mod queues;
 mod redis;
 mod report;
 mod reshard;

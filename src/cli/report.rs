@@ -44,8 +44,8 @@ pub struct StatusReport {
     pub shards: Vec<ShardStatus>,
     /// The catalog's own group.
     pub catalog: Option<ShardStatus>,
-    /// The databases that have keys.
-    databases: Vec<DatabaseStatus>,
+    #[serde(flatten)]
+    contents: Contents,
     /// Replicas that become voters, and voters that leave.
     pub changes: Vec<MemberInTransit>,
     /// Replicas that stopped for good.
@@ -72,6 +72,16 @@ pub struct StatusReport {
     balance: HostLeaders,
     /// What there is to say of an upgrade that is under way.
     upgrade: Option<String>,
+}
+
+/// What clients keep in the cluster.
+#[derive(Debug, Serialize)]
+struct Contents {
+    /// The databases that have keys.
+    databases: Vec<DatabaseStatus>,
+    /// The queues of tasks.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    queues: Vec<crate::protocol::queue_report::QueueReport>,
 }
 
 /// A file that is not what is accepted.
@@ -179,7 +189,7 @@ impl StatusReport {
             nodes: nodes(gathered),
             shards: catalog.map_or(Vec::new(), |c| c.data_shards().iter().map(|s| shard(gathered, c, s)).collect()),
             catalog: catalog.map(|c| shard(gathered, c, c.catalog_shard())),
-            databases: DatabaseStatus::all(gathered),
+            contents: Contents { databases: DatabaseStatus::all(gathered), queues: super::queues::all(gathered) },
             changes: catalog.map_or_else(Vec::new, |c| {
                 c.shards.iter().flat_map(|s| MemberInTransit::of(s, &reports(gathered, s))).collect()
             }),
@@ -230,7 +240,7 @@ impl StatusReport {
             .chain(locks)
             .chain(self.progress.lines())
             .chain(changes)
-            .chain(self.databases.iter().filter_map(|database| database.warning.clone()))
+            .chain(self.contents.databases.iter().filter_map(|database| database.warning.clone()))
             .chain(files)
             .chain(self.unheard.iter().map(ToString::to_string))
             .chain(self.upgrade.clone())
@@ -277,7 +287,8 @@ impl StatusReport {
         let scripts =
             self.shards.iter().filter_map(|it| Some(format!("scripts of shard {}: {}", it.name, it.scripts?)));
         for lines in [
-            DatabaseStatus::lines(&self.databases),
+            DatabaseStatus::lines(&self.contents.databases),
+            super::queues::lines(&self.contents.queues),
             scripts.chain(super::listeners::line(&self.proxies)).collect(),
             self.balance.lines(),
             self.backup.iter().map(BackupStatus::line).collect(),

@@ -31,6 +31,7 @@ pub mod outbox;
 mod pause;
 pub mod process;
 pub mod pushes;
+mod queues;
 pub mod replies;
 pub mod request;
 pub mod route;

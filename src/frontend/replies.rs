@@ -14,6 +14,7 @@ use super::outbox::{COPY_BYTES_MAX, Outbox};
 use super::request::{Answer, Request, RequestKey, State};
 use super::scatter::{PartReply, Scatter, merge_replies};
 use crate::protocol::across::NEEDS_LOCKS;
+use crate::protocol::command::CommandId;
 use crate::protocol::key_counts::DatabaseKeys;
 use crate::protocol::memcached::translate;
 use crate::protocol::reply::ReplyWriter;
@@ -89,7 +90,9 @@ impl<B: Backend> Frontend<B> {
             }
             Answer::Block => {
                 self.unblock_client(client_key);
-                return self.conclude(key, body, large);
+                // Workers go through what they get, so nothing is an empty list.
+                let is_empty = self.requests[key].command.id() == CommandId::TaskTake && is_null(answer);
+                return self.conclude(key, if is_empty { b"*0\r\n" } else { body }, large);
             }
             Answer::Backend => return B::answered(self, key, body, large),
             Answer::Plain | Answer::Part(_) | Answer::Scatter(_) => return self.conclude(key, body, large),

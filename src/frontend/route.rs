@@ -51,10 +51,13 @@ impl<B: Backend> Frontend<B> {
         let session = &mut self.clients[key as usize].session;
         session.note(spec, self.now);
         let is_transactional = spec.group == CommandGroup::Transactions || session.transaction().is_some();
-        let taken = match is_transactional.then(|| self.take_of_transaction(key, spec, args)).flatten() {
-            Some(taken) => taken,
-            None => self.take_ordinary(key, spec, args, large),
-        };
+        let is_of_tasks = spec.group == CommandGroup::Task;
+        let taken =
+            match (is_transactional && !is_of_tasks).then(|| self.take_of_transaction(key, spec, args)).flatten() {
+                Some(taken) => taken,
+                None if is_of_tasks => self.take_of_queues(key, spec, args, large),
+                None => self.take_ordinary(key, spec, args, large),
+            };
         if taken == Taken::Yes {
             self.stats.requests.add(1);
             self.stats.command_stats.called(spec.row());

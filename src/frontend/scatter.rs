@@ -226,6 +226,7 @@ fn merge<'a>(scatter: &Scatter, parts: &[PartReply<'a>], out: &mut Vec<u8>) -> R
         Merge::Concatenate => concatenate(parts, out)?,
         Merge::Interleave => interleave(&scatter.part_of_key, parts, out)?,
         Merge::Least => least(parts, out)?,
+        Merge::Counts => counts(parts, out)?,
         Merge::AnyOne => {
             let values: Vec<_> = parts.iter().filter(|p| !is_null(p.bytes)).collect();
             let chosen = values.get(scatter.rng as usize % values.len().max(1)).copied().or(parts.first());
@@ -245,6 +246,23 @@ fn concatenate<'a>(parts: &[PartReply<'a>], out: &mut Vec<u8>) -> Result<(), Fai
     }
     write!(out, "*{total}\r\n").expect("a Vec takes all bytes");
     bodies.iter().for_each(|body| out.extend_from_slice(body));
+    Ok(())
+}
+
+/// Tasks are added up. Behind them stand the age of the oldest, and settings, which are those of each part.
+fn counts<'a>(parts: &[PartReply<'a>], out: &mut Vec<u8>) -> Result<(), Failed<'a>> {
+    let lines = |part: &PartReply<'a>| part.bytes.split_inclusive(|byte| *byte == b'\n');
+    let mut others: Vec<_> = parts.iter().map(lines).collect();
+    let mut is_summed = true;
+    for line in parts.first().into_iter().flat_map(lines) {
+        let numbers = others.iter_mut().zip(parts).map(|(lines, part)| lines.next().ok_or(Failed::unexpected(*part)));
+        let numbers: Vec<i64> = numbers.collect::<Result<Vec<_>, _>>()?.into_iter().filter_map(integer).collect();
+        is_summed &= line != b"oldest\r\n";
+        match numbers.iter().copied().max() {
+            Some(most) => ReplyWriter::new(out, false).integer(if is_summed { numbers.iter().sum() } else { most }),
+            None => out.extend_from_slice(line),
+        }
+    }
     Ok(())
 }
 

@@ -76,6 +76,9 @@ const WRITTEN_REPLY_BYTES_MAX: usize = 512 << 20;
 impl Keyspace {
     /// Applies one entry and appends the reply to `out`. An error stops the replica.
     pub fn apply(&mut self, entry: &Entry<'_>, out: &mut Vec<u8>) -> Result<Applied, EntryError> {
+        if let Entry::Queue { time, step } = entry {
+            self.pause_leases_until(step, *time);
+        }
         self.log_time = self.log_time.max(entry.time());
         self.drop_old_answers();
         let mut spans = std::mem::take(&mut self.spans);
@@ -143,6 +146,7 @@ impl Keyspace {
                 self.apply_step(step);
                 Ok(Applied::Nothing)
             }
+            Entry::Queue { step, .. } => self.apply_queue_step(step).map(|()| Applied::Nothing),
             Entry::Across { step, .. } => self.apply_across(step, out),
             Entry::Cancel { how, resp3, slot, identity, .. } => Ok(self.apply_cancel(identity, how, resp3, slot)),
         }

@@ -127,6 +127,9 @@ fn digest_of_slot(data: &SlotData) -> u64 {
     if data.holds != 0 {
         hash.update(&data.holds.to_le_bytes());
     }
+    if data.lease_lag_ms != 0 {
+        hash.update(&data.lease_lag_ms.to_be_bytes());
+    }
     let mut piece = Vec::new();
     data.records().for_each(|(database, record)| add_record(&mut hash, database, record, &mut piece));
     hash.digest()

@@ -6,7 +6,8 @@
 
 use super::call::{BlockingCommand, CommandResult, Commands, Handler, NOT_OF_A_SHARD, ReadCall, WriteCall};
 use super::{
-    bits, blocking, geo, hashes, hyperloglog, keys, lists, memcached, sets, sorted_sets, streams, strings, transaction,
+    bits, blocking, geo, groups, hashes, hyperloglog, keys, lists, memcached, sets, sorted_sets, streams, strings,
+    tasks, transaction,
 };
 use crate::protocol::command::{CommandId, CommandSpec};
 
@@ -14,6 +15,7 @@ const FAMILIES: &[&[Commands]] = &[
     bits::COMMANDS,
     &[blocking::COMMANDS],
     geo::COMMANDS,
+    &[groups::COMMANDS],
     hashes::COMMANDS,
     hyperloglog::COMMANDS,
     keys::COMMANDS,
@@ -23,6 +25,7 @@ const FAMILIES: &[&[Commands]] = &[
     sorted_sets::COMMANDS,
     streams::COMMANDS,
     strings::COMMANDS,
+    tasks::COMMANDS,
     &[transaction::COMMANDS],
 ];
 

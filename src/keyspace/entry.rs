@@ -18,6 +18,7 @@
 //! | 17 source | `u8 replaces all`, the source; from level 1 on |
 //! | 18 script sum | `u64 index`, `u64 sum`; from level 1 on |
 //! | 20 across | a [step of a transaction over several shards](crate::protocol::across::AcrossStep); from level 1 on |
+//! | 21 queue | a [step for queues](super::QueueStep); from level 1 on |
 //! | 32 to 40 | [steps of moves](super::moves::Step) |
 //!
 //! A client's entry says which [ownership](super::Keyspace::ownership) its leader had seen when it proposed it: what slots
@@ -44,6 +45,7 @@ const KIND_MARK: u8 = 16;
 const KIND_SOURCE: u8 = 17;
 const KIND_SCRIPT_SUM: u8 = 18;
 const KIND_ACROSS: u8 = 20;
+const KIND_QUEUE: u8 = 21;
 const KIND_BLOCK: u8 = 8;
 const KIND_CANCEL: u8 = 9;
 const KIND_COVER: u8 = 10;
@@ -223,6 +225,13 @@ pub enum Entry<'a> {
         /// An [`AcrossStep`](crate::protocol::across::AcrossStep).
         step: &'a [u8],
     },
+    /// What a leader does for queues.
+    Queue {
+        /// The leader's proposal for log time.
+        time: LogTime,
+        /// A [`QueueStep`](super::QueueStep).
+        step: &'a [u8],
+    },
     /// A blocked client waits no longer.
     Cancel {
         /// The leader's proposal for log time.
@@ -290,6 +299,7 @@ impl<'a> Entry<'a> {
             | Self::ScriptSum { time, .. }
             | Self::Move { time, .. }
             | Self::Across { time, .. }
+            | Self::Queue { time, .. }
             | Self::Mark { time, .. } => *time,
         }
     }
@@ -333,6 +343,7 @@ impl<'a> Entry<'a> {
             | Self::ScriptSum { .. }
             | Self::Move { .. }
             | Self::Across { .. }
+            | Self::Queue { .. }
             | Self::Mark { .. } => u64::MAX,
         }
     }
@@ -355,6 +366,7 @@ impl<'a> Entry<'a> {
             Self::Cancel { .. } => KIND_CANCEL,
             Self::Cover { .. } => KIND_COVER,
             Self::Across { .. } => KIND_ACROSS,
+            Self::Queue { .. } => KIND_QUEUE,
             Self::Move { step, .. } => step.kind(),
         };
         out.extend_from_slice(&[first_byte(level), kind]);
@@ -381,7 +393,9 @@ impl<'a> Entry<'a> {
                 out.extend_from_slice(&slot.number().to_le_bytes());
                 out.extend_from_slice(&keys_max.to_le_bytes());
             }
-            Self::Evict { victims: bytes, .. } | Self::Across { step: bytes, .. } => out.extend_from_slice(bytes),
+            Self::Evict { victims: bytes, .. } | Self::Across { step: bytes, .. } | Self::Queue { step: bytes, .. } => {
+                out.extend_from_slice(bytes)
+            }
             Self::Mark { id, .. } => out.extend_from_slice(&id.0.to_le_bytes()),
             Self::ScriptSum { index, sum, .. } => super::item_stream::put_numbers(out, &[index.0, *sum]),
             Self::Source { replaces_all, source, .. } => {
@@ -455,6 +469,7 @@ impl<'a> Entry<'a> {
                 let slot = Slot::new(u16::from_le_bytes(number)).ok_or(EntryError::Malformed("no such slot"))?;
                 end(rest, Self::Sweep { time, slot, keys_max: u32::from_le_bytes(keys_max) })
             }
+            KIND_QUEUE => Ok(Self::Queue { time, step: rest }),
             KIND_EVICT if Victim::decode_all(rest).all(|victim| victim.is_some()) => {
                 Ok(Self::Evict { time, victims: rest })
             }

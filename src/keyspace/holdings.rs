@@ -61,7 +61,9 @@ impl Holdings {
 mod tests {
     use super::super::record::HashPosition;
     use super::super::slot_data::{Changed, SlotData};
-    use super::super::value::{Collection, End, Hash, List, Set, SortedSet, Stream, StreamId, Text, Value};
+    use super::super::value::{
+        Collection, End, Hash, List, Queue, Set, SortedSet, Stream, StreamId, Task, TaskId, Text, Value,
+    };
     use super::*;
     use crate::keyspace::full_key::FullKey;
     use crate::topology::{Database, Epoch};
@@ -74,10 +76,11 @@ mod tests {
         let items = || (0..ITEMS).map(|number| format!("{number:0>20}").into_bytes());
         let (mut list, mut set, mut hash, mut sorted) =
             (List::default(), Set::default(), Hash::default(), SortedSet::default());
-        let mut stream = Stream::default();
+        let (mut stream, mut queue) = (Stream::default(), Queue::default());
         for (item, score) in items().zip(0_u32..) {
             stream.push(StreamId { ms: score.into(), sequence: 1 }, [&b""[..], &item].into_iter());
             list.push(End::Right, &item);
+            queue.put(&Task::new(TaskId::Number(score.into()), score.into(), 1), Some(&item));
             set.insert(&item);
             hash.put(&item, b"", None);
             sorted.put(&item, f64::from(score));
@@ -89,6 +92,7 @@ mod tests {
             set.into_value(),
             hash.into_value(),
             sorted.into_value(),
+            queue.into_value(),
             stream.into_value(),
         ]
     }
@@ -122,7 +126,7 @@ mod tests {
         for value in examples() {
             let (name, bytes) = (value.type_name(), value.heap_bytes() as u64);
             // A sorted set holds each member twice, and a stream has ids.
-            let most = if matches!(name, "zset" | "stream") { 5 } else { 2 };
+            let most = if matches!(name, "zset" | "stream" | "queue") { 5 } else { 2 };
             assert!((ITEMS * ITEM_BYTES..ITEMS * ITEM_BYTES * most).contains(&bytes), "{name}: {bytes}");
         }
     }

@@ -20,6 +20,8 @@ pub struct SlotData {
     pub epoch: Epoch,
     /// How far its time is ahead of log time.
     pub shift_ms: i64,
+    /// How far the lease time of its queues is behind its time. While it is not served: its lease time itself, or zero without queues.
+    pub lease_lag_ms: i64,
     /// A bit for each database in which nothing expires (`keys::hold`).
     pub holds: u32,
     /// Of the whole database that lies here, from its first removal on.
@@ -96,6 +98,28 @@ impl SlotData {
     pub const fn set_held(&mut self, database: Database, is_held: bool) {
         let bit = (1_u64 << database.byte()) as u32;
         self.holds = if is_held { self.holds | bit } else { self.holds & !bit };
+    }
+
+    /// The time by which leases end, when log time is `clock`.
+    pub const fn lease_time_ms(&self, clock: LogTime) -> u64 {
+        self.now_ms(clock).saturating_add_signed(self.lease_lag_ms.saturating_neg())
+    }
+
+    /// It is not served from now on, and no lease runs.
+    pub fn stop_leases(&mut self, clock: LogTime) {
+        self.lease_lag_ms = if self.has_queues() { self.lease_time_ms(clock).cast_signed() } else { 0 };
+    }
+
+    /// It is served again, here or elsewhere.
+    pub const fn resume_leases(&mut self, clock: LogTime) {
+        if self.lease_lag_ms != 0 {
+            self.lease_lag_ms = self.now_ms(clock).cast_signed().saturating_sub(self.lease_lag_ms);
+        }
+    }
+
+    /// Whether it has a queue.
+    pub fn has_queues(&self) -> bool {
+        self.tables().any(|(_, table)| table.has_queues())
     }
 
     /// The version counter.
@@ -285,7 +309,7 @@ impl SlotData {
         let mut rest = Self { holds: self.holds, ..Self::with_versions(self.epoch, version, version) };
         for (database, table) in self.tables().filter(|(database, _)| !goes(*database)) {
             *rest.tables.of(database) = table.clone();
-            rest.shift_ms = self.shift_ms;
+            (rest.shift_ms, rest.lease_lag_ms) = (self.shift_ms, self.lease_lag_ms);
             if database.is_whole() {
                 rest.removals.clone_from(&self.removals);
             }

@@ -587,6 +587,7 @@ impl Keyspace {
     pub(super) fn put_back(&mut self, slot: Slot, data: Arc<SlotData>, epoch: Epoch) {
         let mut data = Arc::unwrap_or_clone(data);
         data.epoch = epoch;
+        data.resume_leases(self.log_time);
         self.install(slot, data);
     }
 

@@ -15,6 +15,8 @@ pub struct Table {
     expiring: u64,
     records: ChunkMap<Record>,
     expiries: ChunkMap<Expiry>,
+    /// Where queues are, so that leaders find them among many keys.
+    queues: Option<Box<ChunkMap<HashPosition>>>,
 }
 
 type Expiry = (ExpireAt, HashPosition);
@@ -50,6 +52,16 @@ impl Table {
     #[inline]
     pub const fn sums(&self) -> Sums {
         Sums { keys: self.records.len() as u64, held: self.held, expiring: self.expiring }
+    }
+
+    /// The records that hold queues, and perhaps others at their positions.
+    pub fn records_at_queues(&self) -> impl Iterator<Item = &Record> {
+        self.queues.iter().flat_map(|queues| queues.iter()).flat_map(|position| self.records_at(*position))
+    }
+
+    /// Whether it has a queue.
+    pub const fn has_queues(&self) -> bool {
+        self.queues.is_some()
     }
 
     /// The earliest expiry of a key or a field, by the slot's time.
@@ -156,19 +168,37 @@ impl Table {
             self.held.add(standing.value_type, standing.bytes);
             self.expiring += u64::from(standing.expires);
         }
+        let [was_queue, is_queue] = [before, after].map(|it| it.is_some_and(|it| it.value_type == ValueType::Queue));
+        if was_queue != is_queue {
+            self.index_queue(position, is_queue);
+        }
         let (old, new) = (before.and_then(|b| b.due), after.and_then(|a| a.due));
         if old != new {
             self.index_expiry(position, old, new);
         }
     }
 
+    #[cold]
+    fn index_queue(&mut self, position: HashPosition, has_come: bool) {
+        let is_there =
+            has_come || self.records_at(position).any(|record| record.value.value_type() == ValueType::Queue);
+        let queues = self.queues.get_or_insert_default();
+        if is_there {
+            queues.insert(position, |other| other.cmp(&position));
+        } else {
+            queues.remove(|other| other.cmp(&position));
+        }
+        self.queues.take_if(|queues| queues.len() == 0);
+    }
+
+    fn records_at(&self, position: HashPosition) -> impl Iterator<Item = &Record> {
+        self.records.range_from(at_or_after(position)).take_while(move |record| record.position == position)
+    }
+
     /// Two keys may share both position and expiry, and then share their place in the index.
     fn index_expiry(&mut self, position: HashPosition, old: Option<ExpireAt>, new: Option<ExpireAt>) {
-        if let Some(at) = old {
-            let mut peers = self.records.range_from(at_or_after(position)).take_while(|r| r.position == position);
-            if !peers.any(|record| record.due() == Some(at)) {
-                self.expiries.remove(|item| item.cmp(&(at, position)));
-            }
+        if let Some(at) = old.filter(|at| !self.records_at(position).any(|record| record.due() == Some(*at))) {
+            self.expiries.remove(|item| item.cmp(&(at, position)));
         }
         if let Some(at) = new {
             self.expiries.insert((at, position), |item| item.cmp(&(at, position)));

@@ -33,7 +33,7 @@ pub fn try_apply(keyspace: &mut Keyspace, time: u64, line: &str) -> (Applied, St
         request: &request,
     };
     let applied = keyspace.apply(&entry, &mut out).unwrap();
-    (applied, String::from_utf8(out).unwrap())
+    (applied, String::from_utf8_lossy(&out).into_owned())
 }
 
 pub fn apply(keyspace: &mut Keyspace, time: u64, line: &str) -> String {

@@ -12,6 +12,7 @@ pub mod listen;
 pub mod readiness;
 pub mod resolver;
 pub mod scheduling;
+pub mod time_zones;
 pub mod tls;
 pub mod usage;
 

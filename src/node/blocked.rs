@@ -31,6 +31,8 @@ const GONE_MAX: usize = 1024;
 #[derive(Debug, Default)]
 pub struct Blocked {
     requests: BTreeMap<WriteId, Request>,
+    /// When those who wait for tasks are to be tried.
+    pub alarms: super::replica::waking::Alarms,
 }
 
 #[derive(Clone, Copy, Debug)]

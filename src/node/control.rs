@@ -73,6 +73,7 @@ pub fn handle(node: &mut Node, key: usize, payload: &[u8]) -> Result<(), FrameEr
             super::backup::hear(node, &progress);
             ControlReply::Done
         }
+        Ok(ControlRequest::OfferResults { shard, results }) => super::orphans::take_offer(node, shard, &results),
         Ok(ControlRequest::SlotUsage { shard }) => slot_usage(node, shard),
         Ok(ControlRequest::ReleaseLocks { shard, coordinator }) => release_locks(node, shard, coordinator),
         Ok(ControlRequest::Register { name, incarnation, disk_lost }) => {
@@ -198,6 +199,8 @@ fn release_locks(node: &mut Node, shard: ShardId, coordinator: ShardId) -> Contr
 }
 
 fn report(node: &Node) -> NodeReport {
+    /// Of each shard.
+    const QUEUES_MAX: usize = 1000;
     const DIFFERS: &str = "scripts ran differently there than on the leader, whose state it is being sent";
     let catalog = node.engine.catalog();
     let now = node.clock.now();
@@ -224,6 +227,7 @@ fn report(node: &Node) -> NodeReport {
             activity: replica.machine.keyspace().map_or_else(ActivityReport::default, |keyspace| ActivityReport {
                 clients_blocked: keyspace.waiter_count() + replica.across.listeners.count() as u64,
                 locks: keyspace.ledger().report(status.log_time),
+                queues: replica.queue_reports(now, node.clock.wall(), QUEUES_MAX),
                 scripts: keyspace.scripts_report(),
                 backup_until_ms: replica.backups.until_ms,
             }),

@@ -391,6 +391,7 @@ impl Engine {
                 replica.follow_time(removals_max, &turn);
                 replica.follow_sums(&turn);
             }
+            replica.tend_queues(&turn);
             if due(EXPIRE_TICKS) {
                 replica.expire_waiting(&mut turn);
                 replica.cancel_gone(&turn);

@@ -1,6 +1,7 @@
 //! What a node tells machines about itself: Prometheus text, made when somebody asks from what the node's thread last
 //! published. What is one number is a row in `rows`; here is how it is shown, and what is more than a number.
 
+mod queues;
 mod rows;
 
 use std::fmt::Error;
@@ -25,7 +26,7 @@ use crate::keyspace::Holdings;
 use crate::net::Moment;
 use crate::net::tls::Keyring;
 use crate::protocol::control::DatabaseReport;
-use crate::topology::Revision;
+use crate::topology::{LogTime, Revision};
 use rows::{BALANCE_GAUGES, NODE_GAUGES, OfNode, OfReplica, REPLICA_COUNTERS, REPLICA_GAUGES};
 
 type Labels = Vec<(&'static str, String)>;
@@ -49,6 +50,7 @@ struct Published {
     disk_free_bytes: Option<u64>,
     gauges: Vec<Metric>,
     replicas: Vec<PublishedReplica>,
+    queues: queues::CountedQueues,
 }
 
 #[derive(Debug)]
@@ -77,7 +79,7 @@ impl NodeMetrics {
     }
 
     /// Publishes the present state of the node; whether its file is another one than what is accepted.
-    pub fn publish(&self, engine: &Engine, connections: usize, config_refused: bool, now: Moment) {
+    pub fn publish(&self, engine: &Engine, connections: usize, config_refused: bool, now: Moment, wall: LogTime) {
         let node = OfNode { engine, connections, config_refused };
         let catalog = engine.catalog().map(|catalog| &**catalog);
         let replicas = engine.replicas().map(|replica| {
@@ -99,6 +101,7 @@ impl NodeMetrics {
             disk_free_bytes: engine.disks().free_bytes(),
             gauges: read(NODE_GAUGES, |value| value(&node)),
             replicas: replicas.collect(),
+            queues: self.published.load().queues.renewed(engine, now, wall),
         }));
     }
 }
@@ -108,6 +111,13 @@ impl MetricsSource for NodeMetrics {
         let published = self.published.load();
         let mut root = Registry::default();
         holdings(root.sub_registry_with_prefix("pontoon_shard"), &published.replicas);
+        families(
+            root.sub_registry_with_prefix("pontoon_queue"),
+            published.queues.gauges(),
+            |family: &Family<Labels, Gauge>, labels, value| {
+                family.get_or_create(labels).set(i64::try_from(value).unwrap_or(i64::MAX));
+            },
+        );
         let registry = root.sub_registry_with_prefix("pontoon_node");
         for (name, help, value) in &published.gauges {
             gauge(registry, name, help, *value);

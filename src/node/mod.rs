@@ -42,6 +42,7 @@ pub mod memory;
 mod metrics;
 pub mod moves;
 pub mod node_data;
+mod orphans;
 mod peer_link;
 mod preflight;
 pub mod proxy_link;

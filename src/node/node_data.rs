@@ -163,6 +163,8 @@ pub struct NodeData {
     kept_revision: Revision,
     /// Room for the next one.
     reserve: Reserve,
+    /// What is kept for queues that go on without a majority.
+    pub(super) orphans: super::orphans::Orphans,
 }
 
 /// A handle to the snapshots of a node, for other threads.
@@ -238,6 +240,7 @@ impl NodeData {
                 kept: None,
                 kept_revision: Revision(0),
                 reserve,
+                orphans: super::orphans::Orphans::new(super::orphans::OrphanResults::open(disk, path)?),
             },
             log,
         ))

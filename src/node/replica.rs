@@ -22,6 +22,7 @@ mod reading;
 mod scripts;
 mod sweeping;
 mod timing;
+pub mod waking;
 mod writing;
 
 use std::collections::{BTreeSet, VecDeque};

@@ -214,6 +214,7 @@ async fn run(
     spawn_local(forget_leases(Rc::clone(&shared)));
     spawn_local(cluster::follow(Rc::clone(&shared)));
     spawn_local(reports::report(Rc::clone(&shared)));
+    spawn_local(super::orphans::offer(Rc::clone(&shared)));
     spawn_local(balance::spread(Rc::clone(&shared)));
     spawn_local(cluster::hear(Rc::clone(&shared)));
     if let Some(path) = options.config_path {

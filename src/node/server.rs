@@ -144,6 +144,7 @@ impl Node {
         let now = self.clock.now();
         self.handle_actions(shared, now);
         marks::work(self, shared);
+        super::orphans::write(self, shared);
         registration::work(self, shared);
         preflight::work(self, shared);
         upgrade::work(self, shared);
@@ -305,6 +306,7 @@ impl Node {
             }
             Kind::Proxy => proxy_link::take_report(&mut self.connections, key, message.payload)?,
             Kind::Roster => super::roster::tell(&mut self.connections, key, now),
+            Kind::Orphan => super::orphans::take_question(self, key, message.payload)?,
             Kind::Raft => self.engine.peer_message(message.payload),
             Kind::LongRaft => {
                 let Some(connection) = self.connections.get(key) else { return Ok(()) };
@@ -395,7 +397,7 @@ pub async fn run_turns(shared: SharedNode) {
                     node.links.table.sweep();
                     node.marks.let_go_of_old(now);
                     let refused = node.file_trouble.reason(node.engine.catalog().map_or(0, |c| c.version)).is_some();
-                    node.metrics.publish(&node.engine, node.connections.len(), refused, now);
+                    node.metrics.publish(&node.engine, node.connections.len(), refused, now, node.clock.wall());
                 }
             }
         }

@@ -182,6 +182,13 @@ pub enum ControlRequest {
     },
     /// A backup has come so far. Answered with [`ControlReply::Done`].
     Backup(super::backup::BackupProgress),
+    /// Take what workers have made of tasks while a replica had no leader. Answered by the shard's leader with [`ControlReply::Settled`].
+    OfferResults {
+        /// The owner of their slots.
+        shard: ShardId,
+        /// What they have made.
+        results: Vec<super::orphan::OrphanResult>,
+    },
     /// What does each slot of a shard hold? Answered by any of its replicas with [`ControlReply::SlotUsage`].
     SlotUsage {
         /// The shard.
@@ -240,6 +247,8 @@ pub enum ControlReply {
     SlotKeys(Option<SlotKeys>),
     /// What came of a step of an export.
     Export(ExportAnswer),
+    /// Of each result whether it is merged or of no use. The others are to be offered again.
+    Settled(Vec<bool>),
     /// What the slots hold that have any key.
     SlotUsage(Vec<SlotUsage>),
     /// The locks of these slots are being ended.
@@ -487,6 +496,9 @@ pub struct ActivityReport {
     /// The last moment that a backup has said it can restore, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_until_ms: Option<u64>,
+    /// Its queues, if it leads.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub queues: Vec<super::queue_report::QueueReport>,
 }
 
 /// A replica, as its node sees it.

@@ -9,7 +9,7 @@ use crate::topology::{ShardId, Slot, Spread, Term};
 /// Which servers are to load a file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum RdbDialect {
+pub enum ExportDialect {
     /// As many as can: all since Redis 4.0, or since 7.0 if there are streams or functions. Fields of hashes do not expire in it.
     #[default]
     Plain,
@@ -23,7 +23,7 @@ pub enum RdbDialect {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExportPlan {
     /// Who is to load it.
-    pub dialect: RdbDialect,
+    pub dialect: ExportDialect,
     /// Which databases clients see.
     pub spread: Spread,
     /// Whether it has nothing but libraries of functions.
@@ -87,6 +87,8 @@ pub struct ExportCounts {
     pub without_field_expiries: u64,
     /// Strings that are in it without memcached's flags.
     pub without_flags: u64,
+    /// Queues and groups, which are not in it.
+    pub queues_left_out: u64,
 }
 
 impl std::ops::AddAssign for ExportCounts {
@@ -95,5 +97,6 @@ impl std::ops::AddAssign for ExportCounts {
         self.libraries += other.libraries;
         self.without_field_expiries += other.without_field_expiries;
         self.without_flags += other.without_flags;
+        self.queues_left_out += other.queues_left_out;
     }
 }

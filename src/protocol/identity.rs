@@ -47,12 +47,14 @@ pub enum CancelHow {
     Unblocked = 2,
     /// It is gone, and so is whoever would take its answer.
     Gone = 3,
+    /// The same, of a client that waited for tasks: any that it was given are given back. From level 1 on.
+    Unread = 4,
 }
 
 impl CancelHow {
     /// The reason of this number.
     pub fn from_byte(byte: u8) -> Option<Self> {
-        [Self::Timeout, Self::Unblocked, Self::Gone].into_iter().find(|how| *how as u8 == byte)
+        [Self::Timeout, Self::Unblocked, Self::Gone, Self::Unread].into_iter().find(|how| *how as u8 == byte)
     }
 }
 

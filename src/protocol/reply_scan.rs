@@ -170,6 +170,12 @@ fn length(line: &[u8], at: usize) -> Result<Option<u64>, BadReply> {
     }
 }
 
+/// The bytes of a reply that is a byte string.
+pub fn bulk(reply: &[u8]) -> Option<&[u8]> {
+    let head = memchr::memchr(b'\n', reply).filter(|_| reply.starts_with(b"$") && !is_null(reply))?;
+    reply[head + 1..].strip_suffix(b"\r\n")
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

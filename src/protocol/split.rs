@@ -85,7 +85,9 @@ pub fn merge(replies: &[u8], merge: Merge, out: &mut Vec<u8>) -> Result<(), Malf
     match merge {
         Merge::AllOk => out.extend_from_slice(b"+OK\r\n"),
         Merge::Sum => ReplyWriter::new(out, false).integer(sum),
-        Merge::Concatenate | Merge::Interleave | Merge::AnyOne | Merge::Least => return Err(MalformedSplit),
+        Merge::Concatenate | Merge::Interleave | Merge::AnyOne | Merge::Least | Merge::Counts => {
+            return Err(MalformedSplit);
+        }
     }
     Ok(())
 }

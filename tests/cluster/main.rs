@@ -32,6 +32,7 @@ mod reshard;
 mod scripts;
 mod streams;
 mod surroundings;
+mod tasks;
 mod tls;
 mod upgrade;
 mod users;

@@ -16,7 +16,7 @@ use self::cut::{CutShard, MarkCut};
 use super::operator::{Operator, OperatorError, Target};
 use crate::keyspace::rdb::RdbFrame;
 use crate::net::{Clock, Entropy, Moment};
-use crate::protocol::export::{ExportAnswer, ExportCounts, ExportPlan, ExportQuestion, RdbDialect};
+use crate::protocol::export::{ExportAnswer, ExportCounts, ExportDialect, ExportPlan, ExportQuestion};
 
 /// Between two questions for the same piece.
 const ASK_INTERVAL: Duration = Duration::from_millis(1);
@@ -59,7 +59,7 @@ pub struct Exporter {
     /// Where they are, as far as is known.
     pub targets: Vec<Target>,
     /// Who is to load the file.
-    pub dialect: RdbDialect,
+    pub dialect: ExportDialect,
     /// Whether it has nothing but libraries of functions.
     pub functions_only: bool,
     /// Tells the time.

@@ -10,11 +10,11 @@
 use std::collections::BTreeMap;
 
 use super::parts::{Asked, Halt, Parts, Purpose};
-use crate::protocol::across::{Operation, OperationAnswer, TRAVEL_BYTES_MAX, Taking, for_one_key, taking};
+use crate::protocol::across::{Operation, OperationAnswer, TRAVEL_BYTES_MAX, Taking, for_one_key, is_nothing, taking};
 use crate::protocol::command::{CommandId, CommandSpec, Merge, Route};
 use crate::protocol::errors;
 use crate::protocol::reply::ReplyWriter;
-use crate::protocol::reply_scan::{integer, is_error, is_null};
+use crate::protocol::reply_scan::{bulk, integer, is_error, is_null};
 use crate::protocol::request::{Args, write_array};
 use crate::protocol::wire::Wire;
 use crate::topology::{Database, Selection, ShardId, Slot};
@@ -161,7 +161,7 @@ impl AcrossCall<'_> {
     fn take_from_first(&mut self, requests: &[(usize, Vec<u8>)]) -> Result<PendingReply, Halt> {
         let probes = self.probe_each(requests)?;
         for ((position, request), probe) in requests.iter().zip(&probes) {
-            if !is_null(self.parts.reply(*probe)?) {
+            if !is_nothing(self.parts.reply(*probe)?) {
                 self.command(self.part_at(*position), Purpose::Work, request)?;
                 return Ok(PendingReply::Of(*probe));
             }
@@ -282,10 +282,4 @@ fn request_of(words: Vec<&[u8]>) -> Vec<u8> {
     let mut request = Vec::new();
     write_array(&mut request, words.into_iter());
     request
-}
-
-/// The bytes of a reply that is a byte string.
-fn bulk(reply: &[u8]) -> Option<&[u8]> {
-    let head = memchr::memchr(b'\n', reply).filter(|_| reply.starts_with(b"$") && !is_null(reply))?;
-    reply[head + 1..].strip_suffix(b"\r\n")
 }

@@ -6,6 +6,7 @@ use super::super::full_key::FullKey;
 use super::super::record::{ExpireAt, Record};
 use super::super::slot_time::{AGREEING_MS, shifted};
 use super::super::store::Keyspace;
+use super::super::tasks::SlotClocks;
 use super::super::value::{StreamPlace, Text, Value, ValueBuilder};
 use crate::planted::{self, Bug};
 use crate::protocol::wire::{Wire, wire_struct};
@@ -14,8 +15,8 @@ wire_struct! {
     /// What comes before the stream.
     pub struct LentHead {
         /// The present in the slot that it comes from.
-        pub now_ms: u64,
-        /// How far the wall clock was ahead of that.
+        pub clocks: SlotClocks,
+        /// How far the wall clock was ahead of its time.
         pub distance_ms: i64,
         /// When it expires there; zero: never.
         pub expire_at: u64,
@@ -37,8 +38,14 @@ impl Keyspace {
         let time = self.time_of(Some(key), self.log_time);
         let (form, size) = (value.stream_form(), value.stream_size());
         let expire_at = record.expire_at.map_or(0, ExpireAt::get);
-        let mut lent =
-            LentHead { now_ms: time.present_ms(), distance_ms: time.distance_ms, expire_at, form, size }.encoded();
+        let mut lent = LentHead {
+            clocks: self.slot_clocks(key, self.log_time),
+            distance_ms: time.distance_ms,
+            expire_at,
+            form,
+            size,
+        }
+        .encoded();
         match value.write_stream(StreamPlace::default(), bytes_max, &mut lent) {
             Some(_) => Err(value.heap_bytes().max(bytes_max + 1) as u64),
             None => Ok(lent),
@@ -54,7 +61,7 @@ impl Keyspace {
         });
         let Ok(mut value) = built else { return };
         let here = self.time_of(Some(self.selected(key)), self.log_time);
-        let by_duration_ms = here.present_ms().cast_signed().saturating_sub(head.now_ms.cast_signed());
+        let by_duration_ms = here.present_ms().cast_signed().saturating_sub(head.clocks.elapsed_ms.cast_signed());
         let by_date_ms = head.distance_ms.saturating_sub(here.distance_ms);
         let by_ms = if by_date_ms.abs_diff(by_duration_ms) < AGREEING_MS { by_date_ms } else { by_duration_ms };
         if by_ms != 0 {
@@ -64,6 +71,6 @@ impl Keyspace {
         let soonest = ExpireAt::new(here.now_ms + 1).filter(|_| !planted::is(Bug::LentKeyExpires));
         let expire_at = ExpireAt::new(head.expire_at).and_then(|at| Some(shifted(at, by_ms)).max(soonest));
         self.remove_if_expired(key);
-        self.put(key, value, expire_at);
+        self.put_moved(self.selected(key), value, head.clocks, |keyspace, value| keyspace.put(key, value, expire_at));
     }
 }

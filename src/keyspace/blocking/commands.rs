@@ -49,6 +49,7 @@ pub fn execute(spec: &CommandSpec, call: &mut WriteCall<'_>) -> CommandResult {
     match attempt(spec, call)? {
         true => {}
         false if special(spec).moves => call.reply.null(),
+        false if special(spec).awaited == AwaitedType::Task => call.reply.array(0),
         false => call.reply.null_array(),
     }
     Ok(())

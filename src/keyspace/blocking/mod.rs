@@ -33,6 +33,7 @@ use super::random::Random;
 use super::reply_cache::{CacheLookup, CachedAnswer, Reply, ReplyCacheUsage};
 use super::store::Keyspace;
 use super::streams::with_fixed_ids;
+use super::tasks::QueueNews;
 use super::value::ValueType;
 use crate::planted::{self, Bug};
 use crate::protocol::across::ACROSS_FROM;
@@ -49,6 +50,11 @@ pub use commands::{COMMANDS, execute};
 pub use waiting::{AwaitedType, Waiter};
 use waiting::{GroupName, WaitQueues};
 
+/// Takers of tasks that one entry serves for a queue. The leader wakes the rest.
+const TAKERS_MAX: usize = 256;
+/// Candidates for a group that are tried in vain in one go. One whose own name is still alive holds up nobody.
+const REFUSED_MAX: usize = 16;
+
 /// What a shard knows of blocked clients. Frozen in no time; the first change after that copies it.
 #[derive(Clone, Debug, Default)]
 pub struct BlockedClients {
@@ -60,6 +66,8 @@ pub struct BlockedClients {
     served: Vec<Served>,
     /// Who was let go unanswered, and the slot whose owner they are to ask. Not replicated.
     parted: Vec<(WriteId, Slot)>,
+    /// The queues that a leader has to look at. Not replicated.
+    pub(super) queue_news: QueueNews,
 }
 
 /// What became of a blocked client's request.
@@ -80,10 +88,11 @@ impl BlockedClients {
         }
     }
 
-    /// Notes that a key is removed, which ends the waits of consumers.
+    /// Notes that a key is removed, which ends the waits of consumers, and makes room in a group of workers.
     #[inline]
     pub fn note_removed(&mut self, key: FullKey<'_>) {
-        if !self.waiting.is_empty() && self.waiting.groups_for(key).any(Option::is_some) {
+        if !self.waiting.is_empty() && (self.waiting.groups_for(key).any(Option::is_some) || self.waiting.is_group(key))
+        {
             self.note_ready(key);
         }
     }
@@ -92,6 +101,11 @@ impl BlockedClients {
     pub fn note_flushed(&mut self, slot: Slot, goes: impl Fn(Database) -> bool) {
         let waiting = Arc::clone(&self.waiting);
         waiting.of_slot(slot).filter(|(key, _)| goes(key.database)).for_each(|(key, _)| self.note_removed(key));
+    }
+
+    /// Whether somebody waits for this from a key.
+    pub fn awaits(&self, key: FullKey<'_>, awaited: AwaitedType) -> bool {
+        self.waiting.awaits(key, awaited)
     }
 
     /// Whether keys became ready.
@@ -199,6 +213,12 @@ impl Keyspace {
             let request = fixed.as_deref().unwrap_or(request);
             let waiter = Waiter::new(identity.id, resp3, self.selection.database, spec, args, request);
             if self.blocking.waiting.has_room_for(&waiter) {
+                if waiter.awaited == AwaitedType::Task {
+                    waiter
+                        .keys
+                        .iter()
+                        .for_each(|key| self.blocking.queue_news.note(FullKey::new(waiter.database, key)));
+                }
                 Arc::make_mut(&mut self.blocking.waiting).add(waiter);
                 return Ok(Applied::Waits(identity.id));
             }
@@ -231,13 +251,19 @@ impl Keyspace {
         }
         self.reply_cache.hear(identity, self.log_time);
         if !waits && self.reply_cache.judge(identity, self.log_time) != CacheLookup::New {
+            let mut answer = Vec::new();
+            if how == CancelHow::Unread && self.known(identity, &mut answer) == Some(Applied::Repeated) {
+                self.give_back_unread(&answer);
+            }
             return Applied::Nothing;
         }
         let waiter = if waits { Arc::make_mut(&mut self.blocking.waiting).remove(identity.id) } else { None };
         let (slot, resp3) = waiter.as_ref().map_or((slot, resp3), |waiter| (waiter.slot(), waiter.resp3));
         let mut reply = Vec::new();
         let answer = match how {
-            CancelHow::Gone => waiter.and_then(|waiter| waiter.asks_again()).unwrap_or(CachedAnswer::Gone),
+            CancelHow::Gone | CancelHow::Unread => {
+                waiter.and_then(|waiter| waiter.asks_again()).unwrap_or(CachedAnswer::Gone)
+            }
             CancelHow::Timeout => {
                 ReplyWriter::new(&mut reply, resp3).null_array();
                 CachedAnswer::Reply(Reply::new(&reply))
@@ -268,6 +294,8 @@ impl Keyspace {
     fn serve_key(&mut self, key: &[u8], spans: &mut Vec<Span>) {
         let groups: Vec<GroupName> = self.blocking.waiting.groups_for(self.selected(key)).cloned().collect();
         groups.iter().for_each(|group| self.serve_readers(key, group, spans));
+        self.serve_takers(key, spans);
+        self.serve_group(key, spans);
         let mut after = None;
         loop {
             self.remove_if_expired(key);
@@ -276,6 +304,45 @@ impl Keyspace {
             after = Some(number);
             if waiter.awaited == there {
                 self.serve(&waiter, spans);
+            }
+        }
+    }
+
+    /// Up to the first for whom there is nothing. What their own takes make ready is among that, so the key needs no further round.
+    fn serve_takers(&mut self, key: &[u8], spans: &mut Vec<Span>) {
+        let (key, mut after, mut served) = (self.selected(key), None, 0);
+        if self.record(key).is_none_or(|record| record.value.value_type() != ValueType::Queue) {
+            return;
+        }
+        self.blocking.queue_news.note(key);
+        let was_noted = !self.blocking.ready_set.insert(key.into());
+        while served < TAKERS_MAX
+            && self.may_have_task(key)
+            && let Some((number, waiter)) = self.blocking.waiting.next_for(key, after)
+        {
+            after = Some(number);
+            if waiter.awaited == AwaitedType::Task {
+                self.serve(&waiter, spans);
+                served += if self.blocking.waiting.contains(waiter.id) { TAKERS_MAX } else { 1 };
+            }
+        }
+        if !was_noted {
+            self.blocking.ready_set.remove(&key.into());
+        }
+    }
+
+    /// Those who want a place, in their order, and all who watch.
+    fn serve_group(&mut self, key: &[u8], spans: &mut Vec<Span>) {
+        let (key, mut after, mut refused) = (self.selected(key), None, 0);
+        while self.blocking.waiting.is_group(key)
+            && let Some((number, waiter)) = self.blocking.waiting.next_for(key, after)
+        {
+            after = Some(number);
+            if waiter.awaited == AwaitedType::Round {
+                self.serve(&waiter, spans);
+            } else if waiter.awaited == AwaitedType::Place && refused < REFUSED_MAX {
+                self.serve(&waiter, spans);
+                refused += usize::from(self.blocking.waiting.contains(waiter.id));
             }
         }
     }

@@ -27,6 +27,12 @@ pub enum AwaitedType {
     SortedSet,
     /// Entries of a stream.
     Stream,
+    /// A task of a queue.
+    Task,
+    /// A place in a group.
+    Place,
+    /// The next round of a group.
+    Round,
 }
 
 /// Of readers of streams; none for XREAD.
@@ -122,6 +128,18 @@ impl WaitQueues {
     /// Whether somebody waits for a key.
     pub fn has_key(&self, key: FullKey<'_>) -> bool {
         self.queue(key).is_some()
+    }
+
+    /// Whether somebody waits for this from a key.
+    pub fn awaits(&self, key: FullKey<'_>, awaited: AwaitedType) -> bool {
+        let numbers = self.queue(key).into_iter().flat_map(|queue| &queue.all);
+        numbers.filter_map(|number| self.waiters.get(number)).any(|waiter| waiter.awaited == awaited)
+    }
+
+    /// Whether the first who waits for a key takes it for a group of workers.
+    pub fn is_group(&self, key: FullKey<'_>) -> bool {
+        let first = self.queue(key).and_then(|queue| self.waiters.get(queue.all.first()?));
+        first.is_some_and(|waiter| matches!(waiter.awaited, AwaitedType::Place | AwaitedType::Round))
     }
 
     /// The groups in which somebody waits for entries of a key.

@@ -172,7 +172,11 @@ impl Keyspace {
     }
 
     fn visit<'a>(&'a self, cell: Cell, data: &'a SlotData, is_volatile: bool, each: impl FnMut(&'a Record)) {
-        let may_go = |record: &&Record| !is_volatile || record.expire_at.is_some();
+        // Tasks and locks are no cache.
+        let may_go = |record: &&Record| {
+            (!is_volatile || record.expire_at.is_some())
+                && !matches!(record.value, super::super::value::Value::Queue(_))
+        };
         let Some(table) = data.table(cell.database) else { return };
         let (records, expiries) = (table.records(), table.expiries());
         if is_volatile && expiries.len() < records.len() / SPARSE_ONE_IN {

@@ -19,6 +19,7 @@ pub const COMMANDS: Commands =
 /// The level from which on values of Redis 7.4 and later are taken.
 const TRANSLATED_FROM: Level = Level(1);
 
+const NO_FORM: &str = "ERR DUMP has no form for queues and groups: use COPY, or a backup";
 const BUSY_KEY: &str = "BUSYKEY Target key name already exists.";
 const INVALID_TTL: &str = "ERR Invalid TTL value, must be >= 0";
 const INVALID_IDLE_TIME: &str = "ERR Invalid IDLETIME value, must be >= 0";
@@ -29,6 +30,7 @@ const BAD_FORMAT: &str = "ERR Bad data format";
 /// DUMP.
 fn dump_key(call: &mut ReadCall<'_>) -> CommandResult {
     match call.find(call.args.get(1)) {
+        Some(record) if matches!(record.value, Value::Queue(_)) => return Err(NO_FORM.into()),
         Some(record) => call.reply.bulk(&dump(&record.value, call.time)),
         None => call.reply.null(),
     }

@@ -89,13 +89,16 @@ fn put_from(
     mut value: Value,
     expire_at: Option<ExpireAt>,
 ) {
+    let clocks = call.keyspace.slot_clocks(from, call.keyspace.log_time);
     let [from, at] = [from, to].map(|key| call.keyspace.time_of(Some(key), call.keyspace.log_time).distance_ms);
     let by_ms = from - at;
     if by_ms != 0 {
         value.shift_expiries(by_ms);
     }
-    call.keyspace
-        .within(to.database, |keyspace| keyspace.put_anew(to.bytes, value, expire_at.map(|at| shifted(at, by_ms))));
+    call.keyspace.put_moved(to, value, clocks, |keyspace, value| {
+        keyspace
+            .within(to.database, |keyspace| keyspace.put_anew(to.bytes, value, expire_at.map(|at| shifted(at, by_ms))));
+    });
 }
 
 /// The database of the copy, and whether REPLACE is given.

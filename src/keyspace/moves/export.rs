@@ -156,7 +156,10 @@ impl Keyspace {
             return;
         }
         for slot in &slots {
-            let data = self.take_out(*slot);
+            let mut data = self.take_out(*slot);
+            if let Some(data) = data.as_mut().filter(|data| data.lease_lag_ms != 0 || data.has_queues()) {
+                Arc::make_mut(data).stop_leases(self.log_time);
+            }
             self.moves.copying.set(*slot, false);
             if let Some(exported) = self.moves.exported.get_mut(slot) {
                 exported.frozen = data;

@@ -206,6 +206,7 @@ impl Staging<'_> {
                     self.reply_cache.merge_answer(id.session, kept);
                 }
                 PieceItem::Shift(shift_ms) => Arc::make_mut(&mut self.imported(self.slot)?.data).shift_ms = shift_ms,
+                PieceItem::LeaseTime(ms) => Arc::make_mut(&mut self.imported(self.slot)?.data).lease_lag_ms = ms,
                 PieceItem::Holds(holds) => Arc::make_mut(&mut self.imported(self.slot)?.data).holds = holds,
                 PieceItem::Forgotten(until) => self.reply_cache.merge_forgotten_until(until),
                 PieceItem::Waiter { id, mode, request } => {
@@ -338,7 +339,7 @@ impl Keyspace {
             return self.drop_imports(|import| import.id == id);
         }
         let Some(import) = self.moves.imports.remove(&id) else { return };
-        if import.slots.values().any(|slot| slot.data.shift_ms != 0) {
+        if import.slots.values().any(|slot| slot.data.shift_ms != 0 || slot.data.has_queues()) {
             // What came with a higher level is kept by that level.
             self.rise(SHIFTS_FROM);
         }
@@ -358,6 +359,7 @@ impl Keyspace {
             let mut data = Arc::unwrap_or_clone(imported.data);
             data.set_versions(seal.version, seal.last_removal_version);
             data.shift_ms += shift_ms;
+            data.resume_leases(self.log_time);
             data.fit();
             self.install(slot, data);
         }

@@ -14,6 +14,7 @@
 //! | 10 patch | `u64` version of the value that the target has, then as a key; a patch in the place of the value |
 //! | 11 shift | `i64 milliseconds` by which the slot's time is ahead of its shard's log time, if it is; from level 1 on |
 //! | 55 holds | `u32`, a bit for each database whose expiry is held, if any is; from level 1 on |
+//! | 13 lease time | `i64 milliseconds` at which the leases of its queues stand, if it has any; from level 1 on |
 //! | 9 waiter | `u128 session`, `u64 sequence`, `u8` [mode](Waiter::mode), `u32 length`, request |
 //!
 //! An unfinished value is dropped if the next item is not more of it. So is an unfinished patch, together with its key.
@@ -43,6 +44,7 @@ const WAITER: u8 = 9;
 const PATCH: u8 = 10;
 const SHIFT: u8 = 11;
 const RESET_OTHER: u8 = 12;
+const LEASE_TIME: u8 = 13;
 const HOLDS: u8 = 55;
 
 /// What is wrong with a piece.
@@ -111,6 +113,8 @@ pub enum PieceItem<'a> {
     Forgotten(LogTime),
     /// How far the slot's time is ahead of its shard's log time.
     Shift(i64),
+    /// Where its lease time stands.
+    LeaseTime(i64),
     /// The databases whose expiry is held.
     Holds(u32),
     /// A blocked client.
@@ -188,10 +192,14 @@ pub fn put_forgotten(out: &mut Vec<u8>, until: LogTime) {
     out.extend_from_slice(&until.get().to_le_bytes());
 }
 
-/// Says how far the slot's time is ahead of its shard's log time.
-pub fn put_shift(out: &mut Vec<u8>, shift_ms: i64) {
-    out.push(SHIFT);
-    out.extend_from_slice(&shift_ms.to_le_bytes());
+/// Says how far the slot's time is ahead of its shard's log time, and where its lease time stands.
+pub fn put_times(out: &mut Vec<u8>, frozen: &super::super::slot_data::SlotData) {
+    for (kind, ms) in
+        [(SHIFT, frozen.shift_ms), (LEASE_TIME, frozen.lease_lag_ms)].into_iter().filter(|(_, ms)| *ms != 0)
+    {
+        out.push(kind);
+        out.extend_from_slice(&ms.to_le_bytes());
+    }
 }
 
 /// Says in which databases of the slot expiry is held.
@@ -254,6 +262,7 @@ impl<'a> Items<'a> {
             }
             FORGOTTEN => PieceItem::Forgotten(LogTime(self.u64()?)),
             SHIFT => PieceItem::Shift(i64::from_le_bytes(self.array()?)),
+            LEASE_TIME => PieceItem::LeaseTime(i64::from_le_bytes(self.array()?)),
             HOLDS => PieceItem::Holds(u32::from_le_bytes(self.array()?)),
             WAITER => {
                 let (id, [mode]) = (self.id()?, self.array()?);

@@ -234,9 +234,11 @@ impl Keyspace {
                             pen.slot(*slot);
                             piece::put_holds(&mut pen.out, data.holds);
                         }
-                        for (slot, data) in frozen.into_iter().filter(|(_, data)| data.shift_ms != 0) {
+                        for (slot, data) in
+                            frozen.into_iter().filter(|(_, it)| it.shift_ms != 0 || it.lease_lag_ms != 0)
+                        {
                             pen.slot(slot);
-                            piece::put_shift(&mut pen.out, data.shift_ms);
+                            piece::put_times(&mut pen.out, data);
                         }
                         break Next::Finish(reader.seals.clone());
                     }

@@ -12,7 +12,7 @@ use super::crc64::crc64_from;
 use super::file::opcode;
 use super::write::{write_length, write_object, write_plain_hash, write_string};
 use super::{VERSION_OF_REDIS_4_0, VERSION_OF_REDIS_7_0, form, functions};
-use crate::protocol::export::{ExportContents, ExportCounts, ExportPlan, RdbDialect};
+use crate::protocol::export::{ExportContents, ExportCounts, ExportDialect, ExportPlan};
 use crate::topology::{Database, Slot};
 
 /// The beginning and the end of a file.
@@ -23,12 +23,12 @@ pub struct RdbFrame {
 
 impl RdbFrame {
     /// The first bytes of a file that is made at this second.
-    pub fn head(dialect: RdbDialect, needs_redis_7: bool, unix_seconds: u64) -> Vec<u8> {
+    pub fn head(dialect: ExportDialect, needs_redis_7: bool, unix_seconds: u64) -> Vec<u8> {
         let version = if needs_redis_7 { VERSION_OF_REDIS_7_0 } else { VERSION_OF_REDIS_4_0 };
         let mut out = match dialect {
-            RdbDialect::Plain => format!("REDIS{version:04}").into_bytes(),
-            RdbDialect::Redis74 => b"REDIS0012".to_vec(),
-            RdbDialect::Valkey9 => b"VALKEY080".to_vec(),
+            ExportDialect::Plain => format!("REDIS{version:04}").into_bytes(),
+            ExportDialect::Redis74 => b"REDIS0012".to_vec(),
+            ExportDialect::Valkey9 => b"VALKEY080".to_vec(),
         };
         out.push(opcode::AUX);
         write_string(&mut out, b"ctime");
@@ -137,6 +137,10 @@ impl RdbCursor {
     }
 
     fn write_record(&mut self, database: Database, record: &Record, time: SlotTime) {
+        if matches!(record.value, Value::Queue(_)) {
+            self.counts.queues_left_out += 1;
+            return;
+        }
         let out = &mut self.written;
         if self.selected.replace(database.number()) != Some(database.number()) {
             out.push(opcode::SELECT);
@@ -151,11 +155,11 @@ impl RdbCursor {
         out.push(0);
         write_string(out, record.key.as_bytes());
         out[form_at] = match (&record.value, self.plan.dialect) {
-            (Value::Hash(hash), RdbDialect::Plain) if first_expiry(hash, time).is_some() => {
+            (Value::Hash(hash), ExportDialect::Plain) if first_expiry(hash, time).is_some() => {
                 self.counts.without_field_expiries += 1;
                 write_plain_hash(out, hash, time)
             }
-            (Value::Hash(hash), RdbDialect::Redis74) => write_hash_of_redis(out, hash, time),
+            (Value::Hash(hash), ExportDialect::Redis74) => write_hash_of_redis(out, hash, time),
             (value, _) => write_object(out, value, time),
         };
         self.counts.keys += 1;
@@ -189,7 +193,7 @@ mod tests {
     use super::*;
     use crate::topology::Spread;
 
-    fn exported(state: &Frozen, dialect: RdbDialect, piece_bytes: usize) -> (Vec<u8>, ExportCounts) {
+    fn exported(state: &Frozen, dialect: ExportDialect, piece_bytes: usize) -> (Vec<u8>, ExportCounts) {
         let mut cursor = RdbCursor::new(state, ExportPlan { dialect, spread: Spread::DEFAULT, functions_only: false });
         let pieces = std::iter::from_fn(|| Some(cursor.piece(state, piece_bytes)).filter(|piece| !piece.is_empty()));
         let pieces: Vec<Vec<u8>> = pieces.collect();
@@ -206,10 +210,10 @@ mod tests {
         }
         apply(&mut keyspace, 1100, &format!("RPUSH large {}", ["element"; 500].join(" ")));
         let state = keyspace.freeze();
-        let (bytes, counts) = exported(&state, RdbDialect::Plain, 1 << 20);
+        let (bytes, counts) = exported(&state, ExportDialect::Plain, 1 << 20);
         assert_eq!(counts.keys, 200 + 100 + 1, "what has expired is left out");
         for piece_bytes in [1, 7, 300] {
-            assert_eq!(exported(&state, RdbDialect::Plain, piece_bytes), (bytes.clone(), counts));
+            assert_eq!(exported(&state, ExportDialect::Plain, piece_bytes), (bytes.clone(), counts));
         }
     }
 
@@ -220,9 +224,9 @@ mod tests {
         apply(&mut keyspace, 1000, "HPEXPIREAT h 2000 FIELDS 1 f");
         let (state, date) = (keyspace.freeze(), 2000_u64.to_le_bytes());
         for (dialect, object, lacking) in [
-            (RdbDialect::Plain, b"\x04\x01h\x01\x01f\x01v".to_vec(), 1),
-            (RdbDialect::Redis74, [&b"\x18\x01h"[..], &date, b"\x01\x01\x01f\x01v"].concat(), 0),
-            (RdbDialect::Valkey9, [&b"\x16\x01h\x01\x01f\x01v"[..], &date].concat(), 0),
+            (ExportDialect::Plain, b"\x04\x01h\x01\x01f\x01v".to_vec(), 1),
+            (ExportDialect::Redis74, [&b"\x18\x01h"[..], &date, b"\x01\x01\x01f\x01v"].concat(), 0),
+            (ExportDialect::Valkey9, [&b"\x16\x01h\x01\x01f\x01v"[..], &date].concat(), 0),
         ] {
             let (bytes, counts) = exported(&state, dialect, 100);
             assert_eq!((&bytes[2..], counts.without_field_expiries), (&object[..], lacking), "{dialect:?}");

@@ -6,6 +6,7 @@ use super::{NO_EXPIRY, VERSION_OF_REDIS_4_0, VERSION_OF_REDIS_7_0, VERSION_OF_VA
 use crate::protocol::numbers::parse_i64;
 
 /// What DUMP returns of a value; fields that are expired are left out.
+/// It must not be a queue.
 pub fn dump(value: &Value, time: SlotTime) -> Vec<u8> {
     let mut out = Vec::with_capacity(value.heap_bytes() + 64);
     out.push(0);
@@ -55,6 +56,7 @@ pub(super) fn write_object(out: &mut Vec<u8>, value: &Value, time: SlotTime) -> 
             stream::write(out, it);
             form::STREAM_2
         }
+        Value::Queue(_) => unreachable!("a queue has no form, and callers leave it out"),
     }
 }
 

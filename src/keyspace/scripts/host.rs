@@ -165,6 +165,7 @@ impl<'a> ScriptHost<'a> {
         } else if function == ApiFunction::AclCheck {
             (self.may_call(lua, Args::new(request, spans))?.into(), false)
         } else {
+            self.choose_part(request, spans);
             let args = Args::new(request, spans);
             reply.clear();
             match self.admit(args) {
@@ -184,6 +185,18 @@ impl<'a> ScriptHost<'a> {
             (value_of_reply(lua, &mut &reply[..])?, reply[0] == b'-')
         };
         if is_error && function != ApiFunction::ProtectedCall { Err(lua.raise(value)) } else { Ok(value) }
+    }
+
+    /// Lets a command about a queue with parts be about its part, if that is one. Else the command says what is wrong.
+    fn choose_part(&mut self, request: &mut Vec<u8>, spans: &mut Vec<crate::protocol::request::Span>) {
+        let args = Args::new(request, spans);
+        if args.name().get(..5).is_some_and(|start| start.eq_ignore_ascii_case(b"task."))
+            && let Ok(Some(parts)) = crate::protocol::queue_parts::to_parts(args, || self.seeds.next())
+            && let Ok([only]) = <[Vec<u8>; 1]>::try_from(parts.requests)
+        {
+            *request = only;
+            crate::protocol::request::parse_array(request, spans).expect("it was written as a request");
+        }
     }
 
     /// `redis.acl_check_cmd`.
@@ -224,7 +237,8 @@ impl<'a> ScriptHost<'a> {
             ));
         }
         // As in Redis 7.0. `BLMPOP` and `BZMPOP` are allowed there, and do not wait.
-        let waits = spec.is_blocking() && !reads_streams && !matches!(spec.id, CommandId::BLMPop | CommandId::BZMPop);
+        let may_try = matches!(spec.id, CommandId::BLMPop | CommandId::BZMPop) || spec.is_of_queues();
+        let waits = spec.is_blocking() && !reads_streams && !may_try;
         if waits || spec.flags.has(Flag::NoScript) {
             return Err(NOT_ALLOWED.into());
         }

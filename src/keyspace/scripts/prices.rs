@@ -91,6 +91,8 @@ enum Work {
     Keys,
     /// It looks for entries of streams, or delivers them.
     Streams,
+    /// It may bring tasks to where they belong, and passes as many as a number among its arguments says.
+    Tasks,
 }
 
 #[rustfmt::skip]
@@ -114,6 +116,9 @@ const LISTED: &[(Work, &[&str])] = &[
     (Work::Unites, &["pfcount", "pfdebug", "pfmerge"]),
     (Work::Slots, &["flushall", "flushdb", "randomkey"]),
     (Work::Keys, &["keys"]),
+    (Work::Tasks, &[
+        "task.ack", "task.del", "task.fail", "task.info", "task.list", "task.put", "task.release", "task.retry", "task.set", "task.take", "task.touch",
+    ]),
     (Work::Streams, &[
         "xack", "xadd", "xautoclaim", "xclaim", "xdel", "xgroup", "xinfo", "xpending", "xrange", "xread", "xreadgroup", "xrevrange", "xtrim",
     ]),
@@ -181,6 +186,12 @@ pub fn of_command(keyspace: &Keyspace, database: Database, spec: &CommandSpec, a
         Work::Unites => count * REGISTERS_STEPS,
         Work::Slots => SLOT_COUNT as u64 / 16 + keyspace.occupied().len() as u64 * ITEM_STEPS + keys() / 16,
         Work::Keys => slots + keys() * ITEM_STEPS,
+        Work::Tasks => {
+            let is_count = |at: &usize| args.is(at - 1, "count") || spec.name == "task.retry";
+            let asked = (2..args.len()).filter(is_count).filter_map(number).max().map_or(1, i64::unsigned_abs);
+            let counted = if spec.name == "task.info" { held(1, 0) / 8 } else { 0 };
+            (asked.min(held(1, 0)) + count + 8) * PLACE_STEPS + counted
+        }
         Work::Streams => {
             let find = |key: &[u8]| Stream::of(&keyspace.record(FullKey::new(database, key))?.value);
             streams::searches(spec, args, find).saturating_mul(SEARCH_STEPS)

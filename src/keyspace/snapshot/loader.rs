@@ -229,7 +229,8 @@ impl Loading {
         if last_removal > version {
             return Err(LoadFault::Slot(slot, "the last removal is newer than the slot"));
         }
-        let (keys_missing, [is_aside]) = (payload.u64()?, payload.array()?);
+        let (keys_missing, [marks]) = (payload.u64()?, payload.array()?);
+        let (is_aside, lags) = (marks & !2, marks & 2 != 0);
         let aside = if is_aside == 1 { self.aside.pop_front() } else { None };
         let follows = match aside {
             Some(aside) => aside.slot() == slot,
@@ -242,6 +243,9 @@ impl Loading {
         if !self.keyspace.level.is_first() {
             data.shift_ms = i64::from_le_bytes(payload.array()?);
             data.holds = u32::from_le_bytes(payload.array()?);
+        }
+        if lags {
+            data.lease_lag_ms = i64::from_le_bytes(payload.array()?);
         }
         if !payload.0.is_empty() {
             data.removals = Some(Box::new(LastRemovals::read(std::mem::take(&mut payload.0))?));

@@ -141,10 +141,13 @@ impl Pieces {
             out.extend_from_slice(&data.version().to_le_bytes());
             out.extend_from_slice(&data.last_removal_version().to_le_bytes());
             out.extend_from_slice(&data.keys().to_le_bytes());
-            out.push(u8::from(aside.is_some()));
+            out.push(u8::from(aside.is_some()) | u8::from(data.lease_lag_ms != 0) << 1);
             if !is_first {
                 out.extend_from_slice(&data.shift_ms.to_le_bytes());
                 out.extend_from_slice(&data.holds.to_le_bytes());
+            }
+            if data.lease_lag_ms != 0 {
+                out.extend_from_slice(&data.lease_lag_ms.to_le_bytes());
             }
             data.removals.iter().for_each(|removals| removals.put(out));
         });

@@ -2,7 +2,7 @@
 //!
 //! A string is its bytes, then its [notes](super::Notes) if it has any. A collection is its items, each part of an item as `u32 length | bytes`, little endian: a
 //! list's elements; a set's members; a hash's fields, each with its value and its expiry in eight big-endian bytes or
-//! none; a sorted set's members, each with its score in eight bytes; the rows of a [`Stream`], each behind its prefix. The `form` says
+//! none; a sorted set's members, each with its score in eight bytes; the rows of a [`Stream`] or a [`Queue`], each behind its prefix. The `form` says
 //! which, and with which encoding and order; the `size` says how many bytes or items there are.
 //!
 //! Invariant: memory follows the bytes received, never a claimed size; what cannot be is an error, never a panic.
@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use super::{
-    Collection, Encoding, Hash, HashEncoding, ItemOrder, List, ListEncoding, Set, SetEncoding, SortedSet,
+    Collection, Encoding, Hash, HashEncoding, ItemOrder, List, ListEncoding, Queue, Set, SetEncoding, SortedSet,
     SortedSetEncoding, Stream, Text, Value,
 };
 use crate::keyspace::record::ExpireAt;
@@ -25,6 +25,7 @@ const FORM_SET: u8 = 0x20;
 const FORM_HASH: u8 = 0x30;
 const FORM_SORTED_SET: u8 = 0x40;
 const FORM_STREAM: u8 = 0x50;
+const FORM_QUEUE: u8 = 0x60;
 /// The forms of a `listpack` in insertion order (level 1).
 const FORM_INSERTED_SET: u8 = 0x29;
 const FORM_INSERTED_HASH: u8 = 0x38;
@@ -68,6 +69,7 @@ impl Value {
             Self::Hash(hash) => FORM_HASH | hash.encoding() as u8,
             Self::SortedSet(set) => FORM_SORTED_SET | set.encoding() as u8,
             Self::Stream(_) => FORM_STREAM,
+            Self::Queue(_) => FORM_QUEUE,
         }
     }
 
@@ -83,6 +85,7 @@ impl Value {
             FORM_HASH => Hash::new(order_of(form)).into_value(),
             FORM_SORTED_SET => SortedSet::default().into_value(),
             FORM_STREAM => Stream::without_items().into_value(),
+            FORM_QUEUE => Queue::default().into_value(),
             _ => return Err("a value of unknown form"),
         };
         // As the replicas have it that came here without a restart.
@@ -105,7 +108,7 @@ impl Value {
         let low = form & 0x0f;
         match (self, form & 0xf0) {
             (Self::String(_), 0) if form <= FORM_NOTED => {}
-            (Self::Stream(_), FORM_STREAM) if low == 0 => {}
+            (Self::Stream(_), FORM_STREAM) | (Self::Queue(_), FORM_QUEUE) if low == 0 => {}
             (Self::List(list), FORM_LIST) => {
                 Arc::make_mut(list).set_encoding(word(&[ListEncoding::ListPack, ListEncoding::QuickList], low)?);
             }
@@ -143,6 +146,7 @@ impl Value {
             Self::Hash(hash) => hash.len() as u64,
             Self::SortedSet(set) => set.len() as u64,
             Self::Stream(stream) => stream.len() as u64,
+            Self::Queue(queue) => queue.len() as u64,
         }
     }
 
@@ -159,6 +163,10 @@ impl Value {
             Self::Stream(stream) => {
                 let mut rows = stream.tree().iter_from(from.item);
                 !rows.all(|row| pen.item([&row.prefix().to_be_bytes(), row.part(0), row.part(1)]))
+            }
+            Self::Queue(queue) => {
+                let mut rows = queue.tree().iter_from(from.item);
+                !rows.all(|row| pen.item([&row.prefix().to_be_bytes(), row.part(0), row.part(1), row.part(2)]))
             }
         };
         unfinished.then_some(pen.place)
@@ -217,6 +225,7 @@ enum Parts {
     Hash(Hash),
     SortedSet(SortedSet),
     Stream(Stream),
+    Queue(Box<Queue>),
 }
 
 impl ValueBuilder {
@@ -232,6 +241,7 @@ impl ValueBuilder {
             FORM_HASH => Parts::Hash(Hash::new(order_of(form))),
             FORM_SORTED_SET => Parts::SortedSet(SortedSet::default()),
             FORM_STREAM => Parts::Stream(Stream::without_items()),
+            FORM_QUEUE => Parts::Queue(Box::default()),
             _ => return Err("a value of unknown form"),
         };
         if size == 0 && !matches!(parts, Parts::String) {
@@ -293,6 +303,7 @@ impl ValueBuilder {
             Parts::Hash(hash) => hash.into_value(),
             Parts::SortedSet(set) => set.into_value(),
             Parts::Stream(stream) => stream.into_value(),
+            Parts::Queue(queue) => queue.into_value(),
         };
         value.take_form(self.form)?;
         Ok(value)
@@ -317,6 +328,7 @@ impl ValueBuilder {
             Parts::Hash(hash) => Some(hash.clone().into_value()),
             Parts::SortedSet(set) => Some(set.clone().into_value()),
             Parts::Stream(stream) => Some(stream.clone().into_value()),
+            Parts::Queue(queue) => Some(queue.clone().into_value()),
         };
         (items.filter(|_| self.missing < self.size), &self.rest)
     }
@@ -330,6 +342,7 @@ impl ValueBuilder {
             Parts::Hash(hash) => hash.heap_bytes(),
             Parts::SortedSet(set) => set.heap_bytes(),
             Parts::Stream(stream) => stream.heap_bytes(),
+            Parts::Queue(queue) => queue.heap_bytes(),
         };
         items + self.rest.len() as u64
     }
@@ -343,6 +356,7 @@ impl ValueBuilder {
             Parts::Hash(hash) => Some(hash.into_value()),
             Parts::SortedSet(set) => Some(set.into_value()),
             Parts::Stream(stream) => Some(stream.into_value()),
+            Parts::Queue(queue) => Some(queue.into_value()),
         }
     }
 
@@ -384,6 +398,11 @@ impl ValueBuilder {
                 Parts::Stream(stream) => {
                     let Some((row, length)) = item(rest) else { break };
                     stream.insert_item(stream.len(), row)?;
+                    length
+                }
+                Parts::Queue(queue) => {
+                    let Some((row, length)) = item(rest) else { break };
+                    queue.insert_item(queue.len(), row)?;
                     length
                 }
             };

@@ -15,6 +15,7 @@ mod list;
 mod order;
 mod patch;
 mod patcher;
+mod queue;
 mod set;
 mod short_bytes;
 mod sorted_set;
@@ -29,6 +30,9 @@ pub use list::{End, List, ListEncoding};
 pub use order::ItemOrder;
 pub use patch::PatchPlace;
 pub use patcher::{Patcher, Patching};
+pub use queue::{
+    DATE_MAX_MS, DEFAULT_PRIORITY, NAME_BYTES_MAX, Queue, QueueHead, Task, TaskId, TaskLine, TaskSpot, TaskState, notes,
+};
 pub use set::{Set, SetEncoding, sort_numbers};
 pub use sorted_set::{LexBound, LexRange, ScoreRange, SortedSet, SortedSetEncoding, Updated};
 pub use stream::{Consumer, ConsumerGroup, LastDelivery, Stream, StreamEntry, StreamHead, StreamId};
@@ -51,6 +55,8 @@ pub enum Value {
     SortedSet(Arc<SortedSet>),
     /// Entries in the order of their ids, and the groups that consume them.
     Stream(Arc<Stream>),
+    /// Tasks that workers take, or the members of a group.
+    Queue(Arc<Queue>),
 }
 
 /// Which type a value has.
@@ -69,11 +75,14 @@ pub enum ValueType {
     SortedSet = 4,
     /// A stream.
     Stream = 5,
+    /// A queue, or a group.
+    Queue = 6,
 }
 
 impl ValueType {
     /// All types.
-    pub const ALL: [Self; 6] = [Self::String, Self::List, Self::Set, Self::Hash, Self::SortedSet, Self::Stream];
+    pub const ALL: [Self; 7] =
+        [Self::String, Self::List, Self::Set, Self::Hash, Self::SortedSet, Self::Stream, Self::Queue];
 
     /// What `TYPE` says.
     pub const fn name(self) -> &'static str {
@@ -84,6 +93,7 @@ impl ValueType {
             Self::Hash => "hash",
             Self::SortedSet => "zset",
             Self::Stream => "stream",
+            Self::Queue => "queue",
         }
     }
 }
@@ -131,6 +141,7 @@ collection!(Set);
 collection!(Hash);
 collection!(SortedSet);
 collection!(Stream);
+collection!(Queue);
 
 impl Value {
     /// The bytes on the heap.
@@ -142,6 +153,7 @@ impl Value {
             Self::Hash(hash) => hash.heap_bytes() as usize,
             Self::SortedSet(set) => set.heap_bytes() as usize,
             Self::Stream(stream) => stream.heap_bytes() as usize,
+            Self::Queue(queue) => queue.heap_bytes() as usize,
         }
     }
 
@@ -153,6 +165,7 @@ impl Value {
             (Self::Hash(hash), Self::Hash(other)) => hash.unshared_bytes(other),
             (Self::SortedSet(set), Self::SortedSet(other)) => set.unshared_bytes(other),
             (Self::Stream(stream), Self::Stream(other)) => stream.tree().unshared_bytes(other.tree()),
+            (Self::Queue(queue), Self::Queue(other)) => queue.tree().unshared_bytes(other.tree()),
             _ => self.heap_bytes() as u64,
         }
     }
@@ -166,12 +179,16 @@ impl Value {
             Self::Hash(_) => ValueType::Hash,
             Self::SortedSet(_) => ValueType::SortedSet,
             Self::Stream(_) => ValueType::Stream,
+            Self::Queue(_) => ValueType::Queue,
         }
     }
 
     /// What `TYPE` says.
-    pub const fn type_name(&self) -> &'static str {
-        self.value_type().name()
+    pub fn type_name(&self) -> &'static str {
+        match self {
+            Self::Queue(queue) if queue.head().is_group => "group",
+            _ => self.value_type().name(),
+        }
     }
 
     /// What `OBJECT ENCODING` says.
@@ -183,6 +200,7 @@ impl Value {
             Self::Hash(hash) => hash.encoding().name(),
             Self::SortedSet(set) => set.encoding().name(),
             Self::Stream(_) => "stream",
+            Self::Queue(_) => "queue",
         }
     }
 

@@ -20,8 +20,6 @@ use super::Value;
 pub(super) const HEADER_BYTES: usize = 16;
 /// In the place of a count: there is no more.
 pub(super) const END: u32 = u32::MAX;
-/// Shorter prefixes follow from the parts. One of this length, a `Stream`'s, is sent before them.
-const SENT_PREFIX: usize = 8;
 /// Items that one operation drops at most.
 const DROPPED_MAX: usize = 4096;
 /// The end of a gap is looked at for items that are the same, if it has no more than so many.
@@ -59,7 +57,8 @@ impl Value {
         visits: &mut usize,
         out: &mut Vec<u8>,
     ) -> Option<PatchPlace> {
-        let mut pen = Pen { place: from, end: out.len() + room.max(1), visits, out };
+        let sends_prefix = matches!(self, Self::Stream(_) | Self::Queue(_));
+        let mut pen = Pen { place: from, end: out.len() + room.max(1), sends_prefix, visits, out };
         let is_over = match (self, base) {
             (Self::String(new), Self::String(base)) => {
                 new.with_stream(|new| base.with_stream(|base| pen.write_string(new, base)))
@@ -69,6 +68,7 @@ impl Value {
             (Self::Hash(new), Self::Hash(base)) => pen.write_items(new.tree(), base.tree()),
             (Self::SortedSet(new), Self::SortedSet(base)) => pen.write_items(new.tree(), base.tree()),
             (Self::Stream(new), Self::Stream(base)) => pen.write_items(new.tree(), base.tree()),
+            (Self::Queue(new), Self::Queue(base)) => pen.write_items(new.tree(), base.tree()),
             _ => true,
         };
         if is_over {
@@ -81,6 +81,8 @@ impl Value {
 struct Pen<'a> {
     place: PatchPlace,
     end: usize,
+    /// Whether the prefix of an item goes before its parts, since it does not follow from them.
+    sends_prefix: bool,
     visits: &'a mut usize,
     out: &'a mut Vec<u8>,
 }
@@ -217,7 +219,7 @@ impl Pen<'_> {
         let mut skip = self.place.byte as usize;
         let mut room = self.room().max(1);
         let prefix = item.prefix().to_be_bytes();
-        for part in (PREFIX == SENT_PREFIX).then_some(&prefix[..]).into_iter().chain(item.parts::<PARTS>()) {
+        for part in self.sends_prefix.then_some(&prefix[..]).into_iter().chain(item.parts::<PARTS>()) {
             for bytes in [&(part.len() as u32).to_le_bytes()[..], part] {
                 let left = &bytes[skip.min(bytes.len())..];
                 skip = skip.saturating_sub(bytes.len());

@@ -173,6 +173,7 @@ impl Patcher {
             Value::String(_) => {}
             Value::List(list) => Arc::make_mut(list).remove_range(at..at + count),
             Value::Stream(stream) => Arc::make_mut(stream).remove_items(at..at + count),
+            Value::Queue(queue) => Arc::make_mut(queue).remove_items(at..at + count),
             Value::Set(set) => {
                 let set = Arc::make_mut(set);
                 for _ in 0..count {
@@ -235,6 +236,11 @@ impl Patcher {
             Value::Stream(stream) => {
                 let Some((row, length)) = item(bytes) else { return Ok(None) };
                 Arc::make_mut(stream).insert_item(at, row)?;
+                (length, true)
+            }
+            Value::Queue(queue) => {
+                let Some((row, length)) = item(bytes) else { return Ok(None) };
+                Arc::make_mut(queue).insert_item(at, row)?;
                 (length, true)
             }
         };

@@ -13,9 +13,9 @@ use crate::keyspace::{Keyspace, Read, ReadAt};
 use crate::net::Moment;
 use crate::protocol::across::{LOOK_AGAIN, NOTHING_CAME};
 use crate::protocol::frame::RequestHead;
-use crate::protocol::reply_scan::is_null;
+use crate::protocol::reply_scan::{integer, is_null};
 use crate::protocol::request::{Args, parse_array};
-use crate::topology::{Database, Selection, Slot};
+use crate::topology::{Database, LogTime, Selection, Slot};
 
 /// How long a listener is kept. Its proxy comes again, or is gone.
 const LEASE: Duration = Duration::from_secs(1);
@@ -84,15 +84,23 @@ impl Listeners {
     }
 
     /// Answers those whose reads find something now. With a tick, also those whose time is over.
-    pub fn look(&mut self, keyspace: &Keyspace, tick: Option<Moment>, mut answer: impl FnMut(Ticket, &[u8])) {
+    pub fn look(
+        &mut self,
+        keyspace: &Keyspace,
+        (tick, clock): (Option<Moment>, LogTime),
+        mut answer: impl FnMut(Ticket, &[u8]),
+    ) {
         if tick.is_none() && self.audiences.len() > WATCHED_MAX {
             return;
         }
         self.audiences.retain(|(_, read), audience| {
             let version = keyspace.slot_version(audience.slot);
             let mut told = 0;
-            if version.is_none() || version != audience.version || tick.is_some() && audience.has_found {
-                told = offered(keyspace, audience.selection, read).min(audience.listeners.len());
+            if version.is_none()
+                || version != audience.version
+                || tick.is_some() && (audience.has_found || is_of_tasks(read))
+            {
+                told = offered(keyspace, audience.selection, clock, read).min(audience.listeners.len());
                 (audience.version, audience.has_found) = (version, told > 0);
             }
             let over = audience.listeners.iter().skip(told).take_while(|(_, until)| Some(*until) <= tick).count();
@@ -111,8 +119,13 @@ impl Listeners {
     }
 }
 
+/// Tasks come due though nothing changes.
+fn is_of_tasks(read: &[u8]) -> bool {
+    read.starts_with(b"*2\r\n$10\r\nTASK.READY")
+}
+
 /// For how many listeners of a read there may be something.
-fn offered(keyspace: &Keyspace, selection: Selection, read: &[u8]) -> usize {
+fn offered(keyspace: &Keyspace, selection: Selection, clock: LogTime, read: &[u8]) -> usize {
     let (mut spans, mut reply) = (Vec::new(), Vec::new());
     if parse_array(read, &mut spans).is_err() {
         return usize::MAX;
@@ -121,7 +134,9 @@ fn offered(keyspace: &Keyspace, selection: Selection, read: &[u8]) -> usize {
     if args.is(0, "exists") && args.len() == 2 && keyspace.owns(selection.database.slot(args.get(1))).is_some() {
         return keyspace.items_of(selection.database, args.get(1)).map_or(0, |items| items.max(1) as usize);
     }
-    match keyspace.read(args, ReadAt { clock: keyspace.log_time(), resp3: false, selection }, &mut reply) {
+    let clock = if is_of_tasks(read) { clock } else { keyspace.log_time() };
+    match keyspace.read(args, ReadAt { clock, resp3: false, selection }, &mut reply) {
+        Read::Answered if is_of_tasks(read) => integer(&reply).map_or(0, |ready| ready as usize),
         Read::Answered if is_null(&reply) => 0,
         _ => usize::MAX,
     }

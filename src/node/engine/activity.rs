@@ -37,7 +37,10 @@ impl Engine {
     /// Whether something is unfinished: a shard without a leader, members or slots that change, a transaction, a node that is away.
     pub fn is_restless(&self) -> bool {
         let is_restless = |replica: &super::Replica| {
-            replica.group.leader().is_none() || replica.group.changes_members() || replica.across.is_busy()
+            replica.group.leader().is_none()
+                || replica.group.changes_members()
+                || replica.across.is_busy()
+                || replica.has_near_alarm()
         };
         let is_away = self.peers.values().any(|peer| !peer.connected);
         is_away || self.slots_move || self.replicas.is_empty() || self.replicas().any(is_restless)

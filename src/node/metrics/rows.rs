@@ -133,6 +133,8 @@ pub const REPLICA_COUNTERS: &[ReplicaRow] = &[
     ("lease_reads", "Reads at level strong that were answered by a lease", |of| of.replica.counts.lease_reads),
     ("orphan_reads", "Reads at level any that were answered from a state of unknown age, without a leader",
         |of| of.replica.counts.orphan_reads),
+    ("orphan_tasks", "Tasks that were handed out without a leader", |of| of.replica.counts.orphan_tasks),
+    ("orphan_results", "Results of such tasks that this leader has merged", |of| of.replica.counts.orphan_results),
     ("writes_out_of_memory", "Writes answered with an error because the node's memory was full",
         |of| of.replica.counts.out_of_memory),
     ("evicted_keys", "Keys evicted while this replica led", |of| of.replica.counts.evicted),

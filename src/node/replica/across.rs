@@ -131,10 +131,11 @@ impl Replica {
     }
 
     fn answer_listeners(&mut self, tick: Option<Moment>, turn: &mut Turn<'_>) {
+        let clock = self.clock(turn);
         if let Some(keyspace) = self.machine.keyspace() {
             self.across
                 .listeners
-                .look(keyspace, tick, |ticket, reply| turn.answers.reply(ticket, self.state_index, reply));
+                .look(keyspace, (tick, clock), |ticket, reply| turn.answers.reply(ticket, self.state_index, reply));
         }
     }
 

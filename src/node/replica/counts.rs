@@ -19,6 +19,10 @@ pub struct ReplicaCounts {
     pub refusals: u64,
     /// Of the reads, those at level `any` that were answered from a state of unknown age: no leader was left to ask.
     pub orphan_reads: u64,
+    /// Tasks that were handed out without a leader.
+    pub orphan_tasks: u64,
+    /// Results of such tasks that it has logged as leader.
+    pub orphan_results: u64,
     /// Of the reads, those at level `strong` that were answered by the leader's lease.
     pub lease_reads: u64,
     /// Writes answered with an error because the node's memory was full.

@@ -375,6 +375,11 @@ impl Replica {
             && self.leaderless.is_some_and(|since| now.since(since) >= ORPHANED_AFTER)
     }
 
+    /// Whether it has had no leader for longer than an election takes.
+    pub fn is_long_without_leader(&self, now: Moment) -> bool {
+        self.failed.is_none() && self.leaderless.is_some_and(|since| now.since(since) >= ORPHANED_AFTER)
+    }
+
     /// Since when no leader has been known, if none is.
     pub const fn leaderless_since(&self) -> Option<Moment> {
         self.leaderless

@@ -1,14 +1,17 @@
 //! A replica's share in log time: which time it is here, and what the log has to hear of it.
 
 use super::{Replica, Turn};
-use crate::keyspace::{Entry, Keyspace, NEWS_AHEAD_MS};
+use crate::keyspace::{Entry, Keyspace, NEWS_AHEAD_MS, QueueStep};
 use crate::net::Moment;
 use crate::node::leader_time::{LeaderTime, counts_elapsed, distance_to_log};
 use crate::node::machine::Machine;
+use crate::protocol::wire::Wire;
 use crate::topology::LogTime;
 
 /// A leader whose clock is this far ahead of log time logs it, so that proxies can be told what time it is.
 const SILENCE_MAX_MS: u64 = 20_000;
+/// The same where there are queues: the next leader takes all of that silence for an outage, and leases are so much longer.
+const SILENCE_WITH_QUEUES_MAX_MS: u64 = 2_000;
 
 impl Replica {
     /// The clock of a leader that begins.
@@ -29,6 +32,9 @@ impl Replica {
     /// As a leader that begins: lets the others hear what time it is. The catalog has no time.
     pub(super) fn log_first_clock(&mut self, turn: &Turn<'_>) {
         match self.leading {
+            Some(leading) if leading.is_elapsed() && self.machine.keyspace().is_some_and(Keyspace::has_queues) => {
+                self.propose_own(&Entry::Queue { time: self.clock(turn), step: &QueueStep::Lead {}.encoded() });
+            }
             Some(leading) if leading.is_elapsed() && self.machine.keyspace().is_some() => {
                 self.propose_tick(self.clock(turn));
             }
@@ -116,7 +122,8 @@ impl Replica {
     pub(super) fn log_clock(&mut self, turn: &Turn<'_>) {
         let (Some(leading), Some(keyspace)) = (self.leading, self.machine.keyspace()) else { return };
         let time = leading.at(turn.now, turn.wall, keyspace.log_time());
-        if time.0 > keyspace.log_time().0 + SILENCE_MAX_MS {
+        let silence_ms = if keyspace.has_queues() { SILENCE_WITH_QUEUES_MAX_MS } else { SILENCE_MAX_MS };
+        if time.0 > keyspace.log_time().0 + silence_ms {
             self.propose_tick(time);
         }
     }

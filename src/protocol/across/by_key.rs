@@ -1,7 +1,8 @@
 //! Commands that take something from one or some of their keys. They are asked key by key, so that no list or stream has to travel.
 
-use crate::protocol::command::{CommandSpec, KeyPlace};
+use crate::protocol::command::{CommandId, CommandSpec, KeyPlace, TakeRequest};
 use crate::protocol::numbers::parse_i64;
+use crate::protocol::reply_scan::is_null;
 use crate::protocol::request::{Args, write_array};
 
 /// How a command takes from its keys.
@@ -18,11 +19,18 @@ pub enum Taking {
 /// How this command does, if it is one of them.
 pub fn taking(spec: &CommandSpec) -> Option<Taking> {
     match spec.name {
-        "blpop" | "brpop" | "bzpopmin" | "bzpopmax" | "lmpop" | "zmpop" | "blmpop" | "bzmpop" => Some(Taking::First),
+        "blpop" | "brpop" | "bzpopmin" | "bzpopmax" | "lmpop" | "zmpop" | "blmpop" | "bzmpop" | "task.take" => {
+            Some(Taking::First)
+        }
         "lmove" | "blmove" | "rpoplpush" | "brpoplpush" => Some(Taking::Moving),
         "xread" | "xreadgroup" => Some(Taking::Streams),
         _ => None,
     }
+}
+
+/// Whether a reply says that there was nothing to take.
+pub fn is_nothing(reply: &[u8]) -> bool {
+    is_null(reply) || reply == b"*0\r\n"
 }
 
 /// A request as it would be with only the key at `position`; none: it has not as many keys or ids as it says, or too few words.
@@ -30,6 +38,7 @@ pub fn for_one_key(spec: &CommandSpec, args: Args<'_>, position: usize) -> Optio
     let (first, count) = (spec.key_positions(args).next()?, spec.key_positions(args).count());
     let mut words: Vec<&[u8]> = args.from(0).take(first).chain([args.get(position)]).collect();
     match spec.keys.first()?.place {
+        _ if spec.id == CommandId::TaskTake => words.extend(TakeRequest::parse(args).ok()?.options(args)),
         KeyPlace::Streams if args.len() != first + 2 * count => return None,
         KeyPlace::Streams => words.push(args.get(position + count)),
         KeyPlace::Counted { .. } if first + count == args.len() => return None,

@@ -8,7 +8,7 @@ mod message;
 mod operation;
 mod step;
 
-pub use by_key::{Taking, for_one_key, taking};
+pub use by_key::{Taking, for_one_key, is_nothing, taking};
 pub use message::{AcrossBody, AcrossMessage, LockName, SlotList};
 pub use operation::{Operation, OperationAnswer};
 pub use step::{AcrossStep, LockDecision};

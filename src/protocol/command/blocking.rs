@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::stream_read::stream_options;
-use super::{CommandGroup, CommandId, CommandSpec, Flag, StreamRead};
+use super::{CommandGroup, CommandId, CommandSpec, Flag, StreamRead, TakeRequest, task_take};
 use crate::protocol::errors;
-use crate::protocol::numbers::parse_float;
+use crate::protocol::numbers::{parse_float, parse_i64};
 use crate::protocol::request::Args;
 
 /// Time-outs must leave room for the present time in milliseconds, as in Redis.
@@ -20,11 +20,16 @@ impl CommandSpec {
         self.flags.has(Flag::Blocking) && !self.id.is_foreign()
     }
 
-    /// Whether the client of this request may have to wait. Reads of streams say so among their options.
+    /// Whether the client of this request may have to wait. Reads of streams and takers of tasks say so among their options.
     #[inline]
     pub fn may_wait(&self, args: Args<'_>) -> bool {
         self.flags.has(Flag::Blocking)
-            && (self.group != CommandGroup::Stream || stream_options(args).any(|at| args.is(at, "block")))
+            && match self.group {
+                CommandGroup::Stream => stream_options(args).any(|at| args.is(at, "block")),
+                CommandGroup::Task => task_take::options(args).any(|at| args.is(at, "block")),
+                CommandGroup::Group => group_timeout(self, args).is_some(),
+                _ => true,
+            }
     }
 }
 
@@ -36,11 +41,28 @@ pub fn blocking_timeout(spec: &CommandSpec, args: Args<'_>) -> Result<Option<Dur
     if spec.group == CommandGroup::Stream {
         return StreamRead::parse(args, spec.is_write()).map(|read| read.timeout);
     }
+    if spec.id == CommandId::TaskTake {
+        return TakeRequest::parse(args).map(|take| take.timeout);
+    }
+    if spec.group == CommandGroup::Group {
+        let milliseconds = group_timeout(spec, args).map_or(Some(0), parse_i64);
+        return timeout_of(milliseconds.ok_or(errors::NOT_AN_INTEGER)?);
+    }
     let is_end = |at| args.is(at, "left") || args.is(at, "right");
     if spec.id == CommandId::BLMove && (!is_end(3) || !is_end(4)) {
         return Err(errors::SYNTAX);
     }
     timeout_of(parse_float(args.get(timeout_position(spec, args))).ok_or(errors::TIMEOUT_NOT_A_FLOAT)?.thousandfold())
+}
+
+/// The argument that says how long a command on a group waits, if it does.
+fn group_timeout<'a>(spec: &CommandSpec, args: Args<'a>) -> Option<&'a [u8]> {
+    let word = if spec.id == CommandId::GroupJoin {
+        (4..args.len()).step_by(2).rfind(|at| args.is(*at, "block"))?
+    } else {
+        2
+    };
+    args.from(word + 1).next()
 }
 
 pub(super) const fn timeout_of(milliseconds: i64) -> Result<Option<Duration>, &'static str> {

@@ -135,3 +135,12 @@ told_apart! {
     // By how they are undone.
     Append
 }
+
+#[allow(non_upper_case_globals, missing_docs, reason = "each is the name of its row, which has a dot")]
+impl CommandId {
+    pub const TaskPut: Self = Self::named("task.put");
+    pub const TaskGet: Self = Self::named("task.get");
+    pub const TaskRelease: Self = Self::named("task.release");
+    pub const GroupJoin: Self = Self::named("group.join");
+    pub const TaskTake: Self = Self::named("task.take");
+}

@@ -46,6 +46,8 @@ pub enum KeyPlace {
     },
     /// The first half of the arguments behind `STREAMS`.
     Streams,
+    /// The arguments behind the `OR` of `TASK.TAKE`.
+    OtherQueues,
     /// Named by patterns and values, which only the command itself can tell.
     Unknown,
 }
@@ -76,6 +78,7 @@ impl KeyPlace {
                 let first = stream_options(args).find(|at| args.is(*at, "streams")).map_or(count, |at| at + 1);
                 (first, first + (count - first) / 2, 1)
             }
+            Self::OtherQueues => (super::task_take::other_queues(args), count, 1),
             Self::Unknown => (0, 0, 1),
         }
     }

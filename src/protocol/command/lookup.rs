@@ -113,7 +113,7 @@ pub fn resolve_with_foreign(args: Args<'_>) -> Result<&'static CommandSpec, Comm
         Some(spec) if matches!(spec.group, CommandGroup::PubSub | CommandGroup::Scripting) => {
             resolve_for_servers(spec, args)
         }
-        Some(spec) if is_left_to_servers(spec.id) => resolve_at(args, Level::FIRST),
+        Some(spec) if is_left_to_servers(spec.id) || spec.is_of_queues() => resolve_at(args, Level::FIRST),
         Some(spec) => checked(spec, args),
         None => checked(lookup_foreign(args.name()).ok_or(CommandError::UnknownCommand)?, args),
     }

@@ -10,6 +10,7 @@ mod lookup;
 mod slots;
 mod stream_read;
 mod table;
+mod task_take;
 
 pub use blocking::{ASK_AGAIN, blocking_timeout, timeout_position};
 pub use flags::{Category, Flag, KeyFlag};
@@ -18,6 +19,7 @@ pub use keys::{KeyPlace, KeyPositions, KeySpec};
 pub use lookup::{CommandError, all, all_with_foreign, lookup, lookup_full, resolve, resolve_at, resolve_with_foreign};
 pub use slots::KeySlots;
 pub use stream_read::StreamRead;
+pub use task_take::TakeRequest;
 
 use crate::protocol::request::Args;
 use crate::topology::Level;
@@ -57,6 +59,8 @@ pub enum Merge {
     AnyOne,
     /// Arrays of integers, the least of each place (SCRIPT EXISTS).
     Least,
+    /// Maps of what queues hold, as one (TASK.INFO).
+    Counts,
 }
 
 /// One command, or one subcommand of a command.
@@ -109,6 +113,11 @@ impl CommandSpec {
     /// Whether it changes data, so that it goes through the log.
     pub const fn is_write(&self) -> bool {
         self.flags.has(Flag::Write)
+    }
+
+    /// Whether it is about a queue of tasks or a group, which only Pontoon has.
+    pub const fn is_of_queues(&self) -> bool {
+        matches!(self.group, CommandGroup::Task | CommandGroup::Group)
     }
 
     /// Whether it sends a message.
@@ -172,6 +181,7 @@ pub enum CommandGroup {
     Connection,
     Generic,
     Geo,
+    Group,
     Hash,
     HyperLogLog,
     List,
@@ -182,6 +192,7 @@ pub enum CommandGroup {
     SortedSet,
     Stream,
     String,
+    Task,
     Transactions,
 }
 
@@ -194,6 +205,7 @@ impl CommandGroup {
             Self::Connection => "connection",
             Self::Generic => "generic",
             Self::Geo => "geo",
+            Self::Group => "group",
             Self::Hash => "hash",
             Self::HyperLogLog => "hyperloglog",
             Self::List => "list",
@@ -204,6 +216,7 @@ impl CommandGroup {
             Self::SortedSet => "sorted-set",
             Self::Stream => "stream",
             Self::String => "string",
+            Self::Task => "task",
             Self::Transactions => "transactions",
         }
     }

@@ -62,6 +62,8 @@ pub enum Kind {
     Messages = 37,
     /// Proxy to node, from level 1 on: empty. Back: the [roster](super::roster), as JSON.
     Roster = 39,
+    /// Proxy to node and back, from level 1 on: `u64 id`, then a question about a [queue without a majority](super::orphan), or its answer.
+    Orphan = 40,
     /// Node to node: one message of one Raft group (`consensus::codec`).
     Raft = 48,
     /// Node to node on a connection of its own: a piece of a snapshot, whose first piece says what it is.
@@ -106,6 +108,7 @@ impl Kind {
             36 => Self::Memory,
             37 => Self::Messages,
             39 => Self::Roster,
+            40 => Self::Orphan,
             48 => Self::Raft,
             49 => Self::Snapshot,
             50 => Self::Clock,

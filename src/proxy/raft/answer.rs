@@ -15,6 +15,7 @@ use crate::protocol::command::{ASK_AGAIN, Merge};
 use crate::protocol::coverage;
 use crate::protocol::errors;
 use crate::protocol::frame::{ReadLevel, ReplyHead};
+use crate::protocol::identity::CancelHow;
 use crate::protocol::reply::ReplyWriter;
 use crate::protocol::reply_scan::is_error;
 use crate::protocol::split;
@@ -83,6 +84,9 @@ impl Frontend<RaftShards> {
         }
         if is_wait {
             self.forget_wait(client);
+            let take = self.given_up_wait(key).filter(|wait| wait.3 == CancelHow::Unread && body.starts_with(b"*"));
+            let client = &mut self.clients[client as usize];
+            client.backend.last_take = take.map(|take| Box::new((client.output.position() + body.len() as u64, take)));
         }
         self.answer(key, body, large);
     }

@@ -9,6 +9,7 @@
 //!
 //! Invariant: a client is blocked as long as its blocking request is unanswered, and has at most one.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::RaftShards;
@@ -19,6 +20,7 @@ use crate::frontend::request::{Answer, RequestKey, State};
 use crate::frontend::route::Place;
 use crate::frontend::{Frontend, NOBODY};
 use crate::net::Moment;
+use crate::protocol::command::CommandId;
 use crate::protocol::errors;
 use crate::protocol::frame::{Refusal, RefusalReason};
 use crate::protocol::identity::{CancelHow, Identity};
@@ -29,6 +31,15 @@ use crate::topology::{LogTime, Selection, SessionId, Slot, WriteId};
 const FOREVER: Duration = Duration::from_secs(u32::MAX as u64);
 /// How long a shard is told of somebody who is gone: as long as it might take the name for a new one.
 const GONE_PATIENCE: Duration = Duration::from_secs(120);
+
+/// The ends of waits that are still to be seen to.
+#[derive(Debug, Default)]
+pub struct WaitEnds {
+    /// When waits end: the moment, the client's place and id.
+    pub timeouts: BTreeSet<(Moment, u32, u64)>,
+    /// Waits whose clients are going away, until their shards are told.
+    pub abandoned: Vec<Abandoned>,
+}
 
 /// What a blocked client waits for.
 #[derive(Clone, Copy, Debug)]
@@ -43,8 +54,8 @@ pub struct Wait {
     pub until: Option<Moment>,
 }
 
-/// A wait whose client is gone: where it is, and its name.
-pub type Abandoned = (ShardIndex, Slot, Identity);
+/// A wait whose client is gone: where it is, its name, and how it is to end.
+pub type Abandoned = (ShardIndex, Slot, Identity, CancelHow);
 
 impl Frontend<RaftShards> {
     /// Lets a client wait for its request for as long as it says. It is not handed over yet.
@@ -60,7 +71,7 @@ impl Frontend<RaftShards> {
         let client = &mut self.clients[key as usize];
         client.backend.wait = Some(Box::new(Wait { request: request_key, cancel: None, ending: None, until }));
         if let Some(until) = until {
-            self.backend.timeouts.insert((until, key, client.id));
+            self.backend.wait_ends.timeouts.insert((until, key, client.id));
         }
     }
 
@@ -115,8 +126,10 @@ impl Frontend<RaftShards> {
 
     /// Ends the waits whose time is over.
     pub(super) fn expire_waits(&mut self) {
-        while let Some((_, key, id)) = self.backend.timeouts.first().copied().filter(|(at, ..)| *at <= self.now) {
-            self.backend.timeouts.pop_first();
+        while let Some((_, key, id)) =
+            self.backend.wait_ends.timeouts.first().copied().filter(|(at, ..)| *at <= self.now)
+        {
+            self.backend.wait_ends.timeouts.pop_first();
             if self.clients.get(key as usize).is_some_and(|client| client.id == id) {
                 self.cancel_wait(key, CancelHow::Timeout);
             }
@@ -125,7 +138,7 @@ impl Frontend<RaftShards> {
 
     /// How soon a wait ends by itself.
     pub(super) fn next_timeout(&self) -> Option<Duration> {
-        self.backend.timeouts.first().map(|(at, ..)| at.since(self.now))
+        self.backend.wait_ends.timeouts.first().map(|(at, ..)| at.since(self.now))
     }
 
     /// Asks the shard to end a client's wait; what it says then is the client's answer.
@@ -209,7 +222,7 @@ impl Frontend<RaftShards> {
         let client = &mut self.clients[key as usize];
         let Some(wait) = client.backend.wait.take() else { return };
         if let Some(until) = wait.until {
-            self.backend.timeouts.remove(&(until, key, client.id));
+            self.backend.wait_ends.timeouts.remove(&(until, key, client.id));
         }
         if let Some(cancel) = wait.cancel.filter(|cancel| self.requests[*cancel].state != State::Handed) {
             self.leave_queue(cancel);
@@ -230,14 +243,17 @@ impl Frontend<RaftShards> {
             let cancels = self.requests.select(|it| it.client == key && is_cancel(it.backend.kind));
             cancels.into_iter().for_each(|cancel| self.forget_request(cancel));
         }
-        let abandoned = std::mem::take(&mut self.backend.abandoned);
+        let client = &mut self.clients[key as usize];
+        let unread = client.backend.last_take.take().filter(|take| take.0 > client.output.sent_position());
+        self.backend.wait_ends.abandoned.extend(unread.map(|take| take.1));
+        let abandoned = std::mem::take(&mut self.backend.wait_ends.abandoned);
         abandoned.into_iter().for_each(|gone| self.tell_gone(gone));
     }
 
     /// Tells a shard that nobody waits for this any more.
-    pub(super) fn tell_gone(&mut self, (shard, slot, identity): Abandoned) {
+    pub(super) fn tell_gone(&mut self, (shard, slot, identity, how): Abandoned) {
         let shard = self.backend.routing.owner(slot).unwrap_or(shard);
-        let cancel = self.claim_cancel(NOBODY, CancelHow::Gone, slot, identity);
+        let cancel = self.claim_cancel(NOBODY, how, slot, identity);
         self.requests[cancel].deadline = self.now + GONE_PATIENCE;
         self.launch(cancel, Place { shard, slot: Some(slot), many: false });
     }
@@ -247,6 +263,7 @@ impl Frontend<RaftShards> {
     pub(super) fn given_up_wait(&self, key: RequestKey) -> Option<Abandoned> {
         let request = &self.requests[key];
         let waits = request.backend.kind == PendingKind::Block && request.backend.hands > 0;
-        Some((request.shard, request.slot?, request.backend.identity.filter(|_| waits)?))
+        let how = if request.command.id() == CommandId::TaskTake { CancelHow::Unread } else { CancelHow::Gone };
+        Some((request.shard, request.slot?, request.backend.identity.filter(|_| waits)?, how))
     }
 }

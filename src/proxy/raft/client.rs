@@ -1,6 +1,6 @@
 //! What is kept of a client: its requests by shard, and what it has seen.
 
-use super::blocked::Wait;
+use super::blocked::{Abandoned, Wait};
 use super::memory::MemoryQuestion;
 use super::queue::RequestQueue;
 use super::waits_across::WaitAcross;
@@ -32,6 +32,8 @@ pub struct RaftClient {
     pub cancels: u32,
     /// The sequence of its last blocking command.
     pub sequence: u64,
+    /// Where the tasks that it waited for last end in its output, and what gives them back.
+    pub last_take: Option<Box<(u64, Abandoned)>>,
     /// What nodes were asked for its next request.
     pub memory_question: Option<Box<MemoryQuestion>>,
 }
@@ -51,6 +53,7 @@ impl RaftClient {
             doubts_floors: false,
             cancels: 0,
             sequence: 0,
+            last_take: None,
             memory_question: None,
         }
     }

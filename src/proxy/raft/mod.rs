@@ -18,6 +18,7 @@ mod memory;
 mod messages;
 mod node_addresses;
 mod nodes;
+mod orphans;
 mod proxy_report;
 mod queue;
 mod recut;
@@ -30,7 +31,6 @@ mod tests;
 mod waits_across;
 mod write_ids;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -95,10 +95,8 @@ pub struct RaftShards {
     dirty_nodes: Vec<NodeIndex>,
     /// Queues that wait for a node or a moment: the client's place and id, the shard.
     listed: Vec<(u32, u64, ShardIndex)>,
-    /// When waits end: the moment, the client's place and id.
-    timeouts: BTreeSet<(Moment, u32, u64)>,
-    /// Waits whose clients are going away, until their shards are told.
-    abandoned: Vec<blocked::Abandoned>,
+    wait_ends: blocked::WaitEnds,
+    orphan_questions: orphans::OrphanQuestions,
     /// How many requests there had been when that was looked at, and when there was one last.
     asked: (u64, Moment),
 }
@@ -130,8 +128,8 @@ impl Backend for RaftShards {
             leaders: Vec::new(),
             dirty_nodes: Vec::new(),
             listed: Vec::new(),
-            timeouts: BTreeSet::new(),
-            abandoned: Vec::new(),
+            wait_ends: blocked::WaitEnds::default(),
+            orphan_questions: orphans::OrphanQuestions::new(),
             asked: (0, now),
         }
     }
@@ -353,6 +351,7 @@ impl Backend for RaftShards {
 
     fn expire(side: &mut RaftFrontend) {
         side.expire_requests();
+        side.ask_orphans();
         side.tell_trouble();
     }
 

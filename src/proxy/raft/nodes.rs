@@ -299,6 +299,7 @@ impl Frontend<RaftShards> {
             }
             Kind::Memory if open => self.take_memory(node, payload)?,
             Kind::Messages if open => self.take_from_hub(node, payload)?,
+            Kind::Orphan if open => self.take_orphan_answer(payload)?,
             Kind::Roster if open => self.take_roster(node, payload)?,
             Kind::Catalog if open => self.take_catalog(node, payload)?,
             Kind::Welcome => self.take_welcome(node, payload)?,

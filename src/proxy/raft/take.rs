@@ -7,6 +7,7 @@ use crate::frontend::route::Place;
 use crate::frontend::{Frontend, Taken};
 use crate::protocol::command::{CommandSpec, blocking_timeout};
 use crate::protocol::errors;
+use crate::protocol::identity::CancelHow;
 use crate::protocol::request::Args;
 use crate::topology::Slot;
 
@@ -26,7 +27,11 @@ impl Frontend<RaftShards> {
                 let request = self.prepare(key, spec, args.bytes(), None);
                 self.requests[request].shard = place.shard;
                 self.block(request);
-                self.wait_across(request, timeout.map(|timeout| self.now + timeout), None);
+                self.wait_across(
+                    request,
+                    timeout.map(|timeout| self.now + timeout),
+                    (!spec.may_wait(args)).then_some(CancelHow::Timeout),
+                );
                 return Taken::Yes;
             }
             Err(taken) => return taken,
@@ -80,7 +85,7 @@ impl Frontend<RaftShards> {
     /// Takes a request out of its queue that nobody waits for any more.
     pub(super) fn forget_place(&mut self, key: RequestKey) {
         let abandoned = self.given_up_wait(key);
-        self.backend.abandoned.extend(abandoned);
+        self.backend.wait_ends.abandoned.extend(abandoned);
         match self.requests[key].state {
             State::Handed => {
                 self.came_back(key);

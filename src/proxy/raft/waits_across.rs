@@ -16,12 +16,13 @@ use crate::frontend::metrics::CommandClass;
 use crate::frontend::request::{Answer, RequestKey, State};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
-use crate::protocol::across::{NOTHING_CAME, Taking, for_one_key, taking};
-use crate::protocol::command::{CommandSpec, KeyPlace, resolve};
+use crate::protocol::across::{NOTHING_CAME, Taking, for_one_key, is_nothing, taking};
+use crate::protocol::command::{CommandId, CommandSpec, KeyPlace, resolve};
 use crate::protocol::frame::ReadLevel;
 use crate::protocol::identity::CancelHow;
+use crate::protocol::queue_parts::PartedName;
 use crate::protocol::reply::ReplyWriter;
-use crate::protocol::reply_scan::{integer, is_null};
+use crate::protocol::reply_scan::integer;
 use crate::protocol::request::{Args, Span, parse_array, write_array};
 use crate::protocol::{errors, patience, transaction};
 
@@ -55,6 +56,13 @@ enum WaitStage {
     Listening,
 }
 
+impl WaitAcross {
+    /// Whether this is its request, and no take is on its way.
+    pub fn may_be_answered(&self, request: RequestKey) -> bool {
+        self.whole == request && !matches!(self.stage, WaitStage::Taking { .. })
+    }
+}
+
 /// A blocking command.
 struct Command {
     bytes: Vec<u8>,
@@ -84,6 +92,15 @@ impl Command {
         self.args().get(self.positions[number])
     }
 
+    /// The read that says whether a key has something, unless it is a stream.
+    fn look_at(&self, number: usize) -> Vec<u8> {
+        request_of(&[if self.is_of_tasks() { b"TASK.READY" } else { b"EXISTS" }, self.key(number)])
+    }
+
+    fn is_of_tasks(&self) -> bool {
+        self.spec.id == CommandId::TaskTake
+    }
+
     fn is_of_streams(&self) -> bool {
         self.taking == Some(Taking::Streams)
     }
@@ -104,8 +121,32 @@ impl Frontend<RaftShards> {
         let client = &mut self.clients[key as usize];
         let wait = WaitAcross { whole, until, ending, stage, parts, seen, has_listened: false, leases: 0 };
         client.backend.wait_across = Some(Box::new(wait));
-        self.backend.timeouts.extend(until.map(|until| (until, key, client.id)));
-        self.look(key);
+        self.backend.wait_ends.timeouts.extend(until.map(|until| (until, key, client.id)));
+        let command = self.command_of(key);
+        // A busy queue has something in any part, so looking at all of them would be in vain.
+        let is_likely =
+            command.is_of_tasks() && PartedName::of(command.key(0)).is_some() && self.has_leader(key, &command, 0);
+        if !(is_likely && self.take_from(key, &command, 0)) {
+            self.look(key);
+        }
+    }
+
+    fn has_leader(&mut self, key: u32, command: &Command, number: usize) -> bool {
+        let whole = self.wait_of(key).whole;
+        let (slot, routing) =
+            (self.requests[whole].selection.database.slot(command.key(number)), &self.backend.routing);
+        routing.owner(slot).and_then(|shard| routing.leader_node(shard)).is_some()
+    }
+
+    /// Takes from one key; `false`: the request cannot be made for that alone.
+    fn take_from(&mut self, key: u32, command: &Command, number: usize) -> bool {
+        let Some(request) = for_one_key(command.spec, command.args(), command.positions[number]) else { return false };
+        self.wait_of(key).stage = WaitStage::Taking { is_of_one: true };
+        // In a transaction it does not wait.
+        let mut body = Vec::new();
+        transaction::put(&mut body, std::iter::empty(), &request);
+        self.launch_stage(key, command, number, PendingKind::Transaction, body);
+        true
     }
 
     fn wait_of(&mut self, key: u32) -> &mut WaitAcross {
@@ -124,11 +165,14 @@ impl Frontend<RaftShards> {
             return self.end_unserved(key, how);
         }
         (wait.stage, wait.seen) = (WaitStage::Looking, vec![None; command.positions.len()]);
-        for number in 0..command.positions.len() {
+        // Workers go on with the queues that can answer.
+        let mut numbers = Vec::from_iter(0..command.positions.len());
+        numbers.retain(|number| !command.is_of_tasks() || self.has_leader(key, &command, *number));
+        for number in if numbers.is_empty() { vec![0] } else { numbers } {
             let read = if command.is_of_streams() {
                 request_of(&[b"XREVRANGE", command.key(number), b"+", b"-", b"COUNT", b"1"])
             } else {
-                request_of(&[b"EXISTS", command.key(number)])
+                command.look_at(number)
             };
             self.launch_stage(key, &command, number, PendingKind::Command, read);
         }
@@ -144,17 +188,12 @@ impl Frontend<RaftShards> {
         let found = wait.seen.iter().position(Option::is_some);
         // Only a shard knows what is wrong with the options of these.
         let has_options = command.spec.keys.iter().any(|keys| matches!(keys.place, KeyPlace::Counted { .. }));
-        let of_one = found.filter(|_| command.taking == Some(Taking::First));
-        let of_one = of_one
-            .and_then(|number| Some((number, for_one_key(command.spec, command.args(), command.positions[number])?)));
-        if let Some((number, request)) = of_one {
-            wait.stage = WaitStage::Taking { is_of_one: true };
-            // In a transaction it does not wait.
-            let mut body = Vec::new();
-            transaction::put(&mut body, std::iter::empty(), &request);
-            self.launch_stage(key, &command, number, PendingKind::Transaction, body);
-        } else if found.is_some() || command.is_of_streams() || has_options && !wait.has_listened {
-            wait.stage = WaitStage::Taking { is_of_one: false };
+        let has_listened = wait.has_listened;
+        if found.is_some_and(|number| command.taking == Some(Taking::First) && self.take_from(key, &command, number)) {
+            return;
+        }
+        if found.is_some() || command.is_of_streams() || has_options && !has_listened {
+            self.wait_of(key).stage = WaitStage::Taking { is_of_one: false };
             self.launch_stage(key, &command, 0, PendingKind::Across { is_transaction: false }, command.bytes.clone());
         } else {
             self.listen(key);
@@ -193,7 +232,7 @@ impl Frontend<RaftShards> {
             let last = self.wait_of(key).seen[number].as_deref().unwrap_or(b"0");
             request_of(&[b"XREAD", b"COUNT", b"1", b"STREAMS", command.key(number), last])
         } else {
-            request_of(&[b"EXISTS", command.key(number)])
+            command.look_at(number)
         };
         self.launch_stage(key, command, number, PendingKind::Listen, read);
     }
@@ -249,10 +288,10 @@ impl Frontend<RaftShards> {
                 // A blocked client waits through an outage.
                 let is_unsent =
                     reply.strip_prefix(b"-").is_some_and(|text| text.starts_with(errors::NOT_SENT.as_bytes()));
-                if is_unsent || is_of_one && is_null(reply) {
+                if is_unsent || is_of_one && is_nothing(reply) {
                     wait.has_listened |= is_unsent;
                     self.look(key);
-                } else if is_null(reply) {
+                } else if is_nothing(reply) {
                     self.listen(key);
                 } else {
                     self.end_wait_across(key, reply);
@@ -282,7 +321,7 @@ impl Frontend<RaftShards> {
         self.end_wait_across(key, &reply);
     }
 
-    fn end_wait_across(&mut self, key: u32, reply: &[u8]) {
+    pub(super) fn end_wait_across(&mut self, key: u32, reply: &[u8]) {
         let whole = self.wait_of(key).whole;
         self.forget_wait_across(key);
         self.doubt_floors(key);
@@ -297,7 +336,7 @@ impl Frontend<RaftShards> {
         self.withdraw_stage(key);
         let client = &mut self.clients[key as usize];
         client.backend.wait_across = None;
-        until.into_iter().for_each(|until| _ = self.backend.timeouts.remove(&(until, key, client.id)));
+        until.into_iter().for_each(|until| _ = self.backend.wait_ends.timeouts.remove(&(until, key, client.id)));
     }
 
     fn withdraw_stage(&mut self, key: u32) {

@@ -16,7 +16,7 @@ use crate::cluster_view::export::{ExportError, Exporter, FrozenCluster};
 use crate::cluster_view::operator::{Operator, Target};
 use crate::frontend::sync::{SyncNews, SyncWish};
 use crate::net::Entropy;
-use crate::protocol::export::{ExportCounts, RdbDialect};
+use crate::protocol::export::{ExportCounts, ExportDialect};
 use crate::proxy::links::BackendLinks;
 
 const PIECES_MAX: usize = 4;
@@ -60,7 +60,7 @@ impl<B: BackendLinks> Worker<B> {
         let exporter = Exporter {
             operator: Operator { cluster, keyring, ..Operator::new("proxy") },
             targets: catalog.nodes.iter().map(|(node, it)| Target::at(node.clone(), it.addr.clone())).collect(),
-            dialect: RdbDialect::Plain,
+            dialect: ExportDialect::Plain,
             functions_only: wish.functions_only,
             clock: self.clock.clone(),
             entropy: Entropy::system(),
@@ -93,7 +93,7 @@ impl SyncRoute {
         let sent = self.send_file(&mut frozen, wish.takes_mark.then_some(mark)).await;
         frozen.end().await;
         match sent {
-            Ok(ExportCounts { keys, without_field_expiries: 0, without_flags: 0, .. }) => {
+            Ok(ExportCounts { keys, without_field_expiries: 0, without_flags: 0, queues_left_out: 0, .. }) => {
                 tracing::info!(client = self.client.1, keys, "an RDB file was sent");
             }
             Ok(counts) => tracing::warn!(client = self.client.1, ?counts, "an RDB file was sent that lacks something"),

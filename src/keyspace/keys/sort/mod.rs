@@ -129,7 +129,9 @@ impl<'a, 'o> Sorter<'a, 'o> {
             Some(Value::List(list)) => list.len(),
             Some(Value::Set(set)) => set.len(),
             Some(Value::SortedSet(set)) => set.len(),
-            Some(Value::String(_) | Value::Hash(_) | Value::Stream(_)) => return Err(errors::WRONG_TYPE.into()),
+            Some(Value::String(_) | Value::Hash(_) | Value::Stream(_) | Value::Queue(_)) => {
+                return Err(errors::WRONG_TYPE.into());
+            }
         };
         let range = self.options.range(count);
         // Only the range is visited; turned around it is as far from the end.
@@ -151,7 +153,9 @@ impl<'a, 'o> Sorter<'a, 'o> {
             Some(Value::List(list)) => list.iter().collect(),
             Some(Value::Set(set)) => set.iter().collect(),
             Some(Value::SortedSet(set)) => set.iter().map(|member| member.0).collect(),
-            Some(Value::String(_) | Value::Hash(_) | Value::Stream(_)) => return Err(errors::WRONG_TYPE.into()),
+            Some(Value::String(_) | Value::Hash(_) | Value::Stream(_) | Value::Queue(_)) => {
+                return Err(errors::WRONG_TYPE.into());
+            }
         };
         let mut weighed = Vec::with_capacity(elements.len());
         for element in elements {

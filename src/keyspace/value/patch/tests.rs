@@ -1,6 +1,6 @@
 //! Patches of random values: whatever was done to a copy, what is made of the original is the copy.
 
-use super::super::{Collection, End, LastDelivery, Notes, Stream, StreamHead, StreamId, Text};
+use super::super::{Collection, End, LastDelivery, Notes, Queue, Stream, StreamHead, StreamId, Task, TaskId, Text};
 use super::super::{FieldExpiry, Hash, List, Patcher, Patching, Set, SortedSet, StreamPlace, ValueBuilder};
 use super::*;
 use crate::keyspace::random::Random;
@@ -64,6 +64,19 @@ impl Changer {
             Value::String(text) => self.change_string(text),
             Value::List(_) => self.change_list(List::of_mut(value).unwrap()),
             Value::Stream(_) => self.change_stream(Stream::of_mut(value).unwrap()),
+            Value::Queue(_) => {
+                let (queue, data, number) = (Queue::of_mut(value).unwrap(), self.item(), self.draw(9000) as u64);
+                let id = if number % 2 == 0 {
+                    TaskId::Number(number << 28)
+                } else {
+                    TaskId::Name(number.to_string().into_bytes().into())
+                };
+                match self.draw(9) {
+                    0 => drop(queue.remove(&id)),
+                    1 => queue.edit_head(|head| head.limit = number % 3),
+                    _ => drop(queue.put(&Task::new(id, number << 28, self.draw(99) as u64), Some(&data))),
+                }
+            }
             Value::Set(_) => {
                 let set = Set::of_mut(value).unwrap();
                 let item = self.item();
@@ -164,6 +177,7 @@ fn examples(changer: &mut Changer) -> Vec<Value> {
         Hash::default().into_value(),
         SortedSet::default().into_value(),
         Stream::default().into_value(),
+        Queue::default().into_value(),
     ]);
     for value in &mut values[1..] {
         while value.stream_size() < 1500 {

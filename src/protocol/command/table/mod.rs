@@ -8,6 +8,7 @@ mod cluster;
 mod connection;
 pub(super) mod foreign;
 mod geo;
+mod groups;
 mod hashes;
 mod hyperloglog;
 mod keys;
@@ -22,6 +23,7 @@ mod sets;
 mod sorted_sets;
 mod streams;
 mod strings;
+mod tasks;
 mod transactions;
 
 pub(super) use numbered::{COMMANDS, SUBCOMMAND_COUNT};
@@ -45,6 +47,8 @@ const TABLES: &[&[CommandSpec]] = &[
     geo::GEO,
     hyperloglog::HYPERLOGLOG,
     streams::STREAMS,
+    tasks::TASKS,
+    groups::GROUPS,
     blocking::BLOCKING,
     keys::KEYS,
     connection::CONNECTION,
@@ -223,7 +227,9 @@ mod tests {
     fn every_row_is_what_redis_says() {
         let specs = COMMANDS.iter().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
         let mut checked = 0;
-        for spec in specs.filter(|spec| !NOT_REDIS.contains(&spec.name) && !spec.name.starts_with("mc.")) {
+        for spec in specs
+            .filter(|spec| !NOT_REDIS.contains(&spec.name) && !spec.name.starts_with("mc.") && !spec.is_of_queues())
+        {
             let expected = REDIS.lines().chain(VALKEY.lines()).find(|line| line.split(' ').next() == Some(spec.name));
             let expected = expected.map(|line| match spec.name {
                 // Ours does not write its count into the key.

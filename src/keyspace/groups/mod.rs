@@ -1,0 +1,115 @@
+//! Groups of workers: `GROUP.*`. Locks, semaphores and leaders are groups with a limit.
+//!
+//! A group is a queue of another kind. A member is a task that is taken as it is put, and gone when its lease ends. So tokens and lease time
+//! are [those of tasks](super::tasks).
+//!
+//! Invariants: the round rises whenever members come or go, and only then; a group without members and shares is no key.
+
+mod commands;
+mod shares;
+#[cfg(test)]
+mod tests;
+
+pub use commands::COMMANDS;
+
+use super::blocking::AwaitedType;
+use super::call::{ErrorReply, collection_of};
+use super::full_key::FullKey;
+use super::record::Record;
+use super::slot_data::Changed;
+use super::store::Keyspace;
+use super::tasks::QueueClock;
+use super::value::{Queue, QueueHead, TaskLine, notes};
+use crate::protocol::errors;
+use crate::topology::LogTime;
+
+/// What a group knows beside its members.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct GroupHead {
+    round: u64,
+    /// How many shares are divided among the members.
+    shares: u16,
+}
+
+impl GroupHead {
+    fn of(group: &Queue) -> Self {
+        let ([round, shares], []) = notes::take(&group.head().extra).unwrap_or_default();
+        Self { round, shares: shares.min(shares::SHARES_MAX) as u16 }
+    }
+
+    fn store(self, group: &mut Queue) {
+        if self.shares == 0 && group.task_count() == 0 {
+            return group.edit_head(|head| *head = QueueHead::default());
+        }
+        let mut extra = Vec::new();
+        notes::put(&mut extra, [self.round, self.shares.into()], []);
+        group.edit_head(|head| (head.is_group, head.extra) = (true, extra));
+    }
+}
+
+/// What a command has done to a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum GroupChange {
+    Nothing,
+    /// A member is another, and nobody has to hear of it.
+    Member,
+    /// Members have come or gone.
+    Round,
+}
+
+impl Keyspace {
+    /// Changes the group of a key, an empty one if it is not there. `change` is told whether leases have just ended.
+    fn edit_group<R>(
+        &mut self,
+        key: &[u8],
+        change: impl FnOnce(&mut Queue, QueueClock, bool) -> (GroupChange, R),
+    ) -> Result<R, ErrorReply> {
+        self.peek(key).map(group_of).transpose()?;
+        let full_key = self.selected(key);
+        let clocks = self.slot_clocks(full_key, self.log_time);
+        let (changed, result) = self.edit_collection(key, |group: &mut Queue| {
+            let clock = clocks.of(group);
+            let ended = std::iter::from_fn(|| {
+                let member = group.first(TaskLine::Leases, 0..u128::from(clock.lease_ms) + 1)?;
+                group.remove(&member.id)
+            });
+            let have_ended = ended.count() > 0;
+            let (changed, result) = change(group, clock, have_ended);
+            let changed = if have_ended { GroupChange::Round } else { changed };
+            if changed == GroupChange::Round {
+                GroupHead { round: clock.number, ..GroupHead::of(group) }.store(group);
+                shares::divide(group, true);
+            }
+            (Changed::when(changed != GroupChange::Nothing), (changed, result))
+        });
+        if changed == GroupChange::Round {
+            self.blocking.note_ready(full_key);
+        }
+        if changed != GroupChange::Nothing {
+            self.blocking.queue_news.note(full_key);
+        }
+        Ok(result)
+    }
+
+    /// Removes the members whose leases have ended, if the key holds a group.
+    pub(super) fn end_leases_of_members(&mut self, key: &[u8]) {
+        self.remove_if_expired(key);
+        drop(self.edit_group(key, |_, _, _| (GroupChange::Nothing, ())));
+    }
+
+    /// A group that is not there has had no round since its slot's last removal.
+    fn round_of(&self, key: FullKey<'_>, clock: LogTime) -> Result<u64, ErrorReply> {
+        match self.live(key, clock) {
+            Some(record) => Ok(GroupHead::of(group_of(record)?).round),
+            None => Ok(self.version_of(key.database, key.bytes).unwrap_or(0)),
+        }
+    }
+
+    fn has_candidates(&self, key: &[u8]) -> bool {
+        self.blocking.awaits(self.selected(key), AwaitedType::Place)
+    }
+}
+
+fn group_of(record: &Record) -> Result<&Queue, ErrorReply> {
+    Some(collection_of::<Queue>(record)?).filter(|queue| queue.head().is_group).ok_or_else(|| errors::WRONG_TYPE.into())
+}

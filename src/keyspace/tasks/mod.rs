@@ -1,0 +1,86 @@
+//! Queues of tasks: `TASK.*` (docs/internals/tasks.md has the rules).
+//!
+//! From the ground up: `clock` (the times that a queue lives in) < `life` (what happens to a task) < the commands: `put`, `take`, `answer`,
+//! `settings`, `inspect`. Beside them `steps` is what leaders log for queues, and `census` counts tasks.
+
+mod answer;
+mod census;
+mod clock;
+mod ids;
+mod inspect;
+mod life;
+mod options;
+mod orphan;
+mod put;
+mod settings;
+mod steps;
+mod take;
+#[cfg(test)]
+pub mod tests;
+
+pub use clock::{QueueClock, SlotClocks};
+pub use options::{milliseconds, within};
+pub use orphan::{OrphanCursor, OrphanQueue};
+pub use steps::{QueueNews, QueueStep};
+
+use super::call::{Commands, ErrorReply, ReadCall, WriteCall};
+use super::full_key::FullKey;
+use super::slot_data::Changed;
+use super::value::{Queue, TaskLine};
+use crate::protocol::errors;
+use crate::protocol::queue_parts::{PartedName, SEVERAL_PARTS};
+
+/// The commands here.
+pub const COMMANDS: &[Commands] =
+    &[put::COMMANDS, take::COMMANDS, answer::COMMANDS, settings::COMMANDS, inspect::COMMANDS];
+
+impl WriteCall<'_> {
+    /// Changes the queue of a key, an empty one if it is not there, after what has come due is brought to where it belongs. A `change`
+    /// that says no has changed nothing.
+    pub(super) fn edit_queue<R>(
+        &mut self,
+        key: &[u8],
+        change: impl FnOnce(&mut Queue, QueueClock) -> (Changed, R),
+    ) -> Result<R, ErrorReply> {
+        refuse_whole(key)?;
+        if self.collection::<Queue>(key)?.is_some_and(|queue| queue.head().is_group) {
+            return Err(errors::WRONG_TYPE.into());
+        }
+        let full_key = self.keyspace.selected(key);
+        let clocks = self.keyspace.slot_clocks(full_key, self.keyspace.log_time);
+        let (changed, is_unplanned, result) = self.edit(key, |queue: &mut Queue| {
+            let clock = clocks.of(queue);
+            let brought = queue.bring_due(clock, life::BROUGHT_MAX);
+            let (changed, result) = change(queue, clock);
+            let changed = Changed::when(brought || changed == Changed::Yes);
+            if changed == Changed::Yes {
+                queue.tidy(clock);
+            }
+            (changed, (changed, queue.count(TaskLine::Unplanned) > 0, result))
+        })?;
+        if changed == Changed::Yes {
+            self.note_ready(key);
+        }
+        if is_unplanned {
+            self.keyspace.blocking.queue_news.note(full_key);
+        }
+        Ok(result)
+    }
+}
+
+impl<'a> ReadCall<'a> {
+    /// The queue that a key holds, and the present there.
+    pub(super) fn queue(&self, key: &[u8]) -> Result<Option<(&'a Queue, QueueClock)>, ErrorReply> {
+        refuse_whole(key)?;
+        let clocks = self.keyspace.slot_clocks(FullKey::new(self.selection.database, key), self.clock);
+        match self.collection::<Queue>(key)? {
+            Some(queue) if queue.head().is_group => Err(errors::WRONG_TYPE.into()),
+            queue => Ok(queue.map(|queue| (queue, clocks.of(queue)))),
+        }
+    }
+}
+
+/// The name of a queue with parts is no key. It comes here only where a request could not go to one part.
+fn refuse_whole(key: &[u8]) -> Result<(), &'static str> {
+    if PartedName::of(key).is_some_and(|name| name.part.is_none()) { Err(SEVERAL_PARTS) } else { Ok(()) }
+}

@@ -1,0 +1,106 @@
+//! TASK.TAKE.
+
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::super::blocking::AwaitedType;
+use super::super::call::{Block, BlockingCommand, Commands, ErrorReply, WriteCall};
+use super::super::full_key::FullKey;
+use super::super::slot_data::Changed;
+use super::super::store::Keyspace;
+use super::super::value::{Queue, Task};
+use super::clock::QueueClock;
+use super::ids::QueueIds;
+use super::life::BROUGHT_MAX;
+use crate::protocol::command::TakeRequest;
+use crate::protocol::queue_parts::PartedName;
+use crate::protocol::reply::ReplyWriter;
+use crate::protocol::reply_scan::{array_elements, bulk, integer};
+use crate::topology::Database;
+
+/// The commands here.
+pub const COMMANDS: Commands =
+    &[("task.take", Block(&BlockingCommand { attempt: take, awaited: AwaitedType::Task, moves: false }))];
+
+/// An answer gets no further task once it has so much data.
+const ANSWER_BYTES_MAX: usize = 64 << 20;
+
+fn take(call: &mut WriteCall<'_>) -> Result<bool, ErrorReply> {
+    let request = TakeRequest::parse(call.args)?;
+    for key in request.queues(call.args) {
+        let tasks = call.edit_queue(key, |queue, clock| {
+            let brought = queue.bring_due(clock, request.count.saturating_sub(BROUGHT_MAX));
+            let tasks = take_from(queue, &request, clock);
+            (Changed::when(brought || !tasks.is_empty()), tasks)
+        })?;
+        let record = call.keyspace.peek(key).filter(|_| !tasks.is_empty());
+        if let Some(queue) = record.map(super::super::call::collection_of::<Queue>).transpose()? {
+            call.reply.array(tasks.len());
+            for task in &tasks {
+                let (ids, data) = (QueueIds::of(key), queue.get(&task.id).map_or(&[][..], |(_, data)| data));
+                write_row(
+                    &mut call.reply,
+                    [ids.queue, &ids.text(&task.id), data],
+                    [task.token, task.tries.into(), task.due_ms],
+                );
+            }
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+fn take_from(queue: &mut Queue, request: &TakeRequest, clock: QueueClock) -> Vec<Task> {
+    let (mut tasks, mut bytes) = (Vec::new(), 0);
+    while tasks.len() < request.count {
+        let chance = xxh3_64_with_seed(&clock.number.to_le_bytes(), tasks.len() as u64);
+        let Some(task) = queue.next_to_take(clock, chance) else { break };
+        if request.count > 1 {
+            bytes += queue.get(&task.id).map_or(0, |(_, data)| data.len());
+            if bytes > ANSWER_BYTES_MAX && !tasks.is_empty() {
+                break;
+            }
+        }
+        tasks.push(queue.hand_out(task, request.lease_ms, clock));
+    }
+    tasks
+}
+
+/// Writes one task of an answer.
+pub fn write_row(reply: &mut ReplyWriter<'_>, [queue, id, data]: [&[u8]; 3], [token, tries, due_ms]: [u64; 3]) {
+    reply.array(6);
+    reply.bulk(queue);
+    reply.bulk(id);
+    reply.integer(token.cast_signed());
+    reply.bulk(data);
+    reply.integer(tries.cast_signed());
+    reply.integer(due_ms.cast_signed());
+}
+
+impl Keyspace {
+    /// Gives the tasks of an answer back that nobody has read. That was no try.
+    pub(in super::super) fn give_back_unread(&mut self, answer: &[u8]) {
+        for row in elements(answer) {
+            let [queue, id, token, ..] = elements(row)[..] else { continue };
+            let (Some(queue), Some(id), Some(token)) = (bulk(queue), bulk(id), integer(token)) else { continue };
+            let key = PartedName::of(queue).map_or_else(|| queue.to_vec(), |name| name.key(name.part_of_id(id)));
+            // The end of a wait names no database. No two queues of a slot have given the same token.
+            for key in Database::all().map(|database| FullKey::new(database, &key)) {
+                let queue = self.queue_at(key, self.log_time).filter(|_| self.admits(key.slot()));
+                let task = queue
+                    .zip(QueueIds::of(key.bytes).parse(id))
+                    .and_then(|(it, id)| it.claimed(&id, token.cast_unsigned()));
+                let (Some(task), clocks) = (task, self.slot_clocks(key, self.log_time)) else { continue };
+                let task = Task { token: 0, tries: task.tries.saturating_sub(1), ..task };
+                let give_back = |queue: &mut Queue| (Changed::Yes, queue.place(task, None, clocks.of(queue)));
+                self.within(key.database, |keyspace| keyspace.edit_collection(key.bytes, give_back));
+                self.blocking.note_ready(key);
+            }
+        }
+    }
+}
+
+fn elements(reply: &[u8]) -> Vec<&[u8]> {
+    let mut spans = Vec::new();
+    let spans = array_elements(reply, &mut spans).map_or(&[][..], |_| &spans);
+    spans.iter().map(|span| &reply[span.start as usize..span.end as usize]).collect()
+}

@@ -1,0 +1,128 @@
+//! What a leader does for queues by the clock: it wakes those who wait when a task comes due, and says when `CRON` tasks run next.
+//!
+//! Invariant: every queue that needs it has an alarm, or is among the state's news. An alarm may be early: the state is asked again then.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Replica, Turn};
+use crate::keyspace::{Entry, Keyspace, OwnedKey, QueueStep};
+use crate::net::Moment;
+use crate::net::time_zones::time_zone;
+use crate::protocol::cron::Cron;
+use crate::protocol::orphan::OrphanResult;
+use crate::protocol::queue_report::QueueReport;
+use crate::protocol::wire::Wire;
+use crate::topology::LogTime;
+
+/// A step that has changed nothing by then was lost, or met a lock.
+const AGAIN_MS: u64 = 200;
+/// Queues that are looked at in one tick.
+const LOOKS_MAX: usize = 2048;
+/// A node that sleeps may be so late.
+const SLEEP_MAX_MS: u64 = 2000;
+
+/// A leader's alarms.
+#[derive(Debug, Default)]
+pub struct Alarms {
+    /// The ownership and the distance of the wall clock that they were set by.
+    basis: Option<(u64, i64)>,
+    by_key: BTreeMap<OwnedKey, LogTime>,
+    by_time: BTreeSet<(LogTime, OwnedKey)>,
+    is_one_near: bool,
+}
+
+impl Alarms {
+    /// Whether one is so near that the node must not sleep.
+    pub const fn is_one_near(&self) -> bool {
+        self.is_one_near
+    }
+
+    fn set(&mut self, key: OwnedKey, at: Option<LogTime>) {
+        if let Some(before) = self.by_key.remove(&key) {
+            self.by_time.remove(&(before, key.clone()));
+        }
+        if let Some(at) = at {
+            self.by_key.insert(key.clone(), at);
+            self.by_time.insert((at, key));
+        }
+    }
+
+    /// What is to be logged at this time.
+    fn ring(&mut self, keyspace: &mut Keyspace, time: LogTime) -> Vec<Vec<u8>> {
+        let basis = Some((keyspace.ownership(), keyspace.wall_distance_ms()));
+        let news = keyspace.take_queue_news().filter(|_| std::mem::replace(&mut self.basis, basis) == basis);
+        let news = news.unwrap_or_else(|| keyspace.queues().map(|(key, _)| key.into()).collect());
+        news.into_iter().for_each(|key| self.set(key, Some(time)));
+        let due = self.by_time.iter().take_while(|(at, _)| *at <= time).take(LOOKS_MAX);
+        let mut steps = Vec::new();
+        for key in due.map(|(_, key)| key.clone()).collect::<Vec<_>>() {
+            let again_ms = look_at(keyspace, &key, time, &mut steps);
+            self.set(key, again_ms.map(|ms| LogTime(time.0.saturating_add(ms))));
+        }
+        self.is_one_near = self.by_time.first().is_some_and(|(at, _)| at.0 < time.0 + SLEEP_MAX_MS);
+        steps
+    }
+}
+
+/// Adds what is to be logged for a queue. Returns when to look again.
+fn look_at(keyspace: &Keyspace, key: &OwnedKey, time: LogTime, steps: &mut Vec<Vec<u8>>) -> Option<u64> {
+    let (attention, before) = (keyspace.attention_for(key.as_key(), time), steps.len());
+    let (database, key) = (key.as_key().database, key.as_key().bytes);
+    for task in &attention.unplanned {
+        let (name, after_ms) = (task.id.text(), attention.date_ms.max(task.due_ms));
+        let next_ms = Cron::parse(&task.cron).ok().zip(time_zone(&task.zone));
+        let next_ms = next_ms.and_then(|(cron, zone)| cron.next_after(after_ms, &zone));
+        if next_ms.is_none() {
+            let [queue, task, zone] = [key, &name, &task.zone].map(<[u8]>::escape_ascii);
+            tracing::warn!(%queue, %task, %zone, "a task has failed: its time zone is unknown here, or it never runs");
+        }
+        steps.push(QueueStep::Plan { database, key, name: &name, since: task.since, next_ms }.encoded());
+    }
+    if attention.wake_in_ms == Some(0) {
+        steps.push(QueueStep::Wake { database, key }.encoded());
+    }
+    if steps.len() > before { Some(AGAIN_MS) } else { attention.wake_in_ms }
+}
+
+impl Replica {
+    /// As leader: logs what queues need by now.
+    pub fn tend_queues(&mut self, turn: &Turn<'_>) {
+        let has_queues = self.machine.keyspace().is_some_and(Keyspace::has_queues);
+        if self.leading.is_none() || !has_queues {
+            self.blocked.alarms = Alarms::default();
+            return;
+        }
+        let (time, level) = (self.clock(turn), self.entry_level());
+        let Some(keyspace) = self.machine.keyspace_mut() else { return };
+        for step in self.blocked.alarms.ring(keyspace, time) {
+            self.proposals.pack(&Entry::Queue { time, step: &step }, level, |_| None);
+        }
+    }
+
+    /// As leader: logs the results that would change something, and says of each whether nothing is left to do.
+    pub fn merge_results(&mut self, results: &[OrphanResult], now: Moment, wall: LogTime) -> Option<Vec<bool>> {
+        let keyspace = self.machine.keyspace().filter(|_| self.leading.is_some())?;
+        let (time, level) = (self.clock_at(now, wall), self.entry_level());
+        let wanted: Vec<Option<bool>> = results.iter().map(|result| keyspace.wants_result(result)).collect();
+        for (result, _) in results.iter().zip(&wanted).filter(|(_, is_wanted)| **is_wanted == Some(true)) {
+            let OrphanResult { database, ref key, ref id, number, deadline_ms, ref data } = *result;
+            let (step, mut entry) =
+                (QueueStep::Merge { database, key, id, number, deadline_ms, data }.encoded(), Vec::new());
+            Entry::Queue { time, step: &step }.encode(level, &mut entry);
+            self.proposals.push(entry, None);
+            self.counts.orphan_results += 1;
+        }
+        Some(wanted.into_iter().map(|is_wanted| is_wanted == Some(false)).collect())
+    }
+
+    /// As leader: what so many queues at most hold now.
+    pub fn queue_reports(&self, now: Moment, wall: LogTime, most: usize) -> Vec<QueueReport> {
+        let keyspace = self.machine.keyspace().filter(|_| self.leading.is_some());
+        keyspace.map_or_else(Vec::new, |keyspace| keyspace.queue_reports(self.clock_at(now, wall), most))
+    }
+
+    /// Whether the node must not sleep, since somebody waits for a task that is nearly due.
+    pub const fn has_near_alarm(&self) -> bool {
+        self.blocked.alarms.is_one_near()
+    }
+}

@@ -1,0 +1,70 @@
+//! What a `TASK.TAKE` asks for. Proxies read it for its keys and its time-out, shards for the rest.
+
+use std::time::Duration;
+
+use super::blocking::timeout_of;
+use crate::protocol::errors;
+use crate::protocol::numbers::parse_i64;
+use crate::protocol::request::Args;
+
+/// Tasks in one answer.
+const COUNT_MAX: i64 = 1000;
+/// As long as any time of a task.
+const LEASE_MAX_MS: i64 = (1 << 44) - 1;
+const NOT_POSITIVE: &str = "ERR COUNT and LEASE must be positive, and a lease ends within 500 years";
+
+/// `TASK.TAKE queue [COUNT n] [LEASE ms] [BLOCK ms] [OR queue ...]`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TakeRequest {
+    /// How many tasks at most.
+    pub count: usize,
+    /// For how long, if it says.
+    pub lease_ms: Option<u64>,
+    /// Whether its client waits for a task.
+    pub waits: bool,
+    /// How long a client that waits does so; none: for ever.
+    pub timeout: Option<Duration>,
+    /// Where the queues behind the first begin.
+    others: usize,
+}
+
+impl TakeRequest {
+    /// # Errors
+    /// What is wrong with it.
+    pub fn parse(args: Args<'_>) -> Result<Self, &'static str> {
+        let mut request = Self { count: 1, lease_ms: None, waits: false, timeout: None, others: other_queues(args) };
+        for at in options(args) {
+            let value = args.from(at + 1).next().ok_or(errors::SYNTAX)?;
+            let number = || parse_i64(value).ok_or(errors::NOT_AN_INTEGER);
+            let positive = |most| Some(number()?).filter(|it| (1..=most).contains(it)).ok_or(NOT_POSITIVE);
+            match at {
+                _ if args.is(at, "count") => request.count = positive(i64::MAX)?.min(COUNT_MAX) as usize,
+                _ if args.is(at, "lease") => request.lease_ms = Some(positive(LEASE_MAX_MS)?.unsigned_abs()),
+                _ if args.is(at, "block") => (request.waits, request.timeout) = (true, timeout_of(number()?)?),
+                _ if args.is(at, "or") => {}
+                _ => return Err(errors::SYNTAX),
+            }
+        }
+        Ok(request)
+    }
+
+    /// Its words between the first queue and `OR`.
+    pub fn options<'a>(&self, args: Args<'a>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        args.from(2).take(self.others - 2 - usize::from(self.others < args.len()))
+    }
+
+    /// Its queues, in order.
+    pub fn queues<'a>(&self, args: Args<'a>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        std::iter::once(args.get(1)).chain(args.from(self.others))
+    }
+}
+
+/// The positions of the words of its options, `OR` as the last.
+pub(super) fn options(args: Args<'_>) -> impl Iterator<Item = usize> {
+    (2..args.len()).step_by(2).take_while(move |at| *at == 2 || !args.is(at - 2, "or"))
+}
+
+/// The position of the first queue behind `OR`, or the end.
+pub(super) fn other_queues(args: Args<'_>) -> usize {
+    options(args).find(|at| args.is(*at, "or")).map_or(args.len(), |at| at + 1)
+}

@@ -1,0 +1,53 @@
+//! What a node tells of its queues, for `pontoon status` and metrics.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+/// One queue.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct QueueReport {
+    /// Its key, with everything escaped that is not printable ASCII.
+    pub name: String,
+    /// The number of its database.
+    pub database: u8,
+    /// Its tasks.
+    #[serde(flatten)]
+    pub counts: QueueCounts,
+}
+
+/// Tasks by their states.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct QueueCounts {
+    /// Those that are due, and that nobody has.
+    pub waiting: u64,
+    /// Those of them whose deadline has passed.
+    pub overdue: u64,
+    /// Those whose time or deadline is still to come.
+    pub later: u64,
+    /// Those that a worker has.
+    pub taken: u64,
+    /// Those whose tries are used up.
+    pub failed: u64,
+    /// For how long the oldest that waits has been due.
+    pub oldest_ms: u64,
+}
+
+impl QueueCounts {
+    /// Adds those of another queue, or of another part of the same.
+    pub fn add(&mut self, other: Self) {
+        self.waiting += other.waiting;
+        self.overdue += other.overdue;
+        self.later += other.later;
+        self.taken += other.taken;
+        self.failed += other.failed;
+        self.oldest_ms = self.oldest_ms.max(other.oldest_ms);
+    }
+}
+
+/// One report for each queue, of those of its parts.
+pub fn summed<'a>(reports: impl Iterator<Item = &'a QueueReport>) -> Vec<QueueReport> {
+    let mut sums: BTreeMap<(u8, &str), QueueCounts> = BTreeMap::new();
+    reports.for_each(|queue| sums.entry((queue.database, &queue.name)).or_default().add(queue.counts));
+    sums.into_iter().map(|((database, name), counts)| QueueReport { name: name.to_owned(), database, counts }).collect()
+}
