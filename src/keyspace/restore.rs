@@ -78,13 +78,16 @@ impl Keyspace {
         let distance_ms = self.wall_distance_ms;
         let date_ms = self.log_time.get().saturating_add_signed(distance_ms);
         let owned = Slot::all().zip(self.slots()).filter_map(|(slot, data)| Some((slot, data.as_ref()?)));
-        let frozen = self.exports().flat_map(|export| self.moves.frozen(export));
-        let restored =
-            |(slot, data): (Slot, &Arc<SlotData>)| RestoredSlot { slot, data: Arc::clone(data), distance_ms, date_ms };
-        owned.chain(frozen).map(restored).collect()
+        let frozen = self.exports().flat_map(|export| self.moves.frozen(export)).map(|(slot, data)| {
+            let mut data = SlotData::clone(data);
+            data.resume_leases(self.log_time);
+            (slot, Arc::new(data))
+        });
+        let slots = owned.map(|(slot, data)| (slot, Arc::clone(data))).chain(frozen);
+        slots.map(|(slot, data)| RestoredSlot { slot, data, distance_ms, date_ms }).collect()
     }
 
-    /// A new shard of these slots, under these epochs, when the wall clock shows `wall`. Expiries keep their dates. `seed` is that of the
+    /// A new shard of these slots, under these epochs, when the wall clock shows `wall`. Expiries keep their dates, and leases are over. `seed` is that of the
     /// old cluster: keys lie in the order of their hashes.
     pub fn of_slots(seed: u64, slots: Vec<(RestoredSlot, Epoch)>, wall: LogTime) -> Self {
         // The time of a slot never goes back, and is never ahead of log time.
@@ -101,6 +104,7 @@ impl Keyspace {
             keyspace.install(restored.slot, data);
             keyspace.moves.note_founded(restored.slot, epoch);
         }
+        keyspace.end_leases();
         keyspace
     }
 }

@@ -153,14 +153,36 @@ fn stored_data_opens_and_answers_as_it_did() {
         let written = std::fs::read(sample.join("expected.json")).unwrap();
         expected.extend(serde_json::from_slice::<Vec<Json>>(&written).unwrap());
         alone(|| opens_and_answers(&sample, &expected));
+        // Format 1 had no backups.
+        if !sample.ends_with("1") {
+            alone(|| restores_and_answers(&sample, &expected));
+        }
     }
     assert!(!expected.is_empty());
 }
 
-fn opens_and_answers(sample: &Path, expected: &[Json]) {
+/// These parts of a sample's data in a new directory; none: all.
+fn unpack(sample: &Path, parts: &[&str]) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
-    let unpacked = Command::new("tar").arg("-xJf").arg(sample.join("data.tar.xz")).arg("-C").arg(dir.path()).status();
+    let unpacked =
+        Command::new("tar").arg("-xJf").arg(sample.join("data.tar.xz")).arg("-C").arg(dir.path()).args(parts).status();
     assert!(unpacked.unwrap().success(), "{} needs tar and xz-utils", sample.display());
+    dir
+}
+
+fn restores_and_answers(sample: &Path, expected: &[Json]) {
+    let dir = unpack(sample, &["shards.toml", "backup"]);
+    let empty = Revived::start(dir.path());
+    let restore =
+        Command::new(env!("CARGO_BIN_EXE_pontoon")).args(["restore", "backup"]).current_dir(&dir).output().unwrap();
+    assert!(restore.status.success(), "{}", String::from_utf8_lossy(&restore.stderr));
+    // Parameters are no part of a backup.
+    let of_data: Vec<Json> = expected.iter().filter(|it| it["command"][0] != "CONFIG").cloned().collect();
+    answers_are_as_written(&mut empty.connect(), &of_data);
+}
+
+fn opens_and_answers(sample: &Path, expected: &[Json]) {
+    let dir = unpack(sample, &[]);
     let config = dir.path().join("shards.toml");
 
     let first = Revived::start(dir.path());

@@ -11,10 +11,12 @@
 //!
 //! Invariant: elapsed time and lease time of a queue never go back, wherever it is moved or copied to.
 
+use std::collections::BTreeMap;
+
 use super::super::full_key::FullKey;
 use super::super::slot_data::SlotData;
 use super::super::store::Keyspace;
-use super::super::value::{Collection, DATE_MAX_MS, Queue, Value};
+use super::super::value::{Collection, DATE_MAX_MS, Queue, TaskLine, TaskSpot, Value};
 use crate::protocol::wire::{Wire, wire_struct};
 use crate::topology::LogTime;
 
@@ -92,6 +94,23 @@ impl Keyspace {
         self.change(key.slot(), key.database, |data| {
             data.set_versions(data.version().max(from.version), data.last_removal_version());
         });
+    }
+
+    /// Lets the lease time of each slot go on to where its last lease ends.
+    pub(in super::super) fn end_leases(&mut self) {
+        let mut left_ms = BTreeMap::new();
+        for (key, queue) in self.queues() {
+            let leases = queue.spots_from(TaskSpot::before(TaskLine::Leases, 0));
+            let last_end_ms = leases.last().and_then(|spot| u64::try_from(spot.key).ok()).unwrap_or(0);
+            let longest_ms: &mut u64 = left_ms.entry(key.slot()).or_default();
+            *longest_ms =
+                last_end_ms.saturating_sub(self.slot_clocks(key, self.log_time).of(queue).lease_ms).max(*longest_ms);
+        }
+        for (slot, by_ms) in left_ms {
+            self.change(slot, Default::default(), |data| {
+                data.lease_lag_ms = data.lease_lag_ms.saturating_sub_unsigned(by_ms)
+            });
+        }
     }
 
     /// So much time has gone by without a leader. A locked slot is left alone: its work has to do what its trial did.
