@@ -15,7 +15,7 @@ use crate::protocol::command::{CommandId, CommandSpec, Merge, Route};
 use crate::protocol::errors;
 use crate::protocol::reply::ReplyWriter;
 use crate::protocol::reply_scan::{bulk, integer, is_error, is_null};
-use crate::protocol::request::{Args, write_array};
+use crate::protocol::request::{Args, request_of};
 use crate::protocol::wire::Wire;
 use crate::topology::{Database, Selection, ShardId, Slot};
 
@@ -132,14 +132,14 @@ impl AcrossCall<'_> {
     /// A command for the key at a position, with more words behind it.
     fn of_key(&mut self, purpose: Purpose, name: &str, position: usize, more: &[&[u8]]) -> Result<Asked, Halt> {
         let words = [&[name.as_bytes(), self.args.get(position)], more].concat();
-        self.command(self.part_at(position), purpose, &request_of(words))
+        self.command(self.part_at(position), purpose, &request_of(&words))
     }
 
     /// What the command says if its first key is its second too: all but whether the true second is of the right type.
     fn probe_first_key(&mut self) -> Result<Asked, Halt> {
         let mut words: Vec<&[u8]> = self.args.from(0).collect();
         words[2] = words[1];
-        self.probe(self.part_at(1), &request_of(words))
+        self.probe(self.part_at(1), &request_of(&words))
     }
 
     /// Of a script, which is told that nobody listens. The first part is the coordinator's own.
@@ -276,10 +276,4 @@ impl AcrossCall<'_> {
         let first = || self.spec.slots(self.args, self.selection).next().map_or(0, |slot| self.parts.of(slot));
         Ok(largest.map_or_else(first, |(part, _)| part))
     }
-}
-
-fn request_of(words: Vec<&[u8]>) -> Vec<u8> {
-    let mut request = Vec::new();
-    write_array(&mut request, words.into_iter());
-    request
 }

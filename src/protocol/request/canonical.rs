@@ -62,6 +62,13 @@ pub fn write_array<'a>(out: &mut Vec<u8>, args: impl ExactSizeIterator<Item = &'
     }
 }
 
+/// The canonical form of a request of these words.
+pub fn request_of(words: &[&[u8]]) -> Vec<u8> {
+    let mut request = Vec::new();
+    write_array(&mut request, words.iter().copied());
+    request
+}
+
 /// The number in the line that `kind` opens at `at`, and where the next line starts.
 #[inline]
 pub(super) fn length_line(bytes: &[u8], at: usize, kind: u8) -> Result<(usize, usize), MalformedRequest> {

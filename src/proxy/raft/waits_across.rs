@@ -23,7 +23,7 @@ use crate::protocol::identity::CancelHow;
 use crate::protocol::queue_parts::PartedName;
 use crate::protocol::reply::ReplyWriter;
 use crate::protocol::reply_scan::integer;
-use crate::protocol::request::{Args, Span, parse_array, write_array};
+use crate::protocol::request::{Args, Span, parse_array, request_of};
 use crate::protocol::{errors, patience, transaction};
 
 /// After so many leases without news a client looks again: nobody tells it of a group that was destroyed.
@@ -104,12 +104,6 @@ impl Command {
     fn is_of_streams(&self) -> bool {
         self.taking == Some(Taking::Streams)
     }
-}
-
-fn request_of(words: &[&[u8]]) -> Vec<u8> {
-    let mut request = Vec::new();
-    write_array(&mut request, words.iter().copied());
-    request
 }
 
 impl Frontend<RaftShards> {

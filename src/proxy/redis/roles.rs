@@ -4,8 +4,7 @@
 //! A leader that was recognised stays one until it says otherwise, is unreachable, or is silent while another one
 //! claims to lead: so a restarted old leader that knows nothing yet does not take the place of the new one.
 
-use crate::protocol::numbers::parse_i64;
-use crate::protocol::reply_scan::{array_elements, integer};
+use crate::protocol::reply_scan::{array_elements, bulk, integer};
 use crate::protocol::request::Span;
 
 /// What a server says that it is.
@@ -83,13 +82,6 @@ fn texts(reply: &[u8]) -> Option<Vec<&str>> {
     array_elements(reply, &mut spans).ok()??;
     let text = |span: &Span| std::str::from_utf8(bulk(&reply[span.start as usize..span.end as usize])?).ok();
     spans.iter().map(text).collect()
-}
-
-/// The bytes of a bulk string that is all of `reply`.
-fn bulk(reply: &[u8]) -> Option<&[u8]> {
-    let end = memchr::memchr(b'\r', reply)?;
-    let length = usize::try_from(parse_i64(reply.get(1..end)?)?).ok()?;
-    reply.get(end + 2..)?.get(..length)
 }
 
 /// A server as its group's choice sees it.
