@@ -49,6 +49,15 @@ impl ReadCluster {
         self.catalog().shard(shard).map_or_else(|| format!("shard {shard}"), |it| format!("shard `{}`", it.name))
     }
 
+    /// How far the clock here is from the median of the nodes' clocks, if any answers.
+    pub async fn clock_distance(&self) -> Option<Duration> {
+        let answers = self.operator.ask_all_within(&self.nodes(), &ControlRequest::Status, PATIENCE).await;
+        let date_ms = |answer| if let Ok(ControlReply::Status(report)) = answer { report.clock.date_ms } else { None };
+        let mut dates: Vec<u64> = answers.into_iter().filter_map(date_ms).collect();
+        dates.sort_unstable();
+        dates.get(dates.len() / 2).map(|median| Duration::from_millis(median.abs_diff(self.clock.wall().get())))
+    }
+
     /// The nodes that have a replica of the shard and answer. The leader, whom clients wait for, comes after the followers.
     ///
     /// # Errors

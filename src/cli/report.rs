@@ -473,8 +473,8 @@ fn full_disk(report: &NodeReport) -> Option<String> {
 
 /// What there is to say of a node whose clock is wrong.
 fn wrong_clock(report: &NodeReport) -> Option<String> {
-    let (off, way) = (report.clock_off_ms.unsigned_abs(), if report.clock_off_ms > 0 { "ahead of" } else { "behind" });
-    report.clock_is_far.then(|| format!("its clock is {off} ms {way} the others: it leads no shard"))
+    let (off, way) = (report.clock.off_ms.unsigned_abs(), if report.clock.off_ms > 0 { "ahead of" } else { "behind" });
+    report.clock.is_far.then(|| format!("its clock is {off} ms {way} the others: it leads no shard"))
 }
 
 fn shard(gathered: &Gathered, catalog: &Catalog, record: &ShardRecord) -> ShardStatus {

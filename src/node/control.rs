@@ -7,8 +7,8 @@ use super::node_data::NodeDataError;
 use super::server::Node;
 use super::{export, preflight, registration, upgrade};
 use crate::protocol::control::{
-    ActivityReport, ControlReply, ControlRequest, DiskReport, NodeReport, ProxyReport, ReleasedSlot, ReplicaReport,
-    SlotUsage, TypeReport, Welcome,
+    ActivityReport, ClockReport, ControlReply, ControlRequest, DiskReport, NodeReport, ProxyReport, ReleasedSlot,
+    ReplicaReport, SlotUsage, TypeReport, Welcome,
 };
 use crate::protocol::frame::{FrameError, Kind, put_numbered, split_numbered};
 use crate::protocol::verification::{MarkDigests, MarkId, SlotKeys};
@@ -255,8 +255,11 @@ fn report(node: &Node) -> NodeReport {
             wanted_bytes: node.engine.disks().wanted_bytes(),
             is_full: node.engine.disks().room() < Room::Enough,
         },
-        clock_off_ms: node.engine.clocks().off_ms(),
-        clock_is_far: node.engine.clocks().is_far(),
+        clock: ClockReport {
+            date_ms: Some(node.clock.wall().get()),
+            off_ms: node.engine.clocks().off_ms(),
+            is_far: node.engine.clocks().is_far(),
+        },
         move_bytes_per_second: node.engine.move_options().bytes_per_second,
         file_trouble: node.file_trouble.reason(catalog.map_or(0, |c| c.version)),
         leaders: node.engine.leaders_report(),

@@ -332,12 +332,9 @@ pub struct NodeReport {
     /// Its disk.
     #[serde(flatten)]
     pub disk: DiskReport,
-    /// How far its clock is ahead of the median of those that it hears of, in milliseconds.
-    #[serde(default)]
-    pub clock_off_ms: i64,
-    /// Whether that is so far that it leads no shard.
-    #[serde(default)]
-    pub clock_is_far: bool,
+    /// Its clock.
+    #[serde(flatten)]
+    pub clock: ClockReport,
     /// How many bytes a second it sends at most when slots move; zero: as many as it can.
     #[serde(default)]
     pub move_bytes_per_second: u64,
@@ -362,6 +359,20 @@ pub struct NodeReport {
     /// Its secrets, its certificate and its links.
     #[serde(default, skip_serializing_if = "TlsReport::is_empty")]
     pub tls: TlsReport,
+}
+
+/// A node's wall clock.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClockReport {
+    /// What it shows, in milliseconds since 1970. Release 0.1.0 does not say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub date_ms: Option<u64>,
+    /// How far it is ahead of the median of those that it hears of, in milliseconds.
+    #[serde(default, rename = "clock_off_ms")]
+    pub off_ms: i64,
+    /// Whether that is so far that it leads no shard.
+    #[serde(default, rename = "clock_is_far")]
+    pub is_far: bool,
 }
 
 /// The room on a node's disk.

@@ -48,6 +48,9 @@ fn all_that_a_cluster_has_comes_back_in_another_shape() {
     assert!(old.status()["backup"].is_null());
     assert!(done(&old.run(&["backup", url])).contains("can be restored: 20"));
     assert!(done(&old.run(&["status"])).contains("backup: up to 20"));
+    let mut next_month = std::process::Command::new("faketime");
+    next_month.args(["--exclude-monotonic", "-f", "+30d", PONTOON, "backup", url, "--config"]).arg(old.config());
+    refused(&next_month.output().unwrap(), "s from the nodes' clocks");
     refused(&old.run(&["restore", url]), "a cluster is created only once");
 
     // Links of the new cluster prove a secret.

@@ -27,6 +27,8 @@ const CATALOG_PAUSE: Duration = Duration::from_millis(500);
 const TELL_PAUSE: Duration = Duration::from_secs(1);
 /// Before a backup that follows begins again after trouble.
 const TROUBLE_PAUSE: Duration = Duration::from_secs(2);
+/// A backup's dates are those of the clock here. A wrong one would remove what `--keep` is to keep, and date all that follows wrongly.
+const CLOCK_DISTANCE_MAX: Duration = Duration::from_secs(60);
 /// How often one that does not follow may fall behind.
 const GAPS_MAX: u32 = 3;
 
@@ -146,6 +148,12 @@ impl Recorder {
 
     /// Becomes the writer of the backup.
     async fn take_over(&mut self) -> Result<Manifest, BackupError> {
+        if let Some(distance) = self.cluster.clock_distance().await.filter(|distance| *distance > CLOCK_DISTANCE_MAX) {
+            return Err(BackupError::Unavailable(format!(
+                "the clock here is {} s from the nodes' clocks",
+                distance.as_secs()
+            )));
+        }
         let found = self.store.run(|store| store.claim().and_then(|()| Manifest::find(store))).await?;
         if !self.writers.is_empty() {
             check_writer(found.as_ref(), &self.writers)?;
@@ -165,6 +173,14 @@ impl Recorder {
             return Err(BackupError::Refused(format!(
                 "it has a backup of cluster {}, and this is cluster {}: use another place",
                 manifest.cluster, catalog.cluster
+            )));
+        }
+        let ahead_ms =
+            manifest.spans.last().map_or(0, |span| span.until_ms.saturating_sub(self.cluster.clock.wall().get()));
+        if Duration::from_millis(ahead_ms) > CLOCK_DISTANCE_MAX {
+            return Err(BackupError::Refused(format!(
+                "its last moment is {} s in the future, so it was made while the clocks were wrong: use another place",
+                ahead_ms / 1000
             )));
         }
         // A segment that was given up may still arrive: so its name is never used again.

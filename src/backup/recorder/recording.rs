@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::{Recorder, check_writer};
+use super::{CLOCK_DISTANCE_MAX, Recorder, check_writer};
 use crate::backup::checkpoints::{Checkpoint, Checkpoints, SealedCheckpoint};
 use crate::backup::copier::{CopiedStates, Copier};
 use crate::backup::manifest::{BackupSpan, FullCopy, LogEnds, Manifest};
@@ -111,12 +111,19 @@ impl<'a> SpanRecording<'a> {
     pub async fn run(mut self) -> Result<SpanEnd, BackupError> {
         self.begin();
         let (follows, mut stopped) = (self.recorder.options.follows, None);
+        let clock = &self.recorder.cluster.clock;
+        let (began, began_ms) = (clock.now(), clock.wall().get());
         loop {
             self.look_at_catalog();
             if let Some(reason) = self.wait().await? {
                 return self.end_at_gap(reason).await;
             }
             let now = self.now();
+            if Duration::from_millis(clock.wall().get().saturating_sub(began_ms)).abs_diff(now.since(began))
+                > CLOCK_DISTANCE_MAX
+            {
+                return Err(BackupError::Unavailable("the clock here has jumped".to_owned()));
+            }
             self.seal(now);
             self.look_for_trouble(now)?;
             if *self.recorder.stop.borrow() {

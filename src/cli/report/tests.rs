@@ -55,8 +55,7 @@ fn answered(catalog: &Catalog, node: &str, role: Role, term: u64, applied: u64, 
         memory_limit_bytes: 999,
         evicted_keys: 0,
         disk: Default::default(),
-        clock_off_ms: 0,
-        clock_is_far: false,
+        clock: Default::default(),
         move_bytes_per_second: 0,
         file_trouble: None,
         leaders: LeadersReport::default(),
@@ -123,7 +122,7 @@ fn a_node_with_a_full_disk_is_told_of() {
 fn a_node_with_a_wrong_clock_is_told_of() {
     let mut gathered = gathered();
     let report = gathered.answers[0].report.as_mut().unwrap();
-    (report.clock_off_ms, report.clock_is_far) = (-60_000, true);
+    (report.clock.off_ms, report.clock.is_far) = (-60_000, true);
     let table = StatusReport::of(&gathered).table();
     assert!(table.contains("yes, but its clock is 60000 ms behind the others: it leads no shard"), "{table}");
 }
