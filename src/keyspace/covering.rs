@@ -57,6 +57,10 @@ impl Keyspace {
                 reply.integer(self.held_slots(covered.slots(), selection.database));
                 Ok(())
             }
+            CommandId::ImportHolder => {
+                reply.integer(self.holder(covered.slots(), selection.database).into());
+                Ok(())
+            }
             // The section about keys: all others are a proxy's.
             CommandId::Info => {
                 let line =
@@ -104,8 +108,9 @@ impl Keyspace {
         if let Ok(command @ (CommandId::ImportHold | CommandId::ImportRelease)) = command {
             let covered = self.covered(wanted);
             coverage::put(out, &covered);
-            self.set_hold(covered.slots(), command == CommandId::ImportHold);
-            ReplyWriter::new(out, resp3).ok();
+            let mut reply = ReplyWriter::new(out, resp3);
+            let done = self.apply_hold(&Vec::from_iter(covered.slots()), command == CommandId::ImportHold, args);
+            write_error(done.map(|()| reply.ok()), &mut reply);
             return Applied::Reply;
         }
         let Ok(flush @ (CommandId::FlushAll | CommandId::FlushDb)) = command else {

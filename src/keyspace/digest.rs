@@ -124,7 +124,7 @@ fn digest_of_slot(data: &SlotData) -> u64 {
     if data.shift_ms != 0 {
         hash.update(&data.shift_ms.to_le_bytes());
     }
-    if data.holds != 0 {
+    if data.holds.any() {
         hash.update(&data.holds.to_le_bytes());
     }
     if data.lease_lag_ms != 0 {

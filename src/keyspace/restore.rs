@@ -99,7 +99,8 @@ impl Keyspace {
         for (restored, epoch) in slots {
             let shift_ms = restored.ahead_ms() - ahead_ms;
             let mut data = Arc::unwrap_or_clone(restored.data);
-            (data.epoch, data.shift_ms) = (epoch, shift_ms);
+            // An import that went on here would miss all that lies between the backup and its own checkpoint.
+            (data.epoch, data.shift_ms, data.holds) = (epoch, shift_ms, Default::default());
             data.set_versions(data.version() + VERSIONS_SKIPPED, data.last_removal_version());
             keyspace.install(restored.slot, data);
             keyspace.moves.note_founded(restored.slot, epoch);

@@ -6,6 +6,7 @@
 //! without records is as good as none.
 
 use super::full_key::FullKey;
+use super::keys::SlotHolds;
 use super::record::{ExpireAt, HashPosition, Key, Record};
 use super::removals::LastRemovals;
 use super::slot_time::shifted;
@@ -22,8 +23,8 @@ pub struct SlotData {
     pub shift_ms: i64,
     /// How far the lease time of its queues is behind its time. While it is not served: its lease time itself, or zero without queues.
     pub lease_lag_ms: i64,
-    /// A bit for each database in which nothing expires (`keys::hold`).
-    pub holds: u32,
+    /// The databases in which nothing expires.
+    pub holds: SlotHolds,
     /// Of the whole database that lies here, from its first removal on.
     pub removals: Option<Box<LastRemovals>>,
     version: u64,
@@ -86,18 +87,7 @@ impl SlotData {
 
     /// What has expired in a database when log time is `clock`: all up to this time.
     pub const fn expired_until_ms(&self, database: Database, clock: LogTime) -> u64 {
-        if self.is_held(database) { 0 } else { self.now_ms(clock) }
-    }
-
-    /// Whether expiry is held in a database.
-    pub const fn is_held(&self, database: Database) -> bool {
-        self.holds as u64 >> database.byte() & 1 == 1
-    }
-
-    /// Begins or ends the hold of a database of clients.
-    pub const fn set_held(&mut self, database: Database, is_held: bool) {
-        let bit = (1_u64 << database.byte()) as u32;
-        self.holds = if is_held { self.holds | bit } else { self.holds & !bit };
+        if self.holds.has(database) { 0 } else { self.now_ms(clock) }
     }
 
     /// The time by which leases end, when log time is `clock`.
@@ -187,7 +177,7 @@ impl SlotData {
     /// The earliest expiry of a key or a field, by log time.
     #[inline]
     pub fn next_expiry(&self) -> Option<ExpireAt> {
-        let is_plain = self.tables.others.is_empty() && self.holds == 0;
+        let is_plain = self.tables.others.is_empty() && !self.holds.any();
         let at = if is_plain { self.tables.first.next_expiry()? } else { self.earliest()?.0 };
         Some(shifted(at, self.shift_ms.saturating_neg()))
     }
@@ -319,7 +309,7 @@ impl SlotData {
 
     /// The earliest expiry by the slot's time, and in which database.
     fn earliest(&self) -> Option<(ExpireAt, Database)> {
-        let expiring = self.tables().filter(|(database, _)| !self.is_held(*database));
+        let expiring = self.tables().filter(|(database, _)| !self.holds.has(*database));
         expiring.filter_map(|(database, table)| Some((table.next_expiry()?, database))).min()
     }
 }

@@ -201,8 +201,11 @@ impl Keyspace {
 
     /// The databases of clients that have keys here, or a hold on expiry.
     pub fn databases(&self) -> Vec<DatabaseReport> {
-        let holds =
-            if self.has_holds() { self.slots.iter().flatten().fold(0, |all, data| all | data.holds) } else { 0 };
+        let holds = if self.has_holds() {
+            self.slots.iter().flatten().fold(0, |all, data| all | data.holds.databases)
+        } else {
+            0
+        };
         let report = |database: Database| {
             let bytes = database.home().and_then(|slot| self.slot(slot)).map(|data| data.sums(database).held.bytes());
             DatabaseReport {

@@ -100,7 +100,7 @@ impl Totals {
     pub fn add(&mut self, slot: Slot, data: &SlotData) {
         data.tables().for_each(|(database, table)| self.exchange(database, &Sums::default(), &table.sums()));
         self.occupied.set(slot, data.keys() > 0);
-        self.held_slots += u32::from(data.holds != 0);
+        self.held_slots += u32::from(data.holds.any());
         self.set_timer(slot, None, data.next_expiry());
     }
 
@@ -108,7 +108,7 @@ impl Totals {
     pub fn take(&mut self, slot: Slot, data: &SlotData) {
         data.tables().for_each(|(database, table)| self.exchange(database, &table.sums(), &Sums::default()));
         self.occupied.set(slot, false);
-        self.held_slots -= u32::from(data.holds != 0);
+        self.held_slots -= u32::from(data.holds.any());
         self.set_timer(slot, data.next_expiry(), None);
     }
 }

@@ -65,11 +65,14 @@ fn a_redis_is_followed_over_a_stop_and_switched() {
     assert!(!refuses_writes(&source));
     say(&mut theirs, "SET a right");
     for _ in 0..2 {
-        Importer::start(&cluster, &format!("{url} --switch")).ends(0, "point clients at");
+        Importer::start(&cluster, &format!("{url} --switch"))
+            .ends(0, "`CONFIG SET min-slaves-to-write 0`\nthe source refuses");
     }
     say(&mut replica.connect(), "REPLICAOF NO ONE");
     assert!(refuses_writes(&source) && refuses_writes(&replica));
     say(&mut theirs, "CONFIG SET min-replicas-to-write 0");
+    // That was a rehearsal: what the source takes from here on is not in the cluster.
+    Importer::start(&cluster, &format!("{url} --switch")).ends(1, "the source has changed since");
     assert_equal(&contents(&mut theirs, 0..4), &contents(&mut ours, 0..4));
     assert_eq!(ask(&mut ours, "XPENDING x g").unwrap(), ask(&mut theirs, "XPENDING x g").unwrap());
     assert_eq!(ask(&mut ours, "IMPORT.HELD").unwrap(), Value::Int(0));
@@ -150,6 +153,23 @@ fn a_hold_moves_with_its_slots_until_it_is_given_up() {
     Importer::start(&cluster, "--release").ends(0, "keys expire again");
     assert_eq!(contents(&mut ours, 0..1).len(), 1);
     Importer::start(&cluster, &source.url()).ends(1, "cannot go on");
+    cluster.end();
+}
+
+#[test]
+fn an_import_writes_only_while_the_hold_is_its_own() {
+    let (cluster, source) = (two_shards(), Source::start(""));
+    let (mut theirs, mut ours, url) = (source.connect(), cluster.connect(), source.url());
+    say(&mut theirs, "SET k v");
+    let importer = Importer::start(&cluster, &url);
+    await_answer(&mut ours, "GET k", "v", &importer);
+    say(&mut ours, "DEL k");
+    Importer::start(&cluster, &format!("{url} --state other")).ends(1, "another import holds this database");
+    Importer::start(&cluster, "--release").ends(0, "keys expire again");
+    say(&mut ours, "SET ours 1");
+    say(&mut theirs, "FLUSHALL");
+    importer.ends(1, "its hold on database 0");
+    assert_eq!(ask(&mut ours, "EXISTS ours").unwrap(), Value::Int(1));
     cluster.end();
 }
 

@@ -176,8 +176,12 @@ fn restores_and_answers(sample: &Path, expected: &[Json]) {
     let restore =
         Command::new(env!("CARGO_BIN_EXE_pontoon")).args(["restore", "backup"]).current_dir(&dir).output().unwrap();
     assert!(restore.status.success(), "{}", String::from_utf8_lossy(&restore.stderr));
-    // Parameters are no part of a backup.
-    let of_data: Vec<Json> = expected.iter().filter(|it| it["command"][0] != "CONFIG").cloned().collect();
+    // Parameters and holds are not restored.
+    let of_data: Vec<Json> = expected
+        .iter()
+        .filter(|it| it["command"][0] != "CONFIG" && it["command"][0] != "IMPORT.HOLDER")
+        .cloned()
+        .collect();
     answers_are_as_written(&mut empty.connect(), &of_data);
 }
 

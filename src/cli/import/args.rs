@@ -55,7 +55,7 @@ pub struct ImportArgs {
     /// Where the import keeps how far it is, what it has received, and what it left out
     #[arg(long, env = "PONTOON_STATE", value_name = "DIR", default_value = "./pontoon-import")]
     pub state: PathBuf,
-    /// How long writes may still be on their way after a crash or a lost connection, in milliseconds. Not less than the proxy's deadline for them
+    /// How long writes may still be on their way after a crash or a lost connection, in milliseconds. More than the proxy's --deadline-ms
     #[arg(long, env = "PONTOON_SETTLE_MS", default_value_t = patience::LONGEST.as_millis() as u64)]
     pub settle_ms: u64,
     /// Print progress and the result as JSON, a line each

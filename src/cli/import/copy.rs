@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, bail};
 use serde::{Deserialize, Serialize};
 
 use super::job::{ImportJob, StopAsked};
@@ -65,14 +65,10 @@ pub fn run(job: &ImportJob, source: &mut dyn KeySource) -> Result<()> {
     copier.save()
 }
 
-/// Of an import that is complete: makes sure that this was the source. Another file may have taken its name.
-pub fn ensure_unchanged(job: &ImportJob, source: &dyn KeySource) -> Result<()> {
+/// Of an import that is complete: whether this was the source. Another file may have taken its name.
+pub fn is_unchanged(job: &ImportJob, source: &dyn KeySource) -> Result<bool> {
     let identity = source.identity();
-    ensure!(
-        identity.is_none() || job.state().load(IDENTITY_FILE)? == Some(identity),
-        "an import from there is complete, and the source has changed since: empty its databases to import it anew, or add to them with --merge"
-    );
-    Ok(())
+    Ok(identity.is_none() || job.state().load(IDENTITY_FILE)? == Some(identity))
 }
 
 impl Copier<'_> {
@@ -85,6 +81,7 @@ impl Copier<'_> {
         }
         if self.job.clock.now().since(self.saved_at) >= CHECKPOINT_INTERVAL {
             self.save()?;
+            self.job.check_holds()?;
         }
         self.items += 1;
         Ok(self.items > self.checkpoint.items)

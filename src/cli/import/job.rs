@@ -18,7 +18,7 @@ use super::connection::{Doorway, RespConnection, RespValue, ServerSays, is_refus
 use super::lock;
 use super::meter::ImportMeter;
 use super::state::StateDirectory;
-use crate::net::{Clock, Moment};
+use crate::net::{Clock, Entropy, Moment};
 use crate::protocol::glob;
 use crate::topology::DATABASE_NUMBERS;
 
@@ -59,11 +59,23 @@ pub struct ImportJob {
     paid_at: Mutex<Moment>,
 }
 
+/// How far the import of a directory is when a run begins.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum ImportStage {
+    /// Something is to be read.
+    Open,
+    /// All has arrived, and the holds are still to be ended.
+    Ending,
+    Ended,
+}
+
 /// What says which import a directory belongs to, and how far it is as a whole.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct JobRecord {
     /// The source and the flags that choose keys.
     what: String,
+    /// What the cluster knows the directory's imports by. Not zero.
+    number: u32,
     claimed: BTreeSet<u32>,
     /// All has arrived, and the holds are ended or about to be.
     is_complete: bool,
@@ -98,13 +110,13 @@ impl ImportJob {
         self.state.as_ref().expect("who writes has a directory")
     }
 
-    /// Goes on with the import of the directory, or begins a new one. True: it was complete already.
-    pub fn begin(&self, what: String) -> Result<bool> {
+    /// Goes on with the import of the directory, or begins a new one.
+    pub fn begin(&self, what: String) -> Result<ImportStage> {
         let (state, place) = (self.state(), self.args.state.display());
         let before: JobRecord = state.load(RECORD_FILE)?.unwrap_or_default();
         let (mut is_held, mut has_keys) = (true, false);
         for &database in &before.claimed {
-            is_held &= self.ask(database, &["IMPORT.HELD"])?.into_integer()? > 0;
+            is_held &= self.holder(database)? == before.number;
             has_keys |= self.ask(database, &["DBSIZE"])?.into_integer()? > 0;
         }
         let is_same = before.what == what;
@@ -122,7 +134,8 @@ impl ImportJob {
             ),
             (false, false) => false,
         };
-        let record = if goes_on { before } else { JobRecord { what, ..JobRecord::default() } };
+        let number = if before.number == 0 { Entropy::system().next() as u32 | 1 } else { before.number };
+        let record = if goes_on { before } else { JobRecord { what, number, ..JobRecord::default() } };
         if !goes_on {
             state.remove(&FILES)?;
             state.save(RECORD_FILE, &record)?;
@@ -130,9 +143,36 @@ impl ImportJob {
         *lock(&self.account) = LeftOutAccount::open(state.path.join(ACCOUNT_FILE));
         self.claimed.store(record.claimed.iter().map(|database| 1 << database).sum(), Relaxed);
         self.is_resumed.store(!record.claimed.is_empty(), Relaxed);
-        let is_complete = record.is_complete;
+        let stage = match (record.is_complete, is_held) {
+            (false, _) => ImportStage::Open,
+            (true, true) => ImportStage::Ending,
+            (true, false) => ImportStage::Ended,
+        };
         *lock(&self.record) = record;
-        Ok(is_complete)
+        Ok(stage)
+    }
+
+    /// The number of the import that holds a database; zero: none.
+    fn holder(&self, database: u32) -> Result<u32> {
+        let holder = self.persist(&self.target, &mut None, |connection| {
+            connection.select(database)?;
+            connection.ask(&["CLIENT", "READS", "STRONG"])?;
+            connection.ask(&["IMPORT.HOLDER"])?.into_integer()
+        })?;
+        Ok(u32::try_from(holder)?)
+    }
+
+    /// Makes sure that nobody has ended a hold. Clients may use such a database, and a flush would remove their keys.
+    pub fn check_holds(&self) -> Result<()> {
+        let JobRecord { number, claimed, .. } = lock(&self.record).clone();
+        for database in claimed {
+            let to = &self.args.to;
+            ensure!(
+                self.holder(database)? == number,
+                "the import cannot go on: its hold on database {database} of {to} was ended"
+            );
+        }
+        Ok(())
     }
 
     /// The source of the directory's import has another address now.
@@ -161,7 +201,16 @@ impl ImportJob {
             "database {database} of {} has {keys} keys: an import needs an empty one, and --merge adds to one that is in use",
             self.args.to
         );
-        self.ask(database, &["IMPORT.HOLD"]).context("expiry cannot be held (is the cluster's upgrade finished?)")?;
+        self.ask(database, &["IMPORT.HOLD", &record.number.to_string()]).map_err(|error| {
+            let advice = match error.downcast_ref::<ServerSays>() {
+                Some(ServerSays(text)) if text.starts_with("ERR unknown") => " (is the cluster's upgrade finished?)",
+                Some(ServerSays(text)) if text.starts_with("ERR another") => {
+                    " (if that has stopped, --release gives it up)"
+                }
+                _ => "",
+            };
+            error.context(format!("the expiry of database {database} cannot be held{advice}"))
+        })?;
         record.claimed.insert(database);
         self.state().save(RECORD_FILE, &*record)?;
         self.claimed.fetch_or(1 << database, Relaxed);
@@ -174,12 +223,21 @@ impl ImportJob {
 
     /// All has arrived: from here on nothing is written again, and keys expire.
     pub fn complete(&self) -> Result<()> {
+        if !lock(&self.record).is_complete {
+            self.check_holds()?;
+        }
         let mut record = lock(&self.record);
         record.is_switched |= self.args.switch;
         record.is_complete = true;
         self.state().save(RECORD_FILE, &*record)?;
-        record.claimed.iter().try_for_each(|database| self.ask(*database, &["IMPORT.RELEASE"]).map(drop))?;
-        self.state().remove(&FILES[1..])
+        for &database in &record.claimed {
+            // After a crash some slots may be held still, and another import may have come.
+            if [0, record.number].contains(&self.holder(database)?) {
+                self.ask(database, &["IMPORT.RELEASE"])?;
+            }
+        }
+        // The account stays, and the source's settings from before a switch.
+        self.state().remove(&FILES[1..3])
     }
 
     /// The databases that the flags choose.

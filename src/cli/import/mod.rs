@@ -45,7 +45,7 @@ use account::{ACCOUNT_FILE, LeftOutGroup};
 use args::{ImportArgs, SourceAddress};
 use compare::ImportComparison;
 use connection::Doorway;
-use job::{ImportJob, StopAsked};
+use job::{ImportJob, ImportStage, StopAsked};
 use meter::{ImportPhase, MeterReading};
 use redis::ReplicaRefused;
 use redis::scan::RedisScan;
@@ -79,6 +79,9 @@ struct Outcome {
     libraries: u64,
     left_out: Vec<LeftOutGroup>,
     comparison: Option<ImportComparison>,
+    /// After a switch: how each server of the source is opened again.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    way_back: Vec<String>,
 }
 
 pub async fn run(args: ImportArgs) -> Result<ExitCode> {
@@ -119,7 +122,8 @@ pub async fn run(args: ImportArgs) -> Result<ExitCode> {
     let [keys, kept, commands, libraries] =
         [&meter.keys, &meter.kept, &meter.commands, &meter.libraries].map(|it| it.load(Relaxed));
     let (elapsed_ms, left_out) = (job.clock.now().since(began).as_millis() as u64, lock(&job.account).groups());
-    let outcome = Outcome { result, elapsed_ms, keys, kept, commands, libraries, left_out, comparison };
+    let way_back = if result == Ending::Switched { redis::way_back(&job)? } else { Vec::new() };
+    let outcome = Outcome { result, elapsed_ms, keys, kept, commands, libraries, left_out, comparison, way_back };
     if job.args.json {
         print_json(&outcome)?
     } else {
@@ -170,7 +174,8 @@ fn work(job: &ImportJob) -> Result<(Ending, Option<ImportComparison>)> {
         job.rename_source(&address.to_string())?;
     }
     let mut comparison = None;
-    if !job.begin(format!("{address}{}", chosen.into_iter().flatten().collect::<String>()))? {
+    let stage = job.begin(format!("{address}{}", chosen.into_iter().flatten().collect::<String>()))?;
+    if stage == ImportStage::Open {
         if masters.is_empty() || args.merge || args.scan {
             copy::run(job, source.as_mut())?;
         } else {
@@ -183,8 +188,18 @@ fn work(job: &ImportJob) -> Result<(Ending, Option<ImportComparison>)> {
             }
         }
     }
-    copy::ensure_unchanged(job, source.as_ref())?;
     job.complete()?;
+    // A server may have taken writes since. Only one that is still fenced surely has not.
+    let is_current = match stage {
+        ImportStage::Open => true,
+        _ if args.switch => redis::are_fenced(&masters)?,
+        ImportStage::Ending => true,
+        ImportStage::Ended => masters.is_empty() && copy::is_unchanged(job, source.as_ref())?,
+    };
+    ensure!(
+        is_current,
+        "an import from there is complete, and the source has changed since, or may have: empty its databases to import it anew, or add to them with --merge"
+    );
     Ok((if args.switch { Ending::Switched } else { Ending::Imported }, comparison))
 }
 
@@ -224,6 +239,7 @@ impl Outcome {
         if writes && !self.left_out.is_empty() {
             lines.push(format!("{} names them all", job.args.state.join(ACCOUNT_FILE).display()));
         }
+        lines.extend(self.way_back.iter().map(|line| format!("to go back: {line}")));
         let others =
             [(self.commands, "commands"), (self.libraries, "libraries"), (self.kept, "keys were there already")];
         let others: String =

@@ -178,6 +178,7 @@ impl<'a> ClusterWriter<'a> {
     /// Empties a database, or all, as far as the import has claimed them.
     pub fn flush(&mut self, only: Option<u32>) -> Result<()> {
         self.drain()?;
+        self.job.check_holds()?;
         for database in self.job.claimed().into_iter().filter(|database| only.is_none_or(|only| only == *database)) {
             self.job.ask(database, &["FLUSHDB"])?;
         }

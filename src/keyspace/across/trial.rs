@@ -149,7 +149,8 @@ impl Keyspace {
         self.without_trace(&slots, |it| {
             // Guests expire as little as their hosts do.
             let mut empty = SlotData::default();
-            empty.holds = slots.iter().filter_map(|slot| it.slot(*slot)).fold(0, |all, data| all | data.holds);
+            empty.holds.databases =
+                slots.iter().filter_map(|slot| it.slot(*slot)).fold(0, |all, data| all | data.holds.databases);
             for slot in &slots {
                 if !it.has(*slot) {
                     it.install(*slot, empty.clone());

@@ -5,11 +5,16 @@
 //!
 //! Each slot knows which of its databases are held, and takes that along when it moves. To commands the present of such a database is the
 //! beginning of time ([`SlotTime`](super::super::SlotTime)), and it has no timers.
+//!
+//! One slot of each database, its *anchor*, also knows which import holds it. Two imports of one stream would execute each command twice.
 
 use std::sync::Arc;
 
 use super::super::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall};
 use super::super::store::Keyspace;
+use crate::protocol::errors;
+use crate::protocol::numbers::parse_i64;
+use crate::protocol::request::Args;
 use crate::topology::{Database, Slot};
 
 /// The commands here.
@@ -17,11 +22,51 @@ pub const COMMANDS: Commands = &[
     ("import.hold", Write(|call| set(call, true))),
     ("import.release", Write(|call| set(call, false))),
     ("import.held", Read(held)),
+    ("import.holder", Read(holder)),
 ];
+
+const HELD_BY_ANOTHER: &str = "ERR another import holds this database";
+
+/// The holds in one slot.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SlotHolds {
+    /// A bit for each database.
+    pub databases: u32,
+    /// The import that holds the database whose anchor this is; zero: none, or one without a number.
+    pub holder: u32,
+}
+
+impl SlotHolds {
+    /// Whether any database is held.
+    pub const fn any(self) -> bool {
+        self.databases != 0
+    }
+
+    /// Whether this one is.
+    pub const fn has(self, database: Database) -> bool {
+        self.databases as u64 >> database.byte() & 1 == 1
+    }
+
+    /// As they are stored and sent.
+    pub const fn to_le_bytes(self) -> [u8; 8] {
+        (self.databases as u64 | (self.holder as u64) << 32).to_le_bytes()
+    }
+
+    /// The other way.
+    pub const fn from_le_bytes(bytes: [u8; 8]) -> Self {
+        let both = u64::from_le_bytes(bytes);
+        Self { databases: both as u32, holder: (both >> 32) as u32 }
+    }
+}
+
+/// No two databases have the same.
+fn anchor(database: Database) -> Slot {
+    database.home().or(Slot::new(database.number().into())).expect("there are more slots than databases")
+}
 
 fn set(call: &mut WriteCall<'_>, is_held: bool) -> CommandResult {
     let slots: Vec<Slot> = call.keyspace.owned().iter().filter(|slot| call.keyspace.admits(*slot)).collect();
-    call.keyspace.set_hold(slots.into_iter(), is_held);
+    call.keyspace.apply_hold(&slots, is_held, call.args)?;
     call.reply.ok();
     Ok(())
 }
@@ -31,23 +76,57 @@ fn held(call: &mut ReadCall<'_>) -> CommandResult {
     Ok(())
 }
 
+fn holder(call: &mut ReadCall<'_>) -> CommandResult {
+    call.reply.integer(call.keyspace.holder(call.keyspace.owned().iter(), call.selection.database).into());
+    Ok(())
+}
+
 impl Keyspace {
-    /// Begins or ends the hold of the selected database, in those of these slots that it may have keys in.
-    pub(in crate::keyspace) fn set_hold(&mut self, slots: impl Iterator<Item = Slot>, is_held: bool) {
+    /// Applies `IMPORT.HOLD` or `IMPORT.RELEASE` to these slots.
+    pub(in crate::keyspace) fn apply_hold(&mut self, slots: &[Slot], is_held: bool, args: Args<'_>) -> CommandResult {
+        let holder = match args.len() {
+            1 => 0,
+            2 => parse_i64(args.get(1)).and_then(|number| u32::try_from(number).ok()).ok_or(errors::NOT_AN_INTEGER)?,
+            _ => return Err(errors::SYNTAX.into()),
+        };
         let database = self.selection.database;
-        for slot in slots.filter(|slot| database.home().is_none_or(|home| home == *slot)) {
-            if self.slot(slot).is_some_and(|data| data.is_held(database) != is_held)
+        if is_held && ![0, holder].contains(&self.holder(slots.iter().copied(), database)) {
+            return Err(HELD_BY_ANOTHER.into());
+        }
+        self.set_hold(slots, is_held.then_some(holder));
+        Ok(())
+    }
+
+    /// Begins the hold of the selected database for a holder, or ends it, in those of these slots that it may have keys in.
+    pub(in crate::keyspace) fn set_hold(&mut self, slots: &[Slot], holder: Option<u32>) {
+        let database = self.selection.database;
+        let bit = (1_u64 << database.byte()) as u32;
+        for &slot in slots.iter().filter(|slot| database.home().is_none_or(|home| home == **slot)) {
+            let Some(before) = self.slot(slot).map(|data| data.holds) else { continue };
+            let holds = SlotHolds {
+                databases: if holder.is_some() { before.databases | bit } else { before.databases & !bit },
+                holder: if slot == anchor(database) { holder.unwrap_or(0) } else { before.holder },
+            };
+            if holds != before
                 && let Some(mut data) = self.take_out(slot)
             {
-                Arc::make_mut(&mut data).set_held(database, is_held);
+                Arc::make_mut(&mut data).holds = holds;
                 self.install(slot, data);
             }
         }
     }
 
+    /// The import that holds a database, if its anchor is among these slots; else zero.
+    pub(in crate::keyspace) fn holder(&self, mut slots: impl Iterator<Item = Slot>, database: Database) -> u32 {
+        slots
+            .find(|slot| *slot == anchor(database))
+            .and_then(|slot| self.slot(slot))
+            .map_or(0, |data| data.holds.holder)
+    }
+
     /// In how many of these slots a database is held.
     pub(in crate::keyspace) fn held_slots(&self, slots: impl Iterator<Item = Slot>, database: Database) -> i64 {
-        slots.filter(|slot| self.slot(*slot).is_some_and(|data| data.is_held(database))).count() as i64
+        slots.filter(|slot| self.slot(*slot).is_some_and(|data| data.holds.has(database))).count() as i64
     }
 }
 
@@ -97,5 +176,18 @@ mod tests {
         assert!(loaded.databases()[0].is_held);
         apply(&mut loaded, 5000, "IMPORT.RELEASE");
         assert_ne!(loaded.digest(), keyspace.digest());
+    }
+
+    #[test]
+    fn a_database_is_held_by_one_import_and_by_none_after_a_restore() {
+        let mut keyspace = held();
+        let replies = ["HOLD 7", "HOLD 7", "HOLD 8", "HOLD", "HOLD -1", "HOLDER", "RELEASE", "HOLDER", "HOLD 8"]
+            .map(|line| apply(&mut keyspace, 5000, &format!("IMPORT.{line}")));
+        let starts = ["+OK", "+OK", "-ERR another", "-ERR another", "-ERR value", ":7", "+OK", ":0", "+OK"];
+        assert!(replies.iter().zip(starts).all(|(reply, start)| reply.starts_with(start)), "{replies:?}");
+        let seed = keyspace.seed;
+        let slots = keyspace.into_slots().into_iter().map(|slot| (slot.clone(), slot.epoch())).collect();
+        let restored = Keyspace::of_slots(seed, slots, LogTime(5000));
+        assert_eq!(["IMPORT.HELD", "IMPORT.HOLDER"].map(|line| read(&restored, 5000, line)), [":0\r\n"; 2]);
     }
 }

@@ -13,6 +13,8 @@ pub use expire::Conditions;
 pub use scan::{scan_number, scan_slot};
 pub use whole::{check_flush, flushed_by, keys_of, random_key_of};
 
+pub use hold::SlotHolds;
+
 use super::call::Commands;
 
 /// The commands of every file here.

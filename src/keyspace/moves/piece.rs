@@ -13,7 +13,7 @@
 //! | 8 forgotten | `u64 log time` until which sessions were forgotten |
 //! | 10 patch | `u64` version of the value that the target has, then as a key; a patch in the place of the value |
 //! | 11 shift | `i64 milliseconds` by which the slot's time is ahead of its shard's log time, if it is; from level 1 on |
-//! | 55 holds | `u32`, a bit for each database whose expiry is held, if any is; from level 1 on |
+//! | 55 holds | `u32`, a bit for each database whose expiry is held, and `u32 holder`, if any is; from level 1 on |
 //! | 13 lease time | `i64 milliseconds` at which the leases of its queues stand, if it has any; from level 1 on |
 //! | 9 waiter | `u128 session`, `u64 sequence`, `u8` [mode](Waiter::mode), `u32 length`, request |
 //!
@@ -23,6 +23,7 @@
 //! same data at different places. A piece of the second leader that does not begin where the last piece of the first one ended would leave
 //! something out, and is refused.
 
+use super::super::keys::SlotHolds;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::super::blocking::Waiter;
@@ -116,7 +117,7 @@ pub enum PieceItem<'a> {
     /// Where its lease time stands.
     LeaseTime(i64),
     /// The databases whose expiry is held.
-    Holds(u32),
+    Holds(SlotHolds),
     /// A blocked client.
     Waiter { id: WriteId, mode: u8, request: &'a [u8] },
 }
@@ -203,7 +204,7 @@ pub fn put_times(out: &mut Vec<u8>, frozen: &super::super::slot_data::SlotData) 
 }
 
 /// Says in which databases of the slot expiry is held.
-pub fn put_holds(out: &mut Vec<u8>, holds: u32) {
+pub fn put_holds(out: &mut Vec<u8>, holds: SlotHolds) {
     out.push(HOLDS);
     out.extend_from_slice(&holds.to_le_bytes());
 }
@@ -263,7 +264,7 @@ impl<'a> Items<'a> {
             FORGOTTEN => PieceItem::Forgotten(LogTime(self.u64()?)),
             SHIFT => PieceItem::Shift(i64::from_le_bytes(self.array()?)),
             LEASE_TIME => PieceItem::LeaseTime(i64::from_le_bytes(self.array()?)),
-            HOLDS => PieceItem::Holds(u32::from_le_bytes(self.array()?)),
+            HOLDS => PieceItem::Holds(SlotHolds::from_le_bytes(self.array()?)),
             WAITER => {
                 let (id, [mode]) = (self.id()?, self.array()?);
                 PieceItem::Waiter { id, mode, request: self.bytes()? }

@@ -230,7 +230,7 @@ impl Keyspace {
                         if self.level >= FORGOTTEN_LAST_FROM {
                             piece::put_forgotten(&mut pen.out, self.reply_cache.forgotten_until());
                         }
-                        for (slot, data) in frozen.iter().filter(|(_, data)| data.holds != 0) {
+                        for (slot, data) in frozen.iter().filter(|(_, data)| data.holds.any()) {
                             pen.slot(*slot);
                             piece::put_holds(&mut pen.out, data.holds);
                         }

@@ -169,7 +169,7 @@ impl AofReplay {
             let (mut keyspace, home) = (Keyspace::new(0), DATABASE.slot(b""));
             keyspace.rise(Level::NEWEST);
             keyspace.own(home, Epoch(1));
-            keyspace.within(DATABASE, |keyspace| keyspace.set_hold([home].into_iter(), true));
+            keyspace.within(DATABASE, |keyspace| keyspace.set_hold(&[home], Some(0)));
             keyspace
         }))
     }

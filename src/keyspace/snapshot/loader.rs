@@ -242,7 +242,7 @@ impl Loading {
         let mut data = SlotData::with_versions(epoch, version, last_removal);
         if !self.keyspace.level.is_first() {
             data.shift_ms = i64::from_le_bytes(payload.array()?);
-            data.holds = u32::from_le_bytes(payload.array()?);
+            data.holds = super::super::keys::SlotHolds::from_le_bytes(payload.array()?);
         }
         if lags {
             data.lease_lag_ms = i64::from_le_bytes(payload.array()?);

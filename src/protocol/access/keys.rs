@@ -72,7 +72,7 @@ impl KeyRights {
                 let option = (2..args.len() - 1).step_by(2).rfind(|at| args.is(*at, "match"));
                 self.check_listing(option.map_or(b"*", |at| args.get(at + 1)))
             }
-            CommandId::RandomKey | CommandId::Sync | CommandId::ImportHeld => all(READ),
+            CommandId::RandomKey | CommandId::Sync | CommandId::ImportHeld | CommandId::ImportHolder => all(READ),
             _ if spec.name == "client|tracking" => self.check_tracking(args),
             _ if spec.keys.is_empty() && spec.is_write() && spec.categories.has(Category::Keyspace) => all(WRITE),
             _ => match spec.keys.iter().find(|keys| keys.place == KeyPlace::Unknown) {

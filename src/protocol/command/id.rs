@@ -48,6 +48,9 @@ impl CommandId {
     pub const ImportHold: Self = Self::named("import.hold");
     /// Its name is no identifier.
     #[allow(non_upper_case_globals, reason = "as the names below")]
+    pub const ImportHolder: Self = Self::named("import.holder");
+    /// Its name is no identifier.
+    #[allow(non_upper_case_globals, reason = "as the names below")]
     pub const ImportRelease: Self = Self::named("import.release");
     /// memcached's `mg` as a read.
     #[allow(non_upper_case_globals, reason = "as the names below")]

@@ -137,6 +137,8 @@ impl Follower<'_> {
         }
         self.save()?;
         ensure!(!is_stopping, StopAsked);
+        // Told to stop meanwhile, it does so at its next rest, with a final checkpoint.
+        self.job.check_holds().or_else(|error| if error.is::<StopAsked>() { Ok(()) } else { Err(error) })?;
         if self.at.items.is_none() { self.spool.forget(self.at.generation, self.at.offset) } else { Ok(()) }
     }
 
@@ -292,6 +294,7 @@ impl Follower<'_> {
         if master.slots.is_empty() {
             return self.writer.flush(only);
         }
+        job.check_holds()?;
         let (mut cursor, mut connection) = (job.claimed().contains(&0).then(|| "0".to_owned()), None);
         while let Some(from) = cursor {
             job.check()?;

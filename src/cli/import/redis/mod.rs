@@ -18,12 +18,18 @@ use super::job::{ImportJob, StopAsked};
 pub use receiver::ReplicaRefused;
 use server::{RedisMaster, ServerInfo};
 use spool::MasterSpool;
+pub use switch::way_back;
 
 /// Whether these servers go on with the history that the import has followed, as a promoted replica does.
 pub fn has_history(job: &ImportJob, masters: &[RedisMaster]) -> Result<bool> {
     let (Some(master), Some(head)) = (masters.first(), MasterSpool::stored_head(job, 0)?) else { return Ok(false) };
     let info = ServerInfo::ask(&mut master.doorway().connect()?, "replication")?;
     Ok([info.history(), info.text("master_replid2")].contains(&head.history.as_str()))
+}
+
+/// Whether all masters refuse writes, as a switch has left them.
+pub fn are_fenced(masters: &[RedisMaster]) -> Result<bool> {
+    masters.iter().try_fold(true, |all, master| Ok(all && switch::is_fenced(&master.doorway())?))
 }
 
 /// Follows all masters: until it is told to stop, or with `--switch` until that is done.

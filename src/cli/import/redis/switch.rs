@@ -73,8 +73,7 @@ impl Switch<'_> {
         ensure!(comparison.different == 0, "source and cluster differ:\n{}", comparison.lines().join("\n"));
         // A server that was restarted meanwhile has lost its fence.
         for server in self.servers()? {
-            let is_fenced = settings(&mut server.connect()?)?.iter().eq(FENCE.iter().map(|(_, value)| value));
-            ensure!(is_fenced, "{} has lost the settings that make it refuse writes", server.address);
+            ensure!(is_fenced(&server)?, "{} has lost the settings that make it refuse writes", server.address);
         }
         Ok(comparison)
     }
@@ -151,11 +150,7 @@ impl Switch<'_> {
                 pairs.try_for_each(|((name, _), value)| connection.ask(&["CONFIG", "SET", name, value]).map(drop))
             };
             if let Err(error) = restore() {
-                let lines = FENCE.iter().zip(values).map(|((name, _), value)| format!("`CONFIG SET {name} {value}`"));
-                stuck.push(format!(
-                    "{address} may refuse writes until it gets {} ({error:#})",
-                    lines.collect::<Vec<_>>().join(" and ")
-                ));
+                stuck.push(format!("{address} may refuse writes until it gets {} ({error:#})", commands(values)));
             }
         }
         ensure!(stuck.is_empty(), stuck.join("; "));
@@ -194,6 +189,26 @@ impl Switch<'_> {
         }
         bail!("the source has {} keys without an expiry, and the cluster {}: --compare names them", counts.0, counts.1)
     }
+}
+
+/// Whether a server refuses writes as a switch has told it to.
+pub fn is_fenced(server: &Doorway) -> Result<bool> {
+    Ok(settings(&mut server.connect()?)?.iter().eq(FENCE.iter().map(|(_, value)| value)))
+}
+
+/// After a switch: what makes each server take writes again.
+pub fn way_back(job: &ImportJob) -> Result<Vec<String>> {
+    let before: Settings = job.state().load(SWITCH_FILE)?.unwrap_or_default();
+    Ok(before
+        .iter()
+        .map(|(address, values)| format!("{address} takes writes again after {}", commands(values)))
+        .collect())
+}
+
+/// What puts these values in the place of [`FENCE`].
+fn commands(values: &[String]) -> String {
+    let lines = FENCE.iter().zip(values).map(|((name, _), value)| format!("`CONFIG SET {name} {value}`"));
+    lines.collect::<Vec<_>>().join(" and ")
 }
 
 /// What a server has in the place of [`FENCE`].

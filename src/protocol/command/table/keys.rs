@@ -36,8 +36,10 @@ pub(super) const KEYS: &[CommandSpec] = &[
         .docs(CommandGroup::Server, "1.0.0", "O(N)", "Deletes all keys of the selected database."),
     command("import.held", 1).flags(&[Read, NoScript, NoMulti]).every_shard(Merge::Sum).categories(&[Keyspace]).level(Level(1))
         .docs(CommandGroup::Server, "7.2.0", "O(1)", "Returns in how many slots the expiry of the selected database is held."),
-    command("import.hold", 1).flags(&[Write, NoScript, NoMulti]).every_shard(Merge::AllOk).categories(&[Keyspace, Dangerous]).level(Level(1))
+    command("import.hold", -1).flags(&[Write, NoScript, NoMulti]).every_shard(Merge::AllOk).categories(&[Keyspace, Dangerous]).level(Level(1))
         .docs(CommandGroup::Server, "7.2.0", "O(1)", "Lets nothing expire in the selected database, for an import."),
+    command("import.holder", 1).flags(&[Read, NoScript, NoMulti]).every_shard(Merge::Sum).categories(&[Keyspace]).level(Level(1))
+        .docs(CommandGroup::Server, "7.2.0", "O(1)", "Returns the number of the import that holds the selected database."),
     command("import.release", 1).flags(&[Write, NoScript, NoMulti]).every_shard(Merge::AllOk).categories(&[Keyspace, Dangerous]).level(Level(1))
         .docs(CommandGroup::Server, "7.2.0", "O(1)", "Lets keys expire again in the selected database."),
     command("keys", 2).flags(&[Read]).every_shard(Merge::Concatenate).categories(&[Keyspace, Dangerous])

@@ -195,7 +195,7 @@ mod tests {
     /// What valkey-server 9.1.2 says of the commands on expiring fields, which Redis 7.2 does not have.
     const VALKEY: &str = include_str!("valkey_9_1.txt");
     /// Pontoon's own, besides those for memcached.
-    const NOT_REDIS: [&str; 4] = ["client|reads", "import.held", "import.hold", "import.release"];
+    const NOT_REDIS: [&str; 5] = ["client|reads", "import.held", "import.hold", "import.holder", "import.release"];
 
     fn row(spec: &CommandSpec) -> std::string::String {
         let joined = |words: Vec<&str>, separator: &str| {
