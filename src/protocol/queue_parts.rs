@@ -165,7 +165,7 @@ fn by_ids(
     if args.len() <= first || !(args.len() - first).is_multiple_of(step) {
         return Err(errors::SYNTAX);
     }
-    let (mut parts, mut request_of_id): (Vec<(u32, Vec<&[u8]>)>, _) = (Vec::new(), Vec::new());
+    let (mut parts, mut request_of_id) = (Vec::<(u32, Vec<&[u8]>)>::new(), Vec::new());
     for at in (first..args.len()).step_by(step) {
         let part = name.part_of_id(args.get(at));
         let index = parts.iter().position(|(other, _)| *other == part).unwrap_or_else(|| {
