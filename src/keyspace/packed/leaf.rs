@@ -352,9 +352,27 @@ fn read_varint(bytes: &[u8], at: usize) -> (usize, usize) {
     }
 }
 
-/// Grows by an eighth, not by doubling: most memory of a node is in these vectors.
+/// Grows by an eighth, not by doubling: most memory of a node is in these vectors. And not past the size of a full leaf, for which
+/// the allocator would take a quarter more.
 fn make_room<T>(items: &mut Vec<T>, more: usize) {
     if items.capacity() - items.len() < more {
-        items.reserve_exact(more.max(items.len() / 8));
+        let left = (LEAF_BYTES_MAX / size_of::<T>()).saturating_sub(items.len());
+        items.reserve_exact(more.max(left.min(items.len() / 8)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_leaf_has_no_room_beyond_its_limit() {
+        for length in 0..=INLINE_BYTES_MAX {
+            let (mut leaf, parts) = (Leaf::default(), [PackedPart::Bytes(&[0; INLINE_BYTES_MAX][..length])]);
+            while leaf.has_room(&parts) {
+                leaf.insert::<0>(leaf.len(), 0, &parts);
+            }
+            assert!(leaf.bytes.capacity() <= LEAF_BYTES_MAX, "{} for items of {length}", leaf.bytes.capacity());
+        }
     }
 }
