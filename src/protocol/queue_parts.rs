@@ -5,6 +5,7 @@
 
 use super::command::{Merge, TakeRequest};
 use super::errors;
+use super::numbers::parse_i64;
 use super::request::{Args, write_array};
 
 /// The most parts.
@@ -64,7 +65,7 @@ pub fn split_part(text: &[u8]) -> Option<(u32, &[u8])> {
 }
 
 fn number(digits: &[u8]) -> Option<u32> {
-    let number = super::numbers::parse_i64(digits).filter(|number| *number >= 0)?;
+    let number = parse_i64(digits).filter(|number| *number >= 0)?;
     Some(u32::try_from(number).unwrap_or(u32::MAX))
 }
 
@@ -167,6 +168,10 @@ fn by_ids(
     }
     let (mut parts, mut request_of_id) = (Vec::<(u32, Vec<&[u8]>)>::new(), Vec::new());
     for at in (first..args.len()).step_by(step) {
+        // Else one part refuses a token that is no number, and the others have changed.
+        if step > 1 && parse_i64(args.get(at + 1)).is_none() {
+            return Err(errors::NOT_AN_INTEGER);
+        }
         let part = name.part_of_id(args.get(at));
         let index = parts.iter().position(|(other, _)| *other == part).unwrap_or_else(|| {
             parts.push((part, args.from(2).take(first - 2).collect()));

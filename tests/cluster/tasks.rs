@@ -93,6 +93,9 @@ fn a_queue_with_parts_lies_in_all_shards_and_is_one_to_its_clients() {
     assert!(listed == 40 && taken.len() == 40 && taken.iter().all(|task| task.0 == "q#8"));
     ids.retain(|id| taken.iter().all(|task| task.1 != *id));
     let claims: Vec<String> = taken.iter().map(|task| format!("{} {}", task.1, task.2)).collect();
+    let with_bad_token = format!("{} other x", claims.join(" "));
+    let refused = cmd("TASK.ACK").arg("q#8").arg(Vec::from_iter(with_bad_token.split(' '))).exec(worker).unwrap_err();
+    assert_eq!(refused.detail(), Some("value is not an integer or out of range"), "and no part has changed");
     assert_eq!((ids.len(), ask::<u64>(worker, &format!("TASK.ACK q#8 {}", claims.join(" ")))), (0, 40));
 
     cmd("EVAL").arg("return redis.call('task.put', 'q#8', 'later', 'DELAY', 300)").arg(0).exec(other).unwrap();
