@@ -17,6 +17,7 @@ mod databases;
 mod dev;
 mod disk;
 mod eviction;
+mod examples;
 mod export;
 mod failover;
 mod files;
