@@ -14,7 +14,7 @@ pub struct FullKey<'a> {
     pub bytes: &'a [u8],
 }
 
-/// A [`FullKey`] that has its own bytes.
+/// A `FullKey` that has its own bytes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct OwnedKey {
     database: Database,

@@ -1,6 +1,6 @@
 //! A cluster's data as one RDB file, for `pontoon export` and `SYNC`. The cluster serves meanwhile.
 //!
-//! All shards are frozen at [one cut](cut). Then their leaders are read one after the other, and what they send goes into the file as it is.
+//! All shards are frozen at one cut. Then their leaders are read one after the other, and what they send goes into the file as it is.
 //!
 //! Invariant: a file has each slot once, and every transaction over shards whole or not at all.
 //!

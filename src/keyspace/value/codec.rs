@@ -543,7 +543,7 @@ mod tests {
     #[test]
     fn what_cannot_be_is_an_error() {
         assert!(ValueBuilder::new(4, 1).is_err());
-        assert!(ValueBuilder::new(0x60, 1).is_err());
+        assert!(ValueBuilder::new(0x70, 1).is_err());
         assert!(ValueBuilder::new(FORM_LIST, 0).is_err());
         let build = |form, size, bytes: &[u8]| {
             let mut builder = ValueBuilder::new(form, size)?;

@@ -1,7 +1,7 @@
 //! A queue: tasks by their ids, and in the orders in which they are wanted. What happens to them is in `keyspace/tasks`.
 //!
 //! Its items are one packed tree, which snapshots, moves and digests treat as any other collection: position, then id, [notes](task) and
-//! data. One more item is the [head](head), if that says anything. The [order](order) follows from the items.
+//! data. One more item is the [head], if that says anything. The [order] follows from the items.
 //!
 //! Invariants: every item can be decoded; the order has exactly the spots of the tasks; `head` is what its item says.
 
