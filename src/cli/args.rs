@@ -165,6 +165,8 @@ pub struct DevArgs {
     pub cluster: ClusterClientFlags,
     #[command(flatten)]
     pub memcached: super::memcached::MemcachedFlags,
+    #[command(flatten)]
+    pub beanstalk: super::beanstalk::BeanstalkFlags,
     /// Where everything is kept
     #[arg(long, env = "PONTOON_DATA", default_value = "./pontoon-data")]
     pub data: PathBuf,
@@ -297,6 +299,8 @@ pub struct ProxyArgs {
     pub cluster: ClusterClientFlags,
     #[command(flatten)]
     pub memcached: super::memcached::MemcachedFlags,
+    #[command(flatten)]
+    pub beanstalk: super::beanstalk::BeanstalkFlags,
     /// The zone whose replicas are read first
     #[arg(long, env = "PONTOON_ZONE")]
     pub zone: Option<String>,

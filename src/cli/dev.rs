@@ -33,7 +33,9 @@ const PORTS: std::ops::Range<u16> = 17_000..32_000;
 
 pub async fn run(args: &DevArgs, log: &Log) -> Result<()> {
     // Before anything is made: the one thing that most often stands in the way.
-    for address in std::iter::once(args.listen).chain(args.memcached.memcached_listen) {
+    for address in
+        std::iter::once(args.listen).chain(args.memcached.memcached_listen).chain(args.beanstalk.beanstalk_listen)
+    {
         drop(TcpListener::bind(address).with_context(|| format!("cannot listen on {address}"))?);
     }
     let (_lock, path) = open(args)?;
@@ -49,6 +51,7 @@ pub async fn run(args: &DevArgs, log: &Log) -> Result<()> {
     let mut nodes = start_nodes(&config, &path, args, &keyring, log)?;
     init::found_if_new(&Operator { keyring: keyring.clone(), ..Operator::new("init") }, &config, log).await?;
     let proxy = start_proxy(&config, &path, args, &keyring, log)?;
+    super::beanstalk::drain_on_signal(&proxy)?;
     announce(summary(&config, &path, &proxy, args)?);
     let ended = stop_or_end(&mut nodes).await;
     tracing::info!("stopping: open requests are answered");
@@ -191,6 +194,7 @@ fn start_proxy(
     options.workers = 1;
     args.cluster.apply(&mut options)?;
     args.memcached.apply(&mut options);
+    args.beanstalk.apply(&mut options);
     options.keyring = keyring.clone();
     options.lost_lines = log.lost();
     Ok(proxy::start(options)?)
@@ -212,6 +216,9 @@ fn summary(config: &ShardsConfig, path: &Path, proxy: &proxy::Proxy, args: &DevA
     writeln!(text, "  redis     {address}")?;
     if let Some(address) = proxy.memcached_address() {
         writeln!(text, "  memcached {address}")?;
+    }
+    if let Some(address) = proxy.beanstalk_address() {
+        writeln!(text, "  beanstalk {address}")?;
     }
     writeln!(text, "  config    {} (edit it: it is watched)", path.display())?;
     let tls = args.keys.tls.as_ref().map(|dir| {

@@ -26,7 +26,8 @@ impl MemcachedFlags {
     /// Puts them into a proxy's options.
     pub fn apply(&self, options: &mut ProxyOptions) {
         let (may_flush, data_bytes_max) = (self.memcached_flush, self.memcached_max_value);
-        options.memcached = self.memcached_listen.map(|listen| MemcachedOptions { listen, may_flush, data_bytes_max });
+        options.ports.memcached =
+            self.memcached_listen.map(|listen| MemcachedOptions { listen, may_flush, data_bytes_max });
     }
 }
 

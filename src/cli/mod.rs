@@ -12,6 +12,7 @@ mod access_plan;
 pub mod args;
 mod backup;
 mod balance;
+mod beanstalk;
 mod check;
 mod cluster_clients;
 mod databases;

@@ -29,14 +29,19 @@ pub async fn run(args: ProxyArgs, log: &Log) -> anyhow::Result<()> {
     options.reads = args.reads;
     args.cluster.apply(&mut options)?;
     args.memcached.apply(&mut options);
+    args.beanstalk.apply(&mut options);
     options.zone = args.zone;
     options.limits.request_deadline = Duration::from_millis(args.deadline_ms);
     options.health.silence_max = Duration::from_millis(args.silence_ms);
     options.lost_lines = log.lost();
     let proxy = proxy::start(options)?;
+    super::beanstalk::drain_on_signal(&proxy)?;
     let mut text = format!("proxy listens on {}\n", proxy.address());
     if let Some(address) = proxy.memcached_address() {
         text += &format!("memcached on {address}\n");
+    }
+    if let Some(address) = proxy.beanstalk_address() {
+        text += &format!("beanstalk on {address}\n");
     }
     if let Some(address) = proxy.admin_address() {
         text += &format!("metrics on http://{address}/metrics\n");

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 
 use super::Session;
 use super::backend::Backend;
+use super::beanstalk::BeanstalkClient;
 use super::outbox::Outbox;
 use super::request::{RequestKey, Requests};
 use crate::net::Moment;
@@ -19,6 +20,8 @@ pub struct ClientParsers {
     pub resp: RequestParser,
     /// For clients of memcached.
     pub memcached: MemcachedParser,
+    /// Of a client of beanstalkd, with all else that its requests mean by what came before.
+    pub beanstalk: Option<Box<BeanstalkClient>>,
 }
 
 /// One client connection.

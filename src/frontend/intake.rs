@@ -9,12 +9,14 @@ use bytes::Bytes;
 
 use super::access::guard::must_read_first;
 use super::backend::{Backend, Taken};
+use super::beanstalk::BeanstalkClient;
 use super::client::Client;
 use super::inbox::room_behind;
 use super::metrics::{CommandClass, Counter};
 use super::outbox::{COPY_BYTES_MAX, KEPT_BYTES_MAX, Outbox};
 use super::request::{Answer, RequestKey};
-use super::{Action, Frontend, Session};
+use super::{Action, ClientProtocol, Frontend, Session};
+use crate::protocol::identity::CancelHow;
 use crate::protocol::request::{Args, Form, Limits, Parsed, Span};
 
 /// Bytes that are read of a blocked client, to wait for its answer.
@@ -34,7 +36,10 @@ impl<B: Backend> Frontend<B> {
     pub fn client_opened(&mut self, session: Session, address: Option<SocketAddr>, local: Option<SocketAddr>) -> u32 {
         self.stats.connections_taken.add(1);
         self.stats.connections.set(self.client_count() as u64 + 1);
-        let client = Client::new(session, self.backend.new_client(), self.now);
+        let mut client = Client::new(session, self.backend.new_client(), self.now);
+        if client.session.protocol() == ClientProtocol::Beanstalk {
+            client.parsers.beanstalk = Some(Box::new(BeanstalkClient::open(&self.process.beanstalk)));
+        }
         self.clients.insert(Client { address, local_address: local, ..client }) as u32
     }
 
@@ -89,10 +94,14 @@ impl<B: Backend> Frontend<B> {
     /// A client will send nothing more; what it asked is still answered, unless it is blocked: as Redis does, that is let go at once.
     pub fn client_ended(&mut self, key: u32) {
         let Some(client) = self.clients.get_mut(key as usize) else { return };
-        if client.blocked.is_some() {
+        if client.blocked.is_some() && client.session.protocol() != ClientProtocol::Beanstalk {
             return self.close_client(key);
         }
         client.closing = true;
+        // beanstalkd says that its time is over.
+        if client.blocked.is_some() {
+            B::end_wait(self, key, CancelHow::Timeout);
+        }
         self.close_if_done(key);
     }
 
@@ -173,6 +182,7 @@ impl<B: Backend> Frontend<B> {
             self.forget_request(request);
         }
         self.pool_buffer(input);
+        self.give_jobs_back(key);
         B::client_leaves(self, key);
         self.clients.remove(key as usize);
         self.stats.connections.set(self.client_count() as u64);
@@ -307,8 +317,10 @@ impl<B: Backend> Frontend<B> {
             let rest = &buffer[taken..];
             let client = &mut self.clients[key as usize];
             client.draining = false;
-            if client.session.is_memcached() {
-                match self.take_of_memcached(key, rest, &mut side, &mut spans) {
+            if client.session.protocol() != ClientProtocol::Redis {
+                let is_memcached = client.session.protocol() == ClientProtocol::Memcached;
+                let take = if is_memcached { Self::take_of_memcached } else { Self::take_of_beanstalk };
+                match take(self, key, rest, &mut side, &mut spans) {
                     Some(0) => break,
                     Some(length) => taken += length,
                     None => is_late = true,

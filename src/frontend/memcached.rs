@@ -12,16 +12,16 @@ use bytes::Bytes;
 
 use super::backend::{Backend, Taken};
 use super::metrics::CommandClass;
-use super::outbox::{COPY_BYTES_MAX, KEPT_BYTES_MAX};
+use super::outbox::KEPT_BYTES_MAX;
 use super::request::{RequestKey, State};
-use super::route::Place;
+use super::route::{Place, command_of};
 use super::scatter::Scatter;
 use super::{Frontend, NOBODY};
 use crate::protocol::command::{CommandId, CommandSpec, Merge, resolve};
 use crate::protocol::errors;
 use crate::protocol::memcached::{DURATION_SECONDS_MAX, Demand, MemcachedRequest, Permissions};
 use crate::protocol::memcached::{around_marks, lines, stats, translate, translate_error};
-use crate::protocol::request::{Args, Span, parse_array, write_array};
+use crate::protocol::request::{Args, Span, write_array};
 
 /// The most keys of one `gat`: more than its line can have.
 const TOUCHED_KEYS_MAX: usize = 8192;
@@ -195,11 +195,7 @@ impl<B: Backend> Frontend<B> {
         self.stats.command_stats.answered_with(command, took, reply, (found, missed));
         self.stats.memcached_hits.add(found);
         self.stats.memcached_misses.add(missed);
-        if text.len() > COPY_BYTES_MAX {
-            return self.pass_on(key, &[], Some(Bytes::from(text)));
-        }
-        self.pass_on(key, &text, None);
-        self.pool_buffer(text);
+        self.pass_on_text(key, text);
     }
 
     /// An `mg` has found that its key is to be set anew, and has answered with the write that decides who does. Sends that in its place.
@@ -226,12 +222,6 @@ impl<B: Backend> Frontend<B> {
         self.launch(key, Place { shard, slot, many: false });
         true
     }
-}
-
-fn command_of<'a>(bytes: &'a [u8], spans: &'a mut Vec<Span>) -> Option<(&'static CommandSpec, Args<'a>)> {
-    parse_array(bytes, spans).ok()?;
-    let args = Args::new(bytes, spans);
-    Some((resolve(args).ok()?, args))
 }
 
 /// Answers a request of the binary protocol in that: opcode and opaque are the request's, as far as they have come.

@@ -14,6 +14,7 @@
 pub mod access;
 pub mod across;
 pub mod backend;
+pub mod beanstalk;
 pub mod client;
 pub mod command_stats;
 pub mod commands;
@@ -57,7 +58,7 @@ pub use commands::{
     needs_views,
 };
 pub use server_stats::{ClientView, ConnectionInfo, ServerStats};
-pub use session::Session;
+pub use session::{ClientProtocol, Session};
 pub use transaction::Transaction;
 
 use self::access::guard::Guard;
@@ -334,6 +335,7 @@ impl<B: Backend> Frontend<B> {
             self.close_idle_clients();
             self.forget_former_monitors();
             self.flush_if_due();
+            self.expire_held_jobs();
             self.report();
         }
         // Each once: one that is stalled again by both of its reasons would be there twice as often with each tick.

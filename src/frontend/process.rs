@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::access::AccessControl;
 use super::access::visitors::Visitors;
+use super::beanstalk::BeanstalkPort;
 use super::command_stats::CommandTotals;
 use super::memcached::MemcachedPort;
 use super::metrics::{Counter, WorkerStats};
@@ -35,6 +36,8 @@ pub struct Process {
     pub access: AccessControl,
     /// What clients of memcached may do.
     pub memcached: MemcachedPort,
+    /// What its clients of beanstalkd share.
+    pub beanstalk: BeanstalkPort,
     clock: Clock,
     started: Moment,
     /// What the counters were when `CONFIG RESETSTAT` last set them back.
@@ -77,6 +80,7 @@ impl Process {
             without_tls,
             access,
             memcached: MemcachedPort::default(),
+            beanstalk: BeanstalkPort::default(),
             clock,
             started,
             baseline,

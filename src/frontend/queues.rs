@@ -6,12 +6,13 @@ use bytes::Bytes;
 use super::route::Place;
 use super::scatter::Scatter;
 use super::transaction::Misplaced;
-use super::{Backend, Frontend, Taken};
+use super::{Backend, ClientProtocol, Frontend, Taken};
 use crate::net::time_zones::time_zone;
 use crate::protocol::command::{CommandId, CommandSpec};
 use crate::protocol::queue_parts::{PartRequests, SEVERAL_PARTS, put_option, to_parts};
 use crate::protocol::request::{Args, parse_array, second_argument};
 
+const ONLY_BEANSTALK: &str = "ERR this command is internal to the port for clients of beanstalkd";
 const UNKNOWN_ZONE: &str = "ERR unknown time zone: its name is like Europe/Berlin";
 
 impl<B: Backend> Frontend<B> {
@@ -23,6 +24,12 @@ impl<B: Backend> Frontend<B> {
         args: Args<'_>,
         large: Option<Bytes>,
     ) -> Taken {
+        if self.clients[key as usize].session.protocol() == ClientProtocol::Beanstalk {
+            return self.take_ordinary(key, spec, args, large);
+        }
+        if spec.name.starts_with("bs.") {
+            return self.refuse_known(key, ONLY_BEANSTALK);
+        }
         // Apply cannot judge it: machines know different ones.
         if spec.id == CommandId::TaskPut && put_option(args, "tz").is_some_and(|zone| time_zone(zone).is_none()) {
             return self.refuse_known(key, UNKNOWN_ZONE);

@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::Frontend;
 use super::backend::Backend;
 use super::metrics::CommandClass;
 use super::outbox::{COPY_BYTES_MAX, Outbox};
 use super::request::{Answer, Request, RequestKey, State};
 use super::scatter::{PartReply, Scatter, merge_replies};
+use super::{ClientProtocol, Frontend};
 use crate::protocol::across::NEEDS_LOCKS;
+use crate::protocol::beanstalk;
 use crate::protocol::command::CommandId;
 use crate::protocol::key_counts::DatabaseKeys;
 use crate::protocol::memcached::translate;
@@ -148,8 +149,10 @@ impl<B: Backend> Frontend<B> {
         let is_blocking = request.class == CommandClass::Blocking;
         let took = if is_blocking { Duration::ZERO } else { self.now.since(request.born) };
         let reply = large.as_deref().unwrap_or(body);
-        if self.clients[request.client as usize].session.is_memcached() {
-            return self.deliver_to_memcached(key, took, reply);
+        match self.clients[request.client as usize].session.protocol() {
+            ClientProtocol::Redis => {}
+            ClientProtocol::Memcached => return self.deliver_to_memcached(key, took, reply),
+            ClientProtocol::Beanstalk => return self.deliver_to_beanstalk(key, took, reply),
         }
         self.stats.command_stats.answered(request.command, took, reply);
         self.pass_on(key, body, large);
@@ -168,6 +171,15 @@ impl<B: Backend> Frontend<B> {
         }
         self.dismiss_first(client_key);
         self.pass_ready(client_key);
+    }
+
+    /// The same of a reply that was translated into a buffer of the pool.
+    pub(super) fn pass_on_text(&mut self, key: RequestKey, text: Vec<u8>) {
+        if text.len() > COPY_BYTES_MAX {
+            return self.pass_on(key, &[], Some(Bytes::from(text)));
+        }
+        self.pass_on(key, &text, None);
+        self.pool_buffer(text);
     }
 
     /// Sends the replies that are ready and first in order.
@@ -227,12 +239,18 @@ impl<B: Backend> Frontend<B> {
     pub fn reply_here(&mut self, key: u32, write: impl FnOnce(&mut Vec<u8>)) {
         let stats = Arc::clone(&self.stats);
         let session = &self.clients[key as usize].session;
-        let translated = session.is_memcached().then(|| session.last_command());
+        let (protocol, command) = (session.protocol(), session.last_command());
         self.put_here(key, |out| {
             let start = out.len();
             stats.command_stats.watch(out, write);
-            if let Some(command) = translated {
-                translate(command, &out.split_off(start), out);
+            match protocol {
+                ClientProtocol::Redis => {}
+                ClientProtocol::Memcached => drop(translate(command, &out.split_off(start), out)),
+                // Only errors come this way.
+                ClientProtocol::Beanstalk => {
+                    let word = beanstalk::reply::error_word(out.split_off(start).get(1..).unwrap_or_default());
+                    beanstalk::reply::line(out, word);
+                }
             }
         });
     }

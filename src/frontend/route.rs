@@ -11,9 +11,9 @@ use super::scatter::{Cut, Scatter};
 use super::transaction::Misplaced;
 use super::{Action, Frontend, needs_views, transaction};
 use crate::cluster_view::routing::ShardIndex;
-use crate::protocol::command::{CommandError, CommandGroup, CommandId, CommandSpec, Merge, Route};
+use crate::protocol::command::{CommandError, CommandGroup, CommandId, CommandSpec, Merge, Route, resolve};
 use crate::protocol::errors;
-use crate::protocol::request::Args;
+use crate::protocol::request::{Args, Span, parse_array};
 use crate::topology::{Selection, Slot};
 
 /// Where a request goes.
@@ -25,6 +25,13 @@ pub struct Place {
     pub slot: Option<Slot>,
     /// Whether it has keys of more slots.
     pub many: bool,
+}
+
+/// The command and the arguments of a request that was written here, or by a shard.
+pub(super) fn command_of<'a>(bytes: &'a [u8], spans: &'a mut Vec<Span>) -> Option<(&'static CommandSpec, Args<'a>)> {
+    parse_array(bytes, spans).ok()?;
+    let args = Args::new(bytes, spans);
+    Some((resolve(args).ok()?, args))
 }
 
 impl<B: Backend> Frontend<B> {

@@ -12,6 +12,22 @@ use crate::protocol::command::{CommandId, CommandSpec};
 use crate::protocol::frame::ReadLevel;
 use crate::topology::config::DEFAULT_USER;
 
+/// What a client speaks. Each has a port of its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ClientProtocol {
+    /// RESP.
+    Redis,
+    /// [memcached's](super::memcached).
+    Memcached,
+    /// [beanstalkd's](super::beanstalk).
+    Beanstalk,
+}
+
+impl ClientProtocol {
+    /// Each at the place of its number.
+    pub const ALL: [Self; 3] = [Self::Redis, Self::Memcached, Self::Beanstalk];
+}
+
 /// One client connection's state.
 #[derive(Debug)]
 pub struct Session {
@@ -27,7 +43,7 @@ pub struct Session {
     no_evict: bool,
     no_touch: bool,
     is_monitor: bool,
-    is_memcached: bool,
+    protocol: ClientProtocol,
     /// Whether its requests need a look: it is nobody yet, its user has restrictions, or it listens.
     is_checked: bool,
     seat: Option<Box<Seat>>,
@@ -72,7 +88,7 @@ impl Session {
             no_evict: false,
             no_touch: false,
             is_monitor: false,
-            is_memcached: false,
+            protocol: ClientProtocol::Redis,
             is_checked: true,
             seat: None,
             labels: None,
@@ -81,15 +97,16 @@ impl Session {
         }
     }
 
-    /// One of a client of memcached. Its reads are strong: locks that are built on `add` and `get` break on a stale one.
-    pub fn of_memcached(id: u64, now: Moment) -> Self {
-        Self { is_memcached: true, ..Self::new(id, ReadLevel::Strong, now) }
+    /// One of a client that cannot choose how it reads. Its reads are strong: locks that are built on memcached's `add` and `get` break
+    /// on a stale one.
+    pub fn speaking(protocol: ClientProtocol, id: u64, now: Moment) -> Self {
+        Self { protocol, ..Self::new(id, ReadLevel::Strong, now) }
     }
 
-    /// Whether the client speaks memcached's protocol.
+    /// What the client speaks.
     #[inline]
-    pub const fn is_memcached(&self) -> bool {
-        self.is_memcached
+    pub const fn protocol(&self) -> ClientProtocol {
+        self.protocol
     }
 
     /// Says whether the client wants a reply to its next request.

@@ -1,8 +1,9 @@
-//! Bytes and their meaning, without IO: RESP, memcached's protocol, the proxy-node frames, the command table, the texts of errors.
+//! Bytes and their meaning, without IO: RESP, the protocols of memcached and beanstalkd, the proxy-node frames, the command table, the texts of errors.
 
 pub mod access;
 pub mod across;
 pub mod backup;
+pub mod beanstalk;
 pub mod command;
 pub mod control;
 pub mod coverage;

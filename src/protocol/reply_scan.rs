@@ -170,6 +170,13 @@ fn length(line: &[u8], at: usize) -> Result<Option<u64>, BadReply> {
     }
 }
 
+/// The replies in an array; none in anything else.
+pub fn elements(reply: &[u8]) -> Vec<&[u8]> {
+    let mut spans = Vec::new();
+    let spans = array_elements(reply, &mut spans).map_or(&[][..], |_| &spans);
+    spans.iter().map(|span| &reply[span.start as usize..span.end as usize]).collect()
+}
+
 /// The bytes of a reply that is a byte string.
 pub fn bulk(reply: &[u8]) -> Option<&[u8]> {
     let head = memchr::memchr(b'\n', reply).filter(|_| reply.starts_with(b"$") && !is_null(reply))?;

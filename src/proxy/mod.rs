@@ -11,4 +11,4 @@ pub mod redis;
 mod start;
 mod worker;
 
-pub use start::{MemcachedOptions, Proxy, ProxyError, ProxyOptions, start};
+pub use start::{BeanstalkOptions, MemcachedOptions, OtherPorts, Proxy, ProxyError, ProxyOptions, start};

@@ -22,6 +22,7 @@ use crate::cluster_view::health::HealthTimes;
 use crate::cluster_view::os_reason;
 use crate::cluster_view::reload::Reload;
 use crate::frontend::access::AccessControl;
+use crate::frontend::beanstalk::BeanstalkPort;
 use crate::frontend::limits::WorkerLimits;
 use crate::frontend::masters::{ClusterClients, ClusterPresence};
 use crate::frontend::metrics::WorkerStats;
@@ -43,6 +44,26 @@ const DRAIN_LOOK: Duration = Duration::from_millis(5);
 /// Descriptors that are not for clients, or one in four of fewer: connections to servers, the file and metrics need some, and a client
 /// that waits or watches takes a second one.
 const RESERVED_MAX: usize = 512;
+
+/// The ports of a proxy beside that for clients of Redis.
+#[derive(Clone, Debug, Default)]
+pub struct OtherPorts {
+    /// Whether it serves clients of memcached.
+    pub memcached: Option<MemcachedOptions>,
+    /// Whether it serves clients of beanstalkd.
+    pub beanstalk: Option<BeanstalkOptions>,
+}
+
+/// How a proxy serves clients of beanstalkd.
+#[derive(Clone, Debug)]
+pub struct BeanstalkOptions {
+    /// Where they connect; port 0 takes a free one.
+    pub listen: SocketAddr,
+    /// The name of the space that their tubes are in.
+    pub space: String,
+    /// The longest job that they may put.
+    pub job_bytes_max: usize,
+}
 
 /// How a proxy serves clients of memcached.
 #[derive(Clone, Copy, Debug)]
@@ -68,8 +89,8 @@ pub struct ProxyOptions {
     pub accepted: AcceptedFile,
     /// Where clients connect; port 0 takes a free one.
     pub listen: SocketAddr,
-    /// Whether it serves clients of memcached.
-    pub memcached: Option<MemcachedOptions>,
+    /// Which other protocols it speaks.
+    pub ports: OtherPorts,
     /// Where clients of Redis Cluster reach it, if not there.
     pub announce: Option<HostPort>,
     /// Which proxies those are told of.
@@ -109,7 +130,7 @@ impl ProxyOptions {
             config,
             file: file.into(),
             listen,
-            memcached: None,
+            ports: OtherPorts::default(),
             announce: None,
             cluster_clients: ClusterClients::Shared,
             cluster_enabled: false,
@@ -153,6 +174,9 @@ pub enum ProxyError {
     /// It is to serve clients of memcached from Redis servers.
     #[error("--memcached-listen needs Pontoon's own shards: Redis servers keep neither flags nor tokens for cas")]
     MemcachedOverRedis,
+    /// The same of clients of beanstalkd.
+    #[error("--beanstalk-listen needs Pontoon's own shards: Redis servers have no queues")]
+    BeanstalkOverRedis,
     /// A thread or a signal handler cannot be had.
     #[error("the operating system refuses: {0}")]
     System(#[from] std::io::Error),
@@ -164,6 +188,7 @@ pub enum ProxyError {
 pub struct Proxy {
     address: SocketAddr,
     memcached_address: Option<SocketAddr>,
+    beanstalk_address: Option<SocketAddr>,
     admin_address: Option<SocketAddr>,
     process: Arc<Process>,
     mail: Vec<Postbox>,
@@ -181,6 +206,17 @@ impl Proxy {
     /// Where clients of memcached do.
     pub const fn memcached_address(&self) -> Option<SocketAddr> {
         self.memcached_address
+    }
+
+    /// Where clients of beanstalkd do.
+    pub const fn beanstalk_address(&self) -> Option<SocketAddr> {
+        self.beanstalk_address
+    }
+
+    /// What makes it take no more jobs of those.
+    pub fn job_drain(&self) -> impl FnOnce() + use<> {
+        let process = Arc::clone(&self.process);
+        move || process.beanstalk.drain()
     }
 
     /// Where metrics are served.
@@ -238,7 +274,10 @@ pub fn start(mut options: ProxyOptions) -> Result<Proxy, ProxyError> {
     }
     let listening = listen(options.listen, options.workers.max(1));
     let (address, listeners) = listening.map_err(|error| refused(options.listen, &error))?;
-    let (memcached_address, mut memcached_listeners) = listen_for_memcached(&options)?;
+    let (memcached_address, mut memcached_listeners) =
+        listen_beside(&options, options.ports.memcached.map(|it| it.listen), ProxyError::MemcachedOverRedis)?;
+    let (beanstalk_address, mut beanstalk_listeners) =
+        listen_beside(&options, options.ports.beanstalk.as_ref().map(|it| it.listen), ProxyError::BeanstalkOverRedis)?;
     let admin = options.admin_listen.map(|address| {
         let listener = TcpListener::bind(address).and_then(|l| l.set_nonblocking(true).map(|()| l));
         listener.map_err(|error| refused(address, &error))
@@ -250,10 +289,16 @@ pub fn start(mut options: ProxyOptions) -> Result<Proxy, ProxyError> {
     let mut process = Process::new(stats.clone(), server_stats(&options, address), options.clock.clone());
     process.lost_lines = options.lost_lines.clone();
     process.keyring = options.keyring.clone();
-    let is_exposed = memcached_address.into_iter().chain([address]).any(|address| !address.ip().is_loopback());
+    let is_exposed = [Some(address), memcached_address, beanstalk_address]
+        .iter()
+        .flatten()
+        .any(|address| !address.ip().is_loopback());
     process.access = AccessControl::awaiting(options.file.users(), is_exposed);
-    if let Some(MemcachedOptions { may_flush, data_bytes_max, .. }) = options.memcached {
+    if let Some(MemcachedOptions { may_flush, data_bytes_max, .. }) = options.ports.memcached {
         (process.memcached.may_flush, process.memcached.data_bytes_max) = (may_flush, data_bytes_max);
+    }
+    if let Some(BeanstalkOptions { space, job_bytes_max, .. }) = &options.ports.beanstalk {
+        process.beanstalk = BeanstalkPort::new(space, *job_bytes_max);
     }
     if let ShardsFile::Redis(config) = &options.file {
         process.access.adopt(config.version, || Some(config.users.clone()));
@@ -276,6 +321,7 @@ pub fn start(mut options: ProxyOptions) -> Result<Proxy, ProxyError> {
             settings: settings(&options, count),
             listener,
             memcached_listener: memcached_listeners.pop(),
+            beanstalk_listener: beanstalk_listeners.pop(),
             clock: options.clock.clone(),
             shared: Shared { stats, process: process.clone(), server_state: server_state.clone() },
             catalog: catalog.clone(),
@@ -288,21 +334,34 @@ pub fn start(mut options: ProxyOptions) -> Result<Proxy, ProxyError> {
             ShardsFile::Redis(_) => spawn_worker::<redis::RedisShards>(worker),
         }?);
     }
-    let proxy = Proxy { address, memcached_address, admin_address, process, mail, workers, _supervised: supervised };
+    let proxy = Proxy {
+        address,
+        memcached_address,
+        beanstalk_address,
+        admin_address,
+        process,
+        mail,
+        workers,
+        _supervised: supervised,
+    };
     if let ShardsFile::Cluster(config) = &options.file {
         proxy.tell_all(|| Mail::Upstreams(Upstreams::of_nodes(config)));
     }
     Ok(proxy)
 }
 
-/// The port for clients of memcached, and a socket for each worker, if there is to be one.
-fn listen_for_memcached(options: &ProxyOptions) -> Result<(Option<SocketAddr>, Vec<TcpListener>), ProxyError> {
-    let Some(memcached) = options.memcached else { return Ok((None, Vec::new())) };
+/// The port for clients of another protocol, and a socket for each worker, if there is to be one.
+fn listen_beside(
+    options: &ProxyOptions,
+    wanted: Option<SocketAddr>,
+    over_redis: ProxyError,
+) -> Result<(Option<SocketAddr>, Vec<TcpListener>), ProxyError> {
+    let Some(wanted) = wanted else { return Ok((None, Vec::new())) };
     if matches!(options.file, ShardsFile::Redis(_)) {
-        return Err(ProxyError::MemcachedOverRedis);
+        return Err(over_redis);
     }
-    let listening = listen(memcached.listen, options.workers.max(1));
-    listening.map(|(address, listeners)| (Some(address), listeners)).map_err(|error| refused(memcached.listen, &error))
+    let listening = listen(wanted, options.workers.max(1));
+    listening.map(|(address, listeners)| (Some(address), listeners)).map_err(|error| refused(wanted, &error))
 }
 
 fn lack(credentials: &TlsCredentials) -> Option<ProxyError> {

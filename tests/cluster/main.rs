@@ -10,6 +10,7 @@ mod transactions;
 mod across;
 mod addresses;
 mod balance;
+mod beanstalk;
 mod blocking;
 mod cluster_clients;
 mod commands;

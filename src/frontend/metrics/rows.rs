@@ -70,6 +70,9 @@ worker_stats! {
         memcached_bad_requests: "memcached_bad_requests", "Those of them that were malformed, too large or not allowed";
         memcached_hits: "memcached_hits", "Keys that those clients asked for and got";
         memcached_misses: "memcached_misses", "Keys that they asked for in vain";
+        beanstalk_requests: "beanstalk_requests", "Requests of clients of beanstalkd";
+        beanstalk_bad_requests: "beanstalk_bad_requests", "Those of them that were malformed or too large";
+        beanstalk_timeouts: "beanstalk_timeouts", "Jobs that those clients kept for longer than their time to run";
         bytes_in: "received_bytes", "Bytes from clients";
         bytes_out: "sent_bytes", "Bytes to clients";
     }

@@ -105,10 +105,28 @@ impl Queue {
     /// Forgets what means nothing any more, so that a queue without tasks and settings is no key.
     pub(in super::super) fn tidy(&mut self, clock: QueueClock) {
         let head = self.head();
-        let is_paused = head.pause_end_ms > clock.elapsed_ms;
         let is_shifted = (head.elapsed_shift_ms, head.lease_shift_ms) != (0, 0);
-        if !is_paused && self.task_count() == 0 && (is_shifted || head.pause_end_ms > 0) {
-            self.edit_head(|head| (head.pause_end_ms, head.elapsed_shift_ms, head.lease_shift_ms) = (0, 0, 0));
+        let has_history = !head.is_group && !head.extra.is_empty();
+        if self.is_idle(clock) && (is_shifted || has_history || head.pause_end_ms > 0) {
+            self.edit_head(|head| {
+                (head.pause_end_ms, head.elapsed_shift_ms, head.lease_shift_ms) = (0, 0, 0);
+                if has_history {
+                    head.extra.clear();
+                }
+            });
+        }
+    }
+
+    /// Whether it has neither tasks nor a pause.
+    pub(super) const fn is_idle(&self, clock: QueueClock) -> bool {
+        self.task_count() == 0 && self.head().pause_end_ms <= clock.elapsed_ms
+    }
+
+    /// An error if it may have no more tasks.
+    pub(super) fn check_room(&self) -> Result<(), String> {
+        match self.head().limit {
+            limit @ 1.. if limit <= self.task_count() => Err(format!("FULL the queue has its limit of {limit} tasks")),
+            _ => Ok(()),
         }
     }
 

@@ -1,7 +1,8 @@
 //! Queues of tasks: `TASK.*` (docs/internals/tasks.md has the rules).
 //!
 //! From the ground up: `clock` (the times that a queue lives in) < `life` (what happens to a task) < the commands: `put`, `take`, `answer`,
-//! `settings`, `inspect`. Beside them `steps` is what leaders log for queues, and `census` counts tasks.
+//! `settings`, `inspect`. Beside them `steps` is what leaders log for queues, `census` counts tasks, and `tubes` is
+//! for clients of beanstalkd.
 
 mod answer;
 mod census;
@@ -17,6 +18,7 @@ mod steps;
 mod take;
 #[cfg(test)]
 pub mod tests;
+mod tubes;
 
 pub use clock::{QueueClock, SlotClocks};
 pub use options::{milliseconds, within};
@@ -31,8 +33,15 @@ use crate::protocol::errors;
 use crate::protocol::queue_parts::{PartedName, SEVERAL_PARTS};
 
 /// The commands here.
-pub const COMMANDS: &[Commands] =
-    &[put::COMMANDS, take::COMMANDS, answer::COMMANDS, settings::COMMANDS, inspect::COMMANDS];
+pub const COMMANDS: &[Commands] = &[
+    put::COMMANDS,
+    take::COMMANDS,
+    answer::COMMANDS,
+    settings::COMMANDS,
+    inspect::COMMANDS,
+    tubes::WRITES,
+    tubes::READS,
+];
 
 impl WriteCall<'_> {
     /// Changes the queue of a key, an empty one if it is not there, after what has come due is brought to where it belongs. A `change`

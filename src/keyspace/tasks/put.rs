@@ -91,15 +91,15 @@ impl<'a> Wish<'a> {
     /// Returns the task's id; none: `NX` or `XX` forbid it.
     fn carry_out(&self, queue: &mut Queue, data: &[u8], clock: QueueClock) -> Result<Option<TaskId>, ErrorReply> {
         let mut task = self.task(queue, clock);
-        let (id, limit) = (task.id.clone(), queue.head().limit);
+        let id = task.id.clone();
         let before = self.name.and_then(|_| queue.get(&id)).map(|(before, _)| before);
         if self.is_there.is_some_and(|is_there| is_there != before.is_some()) {
             return Ok(None);
         }
+        if before.is_none() {
+            queue.check_room()?;
+        }
         match before {
-            None if (1..=queue.task_count()).contains(&limit) => {
-                return Err(format!("FULL the queue has its limit of {limit} tasks").into());
-            }
             // Every worker may say its schedule when it starts. That changes neither its time nor a run that is under way.
             Some(before) if is_same_schedule(&before, &task) => {
                 queue.put(&Task { priority: task.priority, lease_ms: task.lease_ms, ..before }, Some(data));

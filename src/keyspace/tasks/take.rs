@@ -14,7 +14,7 @@ use super::life::BROUGHT_MAX;
 use crate::protocol::command::TakeRequest;
 use crate::protocol::queue_parts::PartedName;
 use crate::protocol::reply::ReplyWriter;
-use crate::protocol::reply_scan::{array_elements, bulk, integer};
+use crate::protocol::reply_scan::{bulk, elements, integer};
 use crate::topology::Database;
 
 /// The commands here.
@@ -97,10 +97,4 @@ impl Keyspace {
             }
         }
     }
-}
-
-fn elements(reply: &[u8]) -> Vec<&[u8]> {
-    let mut spans = Vec::new();
-    let spans = array_elements(reply, &mut spans).map_or(&[][..], |_| &spans);
-    spans.iter().map(|span| &reply[span.start as usize..span.end as usize]).collect()
 }

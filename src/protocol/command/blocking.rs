@@ -26,6 +26,7 @@ impl CommandSpec {
         self.flags.has(Flag::Blocking)
             && match self.group {
                 CommandGroup::Stream => stream_options(args).any(|at| args.is(at, "block")),
+                CommandGroup::Task if self.id == CommandId::BsReserve => true,
                 CommandGroup::Task => task_take::options(args).any(|at| args.is(at, "block")),
                 CommandGroup::Group => group_timeout(self, args).is_some(),
                 _ => true,

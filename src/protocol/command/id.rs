@@ -52,6 +52,9 @@ impl CommandId {
     /// Its name is no identifier.
     #[allow(non_upper_case_globals, reason = "as the names below")]
     pub const ImportRelease: Self = Self::named("import.release");
+    /// beanstalkd's `reserve`, where it may wait.
+    #[allow(non_upper_case_globals, reason = "as the names below")]
+    pub const BsReserve: Self = Self::named("bs.reserve");
     /// memcached's `mg` as a read.
     #[allow(non_upper_case_globals, reason = "as the names below")]
     pub const McMg: Self = Self::named("mc.mg");

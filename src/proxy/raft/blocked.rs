@@ -263,7 +263,8 @@ impl Frontend<RaftShards> {
     pub(super) fn given_up_wait(&self, key: RequestKey) -> Option<Abandoned> {
         let request = &self.requests[key];
         let waits = request.backend.kind == PendingKind::Block && request.backend.hands > 0;
-        let how = if request.command.id() == CommandId::TaskTake { CancelHow::Unread } else { CancelHow::Gone };
+        let takes = matches!(request.command.id(), CommandId::TaskTake | CommandId::BsReserve);
+        let how = if takes { CancelHow::Unread } else { CancelHow::Gone };
         Some((request.shard, request.slot?, request.backend.identity.filter(|_| waits)?, how))
     }
 }

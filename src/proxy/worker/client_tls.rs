@@ -116,7 +116,7 @@ impl<B: BackendLinks> Worker<B> {
             }
             return true;
         } else {
-            let reply = refusal(errors::TLS_REQUIRED, self.engine.clients[key as usize].session.is_memcached());
+            let reply = refusal(errors::TLS_REQUIRED, self.engine.clients[key as usize].session.protocol());
             self.shared.process.keyring.plain_refused(socket.stream.peer_addr().ok());
             // A courtesy: whether it arrives or not, the connection is closed.
             let _ = send(&socket.stream, &reply);

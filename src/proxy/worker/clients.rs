@@ -12,6 +12,7 @@ use super::{Port, Socket, Worker};
 use crate::frontend::Session;
 use crate::net::descriptors;
 use crate::net::readiness::Ready;
+use crate::protocol::beanstalk;
 use crate::protocol::errors;
 use crate::protocol::memcached::translate_error;
 use crate::protocol::reply::ReplyWriter;
@@ -76,10 +77,10 @@ impl<B: BackendLinks> Worker<B> {
         self.again.push(Socket::Listener(port));
     }
 
-    /// Connections may be waiting at the other port too, of which nobody tells again.
+    /// Connections may be waiting at the other ports too, of which nobody tells again.
     fn end_exhaustion(&mut self) {
         if self.exhausted_until.take().is_some() {
-            self.again.extend([Port::Redis, Port::Memcached].map(Socket::Listener));
+            self.again.extend(Port::ALL.map(Socket::Listener));
         }
     }
 
@@ -102,7 +103,7 @@ impl<B: BackendLinks> Worker<B> {
         let clients_max = self.shared.server_state.parameters.clients_max();
         if self.engine.client_count() >= self.connections_max || self.shared.process.clients() >= clients_max {
             self.stats.connections_rejected.add(1);
-            let reply = refusal(errors::TOO_MANY_CLIENTS, port == Port::Memcached);
+            let reply = refusal(errors::TOO_MANY_CLIENTS, port);
             // A courtesy: whether it arrives or not, the connection is closed.
             let _ = crate::net::readiness::send(&stream, &reply);
             return;
@@ -112,7 +113,7 @@ impl<B: BackendLinks> Worker<B> {
         let local = stream.local_addr().ok();
         let session = match port {
             Port::Redis => Session::new(id, self.reads, self.now),
-            Port::Memcached => Session::of_memcached(id, self.now),
+            Port::Memcached | Port::Beanstalk => Session::speaking(port, id, self.now),
         };
         let key = self.engine.client_opened(session, Some(address), local);
         if self.clients.len() <= key as usize {
@@ -186,12 +187,12 @@ impl<B: BackendLinks> Worker<B> {
 }
 
 /// What a client is told whose connection is not taken.
-pub(super) fn refusal(error: &str, is_memcached: bool) -> Vec<u8> {
+pub(super) fn refusal(error: &str, port: Port) -> Vec<u8> {
     let mut reply = Vec::new();
-    if is_memcached {
-        translate_error(error, &mut reply);
-    } else {
-        ReplyWriter::new(&mut reply, false).error(error);
+    match port {
+        Port::Redis => ReplyWriter::new(&mut reply, false).error(error),
+        Port::Memcached => translate_error(error, &mut reply),
+        Port::Beanstalk => beanstalk::reply::line(&mut reply, beanstalk::reply::error_word(error.as_bytes())),
     }
     reply
 }

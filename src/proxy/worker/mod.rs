@@ -26,6 +26,7 @@ use arc_swap::ArcSwapOption;
 use super::links::BackendLinks;
 use super::raft::LinkError;
 use crate::cluster_view::routing::NodeIndex;
+use crate::frontend::ClientProtocol as Port;
 use crate::frontend::metrics::WorkerStats;
 use crate::frontend::{Action, ClientView, Frontend, Settings, Shared};
 use crate::net::readiness::{Readiness, Ready};
@@ -58,6 +59,8 @@ pub struct WorkerOptions {
     pub listener: TcpListener,
     /// The same for clients of memcached, if it serves those.
     pub memcached_listener: Option<TcpListener>,
+    /// And for clients of beanstalkd.
+    pub beanstalk_listener: Option<TcpListener>,
     /// The clock.
     pub clock: Clock,
     /// What it shares with the rest of its process.
@@ -70,13 +73,6 @@ pub struct WorkerOptions {
     pub peers: Vec<Postbox>,
     /// How clients' connections start out.
     pub reads: ReadLevel,
-}
-
-/// Which protocol the clients speak that come in at a port.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Port {
-    Redis,
-    Memcached,
 }
 
 /// What a socket is called where it is waited for.
@@ -107,7 +103,7 @@ impl Socket {
         match token >> Self::KIND_SHIFT {
             0 => Self::Client(place),
             1 => Self::Link(NodeIndex(place)),
-            2 => Self::Listener(if place == Port::Redis as u32 { Port::Redis } else { Port::Memcached }),
+            2 => Self::Listener(Port::ALL[place as usize]),
             _ => Self::Bell,
         }
     }
@@ -138,7 +134,7 @@ struct Worker<B: BackendLinks> {
     /// Reads of clients that brought something.
     client_reads: u64,
     /// By their ports.
-    listeners: [Option<TcpListener>; 2],
+    listeners: [Option<TcpListener>; Port::ALL.len()],
     /// Whether the process ran out of descriptors, and when it is tried again.
     exhausted_until: Option<Moment>,
     mail: Inbox,
@@ -171,9 +167,9 @@ pub fn run<B: BackendLinks>(options: WorkerOptions) -> std::io::Result<()> {
 impl<B: BackendLinks> Worker<B> {
     fn new(options: WorkerOptions) -> std::io::Result<Self> {
         let readiness = Readiness::new()?;
-        readiness.watch(&options.listener, Socket::Listener(Port::Redis).token())?;
-        if let Some(listener) = &options.memcached_listener {
-            readiness.watch(listener, Socket::Listener(Port::Memcached).token())?;
+        let listeners = [Some(options.listener), options.memcached_listener, options.beanstalk_listener];
+        for (listener, port) in listeners.iter().zip(Port::ALL) {
+            listener.iter().try_for_each(|listener| readiness.watch(listener, Socket::Listener(port).token()))?;
         }
         readiness.watch(&*options.mail.bell, Socket::Bell.token())?;
         let now = options.clock.now();
@@ -194,7 +190,7 @@ impl<B: BackendLinks> Worker<B> {
             catalog: options.catalog,
             write_coalescing: WriteCoalescing::new(now),
             client_reads: 0,
-            listeners: [Some(options.listener), options.memcached_listener],
+            listeners,
             exhausted_until: None,
             mail: options.mail,
             next_client: options.number as u64 + 1,
@@ -413,7 +409,7 @@ impl<B: BackendLinks> Worker<B> {
 
     fn drain(&mut self) {
         if !std::mem::replace(&mut self.draining, true) {
-            self.listeners = [None, None];
+            self.listeners = Default::default();
             self.engine.drain();
         }
     }

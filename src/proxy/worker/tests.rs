@@ -63,6 +63,7 @@ fn worker() -> (Worker<Shards>, SocketAddr) {
         settings,
         listener,
         memcached_listener: None,
+        beanstalk_listener: None,
         clock: Clock::system(),
         shared,
         catalog: Arc::default(),

@@ -150,6 +150,12 @@ impl Queue {
         job.into_iter().chain(named).min_by_key(|task| (task.priority, task.number))
     }
 
+    /// How many tasks are ready with an earlier priority than this.
+    pub fn count_ready_before(&self, priority: u32) -> u64 {
+        let key = u128::from(priority) << task::SORTED_BITS;
+        self.count_within(TaskLine::Jobs, 0..key >> u32::BITS) + self.count_within(TaskLine::Named, 0..key)
+    }
+
     pub(super) const fn tree(&self) -> &Packed<4, 3> {
         &self.items
     }

@@ -3,6 +3,7 @@
 //! What a row says of a command is what Redis 7.2's `COMMAND INFO` says, or Valkey 9.1's where only that has it: clients
 //! and proxies read it to route.
 
+mod beanstalk;
 mod blocking;
 mod cluster;
 mod connection;
@@ -40,6 +41,7 @@ use crate::topology::Level;
 const TABLES: &[&[CommandSpec]] = &[
     strings::STRINGS,
     memcached::MEMCACHED,
+    beanstalk::BEANSTALK,
     lists::LISTS,
     sets::SETS,
     hashes::HASHES,
