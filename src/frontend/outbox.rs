@@ -36,9 +36,10 @@ struct Segment {
 }
 
 impl Outbox {
-    /// Nothing to send, in a buffer that was used before.
-    pub fn reusing(buffer: Vec<u8>) -> Self {
-        Self { tail: buffer, ..Self::default() }
+    /// Goes on in a buffer that was used before, when nothing waits. Positions go on too: they tell what its client has got.
+    pub fn reuse(&mut self, buffer: Vec<u8>) {
+        debug_assert!(self.is_empty());
+        self.tail = buffer;
     }
 
     /// Whether all was sent.

@@ -307,7 +307,7 @@ impl<B: Backend> Frontend<B> {
             client.progress = self.now;
             if !client.output.has_buffer() {
                 let buffer = self.buffers.pop().unwrap_or_default();
-                client.output = Outbox::reusing(buffer);
+                client.output.reuse(buffer);
             }
         }
         &mut client.output

@@ -17,7 +17,7 @@ use crate::protocol::errors;
 use crate::protocol::frame::{ReadLevel, ReplyHead};
 use crate::protocol::identity::CancelHow;
 use crate::protocol::reply::ReplyWriter;
-use crate::protocol::reply_scan::is_error;
+use crate::protocol::reply_scan::{is_error, is_null};
 use crate::protocol::split;
 
 impl Frontend<RaftShards> {
@@ -84,7 +84,8 @@ impl Frontend<RaftShards> {
         }
         if is_wait {
             self.forget_wait(client);
-            let take = self.given_up_wait(key).filter(|wait| wait.3 == CancelHow::Unread && body.starts_with(b"*"));
+            let has_tasks = body.starts_with(b"*") && !is_null(body);
+            let take = self.given_up_wait(key).filter(|wait| wait.3 == CancelHow::Unread && has_tasks);
             let client = &mut self.clients[client as usize];
             client.backend.last_take = take.map(|take| Box::new((client.output.position() + body.len() as u64, take)));
         }
