@@ -89,7 +89,12 @@ fn release(call: &mut WriteCall<'_>) -> CommandResult {
         if task.number == 0 && !task.has_deadline {
             task.number = clock.number;
         }
-        queue.place(Task { token: 0, tries: 0, ..task }, data, clock);
+        let task = Task { token: 0, tries: 0, ..task };
+        if when.is_some() {
+            queue.place(task, data, clock)
+        } else {
+            queue.put_back(task, data, clock)
+        }
         Ok(())
     })
 }
@@ -109,7 +114,7 @@ fn retry(call: &mut WriteCall<'_>) -> CommandResult {
                 }
                 None => queue.first(TaskLine::Failed, 0..u128::MAX),
             };
-            queue.place(Task { tries: 0, token: 0, ..task? }, None, clock);
+            queue.put_back(Task { tries: 0, token: 0, ..task? }, None, clock);
             Some(())
         };
         (0..most).map_while(retry_one).count()

@@ -29,10 +29,17 @@ pub enum Retry {
 
 impl Queue {
     /// Stores a task that is not taken, in the state that its times say.
-    pub(in super::super) fn place(&mut self, mut task: Task, data: Option<&[u8]>, clock: QueueClock) {
-        if task.delay_end_ms > 0 && task.delay_end_ms <= clock.elapsed_ms {
-            // The wall clock may have been set back meanwhile.
-            task.due_ms = if task.has_deadline { task.due_ms } else { task.due_ms.min(clock.date_ms) };
+    pub(in super::super) fn place(&mut self, task: Task, data: Option<&[u8]>, clock: QueueClock) {
+        if task.delay_end_ms == 0 && !task.has_deadline && task.due_ms > clock.date_ms {
+            self.store(task, TaskState::Later, data, clock);
+        } else {
+            self.put_back(task, data, clock);
+        }
+    }
+
+    /// The same of one whose date has come once. It does not wait for that again, though the wall clock was set back.
+    pub(in super::super) fn put_back(&mut self, mut task: Task, data: Option<&[u8]>, clock: QueueClock) {
+        if task.delay_end_ms <= clock.elapsed_ms {
             task.delay_end_ms = 0;
         }
         let state = match &task {
@@ -40,7 +47,6 @@ impl Queue {
             Task { due_ms: 0, cron, .. } if !cron.is_empty() => TaskState::Unplanned,
             Task { delay_end_ms: 1.., .. } => TaskState::Delayed,
             Task { has_deadline: true, .. } => TaskState::Deadline,
-            Task { due_ms, .. } if *due_ms > clock.date_ms => TaskState::Later,
             Task { lane, .. } if lane.is_empty() => TaskState::Ready,
             _ => TaskState::Held,
         };
@@ -95,7 +101,7 @@ impl Queue {
                 match line {
                     TaskLine::Leases if task.is_replaced => self.free_replaced(task, clock),
                     TaskLine::Leases if self.is_exhausted(&task) => self.give_up(task, clock),
-                    _ => self.place(task, None, clock),
+                    _ => self.put_back(task, None, clock),
                 }
             }
         }
@@ -228,7 +234,7 @@ impl Queue {
     /// Lets a lease end so long from now, also one that is over. `false`: the task has failed for good, or its lane has gone on.
     pub(in super::super) fn prolong(&mut self, mut task: Task, lease_ms: u64, clock: QueueClock) -> bool {
         match (task.state, self.occupant(task.lane_hash()).filter(|other| other.id != task.id)) {
-            (TaskState::Taken, _) | (TaskState::Ready | TaskState::Deadline | TaskState::Later, None) => {}
+            (TaskState::Taken, _) | (TaskState::Ready | TaskState::Deadline, None) => {}
             (TaskState::Held, Some(other)) if other.state == TaskState::Ready => {
                 self.put(&Task { state: TaskState::Held, ..other }, None);
             }

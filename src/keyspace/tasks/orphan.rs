@@ -26,6 +26,11 @@ pub struct OrphanQueue<'a> {
 pub struct OrphanCursor(Option<TaskSpot>);
 
 impl<'a> OrphanQueue<'a> {
+    /// The longest data of a task that is handed out, and of a result.
+    pub const DATA_BYTES_MAX: usize = 128 << 10;
+    /// An answer gets no further task once it has so much data.
+    pub const ANSWER_BYTES_MAX: usize = 4 << 20;
+
     /// The latest deadline that is handed out at this date.
     pub fn horizon_ms(self, date_ms: u64) -> u64 {
         date_ms.saturating_add(self.queue.head().urgent_ms.min(self.queue.head().lead_ms))
@@ -33,16 +38,16 @@ impl<'a> OrphanQueue<'a> {
 
     /// The next tasks that run out and that nobody has, the earliest first: `count` or, where they share a spot, a few more.
     pub fn next_due(self, cursor: &mut OrphanCursor, date_ms: u64, count: usize) -> Vec<OrphanResult> {
-        let (last, mut due) = (cursor.0, Vec::new());
+        let (last, mut due, mut bytes) = (cursor.0, Vec::new(), 0);
         let spots = self.queue.spots_from(last.unwrap_or(TaskSpot::before(TaskLine::Deadlines, 0)));
         for spot in spots.take_while(|spot| spot.key <= self.horizon_ms(date_ms).into()) {
-            if due.len() >= count {
+            if due.len() >= count || bytes >= Self::ANSWER_BYTES_MAX {
                 break;
             }
             if cursor.0.replace(spot) != Some(spot) {
-                due.extend(
-                    self.queue.tasks_at(spot).filter_map(|task| self.get(&QueueIds::of(self.key.bytes).text(&task.id))),
-                );
+                let fits = |task: &Task| self.queue.get(&task.id).is_some_and(|it| it.1.len() <= Self::DATA_BYTES_MAX);
+                let ids = self.queue.tasks_at(spot).filter(fits).map(|it| QueueIds::of(self.key.bytes).text(&it.id));
+                due.extend(ids.filter_map(|id| self.get(&id)).inspect(|task| bytes += task.data.len()));
             }
         }
         due

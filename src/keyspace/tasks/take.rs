@@ -91,7 +91,8 @@ impl Keyspace {
                     .and_then(|(it, id)| it.claimed(&id, token.cast_unsigned()));
                 let (Some(task), clocks) = (task, self.slot_clocks(key, self.log_time)) else { continue };
                 let task = Task { token: 0, tries: task.tries.saturating_sub(1), ..task };
-                let give_back = |queue: &mut Queue| (Changed::Yes, queue.place(task, None, clocks.of(queue)));
+                let put = if task.is_replaced { Queue::place } else { Queue::put_back };
+                let give_back = |queue: &mut Queue| (Changed::Yes, put(queue, task, None, clocks.of(queue)));
                 self.within(key.database, |keyspace| keyspace.edit_collection(key.bytes, give_back));
                 self.blocking.note_ready(key);
             }

@@ -229,6 +229,32 @@ fn a_restore_ends_all_leases_and_no_delay() {
 }
 
 #[test]
+fn a_task_that_was_due_stays_so_when_the_wall_clock_is_set_back() {
+    for (put, answer) in ["PUT q x", "PUT q x ID tick EVERY 100"]
+        .into_iter()
+        .flat_map(|put| ["TOUCH q 1 {}", "RELEASE q {}", "FAIL q {} DELAY 1"].map(|answer| (put, answer)))
+    {
+        let q = &mut keyspace();
+        say(q, T, put);
+        let (claim, _) = take(q, T, "q").unwrap();
+        q.apply(&Entry::Clock { time: LogTime(T), distance_ms: -900_050 }, &mut Vec::new()).unwrap();
+        say(q, T, &answer.replace("{}", &claim));
+        // A schedule whose run got another time would run again at times that are done.
+        assert!(say(q, T + 1, "TAKE q").ends_with(" 1000000"), "{put}, {answer}");
+    }
+}
+
+#[test]
+fn an_answer_of_an_orphan_has_a_limit() {
+    let q = &mut keyspace();
+    say(q, T, "SET q ORPHAN yes");
+    say(q, T, &format!("PUT q {} DEADLINE 1", "x".repeat(200_000)));
+    (0..50).for_each(|_| drop(say(q, T, &format!("PUT q {} DEADLINE 2", "x".repeat(100_000)))));
+    let (copy, mut cursor) = (q.orphan_queue(Database::FIRST, b"q").unwrap(), OrphanCursor::default());
+    assert_eq!([(); 3].map(|()| copy.next_due(&mut cursor, T, 1000).len()), [42, 8, 0]);
+}
+
+#[test]
 fn tokens_rise_wherever_a_queue_goes() {
     let q = &mut keyspace();
     (0..50).for_each(|_| drop(say(q, T, "PUT q x ID job")));

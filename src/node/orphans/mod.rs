@@ -27,7 +27,7 @@ use crate::topology::{Database, LogIndex, ShardId};
 
 const OFFER_INTERVAL: Duration = Duration::from_millis(250);
 /// The longest data of a result, and of all in one offer.
-const DATA_BYTES_MAX: usize = 128 << 10;
+const DATA_BYTES_MAX: usize = OrphanQueue::DATA_BYTES_MAX;
 const OFFERED_MAX: usize = 512;
 
 /// What a node has for such queues.
@@ -118,10 +118,17 @@ fn answer(
     }
     let (_, queue) = find(args.get(1))?;
     if args.is(0, "task.get") {
-        reply.array(args.len() - 2);
+        let (mut found, mut room) = (Vec::new(), OrphanQueue::ANSWER_BYTES_MAX);
         for id in args.from(2) {
-            match queue.get(id) {
-                Some(task) => reply.bulk(&orphans.results.latest(task).data),
+            let data = queue.get(id).map(|task| orphans.results.latest(task).data);
+            // A longer answer waits for a leader.
+            room = room.checked_sub(data.as_ref().map_or(0, Vec::len))?;
+            found.push(data);
+        }
+        reply.array(found.len());
+        for data in found {
+            match data {
+                Some(data) => reply.bulk(&data),
                 None => reply.null(),
             }
         }
