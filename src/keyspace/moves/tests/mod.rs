@@ -1,6 +1,7 @@
 //! Stories of moves: two shards, and the steps that their leaders would log.
 
 mod large;
+mod leases;
 mod rules;
 mod world;
 
