@@ -13,6 +13,9 @@ pub const PARTS_MAX: u32 = 1024;
 /// Said of a request that names the whole where only one part can be meant.
 pub const SEVERAL_PARTS: &str = "ERR in a transaction or a script this command can be about one part of the queue only";
 const BAD_COUNT: &str = "ERR a queue has 1 to 1024 parts";
+/// Of the name, and of other words that are repeated for each part.
+const REPEATED_BYTES_MAX: usize = 1024;
+const LONG_NAME: &str = "ERR the name of a queue with parts has 1024 bytes at most";
 const ID_WITH_LANE: &str = "ERR in a queue with parts a task cannot have both an ID and a LANE";
 
 /// The name of a queue with parts, or of one of these.
@@ -105,6 +108,7 @@ pub fn to_parts(args: Args<'_>, chance: impl FnOnce() -> u64) -> Result<Option<P
         (b"task.fail" | b"task.release" | b"task.info", 3..) => name.part_of_id(args.get(2)),
         (b"task.retry", 4..) => name.part_of_id(args.get(3)),
         (b"task.list", 4..) => name.leading_part(args.get(3)),
+        _ if args.bytes_behind(1).len() > REPEATED_BYTES_MAX => return Err(errors::SYNTAX),
         (command, _) => {
             let merge = match command {
                 b"task.set" => Merge::AllOk,
@@ -131,6 +135,7 @@ pub fn put_option<'a>(args: Args<'a>, word: &str) -> Option<&'a [u8]> {
 fn whole(key: &[u8]) -> Result<Option<PartedName<'_>>, &'static str> {
     match PartedName::of(key).filter(|name| name.part.is_none()) {
         Some(name) if !(1..=PARTS_MAX).contains(&name.count) => Err(BAD_COUNT),
+        Some(_) if key.len() > REPEATED_BYTES_MAX => Err(LONG_NAME),
         name => Ok(name),
     }
 }
@@ -163,7 +168,8 @@ fn by_ids(
     (first, step): (usize, usize),
     merge: Merge,
 ) -> Result<Option<PartRequests>, &'static str> {
-    if args.len() <= first || !(args.len() - first).is_multiple_of(step) {
+    let is_long = args.from(2).take(first - 2).any(|word| word.len() > REPEATED_BYTES_MAX);
+    if is_long || args.len() <= first || !(args.len() - first).is_multiple_of(step) {
         return Err(errors::SYNTAX);
     }
     let (mut parts, mut request_of_id) = (Vec::<(u32, Vec<&[u8]>)>::new(), Vec::new());
@@ -230,6 +236,14 @@ mod tests {
             ("TASK.PUT q4 x", "as it is"),
         ] {
             assert_eq!(rewritten(line), expected);
+        }
+    }
+
+    #[test]
+    fn nothing_long_is_repeated_for_each_part() {
+        let long = "9".repeat(2000);
+        for line in ["TASK.SET q#9 LIMIT {}", "TASK.READY {}#9", "TASK.TAKE q OR {}#9", "TASK.TOUCH q#9 {} a 1 b 1"] {
+            assert!(rewritten(&line.replace("{}", &long)).starts_with("ERR"), "{line}");
         }
     }
 }
