@@ -536,3 +536,99 @@ mod fleeting_values {
         caught("no last read", NO_LAST_READ, fleeting::check(&[one()]));
     }
 }
+
+mod workers {
+    use super::checkers::work::{self, Claim, Source, Trust, Work};
+    use super::*;
+
+    type Step = Operation<Work>;
+
+    /// When all leases of the beginning are over.
+    const LATER: u64 = work::LEASE_MS * 1000 + 100;
+    /// Jobs of one lane, and one of none.
+    const IN_LANE: [u64; 2] = [5, 10];
+    const JOB: u64 = 3;
+
+    fn at(start: u64, work: Work, reply: Reply) -> Step {
+        done(0, (start, start + 1), work, reply)
+    }
+
+    fn put(job: u64) -> Step {
+        at(0, Work::Put(job), Reply::text(job))
+    }
+
+    /// Job zero is the periodic task.
+    fn claim(job: u64, token: u64) -> Claim {
+        Claim { source: if job == 0 { Source::Runs } else { Source::Jobs }, job, token }
+    }
+
+    fn take(start: u64, job: u64, token: u64, due_ms: u64) -> Step {
+        let row = numbers(&[0, job, token, job, 1, due_ms].map(u64::cast_signed));
+        at(start, Work::Take(claim(job, token).source), Reply::List(vec![row]))
+    }
+
+    fn ack(start: u64, job: u64, token: u64, count: i64) -> Step {
+        at(start, Work::Finish(claim(job, token)), Reply::Number(count))
+    }
+
+    fn join(start: u64, source: Source, token: i64) -> Step {
+        at(start, Work::Take(source), Reply::Number(token))
+    }
+
+    fn beat(start: u64, token: u64, shares: &[i64]) -> Step {
+        let claim = Claim { source: Source::Crew, job: 0, token };
+        at(start, Work::Prolong(claim), Reply::List(vec![Reply::Number(1), numbers(shares)]))
+    }
+
+    fn check(steps: &[Step], left: &[i64]) -> Verdict {
+        let looks = [
+            at(LATER * 9, Work::Look(Source::Jobs), numbers(left)),
+            at(LATER * 9, Work::Look(Source::Runs), numbers(&[0])),
+        ];
+        work::check(&[steps, &looks].concat(), Trust { early_us: 0, dates_off_us: Some(0) })
+    }
+
+    #[test]
+    fn jobs() {
+        let first = || take(10, JOB, 1, 0);
+        let again = [put(JOB), first(), take(LATER, JOB, 2, 0), ack(LATER + 5, JOB, 1, 0), ack(LATER + 9, JOB, 2, 1)];
+        passes("taken again after its lease", check(&again, &[]));
+        passes("perhaps done", check(&[put(JOB), first(), unknown(0, (20, 21), Work::Finish(claim(JOB, 1)))], &[]));
+        caught("gone", "is lost", check(&[put(JOB), first()], &[]));
+        caught("done and there", "came again", check(&[put(JOB), first(), ack(20, JOB, 1, 1)], &[3]));
+        caught("within its lease", "same at a time", check(&[first(), take(20, JOB, 2, 0)], &[]));
+        caught("one token", "given twice", check(&[first(), take(LATER, JOB, 1, 0)], &[]));
+        caught("a lower token", "same at a time", check(&[take(10, JOB, 2, 0), take(LATER, JOB, 1, 0)], &[]));
+        caught("two valid tokens", "beside", check(&[first(), take(LATER, JOB, 2, 0), ack(LATER + 5, JOB, 1, 1)], &[]));
+        caught("a token is void", "did not count", check(&[first(), ack(20, JOB, 1, 0)], &[]));
+        let [one, next] = IN_LANE;
+        passes("in turn", check(&[take(10, one, 1, 0), ack(15, one, 1, 1), take(20, next, 2, 0)], &[]));
+        caught("two of a lane", "same at a time", check(&[take(10, one, 1, 0), take(20, next, 2, 0)], &[]));
+    }
+
+    #[test]
+    fn periodic_runs() {
+        let (every, first) = (work::EVERY_MS, || take(10, 0, 1, 0));
+        let after_one = |due_ms| check(&[first(), ack(20, 0, 1, 1), take(LATER, 0, 2, due_ms)], &[]);
+        passes("the next", after_one(every));
+        passes("the same after a lease", check(&[first(), take(LATER, 0, 2, 0)], &[]));
+        caught("the same after its ACK", "doubled", after_one(0));
+        caught("another time", "off its times", after_one(every + 1));
+        caught("one is left out", "missed", after_one(2 * every));
+        caught("nobody has done it", "missed", check(&[first(), take(LATER, 0, 2, every)], &[]));
+        caught("before its time", "early", check(&[first(), ack(20, 0, 1, 1), take(30, 0, 2, every)], &[]));
+    }
+
+    #[test]
+    fn locks_and_shares() {
+        passes("after its time", check(&[join(10, Source::Lock, 1), join(LATER, Source::Lock, 2)], &[]));
+        caught("two holders", "same at a time", check(&[join(10, Source::Lock, 1), join(20, Source::Lock, 2)], &[]));
+        caught("a lower token", "went back", check(&[join(10, Source::Crew, 2), join(20, Source::Crew, 1)], &[]));
+        let shares = |got_at| {
+            let members = [join(0, Source::Crew, 1), join(2, Source::Crew, 2)];
+            check(&[&members[..], &[beat(10, 1, &[0, 1]), beat(30, 1, &[0]), beat(got_at, 2, &[1])]].concat(), &[])
+        };
+        passes("let go", shares(40));
+        caught("before its holder has heard", "same at a time", shares(20));
+    }
+}

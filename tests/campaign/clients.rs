@@ -19,12 +19,13 @@ use crate::checkers::history::{Level, Operation, Outcome, Reply};
 use crate::checkers::queue::Queue;
 use crate::checkers::register::Register;
 use crate::checkers::set::Set;
+use crate::checkers::work::Work;
 
 pub const CLIENTS: u64 = 16;
 /// No more than these use a register: the search is exponential in those at once.
 const REGISTER_CLIENTS: u64 = 8;
 /// Longer than any proxy takes to answer.
-const PATIENCE: Duration = Duration::from_secs(20);
+pub const PATIENCE: Duration = Duration::from_secs(20);
 const THINK_MAX_MS: u64 = 16;
 pub const ACCOUNTS: usize = 4;
 
@@ -61,6 +62,7 @@ pub struct Memory {
     pub sets: Record<Set>,
     pub banks: Record<Bank>,
     pub queues: Record<Queue>,
+    pub work: Vec<Operation<Work>>,
     /// Answers that nobody may get.
     pub complaints: Vec<String>,
 }
@@ -73,6 +75,7 @@ impl Memory {
         self.sets.extend(other.sets);
         self.banks.extend(other.banks);
         self.queues.extend(other.queues);
+        self.work.extend(other.work);
         self.complaints.extend(other.complaints);
     }
 }

@@ -24,6 +24,9 @@ mod first;
 mod ground;
 mod resp;
 mod run;
+mod staff;
+#[path = "../workers/mod.rs"]
+mod workers;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -74,6 +77,7 @@ fn campaign() {
     );
     let broken: Vec<String> = all.iter().filter(|r| !r.broken.is_empty()).map(ToString::to_string).collect();
     assert!(broken.is_empty(), "promises were broken:\n{}", broken.join("\n"));
+    assert!(seeds.len() < SELECTION.count() || sum(|r| r.worked) > 10 * seeds.len(), "workers did next to nothing");
 }
 
 #[test]

@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::audit;
 use super::clients::{ACCOUNTS, CLIENTS, Memory, Record, Shared, bank_read, run as run_client};
 use super::cluster::{Cluster, Member, PROXIES, Process, REPLICAS, Settings, until};
 use super::edits::{Operator, Seen, Underway};
 use super::faults::{self, Fault};
 use super::resp::{Answer, Connection};
+use super::{audit, staff, workers};
 use crate::checkers::append::{self, Append};
 use crate::checkers::bank::{self, Bank};
 use crate::checkers::counter::{self, Counter};
@@ -77,6 +77,8 @@ pub struct Report {
     pub not_applied: usize,
     pub unknown: usize,
     pub keys: usize,
+    /// Tasks that workers have done, and leases that they have prolonged.
+    pub worked: usize,
     /// Faults that came while slots moved, and while members changed.
     pub while_moving: usize,
     pub while_changing: usize,
@@ -101,6 +103,7 @@ impl fmt::Display for Report {
         write!(f, "seed {seed}: {}\n  ", told.join("; "))?;
         write!(f, "{} operations on {keys} keys: {done} ok, {not_applied} not applied, ", self.operations())?;
         write!(f, "{unknown} unknown ({percent:.2} %); longest gap {longest_gap:.2?}; {took:.1?}; ")?;
+        write!(f, "{} answers of workers counted; ", self.worked)?;
         if self.handed_over + self.while_changing > 0 {
             let (moving, changing) = (self.while_moving, self.while_changing);
             write!(f, "{} slots handed over, faults: {moving} in moves, {changing} in changes; ", self.handed_over)?;
@@ -149,6 +152,11 @@ fn story(plan: &Plan, cluster: &mut Cluster, report: &mut Report) -> Result<(), 
             let shared = &shared;
             scope.spawn(move || run_client(shared, plan.seed, number));
         }
+        // The first release has no queues.
+        for index in (0..workers::WORKERS).filter(|_| !plan.is_upgrade) {
+            let shared = &shared;
+            scope.spawn(move || staff::run(shared, plan.seed, index));
+        }
         let ended = trouble(plan, cluster, report);
         std::thread::sleep(CALM);
         ended
@@ -162,6 +170,8 @@ fn story(plan: &Plan, cluster: &mut Cluster, report: &mut Report) -> Result<(), 
     // What clients saw is judged even if the cluster did not come back as it should.
     let looked = look(&cluster.proxy_address(0), &mut memory, shared.began);
     judge(&memory, report);
+    report.worked = workers::done(&memory.work);
+    report.broken.extend(staff::judge(&memory, !plan.settings.clocks));
     ended?;
     looked?;
     cluster.await_health()?;
@@ -236,6 +246,7 @@ fn look(address: &str, memory: &mut Memory, began: Instant) -> Result<(), String
     let mut connection = connect(address)?;
     let words = |texts: &[&str]| vec![texts.iter().map(|text| (*text).to_owned()).collect::<Vec<_>>()];
     let connection = &mut connection;
+    staff::look(connection, memory, began);
     look_at(&mut memory.appends, Append::Read, connection, began, |k| {
         words(&["LRANGE", &format!("list{k}"), "0", "-1"])
     })?;

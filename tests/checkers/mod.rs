@@ -16,3 +16,4 @@ pub mod queue;
 pub mod register;
 mod search;
 pub mod set;
+pub mod work;

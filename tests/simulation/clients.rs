@@ -12,6 +12,7 @@ use super::consumers::{self, Consumers};
 use super::listeners::{self, Listeners};
 use super::random::Random;
 use super::replies;
+use super::staff::{self, Staff};
 use super::streams::{Host, Parcel, StreamId};
 use super::workload::{self, Action, Key, Keys, Mood, Wish, command};
 use super::world::{Due, World};
@@ -58,6 +59,7 @@ pub struct Clients {
     pub keys: Keys,
     pub listeners: Listeners,
     pub consumers: Consumers,
+    pub staff: Staff,
     clients: Vec<Option<Connection>>,
     /// By id, from one on.
     pub operations: Vec<Operation>,
@@ -78,6 +80,7 @@ impl Clients {
             sessions: 0,
             listeners: Listeners::default(),
             consumers: Consumers::default(),
+            staff: Staff::default(),
             think_max_us,
             wanted: None,
             stopped: false,
@@ -103,6 +106,9 @@ impl Clients {
 
     /// A client does the next thing.
     pub fn act(&mut self, world: &mut World, client: usize) {
+        if client >= staff::FIRST {
+            return self.staff.act(world, client);
+        }
         if client >= listeners::FIRST {
             return if self.stopped {
             } else if client >= consumers::FIRST {
@@ -222,6 +228,9 @@ impl Clients {
 
     /// Something comes over a client's connection.
     pub fn hear(&mut self, world: &mut World, client: usize, stream: StreamId, parcel: Parcel) {
+        if client >= staff::FIRST {
+            return self.staff.hear(world, client, stream, parcel);
+        }
         if client >= consumers::FIRST {
             return self.consumers.hear(world, client, stream, parcel);
         }

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use pontoon::node::replica::Replica;
 use pontoon::topology::config::MemoryConfig;
 use pontoon::topology::{CatalogCommand, EvictionPolicy, Level, MemoryChange};
 
@@ -42,7 +43,9 @@ pub fn squeeze(world: &mut World, clients: &mut Clients) {
     let is_empty = |world: &World| {
         world.members[node].running.as_ref().is_some_and(|running| {
             running.engine.memory().limit(1);
-            running.engine.replicas().all(|replica| replica.machine.usage().keys == 0)
+            // Queues and groups stay.
+            let queues = |replica: &Replica| replica.machine.keyspace().map_or(0, |it| it.queues().count() as u64);
+            running.engine.replicas().all(|replica| replica.machine.usage().keys == queues(replica))
         })
     };
     while !(is_empty(world) && agreed(world)) {

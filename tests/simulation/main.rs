@@ -5,7 +5,8 @@
 //! `PONTOON_SEED=17 cargo test --test simulation a_cluster`. `PONTOON_SEEDS=5000` runs that many, from `PONTOON_SEED` or
 //! zero on, on all cores; `PONTOON_SIMULATE_S=60` lets things go wrong for so many virtual seconds, `PONTOON_FIRST_FAILURE=1`
 //! ends with the first seed that fails, `PONTOON_LISTENERS=1` gives every seed publishers and subscribers,
-//! `PONTOON_CONSUMERS=1` a stream with producers and consumers, `PONTOON_APART=1` keys with parts in several shards.
+//! `PONTOON_CONSUMERS=1` a stream with producers and consumers, `PONTOON_APART=1` keys with parts in several shards,
+//! `PONTOON_WORKERS=1` tasks and groups with their workers.
 //! Deliberately absent: sockets and threads around the engines, the catalog's own
 //! group, wiped disks.
 
@@ -29,9 +30,12 @@ mod proxy;
 mod random;
 mod replies;
 mod setting;
+mod staff;
 mod streams;
 mod telling;
 mod voter;
+#[path = "../workers/mod.rs"]
+mod workers;
 mod workload;
 mod world;
 
@@ -83,6 +87,8 @@ struct Report {
     delivered: usize,
     /// Entries that readers of a stream have got.
     consumed: usize,
+    /// Tasks that workers have done, and leases that they have prolonged.
+    worked: usize,
     faults: BTreeMap<&'static str, u64>,
 }
 
@@ -95,7 +101,12 @@ fn run(seed: u64, seconds: u64) -> Report {
     let mut world = World::new(random, &setting);
     (0..setting.nodes).for_each(|node| world.start(node));
     (0..setting.proxies).for_each(|proxy| world.start_proxy(proxy));
-    let mut clients = Clients::new(&mut world, setting.clients, setting.think_max_us);
+    let has_workers = seed % 6 == 3 || env::var_os("PONTOON_WORKERS").is_some();
+    // Workers take the place of a client, so that their runs take no longer.
+    let mut clients = Clients::new(&mut world, setting.clients - usize::from(has_workers), setting.think_max_us);
+    if has_workers {
+        clients.staff.start(&mut world);
+    }
     if seed % 3 == 1 || env::var_os("PONTOON_LISTENERS").is_some() {
         clients.listeners.start(&mut world);
     }
@@ -132,6 +143,10 @@ fn judge(world: &mut World, clients: &mut Clients) -> Report {
         (0..500).for_each(|_| step(world, clients, None));
     }
     clients.listeners.check_order(world);
+    while !clients.staff.have_closed(world, stopped_us) {
+        (0..500).for_each(|_| step(world, clients, None));
+    }
+    clients.staff.stopped = true;
     while !(clients.idle() && world.unsettled().is_empty() && across::is_over(world) && agreed(world)) {
         assert!(
             world.now_us < healed_us + HEALED_WITHIN_US + AGREE_WITHIN_US,
@@ -145,6 +160,7 @@ fn judge(world: &mut World, clients: &mut Clients) -> Report {
     let finals: Vec<Reply> = clients.keys.all.iter().map(|key| look(world, key)).collect();
     history::check(&clients.operations, &clients.keys.all, (world.now_us + 1, &finals), world.clocks);
     clients.consumers.check(|key, words| ask(world, key, words));
+    clients.staff.check(world, |words| ask_in(world, 0, words));
     let report = report(world, clients);
     if world.catalog.memory.config.policy.evicts() {
         eviction::squeeze(world, clients);
@@ -244,7 +260,11 @@ fn look(world: &World, key: &Key) -> Reply {
 }
 
 fn ask(world: &World, key: &Key, words: &[&str]) -> Reply {
-    let selection = world.catalog.spread.selection(key.database);
+    ask_in(world, key.database, words)
+}
+
+fn ask_in(world: &World, database: u8, words: &[&str]) -> Reply {
+    let selection = world.catalog.spread.selection(database);
     let shard = world.catalog.owner(selection.database.slot(words[1].as_bytes())).id;
     let node = world.leader(shard).unwrap_or_else(|| world.homes(shard)[0]);
     let replica = world.members[node].running.as_ref().and_then(|running| running.engine.replica(shard));
@@ -286,6 +306,7 @@ fn report(world: &World, clients: &Clients) -> Report {
         evicted: eviction::evicted_keys(world),
         delivered: clients.listeners.delivered,
         consumed: clients.consumers.received(),
+        worked: clients.staff.done(),
         faults: world.faults.clone(),
     }
 }
@@ -306,6 +327,7 @@ impl Report {
         self.coordinated += other.coordinated;
         self.delivered += other.delivered;
         self.consumed += other.consumed;
+        self.worked += other.worked;
         other.faults.into_iter().for_each(|(kind, count)| *self.faults.entry(kind).or_default() += count);
     }
 }
@@ -363,7 +385,7 @@ fn a_cluster_keeps_its_promises_under_faults() {
         // A simulation in which little happens proves little.
         assert!(total.delivered as u64 > 50 * count && total.consumed as u64 > 10 * count, "{total:?}");
         assert!(total.written as u64 > 300 * count && total.unknown > 0 && total.refused > 0, "{total:?}");
-        assert!(total.coordinated > 2 * count, "{total:?}");
+        assert!(total.coordinated > 2 * count && total.worked as u64 > count, "{total:?}");
         assert!(total.terms_led as u64 > 5 * count && total.states_installed > 0, "{total:?}");
         assert!(total.slots_moved as u64 > 5 * count && total.evicted > count, "{total:?}");
     }

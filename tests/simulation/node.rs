@@ -683,6 +683,8 @@ fn take(
             Kind::Messages => proxy_link::take_for_hub(engine, connections, key, message.payload, now, wall),
             // What nodes know comes from the catalog itself.
             Kind::Catalog => Ok(()),
+            // No queue here goes on without a majority.
+            Kind::Orphan => Ok(()),
             other => panic!("a proxy sends {other:?}"),
         }
         .map_err(|e| e.to_string())?;
