@@ -22,7 +22,7 @@ const OTHER_RULES: &str = "allkeys ~* %R~* %W~* resetkeys allchannels &* resetch
 /// They come last: a name that a later rule makes void is not looked up.
 const UNKNOWN_NAMES: [&str; 4] = [" -get|a", " +nosuch", " +@nosuch", " +config|nosuch"];
 /// They need rights to keys that they do not name: docs/users.md.
-const STRICTER: [&str; 6] = ["keys", "scan", "randomkey", "flushall", "flushdb", "swapdb"];
+const STRICTER: [&str; 7] = ["keys", "scan", "randomkey", "sync", "flushall", "flushdb", "swapdb"];
 /// They are not queued in a transaction, or Redis refuses them before it looks at the user.
 const DRY_ONLY: [&str; 7] = ["exec", "discard", "quit", "reset", "debug", "save", "shutdown"];
 /// Only a cluster of nodes serves them, and this proxy is in front of a Redis server.
