@@ -243,6 +243,9 @@ impl Keyspace {
 
     /// Applies the end of a wait. Where the request is not known, its end is remembered: it may be on its way.
     pub(super) fn apply_cancel(&mut self, identity: Identity, how: CancelHow, resp3: bool, slot: Slot) -> Applied {
+        if how == CancelHow::Timeout {
+            self.serve_due_tasks(identity.id);
+        }
         let waits = self.blocking.waiting.contains(identity.id);
         // Whoever waits for a frozen slot is on the way to another shard, and so must the end of the wait be.
         let slot = self.waiter_slot(identity.id).unwrap_or(slot);
@@ -276,6 +279,18 @@ impl Keyspace {
         self.remember(identity.id, slot, answer.clone());
         self.blocking.served.push(Served { id: identity.id, answer });
         Applied::Nothing
+    }
+
+    /// A task that came due before a wait ends is handed out, although the leader's alarm for it may not have rung yet.
+    fn serve_due_tasks(&mut self, id: WriteId) {
+        let Some(waiter) = self.blocking.waiting.find(id).filter(|it| it.awaited == AwaitedType::Task) else { return };
+        let (database, keys) = (waiter.database, waiter.keys.clone());
+        for key in keys.iter().map(|key| FullKey::new(database, key)) {
+            if self.admits(key.slot()) {
+                self.blocking.note_ready(key);
+            }
+        }
+        self.serve_waiters();
     }
 
     /// Serves the clients that wait for the keys that became ready, and for those that become ready by that.

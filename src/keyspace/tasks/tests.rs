@@ -285,6 +285,20 @@ fn those_who_wait_are_served_in_order_by_a_put_or_by_the_leader() {
 }
 
 #[test]
+fn a_task_that_came_due_is_handed_out_before_a_wait_ends() {
+    let q = &mut keyspace();
+    (1..=2).for_each(|sequence| block(q, sequence, "TASK.TAKE q BLOCK 70"));
+    say(q, T, "PUT q later DELAY 70");
+    let (time, slot) = (LogTime(T + 70), crate::topology::Slot::of_key(b"q"));
+    for identity in [1, 2].map(identity) {
+        q.apply(&Entry::Cancel { time, how: CancelHow::Timeout, resp3: false, slot, identity }, &mut Vec::new())
+            .unwrap();
+    }
+    let got = Vec::from_iter(served(q).into_iter().map(|(who, words)| (who, words.get(3).cloned())));
+    assert_eq!(got, [(1, Some("later".to_owned())), (2, None)]);
+}
+
+#[test]
 fn a_result_of_an_orphan_counts_unless_its_task_was_put_anew_or_has_a_later_one() {
     let q = &mut keyspace();
     say(q, T, "SET q ORPHAN yes");
