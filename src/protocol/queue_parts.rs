@@ -6,7 +6,7 @@
 use super::command::{Merge, TakeRequest};
 use super::errors;
 use super::numbers::parse_i64;
-use super::request::{Args, write_array};
+use super::request::{Args, request_of};
 
 /// The most parts.
 pub const PARTS_MAX: u32 = 1024;
@@ -191,9 +191,7 @@ fn by_ids(
 }
 
 fn request<'a>(args: Args<'a>, key: &'a [u8], rest: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
-    let (words, mut request): (Vec<&[u8]>, _) = ([args.name(), key].into_iter().chain(rest).collect(), Vec::new());
-    write_array(&mut request, words.into_iter());
-    request
+    request_of(&Vec::from_iter([args.name(), key].into_iter().chain(rest)))
 }
 
 #[cfg(test)]
@@ -203,7 +201,10 @@ mod tests {
 
     fn rewritten(line: &str) -> String {
         let (mut bytes, mut spans) = (Vec::new(), Vec::new());
-        write_array(&mut bytes, line.split(' ').map(str::as_bytes).collect::<Vec<_>>().into_iter());
+        crate::protocol::request::write_array(
+            &mut bytes,
+            line.split(' ').map(str::as_bytes).collect::<Vec<_>>().into_iter(),
+        );
         parse_array(&bytes, &mut spans).unwrap();
         let words = |request: &Vec<u8>| {
             String::from_utf8_lossy(request).lines().skip(2).step_by(2).collect::<Vec<_>>().join(" ")

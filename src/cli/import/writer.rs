@@ -22,7 +22,7 @@ use crate::keyspace::ValueLimits;
 use crate::keyspace::rdb::file::translate;
 use crate::keyspace::rdb::{RdbError, ValueContents};
 use crate::net::Moment;
-use crate::protocol::request::{second_argument, write_array};
+use crate::protocol::request::{request_of, second_argument};
 use crate::topology::{DATABASE_NUMBERS, Slot};
 
 /// A cluster that has no memory for so long is full. A memcached or a GoBeansDB may have far more than fits, so that is not waited out.
@@ -134,7 +134,7 @@ impl<'a> ClusterWriter<'a> {
 
     pub fn delete(&mut self, database: u32, name: &[u8]) -> Result<()> {
         if self.opens(database, Some(name))? {
-            self.send(Purpose::Deletion, database, encode(&[b"UNLINK", name]))
+            self.send(Purpose::Deletion, database, request_of(&[b"UNLINK", name]))
         } else {
             Ok(())
         }
@@ -228,12 +228,12 @@ impl<'a> ClusterWriter<'a> {
         let time = key.expire_at_ms.map_or(0, |at| at.max(1)).to_string();
         if let Some(flags) = key.flags {
             let add =
-                |data: &[u8]| encode(&[b"MC.ADD", &key.name, flags.to_string().as_bytes(), time.as_bytes(), data]);
+                |data: &[u8]| request_of(&[b"MC.ADD", &key.name, flags.to_string().as_bytes(), time.as_bytes(), data]);
             let request = ValueContents::of_payload(&key.payload)?.with_string(add).expect("only a string has flags");
             return self.send(Purpose::Item, key.database, request);
         }
         let words: [&[u8]; 6] = [b"RESTORE", &key.name, time.as_bytes(), &key.payload, b"ABSTTL", b"REPLACE"];
-        self.send(Purpose::Key, key.database, encode(&words[..if self.job.args.merge { 5 } else { 6 }]))
+        self.send(Purpose::Key, key.database, request_of(&words[..if self.job.args.merge { 5 } else { 6 }]))
     }
 
     /// Builds a large collection under another name in its slot, and renames it: nobody sees half of it.
@@ -241,9 +241,9 @@ impl<'a> ClusterWriter<'a> {
         self.drain()?;
         let (others, draft) = (self.take_failed(), draft_name(&key.name));
         let outcome = loop {
-            self.send(Purpose::Piece, key.database, encode(&[b"UNLINK", &draft]))?;
+            self.send(Purpose::Piece, key.database, request_of(&[b"UNLINK", &draft]))?;
             contents.rebuild(&draft, PIECE_BYTES, &mut |words| -> Result<()> {
-                if self.failed.is_empty() { self.send(Purpose::Piece, key.database, encode(words)) } else { Ok(()) }
+                if self.failed.is_empty() { self.send(Purpose::Piece, key.database, request_of(words)) } else { Ok(()) }
             })?;
             self.drain()?;
             if self.failed.is_empty() {
@@ -268,13 +268,17 @@ impl<'a> ClusterWriter<'a> {
     /// Gives a whole draft the expiry and the name of its key.
     fn adopt(&mut self, key: &SourceKey, draft: &[u8]) -> Result<()> {
         if let Some(at) = key.expire_at_ms {
-            self.send(Purpose::Piece, key.database, encode(&[b"PEXPIREAT", draft, at.max(1).to_string().as_bytes()]))?;
+            self.send(
+                Purpose::Piece,
+                key.database,
+                request_of(&[b"PEXPIREAT", draft, at.max(1).to_string().as_bytes()]),
+            )?;
             self.drain()?;
         }
         // Without a hold it may have expired just now.
         if self.failed.is_empty() && self.job.ask(key.database, &[b"EXISTS", draft])?.into_integer()? == 1 {
             let rename: &[u8] = if self.job.args.merge { b"RENAMENX" } else { b"RENAME" };
-            self.send(Purpose::Piece, key.database, encode(&[rename, draft, &key.name]))?;
+            self.send(Purpose::Piece, key.database, request_of(&[rename, draft, &key.name]))?;
         }
         self.drain()
     }
@@ -393,13 +397,6 @@ impl<'a> ClusterWriter<'a> {
         let number = if let Purpose::Command(number) = purpose { number } else { 0 };
         self.failed.push(FailedCommand { number, error, is_refused });
     }
-}
-
-/// A request in RESP.
-pub fn encode(words: &[&[u8]]) -> Vec<u8> {
-    let mut request = Vec::with_capacity(words.iter().map(|word| word.len() + 16).sum::<usize>() + 16);
-    write_array(&mut request, words.iter().copied());
-    request
 }
 
 /// A name in the slot of a key. It is the same in each run, so that what a crash has left is removed.

@@ -20,7 +20,7 @@ use super::store::Keyspace;
 use super::value::{Collection, Stream, StreamId, Value};
 use crate::protocol::command::{CommandId, CommandSpec, KeyFlag, resolve};
 use crate::protocol::numbers::parse_i64;
-use crate::protocol::request::{Args, write_array};
+use crate::protocol::request::{Args, request_of};
 use crate::protocol::script::{CallHead, ScriptFlags, Sha, registry_slot};
 use crate::topology::{Database, Epoch, Level, LogTime, Selection, Spread};
 
@@ -94,7 +94,7 @@ impl AofReplay {
 
     /// Takes a library of an RDB.
     pub fn load_library(&mut self, code: &[u8]) {
-        self.function(&encode(&[b"FUNCTION", b"LOAD", b"REPLACE", code]));
+        self.function(&request_of(&[b"FUNCTION", b"LOAD", b"REPLACE", code]));
     }
 
     /// Takes a script that `EVALSHA` may name.
@@ -144,7 +144,7 @@ impl AofReplay {
 
     /// The sources of the libraries.
     pub fn libraries(&mut self) -> Vec<Vec<u8>> {
-        apply(&mut self.registry, self.now, &encode(&[b"FUNCTION", b"DUMP"]), &mut self.reply);
+        apply(&mut self.registry, self.now, &request_of(&[b"FUNCTION", b"DUMP"]), &mut self.reply);
         let payload = self.reply.splitn(2, |byte| *byte == b'\n').nth(1).and_then(|rest| rest.strip_suffix(b"\r\n"));
         let sources = decode_libraries(payload.expect("a string"), usize::MAX).expect("what was just dumped");
         sources.into_iter().map(Vec::from).collect()
@@ -286,12 +286,6 @@ fn apply(keyspace: &mut Keyspace, time: LogTime, request: &[u8], reply: &mut Vec
         Some(_) if applied.is_ok() => None,
         _ => Some("it cannot be executed".to_owned()),
     }
-}
-
-fn encode(words: &[&[u8]]) -> Vec<u8> {
-    let mut request = Vec::new();
-    write_array(&mut request, words.iter().copied());
-    request
 }
 
 fn marker(reason: &str) -> Value {

@@ -12,7 +12,7 @@ fn replayed(lines: &[&str]) -> AofReplay {
     for line in lines {
         let (database, command) = line.split_once(' ').unwrap();
         let (words, mut spans) = (split_words(command.as_bytes()).unwrap(), Vec::new());
-        let request = encode(&words.iter().map(Vec::as_slice).collect::<Vec<_>>());
+        let request = request_of(&words.iter().map(Vec::as_slice).collect::<Vec<_>>());
         parse_array(&request, &mut spans).unwrap();
         replay.execute(database.parse().unwrap(), Args::new(&request, &spans)).unwrap();
     }

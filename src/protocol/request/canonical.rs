@@ -64,7 +64,8 @@ pub fn write_array<'a>(out: &mut Vec<u8>, args: impl ExactSizeIterator<Item = &'
 
 /// The canonical form of a request of these words.
 pub fn request_of(words: &[&[u8]]) -> Vec<u8> {
-    let mut request = Vec::new();
+    // With room for the lines of lengths, so that a long value is copied once.
+    let mut request = Vec::with_capacity(words.iter().map(|word| word.len() + 16).sum::<usize>() + 16);
     write_array(&mut request, words.iter().copied());
     request
 }

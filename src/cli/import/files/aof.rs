@@ -178,8 +178,8 @@ mod tests {
     use rand::rngs::StdRng;
     use rand::{Rng, SeedableRng};
 
-    use super::super::super::writer::encode;
     use super::*;
+    use crate::protocol::request::request_of;
 
     /// Each line with how many commands count behind it.
     const LINES: [(&str, usize); 9] = [
@@ -196,7 +196,7 @@ mod tests {
 
     fn bytes_of(line: &str) -> Vec<u8> {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-        if line.starts_with('#') { format!("{line}\r\n").into_bytes() } else { encode(&words) }
+        if line.starts_with('#') { format!("{line}\r\n").into_bytes() } else { request_of(&words) }
     }
 
     fn file() -> Vec<u8> {

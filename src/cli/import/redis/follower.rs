@@ -19,7 +19,7 @@ use super::super::connection::{RespConnection, RespValue, ServerSays, is_refusal
 use super::super::job::{ImportJob, RETRY_PAUSE, StopAsked};
 use super::super::meter::ImportPhase;
 use super::super::source::SourceKey;
-use super::super::writer::{ClusterWriter, DRAFT_PREFIX, encode};
+use super::super::writer::{ClusterWriter, DRAFT_PREFIX};
 use super::ledger::{KeyLedger, NamedKey, StreamCommand, StreamStep};
 use super::scan::scan_page;
 use super::server::{SLOTS_MOVED, ServerInfo, cluster_slot};
@@ -27,7 +27,7 @@ use super::spool::{MasterSpool, SpoolHead, Superseded};
 use crate::keyspace::rdb::file::{RdbItem, RdbKey, RdbReader};
 use crate::net::Moment;
 use crate::protocol::reply_scan::ReplyScan;
-use crate::protocol::request::{Args, parse_array};
+use crate::protocol::request::{Args, parse_array, request_of};
 
 const CHECKPOINT_FILE: &str = "applied.json";
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
@@ -226,7 +226,7 @@ impl Follower<'_> {
                 }
                 StreamStep::SendParts(parts) => {
                     for (key, words) in parts {
-                        self.writer.command(sent.len(), database, encode(&words))?;
+                        self.writer.command(sent.len(), database, request_of(&words))?;
                         sent.push(vec![key]);
                     }
                 }

@@ -198,12 +198,12 @@ fn has_duration(spec: &CommandSpec, args: Args<'_>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::import::writer::encode;
     use crate::protocol::request::parse_array;
+    use crate::protocol::request::request_of;
 
     /// What is sent of a line that ends at an offset, and what it spoils. Keys that begin with `x` are not wanted.
     fn step(ledger: &mut KeyLedger, offset: u64, line: &str) -> (usize, String) {
-        let (request, mut spans) = (encode(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>()), Vec::new());
+        let (request, mut spans) = (request_of(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>()), Vec::new());
         parse_array(&request, &mut spans).unwrap();
         let command = StreamCommand { args: Args::new(&request, &spans), database: 0, offset, is_late: true };
         let sent = match ledger.step(&command, &mut |_, name| name[0] != b'x') {
