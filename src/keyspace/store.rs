@@ -13,6 +13,7 @@ use super::blocking::BlockedClients;
 use super::events::{EventClass, Recorder};
 use super::eviction::Eviction;
 use super::full_key::FullKey;
+use super::keys::SlotHolds;
 use super::limits::ValueLimits;
 use super::moves::{Changes, Moves};
 use super::record::{ExpireAt, HashPosition, Record};
@@ -202,18 +203,13 @@ impl Keyspace {
     /// The databases of clients that have keys here, or a hold on expiry.
     pub fn databases(&self) -> Vec<DatabaseReport> {
         let holds = if self.has_holds() {
-            self.slots.iter().flatten().fold(0, |all, data| all | data.holds.databases)
+            SlotHolds::in_any_of(self.slots.iter().filter_map(Option::as_deref))
         } else {
-            0
+            SlotHolds::default()
         };
         let report = |database: Database| {
             let bytes = database.home().and_then(|slot| self.slot(slot)).map(|data| data.sums(database).held.bytes());
-            DatabaseReport {
-                database,
-                keys: self.keys_of(database).all,
-                bytes,
-                is_held: holds >> database.byte() & 1 == 1,
-            }
+            DatabaseReport { database, keys: self.keys_of(database).all, bytes, is_held: holds.has(database) }
         };
         Database::all()
             .filter(|it| *it != Database::HIDDEN)

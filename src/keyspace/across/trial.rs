@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use super::super::events::{EventClass, Recording};
 use super::super::full_key::FullKey;
+use super::super::keys::SlotHolds;
 use super::super::slot_data::SlotData;
 use super::super::store::Keyspace;
 use super::LockMoment;
@@ -149,8 +150,7 @@ impl Keyspace {
         self.without_trace(&slots, |it| {
             // Guests expire as little as their hosts do.
             let mut empty = SlotData::default();
-            empty.holds.databases =
-                slots.iter().filter_map(|slot| it.slot(*slot)).fold(0, |all, data| all | data.holds.databases);
+            empty.holds = SlotHolds::in_any_of(slots.iter().filter_map(|slot| it.slot(*slot)));
             for slot in &slots {
                 if !it.has(*slot) {
                     it.install(*slot, empty.clone());

@@ -11,6 +11,7 @@
 use std::sync::Arc;
 
 use super::super::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall};
+use super::super::slot_data::SlotData;
 use super::super::store::Keyspace;
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
@@ -37,6 +38,11 @@ pub struct SlotHolds {
 }
 
 impl SlotHolds {
+    /// The databases that are held in any of these slots.
+    pub fn in_any_of<'a>(slots: impl Iterator<Item = &'a SlotData>) -> Self {
+        Self { databases: slots.fold(0, |all, data| all | data.holds.databases), holder: 0 }
+    }
+
     /// Whether any database is held.
     pub const fn any(self) -> bool {
         self.databases != 0

@@ -23,11 +23,11 @@
 //! same data at different places. A piece of the second leader that does not begin where the last piece of the first one ended would leave
 //! something out, and is refused.
 
-use super::super::keys::SlotHolds;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::super::blocking::Waiter;
 use super::super::full_key::FullKey;
+use super::super::keys::SlotHolds;
 use super::super::record::{ExpireAt, Record};
 use super::super::reply_cache::{CachedAnswer, Kept, Reply, SessionState};
 use super::super::value::{StreamPlace, Value};
