@@ -27,7 +27,7 @@ fn pfadd(call: &mut WriteCall<'_>) -> CommandResult {
         } else {
             sketch.add(rest);
             let value = sketch.into_text();
-            replace(call, key, value);
+            call.keyspace.replace_text(key, value);
         }
         call.notify(EventClass::String, "pfadd", key);
     }
@@ -57,7 +57,7 @@ fn pfmerge(call: &mut WriteCall<'_>) -> CommandResult {
     }
     sketch.merge(&ranks);
     let value = sketch.into_text();
-    replace(call, key, value);
+    call.keyspace.replace_text(key, value);
     call.notify(EventClass::String, "pfadd", key);
     call.reply.ok();
     Ok(())
@@ -75,9 +75,4 @@ fn unite<'a>(
         has_dense |= sketch.is_dense();
     }
     Ok(has_dense)
-}
-
-/// Sets a key to a changed sketch, and keeps its expiry. Runs shift and shrink, which no change of a string in place may do.
-pub fn replace(call: &mut WriteCall<'_>, key: &[u8], text: Text) {
-    call.keyspace.replace_text(key, text);
 }

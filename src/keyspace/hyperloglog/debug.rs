@@ -1,7 +1,6 @@
 //! PFDEBUG and PFSELFTEST, by which Redis's own tests look inside.
 
 use super::super::call::{CommandResult, Commands, ErrorReply, Word, Write, WriteCall};
-use super::commands::replace;
 use super::registers::{Observation, REGISTERS};
 use super::sketch::{DENSE_BYTES, Sketch};
 use super::sparse::RankRun;
@@ -32,7 +31,7 @@ fn pfdebug(call: &mut WriteCall<'_>) -> CommandResult {
             if !is_dense {
                 sketch.make_dense();
                 let value = sketch.into_text();
-                replace(call, key, value);
+                call.keyspace.replace_text(key, value);
             }
             if word == b"GETREG" {
                 call.reply.array(REGISTERS);

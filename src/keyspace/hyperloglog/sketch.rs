@@ -122,7 +122,7 @@ impl<'a> Sketch<'a> {
         }
     }
 
-    /// As the value of a key.
+    /// As the new string of a key. Runs shift and shrink, which no change of a string in place may do.
     pub fn into_text(self) -> Text {
         Text::raw(self.0.into_owned())
     }
