@@ -10,6 +10,7 @@ use std::time::Duration;
 use crate::protocol::frame::RefusalReason;
 use crate::topology::{NodeName, ShardName};
 
+pub use crate::protocol::measures::BUCKETS_US;
 pub use rows::{PROCESS_COUNTERS, PROCESS_GAUGES, Row, WORKER_COUNTERS, WORKER_GAUGES, WorkerStats};
 
 /// Commands as metrics group them.
@@ -94,12 +95,6 @@ impl Counter {
         self.0.load(Ordering::Relaxed)
     }
 }
-
-/// Upper bounds of the latency buckets.
-pub const BUCKETS_US: [u64; 16] = [
-    100, 200, 400, 800, 1_500, 3_000, 6_000, 12_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 3_000_000,
-    10_000_000,
-];
 
 /// Latencies in fixed buckets; the last bucket has no bound.
 #[derive(Debug, Default)]

@@ -75,6 +75,8 @@ pub enum ControlRequest {
     Identify,
     /// How are your replicas? Answered with [`ControlReply::Status`].
     Status,
+    /// What do you know of the load? Answered with [`ControlReply::Measures`].
+    Measures,
     /// What has the cluster agreed on, as far as you know? Answered with [`ControlReply::Catalog`].
     Catalog,
     /// Form the catalog of a new cluster, with this content, on this node alone. Answered with
@@ -227,6 +229,8 @@ pub enum ControlReply {
     Identity(Welcome),
     /// The node's replicas.
     Status(Box<NodeReport>),
+    /// What the node knows of the load.
+    Measures(super::measures::MeasuresReport),
     /// Who leads there.
     Leaders(LeadersReport),
     /// Whether the directory is connected.

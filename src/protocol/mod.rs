@@ -15,6 +15,7 @@ pub mod glob;
 pub mod identity;
 pub mod key_counts;
 pub mod memcached;
+pub mod measures;
 pub mod memory;
 pub mod messages;
 pub mod moves;
