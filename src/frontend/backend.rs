@@ -8,6 +8,7 @@ use std::fmt::Debug;
 use bytes::Bytes;
 
 use super::listening::Redirected;
+use super::load::slow::WaitedFor;
 use super::metrics::WorkerStats;
 use super::request::{Request, RequestKey};
 use super::scatter::Cut;
@@ -199,6 +200,15 @@ pub trait Backend: Sized + Debug + 'static {
 
     /// Passes on an invalidation that a worker has sent by [`Action::Redirect`](super::Action::Redirect).
     fn take_redirected(_side: &mut Frontend<Self>, _redirected: Redirected) {}
+
+    /// What a slow request waited for whose reply has so many bytes, 0 if there is none, and at which shard.
+    fn waited_for(
+        side: &Frontend<Self>,
+        request: &Request<Self>,
+        reply_bytes: usize,
+    ) -> (WaitedFor, Option<ShardName>) {
+        (WaitedFor::by_kind(request, reply_bytes), Some(side.backend.shard_name(request.shard).clone()))
+    }
 
     /// Nobody waits for the answer to a request any more.
     fn withdraw(side: &mut Frontend<Self>, request: RequestKey);

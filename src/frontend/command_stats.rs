@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use super::metrics::Counter;
+use super::metrics::{BUCKETS_US, BucketCounts, Counter};
 use super::server_stats::CommandCount;
 use crate::protocol::command::{self, CommandError, CommandId, CommandRow, CommandSpec, Route};
+use crate::protocol::errors::{FAILURE_CODES, failure_in};
 use crate::protocol::reply_scan::{is_error, reply_end};
 
 /// Codes of errors that are told apart: a script may make up any.
@@ -17,14 +18,35 @@ const FURTHER_CODES: &str = "OTHERS";
 
 /// Classes of latency: up to 1, 2, 4 ... microseconds. The last, of half a minute, takes what is slower too.
 pub const LATENCY_BUCKETS: usize = 26;
+/// One of [`BUCKETS_US`] lies in such a class at most. Each is counted in two halves, up to that bound and above, which gives both kinds of
+/// histogram exactly.
+const HALF_BOUNDS_US: [u64; LATENCY_BUCKETS] = {
+    let (mut bounds, mut at) = ([u64::MAX; LATENCY_BUCKETS], 0);
+    while at < BUCKETS_US.len() {
+        assert!(bounds[class_of(BUCKETS_US[at])] == u64::MAX);
+        bounds[class_of(BUCKETS_US[at])] = BUCKETS_US[at];
+        at += 1;
+    }
+    bounds
+};
+/// Behind the halves is the count of requests that were blocked, and whose time says nothing.
+const BLOCKED: usize = 2 * LATENCY_BUCKETS;
 /// What is counted of a command besides those.
-const SUMS: usize = 6;
+const SUMS: usize = 7;
+
+#[inline]
+const fn class_of(microseconds: u64) -> usize {
+    let class = (u64::BITS - microseconds.saturating_sub(1).leading_zeros()) as usize;
+    if class < LATENCY_BUCKETS { class } else { LATENCY_BUCKETS - 1 }
+}
 
 /// What one worker counts.
 #[derive(Debug)]
 pub struct CommandStats {
     commands: Box<[Answers]>,
     errors: Mutex<BTreeMap<String, u64>>,
+    /// Errors that the cluster is to blame for.
+    failures: [Counter; FAILURE_CODES.len()],
 }
 
 #[derive(Debug, Default)]
@@ -35,12 +57,15 @@ struct Answers {
     failed: Counter,
     found: Counter,
     missed: Counter,
-    latencies: [Counter; LATENCY_BUCKETS],
+    blamed: Counter,
+    latencies: [[Counter; 2]; LATENCY_BUCKETS],
+    blocked: Counter,
 }
 
 impl Default for CommandStats {
     fn default() -> Self {
-        Self { commands: (0..CommandRow::COUNT).map(|_| Answers::default()).collect(), errors: Mutex::default() }
+        let commands = (0..CommandRow::COUNT).map(|_| Answers::default()).collect();
+        Self { commands, errors: Mutex::default(), failures: Default::default() }
     }
 }
 
@@ -63,9 +88,9 @@ impl CommandStats {
         self.commands[command.number()].rejected.add(1);
     }
 
-    /// A request came back from its shards, after so long.
+    /// A request came back from its shards, after so long; none: it may have been blocked.
     #[inline]
-    pub fn answered(&self, command: CommandRow, took: Duration, reply: &[u8]) {
+    pub fn answered(&self, command: CommandRow, took: Option<Duration>, reply: &[u8]) {
         let Some(answers) = self.count_answer(command, took, reply) else { return };
         if command == CommandId::MGet.row() {
             let (found, missed) = count_values(reply);
@@ -79,7 +104,13 @@ impl CommandStats {
     }
 
     /// The same of one that has found so many keys, and missed so many.
-    pub fn answered_with(&self, command: CommandRow, took: Duration, reply: &[u8], (found, missed): (u64, u64)) {
+    pub fn answered_with(
+        &self,
+        command: CommandRow,
+        took: Option<Duration>,
+        reply: &[u8],
+        (found, missed): (u64, u64),
+    ) {
         if let Some(answers) = self.count_answer(command, took, reply) {
             answers.found.add(found);
             answers.missed.add(missed);
@@ -88,14 +119,19 @@ impl CommandStats {
 
     /// Returns what is counted of the command, unless the reply is an error.
     #[inline]
-    fn count_answer(&self, command: CommandRow, took: Duration, reply: &[u8]) -> Option<&Answers> {
+    fn count_answer(&self, command: CommandRow, took: Option<Duration>, reply: &[u8]) -> Option<&Answers> {
         let answers = &self.commands[command.number()];
-        let microseconds = took.as_micros() as u64;
-        answers.microseconds.add(microseconds);
-        let bucket = u64::BITS - microseconds.saturating_sub(1).leading_zeros();
-        answers.latencies[(bucket as usize).min(LATENCY_BUCKETS - 1)].add(1);
+        if let Some(took) = took {
+            let microseconds = took.as_micros() as u64;
+            answers.microseconds.add(microseconds);
+            let class = class_of(microseconds);
+            answers.latencies[class][usize::from(microseconds > HALF_BOUNDS_US[class])].add(1);
+        } else {
+            answers.blocked.add(1);
+        }
         if is_error(reply) {
             answers.failed.add(1);
+            answers.blamed.add(failure_in(reply).is_some().into());
             self.note_error(reply);
             return None;
         }
@@ -111,9 +147,10 @@ impl CommandStats {
         }
     }
 
-    /// CommandTotals a reply that is an error by its code, which is its first word.
+    /// Counts a reply that is an error by its code, which is its first word.
     #[cold]
     pub fn note_error(&self, reply: &[u8]) {
+        failure_in(reply).into_iter().for_each(|code| self.failures[code].add(1));
         // A long error has its length before it.
         let text_at = if reply.starts_with(b"!") { memchr::memchr(b'\n', reply) } else { None };
         let code =
@@ -148,8 +185,9 @@ fn count_values(array: &[u8]) -> (u64, u64) {
 /// What several workers counted, or one of their counts less an earlier one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CommandTotals {
-    commands: BTreeMap<usize, [u64; SUMS + LATENCY_BUCKETS]>,
+    commands: BTreeMap<usize, [u64; SUMS + BLOCKED + 1]>,
     errors: BTreeMap<String, u64>,
+    failures: [u64; FAILURE_CODES.len()],
 }
 
 impl CommandTotals {
@@ -158,14 +196,16 @@ impl CommandTotals {
         let mut sum = Self::default();
         for command_stats in workers {
             for (number, it) in command_stats.commands.iter().enumerate() {
-                let counts = [&it.calls, &it.microseconds, &it.rejected, &it.failed, &it.found, &it.missed];
+                let counts = [&it.calls, &it.microseconds, &it.rejected, &it.failed, &it.found, &it.missed, &it.blamed];
                 let counts = counts.map(Counter::get);
                 if counts != [0; SUMS] {
-                    let counts = counts.into_iter().chain(it.latencies.iter().map(Counter::get));
-                    let sums = sum.commands.entry(number).or_default();
+                    let latencies = it.latencies.as_flattened().iter().chain([&it.blocked]);
+                    let counts = counts.into_iter().chain(latencies.map(Counter::get));
+                    let sums = sum.commands.entry(number).or_insert([0; _]);
                     sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
                 }
             }
+            sum.failures.iter_mut().zip(&command_stats.failures).for_each(|(sum, count)| *sum += count.get());
             for (code, count) in &*command_stats.errors.lock().unwrap_or_else(PoisonError::into_inner) {
                 *sum.errors.entry(code.clone()).or_default() += count;
             }
@@ -176,13 +216,14 @@ impl CommandTotals {
     /// What was counted since `base`.
     pub fn since(mut self, base: &Self) -> Self {
         for (number, counts) in &base.commands {
-            let sums = self.commands.entry(*number).or_default();
+            let sums = self.commands.entry(*number).or_insert([0; _]);
             sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum = sum.saturating_sub(*count));
         }
         for (code, count) in &base.errors {
             let sum = self.errors.entry(code.clone()).or_default();
             *sum = sum.saturating_sub(*count);
         }
+        self.failures.iter_mut().zip(base.failures).for_each(|(sum, count)| *sum = sum.saturating_sub(count));
         self.commands.retain(|_, counts| counts.iter().any(|count| *count > 0));
         self.errors.retain(|_, count| *count > 0);
         self
@@ -193,18 +234,25 @@ impl CommandTotals {
         self.errors.iter().map(|(code, count)| (&**code, *count))
     }
 
+    /// Those that the cluster is to blame for, of the codes that there were.
+    pub fn failures(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        FAILURE_CODES.into_iter().zip(self.failures).filter(|(_, count)| *count > 0)
+    }
+
     /// Each command and subcommand that was called, by name. What only Redis servers know is one of them.
     pub fn commands(&self) -> Vec<CommandCount> {
         let specs = command::all().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
         let rows = specs.map(|spec| (spec.row(), spec.name, spec.route == Route::Connection));
         let of = |(row, name, is_answered_here): (CommandRow, &'static str, bool)| {
-            let [calls, microseconds, rejected, failed, _, _, mut latencies @ ..] =
+            let [calls, microseconds, rejected, failed, _, _, blamed, halves @ .., blocked] =
                 *self.commands.get(&row.number())?;
+            let (mut latencies, timed) = histograms(&halves);
+            latencies[0] += blocked;
             if is_answered_here {
                 // It took less than the clock of a turn can tell.
                 latencies[0] += calls.saturating_sub(latencies.iter().sum());
             }
-            Some(CommandCount { name, calls, microseconds, rejected, failed, latencies })
+            Some(CommandCount { name, calls, microseconds, rejected, failed, blamed, latencies, timed })
         };
         rows.chain([(CommandId::Foreign.row(), "others", false)]).filter_map(of).collect()
     }
@@ -216,6 +264,19 @@ impl CommandTotals {
         let counts = reads.filter_map(|spec| self.commands.get(&spec.id.number()));
         counts.fold((0, 0), |(found, missed), [_, _, _, _, more, less, ..]| (found + more, missed + less))
     }
+}
+
+/// Latencies by powers of two, and by [`BUCKETS_US`].
+fn histograms(halves: &[u64; BLOCKED]) -> ([u64; LATENCY_BUCKETS], BucketCounts) {
+    let (mut classes, mut buckets, mut bucket) = ([0; LATENCY_BUCKETS], BucketCounts::default(), 0);
+    for (class, bound) in HALF_BOUNDS_US.into_iter().enumerate() {
+        let (lower, upper) = (halves[2 * class], halves[2 * class + 1]);
+        classes[class] = lower + upper;
+        buckets[bucket] += lower;
+        bucket += usize::from(bound != u64::MAX);
+        buckets[bucket] += upper;
+    }
+    (classes, buckets)
 }
 
 #[cfg(test)]
@@ -233,9 +294,20 @@ mod tests {
     }
 
     #[test]
+    fn latencies_fall_into_the_buckets_of_metrics_exactly() {
+        let command_stats = CommandStats::default();
+        for microseconds in BUCKETS_US.into_iter().flat_map(|bound| [bound, bound + 1]).chain([0, u64::MAX >> 8]) {
+            command_stats.answered(CommandId::Get.row(), Some(Duration::from_micros(microseconds)), b"+OK\r\n");
+        }
+        command_stats.answered(CommandId::Get.row(), None, b"+OK\r\n");
+        let get = &CommandTotals::of([&command_stats].into_iter()).commands()[0];
+        assert_eq!((get.timed, get.latencies.iter().sum::<u64>()), ([2; 17], 35));
+    }
+
+    #[test]
     fn replies_are_counted_by_what_they_say() {
         let workers = [CommandStats::default(), CommandStats::default()];
-        let span = Duration::from_micros(20);
+        let span = Some(Duration::from_micros(20));
         for command_stats in &workers {
             command_stats.called(CommandId::Get.row());
             command_stats.answered(CommandId::Get.row(), span, b"$1\r\nv\r\n");

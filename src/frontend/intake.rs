@@ -171,6 +171,7 @@ impl<B: Backend> Frontend<B> {
             take_one_off(&self.stats.stalled);
         }
         self.guard.forget(key, client.id);
+        self.sampler.holds.forget(key);
         self.transaction_bytes -= client.transaction_bytes;
         let input = std::mem::take(&mut client.input);
         let mut next = client.first.some();
@@ -267,7 +268,7 @@ impl<B: Backend> Frontend<B> {
     fn take_input(&mut self, key: u32) {
         let mut input = std::mem::take(&mut self.clients[key as usize].input);
         if input.len() <= KEPT_BYTES_MAX {
-            let taken = self.take_requests(key, &input, None);
+            let taken = self.take_held(key, |side| side.take_requests(key, &input, None));
             input.drain(..taken);
             match self.clients.get_mut(key as usize) {
                 Some(client) if !input.is_empty() => client.input = input,
@@ -277,7 +278,7 @@ impl<B: Backend> Frontend<B> {
         }
         // Large requests go on as they are: their bytes are shared, not copied.
         let input = Bytes::from(input);
-        let taken = self.take_requests(key, &input, Some(&input));
+        let taken = self.take_held(key, |side| side.take_requests(key, &input, Some(&input)));
         let Some(client) = self.clients.get_mut(key as usize) else { return };
         let rest = input.slice(taken..);
         drop(input);
@@ -299,6 +300,7 @@ impl<B: Backend> Frontend<B> {
         let Parsing { mut spans, mut side } = std::mem::take(&mut self.parsing);
         let limits = self.settings.request_limits;
         let needs_login = self.guard.users.needs_login;
+        let requests_before = self.stats.requests.get();
         let (mut taken, mut is_late) = (0, false);
         while taken < buffer.len() {
             let client = &self.clients[key as usize];
@@ -356,7 +358,11 @@ impl<B: Backend> Frontend<B> {
             }
         }
         self.parsing = Parsing { spans, side };
+        if self.has_users() {
+            self.count_for_user(key, self.stats.requests.get() - requests_before);
+        }
         if is_late {
+            self.note_hold(key);
             self.keep_turn(key);
             self.stall(key);
         } else if B::HEARS_OF_OWNERS {

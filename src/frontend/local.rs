@@ -1,19 +1,17 @@
 //! Commands about the connection and the process, which need no shard ([`commands`](super::commands)), and what follows from them: a killed
-//! client, a pause, a list that other workers must help with, the slow log.
+//! client, a pause, a list that other workers must help with.
 
-use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::backend::Backend;
 use super::client::Client;
-use super::commands::{ConnectionAction, Context, ProcessInfo, SlowRequest, answer, needs_views};
-use super::metrics::CommandClass;
+use super::commands::{ConnectionAction, Context, ProcessInfo, answer, needs_views};
+use super::load::slow::WaitedFor;
 use super::pause::ClientPause;
 use super::process::Process;
-use super::request::{Answer, Request, RequestKey, State};
+use super::request::{Answer, RequestKey, State};
 use super::scatter::Scatter;
-use super::scripts::{ScriptAnswer, as_named};
 use super::transaction::ReplyPlan;
 use super::{Action, ClientView, ConnectionInfo, Frontend, ServerStats, Transaction, slow_from};
 use crate::net::Moment;
@@ -24,9 +22,6 @@ use crate::protocol::reply::ReplyWriter;
 use crate::protocol::request::{Args, parse_array, write_array};
 use crate::protocol::roster::RosterEntry;
 use crate::topology::{DATABASE_NUMBERS, LogTime};
-
-/// What stands in the slow log for a whole transaction.
-const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
 
 /// What the commands ask of the process.
 struct Asked<'a, B> {
@@ -157,7 +152,7 @@ impl<B: Backend> Frontend<B> {
         // The threshold may have been what changed, and it took less than the clock can tell.
         self.slow_from = slow_from(&self.server_state);
         if self.slow_from == Some(Duration::ZERO) && !is_secret(spec, args) {
-            self.keep_slow(key, args, Duration::ZERO);
+            self.keep_slow(key, args, Duration::ZERO, (WaitedFor::Proxy, None));
         }
         action
     }
@@ -294,55 +289,10 @@ impl<B: Backend> Frontend<B> {
             self.carry_out(key, action);
         }
     }
-
-    /// Keeps a request that took long. Its record still holds it; `bytes` reads it out.
-    #[inline]
-    pub fn note_if_slow<'a>(&'a self, key: RequestKey, bytes: impl FnOnce(&'a Request<B>) -> Cow<'a, [u8]>) {
-        let request = &self.requests[key];
-        let took = self.now.since(request.born);
-        if self.slow_from.is_some_and(|slow| took >= slow) {
-            self.note_slow(request, took, &bytes(request));
-        }
-    }
-
-    #[cold]
-    fn note_slow(&self, request: &Request<B>, took: Duration, bytes: &[u8]) {
-        // Waiting is not slowness, and parts are no requests.
-        if request.class == CommandClass::Blocking || matches!(request.answer, Answer::Part(_)) {
-            return;
-        }
-        let named;
-        let bytes = match &request.answer {
-            // The requests of a transaction took their time together.
-            Answer::Exec(_) => EXEC,
-            Answer::Script(ScriptAnswer::Lookup) => return,
-            Answer::Script(ScriptAnswer::Call(callee)) => {
-                named = as_named(request.command.id(), callee, bytes).unwrap_or_default();
-                &named
-            }
-            _ => bytes,
-        };
-        let mut spans = Vec::new();
-        if parse_array(bytes, &mut spans).is_ok() {
-            self.keep_slow(request.client, Args::new(bytes, &spans), took);
-        }
-    }
-
-    fn keep_slow(&self, key: u32, args: Args<'_>, took: Duration) {
-        let client = &self.clients[key as usize];
-        let request = SlowRequest {
-            args,
-            microseconds: took.as_micros() as u64,
-            wall: self.wall(),
-            address: &text(client.address),
-            name: client.session.name(),
-        };
-        self.server_state.slow_log.push(request, self.server_state.parameters.slow_log_entries());
-    }
 }
 
 /// Whether a request may hold a password, which is not for the slow log.
-fn is_secret(spec: &CommandSpec, args: Args<'_>) -> bool {
+pub(super) fn is_secret(spec: &CommandSpec, args: Args<'_>) -> bool {
     let secrets = ["requirepass", "masterauth"];
     match spec.id {
         CommandId::Auth | CommandId::Hello | CommandId::Migrate => true,

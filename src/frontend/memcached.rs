@@ -182,7 +182,7 @@ impl<B: Backend> Frontend<B> {
 
     /// Gives a client of memcached an answer that came after so long.
     #[inline(never)]
-    pub(super) fn deliver_to_memcached(&mut self, key: RequestKey, took: Duration, reply: &[u8]) {
+    pub(super) fn deliver_to_memcached(&mut self, key: RequestKey, took: Option<Duration>, reply: &[u8]) {
         let (command, mut text) = (self.requests[key].command, self.pooled_buffer());
         let (found, missed) = if command.id() == CommandId::McMg && reply.starts_with(b"*") {
             if self.send_to_win(key, reply, &mut text) {

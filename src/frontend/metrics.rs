@@ -4,7 +4,7 @@
 mod rows;
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use crate::protocol::frame::RefusalReason;
@@ -96,6 +96,9 @@ impl Counter {
     }
 }
 
+/// A count for each of [`BUCKETS_US`], and one for what took longer.
+pub type BucketCounts = [u64; BUCKETS_US.len() + 1];
+
 /// Latencies in fixed buckets; the last bucket has no bound.
 #[derive(Debug, Default)]
 pub struct Latencies {
@@ -112,8 +115,13 @@ impl Latencies {
         self.sum_us.add(us);
     }
 
+    /// Whether anything has taken time.
+    pub fn is_used(&self) -> bool {
+        self.sum_us.get() > 0
+    }
+
     /// The count of each bucket, and the sum.
-    pub fn read(&self) -> ([u64; BUCKETS_US.len() + 1], u64) {
+    pub fn read(&self) -> (BucketCounts, u64) {
         (std::array::from_fn(|i| self.buckets[i].get()), self.sum_us.get())
     }
 }
@@ -123,13 +131,15 @@ impl Latencies {
 pub struct ShardStats {
     /// The shard's label.
     pub name: ShardName,
+    /// Requests that failed by the cluster's fault.
+    pub failed: Counter,
     latencies: [[Latencies; Outcome::ALL.len()]; CommandClass::ALL.len()],
 }
 
 impl ShardStats {
     /// Nothing counted yet.
     pub fn new(name: ShardName) -> Self {
-        Self { name, latencies: Default::default() }
+        Self { name, failed: Counter::default(), latencies: Default::default() }
     }
 
     /// The latencies of one kind of request.
@@ -164,6 +174,15 @@ pub struct ReadStats {
     pub reads: Counter,
 }
 
+/// What a worker counts per user.
+#[derive(Debug)]
+pub struct UserStats {
+    /// The user.
+    pub name: String,
+    /// Requests that were taken.
+    pub requests: Counter,
+}
+
 /// Refusals by their reasons, whose numbers begin with one.
 type Refusals = [Counter; RefusalReason::ALL.len() + 1];
 
@@ -190,6 +209,18 @@ impl WorkerStats {
         known.unwrap_or_else(|| add(&self.reads, ReadStats { shard, node, reads: Counter::default() }))
     }
 
+    /// What is counted for a user, from now on if nothing was.
+    pub fn user(&self, name: &str) -> Arc<UserStats> {
+        let known =
+            self.users.lock().unwrap_or_else(PoisonError::into_inner).iter().find(|it| it.name == name).cloned();
+        known.unwrap_or_else(|| add(&self.users, UserStats { name: name.to_owned(), requests: Counter::default() }))
+    }
+
+    /// All users counted for.
+    pub fn users(&self) -> Vec<Arc<UserStats>> {
+        read(&self.users)
+    }
+
     /// All shards counted for.
     pub fn shards(&self) -> Vec<Arc<ShardStats>> {
         read(&self.shards)
@@ -208,10 +239,10 @@ impl WorkerStats {
 
 fn add<T>(list: &Mutex<Vec<Arc<T>>>, item: T) -> Arc<T> {
     let item = Arc::new(item);
-    list.lock().unwrap_or_else(std::sync::PoisonError::into_inner).push(item.clone());
+    list.lock().unwrap_or_else(PoisonError::into_inner).push(item.clone());
     item
 }
 
 fn read<T>(list: &Mutex<Vec<Arc<T>>>) -> Vec<Arc<T>> {
-    list.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone()
+    list.lock().unwrap_or_else(PoisonError::into_inner).clone()
 }

@@ -22,6 +22,7 @@ pub mod inbox;
 mod intake;
 pub mod limits;
 pub mod listening;
+pub mod load;
 mod local;
 pub mod masters;
 pub mod memcached;
@@ -65,6 +66,7 @@ use self::access::guard::Guard;
 use self::client::Client;
 use self::intake::Parsing;
 use self::limits::WorkerLimits;
+use self::load::sampling::RequestSampler;
 use self::metrics::WorkerStats;
 use self::outbox::KEPT_BYTES_MAX;
 use self::pause::ClientPause;
@@ -199,6 +201,7 @@ pub struct Frontend<B: Backend> {
     pause: ClientPause,
     guard: Guard,
     registry: scripts::RegistryView,
+    sampler: RequestSampler,
     /// From when on a request is slow.
     slow_from: Option<Duration>,
     next_deadline_scan: Moment,
@@ -216,6 +219,7 @@ impl<B: Backend> Frontend<B> {
         clients.insert(Client::new(nobody, backend.new_client(), now));
         Self {
             backend,
+            sampler: RequestSampler::new(settings.seed),
             settings,
             stats,
             guard: Guard::new(process.access.users(), now),

@@ -3,7 +3,6 @@
 //! Invariant: a request is answered once, by [`Frontend::answer`], whoever the answer is from.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -146,8 +145,7 @@ impl<B: Backend> Frontend<B> {
     fn deliver(&mut self, key: RequestKey, body: &[u8], large: Option<Bytes>) {
         let request = &self.requests[key];
         // Waiting is not slowness.
-        let is_blocking = request.class == CommandClass::Blocking;
-        let took = if is_blocking { Duration::ZERO } else { self.now.since(request.born) };
+        let took = (request.class != CommandClass::Blocking).then(|| self.now.since(request.born));
         let reply = large.as_deref().unwrap_or(body);
         match self.clients[request.client as usize].session.protocol() {
             ClientProtocol::Redis => {}

@@ -66,7 +66,11 @@ impl<B: Backend> Frontend<B> {
                 None => self.take_ordinary(key, spec, args, large),
             };
         if taken == Taken::Yes {
-            self.stats.requests.add(1);
+            let number = self.stats.requests.get() + 1;
+            self.stats.requests.set(number);
+            if number >= self.sampler.look_at {
+                self.look_at_request(key, spec, args);
+            }
             self.stats.command_stats.called(spec.row());
             if self.is_monitored() {
                 self.show_request(key, spec, args);

@@ -133,6 +133,10 @@ pub struct CommandCount {
     pub rejected: u64,
     /// Calls that were answered by an error.
     pub failed: u64,
+    /// Those of them that the cluster is to blame for.
+    pub blamed: u64,
     /// How many took up to 1, 2, 4 ... microseconds, and longer than the class before.
     pub latencies: [u64; LATENCY_BUCKETS],
+    /// The same in the buckets of metrics, of those that went to shards and could not block.
+    pub timed: super::metrics::BucketCounts,
 }

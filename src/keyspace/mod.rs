@@ -20,6 +20,7 @@
 
 mod across;
 mod apply;
+mod big_keys;
 mod bits;
 mod blocking;
 mod call;

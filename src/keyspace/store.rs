@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use super::across::LockLedger;
+use super::big_keys::Grade;
 use super::blocking::BlockedClients;
 use super::events::{EventClass, Recorder};
 use super::eviction::Eviction;
@@ -296,6 +297,11 @@ impl Keyspace {
     /// The owned slots that hold keys.
     pub(super) const fn occupied(&self) -> &SlotSet {
         &self.totals.occupied
+    }
+
+    /// The tables that have big keys, the one with the biggest first.
+    pub(super) fn big_tables(&self) -> impl Iterator<Item = &(Grade, Slot, Database)> {
+        self.totals.big_tables.iter()
     }
 
     /// The record of a key of the selected database, expired or not.
@@ -644,7 +650,7 @@ impl Keyspace {
         let (before, was_due) = (data.sums(database), data.next_expiry());
         let result = change(data);
         let after = data.sums(database);
-        self.totals.exchange(database, &before, &after);
+        self.totals.exchange(slot, database, &before, &after);
         if (before.keys == 0) != (after.keys == 0) {
             self.totals.occupied.set(slot, after.keys > 0 || data.keys() > 0);
         }

@@ -3,10 +3,12 @@
 //! Invariants: `expiries` has exactly the pairs (due, position) that some record has; `held` and `expiring` are sums over the records.
 //! Deliberately absent: the counter of versions and the time, which are the slot's.
 
+use super::big_keys::Grade;
 use super::chunk_map::ChunkMap;
 use super::holdings::Holdings;
 use super::record::{ExpireAt, HashPosition, Record};
 use super::value::ValueType;
+use crate::protocol::measures::BIG_KEY_BYTES_MIN;
 
 /// See the module.
 #[derive(Clone, Debug, Default)]
@@ -17,9 +19,14 @@ pub struct Table {
     expiries: ChunkMap<Expiry>,
     /// Where queues are, so that leaders find them among many keys.
     queues: Option<Box<ChunkMap<HashPosition>>>,
+    /// Where big keys are, the biggest first.
+    big: Option<Box<ChunkMap<BigPlace>>>,
+    /// The grade of the first of them.
+    biggest: Option<Grade>,
 }
 
 type Expiry = (ExpireAt, HashPosition);
+type BigPlace = (Grade, HashPosition);
 
 /// How much a table holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -30,6 +37,8 @@ pub struct Sums {
     pub held: Holdings,
     /// Keys with an expiry of their own.
     pub expiring: u64,
+    /// The grade of its biggest key, if that is big.
+    pub biggest: Option<Grade>,
 }
 
 impl Table {
@@ -51,12 +60,22 @@ impl Table {
     /// How much it holds.
     #[inline]
     pub const fn sums(&self) -> Sums {
-        Sums { keys: self.records.len() as u64, held: self.held, expiring: self.expiring }
+        Sums { keys: self.records.len() as u64, held: self.held, expiring: self.expiring, biggest: self.biggest }
     }
 
     /// The records that hold queues, and perhaps others at their positions.
     pub fn records_at_queues(&self) -> impl Iterator<Item = &Record> {
         self.queues.iter().flat_map(|queues| queues.iter()).flat_map(|position| self.records_at(*position))
+    }
+
+    /// Where big keys are, the biggest first.
+    pub fn big_places(&self) -> impl Iterator<Item = BigPlace> {
+        self.big.iter().flat_map(|big| big.iter().copied())
+    }
+
+    /// The records at one of those places: two keys may share it.
+    pub fn big_records_at(&self, (grade, position): BigPlace) -> impl Iterator<Item = &Record> {
+        self.records_at(position).filter(move |record| Grade::of(record.bytes()) == Some(grade))
     }
 
     /// Whether it has a queue.
@@ -172,6 +191,10 @@ impl Table {
         if was_queue != is_queue {
             self.index_queue(position, is_queue);
         }
+        let [old, new] = [before, after].map(|it| it.map_or(0, |it| it.bytes));
+        if old.max(new) >= BIG_KEY_BYTES_MIN && Grade::of(old) != Grade::of(new) {
+            self.index_big(position, Grade::of(old), Grade::of(new));
+        }
         let (old, new) = (before.and_then(|b| b.due), after.and_then(|a| a.due));
         if old != new {
             self.index_expiry(position, old, new);
@@ -189,6 +212,20 @@ impl Table {
             queues.remove(|other| other.cmp(&position));
         }
         self.queues.take_if(|queues| queues.len() == 0);
+    }
+
+    #[cold]
+    fn index_big(&mut self, position: HashPosition, old: Option<Grade>, new: Option<Grade>) {
+        let left = old.filter(|grade| self.big_records_at((*grade, position)).next().is_none());
+        let big = self.big.get_or_insert_default();
+        if let Some(grade) = left {
+            big.remove(|place| place.cmp(&(grade, position)));
+        }
+        if let Some(grade) = new {
+            big.insert((grade, position), |place| place.cmp(&(grade, position)));
+        }
+        self.biggest = big.first().map(|(grade, _)| *grade);
+        self.big.take_if(|big| big.len() == 0);
     }
 
     fn records_at(&self, position: HashPosition) -> impl Iterator<Item = &Record> {

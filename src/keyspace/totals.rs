@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use super::big_keys::Grade;
 use super::holdings::Holdings;
 use super::record::ExpireAt;
 use super::slot_data::SlotData;
@@ -34,6 +35,8 @@ pub struct Totals {
     pub occupied: SlotSet,
     /// When something expires, by log time.
     pub timers: BTreeSet<(ExpireAt, Slot)>,
+    /// The tables that have big keys, by the biggest of each.
+    pub big_tables: BTreeSet<(Grade, Slot, Database)>,
     /// Whether a slot may have a time that is not log time.
     pub has_shifts: bool,
     /// The slots in which expiry is held for some database.
@@ -50,6 +53,7 @@ impl Default for Totals {
             owned: SlotSet::default(),
             occupied: SlotSet::default(),
             timers: BTreeSet::new(),
+            big_tables: BTreeSet::new(),
             has_shifts: false,
             held_slots: 0,
             others,
@@ -75,7 +79,7 @@ impl Totals {
 
     /// What a slot holds of a database has changed.
     #[inline]
-    pub fn exchange(&mut self, database: Database, before: &Sums, after: &Sums) {
+    pub fn exchange(&mut self, slot: Slot, database: Database, before: &Sums, after: &Sums) {
         self.usage.keys = self.usage.keys - before.keys + after.keys;
         self.usage.by_type.exchange(&before.held, &after.held);
         self.usage.bytes = self.usage.by_type.bytes();
@@ -85,6 +89,15 @@ impl Totals {
             counts.all = counts.all - before.keys + after.keys;
             counts.expiring = counts.expiring - before.expiring + after.expiring;
         }
+        if before.biggest != after.biggest {
+            self.regrade(slot, database, before.biggest, after.biggest);
+        }
+    }
+
+    #[cold]
+    fn regrade(&mut self, slot: Slot, database: Database, before: Option<Grade>, after: Option<Grade>) {
+        before.map(|grade| self.big_tables.remove(&(grade, slot, database)));
+        after.map(|grade| self.big_tables.insert((grade, slot, database)));
     }
 
     /// The next expiry of a slot may have changed.
@@ -98,7 +111,7 @@ impl Totals {
 
     /// A slot comes.
     pub fn add(&mut self, slot: Slot, data: &SlotData) {
-        data.tables().for_each(|(database, table)| self.exchange(database, &Sums::default(), &table.sums()));
+        data.tables().for_each(|(database, table)| self.exchange(slot, database, &Sums::default(), &table.sums()));
         self.occupied.set(slot, data.keys() > 0);
         self.held_slots += u32::from(data.holds.any());
         self.set_timer(slot, None, data.next_expiry());
@@ -106,7 +119,7 @@ impl Totals {
 
     /// A slot goes.
     pub fn take(&mut self, slot: Slot, data: &SlotData) {
-        data.tables().for_each(|(database, table)| self.exchange(database, &table.sums(), &Sums::default()));
+        data.tables().for_each(|(database, table)| self.exchange(slot, database, &table.sums(), &Sums::default()));
         self.occupied.set(slot, false);
         self.held_slots -= u32::from(data.holds.any());
         self.set_timer(slot, data.next_expiry(), None);

@@ -181,6 +181,8 @@ pub struct Connection<S = Rc<Stream>> {
     pub board_told: u64,
     /// What the proxy at the other end said of itself.
     pub proxy: Option<ProxyReport>,
+    /// What it said last of its load.
+    pub(super) load: Option<super::measures::ToldLoad>,
     /// What the other end understands.
     pub level: Level,
     /// What has come of a long message.
@@ -234,6 +236,7 @@ impl<S> Connections<S> {
             told: Revision(0),
             board_told: 0,
             proxy: None,
+            load: None,
             level: Level::NEWEST,
             long: Vec::new(),
             directory: None,

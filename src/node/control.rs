@@ -30,7 +30,7 @@ pub fn handle(node: &mut Node, key: usize, payload: &[u8]) -> Result<(), FrameEr
             release: Release::own(),
         }),
         Ok(ControlRequest::Status) => ControlReply::Status(Box::new(report(node))),
-        Ok(ControlRequest::Measures) => ControlReply::Measures(crate::protocol::measures::MeasuresReport::default()),
+        Ok(ControlRequest::Measures) => ControlReply::Measures(super::measures::report(node)),
         Ok(ControlRequest::Leaders) => ControlReply::Leaders(node.engine.leaders_report()),
         Ok(ControlRequest::GiveLeadership { shard, to, term, reason }) => {
             let given = node.engine.give_leadership(shard, to, term, &reason);

@@ -37,6 +37,7 @@ mod lease;
 mod log_thread;
 pub mod machine;
 pub mod marks;
+mod measures;
 mod members;
 pub mod memory;
 mod metrics;

@@ -305,6 +305,7 @@ impl Node {
                 proxy_link::take_heartbeat(&self.engine, &mut self.connections, key, heartbeat, now, wall);
             }
             Kind::Proxy => proxy_link::take_report(&mut self.connections, key, message.payload)?,
+            Kind::Load => super::measures::take_load(&mut self.connections, key, message.payload, now)?,
             Kind::Roster => super::roster::tell(&mut self.connections, key, now),
             Kind::Orphan => super::orphans::take_question(self, key, message.payload)?,
             Kind::Raft => self.engine.peer_message(message.payload),

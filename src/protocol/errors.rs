@@ -271,7 +271,21 @@ pub fn not_covered(write: bool, left: usize) -> String {
 
 /// EXEC of a transaction that cannot be carried out; `error` is why.
 pub fn exec_abort(error: &str) -> String {
-    format!("EXECABORT Transaction discarded because of: {error}")
+    format!("{EXEC_ABORTED}{error}")
+}
+
+/// What stands before that error.
+const EXEC_ABORTED: &str = "EXECABORT Transaction discarded because of: ";
+
+/// The codes of errors that the cluster is to blame for, and not the client.
+pub const FAILURE_CODES: [&str; 4] = ["MISCONF", "OOM", "TIMEOUT", "UNAVAILABLE"];
+
+/// Which of [`FAILURE_CODES`] a reply has, itself or as the reason why a transaction was discarded.
+#[cold]
+pub fn failure_in(reply: &[u8]) -> Option<usize> {
+    let text = reply.strip_prefix(b"-")?;
+    let code = text.strip_prefix(EXEC_ABORTED.as_bytes()).unwrap_or(text).split(|byte| *byte == b' ').next()?;
+    FAILURE_CODES.iter().position(|known| known.as_bytes() == code)
 }
 
 /// A command about all keys, in a transaction of a cluster with several shards.

@@ -7,7 +7,13 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::topology::{ShardId, ShardName, Slot};
+use super::frame::{Kind, put_numbered};
+use crate::topology::{Level, ShardId, ShardName, Slot};
+
+/// The level from which on proxies tell nodes of their load.
+pub const LOADS_FROM: Level = Level(1);
+/// A key is big from here on.
+pub const BIG_KEY_BYTES_MIN: u64 = 1 << 20;
 
 /// Of a key's text so much is told.
 pub const KEY_CHARS_MAX: usize = 128;
@@ -60,7 +66,7 @@ pub struct LoadReport {
     pub slow: Vec<SlowReport>,
 }
 
-/// Requests that were answered.
+/// Requests that were answered. Of all and by command they count when they come, which is the same unless they take long.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Tally {
@@ -68,7 +74,8 @@ pub struct Tally {
     pub requests: u64,
     /// Those that failed by the cluster's fault: no answer in time, no leader, no memory, no disk. A client's mistake is none of them.
     pub failed: u64,
-    /// How many took up to each of [`BUCKETS_US`], and then longer, without the zeros at the end. Blocking commands are not among them.
+    /// How many took up to each of [`BUCKETS_US`], and then longer, without the zeros at the end. Blocking commands are not among them,
+    /// nor those that need no shard.
     pub latencies: Vec<u64>,
 }
 
@@ -120,4 +127,55 @@ pub struct SlowReport {
     pub client: String,
     /// What it waited for, in a few words that follow "it waited for": "a leader".
     pub waited_for: String,
+}
+
+impl LoadReport {
+    /// The longest one, as JSON.
+    pub const BYTES_MAX: usize = 250 * 1024;
+
+    /// Whether it tells of no load, so that no other follows until there is some.
+    pub fn is_at_rest(&self) -> bool {
+        self.all == Tally::default() && self.waiting == 0 && self.shards.is_empty() && self.hot_keys.is_empty()
+    }
+
+    /// As a node is sent it; none if that would be too long.
+    pub fn frame(&self) -> Option<Vec<u8>> {
+        let json = serde_json::to_vec(self).ok().filter(|json| json.len() <= Self::BYTES_MAX)?;
+        let mut frame = Vec::new();
+        put_numbered(&mut frame, Kind::Load, self.is_at_rest().into(), &json);
+        Some(frame)
+    }
+}
+
+/// A key as it is told: other bytes than printable ASCII as `\xff`, a backslash twice, and `...` at the end of what is cut.
+pub fn key_text(key: &[u8]) -> String {
+    const CUT: &str = "...";
+    let (mut text, mut cut_at) = (String::new(), 0);
+    for &byte in key {
+        match byte {
+            b'\\' => text.push_str("\\\\"),
+            b' '..=b'~' => text.push(byte.into()),
+            _ => text.push_str(&format!("\\x{byte:02x}")),
+        }
+        if text.len() > KEY_CHARS_MAX {
+            return text[..cut_at].to_owned() + CUT;
+        }
+        if text.len() + CUT.len() <= KEY_CHARS_MAX {
+            cut_at = text.len();
+        }
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_key_is_short_printable_text() {
+        assert_eq!(key_text(b"a b\\\r\n\x1b[2J\xff"), r"a b\\\x0d\x0a\x1b[2J\xff");
+        assert_eq!(key_text(&[b'k'; 128]), "k".repeat(128));
+        assert_eq!(key_text(&[b'k'; 129]), "k".repeat(125) + "...");
+        assert_eq!(key_text(&[0; 1000]), r"\x00".repeat(31) + "...", "no escape is cut");
+    }
 }

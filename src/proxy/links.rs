@@ -44,6 +44,8 @@ pub trait BackendLinks: Backend {
     fn found_at(_side: &mut Frontend<Self>, _link: NodeIndex, _addr: &str) {}
     /// A connection is to be made anew, without an error for any client.
     fn renew(_side: &mut Frontend<Self>, _link: NodeIndex) {}
+    /// There is a new report of the process's load, for nodes where there are such.
+    fn tell_load(_side: &mut Frontend<Self>, _frame: Vec<u8>) {}
     /// The newest catalog, where there is one.
     fn catalog(_side: &Frontend<Self>) -> Option<&Catalog> {
         None
@@ -90,6 +92,10 @@ impl BackendLinks for RaftShards {
 
     fn renew(side: &mut Frontend<Self>, link: NodeIndex) {
         side.renew_link(link);
+    }
+
+    fn tell_load(side: &mut Frontend<Self>, frame: Vec<u8>) {
+        side.offer_load(frame);
     }
 
     fn catalog(side: &Frontend<Self>) -> Option<&Catalog> {

@@ -14,7 +14,7 @@ use prometheus_client::registry::Registry;
 use crate::cluster_view::admin::MetricsSource;
 use crate::cluster_view::security;
 use crate::frontend::metrics::{
-    BUCKETS_US, CommandClass, Outcome, PROCESS_COUNTERS, PROCESS_GAUGES, WORKER_COUNTERS, WORKER_GAUGES,
+    BUCKETS_US, BucketCounts, CommandClass, Outcome, PROCESS_COUNTERS, PROCESS_GAUGES, WORKER_COUNTERS, WORKER_GAUGES,
 };
 use crate::frontend::process::Process;
 use crate::protocol::frame::RefusalReason;
@@ -56,7 +56,8 @@ impl Collector for ProxyCollector {
         self.counters(&mut encoder)?;
         self.nodes(&mut encoder)?;
         self.users(&mut encoder)?;
-        self.latencies(&mut encoder)
+        self.latencies(&mut encoder)?;
+        self.command_latencies(&mut encoder)
     }
 }
 
@@ -81,8 +82,7 @@ impl ProxyCollector {
         let totals = self.0.command_totals();
         let mut commands: BTreeMap<Labels, u64> = BTreeMap::new();
         for counted in totals.commands() {
-            let name = counted.name.split_once('|').map_or(counted.name, |(container, _)| container);
-            *commands.entry(vec![("command", name.to_owned())]).or_default() += counted.calls;
+            *commands.entry(command_label(counted.name)).or_default() += counted.calls;
         }
         family(encoder, "commands", "Requests by their command", commands)?;
         let errors = totals.errors().map(|(code, count)| (vec![("code", code.to_owned())], count));
@@ -126,7 +126,7 @@ impl ProxyCollector {
     }
 
     fn latencies(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), Error> {
-        let mut sums: BTreeMap<Labels, ([u64; BUCKETS_US.len() + 1], u64)> = BTreeMap::new();
+        let mut sums = Histograms::new();
         for shard in self.0.workers.iter().flat_map(|w| w.shards()) {
             for (class, outcome) in CommandClass::ALL.into_iter().flat_map(|c| Outcome::ALL.map(|o| (c, o))) {
                 let (buckets, sum_us) = shard.latencies(class, outcome).read();
@@ -138,22 +138,50 @@ impl ProxyCollector {
                     ("shard", shard.name.to_string()),
                     ("outcome", outcome.name().to_owned()),
                 ];
-                let entry = sums.entry(labels).or_default();
-                entry.0.iter_mut().zip(buckets).for_each(|(sum, bucket)| *sum += bucket);
-                entry.1 += sum_us;
+                add_latencies(&mut sums, labels, buckets, sum_us);
             }
         }
-        let help = "From a request's arrival to its answer";
-        let mut metric = encoder.encode_descriptor("request_duration_seconds", help, None, MetricType::Histogram)?;
-        let bounds = BUCKETS_US.iter().map(|us| *us as f64 / 1e6).chain([f64::INFINITY]);
-        for (labels, (buckets, sum_us)) in &sums {
-            let buckets: Vec<_> = bounds.clone().zip(buckets.iter().copied()).collect();
-            let count = buckets.iter().map(|(_, count)| count).sum();
-            let mut metric = metric.encode_family(labels)?;
-            metric.encode_histogram::<NoLabelSet>(*sum_us as f64 / 1e6, count, &buckets, None)?;
-        }
-        Ok(())
+        histogram_family(encoder, "request_duration_seconds", "From a request's arrival to its answer", &sums)
     }
+
+    fn command_latencies(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), Error> {
+        let mut sums = Histograms::new();
+        for counted in self.0.command_totals().commands().into_iter().filter(|it| it.timed != BucketCounts::default()) {
+            add_latencies(&mut sums, command_label(counted.name), counted.timed, counted.microseconds);
+        }
+        histogram_family(encoder, "command_duration_seconds", "The same by command, of those that do not block", &sums)
+    }
+}
+
+/// Subcommands count for their container.
+fn command_label(name: &str) -> Labels {
+    vec![("command", name.split_once('|').map_or(name, |(container, _)| container).to_owned())]
+}
+
+/// The counts of each, and its sum in microseconds.
+type Histograms = BTreeMap<Labels, (BucketCounts, u64)>;
+
+fn add_latencies(histograms: &mut Histograms, labels: Labels, buckets: BucketCounts, sum_us: u64) {
+    let entry = histograms.entry(labels).or_default();
+    entry.0.iter_mut().zip(buckets).for_each(|(sum, bucket)| *sum += bucket);
+    entry.1 += sum_us;
+}
+
+fn histogram_family(
+    encoder: &mut DescriptorEncoder<'_>,
+    name: &str,
+    help: &str,
+    values: &Histograms,
+) -> Result<(), Error> {
+    let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
+    let bounds = BUCKETS_US.iter().map(|us| *us as f64 / 1e6).chain([f64::INFINITY]);
+    for (labels, (buckets, sum_us)) in values {
+        let buckets: Vec<_> = bounds.clone().zip(buckets.iter().copied()).collect();
+        let count = buckets.iter().map(|(_, count)| count).sum();
+        let mut metric = metric.encode_family(labels)?;
+        metric.encode_histogram::<NoLabelSet>(*sum_us as f64 / 1e6, count, &buckets, None)?;
+    }
+    Ok(())
 }
 
 fn family(
@@ -200,6 +228,7 @@ mod tests {
             worker.connections.set(3);
             worker.retries(RefusalReason::NotLeader).add(2);
             worker.command_stats.called(CommandId::Get.row());
+            worker.command_stats.answered(CommandId::Get.row(), Some(Duration::from_micros(110)), b"+OK\r\n");
             worker.command_stats.note_error(b"-TIMEOUT late\r\n");
             let shard = worker.add_shard(ShardName::new("a"));
             shard.latencies(CommandClass::Read, Outcome::Ok).record(Duration::from_micros(150));
@@ -209,6 +238,9 @@ mod tests {
             "pontoon_proxy_connections 6",
             "pontoon_proxy_refusals_total{reason=\"not_leader\"} 4",
             "pontoon_proxy_commands_total{command=\"get\"} 2",
+            "pontoon_proxy_command_duration_seconds_bucket{le=\"0.0001\",command=\"get\"} 0",
+            "pontoon_proxy_command_duration_seconds_bucket{le=\"0.0002\",command=\"get\"} 2",
+            "pontoon_proxy_command_duration_seconds_sum{command=\"get\"} 0.00022",
             "pontoon_proxy_error_replies_total{code=\"TIMEOUT\"} 2",
             "pontoon_proxy_request_duration_seconds_bucket{le=\"0.0001\",class=\"read\",shard=\"a\",outcome=\"ok\"} 0",
             "pontoon_proxy_request_duration_seconds_bucket{le=\"0.0002\",class=\"read\",shard=\"a\",outcome=\"ok\"} 2",

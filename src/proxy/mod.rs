@@ -5,6 +5,7 @@
 //! runs as many as asked for, and what they share: the file's watcher, metrics, the end. `docs/internals/proxy.md` has the reasons.
 
 mod links;
+mod load_reports;
 mod metrics;
 pub mod raft;
 pub mod redis;

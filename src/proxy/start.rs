@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use super::links::{BackendLinks, Upstreams};
 use super::metrics::ProxyMetrics;
 use super::worker::{self, Mail, Postbox, WorkerOptions, postbox};
-use super::{raft, redis};
+use super::{load_reports, raft, redis};
 use crate::cluster_view::accepted::AcceptedFile;
 use crate::cluster_view::admin::{self, LostLines};
 use crate::cluster_view::follow::Follow;
@@ -24,6 +24,7 @@ use crate::cluster_view::reload::Reload;
 use crate::frontend::access::AccessControl;
 use crate::frontend::beanstalk::BeanstalkPort;
 use crate::frontend::limits::WorkerLimits;
+use crate::frontend::load::LoadMeter;
 use crate::frontend::masters::{ClusterClients, ClusterPresence};
 use crate::frontend::metrics::WorkerStats;
 use crate::frontend::process::Process;
@@ -313,7 +314,10 @@ pub fn start(mut options: ProxyOptions) -> Result<Proxy, ProxyError> {
     let boxes = (0..count).map(|_| postbox()).collect::<std::io::Result<Vec<_>>>()?;
     let (mail, inboxes): (Vec<_>, Vec<_>) = boxes.into_iter().unzip();
     let reload = follower(&options, &process, &catalog, &mail)?;
-    let supervised = supervise(admin, process.clone(), reload)?;
+    let meter =
+        LoadMeter::new(options.name.clone(), process.constant.run_id.clone(), process.clone(), server_state.clone());
+    let reports = load_reports::run(meter, options.clock.clone(), mail[0].clone());
+    let supervised = supervise(admin, process.clone(), reload, reports)?;
     let mut workers = Vec::new();
     for (number, ((listener, inbox), stats)) in listeners.into_iter().zip(inboxes).zip(stats).enumerate() {
         let worker = WorkerOptions {
@@ -425,11 +429,12 @@ fn follower(
     }
 }
 
-/// One thread for what is neither hot nor urgent: the file and the metrics.
+/// One thread for what is neither hot nor urgent: the file, the metrics, the load reports.
 fn supervise(
     admin: Option<TcpListener>,
     process: Arc<Process>,
     follower: Follower,
+    reports: impl Future<Output = ()> + Send + 'static,
 ) -> Result<oneshot::Sender<()>, ProxyError> {
     let (end, ended) = oneshot::channel();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -443,6 +448,7 @@ fn supervise(
                 tokio::spawn(admin::serve(admin, Arc::new(ProxyMetrics(process))));
             }
             tokio::spawn(follower);
+            tokio::spawn(reports);
             // Ends with the proxy, whether it says so or is dropped.
             let _ = ended.await;
         });

@@ -22,6 +22,7 @@ mod examples;
 mod export;
 mod failover;
 mod files;
+mod load;
 mod members;
 mod memory;
 mod messages;

@@ -46,6 +46,11 @@ impl Guard {
         !self.held.is_empty()
     }
 
+    /// Whether this one does.
+    pub fn holds(&self, key: u32, id: u64) -> bool {
+        self.held.contains_key(&(key, id))
+    }
+
     /// A client has gone.
     pub fn forget(&mut self, key: u32, id: u64) {
         self.held.remove(&(key, id));
@@ -100,7 +105,7 @@ impl<B: Backend> Frontend<B> {
             return (spec.id != CommandId::Quit && (expected || depends_on_users(spec, args)))
                 .then(|| self.await_users(key, spec));
         }
-        if self.guard.held.contains_key(&(key, client.id)) {
+        if self.guard.holds(key, client.id) {
             return Some(Taken::Later);
         }
         if spec.flags.has(Flag::NoAuth) {

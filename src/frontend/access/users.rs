@@ -6,6 +6,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::rate::RateLimiter;
+use crate::frontend::metrics::UserStats;
 use crate::net::Moment;
 use crate::protocol::access::Rights;
 use crate::protocol::users_report::UserUsage;
@@ -70,6 +71,8 @@ pub struct Seat {
     pub(super) password: Option<PasswordHash>,
     /// When the request may be taken for which a turn is reserved.
     pub(super) turn: Option<Moment>,
+    /// Where its worker counts the user's requests, from the first on.
+    pub stats: Option<Arc<UserStats>>,
 }
 
 impl Users {
@@ -168,7 +171,7 @@ impl Seat {
             counts.rejected.fetch_add(1, Relaxed);
             return None;
         }
-        let seat = Self { user: user.clone(), password, turn: None };
+        let seat = Self { user: user.clone(), password, turn: None, stats: None };
         counts.old_password.fetch_add(seat.has_old_password().into(), Relaxed);
         Some(seat)
     }

@@ -123,7 +123,7 @@ impl<B: Backend> Frontend<B> {
 
     /// Gives a client of beanstalkd an answer that came after so long.
     #[inline(never)]
-    pub(super) fn deliver_to_beanstalk(&mut self, key: RequestKey, took: Duration, answer: &[u8]) {
+    pub(super) fn deliver_to_beanstalk(&mut self, key: RequestKey, took: Option<Duration>, answer: &[u8]) {
         let (command, mut text) = (self.requests[key].command, self.pooled_buffer());
         self.stats.command_stats.answered(command, took, answer);
         let (process, port) = (&self.process, &self.process.beanstalk);

@@ -42,9 +42,9 @@ const COUNTED: [JobVerb; 22] = {
 
 /// A number that all workers change.
 #[derive(Debug, Default)]
-pub(super) struct Tally(AtomicU64);
+pub(super) struct SharedCount(AtomicU64);
 
-impl Tally {
+impl SharedCount {
     /// Returns what it was before.
     pub(super) fn add(&self, count: i64) -> u64 {
         self.0.fetch_add(count.cast_unsigned(), Relaxed)
@@ -69,10 +69,10 @@ pub(super) struct OpenTube {
     pub(super) key: Vec<u8>,
     /// Those that were opened earlier have less.
     rank: u64,
-    roles: [Tally; 2],
-    pub(super) waiting: Tally,
+    roles: [SharedCount; 2],
+    pub(super) waiting: SharedCount,
     /// What its queue had counted whenever it became empty, and so no key.
-    history: [Tally; 3],
+    history: [SharedCount; 3],
 }
 
 /// See the module.
@@ -83,15 +83,15 @@ pub struct BeanstalkPort {
     pub(super) job_bytes_max: usize,
     pub(super) is_draining: AtomicBool,
     tubes: Mutex<BTreeMap<String, Arc<OpenTube>>>,
-    opened: Tally,
-    pub(super) commands: [Tally; JobVerb::ALL.len()],
-    pub(super) timeouts: Tally,
-    pub(super) jobs: Tally,
-    pub(super) connections: Tally,
-    pub(super) connections_ever: Tally,
-    pub(super) producers: Tally,
-    pub(super) workers: Tally,
-    pub(super) waiting: Tally,
+    opened: SharedCount,
+    pub(super) commands: [SharedCount; JobVerb::ALL.len()],
+    pub(super) timeouts: SharedCount,
+    pub(super) jobs: SharedCount,
+    pub(super) connections: SharedCount,
+    pub(super) connections_ever: SharedCount,
+    pub(super) producers: SharedCount,
+    pub(super) workers: SharedCount,
+    pub(super) waiting: SharedCount,
 }
 
 impl BeanstalkPort {

@@ -10,6 +10,8 @@ use super::{Behind, Call, ServerStats};
 use crate::frontend::access::audit::REASONS;
 use crate::frontend::listening::LISTENER_FIELDS;
 use crate::frontend::masters::ClusterPresence;
+use crate::protocol::command::lookup;
+use crate::protocol::measures::HotKey;
 
 /// A section: its name, its heading, whether it is shown unasked, what writes it.
 struct Section {
@@ -24,6 +26,8 @@ struct Section {
 enum Shown {
     Always,
     WithAll,
+    /// It names keys, which tools that collect all sections must not get.
+    Never,
 }
 
 #[rustfmt::skip]
@@ -38,10 +42,11 @@ const SECTIONS: &[Section] = &[
     Section { name: "modules", heading: "Modules", shown: Shown::Always, write: |_, _| {} },
     Section { name: "commandstats", heading: "Commandstats", shown: Shown::WithAll, write: command_stats },
     Section { name: "errorstats", heading: "Errorstats", shown: Shown::Always, write: error_stats },
-    Section { name: "latencystats", heading: "Latencystats", shown: Shown::WithAll, write: |_, _| {} },
+    Section { name: "latencystats", heading: "Latencystats", shown: Shown::WithAll, write: latency_stats },
     Section { name: "cluster", heading: "Cluster", shown: Shown::Always, write: cluster },
     Section { name: "keyspace", heading: "Keyspace", shown: Shown::Always, write: keyspace },
     Section { name: "pontoon", heading: "Pontoon", shown: Shown::Always, write: pontoon },
+    Section { name: "hotkeys", heading: "Hotkeys", shown: Shown::Never, write: hot_keys },
 ];
 
 /// The text so far.
@@ -54,6 +59,10 @@ struct Lines {
     /// How many scripts the process knows, and their bytes.
     scripts: (usize, usize),
     cluster: ClusterPresence,
+    /// Of which latencies are told, with spaces between them.
+    percentiles: String,
+    /// None for a client that may not know of all keys.
+    hot_keys: Option<Arc<Vec<HotKey>>>,
 }
 
 impl Lines {
@@ -90,9 +99,13 @@ impl Call<'_, '_> {
             behind: state.behind.load_full(),
             scripts: state.scripts.size(),
             cluster: state.cluster.clone(),
+            percentiles: if all || asked("latencystats") { self.percentiles() } else { String::new() },
+            hot_keys: (asked("hotkeys") && self.may_know_keys()).then(|| state.hot_keys.load_full()),
         };
         for section in SECTIONS {
-            let shown = all || unasked && section.shown == Shown::Always || asked(section.name);
+            let shown = all && section.shown != Shown::Never
+                || unasked && section.shown == Shown::Always
+                || asked(section.name);
             if shown {
                 let separator = if lines.text.is_empty() { "" } else { "\r\n" };
                 write!(lines.text, "{separator}# {}\r\n", section.heading).expect("a String takes all text");
@@ -103,6 +116,19 @@ impl Call<'_, '_> {
             }
         }
         self.reply.verbatim("txt", lines.text.as_bytes());
+    }
+
+    fn percentiles(&self) -> String {
+        let parameters = &self.context.server_state.parameters;
+        let is_on = parameters.value("latency-tracking") == "yes";
+        if is_on { parameters.value("latency-tracking-info-percentiles") } else { String::new() }
+    }
+
+    /// Who may use `MONITOR` sees all keys there.
+    fn may_know_keys(&self) -> bool {
+        let monitor = lookup(b"monitor").expect("MONITOR is a command");
+        let rights = self.session.seat().map(|seat| &seat.user.rights);
+        rights.is_some_and(|rights| rights.allows_prefix(b"") || rights.check(monitor, self.args).is_ok())
     }
 }
 
@@ -220,6 +246,41 @@ fn command_stats(lines: &mut Lines, server_stats: &ServerStats) {
     }
 }
 
+fn latency_stats(lines: &mut Lines, server_stats: &ServerStats) {
+    let wanted: Vec<f64> = lines.percentiles.split(' ').filter_map(|text| text.parse().ok()).collect();
+    for command in server_stats.commands.iter().filter(|it| !wanted.is_empty() && it.latencies.iter().any(|n| *n > 0)) {
+        let fields = wanted.iter().map(|percent| format!("p{percent}={:.3}", percentile(&command.latencies, *percent)));
+        lines.put(&format!("latency_percentiles_usec_{}", command.name), fields.collect::<Vec<_>>().join(","));
+    }
+}
+
+/// In microseconds, of counts by powers of two. Within their class latencies are taken to be spread evenly.
+fn percentile(classes: &[u64], percent: f64) -> f64 {
+    let mut rank = classes.iter().sum::<u64>() as f64 * percent / 100.0;
+    let mut upper = 0.0;
+    for (class, count) in classes.iter().enumerate().filter(|(_, count)| **count > 0) {
+        let lower = ((1_u64 << class) / 2) as f64;
+        upper = (1_u64 << class) as f64;
+        if rank <= *count as f64 {
+            return lower + (upper - lower) * rank / *count as f64;
+        }
+        rank -= *count as f64;
+    }
+    upper
+}
+
+fn hot_keys(lines: &mut Lines, _: &ServerStats) {
+    for (rank, hot) in lines.hot_keys.take().unwrap_or_default().iter().enumerate() {
+        // Clients cut these lines at commas and equals signs.
+        let key = hot.key.replace(',', "\\x2c").replace('=', "\\x3d");
+        let (reads, writes) = (hot.reads_per_second, hot.writes_per_second);
+        lines.put(
+            &format!("hotkey_{rank}"),
+            format_args!("reads_per_second={reads},writes_per_second={writes},db={},key={key}", hot.database),
+        );
+    }
+}
+
 fn error_stats(lines: &mut Lines, server_stats: &ServerStats) {
     for (code, count) in &server_stats.errors {
         lines.put(&format!("errorstat_{code}"), format_args!("count={count}"));
@@ -252,6 +313,12 @@ fn human(bytes: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn percentiles_lie_within_their_class() {
+        let classes = [0, 0, 0, 90, 0, 10];
+        assert_eq!([0.0, 45.0, 90.0, 95.0, 100.0].map(|it| percentile(&classes, it)), [4.0, 6.0, 8.0, 24.0, 32.0]);
+    }
 
     #[test]
     fn bytes_for_people() {

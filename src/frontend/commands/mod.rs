@@ -72,6 +72,8 @@ pub struct ServerState {
     pub cluster: ClusterPresence,
     /// What `SLOWLOG` reads.
     pub slow_log: SlowLog,
+    /// What `INFO hotkeys` reads.
+    pub hot_keys: arc_swap::ArcSwap<Vec<crate::protocol::measures::HotKey>>,
     /// What `EVALSHA` finds without asking a shard.
     pub scripts: super::scripts::ScriptCache,
     /// The servers behind, where those are not Pontoon's own.

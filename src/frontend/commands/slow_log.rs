@@ -1,11 +1,14 @@
 //! The requests that took longest lately: a bounded ring, shared by all connections of a process.
 
 use std::collections::VecDeque;
-use std::sync::Mutex;
+use std::sync::{Mutex, MutexGuard};
 
 use super::Call;
-use crate::protocol::request::Args;
-use crate::topology::LogTime;
+use crate::frontend::load::slow::WaitedFor;
+use crate::frontend::route::command_of;
+use crate::protocol::measures::{SlowReport, key_text};
+use crate::protocol::request::{Args, write_array};
+use crate::topology::{LogTime, ShardName};
 
 /// Arguments of a slow request that are kept; the last says how many more there were.
 const ENTRY_ARGS_MAX: usize = 32;
@@ -19,6 +22,7 @@ pub struct SlowLog(Mutex<Ring>);
 #[derive(Debug, Default)]
 struct Ring {
     next_id: u64,
+    resets: u64,
     newest_first: VecDeque<Entry>,
 }
 
@@ -30,10 +34,12 @@ struct Entry {
     args: Vec<Vec<u8>>,
     address: String,
     name: Vec<u8>,
+    waited_for: WaitedFor,
+    shard: Option<ShardName>,
 }
 
 /// A request that took long.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct SlowRequest<'a> {
     /// What was asked.
     pub args: Args<'a>,
@@ -45,15 +51,19 @@ pub struct SlowRequest<'a> {
     pub address: &'a str,
     /// What the client calls itself.
     pub name: &'a [u8],
+    /// What took the time.
+    pub waited_for: WaitedFor,
+    /// Where it went, if it has been anywhere.
+    pub shard: Option<ShardName>,
 }
 
 impl SlowLog {
     /// Keeps a request, and at most `entries_max` in all.
     pub fn push(&self, request: SlowRequest<'_>, entries_max: usize) {
-        let mut ring = self.0.lock().expect("no panic while holding the lock");
+        let mut ring = self.ring();
         let id = ring.next_id;
         ring.next_id += 1;
-        let SlowRequest { args, microseconds, wall, address, name } = request;
+        let SlowRequest { args, microseconds, wall, address, name, waited_for, shard } = request;
         ring.newest_first.push_front(Entry {
             id,
             wall,
@@ -61,8 +71,44 @@ impl SlowLog {
             args: kept_args(args),
             address: address.to_owned(),
             name: name.to_vec(),
+            waited_for,
+            shard,
         });
         ring.newest_first.truncate(entries_max);
+    }
+
+    /// A number that changes with what is kept.
+    pub fn version(&self) -> u64 {
+        let ring = self.ring();
+        ring.next_id + ring.resets
+    }
+
+    /// The newest, so many at most, as operators are told of them.
+    pub fn newest(&self, most: usize) -> Vec<SlowReport> {
+        self.ring().newest_first.iter().take(most).map(Entry::report).collect()
+    }
+
+    fn ring(&self) -> MutexGuard<'_, Ring> {
+        self.0.lock().expect("no panic while holding the lock")
+    }
+}
+
+impl Entry {
+    /// Its command and its key are found here, so that a worker need not do that for each.
+    fn report(&self) -> SlowReport {
+        let (mut bytes, mut spans) = (Vec::new(), Vec::new());
+        write_array(&mut bytes, self.args.iter().map(Vec::as_slice));
+        let command = command_of(&bytes, &mut spans);
+        let key = command.and_then(|(spec, args)| spec.key_positions(args).next().map(|at| key_text(args.get(at))));
+        SlowReport {
+            at_ms: self.wall.get(),
+            took_us: self.microseconds,
+            command: command.map_or("others", |(spec, _)| spec.name).to_owned(),
+            key,
+            shard: self.shard.clone(),
+            client: self.address.clone(),
+            waited_for: self.waited_for.words().to_owned(),
+        }
     }
 }
 
@@ -88,20 +134,18 @@ impl Call<'_, '_> {
         match self.spec.own_name() {
             "get" => self.slow_log_get(),
             "len" => {
-                let length = self.slow_ring().newest_first.len();
+                let length = self.context.server_state.slow_log.ring().newest_first.len();
                 self.reply.integer(length as i64);
             }
             "reset" => {
-                self.slow_ring().newest_first.clear();
+                let mut ring = self.context.server_state.slow_log.ring();
+                ring.newest_first.clear();
+                ring.resets += 1;
                 self.reply.ok();
             }
             "help" => self.help(super::help::SLOW_LOG),
             _ => self.subcommand_syntax(),
         }
-    }
-
-    fn slow_ring(&self) -> std::sync::MutexGuard<'_, Ring> {
-        self.context.server_state.slow_log.0.lock().expect("no panic while holding the lock")
     }
 
     fn slow_log_get(&mut self) {
@@ -116,7 +160,7 @@ impl Call<'_, '_> {
             },
             _ => return self.subcommand_syntax(),
         };
-        let ring = self.context.server_state.slow_log.0.lock().expect("no panic while holding the lock");
+        let ring = self.context.server_state.slow_log.ring();
         let all = ring.newest_first.len();
         let count = usize::try_from(count).unwrap_or(all).min(all);
         self.reply.array(count);

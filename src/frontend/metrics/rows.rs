@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use super::super::command_stats::CommandStats;
 use super::super::process::Process;
-use super::{Counter, NodeStats, ReadStats, Refusals, ShardStats};
+use super::{Counter, NodeStats, ReadStats, Refusals, ShardStats, UserStats};
 use crate::cluster_view::admin::LOST_LINES;
 
 /// A metric: its name, its meaning, and where its value comes from.
@@ -87,9 +87,12 @@ worker_stats! {
         pub command_stats: CommandStats,
         /// What `INFO` tells of listeners.
         pub listeners: super::super::listening::ListenerCounts,
+        /// The keys of some requests.
+        pub samples: super::super::load::hot_keys::KeySamples,
         pub(super) retries: Refusals,
         pub(super) shards: Mutex<Vec<Arc<ShardStats>>>,
         pub(super) nodes: Mutex<Vec<Arc<NodeStats>>>,
+        pub(super) users: Mutex<Vec<Arc<UserStats>>>,
         pub(super) reads: Mutex<Vec<Arc<ReadStats>>>,
     }
 }

@@ -91,6 +91,8 @@ pub const REPLICA_GAUGES: &[ReplicaRow] = &[
         |of| u64::from(of.replica.group.votes())),
     ("keys", "Keys", |of| of.usage.keys),
     ("data_bytes", "Bytes of keys and values", |of| of.usage.bytes),
+    ("biggest_key_bytes", "Bytes of the biggest key with its value; 0: none has 1 MiB",
+        |of| of.replica.machine.keyspace().map_or(0, Keyspace::biggest_key_bytes)),
     ("log_window_bytes", "Bytes of log entries in memory", |of| of.replica.group.window_bytes() as u64),
     ("backup_until_seconds", "The last moment that a backup has said it can restore, since 1970; 0: none has since the node's start",
         |of| of.replica.backups.until_ms.unwrap_or(0) / 1000),

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use super::send_queue::{Follows, SendQueue};
 use super::waits::{OwnWaits, named};
 use crate::cluster_view::routing::ShardIndex;
+use crate::frontend::load::slow::WaitedFor;
 use crate::frontend::metrics::WorkerStats;
 use crate::frontend::request::{Request, RequestKey, State};
 use crate::frontend::route::Place;
@@ -210,6 +211,11 @@ impl Backend for OwnReplicas {
         side.clients[client as usize].blocked.into_iter().for_each(|key| side.end_wait_now(key, how));
     }
 
+    fn waited_for(side: &Clients, request: &Request<Self>, reply_bytes: usize) -> (WaitedFor, Option<ShardName>) {
+        let shard = side.backend.catalog.as_ref().and_then(|catalog| catalog.shard(request.backend.shard));
+        (WaitedFor::by_kind(request, reply_bytes), shard.map(|shard| shard.name.clone()))
+    }
+
     /// An answer that comes finds nothing.
     fn withdraw(side: &mut Clients, key: RequestKey) {
         side.forget_ending(key);
@@ -397,7 +403,7 @@ impl Clients {
             self.backend.due.push(client);
         }
         // What is answered at once, and has lent its bytes, was not slow.
-        self.note_if_slow(key, |request| request.body().into());
+        self.note_if_slow(key, reply.len(), |request| request.body().into());
         self.answer(key, reply, None);
     }
 }

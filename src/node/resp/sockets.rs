@@ -11,6 +11,7 @@ use tokio::task::spawn_local;
 
 use super::{Clients, NodeFacts, answer_requests, new_clients};
 use crate::frontend::access::AccessControl;
+use crate::frontend::load::LoadMeter;
 use crate::frontend::outbox::{Outbox, SLICES_MAX};
 use crate::frontend::{Action, Session};
 use crate::net::tls::Stream;
@@ -19,6 +20,7 @@ use crate::node::engine::Engine;
 use crate::node::handshake;
 use crate::node::server::{Node, SharedNode};
 use crate::protocol::frame::ReadLevel;
+use crate::protocol::measures::LoadReport;
 use crate::topology::{SessionId, ShardId};
 
 /// Bytes that one read takes off a socket. They are worked on before another client's turn; more of a large request is read at once.
@@ -32,6 +34,9 @@ pub struct Sockets {
     list: Vec<Option<Socket>>,
     /// Clients since the start.
     opened: u64,
+    /// What measures their load, from the first of them on.
+    meter: Option<Box<LoadMeter>>,
+    load: Option<LoadReport>,
 }
 
 struct Socket {
@@ -45,6 +50,11 @@ struct Socket {
 }
 
 impl Sockets {
+    /// What their clients did in the last second; none if there never was one.
+    pub const fn load(&self) -> Option<&LoadReport> {
+        self.load.as_ref()
+    }
+
     fn get(&mut self, key: u32) -> Option<&mut Socket> {
         self.list.get_mut(key as usize)?.as_mut()
     }
@@ -109,6 +119,10 @@ fn open(node: &mut Node, stream: &Rc<Stream>, go_on: &Rc<Notify>) -> (u32, u64) 
         Box::new(new_clients(Arc::clone(server_state), access, clock, SessionId(Entropy::system().next_u128())))
     });
     clients.at(clock.now());
+    node.sockets.meter.get_or_insert_with(|| {
+        let (name, run_id) = (node.name.to_string(), format!("{:032x}", Entropy::system().next_u128()));
+        Box::new(LoadMeter::new(name, run_id, Arc::clone(&clients.process), Arc::clone(server_state)))
+    });
     node.sockets.opened += 1;
     let id = node.sockets.opened;
     let session = Session::new(id, ReadLevel::default(), clock.now());
@@ -222,7 +236,11 @@ fn count(engine: &Engine, connections: u64, now: Moment) -> NodeFacts {
 /// Lets time pass for clients: pauses end, and those that do not read are closed.
 pub fn tick(node: &mut Node) {
     if let Some(clients) = &mut node.connections.clients {
-        clients.tick(node.clock.now(), node.clock.wall());
+        let now = node.clock.now();
+        clients.tick(now, node.clock.wall());
+        if let Some(load) = node.sockets.meter.as_mut().filter(|meter| meter.is_due(now)).and_then(|it| it.look(now)) {
+            node.sockets.load = Some(load);
+        }
     }
 }
 

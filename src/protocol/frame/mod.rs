@@ -64,6 +64,8 @@ pub enum Kind {
     Roster = 39,
     /// Proxy to node and back, from level 1 on: `u64 id`, then a question about a [queue without a majority](super::orphan), or its answer.
     Orphan = 40,
+    /// Proxy to node, from level 1 on: `u64`, which is 1 if no other follows soon, then a JSON [`LoadReport`](super::measures::LoadReport).
+    Load = 41,
     /// Node to node: one message of one Raft group (`consensus::codec`).
     Raft = 48,
     /// Node to node on a connection of its own: a piece of a snapshot, whose first piece says what it is.
@@ -109,6 +111,7 @@ impl Kind {
             37 => Self::Messages,
             39 => Self::Roster,
             40 => Self::Orphan,
+            41 => Self::Load,
             48 => Self::Raft,
             49 => Self::Snapshot,
             50 => Self::Clock,

@@ -47,10 +47,15 @@ impl Frontend<RaftShards> {
             None if matches!(kind, PendingKind::Cover) => without_slots(body, large),
             None => (body, large),
         };
-        let outcome = if is_error(body) { Outcome::Error } else { Outcome::Ok };
+        let outcome = if is_error(body) {
+            self.backend.shard_stats[shard.at()].failed.add(errors::failure_in(body).is_some().into());
+            Outcome::Error
+        } else {
+            Outcome::Ok
+        };
         self.backend.routing.merge_applied(shard, node, head.index);
         self.count_answer(key, outcome);
-        self.note_if_slow(key, as_it_came);
+        self.note_if_slow(key, body.len(), as_it_came);
         let client = &mut self.clients[client_key as usize];
         let at = client.backend.queue_at(shard);
         let queue = &mut client.backend.queues[at];
@@ -123,13 +128,16 @@ impl Frontend<RaftShards> {
 }
 
 /// A request as its client sent it.
-fn as_it_came(request: &Request) -> Cow<'_, [u8]> {
-    if !matches!(request.backend.kind, PendingKind::Split(_)) {
-        return request.body().into();
+pub fn as_it_came(request: &Request) -> Cow<'_, [u8]> {
+    match request.backend.kind {
+        PendingKind::Split(_) => {
+            let mut joined = Vec::new();
+            split::join(request.body(), &mut Vec::new(), &mut joined);
+            joined.into()
+        }
+        PendingKind::Cover => without_slots(request.body(), None).0.into(),
+        _ => request.body().into(),
     }
-    let mut joined = Vec::new();
-    split::join(request.body(), &mut Vec::new(), &mut joined);
-    joined.into()
 }
 
 fn unexpected_reply() -> Vec<u8> {

@@ -3,12 +3,14 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use super::answer::failure_text;
+use super::answer::{as_it_came, failure_text};
+use super::delay;
 use super::queue::RequestQueue;
 use super::request::{PendingKind, SplitParts};
 use super::{RaftShards, Request};
 use crate::cluster_view::routing::{NodeIndex, RoutingTable, ShardIndex};
 use crate::frontend::Frontend;
+use crate::frontend::load::slow::WaitedFor;
 use crate::frontend::metrics::Outcome;
 use crate::frontend::request::{RequestKey, State};
 use crate::keyspace::Random;
@@ -58,9 +60,14 @@ impl Frontend<RaftShards> {
             } else {
                 target(&self.backend.routing, queue, request, level, &mut self.backend.rng)
             };
-            let target = target
-                .filter(|n| self.backend.links[n.at()].outbox.waiting_bytes() < self.settings.limits.link_bytes_max);
-            let Some(node) = target else {
+            let has_room =
+                |n: &NodeIndex| self.backend.links[n.at()].outbox.waiting_bytes() < self.settings.limits.link_bytes_max;
+            let Some(node) = target.filter(has_room) else {
+                // A pause belongs to the refusal before it.
+                if queue.not_before <= self.now {
+                    let waited_for = if target.is_some() { WaitedFor::FullLink } else { WaitedFor::Leader };
+                    queue.note_delay(waited_for, request.born, self.now);
+                }
                 if queue.handed == 0 && !queue.listed {
                     queue.listed = true;
                     self.backend.listed.push((client_key, client.id, queue.shard));
@@ -148,6 +155,9 @@ impl Frontend<RaftShards> {
         let at = client.backend.queue_at(shard);
         let queue = &mut client.backend.queues[at];
         queue.refuse(&mut self.requests, key);
+        if let Some(waited_for) = delay::of_refusal(refusal.reason) {
+            queue.note_delay(waited_for, self.requests[key].born, self.now);
+        }
         let is_full = refusal.reason == RefusalReason::DiskFull && !self.requests[key].backend.maybe_taken;
         if refusal.reason != RefusalReason::Superseded && !goes_on && !is_full {
             queue.refusals += 1;
@@ -251,6 +261,10 @@ impl Frontend<RaftShards> {
             let client = &mut self.clients[client_key as usize];
             let at = client.backend.queue_at(shard);
             client.backend.queues[at].refuse(&mut self.requests, key);
+            let request = &self.requests[key];
+            let is_up = self.backend.routing.node(request.backend.node).up;
+            let waited_for = if is_up { WaitedFor::Leader } else { WaitedFor::SilentNode };
+            client.backend.queues[at].note_delay(waited_for, request.born, self.now);
             queues.push((client_key, shard));
         }
         queues.sort_unstable();
@@ -315,6 +329,8 @@ impl Frontend<RaftShards> {
     pub(super) fn give_up(&mut self, key: RequestKey, outcome: Outcome) {
         let request = &self.requests[key];
         let text = failure_text(outcome, request, self.backend.routing.leader_node(request.shard).is_some());
+        self.backend.shard_stats[request.shard.at()].failed.add(1);
+        self.note_if_slow(key, 0, as_it_came);
         self.leave_queue(key);
         let mut reply = Vec::new();
         ReplyWriter::new(&mut reply, false).error(&text);

@@ -63,6 +63,8 @@ pub struct Link {
     pub hub: HubLink,
     /// Whether a refused handshake was logged since the last success.
     pub complained: bool,
+    /// Whether it was sent the newest report of the load.
+    pub knows_load: bool,
     input: Vec<u8>,
     cut: Option<(Kind, Vec<u8>)>,
 }
@@ -87,6 +89,7 @@ impl Link {
             memory: Default::default(),
             hub: HubLink::default(),
             complained: false,
+            knows_load: false,
             input: Vec::new(),
             cut: None,
         }
@@ -96,6 +99,7 @@ impl Link {
     pub fn reset(&mut self) {
         self.stage = Stage::Closed;
         self.leaving = false;
+        self.knows_load = false;
         self.outbox.clear();
         self.offered = Revision(0);
         self.stands_at = None;

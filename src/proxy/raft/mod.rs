@@ -12,6 +12,7 @@ mod blocked;
 mod catalog_sync;
 mod client;
 mod covering;
+mod delay;
 mod dispatch;
 mod link;
 mod memory;
@@ -39,6 +40,7 @@ use bytes::Bytes;
 use crate::cluster_view::health::Health;
 use crate::cluster_view::routing::{NodeIndex, RoutingTable, ShardIndex};
 use crate::frontend::listening::Redirected;
+use crate::frontend::load::slow::WaitedFor;
 use crate::frontend::metrics::{NodeStats, ReadStats, ShardStats, WorkerStats};
 use crate::frontend::request::RequestKey;
 use crate::frontend::scatter::Cut;
@@ -316,6 +318,10 @@ impl Backend for RaftShards {
         side.take_redirected(redirected);
     }
 
+    fn waited_for(side: &RaftFrontend, request: &Request, reply_bytes: usize) -> (WaitedFor, Option<ShardName>) {
+        (side.cause_of_slowness(request, reply_bytes), Some(side.backend.shard_name(request.shard).clone()))
+    }
+
     fn withdraw(side: &mut RaftFrontend, request: RequestKey) {
         side.forget_place(request);
     }
@@ -353,6 +359,7 @@ impl Backend for RaftShards {
         side.expire_requests();
         side.ask_orphans();
         side.tell_trouble();
+        side.tell_load();
     }
 
     fn is_waiting(side: &RaftFrontend) -> bool {

@@ -2,6 +2,8 @@
 //!
 //! Told after each welcome and again when it changes, over every connection, so that a node that answers an operator knows it, whichever
 //! it is. A stricter `[access]` waits until the reports say that all can keep it.
+//!
+//! One worker also passes on the reports of the process's load, to the nodes that keep the catalog.
 
 use std::time::Duration;
 
@@ -12,6 +14,7 @@ use crate::frontend::Frontend;
 use crate::net::Moment;
 use crate::protocol::control::ProxyReport;
 use crate::protocol::frame::{Kind, put_message};
+use crate::protocol::measures::LOADS_FROM;
 use crate::protocol::tls_report::TlsReport;
 use crate::protocol::users_report::UsersReport;
 use crate::topology::Release;
@@ -27,6 +30,8 @@ pub struct LastReport {
     listeners: u64,
     /// With when that was looked at.
     users: (UsersReport, Moment),
+    /// The frame with the newest report of the load; empty but in the worker that tells it.
+    load: Vec<u8>,
 }
 
 impl Frontend<RaftShards> {
@@ -62,6 +67,36 @@ impl Frontend<RaftShards> {
         let listeners = self.process.sum(|it| &it.subscriptions) + self.process.sum(|it| &it.listeners[0]);
         std::mem::replace(&mut self.backend.told.listeners, listeners) != listeners
             || before != self.backend.told.users.0
+    }
+
+    /// Tells of the load by this frame from now on.
+    pub fn offer_load(&mut self, frame: Vec<u8>) {
+        self.backend.told.load = frame;
+        self.backend.links.iter_mut().for_each(|link| link.knows_load = false);
+        self.tell_load();
+    }
+
+    /// Tells it to those of the catalog's nodes that have not heard it. While none of them is connected, to one that is.
+    pub(super) fn tell_load(&mut self) {
+        let it = &self.backend;
+        let Some((catalog, _)) = it.catalog.as_ref().filter(|_| !it.told.load.is_empty() && it.level() >= LOADS_FROM)
+        else {
+            return;
+        };
+        let open = (0..it.links.len() as u32).map(NodeIndex).filter(|node| it.links[node.at()].stage == Stage::Open);
+        let keeps_catalog =
+            |node: &NodeIndex| catalog.catalog_shard().replica_on(&it.routing.node(*node).name).is_some();
+        let mut hearers: Vec<NodeIndex> = open.clone().filter(keeps_catalog).collect();
+        if hearers.is_empty() {
+            hearers.extend(open.take(1));
+        }
+        for node in hearers {
+            let link = &mut self.backend.links[node.at()];
+            if !std::mem::replace(&mut link.knows_load, true) {
+                link.outbox.put(&self.backend.told.load);
+                self.mark_node(node);
+            }
+        }
     }
 
     /// Tells all nodes what has changed since.

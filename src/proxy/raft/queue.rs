@@ -21,8 +21,10 @@
 //! first read of a slot after the news that it is here is `strong`, at level `session` too, and raises the floor past
 //! whatever was known to anybody when it was sent.
 
+use super::delay::Delay;
 use super::{Request, Requests};
 use crate::cluster_view::routing::{NodeIndex, ShardIndex};
+use crate::frontend::load::slow::WaitedFor;
 use crate::frontend::request::{RequestKey, State};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
@@ -63,6 +65,8 @@ pub struct RequestQueue {
     pub refusals: u32,
     /// Nothing is handed over before.
     pub not_before: Moment,
+    /// What held it up last, if anything ever has.
+    pub delay: Option<Box<Delay>>,
     first: RequestKey,
     last: RequestKey,
     first_waiting: RequestKey,
@@ -87,10 +91,17 @@ impl RequestQueue {
             listed: false,
             refusals: 0,
             not_before: Moment::default(),
+            delay: None,
             first: RequestKey::NONE,
             last: RequestKey::NONE,
             first_waiting: RequestKey::NONE,
         }
+    }
+
+    /// One of its requests, which came at `born`, is held up.
+    #[cold]
+    pub fn note_delay(&mut self, waited_for: WaitedFor, born: Moment, now: Moment) {
+        self.delay.get_or_insert_default().note(waited_for, born, now);
     }
 
     /// Adds a waiting request at the end.

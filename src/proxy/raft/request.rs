@@ -115,6 +115,8 @@ pub struct RaftRequest {
     pub nodes_lost: u8,
     /// The last refusal.
     pub refused: Option<RefusalReason>,
+    /// Whether it has followed its slot to another shard.
+    pub has_moved: bool,
     /// Which slots are left, of a command over all keys.
     pub cover: Option<Box<Cover>>,
 }
@@ -140,6 +142,7 @@ impl Default for RaftRequest {
             maybe_taken: false,
             nodes_lost: 0,
             refused: None,
+            has_moved: false,
             cover: None,
         }
     }

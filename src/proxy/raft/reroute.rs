@@ -280,7 +280,7 @@ impl Frontend<RaftShards> {
         if from == to {
             return;
         }
-        (request.shard, request.backend.leader_only) = (to, false);
+        (request.shard, request.backend.leader_only, request.backend.has_moved) = (to, false, true);
         let client = &mut self.clients[client_key as usize];
         let at = client.backend.queue_at(from);
         client.backend.queues[at].remove(&mut self.requests, key);

@@ -347,7 +347,7 @@ impl Frontend<RedisShards> {
         let request = &self.requests[key];
         let stats = &self.backend.shards[request.shard.at()].stats;
         stats.latencies(request.class, outcome).record(self.now.since(request.born));
-        self.note_if_slow(key, |request| request.body().into());
+        self.note_if_slow(key, 0, |request| request.body().into());
     }
 
     /// What is to be sent to a server.

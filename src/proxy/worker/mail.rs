@@ -37,6 +37,8 @@ pub enum Mail {
     ShowMonitors(bytes::Bytes),
     /// Pass this on to a client that said `SYNC`.
     Sync(super::sync::SyncRoute, crate::frontend::sync::SyncNews),
+    /// Tell nodes of the load of the process, by this frame.
+    Load(Vec<u8>),
     /// Stop accepting, answer what was asked, close.
     Drain,
     /// End now.

@@ -365,6 +365,7 @@ impl<B: BackendLinks> Worker<B> {
                         route.room.close();
                     }
                 }
+                Mail::Load(frame) => B::tell_load(&mut self.engine, frame),
                 Mail::Drain => self.drain(),
                 Mail::Stop => self.done = true,
             }

@@ -182,10 +182,9 @@ fn slow_requests_are_kept_in_a_ring() {
     for microseconds in [10, 20, 30] {
         let args = Args::new(&bytes, &spans[..if microseconds == 30 { 41 } else { 1 }]);
         let wall = LogTime(5_000);
-        client
-            .server_state
-            .slow_log
-            .push(SlowRequest { args, microseconds, wall, address: "1.2.3.4:5", name: b"me" }, 2);
+        let (waited_for, shard) = Default::default();
+        let request = SlowRequest { args, microseconds, wall, address: "1.2.3.4:5", name: b"me", waited_for, shard };
+        client.server_state.slow_log.push(request, 2);
     }
     client.plays(
         "

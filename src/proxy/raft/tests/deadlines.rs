@@ -3,7 +3,7 @@
 use super::*;
 
 /// Lets time pass while all nodes give signs of life.
-fn pass(w: &mut World, ms: u64) {
+pub fn pass(w: &mut World, ms: u64) {
     for _ in 0..ms / 100 {
         (0..3).for_each(|node| w.push_status(node));
         w.tick(100);

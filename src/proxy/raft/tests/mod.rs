@@ -4,6 +4,7 @@ mod across;
 mod blocked;
 mod catalog_sync;
 mod deadlines;
+mod load;
 mod moves;
 mod node_addresses;
 mod retries;
@@ -106,6 +107,8 @@ struct FakeNode {
     given: Vec<Revision>,
     /// What the proxy said last of itself.
     report: Option<crate::protocol::control::ProxyReport>,
+    /// How many reports of the load it has got.
+    loads: usize,
 }
 
 struct World {
@@ -265,6 +268,7 @@ impl World {
                         .extend(Some(heartbeat.revision).filter(|last_status| *last_status != Revision(u64::MAX)));
                 }
                 Kind::Proxy => self.nodes[node].report = Some(serde_json::from_slice(message.payload).unwrap()),
+                Kind::Load => self.nodes[node].loads += 1,
                 Kind::Catalog => {
                     let (revision, _) = split_numbered(message.payload).unwrap();
                     self.nodes[node].given.push(Revision(revision));

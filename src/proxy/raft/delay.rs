@@ -1,0 +1,101 @@
+//! What held up the requests of a queue, so that the slow log can tell what each waited for.
+//!
+//! It is noted only where something does not go its usual way: a refusal, no node to send to, a lost connection.
+
+use std::time::Duration;
+
+use super::request::PendingKind;
+use super::{RaftShards, Request};
+use crate::frontend::Frontend;
+use crate::frontend::load::slow::WaitedFor;
+use crate::frontend::request::State;
+use crate::net::Moment;
+use crate::protocol::frame::RefusalReason;
+
+/// The last time that a queue was held up, by one thing after another.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Delay {
+    /// When it was last seen to be.
+    until: Moment,
+    /// By what it was then, and for how long.
+    latest: (WaitedFor, Duration),
+    /// The same of what lasted longest.
+    longest: (WaitedFor, Duration),
+}
+
+impl Delay {
+    /// A request that came at `born` has waited for something, since then or since the last note.
+    pub fn note(&mut self, waited_for: WaitedFor, born: Moment, now: Moment) {
+        if self.until <= born {
+            *self = Self { until: born, ..Self::default() };
+        }
+        let so_far = if self.latest.0 == waited_for { self.latest.1 } else { Duration::ZERO };
+        self.latest = (waited_for, so_far + now.since(self.until));
+        self.until = now;
+        if self.latest.1 >= self.longest.1 {
+            self.longest = self.latest;
+        }
+    }
+
+    /// What held up a request that came at `born`, if that was for half of its time at least.
+    fn of(&self, born: Moment, now: Moment) -> Option<WaitedFor> {
+        (self.until > born && self.until.since(born) >= now.since(self.until)).then_some(self.longest.0)
+    }
+}
+
+/// What a refusal makes a request wait for; none where it says nothing of that.
+pub const fn of_refusal(reason: RefusalReason) -> Option<WaitedFor> {
+    use RefusalReason as R;
+    match reason {
+        R::NotLeader | R::Dropped | R::Unknown => Some(WaitedFor::Leader),
+        R::NotOwner => Some(WaitedFor::MovingSlot),
+        R::Loading | R::Behind | R::ExpiryUnsettled | R::NoReplica => Some(WaitedFor::LaggingReplica),
+        R::Busy => Some(WaitedFor::BusyShard),
+        R::Superseded | R::DeadlinePassed | R::Forgotten | R::Cancelled | R::DiskFull | R::NoSource => None,
+    }
+}
+
+impl Frontend<RaftShards> {
+    /// What a request waited for that is answered now, or given up.
+    pub(super) fn cause_of_slowness(&self, request: &Request, reply_bytes: usize) -> WaitedFor {
+        let queues = &self.clients[request.client as usize].backend.queues;
+        let delay = queues.iter().find(|queue| queue.shard == request.shard).and_then(|queue| queue.delay.as_ref());
+        let is_overdue = self.now >= request.deadline;
+        match delay.and_then(|delay| delay.of(request.born, self.now)) {
+            Some(waited_for) => waited_for,
+            None if is_overdue && self.backend.routing.leader_node(request.shard).is_none() => WaitedFor::Leader,
+            // No reply is empty: it is given up, and its node has not even refused it.
+            None if reply_bytes == 0 && request.state == State::Handed => WaitedFor::SilentNode,
+            None if request.backend.has_moved => WaitedFor::MovingSlot,
+            None if matches!(request.backend.kind, PendingKind::Across { .. }) => WaitedFor::Locks,
+            None => match WaitedFor::by_kind(request, reply_bytes) {
+                WaitedFor::Node if request.backend.after_writes => WaitedFor::EarlierRequests,
+                other => other,
+            },
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(ms: u64) -> Moment {
+        Moment::at(Duration::from_millis(ms))
+    }
+
+    #[test]
+    fn what_lasted_longest_is_to_blame_if_it_took_half_of_the_time() {
+        let mut delay = Delay::default();
+        assert_eq!(delay.of(at(0), at(50)), None);
+        delay.note(WaitedFor::SilentNode, at(100), at(1600));
+        (1601..1700).for_each(|ms| delay.note(WaitedFor::Leader, at(100), at(ms)));
+        assert_eq!(delay.of(at(100), at(1705)), Some(WaitedFor::SilentNode));
+        assert_eq!(delay.of(at(1700), at(1750)), None, "it came later");
+
+        delay.note(WaitedFor::SilentNode, at(5000), at(5002));
+        assert_eq!(delay.of(at(5000), at(5100)), None, "something else took the rest");
+        (5003..5400).for_each(|ms| delay.note(WaitedFor::Leader, at(5000), at(ms)));
+        assert_eq!(delay.of(at(5000), at(5405)), Some(WaitedFor::Leader), "the first delay is forgotten");
+    }
+}
