@@ -1,10 +1,21 @@
 //! Which processes keep a cluster from its next [level](crate::topology::Level): pure, for the catalog's leader, which raises it, and for the
-//! operator's command, which says what to do next.
+//! operator's command, which says what to do next. And the metric by which others see who runs which release.
 
 use std::collections::BTreeMap;
 
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+
 use crate::protocol::control::{NodeReport, ProxyReport};
-use crate::topology::{Level, NodeName};
+use crate::topology::{Level, NodeName, Release};
+
+/// Adds the release of this process.
+pub fn register_metrics(registry: &mut Registry) {
+    let info = Family::<_, Gauge>::default();
+    info.get_or_create(&[("version", Release::own().version)]).set(1);
+    registry.register("build_info", "The release that the process runs", info);
+}
 
 /// Nodes and proxies that do not understand a level, or did not say, in words. `reports`: every node of the catalog.
 pub fn hindrances<'a>(

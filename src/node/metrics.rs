@@ -21,7 +21,7 @@ use super::balance::BalanceStats;
 use super::engine::{Engine, HandOvers};
 use super::log_thread::{SYNC_BUCKETS, SyncTimes};
 use crate::cluster_view::admin::{LOST_LINES, LostLines, MetricsSource};
-use crate::cluster_view::security;
+use crate::cluster_view::{security, upgrade};
 use crate::keyspace::Holdings;
 use crate::net::Moment;
 use crate::net::tls::Keyring;
@@ -41,12 +41,16 @@ pub struct NodeMetrics {
     /// How many lines of the process's log were lost.
     pub lost_lines: LostLines,
     keyring: Keyring,
+    /// Whether other machines can reach the node's port.
+    is_public: bool,
     published: ArcSwap<Published>,
 }
 
 #[derive(Debug, Default)]
 struct Published {
     revision: Revision,
+    /// A version of the file, and whether it lets clients in without a login.
+    logins: Option<(u64, bool)>,
     disk_free_bytes: Option<u64>,
     gauges: Vec<Metric>,
     replicas: Vec<PublishedReplica>,
@@ -74,19 +78,24 @@ fn read<V>(rows: &[(&'static str, &'static str, V)], number: impl Fn(&V) -> u64)
 
 impl NodeMetrics {
     /// Nothing is counted yet but the lines that are lost.
-    pub fn new(lost_lines: LostLines, keyring: Keyring) -> Self {
-        Self { lost_lines, keyring, ..Self::default() }
+    pub fn new(lost_lines: LostLines, keyring: Keyring, is_public: bool) -> Self {
+        Self { lost_lines, keyring, is_public, ..Self::default() }
     }
 
     /// Publishes the present state of the node; whether its file is another one than what is accepted.
     pub fn publish(&self, engine: &Engine, connections: usize, config_refused: bool, now: Moment, wall: LogTime) {
-        let node = OfNode { engine, connections, config_refused };
         let catalog = engine.catalog().map(|catalog| &**catalog);
+        // The users have to be parsed, so once for each version.
+        let logins = catalog.filter(|_| self.is_public).map(|catalog| {
+            let known = self.published.load().logins.filter(|(version, _)| *version == catalog.version);
+            known.unwrap_or_else(|| (catalog.version, catalog.users().is_some_and(|users| users.is_open())))
+        });
+        let is_open = logins.is_some_and(|(_, is_open)| is_open) || self.keyring.load().admits_link(None);
+        let node = OfNode { engine, connections, config_refused, is_exposed: self.is_public && is_open };
         let replicas = engine.replicas().map(|replica| {
             let of = OfReplica::new(replica, catalog, now);
-            let shard = catalog.and_then(|catalog| catalog.shard(replica.shard));
             PublishedReplica {
-                shard: shard.map_or_else(|| replica.shard.to_string(), |shard| shard.name.to_string()),
+                shard: of.record.map_or_else(|| replica.shard.to_string(), |shard| shard.name.to_string()),
                 readable: of.status.readable,
                 has_leader: of.status.leader.is_some(),
                 handed_over: replica.handed_over.clone(),
@@ -98,6 +107,7 @@ impl NodeMetrics {
         });
         self.published.store(Arc::new(Published {
             revision: engine.revision(),
+            logins,
             disk_free_bytes: engine.disks().free_bytes(),
             gauges: read(NODE_GAUGES, |value| value(&node)),
             replicas: replicas.collect(),
@@ -123,6 +133,7 @@ impl MetricsSource for NodeMetrics {
             gauge(registry, name, help, *value);
         }
         security::register_metrics(registry, &self.keyring);
+        upgrade::register_metrics(registry);
         // Not every file system tells.
         if let Some(free) = published.disk_free_bytes {
             gauge(registry, "disk_free_bytes", "Bytes that are free on the node's disk", free);

@@ -298,7 +298,8 @@ async fn open(options: &NodeOptions) -> Result<(SharedNode, TcpListener, Option<
         engine.adopt_catalog(Arc::new(catalog));
     }
     replicas.into_iter().for_each(|replica| engine.add_replica(replica));
-    let metrics = Arc::new(NodeMetrics::new(options.lost_lines.clone(), options.keyring.clone()));
+    let is_public = listener.local_addr().is_ok_and(|address| !address.ip().is_loopback());
+    let metrics = Arc::new(NodeMetrics::new(options.lost_lines.clone(), options.keyring.clone(), is_public));
     let (log, returned) = start_log(name, log, &clock, &metrics);
     let mut node = Node {
         engine,

@@ -12,7 +12,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 
 use crate::cluster_view::admin::MetricsSource;
-use crate::cluster_view::security;
+use crate::cluster_view::{security, upgrade};
 use crate::frontend::metrics::{
     BUCKETS_US, BucketCounts, CommandClass, Outcome, PROCESS_COUNTERS, PROCESS_GAUGES, WORKER_COUNTERS, WORKER_GAUGES,
 };
@@ -38,6 +38,7 @@ impl MetricsSource for ProxyMetrics {
 fn text(process: &Arc<Process>) -> String {
     let mut registry = Registry::with_prefix("pontoon_proxy");
     security::register_metrics(&mut registry, &process.keyring);
+    upgrade::register_metrics(&mut registry);
     registry.register_collector(Box::new(ProxyCollector(process.clone())));
     let mut text = String::new();
     // Only a writer that fails makes an error, and a String does not.

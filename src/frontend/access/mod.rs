@@ -63,6 +63,11 @@ impl AccessControl {
         locked(&self.users).clone()
     }
 
+    /// Whether clients on other machines get in without a login.
+    pub fn admits_strangers(&self) -> bool {
+        self.is_exposed && !self.users().needs_login
+    }
+
     /// The users of this version of the file, or of a newer one. The first worker that asks calls `read`, for all.
     pub fn adopt(&self, version: u64, read: impl FnOnce() -> Option<UserList>) -> Arc<Users> {
         let mut users = locked(&self.users);

@@ -106,6 +106,7 @@ pub const PROCESS_GAUGES: &[Row] = &[
         "Whether the file is another one than what is accepted, or followed where shards are groups of Redis servers",
         |process| u64::from(process.is_file_refused())),
     ("open", "Whether somebody gets in without a password, or without the secret", |process| u64::from(process.is_open())),
+    ("exposed", "Whether other machines get in without a password", |process| u64::from(process.access.admits_strangers())),
     ("workers", "Threads that serve clients", |process| process.workers.len() as u64),
     ("ready", "Whether every shard has a leader that can be reached", |process| u64::from(process.is_ready())),
 ];

@@ -62,12 +62,17 @@ impl HandOver {
 pub type HandOvers = BTreeMap<HandOver, u64>;
 
 impl Engine {
+    /// Whether the batch that is being written should have been on disk long ago.
+    pub fn disk_hangs(&self) -> bool {
+        self.in_flight.as_ref().is_some_and(|(_, hangs_at)| self.ticks >= *hangs_at)
+    }
+
     /// Who is not wanted as a leader here stands back, and hands over what it leads.
     pub(super) fn place_leaders(&mut self, now: Moment) {
         let catalog = self.catalog.as_deref();
         let is_evicted = |node: &NodeName| catalog.and_then(|c| c.nodes.get(node)).is_some_and(|record| record.evicted);
         let (is_far, evicted) = (self.clocks.is_far(), is_evicted(&self.node));
-        let hangs = self.in_flight.as_ref().is_some_and(|(_, hangs_at)| self.ticks >= *hangs_at);
+        let hangs = self.disk_hangs();
         for replica in self.replicas.values_mut() {
             replica.feel_pulse(now);
             // The catalog has no log time.

@@ -8,7 +8,10 @@ use crate::net::Moment;
 use crate::protocol::control::LockReport;
 use crate::protocol::frame::{ReplicaStatus, Role};
 use crate::protocol::verification::Verdict;
-use crate::topology::{Catalog, LogTime};
+use crate::topology::{Catalog, Level, LogIndex, LogTime, ReplicaId, ReplicaRecord, ShardRecord};
+
+/// A voter that answers is in step if it lacks no more entries than this: one that is far away never has the newest.
+const LAG_MAX: u64 = 1_000;
 
 /// A metric of the whole node: its name, its meaning, and where its value comes from.
 pub type NodeRow = (&'static str, &'static str, fn(&OfNode<'_>) -> u64);
@@ -24,6 +27,8 @@ pub struct OfNode<'a> {
     pub connections: usize,
     /// Whether the node's file is another one than what is accepted.
     pub config_refused: bool,
+    /// Whether other machines get in without a password, or without the secret.
+    pub is_exposed: bool,
 }
 
 /// What the values of a replica come from.
@@ -35,6 +40,9 @@ pub struct OfReplica<'a> {
     scripts: ScriptCounts,
     locks: Vec<LockReport>,
     catalog: Option<&'a Catalog>,
+    /// What that says of its shard.
+    pub record: Option<&'a ShardRecord>,
+    now: Moment,
 }
 
 impl<'a> OfReplica<'a> {
@@ -43,17 +51,48 @@ impl<'a> OfReplica<'a> {
         let (status, usage) = (replica.status(now, LogTime(0)), replica.machine.usage());
         let scripts = replica.machine.keyspace().map(Keyspace::script_counts).unwrap_or_default();
         let locks = replica.machine.keyspace().map(|it| it.ledger().report(status.log_time)).unwrap_or_default();
-        Self { replica, status, usage, remembered, scripts, locks, catalog }
+        let record = catalog.and_then(|catalog| catalog.shard(replica.shard));
+        Self { replica, status, usage, remembered, scripts, locks, catalog, record, now }
+    }
+
+    /// The voters of a leader's group; none of a follower's, which may not know the newest.
+    fn voters(&self) -> &[ReplicaId] {
+        if self.status.role == Role::Leader { &self.replica.group.members().voters } else { &[] }
+    }
+
+    /// Whom the library has heard of it forgets at times, to count again; the pulse remembers.
+    fn voters_in_step(&self) -> u64 {
+        let followers = self.replica.group.matched();
+        let near =
+            followers.iter().filter(|(_, has, is_heard)| *is_heard && has.0 + LAG_MAX >= self.status.committed.0);
+        let in_step: Vec<_> = near.map(|(id, ..)| *id).chain(self.replica.pulse.in_step()).collect();
+        self.voters().iter().filter(|id| **id == self.replica.id || in_step.contains(id)).count() as u64
+    }
+
+    /// Whether it joined a shard that was there before, and has nothing of it yet.
+    fn awaits_state(&self) -> bool {
+        let joined = |record: &ShardRecord| {
+            let is_this = |other: &ReplicaRecord| other.id == self.replica.id;
+            record.all_replicas().any(is_this) && !record.birth.iter().any(is_this)
+        };
+        self.status.applied == LogIndex(0) && self.record.is_some_and(joined)
     }
 }
 
 #[rustfmt::skip]
 pub const NODE_GAUGES: &[NodeRow] = &[
     ("catalog_revision", "Revision of the catalog", |of| of.engine.revision().0),
+    ("cluster_nodes", "Nodes that the cluster has", |of| of.engine.catalog().map_or(0, |it| it.nodes.len() as u64)),
+    ("cluster_level", "The level that the cluster uses", |of| of.engine.level().0.into()),
+    ("release_level", "The level that this release understands", |_| Level::NEWEST.0.into()),
+    ("exposed", "Whether other machines get in without a password, or without the secret", |of| u64::from(of.is_exposed)),
     ("connections", "Open connections of proxies, nodes, clients", |of| of.connections as u64),
     ("memory_used_bytes", "Bytes of data and of entries on their way, which count against the limit",
         |of| of.engine.memory().used_bytes()),
     ("memory_limit_bytes", "The limit; 0: none", |of| of.engine.memory().limit_bytes()),
+    ("memory_is_full", "Whether more is used, and nothing can be evicted", |of| u64::from(of.engine.memory().is_full())),
+    ("memory_evicts", "Whether keys are evicted at the limit", |of| u64::from(of.engine.memory().policy().evicts())),
+    ("disk_hangs", "Whether a sync of the log has not ended after a second", |of| u64::from(of.engine.disk_hangs())),
     ("disk_wanted_bytes", "Bytes that must be free there for all writes to go on",
         |of| of.engine.disks().wanted_bytes()),
     ("disk_is_full", "Whether fewer are, so that the node takes no writes that add",
@@ -89,6 +128,15 @@ pub const REPLICA_GAUGES: &[ReplicaRow] = &[
         |of| of.status.committed.0.saturating_sub(of.status.applied.0)),
     ("votes", "Whether the replica is a voter; one that is made anew is not yet",
         |of| u64::from(of.replica.group.votes())),
+    ("voters", "Voters of the shard; 0 unless the replica leads", |of| of.voters().len() as u64),
+    ("voters_in_step", "Of these, those that answer and have nearly all entries", |of| of.voters_in_step()),
+    ("replicas_wanted", "Replicas that the shard is to have", |of| of.record.map_or(0, |it| it.replicas.len() as u64)),
+    ("replicas", "These, and those that are still to leave", |of| of.record.map_or(0, |it| it.all_replicas().count() as u64)),
+    ("awaits_state", "Whether the replica has joined, and has nothing yet", |of| u64::from(of.awaits_state())),
+    ("stopped", "Whether it does not understand an entry, or ran scripts differently than its leader",
+        |of| u64::from(of.replica.failed.is_some() || of.replica.differs())),
+    ("leaderless_milliseconds", "For how long it has known no leader; 0: it knows one",
+        |of| of.replica.leaderless_since().map_or(0, |since| (of.now.since(since).as_millis() as u64).max(1))),
     ("keys", "Keys", |of| of.usage.keys),
     ("data_bytes", "Bytes of keys and values", |of| of.usage.bytes),
     ("biggest_key_bytes", "Bytes of the biggest key with its value; 0: none has 1 MiB",
