@@ -211,7 +211,7 @@ fn named_paths(text: &str) -> Vec<&str> {
 fn pages() -> Vec<(PathBuf, String)> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut paths = vec![root.join("README.md")];
-    for folder in ["docs", "docs/internals"] {
+    for folder in ["docs", "docs/alerts", "docs/internals"] {
         let entries = fs::read_dir(root.join(folder)).unwrap().map(|entry| entry.unwrap().path());
         paths.extend(entries.filter(|path| path.extension().is_some_and(|ext| ext == "md")));
     }

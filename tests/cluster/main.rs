@@ -9,6 +9,7 @@ mod transactions;
 
 mod across;
 mod addresses;
+mod alerts;
 mod balance;
 mod beanstalk;
 mod blocking;

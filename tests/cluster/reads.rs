@@ -49,14 +49,18 @@ fn a_pool_of_connections_sees_one_database_whatever_proxy_they_lead_to() {
     cluster.end();
 }
 
-/// What a process says at `/metrics`, and of that the number behind `line`.
-pub fn metric(address: &str, line: &str) -> Option<u64> {
+/// What a process says at `/metrics`.
+pub fn metrics(address: &str) -> Option<String> {
     let mut stream = TcpStream::connect(address).ok()?;
     write!(stream, "GET /metrics HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").ok()?;
     let mut text = String::new();
     stream.read_to_string(&mut text).ok()?;
-    let found = text.lines().find_map(|l| l.strip_prefix(line))?;
-    found.trim().parse().ok()
+    Some(text)
+}
+
+/// Of that, the number behind `line`.
+pub fn metric(address: &str, line: &str) -> Option<u64> {
+    metrics(address)?.lines().find_map(|l| l.strip_prefix(line))?.trim().parse().ok()
 }
 
 /// Sets `key` to 1, 2, ... until told to stop; says what was acknowledged. Returns the last.

@@ -1,6 +1,6 @@
 //! TLS for `clients`, and `links` with the cluster's secret.
 
-mod authority;
+pub mod authority;
 mod clients;
 mod links;
 

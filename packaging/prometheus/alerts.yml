@@ -1,0 +1,224 @@
+# Pontoon's alerts. Each has the name of its page in docs/alerts/, which says what to do. prometheus.yml shows what they need.
+#
+# What is about a shard is summed up by `cluster` and `shard`, so that a change of leaders neither ends an alert nor begins it anew.
+
+groups:
+  - name: pontoon-critical
+    interval: 10s
+    rules:
+      # A pod without an address is no target, so nodes are counted too.
+      - alert: process-gone
+        expr: |
+          max by (cluster, instance) (up{job=~".*pontoon.*"}) == 0
+          or (
+            count by (cluster) (pontoon_node_catalog_revision) < max by (cluster) (pontoon_node_cluster_nodes)
+            unless on (cluster) up{job=~".*pontoon.*"} == 0
+          )
+        for: 1m
+        labels: { service: pontoon, severity: critical }
+        annotations:
+          summary: '{{ or $labels.instance "A node that is not among the targets" }} does not answer'
+          page: docs/alerts/process-gone.md
+
+      # Nodes count the seconds themselves: with `for`, one scrape during an election would do. Only a voter notices that its leader is
+      # gone. Proxies speak for shards without any running node, and for Redis servers; it takes two of their scrapes.
+      - alert: shard-without-leader
+        expr: |
+          (
+            max by (cluster, shard) (pontoon_node_leaderless_milliseconds) >= 10000
+            unless on (cluster, shard)
+            (pontoon_node_leaderless_milliseconds == 0 and pontoon_node_votes == 1 and pontoon_node_stopped == 0)
+          )
+          or (
+            max by (cluster, instance) (
+              pontoon_proxy_ready == 0
+              and pontoon_proxy_ready offset 10s == 0
+              and count_over_time(pontoon_proxy_ready[1m]) - sum_over_time(pontoon_proxy_ready[1m]) >= 2
+            )
+            unless on (cluster) (
+              pontoon_node_leaderless_milliseconds{shard!="catalog"} > 0
+              unless on (cluster, shard)
+              (pontoon_node_leaderless_milliseconds == 0 and pontoon_node_votes == 1 and pontoon_node_stopped == 0)
+            )
+          )
+        labels: { service: pontoon, severity: critical }
+        annotations:
+          summary: >-
+            {{ if not $labels.shard }}Proxy {{ $labels.instance }} reaches no leader of some shard
+            {{- else if eq $labels.shard "catalog" }}The catalog has no leader: the cluster cannot be changed
+            {{- else }}Shard {{ $labels.shard }} has no leader{{ end }}
+          page: docs/alerts/shard-without-leader.md
+
+      - alert: shard-lost
+        expr: sum by (cluster, shard) (pontoon_node_awaits_state) >= max by (cluster, shard) (pontoon_node_replicas > 0)
+        for: 30s
+        labels: { service: pontoon, severity: critical }
+        annotations:
+          summary: "Shard {{ $labels.shard }} is lost: no disk is left that had its data"
+          page: docs/alerts/shard-lost.md
+
+      - alert: requests-fail
+        expr: |
+          sum by (cluster) (rate(pontoon_proxy_error_replies_total{code=~"TIMEOUT|UNAVAILABLE|OOM|MISCONF"}[1m]))
+          / sum by (cluster) (rate(pontoon_proxy_client_requests_total[1m]))
+          > 0.01
+        for: 2m
+        labels: { service: pontoon, severity: critical }
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of all requests fail"
+          page: docs/alerts/requests-fail.md
+
+      # A replica whose scripts ran differently is mended within seconds, and its machine still wants a look.
+      - alert: replicas-differ
+        expr: |
+          count by (cluster, shard) (
+            pontoon_node_last_verification == 2
+            or pontoon_node_stopped == 1
+            or increase(pontoon_node_script_divergences_total[15m]) > 0
+          )
+        labels: { service: pontoon, severity: critical }
+        annotations:
+          summary: "Replicas of shard {{ $labels.shard }} differ"
+          page: docs/alerts/replicas-differ.md
+
+  - name: pontoon-warnings
+    interval: 30s
+    rules:
+      # Fewer voters are in step than the shard is to have, and they are just a majority. Only a leader counts them.
+      - alert: one-failure-left
+        expr: |
+          max by (cluster, shard) (max_over_time(pontoon_node_voters_in_step[1m])) > 0
+          < max by (cluster, shard) (pontoon_node_replicas_wanted)
+          <= floor(max by (cluster, shard) (max_over_time(pontoon_node_voters[1m])) / 2) + 1
+        for: 15m
+        labels: { service: pontoon, severity: warning }
+        annotations:
+          summary: "Shard {{ $labels.shard }} stops at the next failure"
+          page: docs/alerts/one-failure-left.md
+
+      - alert: slow-answers
+        expr: |
+          histogram_quantile(0.99,
+            sum by (cluster, le) (rate(pontoon_proxy_request_duration_seconds_bucket{class!="blocking"}[2m]))
+          ) > 0.1
+        for: 5m
+        labels: { service: pontoon, severity: warning }
+        annotations:
+          summary: "One request in a hundred takes {{ $value | humanizeDuration }} or longer"
+          page: docs/alerts/slow-answers.md
+
+      # A sync that hangs is not counted until it ends.
+      - alert: slow-disk
+        expr: |
+          count by (cluster, instance) (
+            rate(pontoon_node_log_sync_seconds_sum[1m]) / rate(pontoon_node_log_sync_seconds_count[1m]) > 0.1
+            or pontoon_node_disk_hangs == 1
+          )
+        for: 2m
+        labels: { service: pontoon, severity: warning }
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is slow"
+          page: docs/alerts/slow-disk.md
+
+      # Six hours even out snapshots, the last hour says that it still goes on, and a new node has no trend yet.
+      - alert: disk-fills
+        expr: |
+          count by (cluster, instance) (
+            pontoon_node_disk_is_full == 1
+            or (
+              predict_linear(pontoon_node_disk_free_bytes[6h], 86400) < pontoon_node_disk_wanted_bytes
+              and predict_linear(pontoon_node_disk_free_bytes[1h], 86400) < pontoon_node_disk_wanted_bytes
+              and count_over_time(pontoon_node_disk_free_bytes[1h] offset 1h)
+            )
+          )
+        for: 5m
+        labels: { service: pontoon, severity: warning }
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is nearly full, or will be within a day"
+          page: docs/alerts/disk-fills.md
+
+      # At its limit a node is full and not full in turns, so refused writes count too.
+      - alert: memory-fills
+        expr: |
+          count by (cluster, instance) (
+            pontoon_node_memory_is_full == 1
+            or increase(pontoon_node_writes_out_of_memory_total[2m]) > 0
+            or (
+              predict_linear(pontoon_node_memory_used_bytes[6h], 86400) > (pontoon_node_memory_limit_bytes > 0)
+              and predict_linear(pontoon_node_memory_used_bytes[1h], 86400) > pontoon_node_memory_limit_bytes
+              and count_over_time(pontoon_node_memory_used_bytes[1h] offset 1h)
+              unless pontoon_node_memory_evicts == 1
+            )
+          )
+        for: 5m
+        labels: { service: pontoon, severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is at its memory limit, or will be within a day"
+          page: docs/alerts/memory-fills.md
+
+      - alert: clock-off
+        expr: max by (cluster, instance) (pontoon_node_clock_off_milliseconds) / 1000 > 1
+        for: 5m
+        labels: { service: pontoon, severity: warning }
+        annotations:
+          summary: "The clock of {{ $labels.instance }} is {{ $value | humanizeDuration }} off"
+          page: docs/alerts/clock-off.md
+
+      - alert: file-refused
+        expr: |
+          count by (cluster, instance) (
+            pontoon_node_config_refused == 1 or pontoon_node_key_files_refused == 1
+            or pontoon_proxy_config_refused == 1 or pontoon_proxy_key_files_refused == 1
+          )
+        for: 15m
+        labels: { service: pontoon, severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} does not use its shards.toml, secret or certificate as the file has it"
+          page: docs/alerts/file-refused.md
+
+      - alert: moves-stand
+        expr: |
+          max by (cluster, shard) (max_over_time(pontoon_node_move_slots_left[1m])) > 0
+          unless on (cluster, shard) increase(pontoon_node_moved_slots_total[2m]) > 0
+        for: 10m
+        labels: { service: pontoon, severity: warning }
+        annotations:
+          summary: "{{ $value }} slots are to leave shard {{ $labels.shard }}, and none does"
+          page: docs/alerts/moves-stand.md
+
+      - alert: certificate-ends
+        expr: |
+          min by (cluster, instance) (
+            pontoon_node_certificate_expiry_timestamp_seconds or pontoon_proxy_certificate_expiry_timestamp_seconds
+          ) - time() < 14 * 86400
+        labels: { service: pontoon, severity: warning }
+        annotations:
+          summary: >-
+            The certificate of {{ $labels.instance }}
+            {{ if gt $value 0.0 }}expires in {{ $value | humanizeDuration }}{{ else }}has expired{{ end }}
+          page: docs/alerts/certificate-ends.md
+
+      # Ten minutes are looked at, so that a restart does not begin the three days anew.
+      - alert: upgrade-open
+        expr: |
+          count by (cluster) (
+            count by (cluster, version) (
+              last_over_time(pontoon_node_build_info[10m]) or last_over_time(pontoon_proxy_build_info[10m])
+            )
+          ) > 1
+          or
+          max by (cluster) (last_over_time(pontoon_node_cluster_level[10m]))
+          < min by (cluster) (last_over_time(pontoon_node_release_level[10m]))
+        for: 3d
+        labels: { service: pontoon, severity: warning }
+        annotations:
+          summary: An upgrade has been under way for three days
+          page: docs/alerts/upgrade-open.md
+
+      - alert: open-to-all
+        expr: count by (cluster) (pontoon_node_exposed == 1 or pontoon_proxy_exposed == 1)
+        for: 15m
+        labels: { service: pontoon, severity: warning }
+        annotations:
+          summary: Whoever reaches the cluster can read and change all data
+          page: docs/alerts/open-to-all.md

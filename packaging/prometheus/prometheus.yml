@@ -1,0 +1,19 @@
+# An example: one cluster of three nodes and two proxies. Targets are the addresses of `--admin-listen`.
+#
+# The alerts need a job whose name contains "pontoon", the label `cluster`, all nodes, and a scrape every 30 s or more often.
+
+rule_files:
+  - alerts.yml
+
+scrape_configs:
+  - job_name: pontoon
+    scrape_interval: 10s
+    static_configs:
+      - labels:
+          cluster: prod
+        targets:
+          - 10.0.0.1:9379
+          - 10.0.0.2:9379
+          - 10.0.0.3:9379
+          - 10.0.0.11:9379
+          - 10.0.0.12:9379
