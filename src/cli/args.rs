@@ -76,6 +76,10 @@ pub enum Command {
     Proxy(ProxyArgs),
     /// Show the nodes and shards of a cluster
     Status(StatusArgs),
+    /// Serve a live page of the whole cluster: troubles, slots, shards, load
+    Page(super::page::PageArgs),
+    /// Show the same in a terminal, anew each second
+    Top(super::top::TopArgs),
     /// Validate a shards.toml
     Check(CheckArgs),
     /// Show where a key lives
@@ -111,7 +115,7 @@ pub enum Command {
 impl Command {
     /// Whether it runs a process that serves until it is told to stop.
     pub const fn serves(&self) -> bool {
-        matches!(self, Self::Dev(_) | Self::Node(_) | Self::Proxy(_))
+        matches!(self, Self::Dev(_) | Self::Node(_) | Self::Proxy(_) | Self::Page(_))
     }
 
     /// What is logged where nobody says: who tries Pontoon is to see what to type next, not how a cluster comes about.

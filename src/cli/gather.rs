@@ -1,16 +1,20 @@
-//! Asks every node of a cluster at once for its report, for `status`, `where` and `init`.
+//! Asks every node of a cluster at once for its report, for the commands of operators.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::outlook::SlotUsages;
-use crate::cluster_view::operator::{Operator, OperatorError, Target};
+use crate::cluster_view::operator::{Operator, OperatorConnection, OperatorError, Target};
 use crate::cluster_view::security::TlsSurvey;
+use crate::net::Clock;
 use crate::protocol::control::{ControlReply, ControlRequest, NodeReport, ReplicaReport};
 use crate::protocol::frame::Role;
-use crate::topology::{Catalog, NodeName, ShardId, ShardRecord, ShardsConfig};
+use crate::protocol::measures::MeasuresReport;
+use crate::protocol::vitals::VitalsReport;
+use crate::topology::{Catalog, ClusterId, NodeName, Revision, ShardId, ShardRecord, ShardsConfig};
 
 /// A node that has not told everything by then counts as not alive.
 const NODE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -93,21 +97,103 @@ impl Gathered {
     }
 }
 
-/// Asks the nodes of the file, then those that only the catalog knows, or knows at another address.
-pub async fn gather(operator: &Operator, config: &ShardsConfig) -> Gathered {
-    let (reports, catalog) = ask(operator, Target::of_config(config)).await;
-    let Some(known) = catalog else { return Gathered { catalog, answers: reports } };
-    let (mut answers, mut unasked) = (Vec::new(), Vec::new());
-    for target in Target::of_catalog(&known, config) {
-        match reports.iter().find(|answer| answer.target.node == target.node && settles(answer, &target, &known)) {
-            Some(answer) => answers.push(NodeAnswer { target, report: answer.report.clone() }),
-            None => unasked.push(target),
-        }
+/// What a node knows beyond its report: its past, and the load.
+#[derive(Clone, Debug, Default)]
+pub struct Insight {
+    /// When it told, by the clock here, in milliseconds since 1970.
+    pub at_ms: u64,
+    /// How long that took, which is how far `at_ms` may be off.
+    pub took_ms: u64,
+    /// Its past.
+    pub vitals: VitalsReport,
+    /// The load.
+    pub measures: MeasuresReport,
+}
+
+impl Insight {
+    /// How far the node's clock is ahead of the one here.
+    pub const fn clock_ahead_ms(&self) -> i64 {
+        self.vitals.date_ms.wrapping_sub(self.at_ms) as i64
     }
-    let (later, newer) = ask(operator, unasked).await;
-    answers.extend(later);
-    answers.sort_by(|a, b| a.target.node.cmp(&b.target.node));
-    Gathered { catalog: newest(Some(known), newer), answers }
+}
+
+/// Of the nodes that told: older releases do not.
+pub type Insights = BTreeMap<NodeName, Insight>;
+
+/// One round of questions.
+#[derive(Clone, Copy)]
+pub struct Inquiry<'a> {
+    /// Who asks.
+    pub operator: &'a Operator,
+    /// The catalog of an earlier round. Only a newer one is fetched, and it stays while no node answers.
+    pub known: Option<&'a Catalog>,
+    /// How many events each node is to tell; none: no [`Insight`] is wanted.
+    pub events: Option<usize>,
+}
+
+/// Asks all nodes for their reports.
+pub async fn gather(operator: &Operator, config: &ShardsConfig) -> Gathered {
+    Inquiry { operator, known: None, events: None }.gather(config).await.0
+}
+
+impl Inquiry<'_> {
+    /// Asks the nodes of the file, then those that only the catalog knows, or knows at another address.
+    pub async fn gather(self, config: &ShardsConfig) -> (Gathered, Insights) {
+        let mut insights = Insights::new();
+        let (reports, catalog) = self.ask(Target::of_config(config), &mut insights).await;
+        // A cluster that was created anew has another past.
+        let clusters: Vec<ClusterId> =
+            reports.iter().filter_map(|answer| answer.report.as_ref().ok()?.cluster).collect();
+        let earlier = self.known.filter(|known| clusters.is_empty() || clusters.contains(&known.cluster));
+        let Some(known) = newest(earlier.cloned(), catalog) else {
+            return (Gathered { catalog: None, answers: reports }, insights);
+        };
+        let (mut answers, mut unasked) = (Vec::new(), Vec::new());
+        for target in Target::of_catalog(&known, config) {
+            match reports.iter().find(|answer| answer.target.node == target.node && settles(answer, &target, &known)) {
+                Some(answer) => answers.push(NodeAnswer { target, report: answer.report.clone() }),
+                None => unasked.push(target),
+            }
+        }
+        insights.retain(|node, _| answers.iter().any(|answer| answer.target.node == *node));
+        let (later, newer) = Inquiry { known: Some(&known), ..self }.ask(unasked, &mut insights).await;
+        answers.extend(later);
+        answers.sort_by(|a, b| a.target.node.cmp(&b.target.node));
+        (Gathered { catalog: newest(Some(known), newer), answers }, insights)
+    }
+
+    async fn ask(self, targets: Vec<Target>, insights: &mut Insights) -> (Vec<NodeAnswer>, Option<Catalog>) {
+        let (mut tasks, events) = (JoinSet::new(), self.events);
+        let known = self.known.map(|catalog| (catalog.cluster, catalog.revision));
+        for (i, target) in targets.iter().enumerate() {
+            let (operator, target) = (self.operator.clone(), target.clone());
+            tasks.spawn(async move {
+                let mut asked = timeout(NODE_TIMEOUT, ask_node(&operator, &target, known)).await.ok()?;
+                let insight = match (&mut asked, events) {
+                    (Ok((connection, ..)), Some(events)) => {
+                        timeout(NODE_TIMEOUT, ask_insight(connection, events)).await.ok()
+                    }
+                    _ => None,
+                };
+                Some((i, asked.map(|(_, report, catalog)| (report, catalog)), insight.flatten()))
+            });
+        }
+        let silent = |target| NodeAnswer { target, report: Err("no answer within 1 s".to_owned()) };
+        let mut answers: Vec<NodeAnswer> = targets.into_iter().map(silent).collect();
+        let mut catalog = None;
+        while let Some(joined) = tasks.join_next().await {
+            match joined {
+                Ok(Some((i, Ok((report, its_catalog)), insight))) => {
+                    insights.extend(insight.map(|insight| (answers[i].target.node.clone(), insight)));
+                    answers[i].report = Ok(report);
+                    catalog = newest(catalog, its_catalog);
+                }
+                Ok(Some((i, Err(error), _))) => answers[i].report = Err(error.reason().to_owned()),
+                Ok(None) | Err(_) => {}
+            }
+        }
+        (answers, catalog)
+    }
 }
 
 /// Whether what came of asking at the file's address says how the node is. Elsewhere than the cluster has it, only the node itself does.
@@ -119,37 +205,34 @@ fn settles(answer: &NodeAnswer, target: &Target, catalog: &Catalog) -> bool {
     target.elsewhere.is_none() || answer.report.as_ref().is_ok_and(is_it)
 }
 
-async fn ask(operator: &Operator, targets: Vec<Target>) -> (Vec<NodeAnswer>, Option<Catalog>) {
-    let mut tasks = JoinSet::new();
-    for (i, target) in targets.iter().enumerate() {
-        let (operator, target) = (operator.clone(), target.clone());
-        tasks.spawn(async move { (i, timeout(NODE_TIMEOUT, ask_node(&operator, &target)).await) });
-    }
-    let silent = |target| NodeAnswer { target, report: Err("no answer within 1 s".to_owned()) };
-    let mut answers: Vec<NodeAnswer> = targets.into_iter().map(silent).collect();
-    let mut catalog = None;
-    while let Some(joined) = tasks.join_next().await {
-        match joined {
-            Ok((i, Ok(Ok((report, its_catalog))))) => {
-                answers[i].report = Ok(report);
-                catalog = newest(catalog, its_catalog);
-            }
-            Ok((i, Ok(Err(error)))) => answers[i].report = Err(error.reason().to_owned()),
-            Ok((_, Err(_))) | Err(_) => {}
-        }
-    }
-    (answers, catalog)
-}
-
-async fn ask_node(operator: &Operator, target: &Target) -> Result<(NodeReport, Option<Catalog>), OperatorError> {
+/// The report of a node, and its catalog unless that is known.
+async fn ask_node(
+    operator: &Operator,
+    target: &Target,
+    known: Option<(ClusterId, Revision)>,
+) -> Result<(OperatorConnection, NodeReport, Option<Catalog>), OperatorError> {
     let mut connection = operator.connect(target).await?;
     let ControlReply::Status(report) = connection.ask(&ControlRequest::Status).await? else {
         return Err(target.refused("an answer to another question"));
     };
+    if known.is_some_and(|(cluster, revision)| report.cluster == Some(cluster) && report.revision <= revision) {
+        return Ok((connection, *report, None));
+    }
     let ControlReply::Catalog(catalog) = connection.ask(&ControlRequest::Catalog).await? else {
         return Err(target.refused("an answer to another question"));
     };
-    Ok((*report, catalog.map(|catalog| *catalog)))
+    Ok((connection, *report, catalog.map(|catalog| *catalog)))
+}
+
+async fn ask_insight(connection: &mut OperatorConnection, events: usize) -> Option<Insight> {
+    let clock = Clock::system();
+    let before_ms = clock.wall().get();
+    let Ok(ControlReply::Vitals(vitals)) = connection.ask(&ControlRequest::Vitals { events }).await else {
+        return None;
+    };
+    let took_ms = clock.wall().get().saturating_sub(before_ms);
+    let Ok(ControlReply::Measures(measures)) = connection.ask(&ControlRequest::Measures).await else { return None };
+    Some(Insight { at_ms: before_ms + took_ms / 2, took_ms, vitals, measures })
 }
 
 fn newest(one: Option<Catalog>, other: Option<Catalog>) -> Option<Catalog> {

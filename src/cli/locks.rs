@@ -12,6 +12,7 @@ use super::plan::catalog_of;
 use super::{print, print_json};
 use crate::cluster_view::config_file;
 use crate::protocol::control::{ControlReply, ControlRequest, LockReport, ReleasedSlot};
+use crate::protocol::prose::count_of;
 use crate::topology::{Catalog, ShardId, ShardName, Slot};
 
 /// A lock lasts a millisecond or two, and a second through a failover.
@@ -122,8 +123,4 @@ fn text_of(released: &[ReleasedLocks], coordinator: &ShardName) -> String {
         }
     }
     out
-}
-
-fn count_of(count: usize, thing: &str) -> String {
-    format!("{count} {thing}{}", if count == 1 { "" } else { "s" })
 }

@@ -3,9 +3,9 @@
 
 use serde::Serialize;
 
-use crate::protocol::control::ReplicaReport;
+use crate::protocol::control::{NodeReport, ReplicaReport};
 use crate::protocol::frame::Role;
-use crate::topology::{NodeName, ReplicaId, ReplicaRecord, ShardName, ShardRecord};
+use crate::topology::{Catalog, NodeName, ReplicaId, ReplicaRecord, ShardName, ShardRecord};
 
 /// What a replica is about to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -84,8 +84,8 @@ impl MemberInTransit {
 /// A replica that stopped for good, while its node goes on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct StoppedReplica {
-    shard: ShardName,
-    node: NodeName,
+    pub shard: ShardName,
+    pub node: NodeName,
     reason: String,
 }
 
@@ -112,4 +112,10 @@ pub fn is_lost(record: &ShardRecord, reports: &[(&NodeName, &ReplicaReport)]) ->
             |(_, report): &(&NodeName, &ReplicaReport)| report.replica == replica.id && report.applied.get() == 0;
         !formed && reports.iter().any(empty)
     })
+}
+
+/// Whether a node answers from another data directory than the cluster knows under its name.
+pub fn is_stranger(catalog: &Catalog, report: &NodeReport) -> bool {
+    let known = catalog.nodes.get(&report.node).and_then(|node| node.incarnation);
+    known.zip(report.incarnation).is_some_and(|(known, its)| known != its)
 }

@@ -33,6 +33,8 @@ mod memcached;
 mod memory;
 mod node;
 mod outlook;
+mod overview;
+mod page;
 mod plan;
 mod progress;
 mod proxy;
@@ -43,6 +45,8 @@ mod reshard;
 mod secret;
 mod signals;
 mod status;
+mod terminal;
+mod top;
 mod upgrade;
 mod user;
 mod verify;
@@ -91,6 +95,8 @@ fn dispatch(command: Command, log: &Log) -> anyhow::Result<ExitCode> {
         Command::Init(args) => block_on(init::run(&args, log)),
         Command::Proxy(args) => block_on(proxy::run(args, log)),
         Command::Status(args) => block_on(status::run(&args)),
+        Command::Page(args) => block_on(page::run(&args)),
+        Command::Top(args) => block_on(top::run(&args)),
         Command::Check(args) => check::run(&args),
         Command::Where(args) => block_on(locate::run(&args)),
         Command::Plan(args) => block_on(plan::run(&args)),

@@ -52,7 +52,8 @@ pub async fn run(args: &PlanArgs) -> anyhow::Result<()> {
 /// What the file would change, what that costs, and what it would wait for.
 pub async fn look_ahead(operator: &Operator, gathered: &Gathered, catalog: &Catalog, file: &ShardsConfig) -> Outlook {
     let plan = Plan::of(catalog, file);
-    let usage = gathered.usage(operator, plan.moves.iter().map(|planned| planned.from_id)).await;
+    let sources: Vec<_> = plan.moves.iter().map(|planned| planned.from_id).collect();
+    let usage = gathered.usage(operator, sources.into_iter()).await;
     let foreseen = match plan.outcome {
         CatalogOutcome::Accepted { .. } => operator.foresee(&gathered.targets(), &file.text).await,
         _ => Ok(Vec::new()),

@@ -39,19 +39,19 @@ pub struct ClusterProgress {
 /// Slots on their way from one shard to another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct MoveStatus {
-    from: ShardName,
-    to: ShardName,
-    slots_left: u32,
+    pub from: ShardName,
+    pub to: ShardName,
+    pub slots_left: u32,
     slots_done: u32,
     keys_moved: u64,
     bytes_moved: u64,
     keys_per_second: u64,
     bytes_per_second: u64,
-    eta_ms: Option<u64>,
+    pub eta_ms: Option<u64>,
     /// Batches that are copied, and those whose requests wait for the last piece.
     copying: u32,
     frozen: u32,
-    stall: Option<StallReport>,
+    pub stall: Option<StallReport>,
 }
 
 /// A shard that is removed.

@@ -1,6 +1,5 @@
 //! What commands say of a file whose shards are groups of Redis servers: there is no catalog to ask, only the file and the servers.
 
-use std::fmt::Write;
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +26,7 @@ use crate::topology::{HostPort, RedisConfig, RedisShard, ShardName, Slot};
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 /// More is no answer to what is asked here.
 const ANSWER_BYTES_MAX: usize = 64 * 1024;
-const PROMISE: &str = "Redis servers replicate asynchronously: a write that was acknowledged can be lost when its leader fails, \
+pub const PROMISE: &str = "Redis servers replicate asynchronously: a write that was acknowledged can be lost when its leader fails, \
     and a replica may be read that is behind. A write whose connection breaks is answered as of unknown outcome, and \
     never sent again";
 
@@ -40,60 +39,60 @@ pub struct Valid<'a> {
     version: u64,
     base: Option<u64>,
     remap: bool,
-    shards: Vec<Share>,
+    shards: Vec<GroupShare>,
 }
 
 /// A shard and its slots.
 #[derive(Serialize)]
-struct Share {
-    name: ShardName,
+pub struct GroupShare {
+    pub name: ShardName,
     weight: u32,
     servers: Vec<String>,
-    first_slot: Option<u16>,
-    last_slot: Option<u16>,
+    pub first_slot: Option<u16>,
+    pub last_slot: Option<u16>,
 }
 
 /// `pontoon status --json`.
 #[derive(Serialize)]
-struct Status {
-    kind: &'static str,
-    version: u64,
+pub struct RedisStatus {
+    pub kind: &'static str,
+    pub version: u64,
     /// Why the file itself is not what proxies follow.
     #[serde(skip_serializing_if = "Option::is_none")]
-    refused: Option<String>,
-    promise: &'static str,
-    shards: Vec<ShardStatus>,
-    logins: UsersOverview,
+    pub refused: Option<String>,
+    pub promise: &'static str,
+    pub shards: Vec<GroupStatus>,
+    pub logins: UsersOverview,
 }
 
 #[derive(Serialize)]
-struct ShardStatus {
+pub struct GroupStatus {
     #[serde(flatten)]
-    share: Share,
-    leader: Option<String>,
-    problem: Option<String>,
-    servers_seen: Vec<ServerStatus>,
+    pub share: GroupShare,
+    pub leader: Option<String>,
+    pub problem: Option<String>,
+    pub servers_seen: Vec<ServerStatus>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    sentinels: Vec<SentinelStatus>,
+    pub sentinels: Vec<SentinelStatus>,
 }
 
 #[derive(Serialize)]
-struct SentinelStatus {
-    addr: String,
+pub struct SentinelStatus {
+    pub addr: String,
     names: Option<String>,
-    problem: Option<String>,
+    pub problem: Option<String>,
     #[serde(skip)]
     named: Option<NamedServer>,
 }
 
 #[derive(Serialize)]
-struct ServerStatus {
-    addr: String,
-    role: Option<&'static str>,
-    offset: Option<i64>,
-    problem: Option<String>,
+pub struct ServerStatus {
+    pub addr: String,
+    pub role: Option<&'static str>,
+    pub offset: Option<i64>,
+    pub problem: Option<String>,
     #[serde(skip)]
-    seen: Option<ServerRole>,
+    pub seen: Option<ServerRole>,
     #[serde(skip)]
     run: Option<String>,
 }
@@ -110,10 +109,13 @@ struct KeyPlace<'a> {
 
 /// `pontoon plan --json`.
 #[derive(Serialize)]
-struct Plan {
+pub struct RedisPlan {
+    /// For people, if it is not refused.
+    #[serde(skip)]
+    pub text: String,
     kind: &'static str,
     version: u64,
-    refused: Option<String>,
+    pub refused: Option<String>,
     remapped: Vec<Move>,
     #[serde(skip_serializing_if = "UsersPlan::is_empty")]
     users: UsersPlan,
@@ -152,12 +154,9 @@ pub fn summary(file: &str, config: &RedisConfig) -> String {
 
 /// `pontoon status`. `refused` is why the operator's file is another one than `config`, which proxies follow.
 pub async fn status(config: &RedisConfig, refused: Option<String>, json: bool) -> anyhow::Result<()> {
-    let status = Status { refused, ..look(config).await };
-    if json {
-        print_json(&status)?
-    } else {
-        print(&format!("{}\n{}", status.table().trim_end(), status.logins.lines().join("\n")))?
-    }
+    let status = RedisStatus { refused, ..look(config).await };
+    let text = || format!("{}\n{}", status.table().trim_end(), status.logins.lines().join("\n"));
+    super::status::show(&status, text, &status.troubles(), json)?;
     if status.shards.iter().all(|shard| shard.servers_seen.iter().all(|server| server.problem.is_some())) {
         bail!("no server answered");
     }
@@ -183,43 +182,41 @@ pub async fn locate(config: &RedisConfig, key: &str, bytes: &[u8], json: bool) -
 
 /// `pontoon plan`: what a proxy that follows `current` would make of this file.
 pub fn plan(file: &RedisConfig, current: Option<&RedisConfig>, json: bool) -> anyhow::Result<()> {
-    let judged = current.map_or(Ok(Vec::new()), |current| file.may_follow(current));
-    let users = current.map(|current| UsersPlan::of(&current.users, &file.users, None)).unwrap_or_default();
-    let access = current.and_then(|current| AccessPlan::of(current.access, file.access, None));
-    let refused = judged.as_ref().err().cloned();
+    let plan = RedisPlan::of(file, current);
     if json {
-        let remapped = judged.iter().flatten();
-        let remapped = remapped.map(|it| Move { from: it.from.clone(), to: it.to.clone(), slots: it.slots }).collect();
-        print_json(&Plan {
-            kind: "redis",
-            version: file.version,
-            refused: refused.clone(),
-            remapped,
-            users: users.clone(),
-            access: access.clone(),
-        })?;
+        print_json(&plan)?;
     }
-    if let Some(reason) = refused {
-        bail!("version {} would be refused: {reason}", file.version);
+    match plan.refused {
+        Some(reason) => bail!("version {} would be refused: {reason}", file.version),
+        None if json => Ok(()),
+        None => print(&plan.text),
     }
-    if json {
-        return Ok(());
-    }
-    let shares: Vec<String> = shares(file).iter().map(|share| format!("{} {}", share.name, share.slots())).collect();
-    let mut text = format!("version {}: slots {}", file.version, shares.join(", "));
-    match (current, judged.unwrap_or_default()) {
-        (None, _) => text.push_str("\nnothing to compare it with: name the file that proxies follow now by --config"),
-        (Some(_), remapped) if remapped.is_empty() => text.push_str("\nno slot gets other servers"),
-        (Some(_), remapped) => {
-            let what = listed(&remapped);
-            write!(text, "\nre-maps {what}: their keys are not found any more unless somebody moved them")?;
-        }
-    }
-    access.iter().flat_map(AccessPlan::lines).chain(users.lines()).try_for_each(|line| write!(text, "\n{line}"))?;
-    print(&text)
 }
 
-impl Share {
+impl RedisPlan {
+    /// What a proxy that follows `current` would make of this file.
+    pub fn of(file: &RedisConfig, current: Option<&RedisConfig>) -> Self {
+        let judged = current.map_or(Ok(Vec::new()), |current| file.may_follow(current));
+        let users = current.map(|current| UsersPlan::of(&current.users, &file.users, None)).unwrap_or_default();
+        let access = current.and_then(|current| AccessPlan::of(current.access, file.access, None));
+        let (refused, remapped) = (judged.as_ref().err().cloned(), judged.unwrap_or_default());
+        let shares: Vec<String> =
+            shares(file).iter().map(|share| format!("{} {}", share.name, share.slots())).collect();
+        let effect = match (current, &remapped[..]) {
+            (None, _) => "nothing to compare it with: name the file that proxies follow now by --config".to_owned(),
+            (Some(_), []) => "no slot gets other servers".to_owned(),
+            (Some(_), remapped) => {
+                format!("re-maps {}: their keys are not found any more unless somebody moved them", listed(remapped))
+            }
+        };
+        let mut lines = vec![format!("version {}: slots {}", file.version, shares.join(", ")), effect];
+        lines.extend(access.iter().flat_map(AccessPlan::lines).chain(users.lines()));
+        let remapped = remapped.into_iter().map(|it| Move { from: it.from, to: it.to, slots: it.slots }).collect();
+        Self { text: lines.join("\n"), kind: "redis", version: file.version, refused, remapped, users, access }
+    }
+}
+
+impl GroupShare {
     fn slots(&self) -> String {
         match (self.first_slot, self.last_slot) {
             (Some(first), Some(last)) => format!("{first}-{last}"),
@@ -228,11 +225,11 @@ impl Share {
     }
 }
 
-fn shares(config: &RedisConfig) -> Vec<Share> {
+fn shares(config: &RedisConfig) -> Vec<GroupShare> {
     let runs = config.slots();
     let share = |(at, shard): (usize, &RedisShard)| {
         let run = runs.iter().find(|run| run.shard == at);
-        Share {
+        GroupShare {
             name: shard.name.clone(),
             weight: shard.weight,
             servers: shard.servers.iter().map(ToString::to_string).collect(),
@@ -243,7 +240,7 @@ fn shares(config: &RedisConfig) -> Vec<Share> {
     config.shards.iter().enumerate().map(share).collect()
 }
 
-impl Status {
+impl RedisStatus {
     fn table(&self) -> String {
         let mut text = format!("version {}: {} shards of Redis servers\n", self.version, self.shards.len());
         let heading = ["shard", "slots", "server", "role", "offset", "remark"].map(str::to_owned).to_vec();
@@ -285,14 +282,14 @@ impl Status {
 }
 
 /// Asks everybody at once: one that hangs delays no other.
-async fn look(config: &RedisConfig) -> Status {
+pub async fn look(config: &RedisConfig) -> RedisStatus {
     let shards = shares(config).into_iter().zip(config.shards.iter().cloned());
     let looks: Vec<_> = shards.map(|(share, shard)| tokio::spawn(look_at(share, Arc::new(shard)))).collect();
     let mut shards = Vec::new();
     for look in looks {
         shards.push(look.await.expect("asking does not panic"));
     }
-    Status {
+    RedisStatus {
         kind: "redis",
         version: config.version,
         refused: None,
@@ -302,7 +299,7 @@ async fn look(config: &RedisConfig) -> Status {
     }
 }
 
-async fn look_at(share: Share, shard: Arc<RedisShard>) -> ShardStatus {
+async fn look_at(share: GroupShare, shard: Arc<RedisShard>) -> GroupStatus {
     let addrs = shard.sentinels.iter().flat_map(|sentinels| sentinels.addrs.clone());
     let asked: Vec<_> = addrs.map(|addr| tokio::spawn(ask_sentinel(shard.clone(), addr))).collect();
     let mut servers_seen = ask_all(&shard, shard.servers.clone()).await;
@@ -336,7 +333,7 @@ async fn look_at(share: Share, shard: Arc<RedisShard>) -> ShardStatus {
         Choice::None => Some("no server is known to lead: requests wait".to_owned()),
         Choice::Several(_) => Some("several servers claim to lead, and none is used".to_owned()),
     };
-    ShardStatus { share, leader, problem, servers_seen, sentinels }
+    GroupStatus { share, leader, problem, servers_seen, sentinels }
 }
 
 async fn ask_all(shard: &Arc<RedisShard>, addrs: Vec<HostPort>) -> Vec<ServerStatus> {

@@ -13,7 +13,7 @@ use super::balance::HostLeaders;
 use super::databases::DatabaseStatus;
 use super::gather::Gathered;
 use super::locks::LockStatus;
-use super::membership::{MemberInTransit, StoppedReplica, is_lost};
+use super::membership::{MemberInTransit, StoppedReplica, is_lost, is_stranger};
 use super::memory::MemoryStatus;
 use super::progress::ClusterProgress;
 use super::upgrade;
@@ -22,6 +22,7 @@ use crate::cluster_view::reload::{FileStanding, standing};
 use crate::cluster_view::security::TlsSurvey;
 use crate::protocol::control::{NodeReport, ProxyReport, ReplicaReport, TypeReport};
 use crate::protocol::frame::Role;
+use crate::protocol::prose::named;
 use crate::topology::{
     Catalog, CatalogOutcome, ClusterId, Epoch, Level, NodeName, ReplicaRecord, Revision, ShardId, ShardName,
     ShardRecord, ShardsConfig, Slot, Term,
@@ -49,7 +50,7 @@ pub struct StatusReport {
     /// Replicas that become voters, and voters that leave.
     pub changes: Vec<MemberInTransit>,
     /// Replicas that stopped for good.
-    stopped: Vec<StoppedReplica>,
+    pub stopped: Vec<StoppedReplica>,
     /// Slots, shards, nodes and leaders that are on their way.
     pub progress: ClusterProgress,
     /// The proxies that are connected to any node.
@@ -62,12 +63,12 @@ pub struct StatusReport {
     /// Secrets, certificates and links.
     pub tls: TlsSurvey,
     /// Who may log in, and who did.
-    logins: Option<UsersOverview>,
+    pub logins: Option<UsersOverview>,
     /// The limit of memory, and eviction.
     memory: MemoryStatus,
     /// The last moment that a backup has said it can restore.
     #[serde(skip_serializing_if = "Option::is_none")]
-    backup: Option<BackupStatus>,
+    pub backup: Option<BackupStatus>,
     /// How the leaders lie on the hosts.
     balance: HostLeaders,
     /// What there is to say of an upgrade that is under way.
@@ -102,7 +103,7 @@ pub struct NodeSummary {
     zone: Option<String>,
     alive: bool,
     /// Why it is not alive, or takes no part.
-    problem: Option<String>,
+    pub problem: Option<String>,
     /// Bytes of memory that count against its limit; unknown while it is not alive.
     memory_bytes: Option<u64>,
     /// The limit; none: there is none.
@@ -123,11 +124,11 @@ pub struct ShardStatus {
     /// The node of its leader, where one is known.
     pub leader: Option<NodeName>,
     term: Term,
-    slots: u32,
+    pub slots: u32,
     /// The slots that it is to own.
     slots_wanted: u32,
-    keys: u64,
-    bytes: u64,
+    pub keys: u64,
+    pub bytes: u64,
     /// Keys and bytes by type; types without keys are left out.
     types: BTreeMap<String, TypeReport>,
     /// Clients that wait for its keys.
@@ -139,7 +140,7 @@ pub struct ShardStatus {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     locks: Vec<LockStatus>,
     /// Whether all disks that had its data are gone.
-    lost: bool,
+    pub lost: bool,
     /// How many replicas vote, as its leader knows; unknown without one.
     voters: Option<usize>,
     /// How many it is to have.
@@ -156,7 +157,7 @@ pub struct ReplicaView {
     /// What it does.
     pub role: Option<Role>,
     applied: Option<u64>,
-    lag: Option<u64>,
+    pub lag: Option<u64>,
     /// Whether its node told about it.
     pub alive: bool,
     /// Whether it has no leader and answers reads of level `any` all the same, however old its state.
@@ -290,6 +291,7 @@ impl StatusReport {
             DatabaseStatus::lines(&self.contents.databases),
             super::queues::lines(&self.contents.queues),
             scripts.chain(super::listeners::line(&self.proxies)).collect(),
+            other_ports(&self.proxies),
             self.balance.lines(),
             self.backup.iter().map(BackupStatus::line).collect(),
         ]
@@ -427,6 +429,20 @@ pub fn proxies(gathered: &Gathered) -> Vec<ProxyReport> {
     found
 }
 
+/// A line for each protocol beside Redis's that a proxy speaks.
+fn other_ports(proxies: &[ProxyReport]) -> Vec<String> {
+    let mut places: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for proxy in proxies {
+        for (protocol, port) in &proxy.other_ports {
+            places.entry(protocol).or_default().push(format!("{}:{port}", proxy.from.as_deref().unwrap_or_default()));
+        }
+    }
+    places
+        .into_iter()
+        .filter_map(|(protocol, places)| Some(format!("clients of {protocol}: at {}", named(places)?)))
+        .collect()
+}
+
 /// What there is to say of the files that the nodes and proxies watch.
 fn files(gathered: &Gathered) -> Vec<FileTrouble> {
     let reports = gathered.answers.iter().filter_map(|answer| answer.report.as_ref().ok());
@@ -459,8 +475,7 @@ fn trouble(standing: &FileStanding, version: u64) -> Option<String> {
 
 /// What there is to say of a node whose data directory is not the one that the cluster knows under its name.
 fn stranger(gathered: &Gathered, report: &NodeReport) -> Option<String> {
-    let known = gathered.catalog.as_ref()?.nodes.get(&report.node)?.incarnation?;
-    let is_other = report.incarnation.is_some_and(|incarnation| incarnation != known);
+    let is_other = is_stranger(gathered.catalog.as_ref()?, report);
     is_other.then(|| "its data directory is another one than the cluster knows: it asks for its place".to_owned())
 }
 
@@ -543,4 +558,4 @@ pub fn rows_aligned(rows: &[Vec<String>]) -> Vec<String> {
 }
 
 #[cfg(test)]
-mod tests;
+pub mod tests;

@@ -53,7 +53,8 @@ pub async fn run(args: &SecretArgs) -> Result<()> {
     let path = args.secret.path(&args.config)?;
     let next = match args.step {
         None if look(&path) == Sight::Missing => {
-            create(&path).with_context(|| format!("{} cannot be written", path.display()))?;
+            create(&path, &new_secret(&Entropy::system()))
+                .with_context(|| format!("{} cannot be written", path.display()))?;
             Some(", then set `links = \"secret\"` under [access]")
         }
         None => None,
@@ -72,9 +73,9 @@ pub async fn run(args: &SecretArgs) -> Result<()> {
 }
 
 /// Never over another file, and for its owner alone.
-fn create(path: &Path) -> std::io::Result<()> {
+pub fn create(path: &Path, line: &str) -> std::io::Result<()> {
     let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
-    let written = file.write_all((new_secret(&Entropy::system()) + "\n").as_bytes()).and_then(|()| file.sync_all());
+    let written = file.write_all(format!("{line}\n").as_bytes()).and_then(|()| file.sync_all());
     written.inspect_err(|_| drop(std::fs::remove_file(path)))
 }
 

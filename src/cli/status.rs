@@ -3,7 +3,10 @@
 use anyhow::bail;
 
 use super::args::StatusArgs;
-use super::gather::gather;
+use super::gather::Inquiry;
+use super::overview::text::TextSheet;
+use super::overview::troubles::Trouble;
+use super::overview::{Facts, StatusWithTroubles};
 use super::report::StatusReport;
 use super::{print, print_json, redis, watch};
 use crate::cluster_view::accepted::AcceptedFile;
@@ -19,16 +22,28 @@ pub async fn run(args: &StatusArgs) -> anyhow::Result<()> {
         (ShardsFile::Redis(config), refused) => return redis::status(&config, refused, args.json).await,
     };
     let operator = args.secret.operator("status", &args.config)?;
-    let gathered = gather(&operator, &config).await;
-    let report = StatusReport::of(&gathered).beside(&gathered, &config);
-    if args.json {
-        print_json(&report)?;
-    } else {
-        let tls = report.tls.lines(Clock::system().wall().get() / 1000);
-        print(&format!("{}\n{}", report.table(), tls.join("\n")))?;
-    }
+    let (gathered, insights) = Inquiry { operator: &operator, known: None, events: Some(0) }.gather(&config).await;
+    let (report, now_ms) = (StatusReport::of(&gathered).beside(&gathered, &config), Clock::system().wall().get());
+    let troubles = Facts::of(&gathered, &insights, &report, now_ms).troubles();
+    let text = || format!("{}\n{}", report.table(), report.tls.lines(now_ms / 1000).join("\n"));
+    show(&report, text, &troubles, args.json)?;
     if gathered.is_silent() {
         bail!("no node answered");
     }
     Ok(())
+}
+
+/// Prints a status of either kind. The troubles come last, where the eye is when it has scrolled by.
+pub fn show(
+    status: &impl serde::Serialize,
+    text: impl Fn() -> String,
+    troubles: &[Trouble],
+    json: bool,
+) -> anyhow::Result<()> {
+    if json {
+        return print_json(&StatusWithTroubles { status, troubles });
+    }
+    let width = super::terminal::size().map_or(usize::MAX, |(_, columns)| columns);
+    let troubles = TextSheet::new(width).troubles(troubles, Clock::system().wall().get()).text();
+    print(&format!("{}\n\n{troubles}", text().trim_end()))
 }

@@ -102,7 +102,7 @@ impl Screen {
             }
             return Ok(());
         }
-        let columns = columns().max(20);
+        let columns = super::terminal::size().map_or(COLUMNS_DEFAULT, |(_, columns)| columns).max(20);
         let mut out = String::new();
         if self.drawn_lines > 0 {
             // To the start of the first line of the last picture, and nothing below it.
@@ -118,13 +118,4 @@ impl Screen {
         stdout.write_all(out.as_bytes())?;
         Ok(stdout.flush()?)
     }
-}
-
-fn columns() -> usize {
-    // SAFETY: all zeroes is a window size, and the call writes nothing but one.
-    let size = unsafe {
-        let mut size: libc::winsize = std::mem::zeroed();
-        (libc::ioctl(libc::STDOUT_FILENO, libc::TIOCGWINSZ, &raw mut size) == 0).then_some(size)
-    };
-    size.map(|size| usize::from(size.ws_col)).filter(|columns| *columns > 0).unwrap_or(COLUMNS_DEFAULT)
 }

@@ -1,14 +1,14 @@
-//! `/metrics`, `/healthz` and `/readyz` for machines: just enough HTTP/1.1, one request per connection.
+//! `/metrics`, `/healthz` and `/readyz` for machines.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::task::AbortHandle;
-use tokio::time::timeout;
+use hyper::header::{ALLOW, HeaderValue};
+use hyper::{Method, StatusCode};
+use tokio::net::TcpListener;
+
+use crate::net::http::{self, HttpAnswer, HttpLimits};
 
 /// How many lines of its log a process has lost: counted by whoever writes the log, shown by whoever shows metrics.
 #[derive(Clone, Debug, Default)]
@@ -37,75 +37,42 @@ pub trait MetricsSource: Send + Sync + 'static {
     fn not_ready(&self) -> Option<String>;
 }
 
-/// Connections that are open at a time. One more ends the oldest, most likely one that asks nothing: who asks is answered at once.
-const CONNECTIONS_MAX: usize = 32;
-/// A request's head; the rest of it is not read.
-const HEAD_BYTES_MAX: usize = 8 * 1024;
-/// How long one connection may take.
-const EXCHANGE_MAX: Duration = Duration::from_secs(5);
-/// How long no connection is accepted after accepting one failed.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const LIMITS: HttpLimits = HttpLimits { connections_max: 32, exchange_max: Duration::from_secs(5) };
+const METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// Serves until it is dropped.
 pub async fn serve(listener: TcpListener, process: Arc<dyn MetricsSource>) {
-    let mut open: VecDeque<AbortHandle> = VecDeque::new();
-    loop {
-        match listener.accept().await {
-            Ok((stream, _)) => {
-                let process = process.clone();
-                open.retain(|exchange| !exchange.is_finished());
-                if open.len() >= CONNECTIONS_MAX
-                    && let Some(oldest) = open.pop_front()
-                {
-                    oldest.abort();
-                }
-                let exchange = tokio::spawn(async move {
-                    // Whether the other end waited for the answer is its own affair.
-                    let _ = timeout(EXCHANGE_MAX, exchange(stream, &process)).await;
-                });
-                open.push_back(exchange.abort_handle());
-            }
-            Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
-        }
-    }
+    let answer =
+        move |request: hyper::Request<_>| std::future::ready(answer(request.method(), request.uri().path(), &*process));
+    http::serve(listener, LIMITS, answer).await;
 }
 
-async fn exchange(mut stream: TcpStream, process: &Arc<dyn MetricsSource>) -> std::io::Result<()> {
-    let mut head = Vec::new();
-    while !head.windows(4).any(|w| w == b"\r\n\r\n") && head.len() < HEAD_BYTES_MAX {
-        if stream.read_buf(&mut head).await? == 0 {
-            return Ok(());
+fn answer(method: &Method, path: &str, process: &dyn MetricsSource) -> HttpAnswer {
+    let plain = |status, text: &str| http::answer(status, "text/plain", format!("{text}\n"));
+    match path {
+        _ if !matches!(*method, Method::GET | Method::HEAD) => {
+            let mut refusal = plain(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD");
+            refusal.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
+            refusal
         }
-    }
-    let line = head.split(|b| *b == b'\r').next().unwrap_or_default();
-    let answer = answer(&String::from_utf8_lossy(line), &**process);
-    stream.write_all(answer.as_bytes()).await?;
-    stream.shutdown().await
-}
-
-fn answer(line: &str, process: &dyn MetricsSource) -> String {
-    let mut words = line.split(' ');
-    let (method, target) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
-    let path = target.split('?').next().unwrap_or_default();
-    let (status, kind, body) = match (method, path) {
-        ("GET" | "HEAD", "/metrics") => {
-            ("200 OK", "application/openmetrics-text; version=1.0.0; charset=utf-8", process.metrics())
-        }
-        ("GET" | "HEAD", "/healthz") => ("200 OK", "text/plain", "alive\n".to_owned()),
-        ("GET" | "HEAD", "/readyz") => match process.not_ready() {
-            None => ("200 OK", "text/plain", "ready\n".to_owned()),
-            Some(reason) => ("503 Service Unavailable", "text/plain", format!("{reason}\n")),
+        "/metrics" => http::answer(StatusCode::OK, METRICS, process.metrics()),
+        "/healthz" => plain(StatusCode::OK, "alive"),
+        "/readyz" => match process.not_ready() {
+            None => plain(StatusCode::OK, "ready"),
+            Some(reason) => plain(StatusCode::SERVICE_UNAVAILABLE, &reason),
         },
-        ("GET" | "HEAD", _) => ("404 Not Found", "text/plain", "try /metrics, /healthz or /readyz\n".to_owned()),
-        _ => ("405 Method Not Allowed", "text/plain", "only GET and HEAD\n".to_owned()),
-    };
-    let length = body.len();
-    let body = if method == "HEAD" { "" } else { &body };
-    format!("HTTP/1.1 {status}\r\nContent-Type: {kind}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{body}")
+        _ => plain(StatusCode::NOT_FOUND, "try /metrics, /healthz or /readyz"),
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::net::SocketAddr;
+
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpStream;
+    use tokio::time::timeout;
+
     use super::*;
 
     struct Process(Option<&'static str>);
@@ -120,33 +87,48 @@ mod tests {
         }
     }
 
-    #[tokio::test]
-    async fn who_asks_does_not_wait_behind_those_who_ask_nothing() {
+    async fn serving(process: Process) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        tokio::spawn(serve(listener, Arc::new(Process(None))));
-        let mut idle = Vec::new();
-        for _ in 0..CONNECTIONS_MAX * 2 {
-            idle.push(TcpStream::connect(address).await.unwrap());
-        }
-        let mut asking = TcpStream::connect(address).await.unwrap();
-        asking.write_all(b"GET /healthz HTTP/1.1\r\n\r\n").await.unwrap();
-        let mut answer = String::new();
-        let answered = timeout(EXCHANGE_MAX / 2, asking.read_to_string(&mut answer)).await;
-        assert!(answered.is_ok() && answer.ends_with("alive\n"), "{answered:?} {answer}");
+        tokio::spawn(serve(listener, Arc::new(process)));
+        address
     }
 
-    #[test]
-    fn each_path_and_method_has_its_answer() {
-        let (ready, waiting) = (Process(None), Process(Some("a shard has no leader")));
-        let status = |line: &str| answer(line, &ready).split("\r\n").next().unwrap().to_owned();
-        assert_eq!(status("GET /healthz HTTP/1.1"), "HTTP/1.1 200 OK");
-        assert_eq!(status("GET /readyz?x=1 HTTP/1.1"), "HTTP/1.1 200 OK");
-        assert_eq!(status("GET /nope HTTP/1.1"), "HTTP/1.1 404 Not Found");
-        assert_eq!(status("POST /metrics HTTP/1.1"), "HTTP/1.1 405 Method Not Allowed");
-        assert_eq!(status(""), "HTTP/1.1 405 Method Not Allowed");
-        assert!(answer("GET /metrics HTTP/1.1", &ready).ends_with("\r\n\r\nanswer 42\n"));
-        let refused = answer("GET /readyz HTTP/1.1", &waiting);
+    /// As `nc` does it.
+    async fn ask(address: SocketAddr, line: &str) -> String {
+        let mut asking = TcpStream::connect(address).await.unwrap();
+        asking.write_all(format!("{line}\r\n\r\n").as_bytes()).await.unwrap();
+        asking.shutdown().await.unwrap();
+        let mut answer = String::new();
+        timeout(LIMITS.exchange_max / 2, asking.read_to_string(&mut answer)).await.expect("it is closed").unwrap();
+        answer
+    }
+
+    #[tokio::test]
+    async fn who_asks_does_not_wait_behind_those_who_ask_nothing() {
+        let (address, mut idle) = (serving(Process(None)).await, Vec::new());
+        for _ in 0..LIMITS.connections_max * 2 {
+            idle.push(TcpStream::connect(address).await.unwrap());
+        }
+        assert!(ask(address, "GET /healthz HTTP/1.1").await.ends_with("alive\n"));
+    }
+
+    #[tokio::test]
+    async fn each_path_and_method_has_its_answer() {
+        let (ready, waiting) = (serving(Process(None)).await, serving(Process(Some("a shard has no leader"))).await);
+        for (line, status) in [
+            ("GET /healthz HTTP/1.1", "HTTP/1.1 200 OK"),
+            ("GET /readyz?x=1 HTTP/1.0", "HTTP/1.0 200 OK"),
+            ("GET /nope HTTP/1.1", "HTTP/1.1 404 Not Found"),
+            ("POST /metrics HTTP/1.1", "HTTP/1.1 405 Method Not Allowed"),
+            ("PING", "HTTP/1.1 400 Bad Request"),
+        ] {
+            assert_eq!(ask(ready, line).await.lines().next(), Some(status), "{line}");
+        }
+        assert!(ask(ready, "GET /metrics HTTP/1.1").await.ends_with("\r\n\r\nanswer 42\n"));
+        let head = ask(ready, "HEAD /metrics HTTP/1.1").await;
+        assert!(head.contains("Content-Length: 10\r\n") && head.ends_with("\r\n\r\n"), "{head}");
+        let refused = ask(waiting, "GET /readyz HTTP/1.1").await;
         assert!(refused.starts_with("HTTP/1.1 503") && refused.ends_with("a shard has no leader\n"));
     }
 }

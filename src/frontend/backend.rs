@@ -222,6 +222,8 @@ pub trait Backend: Sized + Debug + 'static {
     fn tick(side: &mut Frontend<Self>);
     /// Gives up requests that waited for too long; called ten times a second.
     fn expire(side: &mut Frontend<Self>);
+    /// The process ends, and may say so to those who would miss it.
+    fn say_farewell(_side: &mut Frontend<Self>) {}
     /// Whether something waits for a moment, so that ticks should come soon.
     fn is_waiting(side: &Frontend<Self>) -> bool;
     /// Whether ticks may be rare.

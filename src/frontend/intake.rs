@@ -134,6 +134,7 @@ impl<B: Backend> Frontend<B> {
 
     /// Closes idle clients now and the others as soon as they are answered; new bytes are not read.
     pub fn drain(&mut self) {
+        B::say_farewell(self);
         let keys: Vec<u32> = self.real_clients().map(|(key, _)| key).collect();
         keys.into_iter().for_each(|key| self.client_ended(key));
     }

@@ -38,6 +38,8 @@ pub struct Process {
     pub memcached: MemcachedPort,
     /// What its clients of beanstalkd share.
     pub beanstalk: BeanstalkPort,
+    /// The ports for those, by the names of their protocols.
+    pub other_ports: BTreeMap<String, u16>,
     clock: Clock,
     started: Moment,
     /// What the counters were when `CONFIG RESETSTAT` last set them back.
@@ -81,6 +83,7 @@ impl Process {
             access,
             memcached: MemcachedPort::default(),
             beanstalk: BeanstalkPort::default(),
+            other_ports: BTreeMap::new(),
             clock,
             started,
             baseline,

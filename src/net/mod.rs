@@ -8,6 +8,7 @@ pub mod connect;
 pub mod descriptors;
 pub mod entropy;
 pub mod file_events;
+pub mod http;
 pub mod listen;
 pub mod readiness;
 pub mod resolver;

@@ -4,7 +4,7 @@
 //! whose buffer is long is not read until it drained ([`Outlet::is_clogged`]). What a socket is matters to nothing but its
 //! [flush](Outlet::flush): a simulation has sockets of its own.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -328,6 +328,23 @@ impl<S> Connections<S> {
         found.sort_by(|(_, a), (_, b)| (&a.name, &a.run_id).cmp(&(&b.name, &b.run_id)));
         found.dedup_by(|(_, later), (_, first)| later.run_id == first.run_id);
         found
+    }
+
+    /// When each node that is connected last gave a sign of life, by its data directory.
+    pub fn nodes_heard(&self) -> BTreeMap<Incarnation, Moment> {
+        let mut heard = BTreeMap::new();
+        for (incarnation, at) in self.slab.iter().filter_map(|(_, connection)| connection.directory) {
+            heard.entry(incarnation).and_modify(|last| *last = at.max(*last)).or_insert(at);
+        }
+        heard
+    }
+
+    /// The same of each connection of a proxy, with what that says of itself.
+    pub fn proxies_heard(&self) -> impl Iterator<Item = (&ProxyReport, Moment)> {
+        self.slab.iter().filter_map(|(_, connection)| match &connection.dialect {
+            Dialect::Proxy(refused) => Some((connection.proxy.as_ref()?, refused.heard)),
+            Dialect::Control => None,
+        })
     }
 
     /// How many there are, plain RESP clients included.

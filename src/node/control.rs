@@ -32,6 +32,7 @@ pub fn handle(node: &mut Node, key: usize, payload: &[u8]) -> Result<(), FrameEr
         Ok(ControlRequest::Status) => ControlReply::Status(Box::new(report(node))),
         Ok(ControlRequest::Measures) => ControlReply::Measures(super::measures::report(node)),
         Ok(ControlRequest::Leaders) => ControlReply::Leaders(node.engine.leaders_report()),
+        Ok(ControlRequest::Vitals { events }) => ControlReply::Vitals(super::vitals::report(node, events)),
         Ok(ControlRequest::GiveLeadership { shard, to, term, reason }) => {
             let given = node.engine.give_leadership(shard, to, term, &reason);
             node.wake.notify_one();
@@ -268,7 +269,7 @@ fn report(node: &Node) -> NodeReport {
         tls: if node.engine.level().is_first() { node.keyring().load().report() } else { node.links.table.report() },
         users: node.connections.clients.as_ref().map(|clients| clients.process.access.report(now)).unwrap_or_default(),
         release: Release::own(),
-        up_ms: u64::try_from(node.clock.now().since(node.started).as_millis()).unwrap_or(u64::MAX),
+        up_ms: u64::try_from(node.clock.now().since(node.vitals.started).as_millis()).unwrap_or(u64::MAX),
     }
 }
 

@@ -36,6 +36,8 @@ pub struct SyncTimes {
     pub buckets: [AtomicU64; SYNC_BUCKETS.len() + 1],
     /// All times together, in microseconds.
     pub sum_us: AtomicU64,
+    /// When the batch that is under way began, in microseconds of the node's clock; zero: there is none.
+    began_us: AtomicU64,
 }
 
 impl SyncTimes {
@@ -43,6 +45,21 @@ impl SyncTimes {
         let bucket = SYNC_BUCKETS.iter().position(|bound| took <= *bound).unwrap_or(SYNC_BUCKETS.len());
         self.buckets[bucket].fetch_add(1, Ordering::Relaxed);
         self.sum_us.fetch_add(u64::try_from(took.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
+        self.began_us.store(0, Ordering::Relaxed);
+    }
+
+    /// How many batches there were, and how long they took together.
+    pub fn totals(&self) -> (u64, Duration) {
+        let count = self.buckets.iter().map(|bucket| bucket.load(Ordering::Relaxed)).sum();
+        (count, Duration::from_micros(self.sum_us.load(Ordering::Relaxed)))
+    }
+
+    /// How long the batch that is being written has taken so far.
+    pub fn under_way(&self, now: Moment) -> Duration {
+        match self.began_us.load(Ordering::Relaxed) {
+            0 => Duration::ZERO,
+            began_us => now.since(Moment::at(Duration::from_micros(began_us))),
+        }
     }
 }
 
@@ -68,6 +85,7 @@ struct Pen {
 impl Pen {
     fn write(&mut self, mut batch: WriteBatch) -> Written {
         let began = self.clock.now();
+        self.metrics.sync_times.began_us.store(began.since(Moment::default()).as_micros() as u64, Ordering::Relaxed);
         let result = self.log.write(&mut batch).and_then(|()| self.log.sync());
         let took = self.clock.now().since(began);
         self.metrics.sync_times.add(took);

@@ -63,6 +63,7 @@ mod server;
 mod status_deltas;
 mod transfer;
 mod upgrade;
+mod vitals;
 
 pub use idle_sleep::IdleSleep;
 pub use run::{NodeError, NodeHandle, NodeOptions, start};

@@ -29,6 +29,7 @@ use super::reports;
 use super::resp::sockets::Sockets;
 use super::server::{self, Node, SharedNode};
 use super::upgrade::Upgrade;
+use super::vitals::Vitals;
 use crate::cluster_view::admin::{self, LostLines};
 use crate::cluster_view::reload::{FileTrouble, Reload};
 use crate::frontend::{Parameters, ServerState};
@@ -306,7 +307,7 @@ async fn open(options: &NodeOptions) -> Result<(SharedNode, TcpListener, Option<
         connections: Connections::default(),
         links: Links::default(),
         data,
-        started: clock.now(),
+        vitals: Vitals::new(name, is_public, clock.now()),
         clock,
         name: name.clone(),
         file: watch::Sender::new(options.config.clone()).subscribe(),

@@ -29,6 +29,7 @@ use super::removal::{self, Removals};
 use super::resp::sockets::{self, Sockets};
 use super::security::{Admitted, Entrance};
 use super::upgrade::{self, Upgrade};
+use super::vitals::{self, Vitals};
 use super::{handshake, proxy_link, transfer};
 use crate::cluster_view::reload::FileTrouble;
 use crate::frontend::ServerState;
@@ -67,8 +68,8 @@ pub struct Node {
     pub data: NodeData,
     /// Time.
     pub clock: Clock,
-    /// When the node started.
-    pub started: Moment,
+    /// What has happened since its start.
+    pub vitals: Vitals,
     /// Who this is.
     pub name: NodeName,
     /// The newest valid content of its own file.
@@ -304,7 +305,10 @@ impl Node {
                 let heartbeat = Heartbeat::decode(message.payload)?;
                 proxy_link::take_heartbeat(&self.engine, &mut self.connections, key, heartbeat, now, wall);
             }
-            Kind::Proxy => proxy_link::take_report(&mut self.connections, key, message.payload)?,
+            Kind::Proxy => {
+                proxy_link::take_report(&mut self.connections, key, message.payload)?;
+                self.vitals.proxies.hear(self.connections.peek(key).and_then(|connection| connection.proxy.as_ref()));
+            }
             Kind::Load => super::measures::take_load(&mut self.connections, key, message.payload, now)?,
             Kind::Roster => super::roster::tell(&mut self.connections, key, now),
             Kind::Orphan => super::orphans::take_question(self, key, message.payload)?,
@@ -397,6 +401,7 @@ pub async fn run_turns(shared: SharedNode) {
                 if ticked % PUBLISH_TICKS == 1 || passed > 1 {
                     node.links.table.sweep();
                     node.marks.let_go_of_old(now);
+                    vitals::look(node, now);
                     let refused = node.file_trouble.reason(node.engine.catalog().map_or(0, |c| c.version)).is_some();
                     node.metrics.publish(&node.engine, node.connections.len(), refused, now, node.clock.wall());
                 }

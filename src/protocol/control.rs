@@ -127,6 +127,11 @@ pub enum ControlRequest {
         /// The level.
         level: Level,
     },
+    /// What has happened lately, and since when is something wrong? Answered with [`ControlReply::Vitals`].
+    Vitals {
+        /// How many events at most.
+        events: usize,
+    },
     /// Who leads on your node, and who could take over? Answered with [`ControlReply::Leaders`].
     Leaders,
     /// Give the leadership of a shard to another of its voters, unless something else is going on with it. Answered with
@@ -233,6 +238,8 @@ pub enum ControlReply {
     Measures(super::measures::MeasuresReport),
     /// Who leads there.
     Leaders(LeadersReport),
+    /// What has happened there.
+    Vitals(super::vitals::VitalsReport),
     /// Whether the directory is connected.
     Hears(bool),
     /// The node's copy of the catalog; none before it has one.
@@ -405,6 +412,9 @@ pub struct ProxyReport {
     pub from: Option<String>,
     /// The port that clients connect to.
     pub port: u16,
+    /// Those for clients of other protocols, by the names of these.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub other_ports: BTreeMap<String, u16>,
     /// Where clients of Redis Cluster are sent to, if it takes a share of the slots.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<super::roster::ProxyEndpoint>,
@@ -420,6 +430,12 @@ pub struct ProxyReport {
     /// Why its `shards.toml` is not what is accepted, if it is not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file_trouble: Option<String>,
+    /// Whether other machines can reach its ports.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_exposed: bool,
+    /// Whether it was told to end, so that nobody need miss it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_ending: bool,
     /// What it runs.
     #[serde(flatten)]
     pub release: Release,

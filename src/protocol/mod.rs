@@ -22,6 +22,7 @@ pub mod moves;
 pub mod numbers;
 pub mod orphan;
 pub mod patience;
+pub mod prose;
 pub mod queue_parts;
 pub mod queue_report;
 pub mod reply;
@@ -36,6 +37,7 @@ pub mod tls_report;
 pub mod transaction;
 pub mod users_report;
 pub mod verification;
+pub mod vitals;
 pub mod wire;
 
 /// The Redis whose commands and replies these are.

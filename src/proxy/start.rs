@@ -290,6 +290,8 @@ pub fn start(mut options: ProxyOptions) -> Result<Proxy, ProxyError> {
     let mut process = Process::new(stats.clone(), server_stats(&options, address), options.clock.clone());
     process.lost_lines = options.lost_lines.clone();
     process.keyring = options.keyring.clone();
+    let others = [("memcached", memcached_address), ("beanstalkd", beanstalk_address)];
+    process.other_ports = others.into_iter().filter_map(|(name, at)| Some((name.to_owned(), at?.port()))).collect();
     let is_exposed = [Some(address), memcached_address, beanstalk_address]
         .iter()
         .flatten()

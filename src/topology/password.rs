@@ -49,10 +49,34 @@ impl fmt::Debug for PasswordHash {
 
 /// A text in which all that looks like a hash is cut short. That finds those in comments too.
 pub fn masked(text: &str) -> String {
+    masked_from(text, SECRET_DIGITS_MIN)
+}
+
+/// The same of runs that are as long as a whole hash, so that names which only look like a piece of one stay.
+pub fn without_hashes(text: &str) -> String {
+    masked_from(text, 2 * SHA256_OUTPUT_LEN)
+}
+
+/// A text whose hashes, cut short or not, are made up of their first digits alone. It is valid again, and tells no more than was shown.
+pub fn with_stand_ins(text: &str) -> String {
+    let mut out = String::new();
+    for piece in without_hashes(text).split_inclusive('…') {
+        let shown = piece.strip_suffix('…').map(|start| start.bytes().rev().take_while(u8::is_ascii_hexdigit).count());
+        match shown {
+            Some(SHOWN_DIGITS) => {
+                out.extend([piece.trim_end_matches('…'), &"0".repeat(2 * SHA256_OUTPUT_LEN - SHOWN_DIGITS)])
+            }
+            _ => out.push_str(piece),
+        }
+    }
+    out
+}
+
+fn masked_from(text: &str, digits_min: usize) -> String {
     let mut out = String::new();
     for piece in text.split_inclusive(|c: char| !c.is_ascii_hexdigit()) {
         match piece.bytes().take_while(u8::is_ascii_hexdigit).count() {
-            digits @ SECRET_DIGITS_MIN.. => out.extend([&piece[..SHOWN_DIGITS], "…", &piece[digits..]]),
+            digits if digits >= digits_min => out.extend([&piece[..SHOWN_DIGITS], "…", &piece[digits..]]),
             _ => out.push_str(piece),
         }
     }
@@ -71,6 +95,9 @@ mod tests {
         assert_ne!(hash, PasswordHash::of(b"Password"));
         assert_eq!(format!("{hash:?}"), "#5e88…");
         assert_eq!(masked(&format!("on #{digits}é ~cafe:* # was {digits}")), "on #5e88…é ~cafe:* # was 5e88…");
+        let stand_in = format!("on #5e88{} and so on…", "0".repeat(60));
+        assert_eq!(with_stand_ins(&format!("on #{digits} and so on…")), stand_in);
+        assert_eq!(with_stand_ins("on #5e88… and so on…"), stand_in);
         for wrong in [&digits[1..], &digits.to_uppercase(), &digits.replace("5e", "é"), &digits.replace("5e", "+5")] {
             assert_eq!(PasswordHash::parse(wrong), None);
         }

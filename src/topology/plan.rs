@@ -117,10 +117,7 @@ pub struct Parting {
 impl Plan {
     /// What the file would change.
     pub fn of(catalog: &Catalog, file: &ShardsConfig) -> Self {
-        let mut after = catalog.clone();
-        let (text, origin, level) = (file.text.to_string(), "plan".to_owned(), catalog.level);
-        let command = CatalogCommand::ProposeConfig { text, origin, level };
-        let outcome = after.apply(&command);
+        let (after, outcome) = accepting(catalog, file);
         let mut plan = Self {
             accepted: catalog.version,
             version: file.version,
@@ -157,8 +154,16 @@ impl Plan {
     }
 }
 
+/// A copy of the catalog that the file was proposed to, and what it said.
+pub fn accepting(catalog: &Catalog, file: &ShardsConfig) -> (Catalog, CatalogOutcome) {
+    let mut after = catalog.clone();
+    let (text, origin, level) = (file.text.to_string(), "plan".to_owned(), catalog.level);
+    let outcome = after.apply(&CatalogCommand::ProposeConfig { text, origin, level });
+    (after, outcome)
+}
+
 /// Calls `each` with the runs of slots of one owner and one target.
-fn runs(catalog: &Catalog, mut each: impl FnMut(ShardId, ShardId, (u16, u16))) {
+pub fn runs(catalog: &Catalog, mut each: impl FnMut(ShardId, ShardId, (u16, u16))) {
     let mut targets = catalog.targets.iter().peekable();
     for owned in &catalog.slots {
         while let Some(target) = targets.peek() {

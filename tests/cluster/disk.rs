@@ -24,14 +24,14 @@ const SMALL_MIB: u32 = 80;
 const WRITES_UNTIL_TRUST: usize = 30;
 
 /// A small file system, for as long as this lives.
-struct SmallDisk(PathBuf);
+pub struct SmallDisk(PathBuf);
 
 impl SmallDisk {
     fn mount(at: &Path) -> Self {
         Self::mount_of(SMALL_MIB, at)
     }
 
-    fn mount_of(mib: u32, at: &Path) -> Self {
+    pub fn mount_of(mib: u32, at: &Path) -> Self {
         fs::create_dir_all(at).unwrap();
         Self::run(&["-t", "tmpfs", "-o", &format!("size={mib}m"), "tmpfs"], at);
         Self(at.to_path_buf())
@@ -62,11 +62,16 @@ impl Drop for SmallDisk {
 }
 
 /// Makes a system call of a running process fail from now on.
-struct Fault(Child);
+pub struct Fault(Child);
 
 impl Fault {
     fn inject(process: &Process, call: &str) -> Self {
-        Self::attach(&["-f", "-p", &process.id().to_string()], call)
+        Self::attach(&["-f", "-p", &process.id().to_string()], call, "error=EIO")
+    }
+
+    /// Makes it take so long instead.
+    pub fn delay(process: &Process, call: &str, ms: u32) -> Self {
+        Self::attach(&["-f", "-p", &process.id().to_string()], call, &format!("delay_exit={}", ms * 1000))
     }
 
     /// The same for one thread alone.
@@ -74,14 +79,14 @@ impl Fault {
         let tasks = fs::read_dir(format!("/proc/{}/task", process.id())).unwrap().map(|task| task.unwrap().path());
         let is_it = |task: &PathBuf| fs::read_to_string(task.join("comm")).is_ok_and(|name| name.trim() == thread);
         let found = tasks.into_iter().find(is_it).unwrap();
-        Self::attach(&["-p", found.file_name().unwrap().to_str().unwrap()], call)
+        Self::attach(&["-p", found.file_name().unwrap().to_str().unwrap()], call, "error=EIO")
     }
 
-    fn attach(whom: &[&str], call: &str) -> Self {
+    fn attach(whom: &[&str], call: &str, fault: &str) -> Self {
         let strace = Command::new("strace")
             .args(whom)
             .args(["-e", &format!("trace={call}")])
-            .args(["-e", &format!("inject={call}:error=EIO"), "-o", "/dev/null"])
+            .args(["-e", &format!("inject={call}:{fault}"), "-o", "/dev/null"])
             .stderr(Stdio::piped())
             .spawn();
         let mut child = strace.expect("this test needs `strace`");

@@ -28,6 +28,7 @@ mod members;
 mod memory;
 mod messages;
 mod once;
+mod page;
 mod plain;
 mod reads;
 mod rebuild;

@@ -8,7 +8,7 @@ use crate::cluster_view::operator::Target;
 use crate::protocol::control::{LeadersReport, MoveDirection, MovesReport, StallReport};
 use crate::topology::{CatalogCommand, Incarnation, LogIndex, Release, ReplicaId, ShardsConfig};
 
-fn catalog() -> Catalog {
+pub fn catalog() -> Catalog {
     let node = |i: u32| format!("[[node]]\nname = \"n{i}\"\naddr = \"h{i}:1\"\n");
     let shard = "[[shard]]\nname = \"a\"\nnodes = [\"n1\", \"n2\", \"n3\"]\n";
     let text = format!("version = 4\n{}{}{}{shard}", node(1), node(2), node(3));
@@ -17,7 +17,7 @@ fn catalog() -> Catalog {
 }
 
 /// What a node tells of its replica of shard `a`.
-fn answered(catalog: &Catalog, node: &str, role: Role, term: u64, applied: u64, committed: u64) -> NodeAnswer {
+pub fn answered(catalog: &Catalog, node: &str, role: Role, term: u64, applied: u64, committed: u64) -> NodeAnswer {
     let (shard, name) = (&catalog.data_shards()[0], NodeName::new(node));
     let replica = ReplicaReport {
         shard: shard.id,
@@ -66,7 +66,7 @@ fn answered(catalog: &Catalog, node: &str, role: Role, term: u64, applied: u64, 
     NodeAnswer { target: Target::at(name, format!("h{}:1", &node[1..])), report: Ok(report) }
 }
 
-fn dead(node: &str) -> NodeAnswer {
+pub fn dead(node: &str) -> NodeAnswer {
     let target = Target::at(NodeName::new(node), format!("h{}:1", &node[1..]));
     NodeAnswer { target, report: Err("connection refused".to_owned()) }
 }
@@ -267,6 +267,9 @@ fn what_leaves_or_is_kept_away_is_told() {
         run_id,
         from,
         port: 6379,
+        other_ports: BTreeMap::new(),
+        is_exposed: false,
+        is_ending: false,
         listeners: Some(3),
         file_trouble: Some("so it is too".to_owned()),
         release: Release::own(),

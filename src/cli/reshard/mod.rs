@@ -200,7 +200,7 @@ fn agreed(options: &ReshardOptions) -> anyhow::Result<bool> {
 }
 
 /// The lines that differ, as `diff` would show them.
-fn changed_lines(old: &str, new: &str) -> String {
+pub fn changed_lines(old: &str, new: &str) -> String {
     let (old, new): (Vec<&str>, Vec<&str>) = (old.lines().collect(), new.lines().collect());
     // An edit is in few places, so what both have in common is found by going on from one of them to the next.
     let (mut i, mut j, mut out) = (0, 0, String::new());

@@ -7,13 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 
 use crate::protocol::control::NodeReport;
+use crate::protocol::prose::named;
 use crate::protocol::tls_report::{LinkReport, TlsReport};
 use crate::protocol::users_report::LastSeen;
 use crate::topology::NodeName;
 use crate::topology::config::{AccessConfig, ClientPolicy, LinkPolicy};
-
-/// So many are named in a line.
-const NAMED_MAX: usize = 8;
 
 /// See the module.
 #[derive(Debug, Default, Serialize)]
@@ -131,7 +129,7 @@ impl TlsSurvey {
             };
             lines.push(format!("clients: {policy}; certificates are valid until {}", first.expires));
             let without = self.processes.iter().filter(|one| one.is_proxy && one.report.certificate.is_none());
-            lines.extend(listed(without.map(|one| one.process.clone())).map(|who| format!("no certificate: {who}")));
+            lines.extend(named(without.map(|one| one.process.clone())).map(|who| format!("no certificate: {who}")));
         }
         for (process, certificate) in certificates {
             lines.extend(
@@ -170,7 +168,7 @@ impl TlsSurvey {
     }
 
     fn silence(&self) -> Option<String> {
-        listed(self.silent.iter().cloned()).map(|who| format!("nothing is known of {who}"))
+        named(self.silent.iter().cloned()).map(|who| format!("nothing is known of {who}"))
     }
 
     fn plain_links(&self) -> Option<String> {
@@ -178,23 +176,14 @@ impl TlsSurvey {
     }
 
     fn those(&self, is: impl Fn(&TlsReport) -> bool) -> Option<String> {
-        listed(self.processes.iter().filter(|one| is(&one.report)).map(|one| one.process.clone()))
+        named(self.processes.iter().filter(|one| is(&one.report)).map(|one| one.process.clone()))
     }
 
     fn links_where(&self, is: impl Fn(&LinkReport) -> bool) -> Option<String> {
-        listed(self.all_links().filter(|(_, link)| is(link)).map(|(to, link)| format!("{} to {to}", link.from)))
+        named(self.all_links().filter(|(_, link)| is(link)).map(|(to, link)| format!("{} to {to}", link.from)))
     }
 
     fn all_links(&self) -> impl Iterator<Item = (&String, &LinkReport)> {
         self.processes.iter().flat_map(|one| one.report.links.iter().map(move |link| (&one.process, link)))
     }
-}
-
-/// On one line; none where there are none.
-fn listed(mut names: impl Iterator<Item = String>) -> Option<String> {
-    let named = names.by_ref().take(NAMED_MAX).reduce(|text, name| text + ", " + &name)?;
-    Some(match names.count() {
-        0 => named,
-        more => format!("{named} and {more} more"),
-    })
 }

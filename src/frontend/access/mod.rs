@@ -32,7 +32,7 @@ use crate::topology::config::UserList;
 pub struct AccessControl {
     users: Mutex<Arc<Users>>,
     /// Whether other machines can reach the clients' port.
-    is_exposed: bool,
+    pub is_exposed: bool,
     /// What was refused.
     pub log: AclLog,
     /// Who came without a login.

@@ -362,6 +362,10 @@ impl Backend for RaftShards {
         side.tell_load();
     }
 
+    fn say_farewell(side: &mut RaftFrontend) {
+        side.tell_end();
+    }
+
     fn is_waiting(side: &RaftFrontend) -> bool {
         !side.backend.listed.is_empty()
             || side.next_timeout().is_some_and(|left| left < SOON)

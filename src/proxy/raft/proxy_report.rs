@@ -28,6 +28,7 @@ pub struct LastReport {
     trouble: Option<String>,
     tls: TlsReport,
     listeners: u64,
+    is_ending: bool,
     /// With when that was looked at.
     users: (UsersReport, Moment),
     /// The frame with the newest report of the load; empty but in the worker that tells it.
@@ -43,11 +44,14 @@ impl Frontend<RaftShards> {
             run_id: server_stats.run_id.clone(),
             from: None,
             port: server_stats.port,
+            other_ports: self.process.other_ports.clone(),
             endpoint: self.server_state.cluster.shared_endpoint().cloned(),
             tls: self.process.tls_report(self.now),
             users: self.backend.told.users.0.clone(),
             listeners: Some(self.backend.told.listeners).filter(|count| *count > 0),
             file_trouble: self.backend.told.trouble.clone(),
+            is_exposed: self.process.access.is_exposed,
+            is_ending: self.backend.told.is_ending,
             release: Release::own(),
         };
         let json = serde_json::to_vec(&report).expect("a report is plain data");
@@ -111,6 +115,16 @@ impl Frontend<RaftShards> {
             return;
         }
         (self.backend.told.trouble, self.backend.told.tls) = (trouble, tls);
+        self.introduce_to_all();
+    }
+
+    /// Tells all nodes that this proxy ends because it was told to.
+    pub(super) fn tell_end(&mut self) {
+        self.backend.told.is_ending = true;
+        self.introduce_to_all();
+    }
+
+    fn introduce_to_all(&mut self) {
         for index in 0..self.backend.links.len() as u32 {
             if self.backend.links[index as usize].stage == Stage::Open {
                 self.introduce(NodeIndex(index));

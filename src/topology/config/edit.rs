@@ -80,7 +80,15 @@ pub fn edited(file: &ShardsConfig, edit: &Edit, version: u64, base: u64) -> Resu
     rewritten(&file.text, version, base, |document| document.make(file, edit))
 }
 
-/// The same for any change of a file's text.
+/// A file of either kind as it is, with the next version.
+///
+/// # Errors
+/// As [`edited`].
+pub fn raised(file: &ShardsFile) -> Result<String, EditError> {
+    rewritten(file.text(), file.version() + 1, file.version(), |_| Ok(()))
+}
+
+/// As [`edited`], for any change of a file's text.
 pub(super) fn rewritten(
     whole: &str,
     version: u64,

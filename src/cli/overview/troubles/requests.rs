@@ -1,0 +1,50 @@
+//! Troubles that clients feel: requests that fail, and answers that are slow.
+
+use super::{CLUSTER, Trouble};
+use crate::cli::overview::Facts;
+use crate::cli::overview::figures::{grouped, latency, share};
+use crate::cli::overview::load::Rates;
+use crate::protocol::prose::named;
+use crate::protocol::vitals::TroubleKind;
+
+pub fn all(facts: &Facts<'_>) -> impl Iterator<Item = Trouble> {
+    failing(facts).into_iter().chain(slow(facts))
+}
+
+/// Like `, on shard a`.
+fn place(facts: &Facts<'_>, is_hit: fn(&Rates) -> bool) -> String {
+    let shards: Vec<_> = facts.load.shards.iter().filter(|(_, rates)| is_hit(rates)).map(|(name, _)| name).collect();
+    let noun = if shards.len() == 1 { "shard" } else { "shards" };
+    named(shards).map_or_else(String::new, |shards| format!(", on {noun} {shards}"))
+}
+
+fn failing(facts: &Facts<'_>) -> Option<Trouble> {
+    let all = Some(facts.load.all).filter(Rates::is_failing)?;
+    let code = facts.load.errors.iter().max_by_key(|(_, rate)| **rate).map_or("errors", |(code, _)| code);
+    let (part, rate) = (share(all.errors_per_second, all.requests_per_second), grouped(all.errors_per_second));
+    let says =
+        format!("{part} of all requests fail, {rate} a second, most with {code}{}", place(facts, Rates::is_failing));
+    let advice = match code {
+        "OOM" => "the memory is full: delete keys, raise `maxmemory`, or add nodes",
+        "MISCONF" => "the disks are full: make room on them",
+        _ if facts.shards.iter().any(|shard| !shard.is_catalog() && facts.is_leaderless(shard)) => {
+            "they wait for a leader: this ends when each shard has one"
+        }
+        _ => "see what the slow requests waited for, and whether each proxy reaches each node",
+    };
+    Some(Trouble::new(TroubleKind::RequestsFail, CLUSTER, says, advice))
+}
+
+fn slow(facts: &Facts<'_>) -> Option<Trouble> {
+    let all = Some(facts.load.all).filter(Rates::is_slow)?;
+    let says =
+        format!("one request in a hundred takes {} or longer{}", latency(all.p99_us?), place(facts, Rates::is_slow));
+    let look = "look at the slow requests, and at the hot and big keys";
+    let advice = match facts.load.slow.first().map(|it| &it.request) {
+        Some(last) => {
+            format!("{look}: the last was {}, and waited for {}", last.command.to_uppercase(), last.waited_for)
+        }
+        None => look.to_owned(),
+    };
+    Some(Trouble::new(TroubleKind::SlowAnswers, CLUSTER, says, advice))
+}

@@ -1,0 +1,189 @@
+//! Troubles of shards: lost, without a leader, nearly so, with replicas that differ, with slots that do not move.
+
+use std::collections::BTreeMap;
+
+use super::Trouble;
+use crate::cli::overview::Facts;
+use crate::cli::overview::health::ShardHealth;
+use crate::protocol::prose::named;
+use crate::protocol::vitals::TroubleKind;
+use crate::topology::NodeName;
+
+/// An election among voters that are all there is no trouble before it has taken so long.
+const ELECTION_MS: u64 = 1000;
+/// Nor are slots before they have stood for so long: a move waits for something all the time.
+const STALL_MS: u64 = 1500;
+
+pub fn all(facts: &Facts<'_>) -> Vec<Trouble> {
+    let mut all: Vec<Trouble> = unborn(facts).into_iter().chain(lost(facts)).collect();
+    // Of nodes that cannot be asked nothing is known, and that is their trouble.
+    if !facts.gathered.is_silent() {
+        all.extend(leaderless(facts).chain(without_spare(facts)).chain(differing(facts)).chain(standing(facts)));
+    }
+    all
+}
+
+impl Facts<'_> {
+    /// Whether a shard's requests wait.
+    pub(in crate::cli::overview) fn is_leaderless(&self, shard: &ShardHealth<'_>) -> bool {
+        let since = self.onset(TroubleKind::ShardWithoutLeader, shard.record.name.as_str());
+        let is_late = since.is_some_and(|since| self.now_ms.saturating_sub(since) >= ELECTION_MS);
+        // Nodes of an older release do not tell since when.
+        shard.leader.is_none() && (shard.lacking() > 0 || is_late || shard.status.lost || self.insights.is_empty())
+    }
+}
+
+/// Like `shard a`, `shards a, b`, `the catalog` and `shard a and the catalog`.
+pub fn subject(shards: &[&ShardHealth<'_>]) -> String {
+    let data: Vec<_> = shards.iter().filter(|shard| !shard.is_catalog()).map(|shard| &shard.record.name).collect();
+    let noun = if data.len() == 1 { "shard" } else { "shards" };
+    match (named(&data), data.len() < shards.len()) {
+        (Some(names), true) => format!("{noun} {names} and the catalog"),
+        (Some(names), false) => format!("{noun} {names}"),
+        (None, _) => "the catalog".to_owned(),
+    }
+}
+
+fn about(shards: &[&ShardHealth<'_>]) -> String {
+    let (catalog, data): (Vec<&&ShardHealth<'_>>, Vec<_>) = shards.iter().partition(|shard| shard.is_catalog());
+    named(data.into_iter().chain(catalog).map(|shard| &shard.record.name)).unwrap_or_default()
+}
+
+/// The word that fits so many shards.
+const fn by_count<'a>(shards: &[&ShardHealth<'_>], one: &'a str, more: &'a str) -> &'a str {
+    if shards.len() == 1 { one } else { more }
+}
+
+/// So many of these nodes, like `n2 or n3`.
+fn some_of(count: usize, nodes: &[&NodeName]) -> String {
+    let names: Vec<&str> = nodes.iter().map(|node| node.as_str()).collect();
+    match count {
+        count if count >= nodes.len() => names.join(" and "),
+        1 => names.join(" or "),
+        count => format!("{count} of {}", names.join(", ")),
+    }
+}
+
+/// The shards for which there is advice, together where it is the same.
+fn by_advice<'a, 'b>(
+    facts: &'a Facts<'b>,
+    advice: impl Fn(&ShardHealth<'b>) -> Option<String>,
+) -> impl Iterator<Item = (String, Vec<&'a ShardHealth<'b>>)> {
+    let mut groups: BTreeMap<String, Vec<&ShardHealth<'b>>> = BTreeMap::new();
+    for shard in &facts.shards {
+        advice(shard).into_iter().for_each(|advice| groups.entry(advice).or_default().push(shard));
+    }
+    groups.into_iter()
+}
+
+fn unborn(facts: &Facts<'_>) -> Option<Trouble> {
+    let says = "there is no cluster yet: the nodes that answer belong to none".to_owned();
+    let advice = "if the cluster is new, run `pontoon init`; if it had data, stop the nodes and mount their disks";
+    (facts.gathered.catalog.is_none() && !facts.gathered.is_silent())
+        .then(|| Trouble::new(TroubleKind::ShardWithoutLeader, "catalog", says, advice))
+}
+
+fn lost(facts: &Facts<'_>) -> Option<Trouble> {
+    let shards: Vec<_> = facts.shards.iter().filter(|shard| shard.status.lost).collect();
+    let since = facts.onset(TroubleKind::ShardWithoutLeader, shards.first()?.record.name.as_str());
+    let says =
+        format!("{} {} lost: no disk is left that had the data", subject(&shards), by_count(&shards, "is", "are"));
+    let advice = "it does not heal: restore a backup into a new cluster, by `pontoon restore`";
+    Some(Trouble::new(TroubleKind::ShardLost, about(&shards), says, advice).since(since))
+}
+
+fn leaderless(facts: &Facts<'_>) -> impl Iterator<Item = Trouble> {
+    let advice = |shard: &ShardHealth<'_>| {
+        (facts.is_leaderless(shard) && !shard.status.lost).then(|| match shard.lacking() {
+            0 => format!(
+                "wait: a majority answers, and elects a leader. If that lasts, check the network and the disks of {}",
+                some_of(shard.idle.len(), &shard.idle)
+            ),
+            lacking if lacking <= shard.away.len() => {
+                format!("start {}, with the old disk: it heals by itself then", some_of(lacking, &shard.away))
+            }
+            _ => "most of the voters have stopped or lost their disks: read the page before you do anything".to_owned(),
+        })
+    };
+    by_advice(facts, advice).map(|(advice, shards)| {
+        let onsets =
+            shards.iter().filter_map(|it| facts.onset(TroubleKind::ShardWithoutLeader, it.record.name.as_str()));
+        let since = onsets.min().or_else(|| last_gone(facts, &shards));
+        let effect = match shards.iter().map(|shard| shard.status.slots).sum::<u32>() {
+            0 if shards.iter().any(|shard| shard.is_catalog()) => "the cluster cannot be changed".to_owned(),
+            slots => format!("requests for {slots} of 16384 slots wait"),
+        };
+        let says = format!("{} {} no leader: {effect}", subject(&shards), by_count(&shards, "has", "have"));
+        Trouble::new(TroubleKind::ShardWithoutLeader, about(&shards), says, advice).since(since)
+    })
+}
+
+/// When the last of the nodes went that they miss.
+fn last_gone(facts: &Facts<'_>, shards: &[&ShardHealth<'_>]) -> Option<u64> {
+    shards.first()?.away.iter().filter_map(|node| facts.onset(TroubleKind::ProcessGone, node.as_str())).max()
+}
+
+fn without_spare(facts: &Facts<'_>) -> impl Iterator<Item = Trouble> {
+    let advice = |shard: &ShardHealth<'_>| {
+        let first = match (&shard.away[..], &shard.idle[..]) {
+            _ if !shard.has_no_spare() => return None,
+            ([], []) => "wait until the members have changed".to_owned(),
+            ([], idle) => format!("wait until the replicas on {} have caught up", some_of(idle.len(), idle)),
+            (away, _) => format!("start {}", some_of(1, away)),
+        };
+        Some(format!("{first}, and stop no other node until then"))
+    };
+    by_advice(facts, advice).map(|(advice, shards)| {
+        let says = format!("one more failure stops {}", subject(&shards));
+        Trouble::new(TroubleKind::OneFailureLeft, about(&shards), says, advice).since(last_gone(facts, &shards))
+    })
+}
+
+fn differing(facts: &Facts<'_>) -> impl Iterator<Item = Trouble> {
+    let kind = TroubleKind::ReplicasDiffer;
+    let stopped = facts.status.stopped.iter().map(move |replica| {
+        let advice =
+            format!("stop no other node, and read the log of {}: the page has a cure for each reason", replica.node);
+        Trouble::new(kind, &replica.shard, replica.text(), advice)
+    });
+    let is_stopped = |shard: &ShardHealth<'_>| facts.status.stopped.iter().any(|it| it.shard == shard.record.name);
+    let onset = |shard: &ShardHealth<'_>| facts.onset(kind, shard.record.name.as_str());
+    let shards: Vec<_> = facts.shards.iter().filter(|shard| onset(shard).is_some() && !is_stopped(shard)).collect();
+    let compared = shards.first().map(|first| {
+        let says = format!("the replicas of {} differed at the last comparison", subject(&shards));
+        let advice = "run `pontoon verify`, which names the keys; give the node that differs an empty directory, and verify again";
+        Trouble::new(kind, about(&shards), says, advice).since(onset(first))
+    });
+    stopped.chain(compared)
+}
+
+fn standing(facts: &Facts<'_>) -> impl Iterator<Item = Trouble> {
+    let waiting = facts.shards.iter().filter(|shard| facts.is_leaderless(shard));
+    let waiting: BTreeMap<_, _> = waiting.map(|shard| (&shard.record.name, shard)).collect();
+    let mut groups: BTreeMap<_, (Vec<String>, Option<u64>)> = BTreeMap::new();
+    for moving in facts.status.progress.moves.iter().filter(|moving| moving.slots_left > 0) {
+        let stall = moving.stall.as_ref().filter(|stall| stall.for_ms >= STALL_MS);
+        let (cause, since) = match (waiting.get(&moving.from).or_else(|| waiting.get(&moving.to)), stall) {
+            (Some(shard), _) => {
+                let name = shard.record.name.as_str();
+                let cause = (
+                    "they wait for a leader".to_owned(),
+                    "start the nodes of both shards: the move goes on by itself then",
+                );
+                (cause, facts.onset(TroubleKind::ShardWithoutLeader, name).or_else(|| last_gone(facts, &[shard])))
+            }
+            (None, Some(stall)) => {
+                let advice =
+                    "no data is in danger, and the move goes on when that is over; `pontoon status --watch` follows it";
+                ((stall.reason.clone(), advice), Some(facts.now_ms.saturating_sub(stall.for_ms)))
+            }
+            (None, None) => continue,
+        };
+        groups.entry(cause).or_insert((Vec::new(), since)).0.push(format!("{} to {}", moving.from, moving.to));
+    }
+    groups.into_iter().map(|((reason, advice), (moves, since))| {
+        let moves = named(moves).unwrap_or_default();
+        let says = format!("slots from {moves} do not move: {reason}");
+        Trouble::new(TroubleKind::MovesStand, moves, says, advice).since(since)
+    })
+}

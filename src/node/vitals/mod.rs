@@ -1,0 +1,163 @@
+//! What a node notes for people (`protocol::vitals`). It looks at itself four times a second and compares, so nothing on the path of a
+//! request knows of it. What lasts less than that may be missed.
+//!
+//! Deliberately absent: anything on disk. The other nodes remember what came before a restart.
+
+mod chronicle;
+mod proxies;
+mod syncs;
+mod trend;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::engine::{Engine, Room};
+use super::server::Node;
+use crate::net::Moment;
+use crate::protocol::prose::named;
+use crate::protocol::verification::Verdict;
+use crate::protocol::vitals::{CLOCK_OFF_MS, TroubleKind, VitalsReport};
+use crate::topology::{Catalog, NodeName, Release, ShardId};
+use chronicle::{Chronicle, Condition};
+use proxies::KnownProxies;
+use syncs::RecentSyncs;
+use trend::Trend;
+
+/// A node that lives speaks once a second at least.
+const PEER_SILENT_MAX: Duration = Duration::from_millis(2500);
+/// So much time between two looks means that the node itself hung.
+const STANDSTILL: Duration = Duration::from_secs(3);
+/// Proxies that connect so soon after the start were there before.
+const PROXIES_BACK: Duration = Duration::from_secs(3);
+
+/// See the module.
+#[derive(Debug)]
+pub struct Vitals {
+    /// When the node started.
+    pub started: Moment,
+    /// The proxies that it knows of.
+    pub proxies: KnownProxies,
+    is_exposed: bool,
+    looked: Moment,
+    chronicle: Chronicle,
+    catalog: Option<Arc<Catalog>>,
+    /// What it led at the last look, in order.
+    led: Vec<ShardId>,
+    syncs: RecentSyncs,
+    disk: Trend,
+    memory: Trend,
+}
+
+impl Vitals {
+    /// Of a node that starts now. `is_exposed`: other machines can reach its port.
+    pub fn new(name: &NodeName, is_exposed: bool, now: Moment) -> Self {
+        let mut chronicle = Chronicle::default();
+        chronicle.note(now, format!("{name} started, release {}", Release::own().version));
+        let (proxies, catalog, led, syncs, disk, memory) = Default::default();
+        Self { started: now, proxies, is_exposed, looked: now, chronicle, catalog, led, syncs, disk, memory }
+    }
+
+    fn follow_catalog(&mut self, engine: &Engine, now: Moment) {
+        let Some(new) = engine.catalog() else { return };
+        if let Some(old) = self.catalog.replace(Arc::clone(new)).filter(|old| old.revision != new.revision) {
+            self.chronicle.compare(&old, new, now);
+        }
+    }
+
+    fn follow_leaders(&mut self, name: &NodeName, engine: &Engine, now: Moment) {
+        let led = engine.replicas().filter(|replica| replica.group.leader() == Some(replica.id));
+        let mut led: Vec<ShardId> = led.map(|replica| replica.shard).collect();
+        led.sort_unstable();
+        let new = led.iter().filter(|shard| self.led.binary_search(shard).is_err());
+        if let Some(shards) = named(new.map(|shard| shard_name(engine, *shard))) {
+            self.chronicle.note(now, format!("{name} leads {shards}"));
+        }
+        self.led = led;
+    }
+
+    fn follow_room(&mut self, engine: &Engine, now: Moment) {
+        let (disks, memory) = (engine.disks(), engine.memory());
+        self.disk.follow(disks.free_bytes().map(|free| free.saturating_sub(disks.wanted_bytes())), now);
+        // Where keys are evicted, memory is meant to be full.
+        let limit = Some(memory.limit_bytes()).filter(|limit| *limit > 0 && !memory.policy().evicts());
+        self.memory.follow(limit.map(|limit| limit.saturating_sub(memory.used_bytes())), now);
+    }
+}
+
+/// Notes what has changed since the last look.
+pub fn look(node: &mut Node, now: Moment) {
+    let Node { vitals, engine, connections, metrics, name, .. } = node;
+    let pause = now.since(std::mem::replace(&mut vitals.looked, now));
+    if pause >= STANDSTILL {
+        vitals.chronicle.note(now, format!("{name} stood still for {} s", pause.as_secs()));
+    }
+    vitals.follow_catalog(engine, now);
+    vitals.follow_leaders(name, engine, now);
+    vitals.follow_room(engine, now);
+    vitals.syncs.follow(metrics.sync_times.totals(), metrics.sync_times.under_way(now), now);
+    let is_news = now.since(vitals.started) > PROXIES_BACK;
+    vitals.proxies.follow(connections.proxies_heard(), (&mut vitals.chronicle, is_news), now);
+    let present = conditions(node, now);
+    node.vitals.chronicle.follow(present, now);
+}
+
+/// The answer to an operator, with so many events at most.
+pub fn report(node: &mut Node, events: usize) -> VitalsReport {
+    let now = node.clock.now();
+    look(node, now);
+    let vitals = &node.vitals;
+    VitalsReport {
+        date_ms: node.clock.wall().get(),
+        events: vitals.chronicle.events(events, now),
+        conditions: vitals.chronicle.conditions(now),
+        proxies: vitals.proxies.signs(now),
+        slow_sync_ms: vitals.syncs.slow().map(millis),
+        disk_full_in_ms: vitals.disk.used_up_in().map(millis),
+        memory_full_in_ms: vitals.memory.used_up_in().map(millis),
+        is_memory_full: node.engine.memory().is_full(),
+        is_exposed: vitals.is_exposed,
+    }
+}
+
+fn conditions(node: &Node, now: Moment) -> BTreeMap<Condition, Moment> {
+    let Node { vitals, engine, .. } = node;
+    let version = engine.catalog().map_or(0, |catalog| catalog.version);
+    let own = [
+        (TroubleKind::DiskFills, engine.disks().room() < Room::Enough || vitals.disk.used_up_in().is_some()),
+        (TroubleKind::MemoryFills, engine.memory().is_full() || vitals.memory.used_up_in().is_some()),
+        (TroubleKind::SlowDisk, vitals.syncs.slow().is_some()),
+        (TroubleKind::ClockOff, engine.clocks().off_ms().unsigned_abs() > CLOCK_OFF_MS),
+        (TroubleKind::FileRefused, node.file_trouble.reason(version).is_some()),
+    ];
+    let mut present: BTreeMap<Condition, Moment> =
+        own.into_iter().filter(|(_, holds)| *holds).map(|(kind, _)| ((kind, node.name.to_string()), now)).collect();
+    for replica in engine.replicas() {
+        let differs = replica.verifications.1 == Some(Verdict::Different) || replica.failed.is_some();
+        let of_shard = [
+            (TroubleKind::ShardWithoutLeader, replica.group.leader().is_none()),
+            (TroubleKind::ReplicasDiffer, differs || replica.differs()),
+        ];
+        for (kind, _) in of_shard.into_iter().filter(|(_, holds)| *holds) {
+            present.insert((kind, shard_name(engine, replica.shard)), now);
+        }
+    }
+    let heard = node.connections.nodes_heard();
+    for peer in engine.peer_names() {
+        let incarnation = engine.catalog().and_then(|catalog| catalog.nodes.get(peer)?.incarnation);
+        let last = incarnation.and_then(|incarnation| heard.get(&incarnation).copied());
+        if last.is_none_or(|last| now.since(last) > PEER_SILENT_MAX) {
+            present.insert((TroubleKind::ProcessGone, peer.to_string()), last.unwrap_or(now));
+        }
+    }
+    present
+}
+
+fn shard_name(engine: &Engine, shard: ShardId) -> String {
+    let record = engine.catalog().and_then(|catalog| catalog.shard(shard));
+    record.map_or_else(|| shard.to_string(), |record| record.name.to_string())
+}
+
+fn millis(span: Duration) -> u64 {
+    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
+}
