@@ -65,6 +65,10 @@ impl Waiter {
         WAITER_BYTES + self.request.len() + keys
     }
 
+    const fn is_worker(&self) -> bool {
+        matches!(self.awaited, AwaitedType::Place | AwaitedType::Round)
+    }
+
     /// The slot that its answer belongs to.
     pub fn slot(&self) -> Slot {
         self.database.slot(self.keys.first().map_or(&[], |key| key))
@@ -91,6 +95,8 @@ struct Queue {
     all: BTreeSet<u64>,
     /// Those of them who read streams, by group: an entry is for one of a group, so the others are not tried.
     readers: BTreeMap<GroupName, BTreeSet<u64>>,
+    /// How many of them take the key for a group of workers.
+    workers: usize,
 }
 
 impl WaitQueues {
@@ -136,10 +142,9 @@ impl WaitQueues {
         numbers.filter_map(|number| self.waiters.get(number)).any(|waiter| waiter.awaited == awaited)
     }
 
-    /// Whether the first who waits for a key takes it for a group of workers.
+    /// Whether anybody who waits for a key takes it for a group of workers.
     pub fn is_group(&self, key: FullKey<'_>) -> bool {
-        let first = self.queue(key).and_then(|queue| self.waiters.get(queue.all.first()?));
-        first.is_some_and(|waiter| matches!(waiter.awaited, AwaitedType::Place | AwaitedType::Round))
+        self.queue(key).is_some_and(|queue| queue.workers > 0)
     }
 
     /// The groups in which somebody waits for entries of a key.
@@ -188,6 +193,7 @@ impl WaitQueues {
             let queues = self.queues.entry((waiter.database.slot(key), waiter.database)).or_default();
             let queue = queues.entry(key.clone()).or_default();
             queue.all.insert(number);
+            queue.workers += usize::from(waiter.is_worker());
             if waiter.awaited == AwaitedType::Stream {
                 queue.readers.entry(waiter.group.clone()).or_default().insert(number);
             }
@@ -207,6 +213,7 @@ impl WaitQueues {
             let Some(queues) = self.queues.get_mut(&place) else { continue };
             if let Some(queue) = queues.get_mut(key) {
                 queue.all.remove(&number);
+                queue.workers -= usize::from(waiter.is_worker());
                 if queue.readers.get_mut(&waiter.group).is_some_and(|rest| rest.remove(&number) && rest.is_empty()) {
                     queue.readers.remove(&waiter.group);
                 }

@@ -46,6 +46,16 @@ fn a_lock_goes_to_who_has_waited_longest_with_a_higher_token() {
 }
 
 #[test]
+fn a_client_that_waits_for_a_list_of_that_name_keeps_nobody_from_the_lock() {
+    let g = &mut keyspace();
+    block(g, 1, "BLPOP lock 0");
+    let token = say(g, T, "JOIN lock a 100 MAX 1");
+    block(g, 2, "GROUP.JOIN lock b 100 MAX 1 BLOCK 0");
+    assert_eq!(say(g, T, &format!("LEAVE lock a {}", token[0])), ["1"]);
+    assert!(matches!(served(g)[..], [(2, _)]));
+}
+
+#[test]
 fn wrong_requests_change_nothing() {
     let g = &mut keyspace();
     ["TASK.PUT queue x", "GROUP.SET g SHARES 4", "GROUP.SET g SHARES 4"]
