@@ -13,6 +13,12 @@ fn jobs_come_back_when_their_time_or_their_connection_ends() {
     let [mut worker, mut other] = addresses.each_ref().map(|address| Client::connect(address));
     worker.say("watch mail|reserve|touch 1|ignore mail|reserve|watch mail");
     Client::connect(&addresses[0]).await_field("stats-tube mail", "current-waiting: 1");
+    until("the ports in the status", || {
+        let text = String::from_utf8(cluster.run(&["status"]).stdout).unwrap();
+        let is_it =
+            |line: &str| line.starts_with("clients of beanstalkd: at ") && addresses.iter().all(|it| line.contains(it));
+        if text.lines().any(is_it) { Ok(()) } else { Err(text) }
+    });
     let began = Instant::now();
     assert_eq!([other.ask("use mail"), other.ask("put 0 0 3 2|hi")], ["USING mail", "INSERTED 1"]);
     assert_eq!(
