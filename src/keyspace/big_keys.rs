@@ -76,10 +76,11 @@ impl Keyspace {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Random;
+    use super::super::tests::{apply, tick, whole};
     use super::super::value::{Text, Value};
+    use super::super::{Loader, Random};
     use super::*;
-    use crate::topology::{Epoch, Slot};
+    use crate::topology::{Epoch, Level, Slot};
 
     fn text(bytes: usize) -> Value {
         Value::String(Text::raw(vec![0; bytes]))
@@ -91,6 +92,26 @@ mod tests {
         let mut all: Vec<u64> = records.map(|(_, it)| it.bytes()).filter(|it| *it >= BIG_KEY_BYTES_MIN).collect();
         all.sort_by_key(|bytes| Reverse(*bytes));
         all
+    }
+
+    #[test]
+    fn keys_of_all_types_are_known_in_a_loaded_state_and_go_when_they_expire() {
+        let (mut keyspace, big) = (whole(), "x".repeat(1 << 20));
+        keyspace.rise(Level(1));
+        for write in ["SET string", "RPUSH list", "SADD set", "HSET hash f", "ZADD zset 1", "XADD stream * f"] {
+            assert!(!apply(&mut keyspace, 1, &format!("{write} {big}")).starts_with('-'), "{write}");
+        }
+        apply(&mut keyspace, 1, "SET small 1");
+        apply(&mut keyspace, 1, "PEXPIRE list 5");
+        let told = keyspace.big_keys(ShardId(1), 64);
+        assert!(told.len() == 6 && told.iter().all(|it| it.key == it.kind), "{told:?}");
+        let mut loader = Loader::new();
+        keyspace.freeze().pieces(1 << 20).for_each(|piece| loader.push(&piece).unwrap());
+        let mut loaded = loader.finish().unwrap();
+        assert_eq!(loaded.big_keys(ShardId(1), 64), told);
+        tick(&mut loaded, 10);
+        loaded.sweep(Slot::of_key(b"list"), 1);
+        assert_eq!(loaded.big_keys(ShardId(1), 64).len(), 5);
     }
 
     #[test]

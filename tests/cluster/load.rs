@@ -44,7 +44,8 @@ fn nodes_know_who_makes_the_load_and_what_fails_without_a_majority() {
                 clients.iter_mut().for_each(|client| drop(reads.exec(client)));
             }
         });
-        await_load(&cluster, "n2", "the hot key is seen", |load| !load.hot_keys.is_empty() && load.clients == 4)
+        let is_busy = |load: &LoadReport| !load.hot_keys.is_empty() && !load.shards.is_empty() && load.clients == 4;
+        await_load(&cluster, "n2", "the hot key is seen", is_busy)
     });
     assert_eq!((&*busy.hot_keys[0].key, busy.hot_keys[0].writes_per_second), (r"hot\xff", 0));
     assert!(busy.commands["get"].requests > 0 && busy.shards.keys().map(|name| name.as_str()).eq(["a"]), "{busy:?}");

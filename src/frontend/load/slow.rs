@@ -37,7 +37,7 @@ pub enum WaitedFor {
     MovingSlot,
     /// The connection to its node had no room.
     FullLink,
-    /// Its shard sent it back, having too many writes.
+    /// Its shard sent it back, having no room for it now.
     BusyShard,
     /// It is about several shards.
     Locks,
@@ -71,7 +71,7 @@ impl WaitedFor {
             Self::LaggingReplica => "a replica that was behind",
             Self::MovingSlot => "a slot that was moving",
             Self::FullLink => "room on the connection to a node",
-            Self::BusyShard => "a shard with too many writes",
+            Self::BusyShard => "a shard that was too busy",
             Self::Locks => "the locks and logs of several shards",
             Self::LargeValue => "a large value",
             Self::Script => "its script and its shard",

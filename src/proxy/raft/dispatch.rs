@@ -155,14 +155,14 @@ impl Frontend<RaftShards> {
         let at = client.backend.queue_at(shard);
         let queue = &mut client.backend.queues[at];
         queue.refuse(&mut self.requests, key);
-        if let Some(waited_for) = delay::of_refusal(refusal.reason) {
-            queue.note_delay(waited_for, self.requests[key].born, self.now);
-        }
         let is_full = refusal.reason == RefusalReason::DiskFull && !self.requests[key].backend.maybe_taken;
         if refusal.reason != RefusalReason::Superseded && !goes_on && !is_full {
             queue.refusals += 1;
             let pause = pause_after(refusal.reason, queue.refusals, write);
             queue.not_before = queue.not_before.max(self.now + pause);
+        }
+        if let Some(waited_for) = delay::of_refusal(refusal.reason) {
+            queue.note_delay(waited_for, self.requests[key].born, queue.not_before.max(self.now));
         }
         let request = &self.requests[key];
         let outcome = match refusal.reason {

@@ -53,12 +53,15 @@ fn a_slow_request_says_what_it_waited_for() {
     };
     assert_eq!(after(redirected), "its shard's log and disks", "the new leader was found at once");
     let overloaded = |w: &mut World, got: &Got| {
-        pass(w, 100);
-        w.refuse(0, got, RefusalReason::Busy, None);
-        w.tick(20);
-        answer_at(w, 0);
+        let mut got = got.clone();
+        for pause_ms in [2, 4, 8] {
+            w.refuse(0, &got, RefusalReason::Busy, None);
+            w.tick(pause_ms);
+            got = w.take(0);
+        }
+        w.reply(0, &got, 11, "+OK\r\n");
     };
-    assert_eq!(after(overloaded), "a shard with too many writes");
+    assert_eq!(after(overloaded), "a shard that was too busy", "its pauses are all of its time");
     assert_eq!(after(|w, _| pass(w, 3000)), "a node that did not answer", "a time-out is slow too");
 }
 
