@@ -163,35 +163,33 @@ impl Inquiry<'_> {
     }
 
     async fn ask(self, targets: Vec<Target>, insights: &mut Insights) -> (Vec<NodeAnswer>, Option<Catalog>) {
-        let (mut tasks, events) = (JoinSet::new(), self.events);
-        let known = self.known.map(|catalog| (catalog.cluster, catalog.revision));
+        let (mut tasks, known) = (JoinSet::new(), self.known.map(|catalog| (catalog.cluster, catalog.revision)));
         for (i, target) in targets.iter().enumerate() {
             let (operator, target) = (self.operator.clone(), target.clone());
-            tasks.spawn(async move {
-                let mut asked = timeout(NODE_TIMEOUT, ask_node(&operator, &target, known)).await.ok()?;
-                let insight = match (&mut asked, events) {
-                    (Ok((connection, ..)), Some(events)) => {
-                        timeout(NODE_TIMEOUT, ask_insight(connection, events)).await.ok()
-                    }
-                    _ => None,
-                };
-                Some((i, asked.map(|(_, report, catalog)| (report, catalog)), insight.flatten()))
-            });
+            tasks.spawn(async move { (i, timeout(NODE_TIMEOUT, ask_node(&operator, &target, known)).await) });
         }
         let silent = |target| NodeAnswer { target, report: Err("no answer within 1 s".to_owned()) };
         let mut answers: Vec<NodeAnswer> = targets.into_iter().map(silent).collect();
-        let mut catalog = None;
+        let (mut catalog, mut connections) = (None, Vec::new());
         while let Some(joined) = tasks.join_next().await {
             match joined {
-                Ok(Some((i, Ok((report, its_catalog)), insight))) => {
-                    insights.extend(insight.map(|insight| (answers[i].target.node.clone(), insight)));
+                Ok((i, Ok(Ok((connection, report, its_catalog))))) => {
+                    connections.extend(self.events.map(|events| (answers[i].target.node.clone(), connection, events)));
                     answers[i].report = Ok(report);
                     catalog = newest(catalog, its_catalog);
                 }
-                Ok(Some((i, Err(error), _))) => answers[i].report = Err(error.reason().to_owned()),
-                Ok(None) | Err(_) => {}
+                Ok((i, Ok(Err(error)))) => answers[i].report = Err(error.reason().to_owned()),
+                Ok((_, Err(_))) | Err(_) => {}
             }
         }
+        // Only now, so that they can say whether they have heard those meanwhile who were silent here.
+        let mut tasks = JoinSet::new();
+        for (node, mut connection, events) in connections {
+            tasks.spawn(async move {
+                Some((node, timeout(NODE_TIMEOUT, ask_insight(&mut connection, events)).await.ok()??))
+            });
+        }
+        insights.extend(tasks.join_all().await.into_iter().flatten());
         (answers, catalog)
     }
 }

@@ -6,7 +6,7 @@ use super::args::StatusArgs;
 use super::gather::Inquiry;
 use super::overview::text::TextSheet;
 use super::overview::troubles::Trouble;
-use super::overview::{Facts, StatusWithTroubles};
+use super::overview::{ClusterFacts, StatusWithTroubles};
 use super::report::StatusReport;
 use super::{print, print_json, redis, watch};
 use crate::cluster_view::accepted::AcceptedFile;
@@ -24,7 +24,7 @@ pub async fn run(args: &StatusArgs) -> anyhow::Result<()> {
     let operator = args.secret.operator("status", &args.config)?;
     let (gathered, insights) = Inquiry { operator: &operator, known: None, events: Some(0) }.gather(&config).await;
     let (report, now_ms) = (StatusReport::of(&gathered).beside(&gathered, &config), Clock::system().wall().get());
-    let troubles = Facts::of(&gathered, &insights, &report, now_ms).troubles();
+    let troubles = ClusterFacts::of(&gathered, &insights, &report, now_ms).troubles();
     let text = || format!("{}\n{}", report.table(), report.tls.lines(now_ms / 1000).join("\n"));
     show(&report, text, &troubles, args.json)?;
     if gathered.is_silent() {

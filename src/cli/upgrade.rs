@@ -122,7 +122,7 @@ fn may_stop(gathered: &Gathered, catalog: &Catalog, node: &NodeName, json: bool)
 }
 
 /// Why a node should not be stopped.
-enum Needed {
+pub enum Needed {
     /// For now.
     Lagging(String),
     /// It never can without a pause.
@@ -137,7 +137,7 @@ impl Needed {
     }
 }
 
-fn needed(gathered: &Gathered, catalog: &Catalog, node: &NodeName) -> Option<Needed> {
+pub fn needed(gathered: &Gathered, catalog: &Catalog, node: &NodeName) -> Option<Needed> {
     let mut reasons = catalog.shards.iter().filter_map(|shard| needed_by(gathered, shard, node));
     // Of what passes and what does not, the first is said.
     reasons.next().map(|first| match first {
@@ -158,15 +158,18 @@ fn needed_by(gathered: &Gathered, shard: &ShardRecord, node: &NodeName) -> Optio
         return None;
     }
     let is_in_step = |applied: u64| applied + LAG_MAX >= leader.committed.0;
-    let reports = gathered.replicas(shard.id).map(|(_, replica)| replica);
+    // A replica on a full disk takes no writes that add, however near it is now.
+    let reports =
+        gathered.answers.iter().filter_map(|answer| answer.report.as_ref().ok()).filter(|it| !it.disk.is_full);
+    let reports = reports.flat_map(|report| &report.replicas).filter(|replica| replica.shard == shard.id);
     let others = reports.filter(|r| r.replica != here.id && leader.voters.contains(&r.replica) && r.failed.is_none());
     let in_step = others.filter(|replica| is_in_step(replica.applied.0)).count();
     match leader.voters.len() {
         voters if in_step * 2 > voters => None,
         1 | 2 => Some(Needed::Alone(format!("{what} has too few replicas to be served without it"))),
-        voters => {
-            Some(Needed::Lagging(format!("of the {voters} replicas of {what} only {in_step} others are in step")))
-        }
+        voters => Some(Needed::Lagging(format!(
+            "of the {voters} replicas of {what} only {in_step} others are in step and have room"
+        ))),
     }
 }
 

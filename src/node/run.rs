@@ -302,12 +302,13 @@ async fn open(options: &NodeOptions) -> Result<(SharedNode, TcpListener, Option<
     let is_public = listener.local_addr().is_ok_and(|address| !address.ip().is_loopback());
     let metrics = Arc::new(NodeMetrics::new(options.lost_lines.clone(), options.keyring.clone(), is_public));
     let (log, returned) = start_log(name, log, &clock, &metrics);
+    let vitals = Vitals::new(name, &engine, is_public, clock.now());
     let mut node = Node {
         engine,
         connections: Connections::default(),
         links: Links::default(),
         data,
-        vitals: Vitals::new(name, is_public, clock.now()),
+        vitals,
         clock,
         name: name.clone(),
         file: watch::Sender::new(options.config.clone()).subscribe(),

@@ -5,6 +5,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::topology::NodeName;
+
 /// A node keeps so many events.
 pub const EVENTS_MAX: usize = 1000;
 /// A clock that is further off than this is a trouble.
@@ -95,6 +97,8 @@ pub struct VitalsReport {
     pub events: Vec<EventReport>,
     /// What is wrong now, as far as it can see that alone.
     pub conditions: Vec<ConditionReport>,
+    /// The nodes that it has heard in the last second.
+    pub heard: Vec<NodeName>,
     /// The proxies that it hears, and those that it misses.
     pub proxies: Vec<ProxySign>,
     /// How long its disk takes to sync, if that is long.
@@ -116,6 +120,9 @@ pub struct EventReport {
     pub ago_ms: u64,
     /// What, for people.
     pub says: String,
+    /// Whether it is about a node or a leader that this one misses, which may be its own fault.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_of_others: bool,
 }
 
 /// Something that is wrong.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use crate::cli::gather::Insights;
+use crate::protocol::vitals::EventReport;
 use crate::topology::NodeName;
 
 /// What two nodes say in the same words within this time is one event.
@@ -25,22 +26,29 @@ pub struct ClusterEvent {
 pub fn merged(insights: &Insights) -> Vec<ClusterEvent> {
     let of_nodes = insights.iter().flat_map(|(node, insight)| {
         // Oldest first, which stays so among those of one moment.
-        insight.vitals.events.iter().rev().map(move |it| (insight.at_ms.saturating_sub(it.ago_ms), node, &*it.says))
+        insight.vitals.events.iter().rev().map(move |it| (insight.at_ms.saturating_sub(it.ago_ms), node, it))
     });
-    let mut all: Vec<(u64, &NodeName, &str)> = of_nodes.collect();
-    all.sort_by_key(|(at_ms, ..)| *at_ms);
-    let mut last: BTreeMap<&str, (u64, Vec<&NodeName>)> = BTreeMap::new();
-    all.retain(|(at_ms, node, says)| match last.get_mut(says) {
-        Some((first_ms, nodes)) if at_ms - *first_ms <= SAME_WITHIN_MS && !nodes.contains(node) => {
-            nodes.push(node);
-            false
+    let mut told: Vec<(u64, &NodeName, &EventReport)> = of_nodes.collect();
+    told.sort_by_key(|(at_ms, ..)| *at_ms);
+    // Each event with all who saw it, and where the last one in these words is.
+    let mut all: Vec<(u64, &EventReport, Vec<&NodeName>)> = Vec::new();
+    let mut last: BTreeMap<&str, usize> = BTreeMap::new();
+    for (at_ms, node, event) in told {
+        match last.get(&*event.says).map(|at| &mut all[*at]) {
+            Some((first_ms, _, nodes)) if at_ms - *first_ms <= SAME_WITHIN_MS && !nodes.contains(&node) => {
+                nodes.push(node)
+            }
+            _ => {
+                last.insert(&event.says, all.len());
+                all.push((at_ms, event, vec![node]));
+            }
         }
-        _ => {
-            last.insert(says, (*at_ms, vec![node]));
-            true
-        }
-    });
-    let event =
-        |(at_ms, node, says): (u64, &NodeName, &str)| ClusterEvent { at_ms, node: node.clone(), says: says.to_owned() };
+    }
+    let event = |(at_ms, event, nodes): (u64, &EventReport, Vec<&NodeName>)| {
+        // To a node that is cut off, all others are gone.
+        let is_doubtful = event.is_of_others && nodes.len() == 1 && insights.len() > 1;
+        let says = if is_doubtful { format!("{}, as {} sees it", event.says, nodes[0]) } else { event.says.clone() };
+        ClusterEvent { at_ms, node: nodes[0].clone(), says }
+    };
     all.into_iter().rev().map(event).collect()
 }

@@ -1,9 +1,11 @@
 //! The answers to the first two questions: can clients work, and is data in danger?
 
+use std::collections::BTreeSet;
+
 use super::figures::{age, grouped, latency, share};
 use super::health::ShardHealth;
 use super::troubles::{Trouble, subject};
-use super::{Facts, Finding, Severity};
+use super::{ClusterFacts, Finding, Severity};
 use crate::protocol::prose::{count_of, named};
 use crate::protocol::vitals::TroubleKind;
 use crate::topology::SLOT_COUNT;
@@ -14,87 +16,138 @@ impl Finding {
     }
 }
 
-fn first(troubles: &[Trouble], kind: TroubleKind) -> Option<&Trouble> {
-    troubles.iter().find(|trouble| trouble.kind == kind)
+/// What the first trouble of a kind says.
+fn by_trouble(troubles: &[Trouble], kind: TroubleKind, word: &'static str) -> Option<Finding> {
+    troubles
+        .iter()
+        .find(|trouble| trouble.kind == kind)
+        .map(|trouble| Finding::new(trouble.severity, word, &trouble.says))
 }
 
-fn data_shards<'a, 'b>(facts: &'a Facts<'b>, is: impl Fn(&ShardHealth<'b>) -> bool) -> Vec<&'a ShardHealth<'b>> {
-    facts.shards.iter().filter(|shard| !shard.is_catalog() && is(shard)).collect()
+/// None if there are none.
+fn data_shards<'a, 'b>(
+    facts: &'a ClusterFacts<'b>,
+    is: impl Fn(&ShardHealth<'b>) -> bool,
+) -> Option<Vec<&'a ShardHealth<'b>>> {
+    let shards: Vec<_> = facts.shards.iter().filter(|shard| !shard.is_catalog() && is(shard)).collect();
+    (!shards.is_empty()).then_some(shards)
 }
 
-pub fn clients(facts: &Facts<'_>, troubles: &[Trouble]) -> Finding {
-    let (load, critical) = (&facts.load, |word, says: &str| Finding::new(Severity::Critical, word, says));
-    let waiting = data_shards(facts, |shard| shard.status.slots > 0 && facts.is_leaderless(shard));
+/// The worst that clients meet.
+pub fn clients(facts: &ClusterFacts<'_>, troubles: &[Trouble]) -> Finding {
     if facts.gathered.is_silent() {
-        return critical("UNKNOWN", "no node answers here");
+        return Finding::new(Severity::Critical, "UNKNOWN", "no node answers here");
     } else if facts.gathered.catalog.is_none() {
-        return critical("WAIT", "there is no cluster yet");
-    } else if !waiting.is_empty() {
-        let slots = share(waiting.iter().map(|shard| u64::from(shard.status.slots)).sum(), SLOT_COUNT as u64);
-        let trouble =
-            first(troubles, TroubleKind::ShardLost).or_else(|| first(troubles, TroubleKind::ShardWithoutLeader));
-        let since = trouble.and_then(|trouble| trouble.since_ms);
-        let since = since.map_or_else(String::new, |since| format!(" for {}", age(facts.now_ms.saturating_sub(since))));
-        let (wait, fail) = (grouped(load.waiting), grouped(load.all.errors_per_second));
-        let says = format!(
-            "no leader of {}{since}, {slots} of all slots; requests: {wait} wait, {fail} a second fail",
-            subject(&waiting)
-        );
-        return critical("WAIT", &says);
-    } else if let Some(trouble) = first(troubles, TroubleKind::RequestsFail) {
-        return critical("FAIL", &trouble.says);
-    } else if let Some(trouble) = first(troubles, TroubleKind::SlowAnswers) {
-        return Finding::new(Severity::Warning, "SLOW", &trouble.says);
+        return Finding::new(Severity::Critical, "WAIT", "there is no cluster yet");
     }
-    let missed = facts.missed_proxies();
-    let has_proxy = facts.status.proxies.iter().any(|proxy| missed.iter().all(|(it, _)| it.run_id != proxy.run_id));
-    if !has_proxy && (load.clients == 0 || !missed.is_empty()) {
-        let severity = if missed.is_empty() { Severity::Warning } else { Severity::Critical };
-        return Finding::new(severity, "NO PROXY", "each shard has a leader, but no proxy speaks to the nodes");
-    }
-    let mut says = format!(
-        "{}, {} requests a second",
-        count_of(load.clients as usize, "client"),
-        grouped(load.all.requests_per_second)
-    );
-    if let Some((p50, p99)) = load.all.p50_us.zip(load.all.p99_us) {
-        says += &format!(", p50 {}, p99 {}", latency(p50), latency(p99));
-    }
-    Finding::new(Severity::Fine, "OK", says)
+    leaderless(facts)
+        .or_else(|| by_trouble(troubles, TroubleKind::RequestsFail, "FAIL"))
+        .or_else(|| full(facts))
+        .or_else(|| without_proxies(facts))
+        .or_else(|| parked(facts))
+        .or_else(|| by_trouble(troubles, TroubleKind::SlowAnswers, "SLOW"))
+        .unwrap_or_else(|| Finding::new(Severity::Fine, "OK", served(facts)))
 }
 
-pub fn data(facts: &Facts<'_>, troubles: &[Trouble]) -> Finding {
+fn leaderless(facts: &ClusterFacts<'_>) -> Option<Finding> {
+    let shards = data_shards(facts, |shard| shard.status.slots > 0 && facts.is_leaderless(shard))?;
+    let slots = share(shards.iter().map(|shard| u64::from(shard.status.slots)).sum(), SLOT_COUNT as u64);
+    let since = facts.leaderless_since(&shards);
+    let since = since.map_or_else(String::new, |since| format!(" for {}", age(facts.now_ms.saturating_sub(since))));
+    let (wait, fail) = (grouped(facts.load.waiting), grouped(facts.load.all.errors_per_second));
+    let says = format!(
+        "no leader of {}{since}, {slots} of all slots; requests: {wait} wait, {fail} a second fail",
+        subject(&shards)
+    );
+    Some(Finding::new(Severity::Critical, "WAIT", says))
+}
+
+fn full(facts: &ClusterFacts<'_>) -> Option<Finding> {
+    let has_no_memory = |shard: &ShardHealth<'_>| {
+        shard.leader.and_then(|it| facts.insights.get(it)).is_some_and(|it| it.vitals.is_memory_full)
+    };
+    let by_disks = data_shards(facts, ShardHealth::is_full).map(|shards| (shards, "disks are"));
+    let (shards, what) = by_disks.or_else(|| Some((data_shards(facts, has_no_memory)?, "memory is")))?;
+    Some(Finding::new(
+        Severity::Critical,
+        "FULL",
+        format!("writes that add are refused on {}: the {what} full", subject(&shards)),
+    ))
+}
+
+fn without_proxies(facts: &ClusterFacts<'_>) -> Option<Finding> {
+    let hearing = &facts.hearing;
+    let has_proxy = facts.status.proxies.iter().any(|proxy| !hearing.misses(&proxy.run_id));
+    let hit = hearing.missed_proxies.iter().map(|(sign, _)| &*sign.name).chain(hearing.cut_proxies.keys().copied());
+    let none =
+        |severity| Finding::new(severity, "NO PROXY", "each shard has a leader, but no proxy speaks to the nodes");
+    match (named(hit), has_proxy) {
+        (Some(names), true) => Some(Finding::new(
+            Severity::Warning,
+            "PARTLY",
+            format!("clients of {names} may need another proxy; {}", served(facts)),
+        )),
+        (Some(_), false) => Some(none(Severity::Critical)),
+        (None, false) if facts.load.clients == 0 => Some(none(Severity::Warning)),
+        (None, _) => None,
+    }
+}
+
+fn parked(facts: &ClusterFacts<'_>) -> Option<Finding> {
+    let waiting = Some(facts.load.waiting).filter(|waiting| *waiting > 0)?;
+    Some(Finding::new(
+        Severity::Warning,
+        "WAIT",
+        format!("requests that wait for a node: {}; {}", grouped(waiting), served(facts)),
+    ))
+}
+
+fn served(facts: &ClusterFacts<'_>) -> String {
+    let (clients, all) = (count_of(facts.load.clients as usize, "client"), facts.load.all);
+    let times = all.p50_us.zip(all.p99_us).map(|(p50, p99)| format!(", p50 {}, p99 {}", latency(p50), latency(p99)));
+    format!("{clients}, {} requests a second{}", grouped(all.requests_per_second), times.unwrap_or_default())
+}
+
+/// The worst that there is to say of the data.
+pub fn data(facts: &ClusterFacts<'_>, troubles: &[Trouble]) -> Finding {
     if facts.gathered.is_silent() {
-        return Finding::new(Severity::Warning, "UNKNOWN", "all that was acknowledged is on the disks of the nodes");
-    } else if let Some(trouble) = first(troubles, TroubleKind::ShardLost) {
-        return Finding::new(Severity::Critical, "LOST", &trouble.says);
-    } else if let Some(trouble) = first(troubles, TroubleKind::ReplicasDiffer) {
-        return Finding::new(Severity::Critical, "IN DANGER", &trouble.says);
+        return Finding::new(Severity::Warning, "UNKNOWN", "nodes that only stop lose nothing");
+    } else if facts.gathered.catalog.is_none() {
+        return Finding::new(Severity::Warning, "NONE", "the nodes that answer have no data");
     }
-    let mut dangers = Vec::new();
-    let stopped = data_shards(facts, |shard| facts.is_leaderless(shard) && shard.lacking() > 0);
-    if !stopped.is_empty() {
-        let nodes: std::collections::BTreeSet<_> = stopped.iter().flat_map(|shard| &shard.away).collect();
-        let disks =
-            named(nodes).map_or_else(|| "disks that are lost".to_owned(), |nodes| format!("the disks of {nodes}"));
-        dangers.push(format!("the last writes of {} may be only on {disks}", subject(&stopped)));
-    }
-    let without_spare = data_shards(facts, ShardHealth::has_no_spare);
-    if !without_spare.is_empty() {
-        dangers.push(format!("one more failure stops {}", subject(&without_spare)));
-    }
-    if !dangers.is_empty() {
-        return Finding::new(Severity::Warning, "NOTHING LOST", dangers.join("; "));
-    }
+    by_trouble(troubles, TroubleKind::ShardLost, "LOST")
+        .or_else(|| by_trouble(troubles, TroubleKind::ReplicasDiffer, "IN DANGER"))
+        .or_else(|| thinned(facts))
+        .unwrap_or_else(|| kept(facts))
+}
+
+fn thinned(facts: &ClusterFacts<'_>) -> Option<Finding> {
+    let stopped = data_shards(facts, |shard| facts.is_leaderless(shard)).map(|shards| {
+        match named(shards.iter().flat_map(|shard| &shard.away).collect::<BTreeSet<_>>()) {
+            Some(nodes) => format!("keep the disks of {nodes}, which may have the last writes of {}", subject(&shards)),
+            None => format!("the disks of {} are all there", subject(&shards)),
+        }
+    });
+    let full =
+        data_shards(facts, ShardHealth::is_full).map(|shards| format!("no majority of {} has room", subject(&shards)));
+    let thin = data_shards(facts, ShardHealth::has_no_spare)
+        .map(|shards| format!("one more failure stops {}", subject(&shards)));
+    let says = stopped.into_iter().chain(full).chain(thin).reduce(|says, more| says + "; " + &more)?;
+    Some(Finding::new(Severity::Warning, "NOTHING LOST", says))
+}
+
+fn kept(facts: &ClusterFacts<'_>) -> Finding {
     let backup = facts.status.backup.as_ref().map_or_else(String::new, |backup| format!("; {}", backup.line()));
-    let single = data_shards(facts, |shard| shard.voters == 1);
-    match data_shards(facts, |_| true).iter().map(|shard| shard.answering).min() {
-        None => Finding::new(Severity::Fine, "NONE", "there is no cluster yet"),
-        Some(_) if !single.is_empty() => {
-            Finding::new(Severity::Fine, "NOTHING LOST", format!("only one replica keeps {}{backup}", subject(&single)))
-        }
-        Some(fewest) => {
-            Finding::new(Severity::Fine, "SAFE", format!("each shard is on {fewest} disks or more{backup}"))
-        }
+    if let Some(shards) = data_shards(facts, |shard| shard.voters == 1) {
+        return Finding::new(
+            Severity::Fine,
+            "NOTHING LOST",
+            format!("only one replica keeps {}{backup}", subject(&shards)),
+        );
     }
+    // In the moment of an election nobody hears a leader.
+    let disks =
+        |shard: &ShardHealth<'_>| if shard.leader.is_some() { shard.working } else { shard.living - shard.full.len() };
+    let fewest = facts.shards.iter().filter(|shard| !shard.is_catalog()).map(disks).min().unwrap_or(0);
+    Finding::new(Severity::Fine, "SAFE", format!("each shard is on {fewest} disks or more{backup}"))
 }

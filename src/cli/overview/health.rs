@@ -2,86 +2,119 @@
 
 use std::collections::BTreeMap;
 
+use super::hearing::Hearing;
 use crate::cli::gather::Gathered;
-use crate::cli::membership::is_stranger;
 use crate::cli::report::{ShardStatus, StatusReport};
-use crate::protocol::control::{NodeReport, ReplicaReport};
+use crate::protocol::control::ReplicaReport;
 use crate::protocol::frame::Role;
-use crate::topology::{NodeName, ReplicaId, ShardId, ShardRecord};
+use crate::topology::{NodeName, ReplicaId, ReplicaRecord, ShardId, ShardRecord};
 
 /// One Raft group.
 pub struct ShardHealth<'a> {
     pub record: &'a ShardRecord,
     pub status: &'a ShardStatus,
-    /// The node that says it leads; or one that does not answer here, and that most voters follow.
+    /// The node that says it leads; or one that does not answer here, and that the others follow.
     pub leader: Option<&'a NodeName>,
     pub voters: usize,
-    /// The voters that answered and could vote.
-    pub answering: usize,
-    /// Those of them that have the leader's state and hear it.
+    /// The voters that could vote: they answered, or other nodes hear them.
+    pub living: usize,
+    /// Those of them that have the leader's state, hear it, and have room for what it sends.
     pub working: usize,
-    /// The nodes of the voters that did not answer.
+    /// The nodes of the voters that nobody hears, or that have come back without their disks.
     pub away: Vec<&'a NodeName>,
-    /// The nodes of replicas that answered and count for nothing: they stopped, hear no leader, or are not made yet.
+    /// The nodes of the voters whose disks are nearly full.
+    pub full: Vec<&'a NodeName>,
+    /// The nodes of the other replicas that count for nothing: they stopped, hear no leader, or are not made yet.
     pub idle: Vec<&'a NodeName>,
+    /// Whether so many of its voters' disks were given up that the rest is no majority.
+    pub is_beyond_cure: bool,
 }
 
 impl<'a> ShardHealth<'a> {
     /// Of all groups, the catalog's first.
-    pub fn all(gathered: &'a Gathered, status: &'a StatusReport) -> Vec<Self> {
+    pub fn all(gathered: &'a Gathered, status: &'a StatusReport, hearing: &Hearing<'a>) -> Vec<Self> {
         let Some(catalog) = &gathered.catalog else { return Vec::new() };
-        let reports = gathered.answers.iter().filter_map(|answer| answer.report.as_ref().ok());
-        let nodes: BTreeMap<&NodeName, &NodeReport> =
-            reports.filter(|report| !is_stranger(catalog, report)).map(|report| (&report.node, report)).collect();
-        let replicas: BTreeMap<ReplicaId, &ReplicaReport> =
-            nodes.values().flat_map(|node| &node.replicas).map(|replica| (replica.replica, replica)).collect();
+        let replicas: BTreeMap<ReplicaId, &ReplicaReport> = hearing
+            .members
+            .values()
+            .flat_map(|node| &node.replicas)
+            .map(|replica| (replica.replica, replica))
+            .collect();
         let statuses = status.catalog.iter().chain(&status.shards);
-        let of = |(record, status)| Self::of(record, status, &replicas, |node| nodes.contains_key(node));
-        catalog.shards.iter().zip(statuses).map(of).collect()
+        catalog
+            .shards
+            .iter()
+            .zip(statuses)
+            .map(|(record, status)| Self::of(record, status, &replicas, hearing))
+            .collect()
     }
 
     fn of(
         record: &'a ShardRecord,
         status: &'a ShardStatus,
         replicas: &BTreeMap<ReplicaId, &ReplicaReport>,
-        answers: impl Fn(&NodeName) -> bool,
+        hearing: &Hearing<'_>,
     ) -> Self {
         let told = || record.all_replicas().filter_map(|replica| replicas.get(&replica.id));
         let best =
             told().filter(|it| !it.voters.is_empty()).max_by_key(|it| (it.term, it.role == Role::Leader, it.applied));
         let voters = best.map_or_else(|| record.replicas.iter().map(|it| it.id).collect(), |it| it.voters.clone());
-        let is_followed = |id| told().filter(|it| it.leader == Some(id)).count() > voters.len() / 2;
-        let unseen = record.all_replicas().find(|replica| !answers(&replica.node) && is_followed(replica.id));
-        let leader = status.leader.as_ref().or(unseen.map(|replica| &replica.node));
-        let (away, idle) = Default::default();
-        let mut health = Self { record, status, leader, voters: voters.len(), answering: 0, working: 0, away, idle };
+        let leads_unseen = |replica: &&ReplicaRecord| {
+            let needed = if hearing.unseen.contains_key(&replica.node) { 1 } else { voters.len() / 2 + 1 };
+            !hearing.members.contains_key(&replica.node)
+                && told().filter(|it| it.leader == Some(replica.id)).count() >= needed
+        };
+        let leader = status.leader.as_ref().or(record.all_replicas().find(leads_unseen).map(|replica| &replica.node));
+        // One that has not answered may know of newer voters.
+        let all_told = record.all_replicas().all(|replica| replicas.contains_key(&replica.id));
+        let left = record.all_replicas().filter(|replica| voters.contains(&replica.id)).count();
+        let is_beyond_cure = status.lost || leader.is_none() && all_told && left <= voters.len() / 2;
+        let (living, working, away, full, idle) = Default::default();
+        let mut health =
+            Self { record, status, leader, voters: voters.len(), living, working, away, full, idle, is_beyond_cure };
         for replica in record.all_replicas() {
-            let (votes, report) = (voters.contains(&replica.id), replicas.get(&replica.id));
-            if !answers(&replica.node) {
-                health.away.extend(votes.then_some(&replica.node));
-                continue;
-            }
-            // One that its node has not formed yet will vote in a moment.
-            let may_vote = votes && report.is_none_or(|it| it.failed.is_none());
-            let works = may_vote && report.is_none_or(|it| it.leader.is_some() && it.applied.get() > 0);
-            health.answering += usize::from(may_vote);
-            health.working += usize::from(works);
-            health.idle.extend((!works).then_some(&replica.node));
+            health.count(&replica.node, voters.contains(&replica.id), replicas.get(&replica.id).copied(), hearing);
         }
         health
+    }
+
+    fn count(&mut self, node: &'a NodeName, votes: bool, report: Option<&ReplicaReport>, hearing: &Hearing<'_>) {
+        let member = hearing.members.get(node);
+        if member.is_none() && !hearing.unseen.contains_key(node) {
+            return self.away.extend(votes.then_some(node));
+        }
+        // One that its node has not formed yet will vote in a moment.
+        let lives = votes && report.is_none_or(|it| it.failed.is_none());
+        self.living += usize::from(lives);
+        if lives && member.is_some_and(|member| member.disk.is_full) {
+            self.full.push(node);
+        } else if lives && report.is_none_or(|it| it.leader.is_some() && it.applied.get() > 0) {
+            self.working += 1;
+        } else {
+            self.idle.push(node);
+        }
     }
 
     pub fn is_catalog(&self) -> bool {
         self.record.id == ShardId::CATALOG
     }
 
-    /// How many more voters it needs for a majority.
-    pub const fn lacking(&self) -> usize {
-        (self.voters / 2 + 1).saturating_sub(self.answering)
+    const fn majority(&self) -> usize {
+        self.voters / 2 + 1
     }
 
-    /// Whether it has a leader, and has used up the failures that it was made for.
+    /// How many more voters it needs to elect a leader.
+    pub const fn lacking(&self) -> usize {
+        self.majority().saturating_sub(self.living)
+    }
+
+    /// Whether it could elect one, and no majority has room for writes.
+    pub const fn is_full(&self) -> bool {
+        self.lacking() == 0 && self.living - self.full.len() < self.majority()
+    }
+
+    /// Whether it serves, and has used up the failures that it was made for.
     pub const fn has_no_spare(&self) -> bool {
-        self.leader.is_some() && self.working < self.voters && self.working <= self.voters / 2 + 1
+        self.leader.is_some() && !self.is_full() && self.working < self.voters && self.working <= self.majority()
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::events::{self, ClusterEvent};
 use super::onsets::Onsets;
 use super::troubles::Trouble;
-use super::{Facts, Overview};
+use super::{ClusterFacts, Overview};
 use crate::cli::gather::{Gathered, Inquiry};
 use crate::cli::keys::SecretFlag;
 use crate::cli::redis::{self, RedisStatus};
@@ -106,7 +106,7 @@ impl Lookout {
             ShardsFile::Cluster(config) => {
                 let (gathered, insights) = self.inquiry(EVENTS_NEWEST).gather(config).await;
                 let status = StatusReport::of(&gathered).beside(&gathered, config);
-                let facts = Facts::of(&gathered, &insights, &status, self.clock.wall().get());
+                let facts = ClusterFacts::of(&gathered, &insights, &status, self.clock.wall().get());
                 let mut troubles = facts.troubles();
                 // Where processes watch the same file, they have said it.
                 if troubles.iter().all(|trouble| trouble.kind != TroubleKind::FileRefused) {
@@ -123,17 +123,27 @@ impl Lookout {
         }
     }
 
-    /// Takes the files anew if they have changed. Those that cannot be used leave all as it is.
+    /// Takes the files anew if they have changed. One that cannot be used leaves what was read of it before.
     fn follow_files(&mut self) {
         let sights = [look(&self.config), self.secret.path(&self.config).map_or(Sight::Missing, |path| look(&path))];
         // A pipe can be read only once.
         if sights == self.sights || matches!(self.sights[0], Sight::Unreadable(_)) && self.refused.is_none() {
             return;
         }
-        match Self::new(&self.operator.name, self.config.clone(), self.secret.clone()) {
-            Ok(new) => (self.file, self.refused, self.operator) = (new.file, new.refused, new.operator),
+        self.sights = sights;
+        match AcceptedFile::beside(&self.config).load(&self.config) {
+            Ok(loaded) => (self.file, self.refused) = loaded,
+            Err(error) => self.refused = Some(error.to_string()),
+        }
+        match self.secret.operator(&self.operator.name, &self.config) {
+            Ok(operator) => {
+                // A file that is broken does not lower what is demanded of the nodes.
+                if !operator.keyring.load().keys.is_empty() {
+                    operator.keyring.update(|credentials| credentials.access = self.file.access());
+                }
+                self.operator = operator;
+            }
             Err(error) => self.refused = Some(format!("{error:#}")),
         }
-        self.sights = sights;
     }
 }

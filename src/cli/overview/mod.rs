@@ -7,6 +7,7 @@ pub mod events;
 pub mod figures;
 mod findings;
 mod health;
+mod hearing;
 pub mod load;
 pub mod lookout;
 mod onsets;
@@ -31,6 +32,7 @@ use crate::topology::ShardName;
 use events::ClusterEvent;
 use figures::{age, grouped};
 use health::ShardHealth;
+use hearing::Hearing;
 use load::{ClusterLoad, Rates};
 use onsets::Onsets;
 use slots::SlotMap;
@@ -122,10 +124,11 @@ pub struct ProcessLine {
 }
 
 /// What was gathered, and what follows from it for all who judge.
-pub struct Facts<'a> {
+pub struct ClusterFacts<'a> {
     gathered: &'a Gathered,
     insights: &'a Insights,
     status: &'a StatusReport,
+    hearing: Hearing<'a>,
     /// The catalog's group first.
     shards: Vec<ShardHealth<'a>>,
     load: ClusterLoad,
@@ -144,25 +147,19 @@ pub struct StatusWithTroubles<'a, S> {
     pub troubles: &'a [Trouble],
 }
 
-impl<'a> Facts<'a> {
+impl<'a> ClusterFacts<'a> {
     /// Puts them together.
     pub fn of(gathered: &'a Gathered, insights: &'a Insights, status: &'a StatusReport, now_ms: u64) -> Self {
-        let mut onsets: BTreeMap<(&str, &str), u64> = BTreeMap::new();
-        for insight in insights.values() {
-            for condition in &insight.vitals.conditions {
-                let since = insight.at_ms.saturating_sub(condition.for_ms);
-                let first = onsets.entry((&condition.kind, &condition.about)).or_insert(since);
-                *first = since.min(*first);
-            }
-        }
-        let (shards, load) = (ShardHealth::all(gathered, status), ClusterLoad::of(insights, gathered.catalog.as_ref()));
-        Self { gathered, insights, status, shards, load, onsets, now_ms }
+        let hearing = Hearing::of(gathered, insights);
+        let (shards, load) =
+            (ShardHealth::all(gathered, status, &hearing), ClusterLoad::of(insights, gathered.catalog.as_ref()));
+        Self { gathered, insights, status, onsets: onsets::of_nodes(insights, &hearing), hearing, shards, load, now_ms }
     }
 }
 
 impl Overview {
     /// Of a cluster of nodes. `troubles`: those of the facts, and what the caller knows besides.
-    fn of(facts: Facts<'_>, mut troubles: Vec<Trouble>, onsets: &mut Onsets) -> Self {
+    fn of(facts: ClusterFacts<'_>, mut troubles: Vec<Trouble>, onsets: &mut Onsets) -> Self {
         onsets.carry(&mut troubles, facts.now_ms);
         let status = facts.status;
         let waiting: Vec<&ShardHealth<'_>> = facts.shards.iter().filter(|shard| facts.is_leaderless(shard)).collect();
@@ -218,7 +215,7 @@ fn raw(value: &impl Serialize) -> Box<RawValue> {
     serde_json::value::to_raw_value(value).expect("a status is plain data")
 }
 
-fn shard_lines(facts: &Facts<'_>) -> Vec<ShardLine> {
+fn shard_lines(facts: &ClusterFacts<'_>) -> Vec<ShardLine> {
     let mut moves: BTreeMap<&ShardName, Vec<String>> = BTreeMap::new();
     for MoveStatus { from, to, slots_left, eta_ms, .. } in
         facts.status.progress.moves.iter().filter(|it| it.slots_left > 0)
@@ -240,11 +237,15 @@ fn shard_lines(facts: &Facts<'_>) -> Vec<ShardLine> {
             },
             slots: if is_catalog { String::new() } else { grouped(status.slots.into()) },
             moves: moves.get(&status.name).and_then(named).unwrap_or_default(),
-            leader: shard.leader.map(ToString::to_string),
+            leader: shard
+                .leader
+                .map(ToString::to_string)
+                .or_else(|| facts.gathered.is_silent().then(|| "?".to_owned())),
             replicas: status.replicas.iter().map(replica_text).collect::<Vec<_>>().join(", "),
             lag: status.replicas.iter().filter_map(|replica| replica.lag).max().unwrap_or(0),
             rates,
-            holds: (!is_catalog && shard.answering > 0).then_some((status.keys, status.bytes)),
+            holds: (!is_catalog && status.replicas.iter().any(|replica| replica.alive))
+                .then_some((status.keys, status.bytes)),
         }
     };
     let mut lines: Vec<ShardLine> = facts.shards.iter().map(line).collect();
@@ -267,7 +268,7 @@ fn replica_text(replica: &ReplicaView) -> String {
     }
 }
 
-fn process_lines(facts: &Facts<'_>) -> Vec<ProcessLine> {
+fn process_lines(facts: &ClusterFacts<'_>) -> Vec<ProcessLine> {
     let nodes = facts.gathered.answers.iter().zip(&facts.status.nodes).map(|(answer, summary)| {
         let (name, address) = (answer.target.node.to_string(), answer.target.addr.clone());
         let line = ProcessLine { name, part: "node", address, ..ProcessLine::default() };
@@ -290,8 +291,7 @@ fn process_lines(facts: &Facts<'_>) -> Vec<ProcessLine> {
             ..line
         }
     });
-    let missed = facts.missed_proxies();
-    let connected = facts.status.proxies.iter().filter(|proxy| missed.iter().all(|(it, _)| it.run_id != proxy.run_id));
+    let connected = facts.status.proxies.iter().filter(|proxy| !facts.hearing.misses(&proxy.run_id));
     let connected = connected.map(|proxy| ProcessLine {
         name: proxy.name.clone(),
         part: "proxy",
@@ -303,7 +303,7 @@ fn process_lines(facts: &Facts<'_>) -> Vec<ProcessLine> {
         release: proxy.release.version.clone(),
         ..ProcessLine::default()
     });
-    let missed = missed.iter().map(|(sign, _)| ProcessLine {
+    let missed = facts.hearing.missed_proxies.iter().map(|(sign, _)| ProcessLine {
         name: sign.name.clone(),
         part: "proxy",
         severity: Severity::Critical,

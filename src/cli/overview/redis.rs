@@ -19,7 +19,7 @@ impl RedisStatus {
             let says = format!("the file is refused, and version {} is followed: {reason}", self.version);
             Trouble::new(TroubleKind::FileRefused, "this file", says, "clients notice nothing. Correct the file")
         }));
-        all.sort_by_key(|trouble| trouble.kind);
+        all.sort_by_key(Trouble::rank);
         all
     }
 }

@@ -95,10 +95,9 @@ impl Overview {
             return vec!["proxies in front of Redis servers tell it in their metrics and in INFO".to_owned()];
         };
         let part = |rate| share(rate, load.all.requests_per_second);
-        let key = load
-            .hot_keys
-            .first()
-            .map(|it| format!("key {} {}", it.key.key, part(it.key.reads_per_second + it.key.writes_per_second)));
+        let key = load.hot_keys.first().map(|it| {
+            format!("key {} {}", key_name(&it.key.key), part(it.key.reads_per_second + it.key.writes_per_second))
+        });
         let user =
             load.users.iter().max_by_key(|(_, rate)| **rate).map(|(name, rate)| format!("user {name} {}", part(*rate)));
         let command = busiest(load.commands.iter()).into_iter().next();
@@ -113,7 +112,9 @@ impl Overview {
         if all.is_empty() {
             all.push("no requests".to_owned());
         }
-        all.extend(load.big_keys.first().map(|it| format!("big: {}, a {} of {}", it.key, it.kind, size(it.bytes))));
+        all.extend(
+            load.big_keys.first().map(|it| format!("big: {}, a {} of {}", key_name(&it.key), it.kind, size(it.bytes))),
+        );
         all
     }
 }
@@ -122,6 +123,11 @@ fn busiest<'a, K>(all: impl Iterator<Item = (K, &'a Rates)>) -> Vec<(K, &'a Rate
     let mut all: Vec<_> = all.collect();
     all.sort_by_key(|(_, rates)| Reverse(rates.requests_per_second));
     all
+}
+
+/// The empty key is one, too.
+fn key_name(text: &str) -> String {
+    if text.is_empty() { "\"\"" } else { text }.to_owned()
 }
 
 /// As clients write it.
@@ -208,7 +214,7 @@ fn hot_keys(load: &ClusterLoad) -> TextTable {
     let row = |PlacedHotKey { key, shard }: &PlacedHotKey| {
         let (reads, writes) = (key.reads_per_second, key.writes_per_second);
         let part = share(reads + writes, load.all.requests_per_second);
-        [key.key.clone(), database(key.database), or_empty(shard.as_ref()), grouped(reads), grouped(writes), part]
+        [key_name(&key.key), database(key.database), or_empty(shard.as_ref()), grouped(reads), grouped(writes), part]
     };
     let columns = ["key", "#database", "shard", "#reads/s", "#writes/s", "#share"];
     TextTable::new(("hot", "Hot keys"), columns, first(load.hot_keys.iter().map(row))).or_else("none stands out")
@@ -217,7 +223,7 @@ fn hot_keys(load: &ClusterLoad) -> TextTable {
 fn big_keys(load: &ClusterLoad) -> TextTable {
     let rows = load.big_keys.iter();
     let rows = rows.map(|it| {
-        [it.key.clone(), database(it.database), or_empty(it.shard.as_ref()), it.kind.clone(), size(it.bytes)]
+        [key_name(&it.key), database(it.database), or_empty(it.shard.as_ref()), it.kind.clone(), size(it.bytes)]
     });
     let columns = ["key", "#database", "shard", "type", "#size"];
     TextTable::new(("big", "Big keys"), columns, first(rows)).or_else("none has 1 MiB")
@@ -253,7 +259,7 @@ fn slow(load: &ClusterLoad, now_ms: u64) -> TextTable {
         let ProxiedSlow { request, proxy } = alike.iter().max_by_key(|it| it.request.took_us).unwrap_or(&alike[0]);
         let (at, took, more) =
             (time(request.at_ms, now_ms), latency(request.took_us), Some(alike.len() - 1).filter(|more| *more > 0));
-        let (key, shard) = (or_empty(request.key.as_ref()), or_empty(request.shard.as_ref()));
+        let (key, shard) = (or_empty(request.key.as_deref().map(key_name)), or_empty(request.shard.as_ref()));
         let (command, waited_for) = (command_name(&request.command), request.waited_for.clone());
         [at, took, command, key, shard, waited_for, request.client.clone(), proxy.clone(), or_empty(more)]
     };

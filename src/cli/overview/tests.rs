@@ -22,7 +22,7 @@ fn cluster(shards: usize, alive: &[&str]) -> Gathered {
         let mut answer = answered(&catalog, node, Role::Follower, 1, 100, 100);
         let report = answer.report.as_mut().unwrap();
         let (model, has_leader) = (report.replicas.remove(0), alive.len() > 1);
-        report.memory_limit_bytes = 0;
+        (report.memory_limit_bytes, report.up_ms) = (0, NOW_MS);
         for shard in &catalog.shards {
             let mut replica = model.clone();
             (replica.shard, replica.replica) = (shard.id, shard.replica_on(&report.node).unwrap().id);
@@ -51,7 +51,7 @@ fn insights(of_nodes: &[&str], change: impl Fn(&str, &mut Insight)) -> Insights 
 
 fn overview(gathered: &Gathered, insights: &Insights, onsets: &mut Onsets, now_ms: u64) -> Overview {
     let status = StatusReport::of(gathered);
-    let facts = Facts::of(gathered, insights, &status, now_ms);
+    let facts = ClusterFacts::of(gathered, insights, &status, now_ms);
     let troubles = facts.troubles();
     Overview::of(facts, troubles, onsets)
 }
@@ -74,7 +74,7 @@ fn the_first_lines_answer_the_five_questions() {
     let insights = insights(&["n1"], |_, insight| {
         let (gone, leaderless) = (TroubleKind::ProcessGone, TroubleKind::ShardWithoutLeader);
         insight.vitals.conditions = vec![condition(gone, "n2", 46_000), condition(leaderless, "a", 41_000)];
-        insight.vitals.events = vec![EventReport { ago_ms: 46_000, says: "n2 gone".to_owned() }];
+        insight.vitals.events = vec![EventReport { ago_ms: 46_000, says: "n2 gone".to_owned(), is_of_others: true }];
         let key = HotKey {
             key: "k\x1b[2J".to_owned(),
             database: 0,
@@ -92,7 +92,7 @@ fn the_first_lines_answer_the_five_questions() {
 1 shard, 3 nodes, 0 proxies, version 4                                                  03:12:44 UTC
 CLIENTS  WAIT: no leader of shard a for 41 s, 100% of all slots; requests: 1,204 wait, 0 a second
          fail
-DATA     NOTHING LOST: the last writes of shard a may be only on the disks of n2, n3
+DATA     NOTHING LOST: keep the disks of n2, n3, which may have the last writes of shard a
 TROUBLE  shard a and the catalog have no leader: requests for 16384 of 16384 slots wait (for 41 s)
   DO     start n2 or n3, with the old disk: it heals by itself then > alerts/shard-without-leader
 TROUBLE  node n2 at h2:1 does not answer: connection refused (for 46 s)
@@ -173,9 +173,124 @@ fn proxies_are_summed_by_their_newest_reports_and_a_wave_of_failures_stays_a_whi
 fn what_several_nodes_saw_is_one_event_and_what_happened_twice_is_two() {
     let seen = insights(&["n1", "n2"], |node, insight| {
         let late_ms = if node == "n1" { 0 } else { 200 };
-        let event = |ago_ms: u64| EventReport { ago_ms: ago_ms - late_ms, says: "n3 gone".to_owned() };
+        let event =
+            |ago_ms: u64| EventReport { ago_ms: ago_ms - late_ms, says: "n3 gone".to_owned(), is_of_others: true };
         insight.vitals.events = vec![event(1000), event(3000)];
     });
     let events: Vec<_> = events::merged(&seen).into_iter().map(|it| (NOW_MS - it.at_ms, it.node.to_string())).collect();
     assert_eq!(events, [(1000, "n1".to_owned()), (3000, "n1".to_owned())]);
+}
+
+fn replica_of_a(gathered: &mut Gathered, node: usize) -> &mut crate::protocol::control::ReplicaReport {
+    &mut gathered.answers[node].report.as_mut().unwrap().replicas[1]
+}
+
+/// The first lines, each as one.
+fn lines(gathered: &Gathered, insights: &Insights) -> String {
+    TextSheet::new(400).overview(&overview(gathered, insights, &mut Onsets::default(), NOW_MS), "").text()
+}
+
+#[track_caller]
+fn assert_has(text: &str, parts: &[&str]) {
+    parts.iter().for_each(|part| assert!(text.contains(part), "{part} is not in\n{text}"));
+}
+
+#[test]
+fn a_node_that_is_cut_off_is_named_and_what_it_alone_misses_dates_nothing() {
+    let (gone, leaderless) = (TroubleKind::ProcessGone, TroubleKind::ShardWithoutLeader);
+    let cut = |node: &str, insight: &mut Insight| {
+        insight.vitals.conditions = vec![condition(gone, "n3", 60_000)];
+        if node == "n3" {
+            insight.vitals.conditions =
+                [(gone, "n1"), (gone, "n2"), (leaderless, "a")].map(|it| condition(it.0, it.1, 60_000)).into();
+            insight.vitals.events =
+                vec![EventReport { ago_ms: 60_000, says: "n2 gone".to_owned(), is_of_others: true }];
+        }
+    };
+    let mut gathered = cluster(1, &["n1", "n2", "n3"]);
+    replica_of_a(&mut gathered, 2).leader = None;
+    let parts = [
+        "node n3 runs, and is cut off from n1, n2 (for 60 s)",
+        "mend the network of n3, and stop no",
+        "n2 gone, as n3 sees it",
+    ];
+    assert_has(&lines(&gathered, &insights(&["n1", "n2", "n3"], cut)), &parts);
+
+    gathered.answers[1] = dead("n2");
+    let first = replica_of_a(&mut gathered, 0);
+    (first.role, first.leader) = (Role::Follower, None);
+    let later = insights(&["n1", "n3"], |node, insight| {
+        cut(node, insight);
+        insight.vitals.conditions.extend(
+            [(gone, "n2"), (leaderless, "a")]
+                .map(|it| condition(it.0, it.1, 2000))
+                .into_iter()
+                .filter(|_| node == "n1"),
+        );
+    });
+    let parts = [
+        "no leader of shard a for 2 s",
+        "NOTHING LOST: keep the disks of n2",
+        "refused (for 2 s)",
+        "start n2, with the old disk, or mend the network",
+    ];
+    assert_has(&lines(&gathered, &later), &parts);
+}
+
+#[test]
+fn nodes_that_only_this_machine_cannot_reach_are_no_outage() {
+    let mut gathered = cluster(1, &["n2", "n3"]);
+    gathered.answers[1] = dead("n2");
+    let heard = insights(&["n3"], |_, insight| insight.vitals.heard = ["n1", "n2"].map(NodeName::new).into());
+    assert_eq!(kinds(&gathered, &heard), ["process-gone n1", "process-gone n2"]);
+    assert_has(&lines(&gathered, &heard), &["DATA     SAFE", "WARNING  node n1", "heard by n3", "SLOTS    aaa"]);
+}
+
+#[test]
+fn a_replica_on_a_full_disk_counts_for_nothing() {
+    let mut gathered = cluster(1, &["n1", "n2", "n3"]);
+    let disk = &mut gathered.answers[2].report.as_mut().unwrap().disk;
+    (disk.is_full, disk.free_bytes) = (true, Some(0));
+    assert_has(
+        &lines(&gathered, &Insights::new()),
+        &["one more failure stops shard a", "make room on the disk of n3, and stop no"],
+    );
+    let may_stop = |node| {
+        crate::cli::upgrade::needed(&gathered, gathered.catalog.as_ref().unwrap(), &NodeName::new(node)).is_none()
+    };
+    assert_eq!(["n2", "n3"].map(may_stop), [false, true]);
+    gathered.answers[1] = dead("n2");
+    assert_has(
+        &lines(&gathered, &Insights::new()),
+        &["CLIENTS  FULL: writes that add are refused on shard a: the disks"],
+    );
+}
+
+#[test]
+fn a_shard_that_has_given_up_most_of_its_disks_is_lost() {
+    let mut gathered = cluster(1, &["n1", "n2", "n3"]);
+    for node in 0..3 {
+        let replica = replica_of_a(&mut gathered, node);
+        (replica.role, replica.leader) = (Role::Follower, None);
+        replica.voters[1..].iter_mut().for_each(|voter| voter.0 += 100);
+    }
+    assert_has(
+        &lines(&gathered, &Insights::new()),
+        &["DATA     LOST: shard a is lost: most disks", "alerts/shard-lost"],
+    );
+}
+
+#[test]
+fn a_proxy_that_some_nodes_miss_is_cut_off_and_one_that_ended_is_no_trouble() {
+    use crate::protocol::vitals::ProxySign;
+    let seen = |state| {
+        insights(&["n1", "n2"], |node, insight| {
+            let state = if node == "n1" { state } else { ProxyState::Gone };
+            insight.vitals.proxies =
+                vec![ProxySign { run_id: "7".to_owned(), name: "p".to_owned(), ago_ms: 2000, state }];
+        })
+    };
+    let gathered = cluster(1, &["n1", "n2", "n3"]);
+    assert_has(&lines(&gathered, &seen(ProxyState::Heard)), &["proxy p runs, and is cut off from n2"]);
+    assert_eq!(kinds(&gathered, &seen(ProxyState::Ended)), [""; 0]);
 }

@@ -6,7 +6,7 @@ use maud::{DOCTYPE, Markup, html};
 
 use super::manual::ManualPage;
 use super::map;
-use super::trial::{self, Trial, TriedEdit};
+use super::trial::{self, EditTrial, TriedEdit};
 use crate::cli::overview::figures::{age, time};
 use crate::cli::overview::lookout::SeenCluster;
 use crate::cli::overview::tables::{SHARDS_SHOWN, TextTable, more_troubles};
@@ -179,7 +179,7 @@ pub fn manual(page: &ManualPage) -> Markup {
 }
 
 /// The accepted file, and what would come of an edit.
-pub fn edit(ground: &SeenCluster, edit: Option<&TriedEdit>, tried: Option<&anyhow::Result<Trial>>) -> Markup {
+pub fn edit(ground: &SeenCluster, edit: Option<&TriedEdit>, tried: Option<&anyhow::Result<EditTrial>>) -> Markup {
     let (command, text) = match edit {
         Some(TriedEdit::Text(text)) => ("", Ok(text.clone())),
         Some(TriedEdit::Command(command)) => (&**command, trial::draft(ground)),
@@ -226,7 +226,7 @@ pub fn edit(ground: &SeenCluster, edit: Option<&TriedEdit>, tried: Option<&anyho
     frame("File", "./", &html! {}, &main)
 }
 
-fn outcome(trial: &Trial) -> Markup {
+fn outcome(trial: &EditTrial) -> Markup {
     html! {
         section #trial {
             @match &trial.says {

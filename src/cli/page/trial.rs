@@ -45,7 +45,7 @@ struct TypedAction {
 
 /// What would come of it; what `/api/plan` answers.
 #[derive(Serialize)]
-pub struct Trial {
+pub struct EditTrial {
     /// What `pontoon plan --json` prints.
     #[serde(flatten)]
     plan: serde_json::Value,
@@ -92,7 +92,7 @@ fn without_passwords(text: &str) -> anyhow::Result<String> {
 ///
 /// # Errors
 /// It is no edit of this cluster. One that the cluster would refuse is one.
-pub async fn try_out(ground: &SeenCluster, edit: &TriedEdit) -> anyhow::Result<Trial> {
+pub async fn try_out(ground: &SeenCluster, edit: &TriedEdit) -> anyhow::Result<EditTrial> {
     let accepted = with_stand_ins(&shown_file(ground)?);
     let (text, command) = match edit {
         TriedEdit::Text(text) => (with_stand_ins(text), None),
@@ -116,12 +116,17 @@ pub async fn try_out(ground: &SeenCluster, edit: &TriedEdit) -> anyhow::Result<T
             bail!("the edit has nodes, and these shards are Redis servers")
         }
     };
-    Ok(Trial { command, ..trial })
+    Ok(EditTrial { command, ..trial })
 }
 
 /// The file after a command of `pontoon reshard`, and that command whole.
 fn carried_out(line: &str, accepted: &str) -> anyhow::Result<(String, String)> {
-    let words: Vec<&str> = line.split_whitespace().skip_while(|word| ["pontoon", "reshard"].contains(word)).collect();
+    // No name or address has a blank or a quote in it. Flags that say how to make the edit do not change it.
+    let words = line
+        .split_whitespace()
+        .map(|word| word.trim_matches(['"', '\'']))
+        .skip_while(|word| ["pontoon", "reshard"].contains(word));
+    let words: Vec<&str> = words.filter(|word| !["-y", "--yes", "--watch", "--dry-run"].contains(word)).collect();
     let typed = TypedAction::try_parse_from(&words).map_err(|error| anyhow!("{}", error.render()))?;
     let edit = typed.action.edit().context("that changes nothing")?;
     let file = ShardsFile::parse(accepted, "the accepted file")?.cluster("the accepted file")?;
@@ -133,11 +138,11 @@ async fn of_nodes(
     gathered: &Gathered,
     catalog: &Catalog,
     file: &ShardsConfig,
-) -> anyhow::Result<Trial> {
+) -> anyhow::Result<EditTrial> {
     let outlook = look_ahead(operator, gathered, catalog, file).await;
     let before = SlotMap::of(&accepting(catalog, file).0, &BTreeSet::new());
     let says = outlook.refusal().map_or_else(|| Ok(outlook.text()), Err);
-    Ok(Trial { plan: serde_json::to_value(&outlook)?, after: before.arrived(), before, says, command: None })
+    Ok(EditTrial { plan: serde_json::to_value(&outlook)?, after: before.arrived(), before, says, command: None })
 }
 
 fn redis_file(text: &str) -> anyhow::Result<RedisConfig> {
@@ -147,9 +152,9 @@ fn redis_file(text: &str) -> anyhow::Result<RedisConfig> {
     }
 }
 
-fn of_redis(current: &RedisConfig, file: &RedisConfig) -> anyhow::Result<Trial> {
+fn of_redis(current: &RedisConfig, file: &RedisConfig) -> anyhow::Result<EditTrial> {
     let plan = RedisPlan::of(file, Some(current));
     let [before, after] = [current, file].map(|config| SlotMap::of_redis(config, |_| false));
     let says = plan.refused.clone().map_or_else(|| Ok(plan.text.clone()), Err);
-    Ok(Trial { plan: serde_json::to_value(&plan)?, before, after, says, command: None })
+    Ok(EditTrial { plan: serde_json::to_value(&plan)?, before, after, says, command: None })
 }

@@ -13,7 +13,7 @@ use crate::topology::Catalog;
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// What is wrong, and with which node or shard.
-pub type Condition = (TroubleKind, String);
+pub type NodeCondition = (TroubleKind, String);
 
 #[derive(Debug)]
 struct Held {
@@ -25,19 +25,23 @@ struct Held {
 /// See the module.
 #[derive(Debug, Default)]
 pub struct Chronicle {
-    newest_first: VecDeque<(Moment, String)>,
-    conditions: BTreeMap<Condition, Held>,
+    newest_first: VecDeque<(Moment, EventReport)>,
+    conditions: BTreeMap<NodeCondition, Held>,
 }
 
 impl Chronicle {
     /// Something happened.
     pub fn note(&mut self, at: Moment, says: String) {
-        self.newest_first.push_front((at, says));
+        self.keep(at, says, false);
+    }
+
+    fn keep(&mut self, at: Moment, says: String, is_of_others: bool) {
+        self.newest_first.push_front((at, EventReport { ago_ms: 0, says, is_of_others }));
         self.newest_first.truncate(EVENTS_MAX);
     }
 
     /// Takes all that is wrong now, each with the earliest moment that it is known of.
-    pub fn follow(&mut self, present: BTreeMap<Condition, Moment>, now: Moment) {
+    pub fn follow(&mut self, present: BTreeMap<NodeCondition, Moment>, now: Moment) {
         let mut before = std::mem::take(&mut self.conditions);
         let mut begun: BTreeMap<TroubleKind, (Moment, Vec<String>)> = BTreeMap::new();
         for (condition, since) in present {
@@ -53,17 +57,18 @@ impl Chronicle {
             over.entry(kind).or_default().push(about);
         }
         for (kind, (since, about)) in begun {
-            self.tell(since, words(kind).0, &about);
+            self.tell(since, kind, words(kind).0, &about);
         }
         for (kind, about) in over {
-            self.tell(now, words(kind).1, &about);
+            self.tell(now, kind, words(kind).1, &about);
         }
     }
 
     /// One event for all, so that a node with a thousand shards does not forget what came before.
-    fn tell(&mut self, at: Moment, words: Option<&str>, about: &[String]) {
+    fn tell(&mut self, at: Moment, kind: TroubleKind, words: Option<&str>, about: &[String]) {
         if let Some((words, about)) = words.zip(named(about)) {
-            self.note(at, words.replace("{}", &about));
+            let is_of_others = matches!(kind, TroubleKind::ProcessGone | TroubleKind::ShardWithoutLeader);
+            self.keep(at, words.replace("{}", &about), is_of_others);
         }
     }
 
@@ -94,13 +99,14 @@ impl Chronicle {
 
     /// So many of the newest events.
     pub fn events(&self, count: usize, now: Moment) -> Vec<EventReport> {
-        let report = |(at, says): &(Moment, String)| EventReport { ago_ms: millis(now.since(*at)), says: says.clone() };
+        let report =
+            |(at, event): &(Moment, EventReport)| EventReport { ago_ms: millis(now.since(*at)), ..event.clone() };
         self.newest_first.iter().take(count).map(report).collect()
     }
 
     /// What is wrong now.
     pub fn conditions(&self, now: Moment) -> Vec<ConditionReport> {
-        let report = |((kind, about), held): (&Condition, &Held)| ConditionReport {
+        let report = |((kind, about), held): (&NodeCondition, &Held)| ConditionReport {
             kind: kind.name().to_owned(),
             about: about.clone(),
             for_ms: millis(now.since(held.since)),

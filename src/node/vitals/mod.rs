@@ -19,17 +19,18 @@ use crate::protocol::prose::named;
 use crate::protocol::verification::Verdict;
 use crate::protocol::vitals::{CLOCK_OFF_MS, TroubleKind, VitalsReport};
 use crate::topology::{Catalog, NodeName, Release, ShardId};
-use chronicle::{Chronicle, Condition};
+use chronicle::{Chronicle, NodeCondition};
 use proxies::KnownProxies;
 use syncs::RecentSyncs;
 use trend::Trend;
 
 /// A node that lives speaks once a second at least.
-const PEER_SILENT_MAX: Duration = Duration::from_millis(2500);
+const PEER_SPEAKS: Duration = Duration::from_millis(1050);
+const PEER_SILENT_MAX: Duration = Duration::from_secs(2);
 /// So much time between two looks means that the node itself hung.
 const STANDSTILL: Duration = Duration::from_secs(3);
-/// Proxies that connect so soon after the start were there before.
-const PROXIES_BACK: Duration = Duration::from_secs(3);
+/// What a node learns so soon after a restart is no news: the proxies were there before, and the catalog has changed meanwhile.
+const CATCHING_UP: Duration = Duration::from_secs(3);
 
 /// See the module.
 #[derive(Debug)]
@@ -39,6 +40,7 @@ pub struct Vitals {
     /// The proxies that it knows of.
     pub proxies: KnownProxies,
     is_exposed: bool,
+    is_restarted: bool,
     looked: Moment,
     chronicle: Chronicle,
     catalog: Option<Arc<Catalog>>,
@@ -51,16 +53,31 @@ pub struct Vitals {
 
 impl Vitals {
     /// Of a node that starts now. `is_exposed`: other machines can reach its port.
-    pub fn new(name: &NodeName, is_exposed: bool, now: Moment) -> Self {
+    pub fn new(name: &NodeName, engine: &Engine, is_exposed: bool, now: Moment) -> Self {
         let mut chronicle = Chronicle::default();
         chronicle.note(now, format!("{name} started, release {}", Release::own().version));
         let (proxies, catalog, led, syncs, disk, memory) = Default::default();
-        Self { started: now, proxies, is_exposed, looked: now, chronicle, catalog, led, syncs, disk, memory }
+        let is_restarted = engine.catalog().is_some();
+        Self {
+            started: now,
+            proxies,
+            is_exposed,
+            is_restarted,
+            looked: now,
+            chronicle,
+            catalog,
+            led,
+            syncs,
+            disk,
+            memory,
+        }
     }
 
     fn follow_catalog(&mut self, engine: &Engine, now: Moment) {
         let Some(new) = engine.catalog() else { return };
-        if let Some(old) = self.catalog.replace(Arc::clone(new)).filter(|old| old.revision != new.revision) {
+        if let Some(old) = self.catalog.replace(Arc::clone(new)).filter(|old| old.revision != new.revision)
+            && (!self.is_restarted || now.since(self.started) > CATCHING_UP)
+        {
             self.chronicle.compare(&old, new, now);
         }
     }
@@ -96,7 +113,7 @@ pub fn look(node: &mut Node, now: Moment) {
     vitals.follow_leaders(name, engine, now);
     vitals.follow_room(engine, now);
     vitals.syncs.follow(metrics.sync_times.totals(), metrics.sync_times.under_way(now), now);
-    let is_news = now.since(vitals.started) > PROXIES_BACK;
+    let is_news = now.since(vitals.started) > CATCHING_UP;
     vitals.proxies.follow(connections.proxies_heard(), (&mut vitals.chronicle, is_news), now);
     let present = conditions(node, now);
     node.vitals.chronicle.follow(present, now);
@@ -107,10 +124,12 @@ pub fn report(node: &mut Node, events: usize) -> VitalsReport {
     let now = node.clock.now();
     look(node, now);
     let vitals = &node.vitals;
+    let heard = peers_heard(node).filter(|(_, last)| last.is_some_and(|last| now.since(last) < PEER_SPEAKS));
     VitalsReport {
         date_ms: node.clock.wall().get(),
         events: vitals.chronicle.events(events, now),
         conditions: vitals.chronicle.conditions(now),
+        heard: heard.map(|(peer, _)| peer.clone()).collect(),
         proxies: vitals.proxies.signs(now),
         slow_sync_ms: vitals.syncs.slow().map(millis),
         disk_full_in_ms: vitals.disk.used_up_in().map(millis),
@@ -120,7 +139,7 @@ pub fn report(node: &mut Node, events: usize) -> VitalsReport {
     }
 }
 
-fn conditions(node: &Node, now: Moment) -> BTreeMap<Condition, Moment> {
+fn conditions(node: &Node, now: Moment) -> BTreeMap<NodeCondition, Moment> {
     let Node { vitals, engine, .. } = node;
     let version = engine.catalog().map_or(0, |catalog| catalog.version);
     let own = [
@@ -130,7 +149,7 @@ fn conditions(node: &Node, now: Moment) -> BTreeMap<Condition, Moment> {
         (TroubleKind::ClockOff, engine.clocks().off_ms().unsigned_abs() > CLOCK_OFF_MS),
         (TroubleKind::FileRefused, node.file_trouble.reason(version).is_some()),
     ];
-    let mut present: BTreeMap<Condition, Moment> =
+    let mut present: BTreeMap<NodeCondition, Moment> =
         own.into_iter().filter(|(_, holds)| *holds).map(|(kind, _)| ((kind, node.name.to_string()), now)).collect();
     for replica in engine.replicas() {
         let differs = replica.verifications.1 == Some(Verdict::Different) || replica.failed.is_some();
@@ -142,15 +161,21 @@ fn conditions(node: &Node, now: Moment) -> BTreeMap<Condition, Moment> {
             present.insert((kind, shard_name(engine, replica.shard)), now);
         }
     }
-    let heard = node.connections.nodes_heard();
-    for peer in engine.peer_names() {
-        let incarnation = engine.catalog().and_then(|catalog| catalog.nodes.get(peer)?.incarnation);
-        let last = incarnation.and_then(|incarnation| heard.get(&incarnation).copied());
-        if last.is_none_or(|last| now.since(last) > PEER_SILENT_MAX) {
-            present.insert((TroubleKind::ProcessGone, peer.to_string()), last.unwrap_or(now));
-        }
+    for (peer, last) in peers_heard(node).filter(|(_, last)| last.is_none_or(|last| now.since(last) > PEER_SILENT_MAX))
+    {
+        present.insert((TroubleKind::ProcessGone, peer.to_string()), last.unwrap_or(now));
     }
     present
+}
+
+/// When each node that shares a shard with this one was last heard, if it is connected. Who leaves the cluster is not missed.
+fn peers_heard(node: &Node) -> impl Iterator<Item = (&NodeName, Option<Moment>)> {
+    let heard = node.connections.nodes_heard();
+    node.engine.peer_names().filter_map(move |peer| {
+        let record = node.engine.catalog()?.nodes.get(peer)?;
+        let last = record.incarnation.and_then(|incarnation| heard.get(&incarnation).copied());
+        (last.is_some() || !record.leaving).then_some((peer, last))
+    })
 }
 
 fn shard_name(engine: &Engine, shard: ShardId) -> String {

@@ -12,7 +12,7 @@ pub(super) use shards::subject;
 
 use serde::Serialize;
 
-use super::{Facts, Severity};
+use super::{ClusterFacts, Severity};
 use crate::protocol::vitals::TroubleKind;
 
 /// Something that is wrong.
@@ -46,12 +46,17 @@ impl Trouble {
         Self { kind, severity, about, since_ms: None, says, advice, page }
     }
 
+    /// The worst has the lowest.
+    pub fn rank(&self) -> impl Ord + use<> {
+        (std::cmp::Reverse(self.severity), self.kind)
+    }
+
     fn since(self, since_ms: Option<u64>) -> Self {
         Self { since_ms, ..self }
     }
 }
 
-impl Facts<'_> {
+impl ClusterFacts<'_> {
     /// All troubles, the worst first.
     pub fn troubles(&self) -> Vec<Trouble> {
         let mut all = shards::all(self);
@@ -61,7 +66,7 @@ impl Facts<'_> {
         for trouble in all.iter_mut().filter(|trouble| trouble.since_ms.is_none()) {
             trouble.since_ms = self.onset(trouble.kind, &trouble.about);
         }
-        all.sort_by_key(|trouble| trouble.kind);
+        all.sort_by_key(Trouble::rank);
         all
     }
 

@@ -1,19 +1,19 @@
 //! Troubles of nodes and proxies, and of their machines: gone, full, slow, with a wrong clock.
 
-use std::collections::BTreeMap;
-
 use super::Trouble;
 use crate::cli::gather::Insight;
 use crate::cli::membership::is_stranger;
 use crate::cli::outlook::size;
-use crate::cli::overview::Facts;
 use crate::cli::overview::figures::{age, latency};
+use crate::cli::overview::{ClusterFacts, Severity};
 use crate::protocol::control::NodeReport;
+use crate::protocol::prose::named;
 use crate::protocol::vitals::{CLOCK_OFF_MS, ProxySign, ProxyState, TroubleKind};
-use crate::topology::NodeName;
+use crate::topology::{Catalog, NodeName};
 
-pub fn all(facts: &Facts<'_>) -> Vec<Trouble> {
-    let mut all: Vec<Trouble> = facts.missed_proxies().into_iter().map(proxy_gone).collect();
+pub fn all(facts: &ClusterFacts<'_>) -> Vec<Trouble> {
+    let mut all: Vec<Trouble> =
+        facts.hearing.missed_proxies.iter().copied().map(proxy_gone).chain(links(facts)).collect();
     let median_ms = median_clock(facts);
     for answer in &facts.gathered.answers {
         let node = &answer.target.node;
@@ -35,40 +35,56 @@ pub fn all(facts: &Facts<'_>) -> Vec<Trouble> {
     all
 }
 
-impl Facts<'_> {
-    /// The proxies that no node hears, and that told none of their end; each with when it was last heard.
-    pub(in crate::cli::overview) fn missed_proxies(&self) -> Vec<(&ProxySign, u64)> {
-        let mut best: BTreeMap<&str, (&ProxySign, u64)> = BTreeMap::new();
-        for insight in self.insights.values() {
-            for sign in &insight.vitals.proxies {
-                let told = (sign, insight.at_ms.saturating_sub(sign.ago_ms));
-                let known = best.entry(&sign.run_id).or_insert(told);
-                *known = if sign.state < known.0.state { told } else { *known };
-            }
-        }
-        best.into_values().filter(|(sign, _)| sign.state >= ProxyState::Silent).collect()
-    }
+fn links(facts: &ClusterFacts<'_>) -> impl Iterator<Item = Trouble> {
+    let nodes = facts.hearing.cut_off.iter().map(|(node, peers)| ("node", node.as_str(), peers));
+    let proxies = facts.hearing.cut_proxies.iter().map(|(proxy, nodes)| ("proxy", *proxy, nodes));
+    nodes.chain(proxies).map(|(part, name, others)| {
+        let others = named(others).unwrap_or_default();
+        let (says, advice) = (
+            format!("{part} {name} runs, and is cut off from {others}"),
+            format!("check the network between {name} and {others}"),
+        );
+        Trouble::new(TroubleKind::ProcessGone, name, says, advice + "; it needs no restart")
+    })
 }
 
 fn proxy_gone((sign, heard_ms): (&ProxySign, u64)) -> Trouble {
     let name = &sign.name;
     let (says, advice) = match sign.state {
         ProxyState::Silent => ("says nothing to any node", "see whether it hangs or its network is down; restart it"),
-        _ => ("went without being stopped", "start it again, or another: it has no data"),
+        _ => {
+            ("went without being stopped", "start it again, or another: it has no data. If it runs, check its network")
+        }
     };
     Trouble::new(TroubleKind::ProcessGone, name, format!("proxy {name} {says}"), advice).since(Some(heard_ms))
 }
 
-fn node_gone(facts: &Facts<'_>, node: &NodeName, addr: &str, reason: &str) -> Trouble {
-    let advice = if facts.gathered.is_silent() {
-        format!("start {node}. If it runs, this machine has a wrong file or secret, or no way to the nodes")
-    } else {
-        format!("start {node}, with its disk mounted: it catches up by itself. If it ends again, its log says why")
+fn node_gone(facts: &ClusterFacts<'_>, node: &NodeName, addr: &str, reason: &str) -> Trouble {
+    let says = format!("node {node} at {addr} does not answer: {reason}");
+    let trouble = |says, advice: String| Trouble::new(TroubleKind::ProcessGone, node, says, advice);
+    let warning = |says, advice| Trouble { severity: Severity::Warning, ..trouble(says, advice) };
+    let is_unused = |catalog: &Catalog| {
+        catalog.nodes.get(node).is_some_and(|it| it.incarnation.is_none()) && catalog.replicas_on(node).next().is_none()
     };
-    Trouble::new(TroubleKind::ProcessGone, node, format!("node {node} at {addr} does not answer: {reason}"), advice)
+    if let Some(hearers) = facts.hearing.unseen.get(node).and_then(named) {
+        let advice = format!("{node} runs: check the way there from this machine, and the file and the secret here");
+        warning(format!("{says}. But it is heard by {hearers}"), advice)
+    } else if facts.gathered.is_silent() {
+        trouble(
+            says,
+            format!("start {node}. If it runs, this machine has a wrong file or secret, or no way to the nodes"),
+        )
+    } else if facts.gathered.catalog.as_ref().is_some_and(is_unused) {
+        warning(says, format!("start {node}: it is new, and no shard needs it yet"))
+    } else {
+        trouble(
+            says,
+            format!("start {node}, with its disk mounted: it catches up by itself. If it ends again, its log says why"),
+        )
+    }
 }
 
-fn stranger(facts: &Facts<'_>, report: &NodeReport) -> Option<Trouble> {
+fn stranger(facts: &ClusterFacts<'_>, report: &NodeReport) -> Option<Trouble> {
     let node = &report.node;
     is_stranger(facts.gathered.catalog.as_ref()?, report).then(|| {
         let says =
@@ -91,7 +107,7 @@ fn disk(report: &NodeReport, insight: Option<&Insight>) -> Option<Trouble> {
     Some(Trouble::new(TroubleKind::DiskFills, node, says, advice))
 }
 
-fn memory(facts: &Facts<'_>, report: &NodeReport, insight: Option<&Insight>) -> Option<Trouble> {
+fn memory(facts: &ClusterFacts<'_>, report: &NodeReport, insight: Option<&Insight>) -> Option<Trouble> {
     let (node, limit) = (&report.node, Some(report.memory_limit_bytes).filter(|limit| *limit > 0)?);
     let used = format!("{} of {}", size(report.memory_bytes), size(limit));
     // A large write is refused before the limit is reached.
@@ -114,7 +130,7 @@ fn slow_disk(node: &NodeName, insight: &Insight) -> Option<Trouble> {
 }
 
 /// How far the clock in the middle is ahead of the one here, which decides between two.
-fn median_clock(facts: &Facts<'_>) -> Option<i64> {
+fn median_clock(facts: &ClusterFacts<'_>) -> Option<i64> {
     let mut ahead: Vec<i64> = facts.insights.values().map(Insight::clock_ahead_ms).collect();
     ahead.sort_unstable();
     let (low, high) = (ahead.get(ahead.len().checked_sub(1)? / 2)?, ahead[ahead.len() / 2]);

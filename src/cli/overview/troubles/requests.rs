@@ -1,24 +1,24 @@
 //! Troubles that clients feel: requests that fail, and answers that are slow.
 
 use super::{CLUSTER, Trouble};
-use crate::cli::overview::Facts;
+use crate::cli::overview::ClusterFacts;
 use crate::cli::overview::figures::{grouped, latency, share};
 use crate::cli::overview::load::Rates;
 use crate::protocol::prose::named;
 use crate::protocol::vitals::TroubleKind;
 
-pub fn all(facts: &Facts<'_>) -> impl Iterator<Item = Trouble> {
+pub fn all(facts: &ClusterFacts<'_>) -> impl Iterator<Item = Trouble> {
     failing(facts).into_iter().chain(slow(facts))
 }
 
 /// Like `, on shard a`.
-fn place(facts: &Facts<'_>, is_hit: fn(&Rates) -> bool) -> String {
+fn place(facts: &ClusterFacts<'_>, is_hit: fn(&Rates) -> bool) -> String {
     let shards: Vec<_> = facts.load.shards.iter().filter(|(_, rates)| is_hit(rates)).map(|(name, _)| name).collect();
     let noun = if shards.len() == 1 { "shard" } else { "shards" };
     named(shards).map_or_else(String::new, |shards| format!(", on {noun} {shards}"))
 }
 
-fn failing(facts: &Facts<'_>) -> Option<Trouble> {
+fn failing(facts: &ClusterFacts<'_>) -> Option<Trouble> {
     let all = Some(facts.load.all).filter(Rates::is_failing)?;
     let code = facts.load.errors.iter().max_by_key(|(_, rate)| **rate).map_or("errors", |(code, _)| code);
     let (part, rate) = (share(all.errors_per_second, all.requests_per_second), grouped(all.errors_per_second));
@@ -27,15 +27,17 @@ fn failing(facts: &Facts<'_>) -> Option<Trouble> {
     let advice = match code {
         "OOM" => "the memory is full: delete keys, raise `maxmemory`, or add nodes",
         "MISCONF" => "the disks are full: make room on them",
+        _ if facts.shards.iter().any(|shard| shard.is_beyond_cure) => "those for a shard that is lost fail for ever",
         _ if facts.shards.iter().any(|shard| !shard.is_catalog() && facts.is_leaderless(shard)) => {
             "they wait for a leader: this ends when each shard has one"
         }
-        _ => "see what the slow requests waited for, and whether each proxy reaches each node",
+        _ if !facts.hearing.cut_proxies.is_empty() => "a proxy is cut off from nodes: send its clients to another",
+        _ => "see what the slow requests waited for",
     };
     Some(Trouble::new(TroubleKind::RequestsFail, CLUSTER, says, advice))
 }
 
-fn slow(facts: &Facts<'_>) -> Option<Trouble> {
+fn slow(facts: &ClusterFacts<'_>) -> Option<Trouble> {
     let all = Some(facts.load.all).filter(Rates::is_slow)?;
     let says =
         format!("one request in a hundred takes {} or longer{}", latency(all.p99_us?), place(facts, Rates::is_slow));

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{CLUSTER, Trouble};
-use crate::cli::overview::Facts;
+use crate::cli::overview::ClusterFacts;
 use crate::protocol::control::NodeReport;
 use crate::protocol::prose::named;
 use crate::protocol::tls_report::TlsReport;
@@ -11,10 +11,10 @@ use crate::protocol::vitals::TroubleKind;
 use crate::topology::config::LinkPolicy;
 
 /// Of a `shards.toml` that is not the accepted one.
-const FILE_ADVICE: &str =
-    "clients notice nothing. Correct the file, or put back the accepted one: `pontoon reshard show --output FILE`";
+const FILE_ADVICE: &str = "clients notice nothing. Correct the file, or put back the accepted one: \
+    `pontoon reshard show --config ANY-VALID-COPY --output FILE`";
 
-pub fn all(facts: &Facts<'_>) -> Vec<Trouble> {
+pub fn all(facts: &ClusterFacts<'_>) -> Vec<Trouble> {
     let tls = || {
         let of_proxies = facts.status.proxies.iter().map(|proxy| (proxy.name.as_str(), &proxy.tls));
         reports(facts).map(|node| (node.node.as_str(), &node.tls)).chain(of_proxies)
@@ -27,7 +27,7 @@ pub fn all(facts: &Facts<'_>) -> Vec<Trouble> {
         .collect()
 }
 
-fn reports<'a>(facts: &'a Facts<'_>) -> impl Iterator<Item = &'a NodeReport> {
+fn reports<'a>(facts: &'a ClusterFacts<'_>) -> impl Iterator<Item = &'a NodeReport> {
     facts.gathered.answers.iter().filter_map(|answer| answer.report.as_ref().ok())
 }
 
@@ -50,7 +50,7 @@ impl Trouble {
     }
 }
 
-fn files(facts: &Facts<'_>) -> impl Iterator<Item = Trouble> {
+fn files(facts: &ClusterFacts<'_>) -> impl Iterator<Item = Trouble> {
     let of_nodes = reports(facts).filter_map(|node| Some((node.node.as_str(), node.file_trouble.clone()?)));
     let of_proxies = facts.status.proxies.iter().filter_map(|proxy| Some((&*proxy.name, proxy.file_trouble.clone()?)));
     alike(of_nodes.chain(of_proxies)).map(|(names, first, reason)| {
@@ -85,7 +85,7 @@ fn certificates<'a>(
     })
 }
 
-fn upgrade(facts: &Facts<'_>) -> Option<Trouble> {
+fn upgrade(facts: &ClusterFacts<'_>) -> Option<Trouble> {
     let level = facts.gathered.catalog.as_ref()?.level;
     let releases = || reports(facts).map(|node| &node.release).chain(facts.status.proxies.iter().map(|it| &it.release));
     let versions: BTreeSet<&str> = releases().map(|release| &*release.version).collect();
@@ -106,7 +106,7 @@ fn upgrade(facts: &Facts<'_>) -> Option<Trouble> {
     Some(Trouble::new(TroubleKind::UpgradeOpen, CLUSTER, says, advice).since(since))
 }
 
-fn open(facts: &Facts<'_>) -> Option<Trouble> {
+fn open(facts: &ClusterFacts<'_>) -> Option<Trouble> {
     let catalog = facts.gathered.catalog.as_ref()?;
     let has_open_node = facts.insights.values().any(|insight| insight.vitals.is_exposed);
     let is_exposed = has_open_node || facts.status.proxies.iter().any(|proxy| proxy.is_exposed);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::Trouble;
-use crate::cli::overview::Facts;
+use crate::cli::overview::ClusterFacts;
 use crate::cli::overview::health::ShardHealth;
 use crate::protocol::prose::named;
 use crate::protocol::vitals::TroubleKind;
@@ -14,22 +14,25 @@ const ELECTION_MS: u64 = 1000;
 /// Nor are slots before they have stood for so long: a move waits for something all the time.
 const STALL_MS: u64 = 1500;
 
-pub fn all(facts: &Facts<'_>) -> Vec<Trouble> {
-    let mut all: Vec<Trouble> = unborn(facts).into_iter().chain(lost(facts)).collect();
-    // Of nodes that cannot be asked nothing is known, and that is their trouble.
-    if !facts.gathered.is_silent() {
-        all.extend(leaderless(facts).chain(without_spare(facts)).chain(differing(facts)).chain(standing(facts)));
-    }
-    all
+pub fn all(facts: &ClusterFacts<'_>) -> Vec<Trouble> {
+    let worst = unborn(facts).into_iter().chain(lost(facts)).chain(leaderless(facts));
+    worst.chain(without_spare(facts)).chain(differing(facts)).chain(standing(facts)).collect()
 }
 
-impl Facts<'_> {
-    /// Whether a shard's requests wait.
+impl ClusterFacts<'_> {
+    /// Whether a shard's requests wait. While no node answers, nothing is known of that.
     pub(in crate::cli::overview) fn is_leaderless(&self, shard: &ShardHealth<'_>) -> bool {
         let since = self.onset(TroubleKind::ShardWithoutLeader, shard.record.name.as_str());
         let is_late = since.is_some_and(|since| self.now_ms.saturating_sub(since) >= ELECTION_MS);
         // Nodes of an older release do not tell since when.
-        shard.leader.is_none() && (shard.lacking() > 0 || is_late || shard.status.lost || self.insights.is_empty())
+        let lasts = shard.lacking() > 0 || is_late || shard.is_beyond_cure || self.insights.is_empty();
+        shard.leader.is_none() && lasts && !self.gathered.is_silent()
+    }
+
+    /// Since when the first of them has had no leader.
+    pub(in crate::cli::overview) fn leaderless_since(&self, shards: &[&ShardHealth<'_>]) -> Option<u64> {
+        let onset = |shard: &&ShardHealth<'_>| self.onset(TroubleKind::ShardWithoutLeader, shard.record.name.as_str());
+        shards.iter().filter_map(onset).min().or_else(|| last_gone(self, shards))
     }
 }
 
@@ -66,7 +69,7 @@ fn some_of(count: usize, nodes: &[&NodeName]) -> String {
 
 /// The shards for which there is advice, together where it is the same.
 fn by_advice<'a, 'b>(
-    facts: &'a Facts<'b>,
+    facts: &'a ClusterFacts<'b>,
     advice: impl Fn(&ShardHealth<'b>) -> Option<String>,
 ) -> impl Iterator<Item = (String, Vec<&'a ShardHealth<'b>>)> {
     let mut groups: BTreeMap<String, Vec<&ShardHealth<'b>>> = BTreeMap::new();
@@ -76,39 +79,50 @@ fn by_advice<'a, 'b>(
     groups.into_iter()
 }
 
-fn unborn(facts: &Facts<'_>) -> Option<Trouble> {
+fn unborn(facts: &ClusterFacts<'_>) -> Option<Trouble> {
     let says = "there is no cluster yet: the nodes that answer belong to none".to_owned();
     let advice = "if the cluster is new, run `pontoon init`; if it had data, stop the nodes and mount their disks";
     (facts.gathered.catalog.is_none() && !facts.gathered.is_silent())
         .then(|| Trouble::new(TroubleKind::ShardWithoutLeader, "catalog", says, advice))
 }
 
-fn lost(facts: &Facts<'_>) -> Option<Trouble> {
-    let shards: Vec<_> = facts.shards.iter().filter(|shard| shard.status.lost).collect();
-    let since = facts.onset(TroubleKind::ShardWithoutLeader, shards.first()?.record.name.as_str());
-    let says =
-        format!("{} {} lost: no disk is left that had the data", subject(&shards), by_count(&shards, "is", "are"));
-    let advice = "it does not heal: restore a backup into a new cluster, by `pontoon restore`";
-    Some(Trouble::new(TroubleKind::ShardLost, about(&shards), says, advice).since(since))
+fn lost(facts: &ClusterFacts<'_>) -> Option<Trouble> {
+    let shards: Vec<_> = facts.shards.iter().filter(|shard| shard.is_beyond_cure).collect();
+    let why = match shards.iter().all(|shard| shard.status.lost) {
+        _ if shards.is_empty() => return None,
+        true => "no disk is left that had the data",
+        false => "most disks were given up, and the rest is no majority",
+    };
+    let says = format!("{} {} lost: {why}", subject(&shards), by_count(&shards, "is", "are"));
+    let advice = "it does not heal: keep all old disks, and restore a backup into a new cluster by `pontoon restore`";
+    Some(Trouble::new(TroubleKind::ShardLost, about(&shards), says, advice).since(facts.leaderless_since(&shards)))
 }
 
-fn leaderless(facts: &Facts<'_>) -> impl Iterator<Item = Trouble> {
+/// What else than a node that is away keeps a shard's replicas from working, as something to do.
+fn hindrance(facts: &ClusterFacts<'_>, shard: &ShardHealth<'_>) -> Option<String> {
+    let cut_off = named(shard.idle.iter().filter(|node| facts.hearing.cut_off.contains_key(*node)));
+    let network = cut_off.map(|nodes| format!("mend the network of {nodes}"));
+    network.or_else(|| Some(format!("make room on the disk of {}", named(&shard.full)?)))
+}
+
+fn leaderless(facts: &ClusterFacts<'_>) -> impl Iterator<Item = Trouble> {
     let advice = |shard: &ShardHealth<'_>| {
-        (facts.is_leaderless(shard) && !shard.status.lost).then(|| match shard.lacking() {
-            0 => format!(
-                "wait: a majority answers, and elects a leader. If that lasts, check the network and the disks of {}",
-                some_of(shard.idle.len(), &shard.idle)
-            ),
-            lacking if lacking <= shard.away.len() => {
-                format!("start {}, with the old disk: it heals by itself then", some_of(lacking, &shard.away))
+        let start = |count| format!("start {}, with the old disk", some_of(count, &shard.away));
+        let cure = match shard.lacking() {
+            _ if !facts.is_leaderless(shard) || shard.is_beyond_cure => return None,
+            0 => {
+                let cures = (!shard.away.is_empty()).then(|| start(1)).into_iter().chain(hindrance(facts, shard));
+                let wait =
+                    || "wait for the election; if that lasts, check the network and the disks of the nodes".to_owned();
+                cures.reduce(|one, other| one + ", or " + &other).unwrap_or_else(wait)
             }
-            _ => "most of the voters have stopped or lost their disks: read the page before you do anything".to_owned(),
-        })
+            lacking if lacking <= shard.away.len() => start(lacking),
+            _ => return Some("most of the voters have stopped: see what their nodes say of it".to_owned()),
+        };
+        Some(cure + ": it heals by itself then")
     };
     by_advice(facts, advice).map(|(advice, shards)| {
-        let onsets =
-            shards.iter().filter_map(|it| facts.onset(TroubleKind::ShardWithoutLeader, it.record.name.as_str()));
-        let since = onsets.min().or_else(|| last_gone(facts, &shards));
+        let since = facts.leaderless_since(&shards);
         let effect = match shards.iter().map(|shard| shard.status.slots).sum::<u32>() {
             0 if shards.iter().any(|shard| shard.is_catalog()) => "the cluster cannot be changed".to_owned(),
             slots => format!("requests for {slots} of 16384 slots wait"),
@@ -119,17 +133,21 @@ fn leaderless(facts: &Facts<'_>) -> impl Iterator<Item = Trouble> {
 }
 
 /// When the last of the nodes went that they miss.
-fn last_gone(facts: &Facts<'_>, shards: &[&ShardHealth<'_>]) -> Option<u64> {
+fn last_gone(facts: &ClusterFacts<'_>, shards: &[&ShardHealth<'_>]) -> Option<u64> {
     shards.first()?.away.iter().filter_map(|node| facts.onset(TroubleKind::ProcessGone, node.as_str())).max()
 }
 
-fn without_spare(facts: &Facts<'_>) -> impl Iterator<Item = Trouble> {
+fn without_spare(facts: &ClusterFacts<'_>) -> impl Iterator<Item = Trouble> {
     let advice = |shard: &ShardHealth<'_>| {
-        let first = match (&shard.away[..], &shard.idle[..]) {
+        let is_down =
+            |node: &&&NodeName| facts.gathered.answers.iter().any(|it| it.target.node == ***node && it.report.is_err());
+        let (down, anew): (Vec<&NodeName>, Vec<_>) = shard.away.iter().partition(is_down);
+        let first = match (hindrance(facts, shard), named(shard.idle.iter().chain(&anew))) {
             _ if !shard.has_no_spare() => return None,
-            ([], []) => "wait until the members have changed".to_owned(),
-            ([], idle) => format!("wait until the replicas on {} have caught up", some_of(idle.len(), idle)),
-            (away, _) => format!("start {}", some_of(1, away)),
+            _ if !down.is_empty() => format!("start {}", some_of(1, &down)),
+            (Some(cure), _) => cure,
+            (None, Some(nodes)) => format!("wait until the replicas on {nodes} have caught up"),
+            (None, None) => "wait until the members have changed".to_owned(),
         };
         Some(format!("{first}, and stop no other node until then"))
     };
@@ -139,7 +157,7 @@ fn without_spare(facts: &Facts<'_>) -> impl Iterator<Item = Trouble> {
     })
 }
 
-fn differing(facts: &Facts<'_>) -> impl Iterator<Item = Trouble> {
+fn differing(facts: &ClusterFacts<'_>) -> impl Iterator<Item = Trouble> {
     let kind = TroubleKind::ReplicasDiffer;
     let stopped = facts.status.stopped.iter().map(move |replica| {
         let advice =
@@ -157,7 +175,7 @@ fn differing(facts: &Facts<'_>) -> impl Iterator<Item = Trouble> {
     stopped.chain(compared)
 }
 
-fn standing(facts: &Facts<'_>) -> impl Iterator<Item = Trouble> {
+fn standing(facts: &ClusterFacts<'_>) -> impl Iterator<Item = Trouble> {
     let waiting = facts.shards.iter().filter(|shard| facts.is_leaderless(shard));
     let waiting: BTreeMap<_, _> = waiting.map(|shard| (&shard.record.name, shard)).collect();
     let mut groups: BTreeMap<_, (Vec<String>, Option<u64>)> = BTreeMap::new();
@@ -165,12 +183,11 @@ fn standing(facts: &Facts<'_>) -> impl Iterator<Item = Trouble> {
         let stall = moving.stall.as_ref().filter(|stall| stall.for_ms >= STALL_MS);
         let (cause, since) = match (waiting.get(&moving.from).or_else(|| waiting.get(&moving.to)), stall) {
             (Some(shard), _) => {
-                let name = shard.record.name.as_str();
                 let cause = (
                     "they wait for a leader".to_owned(),
                     "start the nodes of both shards: the move goes on by itself then",
                 );
-                (cause, facts.onset(TroubleKind::ShardWithoutLeader, name).or_else(|| last_gone(facts, &[shard])))
+                (cause, facts.leaderless_since(&[shard]))
             }
             (None, Some(stall)) => {
                 let advice =
