@@ -132,13 +132,6 @@ impl<B: Backend> Frontend<B> {
         self.close_if_done(key);
     }
 
-    /// Closes idle clients now and the others as soon as they are answered; new bytes are not read.
-    pub fn drain(&mut self) {
-        B::say_farewell(self);
-        let keys: Vec<u32> = self.real_clients().map(|(key, _)| key).collect();
-        keys.into_iter().for_each(|key| self.client_ended(key));
-    }
-
     /// Follows the parameter `timeout`. Who waits for a reply or for messages is not idle.
     pub(super) fn close_idle_clients(&mut self) {
         let Some(idle_max) = self.server_state.parameters.idle_max() else { return };
@@ -151,7 +144,7 @@ impl<B: Backend> Frontend<B> {
         idle.into_iter().for_each(|key| self.close_client(key));
     }
 
-    fn close_if_done(&mut self, key: u32) {
+    pub(super) fn close_if_done(&mut self, key: u32) {
         if self.clients.get(key as usize).is_some_and(|client| client.closing && client.is_done()) {
             self.close_client(key);
         }

@@ -30,6 +30,7 @@ pub mod metrics;
 mod monitor;
 mod multi;
 pub mod outbox;
+mod parting;
 mod pause;
 pub mod process;
 pub mod pushes;

@@ -1,6 +1,7 @@
 //! What a proxy tells about itself as a whole: the numbers of `INFO`, summed over its workers.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -40,6 +41,8 @@ pub struct Process {
     pub beanstalk: BeanstalkPort,
     /// The ports for those, by the names of their protocols.
     pub other_ports: BTreeMap<String, u16>,
+    /// Whether it was told to end.
+    pub is_ending: AtomicBool,
     clock: Clock,
     started: Moment,
     /// What the counters were when `CONFIG RESETSTAT` last set them back.
@@ -84,6 +87,7 @@ impl Process {
             memcached: MemcachedPort::default(),
             beanstalk: BeanstalkPort::default(),
             other_ports: BTreeMap::new(),
+            is_ending: AtomicBool::new(false),
             clock,
             started,
             baseline,

@@ -298,6 +298,11 @@ impl Session {
         self.is_monitor
     }
 
+    /// When it connected.
+    pub(super) const fn created(&self) -> Moment {
+        self.created
+    }
+
     /// When its last request came. None for a monitor, which is never idle.
     pub(super) fn idle_since(&self) -> Option<Moment> {
         (!self.is_monitor).then_some(self.last_request)

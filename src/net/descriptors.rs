@@ -71,6 +71,32 @@ pub fn limit_silence(stream: &impl AsFd, at_most: Duration) -> std::io::Result<(
     Ok(())
 }
 
+/// What is written to a socket from now on leaves together with its end, so that who has read the one sees the other.
+#[cfg(target_os = "linux")]
+pub fn send_rest_with_end(stream: &std::net::TcpStream) {
+    // A socket that refuses is broken.
+    let _ = socket2::SockRef::from(stream).set_tcp_cork(true);
+}
+
+/// Elsewhere the end comes a moment later.
+#[cfg(not(target_os = "linux"))]
+pub fn send_rest_with_end(_: &std::net::TcpStream) {}
+
+/// Whether the other end is still there, and has not acknowledged all that was written.
+#[cfg(target_os = "linux")]
+pub fn is_sending(stream: &std::net::TcpStream) -> bool {
+    let mut bytes: libc::c_int = 0;
+    // SAFETY: the call writes one integer.
+    let is_told = unsafe { libc::ioctl(std::os::fd::AsRawFd::as_raw_fd(stream), libc::TIOCOUTQ, &raw mut bytes) } == 0;
+    is_told && bytes > 0 && stream.peer_addr().is_ok()
+}
+
+/// Elsewhere it is not known. A client that reads slowly, and sends again after a pause, may lose its last replies.
+#[cfg(not(target_os = "linux"))]
+pub fn is_sending(_: &std::net::TcpStream) -> bool {
+    false
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -5,6 +5,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -233,6 +234,11 @@ impl Proxy {
     /// Waits until the cluster turns out to demand what this proxy lacks. It can serve nobody then.
     pub async fn shut_out(&self) -> ProxyError {
         self.process.keyring.until(lack).await
+    }
+
+    /// Tells load balancers to send nobody here any more. It goes on serving.
+    pub fn announce_end(&self) {
+        self.process.is_ending.store(true, Ordering::Relaxed);
     }
 
     /// Stops accepting, answers what was asked, closes. Takes 5 s at most; returns whether all was answered.

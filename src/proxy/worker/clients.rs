@@ -133,7 +133,10 @@ impl<B: BackendLinks> Worker<B> {
 
     /// Closes a client's socket, unless its place is another's by now; the engine has forgotten the client.
     pub(super) fn close_client(&mut self, key: u32, id: u64) {
-        drop(self.clients[key as usize].take_if(|socket| socket.id == id));
+        let socket = self.clients[key as usize].take_if(|socket| socket.id == id);
+        if let Some((drain, socket)) = self.drain.as_mut().zip(socket) {
+            drain.linger(socket, self.now);
+        }
     }
 
     #[inline]

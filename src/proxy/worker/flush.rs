@@ -55,6 +55,9 @@ impl<B: BackendLinks> Worker<B> {
     }
 
     pub(super) fn flush_clients(&mut self) {
+        if self.drain.is_some() {
+            self.let_clients_go();
+        }
         let mut keys = self.engine.dirty_clients();
         keys.append(&mut self.unblocked.clients);
         for key in &keys {

@@ -6,6 +6,7 @@
 
 mod client_tls;
 mod clients;
+mod drain;
 mod flush;
 mod inflow;
 mod link_tls;
@@ -147,7 +148,8 @@ struct Worker<B: BackendLinks> {
     peers: Vec<Postbox>,
     /// Clients that wait for other workers' connections: id, how many are missing, what came.
     collections: Vec<(u64, usize, Vec<ClientView>)>,
-    draining: bool,
+    /// Once it was told to end.
+    drain: Option<drain::Drain>,
     done: bool,
 }
 
@@ -201,7 +203,7 @@ impl<B: BackendLinks> Worker<B> {
             number: options.number,
             peers: options.peers,
             collections: Vec::new(),
-            draining: false,
+            drain: None,
             done: false,
             engine: Frontend::new(options.settings, options.shared, now),
         })
@@ -221,7 +223,7 @@ impl<B: BackendLinks> Worker<B> {
         }
         self.flush_nodes();
         self.flush_clients();
-        self.done |= self.draining && self.engine.is_drained();
+        self.done |= self.drain.as_ref().is_some_and(|drain| drain.is_over() && self.is_rid_of_clients());
         Ok(())
     }
 
@@ -241,7 +243,7 @@ impl<B: BackendLinks> Worker<B> {
     fn next_tick(&self) -> Moment {
         let pause = match self.engine.is_waiting() {
             true => TICK_SOON,
-            false if self.engine.is_at_rest() => TICK_AT_REST,
+            false if self.engine.is_at_rest() && self.drain.is_none() => TICK_AT_REST,
             false => TICK,
         };
         self.ticked + pause
@@ -366,7 +368,7 @@ impl<B: BackendLinks> Worker<B> {
                     }
                 }
                 Mail::Load(frame) => B::tell_load(&mut self.engine, frame),
-                Mail::Drain => self.drain(),
+                Mail::Drain => self.begin_drain(),
                 Mail::Stop => self.done = true,
             }
         }
@@ -406,12 +408,5 @@ impl<B: BackendLinks> Worker<B> {
             Some(known) if known.revision >= catalog.revision => Some(known.clone()),
             _ => Some(catalog.clone()),
         });
-    }
-
-    fn drain(&mut self) {
-        if !std::mem::replace(&mut self.draining, true) {
-            self.listeners = Default::default();
-            self.engine.drain();
-        }
     }
 }
