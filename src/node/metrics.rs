@@ -20,13 +20,14 @@ use prometheus_client::registry::Registry;
 use super::balance::BalanceStats;
 use super::engine::{Engine, HandOvers};
 use super::log_thread::{SYNC_BUCKETS, SyncTimes};
+use super::readiness::NodeReadiness;
 use crate::cluster_view::admin::{LOST_LINES, LostLines, MetricsSource};
 use crate::cluster_view::{security, upgrade};
 use crate::keyspace::Holdings;
 use crate::net::Moment;
 use crate::net::tls::Keyring;
 use crate::protocol::control::DatabaseReport;
-use crate::topology::{LogTime, Revision};
+use crate::topology::LogTime;
 use rows::{BALANCE_GAUGES, NODE_GAUGES, OfNode, OfReplica, REPLICA_COUNTERS, REPLICA_GAUGES};
 
 type Labels = Vec<(&'static str, String)>;
@@ -48,7 +49,7 @@ pub struct NodeMetrics {
 
 #[derive(Debug, Default)]
 struct Published {
-    revision: Revision,
+    readiness: NodeReadiness,
     /// A version of the file, and whether it lets clients in without a login.
     logins: Option<(u64, bool)>,
     disk_free_bytes: Option<u64>,
@@ -60,8 +61,6 @@ struct Published {
 #[derive(Debug)]
 struct PublishedReplica {
     shard: String,
-    readable: bool,
-    has_leader: bool,
     handed_over: HandOvers,
     gauges: Vec<Metric>,
     counters: Vec<Metric>,
@@ -82,6 +81,11 @@ impl NodeMetrics {
         Self { lost_lines, keyring, is_public, ..Self::default() }
     }
 
+    /// How far the node was when it last published.
+    pub fn readiness(&self) -> NodeReadiness {
+        self.published.load().readiness.clone()
+    }
+
     /// Publishes the present state of the node; whether its file is another one than what is accepted.
     pub fn publish(&self, engine: &Engine, connections: usize, config_refused: bool, now: Moment, wall: LogTime) {
         let catalog = engine.catalog().map(|catalog| &**catalog);
@@ -96,8 +100,6 @@ impl NodeMetrics {
             let of = OfReplica::new(replica, catalog, now);
             PublishedReplica {
                 shard: of.record.map_or_else(|| replica.shard.to_string(), |shard| shard.name.to_string()),
-                readable: of.status.readable,
-                has_leader: of.status.leader.is_some(),
                 handed_over: replica.handed_over.clone(),
                 gauges: read(REPLICA_GAUGES, |value| value(&of)),
                 counters: read(REPLICA_COUNTERS, |value| value(&of)),
@@ -106,7 +108,7 @@ impl NodeMetrics {
             }
         });
         self.published.store(Arc::new(Published {
-            revision: engine.revision(),
+            readiness: NodeReadiness::of(engine, now),
             logins,
             disk_free_bytes: engine.disks().free_bytes(),
             gauges: read(NODE_GAUGES, |value| value(&node)),
@@ -171,13 +173,7 @@ impl MetricsSource for NodeMetrics {
     }
 
     fn not_ready(&self) -> Option<String> {
-        let published = self.published.load();
-        let stuck = published.replicas.iter().find(|r| !r.readable || !r.has_leader);
-        match stuck {
-            _ if published.revision == Revision(0) => Some("the node belongs to no cluster yet".to_owned()),
-            Some(replica) => Some(format!("the replica of shard {} has no leader or no state", replica.shard)),
-            None => None,
-        }
+        self.readiness().reason().map(str::to_owned)
     }
 }
 
@@ -288,8 +284,6 @@ mod tests {
         held.add(ValueType::Hash, 600);
         let replica = PublishedReplica {
             shard: "a".to_owned(),
-            readable: true,
-            has_leader: true,
             handed_over: HandOvers::default(),
             gauges: vec![("term", "", 1)],
             counters: vec![("reads", "", 1)],

@@ -635,7 +635,7 @@ impl Replica {
             shard: self.shard,
             replica: self.id,
             role,
-            readable: self.failed.is_none() && self.machine.is_readable() && self.is_trusted(),
+            readable: self.is_readable(),
             fresh: self.is_fresh_for_long(now),
             orphan: self.is_orphan(now),
             leases: self.lease.is_allowed() && self.group.reign().is_some(),

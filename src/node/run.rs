@@ -119,6 +119,8 @@ pub struct NodeHandle {
     pub address: SocketAddr,
     /// Where metrics are served.
     pub admin_address: Option<SocketAddr>,
+    /// What it tells about itself.
+    pub metrics: Arc<NodeMetrics>,
     stop: Option<oneshot::Sender<()>>,
     ended: Option<oneshot::Receiver<Result<(), NodeError>>>,
     thread: Option<thread::JoinHandle<()>>,
@@ -154,8 +156,8 @@ impl NodeHandle {
     }
 }
 
-/// Where a node listens, and where it serves metrics.
-type Addresses = (SocketAddr, Option<SocketAddr>);
+/// Where a node listens, where it serves metrics, and these.
+type Opened = (SocketAddr, Option<SocketAddr>, Arc<NodeMetrics>);
 
 /// Starts a node on a thread of its own. When this returns, it has its data and listens.
 ///
@@ -179,9 +181,9 @@ pub fn start(options: NodeOptions) -> Result<NodeHandle, NodeError> {
     let thread = thread::Builder::new().name(format!("node-{name}")).spawn(work);
     let thread = thread.expect("the operating system starts a thread");
     match ready.recv() {
-        Ok(Ok((address, admin_address))) => {
+        Ok(Ok((address, admin_address, metrics))) => {
             let (stop, ended, thread) = (Some(stop_sender), Some(ended), Some(thread));
-            Ok(NodeHandle { name, address, admin_address, stop, ended, thread })
+            Ok(NodeHandle { name, address, admin_address, metrics, stop, ended, thread })
         }
         Ok(Err(error)) => Err(error),
         Err(_) => Err(NodeError::Stopped(format!("node `{name}` ended while it started"))),
@@ -190,7 +192,7 @@ pub fn start(options: NodeOptions) -> Result<NodeHandle, NodeError> {
 
 async fn run(
     options: NodeOptions,
-    ready: &std_mpsc::Sender<Result<Addresses, NodeError>>,
+    ready: &std_mpsc::Sender<Result<Opened, NodeError>>,
     stop: oneshot::Receiver<()>,
 ) -> Result<(), NodeError> {
     let (shared, listener, admin) = match open(&options).await {
@@ -232,7 +234,7 @@ async fn run(
             Err(error) => tracing::error!(file = %path.display(), "the file cannot be watched: {error}"),
         }
     }
-    drop(ready.send(Ok((address, admin_address))));
+    drop(ready.send(Ok((address, admin_address, Arc::clone(&shared.borrow().metrics)))));
     tokio::select! {
         stopped = stop => {
             // Who only lets go of the handle does not wait.

@@ -118,6 +118,16 @@ impl Engine {
         self.mark_all();
     }
 
+    /// The node's name.
+    pub const fn node(&self) -> &NodeName {
+        &self.node
+    }
+
+    /// Whether the node is about to end.
+    pub const fn stops(&self) -> bool {
+        self.stops
+    }
+
     /// Whether it leads anything still that another could take over.
     pub fn has_heirs(&self) -> bool {
         self.replicas().any(|replica| replica.group.leads_surely() && replica.heirs().next().is_some())

@@ -343,6 +343,11 @@ impl Replica {
         self.reads.begin_at(context);
     }
 
+    /// Whether it has a state that may be read.
+    pub fn is_readable(&self) -> bool {
+        self.failed.is_none() && self.machine.is_readable() && self.is_trusted()
+    }
+
     /// Whether the replica does not know yet how much it missed while it was away.
     pub fn starts(&self) -> bool {
         self.fresh.is_none()
