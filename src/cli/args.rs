@@ -11,6 +11,7 @@ use super::backup::args::{BackupArgs, RestoreArgs};
 use super::cluster_clients::ClusterClientFlags;
 use super::import::args::ImportArgs;
 use super::keys::{KeyFlags, SecretFlag};
+use super::node_admin::AdminAddress;
 use super::reshard::args::ReshardArgs;
 use super::secret::SecretArgs;
 use super::user::args::UserArgs;
@@ -110,6 +111,10 @@ pub enum Command {
     Balance(BalanceArgs),
     /// Show which process runs which release, and what to do next to replace an older one
     Upgrade(UpgradeArgs),
+    /// Print the completions for a shell
+    Completions(super::manual::CompletionsArgs),
+    /// Write the man pages of all commands
+    Man(super::manual::ManArgs),
 }
 
 impl Command {
@@ -202,9 +207,9 @@ pub struct NodeArgs {
     /// Where it listens, when that is not its address in the file
     #[arg(long, env = "PONTOON_LISTEN", value_parser = listen_address)]
     pub listen: Option<SocketAddr>,
-    /// Where metrics and health are served
-    #[arg(long, env = "PONTOON_ADMIN_LISTEN", value_parser = listen_address)]
-    pub admin_listen: Option<SocketAddr>,
+    /// Where metrics and health are served; with a port like +2000, so far above the node's own
+    #[arg(long, env = "PONTOON_ADMIN_LISTEN", value_parser = AdminAddress::parse)]
+    pub admin_listen: Option<AdminAddress>,
     #[command(flatten)]
     pub keys: KeyFlags,
     /// The disk that this node had is lost for good: take its place with an empty data directory, even where a shard has no leader
@@ -316,6 +321,9 @@ pub struct ProxyArgs {
     /// A node that says nothing for so many milliseconds is given up
     #[arg(long, env = "PONTOON_SILENCE_MS", default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub silence_ms: u64,
+    /// After SIGTERM, go on serving for so many milliseconds while /readyz answers 503: the time that a load balancer needs to notice
+    #[arg(long, env = "PONTOON_DRAIN_DELAY_MS", default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=3_600_000))]
+    pub drain_delay_ms: u64,
     /// How many threads serve clients; as many as there are processors when not given
     #[arg(long, env = "PONTOON_WORKERS", value_parser = clap::value_parser!(u16).range(1..=256))]
     pub workers: Option<u16>,
@@ -327,6 +335,9 @@ pub struct ProxyArgs {
 /// `pontoon init`.
 #[derive(Clone, Debug, Args)]
 pub struct InitArgs {
+    /// Wait until all nodes run, and end with code 0 also if the cluster is there already
+    #[arg(long)]
+    pub if_new: bool,
     /// The cluster's file
     #[arg(long, env = "PONTOON_CONFIG", default_value = "shards.toml")]
     pub config: PathBuf,

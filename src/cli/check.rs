@@ -44,6 +44,9 @@ pub fn run(args: &CheckArgs) -> anyhow::Result<()> {
             ShardsFile::Redis(config) => redis::summary(&file, config),
         })?;
     }
+    if let Ok(ShardsFile::Cluster(config)) = &outcome {
+        config.crowded_hosts(&config.first_catalog_members()).iter().for_each(|warning| tracing::warn!("{warning}"));
+    }
     outcome.map(|config| config_file::warn_if_exposed(&config, &args.file)).map_err(Into::into)
 }
 
@@ -55,7 +58,7 @@ fn valid<'a>(file: &'a str, config: &ShardsConfig) -> Valid<'a> {
         base: config.base,
         nodes: config.nodes.len(),
         shards: config.shards.len(),
-        catalog: config.catalog_members(),
+        catalog: config.first_catalog_members(),
     }
 }
 
@@ -71,7 +74,7 @@ fn invalid(error: &ConfigError) -> Invalid<'_> {
 
 fn summary(file: &str, config: &ShardsConfig) -> String {
     let counted = |count: usize, what: &str| format!("{count} {what}{}", if count == 1 { "" } else { "s" });
-    let catalog: Vec<_> = config.catalog_members().iter().map(ToString::to_string).collect();
+    let catalog: Vec<_> = config.first_catalog_members().iter().map(ToString::to_string).collect();
     format!(
         "{file}: valid, version {}: {}, {}, catalog on {}",
         config.version,

@@ -18,7 +18,7 @@ use super::membership::MemberInTransit;
 use super::report::StatusReport;
 use super::{print, print_json, upgrade};
 use crate::cluster_view::config_file;
-use crate::cluster_view::operator::{Operator, Target};
+use crate::cluster_view::operator::{Operator, OperatorError, Target};
 use crate::net::{Clock, Entropy};
 use crate::protocol::control::{ControlReply, ControlRequest, Welcome};
 use crate::topology::{Catalog, ClusterId, Incarnation, Level, NodeName, ShardsConfig};
@@ -26,6 +26,8 @@ use crate::topology::{Catalog, ClusterId, Incarnation, Level, NodeName, ShardsCo
 /// How long the shards may take to elect their leaders, and the catalog to have all its replicas.
 const LEADERS_TIMEOUT: Duration = Duration::from_secs(30);
 const ASK_INTERVAL: Duration = Duration::from_millis(100);
+/// Between two looks for nodes that do not run yet.
+const NODES_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a whole cluster in one process may take without a word.
 const QUIET: Duration = Duration::from_secs(3);
 
@@ -36,30 +38,73 @@ struct Created {
     version: u64,
     nodes: usize,
     shards: usize,
+    /// Whether `--if-new` found it there.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    existed: bool,
 }
 
 pub async fn run(args: &InitArgs, log: &Log) -> anyhow::Result<()> {
-    let config = config_file::load_edit(&args.config)?.cluster(&args.config.display().to_string())?;
-    let operator = &args.secret.operator("init", &args.config)?;
-    let incarnations = identify(operator, &config).await?;
-    let cluster = found(operator, &config, &incarnations, Duration::ZERO, log).await?;
-    let created = Created { cluster, version: config.version, nodes: config.nodes.len(), shards: config.shards.len() };
+    let (operator, config, existing) = &await_nodes(args, log).await?;
+    let cluster = complete(operator, config, *existing, Duration::ZERO, log).await?;
+    let (version, nodes, shards, existed) =
+        (config.version, config.nodes.len(), config.shards.len(), existing.is_some());
     if args.json {
-        return print_json(&created);
+        return print_json(&Created { cluster, version, nodes, shards, existed });
     }
-    let Created { cluster, version, nodes, shards } = created;
-    print(&format!("created cluster {cluster}: version {version}, {nodes} nodes, {shards} shards, all with a leader"))
+    print(&if existed {
+        format!("cluster {cluster} is there already, and all its shards have a leader")
+    } else {
+        format!("created cluster {cluster}: version {version}, {nodes} nodes, {shards} shards, all with a leader")
+    })
+}
+
+/// Reads the files. With `--if-new` again and again, since they may be what is wrong, until it is known whether there is a cluster.
+async fn await_nodes(args: &InitArgs, log: &Log) -> anyhow::Result<(Operator, ShardsConfig, Option<ClusterId>)> {
+    let mut told = String::new();
+    loop {
+        let config = config_file::load_edit(&args.config)?.cluster(&args.config.display().to_string())?;
+        let operator = args.secret.operator("init", &args.config)?;
+        match if args.if_new { existing(&operator, &config).await } else { Ok(None) } {
+            Ok(cluster) => return Ok((operator, config, cluster)),
+            Err(error) if error.to_string() == told => {}
+            Err(error) => {
+                told = error.to_string();
+                log.say(&format!("waiting for {told}"));
+            }
+        }
+        tokio::time::sleep(NODES_INTERVAL).await;
+    }
+}
+
+/// The cluster that any of the nodes belongs to. That there is none takes the word of all: a silent one may have the data.
+async fn existing(operator: &Operator, config: &ShardsConfig) -> Result<Option<ClusterId>, OperatorError> {
+    let mut found = Ok(None);
+    for answer in operator.ask_all(&Target::of_config(config), &ControlRequest::Identify).await {
+        match answer {
+            Ok(ControlReply::Identity(Welcome { cluster: Some(cluster), .. })) => return Ok(Some(cluster)),
+            Ok(_) => {}
+            Err(error) => found = found.and(Err(error)),
+        }
+    }
+    found
 }
 
 /// Creates the cluster of these nodes, unless one of them belongs to one already; then only waits for its leaders.
 pub async fn found_if_new(operator: &Operator, config: &ShardsConfig, log: &Log) -> anyhow::Result<()> {
-    for answer in operator.ask_all(&Target::of_config(config), &ControlRequest::Identify).await {
-        if let ControlReply::Identity(Welcome { cluster: Some(cluster), .. }) = answer? {
-            return await_leaders(operator, config, cluster, false, QUIET, log).await;
-        }
+    complete(operator, config, existing(operator, config).await?, QUIET, log).await.map(drop)
+}
+
+async fn complete(
+    operator: &Operator,
+    config: &ShardsConfig,
+    existing: Option<ClusterId>,
+    quiet: Duration,
+    log: &Log,
+) -> anyhow::Result<ClusterId> {
+    match existing {
+        Some(cluster) => await_leaders(operator, config, cluster, false, quiet, log).await.map(|()| cluster),
+        None => found(operator, config, &identify(operator, config).await?, quiet, log).await,
     }
-    let incarnations = identify(operator, config).await?;
-    found(operator, config, &incarnations, QUIET, log).await.map(drop)
 }
 
 async fn found(

@@ -28,10 +28,12 @@ mod locate;
 mod locks;
 mod log_output;
 mod logging;
+mod manual;
 mod membership;
 mod memcached;
 mod memory;
 mod node;
+mod node_admin;
 mod outlook;
 mod overview;
 mod page;
@@ -45,6 +47,7 @@ mod reshard;
 mod secret;
 mod signals;
 mod status;
+mod systemd;
 mod terminal;
 mod top;
 mod upgrade;
@@ -100,13 +103,15 @@ fn dispatch(command: Command, log: &Log) -> anyhow::Result<ExitCode> {
         Command::Check(args) => check::run(&args),
         Command::Where(args) => block_on(locate::run(&args)),
         Command::Plan(args) => block_on(plan::run(&args)),
-        Command::Reshard(args) => block_on(reshard::run(&args)),
+        Command::Reshard(args) => block_on(reshard::run(&args, log)),
         Command::Secret(args) => block_on(secret::run(&args)),
         Command::User(args) => block_on(user::run(&args, log)),
         Command::Balance(args) => block_on(balance::run(&args)),
         Command::ReleaseLocks(args) => block_on(locks::release(&args)),
         Command::EvictLeaders(args) => block_on(evict::run(&args)),
         Command::Upgrade(args) => block_on(upgrade::run(&args)),
+        Command::Completions(args) => manual::completions(&args),
+        Command::Man(args) => manual::man(&args),
         Command::Import(args) => return block_on(import::run(*args)),
         Command::Export(args) => block_on(export::run(&args)),
         Command::Backup(args) => block_on(backup::run(&args)),

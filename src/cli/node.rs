@@ -1,21 +1,28 @@
 //! `pontoon node`: one node, until it is told to stop or cannot keep its promises.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
 
 use super::args::NodeArgs;
 use super::logging::Log;
-use super::{announce, signals};
+use super::{announce, signals, systemd};
 use crate::cluster_view::config_file;
 use crate::node::engine::EngineOptions;
+use crate::node::metrics::NodeMetrics;
 use crate::node::replica::ReadOptions;
 use crate::node::{self, NodeOptions};
 use crate::storage::LogOptions;
 use crate::storage::disk::BLOCK_BYTES;
 
+/// Between two looks whether the node has caught up.
+const START_LOOK: Duration = Duration::from_millis(50);
+
 pub async fn run(args: &NodeArgs, log: &Log) -> Result<()> {
     let config = config_file::load_cluster(&args.config)?;
+    // A node that the file lacks does not start.
+    let port = args.listen.map(|it| it.port()).or_else(|| Some(config.node(&args.name)?.addr.port())).unwrap_or(0);
     let defaults = EngineOptions::default();
     let engine = EngineOptions {
         snapshot_entries: args.snapshot_entries.unwrap_or(defaults.snapshot_entries),
@@ -35,7 +42,7 @@ pub async fn run(args: &NodeArgs, log: &Log) -> Result<()> {
         name: args.name.clone(),
         data: args.data.clone(),
         listen: args.listen,
-        admin_listen: args.admin_listen,
+        admin_listen: args.admin_listen.map(|it| it.beside(port)).transpose()?,
         disk_lost: args.disk_lost,
         keyring: args.keys.watch(&args.config, &config.clone().into())?,
         config,
@@ -56,8 +63,11 @@ pub async fn run(args: &NodeArgs, log: &Log) -> Result<()> {
         text += &format!("metrics on http://{address}/metrics\n");
     }
     announce(text);
+    let start = tokio::spawn(await_start(Arc::clone(&handle.metrics)));
     tokio::select! {
         () = signals::stop() => {
+            start.abort();
+            systemd::stopping();
             // Who asks again does not want to wait.
             tokio::select! {
                 () = handle.hand_over_and_stop() => {}
@@ -67,4 +77,20 @@ pub async fn run(args: &NodeArgs, log: &Log) -> Result<()> {
         ended = handle.ended() => ended?,
     }
     Ok(())
+}
+
+/// Lets `systemctl restart` return when the next node may be restarted.
+async fn await_start(metrics: Arc<NodeMetrics>) {
+    let mut told = None;
+    loop {
+        let readiness = metrics.readiness();
+        if readiness.has_started() {
+            return systemd::ready();
+        }
+        if told.as_ref() != Some(&readiness) {
+            systemd::starting(readiness.reason().unwrap_or_default());
+            told = Some(readiness);
+        }
+        tokio::time::sleep(START_LOOK).await;
+    }
 }

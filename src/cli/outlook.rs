@@ -32,6 +32,9 @@ pub struct Outlook {
     /// And about `[access]`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub access: Option<AccessPlan>,
+    /// Hosts that would have several replicas of a shard.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub crowded_hosts: Vec<String>,
     /// Keys and bytes of each of the plan's moves.
     load: Vec<Load>,
     /// Slots, keys and bytes that would move.
@@ -97,6 +100,7 @@ impl Outlook {
             parting_breaks: gathered.catalog.as_ref().is_some_and(|catalog| catalog.level < ACROSS_FROM),
             users: UsersPlan::default(),
             access: None,
+            crowded_hosts: Vec::new(),
             databases: DatabaseStatus::all(gathered).into_iter().filter_map(|database| database.warning).collect(),
             load,
             total,
@@ -168,7 +172,7 @@ impl Outlook {
         }
         plan.memory.iter().for_each(|config| line(format!("memory changes: {config}")));
         self.stalls.iter().for_each(|hindrance| line(format!("stands still: {hindrance}")));
-        self.databases.iter().for_each(|warning| line(format!("warning: {warning}")));
+        self.databases.iter().chain(&self.crowded_hosts).for_each(|warning| line(format!("warning: {warning}")));
         for parting in plan.parting.iter().filter(|_| self.parting_breaks) {
             let parts = parting.parts.iter().map(|(shard, slots)| format!("{slots} in {shard}"));
             line(format!(

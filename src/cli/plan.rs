@@ -61,6 +61,7 @@ pub async fn look_ahead(operator: &Operator, gathered: &Gathered, catalog: &Cata
     let mut outlook = Outlook::of(plan, gathered, &usage, foreseen.map_err(|error| error.to_string()));
     outlook.users = UsersPlan::of(&catalog.users().unwrap_or_default(), &file.users, overview::usage(gathered));
     outlook.access = AccessPlan::of(catalog.access, file.access, Some(gathered.tls_survey().without_tls()));
+    outlook.crowded_hosts = file.crowded_hosts(&catalog.catalog_nodes(file));
     outlook
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::args::ProxyArgs;
 use super::logging::Log;
-use super::{announce, signals};
+use super::{announce, signals, systemd};
 use crate::cluster_view::accepted::AcceptedFile;
 use crate::cluster_view::config_file;
 use crate::proxy::{self, ProxyOptions};
@@ -47,10 +47,18 @@ pub async fn run(args: ProxyArgs, log: &Log) -> anyhow::Result<()> {
         text += &format!("metrics on http://{address}/metrics\n");
     }
     announce(text);
+    systemd::ready();
     let ended = tokio::select! {
         () = signals::stop() => Ok(()),
         error = proxy.shut_out() => Err(error.into()),
     };
+    systemd::stopping();
+    proxy.announce_end();
+    if ended.is_ok() && args.drain_delay_ms > 0 {
+        tracing::info!("stopping in {} ms: /readyz answers 503", args.drain_delay_ms);
+        // Who asks again does not want to wait.
+        let _ = tokio::time::timeout(Duration::from_millis(args.drain_delay_ms), signals::stop()).await;
+    }
     tracing::info!("stopping: no new connections, open requests are answered");
     proxy.drain().await;
     ended

@@ -5,7 +5,7 @@
 
 use std::fs::File;
 use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, bail};
@@ -19,6 +19,7 @@ use crate::cluster_view::replacement::Replacement;
 use crate::cluster_view::security::{KeyFiles, TlsSurvey};
 use crate::net::Entropy;
 use crate::net::tls::{new_secret, secret_lines};
+use crate::topology::config::LinkPolicy;
 
 /// `pontoon secret`.
 #[derive(Clone, Debug, Args)]
@@ -55,7 +56,8 @@ pub async fn run(args: &SecretArgs) -> Result<()> {
         None if look(&path) == Sight::Missing => {
             create(&path, &new_secret(&Entropy::system()))
                 .with_context(|| format!("{} cannot be written", path.display()))?;
-            Some(", then set `links = \"secret\"` under [access]")
+            let is_demanded = config_file::load(&args.config).is_ok_and(|it| it.access.links == LinkPolicy::Secret);
+            Some(if is_demanded { "" } else { ", then set `links = \"secret\"` under [access]" })
         }
         None => None,
         Some(step) => Some(take(step, args, &path).await?),
@@ -72,9 +74,14 @@ pub async fn run(args: &SecretArgs) -> Result<()> {
     print(&format!("{file}: secret {} is used{others}\n{next}", secrets[0]))
 }
 
-/// Never over another file, and for its owner alone.
+/// Never over another file, and for its owner alone. For its group too in a directory that is that group's own, as the package's is: root makes
+/// the file there, and Pontoon's user reads it.
 pub fn create(path: &Path, line: &str) -> std::io::Result<()> {
+    let is_of_group = std::fs::metadata(path.with_file_name(".")).is_ok_and(|it| it.mode() & 0o2007 == 0o2000);
     let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
+    if is_of_group {
+        file.set_permissions(PermissionsExt::from_mode(0o640))?;
+    }
     let written = file.write_all(format!("{line}\n").as_bytes()).and_then(|()| file.sync_all());
     written.inspect_err(|_| drop(std::fs::remove_file(path)))
 }

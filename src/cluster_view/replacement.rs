@@ -45,6 +45,15 @@ impl Replacement {
         Ok(Self { path: path.to_owned(), known, text: text.to_owned(), way })
     }
 
+    /// Whether the file, whose text is `known`, is not this user's to replace, or nobody's.
+    pub fn is_forbidden(path: &Path, known: &str) -> bool {
+        let forbids =
+            |error: io::Error| matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem);
+        path.is_file()
+            && File::options().write(true).open(path).is_err_and(forbids)
+            && Self::prepare(path, known, known).is_err()
+    }
+
     /// Replaces the text: durable when it returns.
     ///
     /// # Errors

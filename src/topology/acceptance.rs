@@ -78,7 +78,7 @@ impl Catalog {
 
     /// The nodes that are to keep the catalog: those that the file names for it. If it names none, the present ones that are still in the
     /// file, and the first nodes of the file to make up the number.
-    fn catalog_nodes(&self, wanted: &ShardsConfig) -> Vec<NodeName> {
+    pub fn catalog_nodes(&self, wanted: &ShardsConfig) -> Vec<NodeName> {
         if let Some(named) = &wanted.catalog_nodes {
             return named.clone();
         }

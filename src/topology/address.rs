@@ -38,6 +38,11 @@ impl HostPort {
     pub const fn port(&self) -> u16 {
         self.port
     }
+
+    /// The same host with a port that is higher by so much, if there is one.
+    pub fn above(&self, distance: u16) -> Option<Self> {
+        Some(Self { host: self.host.clone(), port: self.port.checked_add(distance)? })
+    }
 }
 
 impl fmt::Display for HostPort {

@@ -51,7 +51,7 @@ impl Catalog {
             let incarnation = incarnations.get(&node.name).copied();
             catalog.nodes.insert(node.name.clone(), NodeRecord { incarnation, ..NodeRecord::of(node) });
         }
-        catalog.add_shard(ShardName::new(CATALOG_NAME), ShardSettings::CATALOG, &config.catalog_members());
+        catalog.add_shard(ShardName::new(CATALOG_NAME), ShardSettings::CATALOG, &config.first_catalog_members());
         catalog.shards[0].birth.truncate(1);
         for ShardConfig { name, nodes, settings } in &config.shards {
             catalog.add_shard(name.clone(), settings.clone(), nodes);

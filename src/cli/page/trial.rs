@@ -14,7 +14,7 @@ use crate::cli::overview::slots::SlotMap;
 use crate::cli::plan::{catalog_of, look_ahead};
 use crate::cli::redis::RedisPlan;
 use crate::cli::reshard::args::ReshardAction;
-use crate::cli::reshard::changed_lines;
+use crate::cli::reshard::{changed_lines, with_catalog};
 use crate::cluster_view::config_file::check_edit;
 use crate::cluster_view::operator::Operator;
 use crate::topology::config::edit::{edited, raised};
@@ -97,7 +97,8 @@ pub async fn try_out(ground: &SeenCluster, edit: &TriedEdit) -> anyhow::Result<E
     let (text, command) = match edit {
         TriedEdit::Text(text) => (with_stand_ins(text), None),
         TriedEdit::Command(line) => {
-            let (text, command) = carried_out(line, &accepted)?;
+            let catalog = if let SeenCluster::Nodes(gathered, _) = ground { gathered.catalog.as_ref() } else { None };
+            let (text, command) = carried_out(line, &accepted, catalog)?;
             let changes = without_hashes(&changed_lines(&accepted, &text));
             (text, Some((command, changes)))
         }
@@ -120,7 +121,7 @@ pub async fn try_out(ground: &SeenCluster, edit: &TriedEdit) -> anyhow::Result<E
 }
 
 /// The file after a command of `pontoon reshard`, and that command whole.
-fn carried_out(line: &str, accepted: &str) -> anyhow::Result<(String, String)> {
+fn carried_out(line: &str, accepted: &str, catalog: Option<&Catalog>) -> anyhow::Result<(String, String)> {
     // No name or address has a blank or a quote in it. Flags that say how to make the edit do not change it.
     let words = line
         .split_whitespace()
@@ -128,9 +129,10 @@ fn carried_out(line: &str, accepted: &str) -> anyhow::Result<(String, String)> {
         .skip_while(|word| ["pontoon", "reshard"].contains(word));
     let words: Vec<&str> = words.filter(|word| !["-y", "--yes", "--watch", "--dry-run"].contains(word)).collect();
     let typed = TypedAction::try_parse_from(&words).map_err(|error| anyhow!("{}", error.render()))?;
-    let edit = typed.action.edit().context("that changes nothing")?;
+    let edit = typed.action.edit()?.context("that changes nothing")?;
     let file = ShardsFile::parse(accepted, "the accepted file")?.cluster("the accepted file")?;
-    Ok((edited(&file, &edit, file.version + 1, file.version)?, format!("pontoon reshard {}", words.join(" "))))
+    let text = edited(&with_catalog(&file, catalog), &edit, file.version + 1, file.version)?;
+    Ok((text, format!("pontoon reshard {}", words.join(" "))))
 }
 
 async fn of_nodes(

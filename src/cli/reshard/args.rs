@@ -6,6 +6,7 @@ use clap::{Args, Subcommand};
 
 use crate::cli::args::{host_port, node_name, shard_name};
 use crate::cli::keys::SecretFlag;
+use crate::topology::config::NODES_MAX;
 use crate::topology::config::edit::Edit;
 use crate::topology::{HostPort, NodeConfig, NodeName, ShardConfig, ShardName, ShardSettings};
 
@@ -34,6 +35,9 @@ pub struct ReshardOptions {
     /// Only show what would change
     #[arg(long, global = true)]
     pub dry_run: bool,
+    /// Change nothing, and print the edited file: for one that has its source elsewhere
+    #[arg(long, global = true, conflicts_with_all = ["dry_run", "watch"])]
+    pub print: bool,
     /// Edit the file without asking the cluster, which follows when a process sees the file
     #[arg(long, global = true)]
     pub offline: bool,
@@ -53,8 +57,8 @@ pub enum ReshardAction {
         /// Its name
         #[arg(value_parser = shard_name)]
         name: ShardName,
-        /// The nodes of its replicas, like n1,n2,n3
-        #[arg(long, required = true, value_delimiter = ',', value_parser = node_name)]
+        /// The nodes of its replicas, like n1,n2,n3; else those that have the fewest, on different hosts
+        #[arg(long, value_delimiter = ',', value_parser = node_name)]
         nodes: Vec<NodeName>,
         /// Its share of the slots
         #[arg(long, default_value_t = 1)]
@@ -91,6 +95,9 @@ pub enum ReshardAction {
         /// Where it is reached: host:port
         #[arg(value_parser = host_port)]
         addr: HostPort,
+        /// Add so many nodes on that host, one for each core: NAME-1, NAME-2 and so on, at consecutive ports
+        #[arg(long, value_parser = clap::value_parser!(u16).range(1..=NODES_MAX as i64))]
+        cores: Option<u16>,
         /// Where it stands
         #[arg(long)]
         zone: Option<String>,
@@ -135,20 +142,24 @@ pub enum ReshardAction {
 
 impl ReshardAction {
     /// The edit that it means, if it means one.
-    pub fn edit(&self) -> Option<Edit> {
-        Some(match self.clone() {
+    pub fn edit(&self) -> anyhow::Result<Option<Edit>> {
+        Ok(Some(match self.clone() {
             Self::AddShard { name, nodes, weight } => {
                 Edit::AddShard(ShardConfig { name, nodes, settings: ShardSettings { weight } })
             }
             Self::RemoveShard { name } => Edit::RemoveShard(name),
             Self::SetWeight { name, weight } => Edit::SetWeight(name, weight),
             Self::SetNodes { name, nodes } => Edit::SetNodes(name, nodes),
-            Self::AddNode { name, addr, zone, host, weight } => {
-                Edit::AddNode(NodeConfig { name, addr, zone, host, weight })
+            Self::AddNode { name, addr, cores, zone, host, weight } => {
+                let node = NodeConfig { name, addr, zone, host, weight };
+                Edit::AddNodes(match cores {
+                    Some(cores) => node.for_cores(cores).map_err(anyhow::Error::msg)?,
+                    None => vec![node],
+                })
             }
             Self::RemoveNode { name, shrink } => Edit::RemoveNode { name, shrink },
             Self::ReplaceNode { old, new, addr, zone } => Edit::ReplaceNode { old, new, addr, zone },
-            Self::Show { .. } => return None,
-        })
+            Self::Show { .. } => return Ok(None),
+        }))
     }
 }

@@ -4,15 +4,19 @@
 //! catalog has accepted that. So a refused file is never left behind, and processes that watch the file find what is accepted already.
 
 pub mod args;
+mod cores;
+pub mod handout;
 
 use std::io::{BufRead, IsTerminal, Write};
 use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
 use args::{ReshardAction, ReshardArgs, ReshardOptions};
+use handout::Handout;
 use serde::Serialize;
 
 use super::gather::{Gathered, gather};
+use super::logging::Log;
 use super::outlook::Outlook;
 use super::plan::{catalog_of, look_ahead};
 use super::{print, print_json, watch};
@@ -36,16 +40,19 @@ struct Result<'a> {
     outcome: Option<CatalogOutcome>,
     /// What changes; none without a cluster.
     plan: Option<&'a Outlook>,
+    /// The edited file, where it is printed instead of written.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    text: Option<&'a str>,
 }
 
-pub async fn run(args: &ReshardArgs) -> anyhow::Result<()> {
+pub async fn run(args: &ReshardArgs, log: &Log) -> anyhow::Result<()> {
     let options = &args.options;
     let operator = options.secret.operator("reshard", &options.config)?;
     let file = config_file::load(&options.config)?;
     let gathered =
         if options.offline { Gathered { catalog: None, answers: Vec::new() } } else { gather(&operator, &file).await };
-    match (&args.action, args.action.edit()) {
-        (_, Some(edit)) => make(options, &operator, &file, &edit, &gathered).await,
+    match (&args.action, args.action.edit()?) {
+        (_, Some(edit)) => make(options, &operator, &file, &edit, &gathered, log).await,
         (ReshardAction::Show { output: Some(path) }, _) => save(&catalog_of(&gathered)?.config_text, path),
         _ => show(catalog_of(&gathered)?),
     }
@@ -77,10 +84,20 @@ async fn make(
     file: &ShardsConfig,
     edit: &Edit,
     gathered: &Gathered,
+    log: &Log,
 ) -> anyhow::Result<()> {
+    let handout = if options.dry_run { None } else { Handout::of(options.print, &options.config, &file.text) };
+    let tell = |text: &str| match handout {
+        _ if options.json => Ok(()),
+        Some(_) => {
+            log.say(text.trim_end());
+            Ok(())
+        }
+        None => print(text),
+    };
     let accepted = base(gathered, file, options.offline)?;
     let version = file.version.max(accepted) + 1;
-    let text = edited(file, edit, version, accepted)?;
+    let text = edited(&with_catalog(file, gathered.catalog.as_ref()), edit, version, accepted)?;
     let wanted = ShardsConfig::parse(&text, "the edited file")?;
     let outlook = match &gathered.catalog {
         Some(catalog) => Some(look_ahead(operator, gathered, catalog, &wanted).await),
@@ -89,17 +106,15 @@ async fn make(
     if let Some(reason) = outlook.as_ref().and_then(Outlook::refusal) {
         bail!("this would be refused: {reason}");
     }
-    if !options.json {
-        print(&masked(&changed_lines(&file.text, &text)))?;
-        print(&outlook.as_ref().map_or_else(|| "there is no cluster to ask".to_owned(), Outlook::text))?;
-    }
+    tell(&masked(&changed_lines(&file.text, &text)))?;
+    tell(&outlook.as_ref().map_or_else(|| without_cluster(&wanted), Outlook::text))?;
     if let Some(hindrance) = outlook.as_ref().and_then(|outlook| outlook.waits().first())
         && !options.dry_run
     {
         bail!("it cannot be done as things are now, and nothing is changed: {hindrance}");
     }
     let mut outcome = None;
-    let go_on = !options.dry_run && agreed(options)?;
+    let go_on = !options.dry_run && handout.is_none() && agreed(options)?;
     if go_on {
         // First, so that the cluster does not take what the file cannot.
         let replacement = Replacement::prepare(&options.config, &file.text, &text).context("nothing is changed")?;
@@ -107,17 +122,36 @@ async fn make(
     }
     if options.json {
         let file = options.config.display().to_string();
-        print_json(&Result { file, version, written: go_on, outcome: outcome.clone(), plan: outlook.as_ref() })?;
+        let (plan, text) = (outlook.as_ref(), handout.map(|_| text.as_str()));
+        print_json(&Result { file, version, written: go_on, outcome: outcome.clone(), plan, text })?;
+    } else if handout.is_some() {
+        print(&text)?;
     } else if go_on {
         print(&match outcome {
             Some(_) => format!("accepted as version {version}; `pontoon status --watch` shows how far it is"),
             None => format!("{} has version {version}", options.config.display()),
         })?;
     }
+    if let (Edit::AddNodes(nodes), true) = (edit, go_on) {
+        tell(&cores::next_steps(nodes))?;
+    }
     if go_on && outcome.is_some() && options.watch {
         watch::until_settled(operator, &wanted, options.json).await?;
     }
-    Ok(())
+    handout.map_or(Ok(()), |handout| handout.end(&options.config))
+}
+
+/// The file as if it named the catalog's nodes, where hosts matter. So an edit that takes one of them away chooses the next: the catalog
+/// itself would take the first of the file, on whatever host.
+pub fn with_catalog(file: &ShardsConfig, catalog: Option<&Catalog>) -> ShardsConfig {
+    let present = || catalog.map_or_else(|| file.first_catalog_members(), |it| it.catalog_nodes(file));
+    let catalog_nodes = file.catalog_nodes.clone().or_else(|| file.has_hosts_with_cores().then(present));
+    ShardsConfig { catalog_nodes, ..file.clone() }
+}
+
+fn without_cluster(file: &ShardsConfig) -> String {
+    let warnings = file.crowded_hosts(&file.first_catalog_members());
+    warnings.iter().fold("there is no cluster to ask".to_owned(), |text, warning| text + "\nwarning: " + warning)
 }
 
 /// The version that the edit is made from. A file that is not what the cluster accepted is not the one to edit.
@@ -218,18 +252,24 @@ pub fn changed_lines(old: &str, new: &str) -> String {
     out
 }
 
-/// The nearest place where both have the same line again, or their ends.
+/// The nearest place where both have the same line again, or their ends. What all tables have is no sign of that.
 fn meeting(old: &[&str], new: &[&str]) -> (usize, usize) {
+    let back_from = |i: usize, j: usize| {
+        let same = old[..i].iter().rev().zip(new[..j].iter().rev()).take_while(|(a, b)| a == b).count();
+        (i - same, j - same)
+    };
     for distance in 0..old.len() + new.len() {
         for i in 0..=distance.min(old.len()) {
             if let (Some(a), Some(b)) = (old.get(i), new.get(distance - i))
                 && a == b
+                && !a.is_empty()
+                && !a.starts_with('[')
             {
-                return (i, distance - i);
+                return back_from(i, distance - i);
             }
         }
     }
-    (old.len(), new.len())
+    back_from(old.len(), new.len())
 }
 
 #[cfg(test)]
@@ -244,5 +284,7 @@ mod tests {
         assert_eq!(changed_lines(old, new), "- version = 1\n+ version = 2\n- b\n+ x\n+ y\n");
         assert_eq!(changed_lines("a\n", "a\nb\n"), "+ b\n");
         assert_eq!(changed_lines("a\nb\n", "a\n"), "- b\n");
+        let (shard, nodes) = ("[[shard]]\na\n\n[[shard]]\nb\n", "[[node]]\nx\n\n[[node]]\ny\n\n");
+        assert_eq!(changed_lines(shard, &format!("{nodes}{shard}")), "+ [[node]]\n+ x\n+ \n+ [[node]]\n+ y\n+ \n");
     }
 }

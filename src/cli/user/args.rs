@@ -21,6 +21,9 @@ pub struct UserArgs {
     /// Only show what would change, and who would be shut out
     #[arg(long, global = true)]
     pub dry_run: bool,
+    /// Change nothing, and print the edited file, for one that has its source elsewhere; a password goes to standard error then
+    #[arg(long, global = true, conflicts_with = "dry_run")]
+    pub print: bool,
     /// Do not ask the cluster, which follows when a process sees the file
     #[arg(long, global = true)]
     pub offline: bool,

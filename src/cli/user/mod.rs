@@ -14,6 +14,7 @@ use serde::Serialize;
 
 use super::gather::{Gathered, gather};
 use super::logging::Log;
+use super::reshard::handout::Handout;
 use super::{print, print_json, reshard};
 use crate::cluster_view::accepted::AcceptedFile;
 use crate::cluster_view::config_file;
@@ -32,6 +33,9 @@ struct Edited {
     written: bool,
     password: Option<String>,
     plan: UsersPlan,
+    /// The edited file, where it is printed instead of written.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    text: Option<String>,
 }
 
 pub async fn run(args: &UserArgs, log: &Log) -> anyhow::Result<()> {
@@ -50,18 +54,27 @@ pub async fn run(args: &UserArgs, log: &Log) -> anyhow::Result<()> {
     let wanted = ShardsFile::parse(&with_users(&file, &users, accepted + 1, accepted)?, EDITED)?;
     check_names(&wanted, EDITED).map_err(|error| anyhow::anyhow!(error.rule))?;
     let plan = UsersPlan::of(file.users(), wanted.users(), usage(&gathered));
-    let written = !args.dry_run && !plan.is_empty();
+    let changes = !args.dry_run && !plan.is_empty();
+    let handout = if changes || args.print { Handout::of(args.print, &args.config, file.text()) } else { None };
+    let written = changes && handout.is_none();
     if written {
         hide(args, log);
         let replacement =
             Replacement::prepare(&args.config, file.text(), wanted.text()).context("nothing is changed")?;
         reshard::commit(&operator, &gathered, replacement, wanted.text(), "user").await?;
     }
-    let (version, password) = (accepted + u64::from(written), password.filter(|_| written));
+    let (version, password) = (accepted + u64::from(changes), password.filter(|_| changes));
+    let text = if changes { wanted.text() } else { file.text() };
     if args.json {
-        return print_json(&Edited { version, written, password, plan });
+        print_json(&Edited { version, written, password, plan, text: handout.map(|_| text.to_owned()) })?;
+        return handout.map_or(Ok(()), |handout| handout.end(&args.config));
     }
     plan.lines().into_iter().chain(UsersOverview::of(wanted.users(), None).notice()).for_each(|line| log.say(&line));
+    if let Some(handout) = handout {
+        print(text)?;
+        password.iter().for_each(|password| log.say(&format!("the password, shown only this once: {password}")));
+        return handout.end(&args.config);
+    }
     let once = if password.is_some() { "; the password is shown only this once" } else { "" };
     log.say(&if written {
         format!("{} has version {version}{once}", args.config.display())

@@ -12,7 +12,7 @@ use crate::topology::{HostPort, NodeName, ShardName};
 /// What is to change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Edit {
-    /// A shard more.
+    /// A shard more. If it names no nodes, it gets as many as the largest shard has, chosen as for a node that is removed.
     AddShard(ShardConfig),
     /// A shard less: its slots go to the others.
     RemoveShard(ShardName),
@@ -20,9 +20,9 @@ pub enum Edit {
     SetWeight(ShardName, u32),
     /// Other replicas of a shard; of the catalog, with the name `catalog`.
     SetNodes(ShardName, Vec<NodeName>),
-    /// A node more; no shard uses it by that.
-    AddNode(NodeConfig),
-    /// A node less. Each replica on it goes to the node that has the fewest, in a zone of its own if there is one.
+    /// More nodes; no shard uses them by that.
+    AddNodes(Vec<NodeConfig>),
+    /// A node less. Each replica on it goes to the node that has the fewest, on a host and in a zone of its own if there is one.
     RemoveNode {
         /// The node.
         name: NodeName,
@@ -125,7 +125,8 @@ impl Document {
         match edit {
             Edit::AddShard(shard) => {
                 absent("shard", shard.name.as_str(), file.shard(&shard.name).is_some())?;
-                self.add_shard(shard)
+                let nodes = if shard.nodes.is_empty() { chosen_nodes(file) } else { shard.nodes.clone() };
+                self.add_shard(&ShardConfig { nodes, ..shard.clone() })
             }
             Edit::RemoveShard(name) => self.remove("shard", name.as_str()),
             Edit::SetWeight(name, weight) => {
@@ -133,10 +134,10 @@ impl Document {
                 Ok(())
             }
             Edit::SetNodes(name, nodes) => self.set_nodes(name.as_str(), nodes),
-            Edit::AddNode(node) => {
+            Edit::AddNodes(nodes) => nodes.iter().try_for_each(|node| {
                 absent("node", node.name.as_str(), file.node(&node.name).is_some())?;
                 self.add_node(node)
-            }
+            }),
             Edit::RemoveNode { name, shrink } => {
                 for (shard, nodes) in moved_off(file, name, None, *shrink)? {
                     self.set_nodes(shard.as_str(), &nodes)?;
@@ -340,6 +341,17 @@ fn lists(file: &ShardsConfig) -> Vec<(ShardName, &Vec<NodeName>)> {
     shards.chain(catalog).collect()
 }
 
+/// The nodes of a new shard.
+fn chosen_nodes(file: &ShardsConfig) -> Vec<NodeName> {
+    let lists = || file.shards.iter().map(|shard| &shard.nodes);
+    let mut nodes = Vec::new();
+    for _ in 0..lists().map(Vec::len).max().unwrap_or(1) {
+        let next = file.best_beside(&nodes.iter().collect::<Vec<_>>(), &nodes, lists()).cloned();
+        nodes.extend(next);
+    }
+    nodes
+}
+
 /// The lists that name a node, with another in its place: the successor, if there is one and the list does not have it yet.
 fn moved_off(
     file: &ShardsConfig,
@@ -353,14 +365,9 @@ fn moved_off(
     for i in 0..now.len() {
         let (shard, nodes) = now[i].clone();
         let Some(place) = nodes.iter().position(|node| node == name) else { continue };
-        let zone = |node: &NodeName| file.node(node).and_then(|config| config.zone.as_ref());
-        let crowded = |node: &NodeName| {
-            zone(node).is_some() && nodes.iter().any(|other| other != name && zone(other) == zone(node))
-        };
-        let held = |node: &NodeName| now.iter().filter(|(_, nodes)| nodes.contains(node)).count();
-        let free = file.nodes.iter().map(|config| &config.name).filter(|node| !nodes.contains(node));
+        let others: Vec<&NodeName> = nodes.iter().filter(|node| *node != name).collect();
         let successor = successor.filter(|node| !nodes.contains(node));
-        let next = successor.or_else(|| free.min_by_key(|node| (crowded(node), held(node))));
+        let next = successor.or_else(|| file.best_beside(&others, &nodes, now.iter().map(|(_, nodes)| nodes)));
         let mut nodes = nodes.clone();
         match next {
             Some(next) => nodes[place] = next.clone(),
@@ -484,7 +491,7 @@ nodes = [
             weight: 1,
         };
         let text = "addr = \"h3:1\"\n\n[[node]]\nname = \"n4\"\naddr = \"h4:1\"\nzone = \"c\"\n";
-        expect(&Edit::AddNode(n4), &[("addr = \"h3:1\"\n", text)]);
+        expect(&Edit::AddNodes(vec![n4]), &[("addr = \"h3:1\"\n", text)]);
         // What belongs to all nodes stays above the first, what belongs to the one goes.
         let n1 = "# the old machine\n[[node]]\nname = \"n1\"\naddr = \"h1:1\" # host:port\nzone = \"a\"\n\n";
         let replaced = Edit::ReplaceNode { old: node("n1"), new: node("n3"), addr: None, zone: None };

@@ -10,6 +10,7 @@ mod databases;
 pub mod edit;
 pub mod edit_users;
 mod error;
+mod hosts;
 mod memory;
 mod nearest;
 mod parse;
