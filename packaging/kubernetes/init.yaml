@@ -1,0 +1,39 @@
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: pontoon-init
+spec:
+  # A Job cannot be changed, so it goes before the next `apply`. Run again, it finds the cluster and does nothing.
+  ttlSecondsAfterFinished: 10
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: pontoon, app.kubernetes.io/component: init}
+    spec:
+      restartPolicy: OnFailure
+      automountServiceAccountToken: false
+      # They would be variables that begin with PONTOON_, as flags are.
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      volumes:
+        - name: files
+          secret: {secretName: pontoon, defaultMode: 0440}
+      containers:
+        - name: init
+          image: pontoon
+          args: [init, --if-new]
+          env:
+            - {name: PONTOON_CONFIG, value: /etc/pontoon/shards.toml}
+          resources:
+            requests: {cpu: 50m, memory: 64Mi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: files, mountPath: /etc/pontoon, readOnly: true}

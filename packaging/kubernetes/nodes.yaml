@@ -1,0 +1,100 @@
+apiVersion: v1
+kind: Service
+metadata:
+  name: pontoon-nodes
+spec:
+  clusterIP: None
+  # A node gets ready only after it has found the others.
+  publishNotReadyAddresses: true
+  selector: {app.kubernetes.io/name: pontoon, app.kubernetes.io/component: node}
+  ports:
+    - {name: links, port: 7001}
+    - {name: admin, port: 9001}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: pontoon
+spec:
+  serviceName: pontoon-nodes
+  replicas: 3
+  # No node gets ready alone, so none waits for another to start. Updates still go one at a time.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels: {app.kubernetes.io/name: pontoon, app.kubernetes.io/component: node}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: pontoon, app.kubernetes.io/component: node}
+    spec:
+      automountServiceAccountToken: false
+      # They would be variables that begin with PONTOON_, as flags are.
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      volumes:
+        - name: files
+          secret: {secretName: pontoon, defaultMode: 0440}
+      topologySpreadConstraints:
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: DoNotSchedule
+          nodeTaintsPolicy: Honor
+          labelSelector:
+            matchLabels: {app.kubernetes.io/name: pontoon, app.kubernetes.io/component: node}
+      containers:
+        - name: node
+          image: pontoon
+          args: [node, --data, /var/lib/pontoon/data, --listen, "0.0.0.0:7001", --admin-listen, "0.0.0.0:9001"]
+          env:
+            - {name: PONTOON_CONFIG, value: /etc/pontoon/shards.toml}
+            - name: PONTOON_NAME
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - {name: PONTOON_MAX_MEMORY, value: 1gb}
+          ports:
+            - {name: links, containerPort: 7001}
+            - {name: admin, containerPort: 9001}
+          # It answers when it has loaded its data, however long that takes.
+          startupProbe:
+            httpGet: {path: /healthz, port: admin}
+            periodSeconds: 2
+            failureThreshold: 43200
+          livenessProbe:
+            httpGet: {path: /healthz, port: admin}
+            timeoutSeconds: 5
+            failureThreshold: 6
+          # In step for 30 s: so long name servers may tell proxies its old address. Only then does the next pod go.
+          readinessProbe:
+            httpGet: {path: /readyz, port: admin}
+            periodSeconds: 2
+            successThreshold: 16
+          resources:
+            requests: {cpu: 500m, memory: 2Gi}
+            limits: {memory: 2Gi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: files, mountPath: /etc/pontoon, readOnly: true}
+            - {name: data, mountPath: /var/lib/pontoon}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: 10Gi}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: pontoon-nodes
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app.kubernetes.io/name: pontoon, app.kubernetes.io/component: node}

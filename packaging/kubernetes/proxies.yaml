@@ -1,0 +1,83 @@
+apiVersion: v1
+kind: Service
+metadata:
+  name: pontoon
+spec:
+  selector: {app.kubernetes.io/name: pontoon, app.kubernetes.io/component: proxy}
+  ports:
+    - {name: redis, port: 6379}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: pontoon-proxy
+spec:
+  replicas: 2
+  strategy:
+    rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
+  selector:
+    matchLabels: {app.kubernetes.io/name: pontoon, app.kubernetes.io/component: proxy}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: pontoon, app.kubernetes.io/component: proxy}
+    spec:
+      automountServiceAccountToken: false
+      # They would be variables that begin with PONTOON_, as flags are.
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      volumes:
+        - name: files
+          secret: {secretName: pontoon, defaultMode: 0440}
+      topologySpreadConstraints:
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          nodeTaintsPolicy: Honor
+          labelSelector:
+            matchLabels: {app.kubernetes.io/name: pontoon, app.kubernetes.io/component: proxy}
+      containers:
+        - name: proxy
+          image: pontoon
+          args: [proxy, --listen, "0.0.0.0:6379", --admin-listen, "0.0.0.0:9379"]
+          env:
+            - {name: PONTOON_CONFIG, value: /etc/pontoon/shards.toml}
+            - name: PONTOON_NAME
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - {name: PONTOON_WORKERS, value: "2"}
+            # A pod gets SIGTERM while some machines still send new connections to it.
+            - {name: PONTOON_DRAIN_DELAY_MS, value: "10000"}
+          ports:
+            - {name: redis, containerPort: 6379}
+            - {name: admin, containerPort: 9379}
+          # It gets clients once it reaches all shards. No readiness probe: one shard without a leader would take all proxies away.
+          startupProbe:
+            httpGet: {path: /readyz, port: admin}
+            periodSeconds: 2
+            failureThreshold: 43200
+          livenessProbe:
+            httpGet: {path: /healthz, port: admin}
+            timeoutSeconds: 5
+            failureThreshold: 6
+          resources:
+            requests: {cpu: 250m, memory: 256Mi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: files, mountPath: /etc/pontoon, readOnly: true}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: pontoon-proxies
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app.kubernetes.io/name: pontoon, app.kubernetes.io/component: proxy}
