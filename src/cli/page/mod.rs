@@ -22,7 +22,7 @@ use tokio::net::TcpListener;
 use super::args::listen_address;
 use super::keys::SecretFlag;
 use super::overview::lookout::Lookout;
-use super::{announce, signals};
+use super::{announce, signals, systemd};
 use crate::cluster_view::os_reason;
 use crate::net::Entropy;
 use crate::net::http::{self, HttpLimits};
@@ -66,6 +66,7 @@ pub async fn run(args: &PageArgs) -> anyhow::Result<()> {
     }
     let local = if address.ip().is_unspecified() { (Ipv4Addr::LOCALHOST, address.port()).into() } else { address };
     announce(format!("page listens on {address}\nopen http://{local}/?key={shown}"));
+    systemd::ready();
     let site = Arc::new(Site::new(PageGate::new(&key, address.port()), lookout));
     tokio::select! {
         () = http::serve(listener, LIMITS, move |request| Arc::clone(&site).answer(request)) => {}

@@ -105,6 +105,11 @@ fn the_package_runs_a_closed_cluster_and_never_takes_its_data() {
         redis::cmd("SET").arg("shop:1").arg("kept").exec(&mut client).unwrap();
         assert!(pontoon("status").contains("plain links are refused"));
 
+        let _page = Unit::start("pontoon-page");
+        let key = fs::read_to_string("/var/lib/pontoon-page/key").unwrap();
+        let answer = |key: &str| probe("127.0.0.1:7379", &format!("/?key={key}")).err().unwrap_or_default();
+        assert!(answer("none").contains(" 403 ") && !answer(key.trim()).contains(" 403 "));
+
         // What the command says to type next is enough.
         let said = pontoon("reshard add-node big 127.0.0.1:7101 --cores 2 --yes");
         let units = said.lines().find_map(|line| line.trim().strip_prefix("systemctl enable --now ")).unwrap();
