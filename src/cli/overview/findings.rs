@@ -105,7 +105,8 @@ fn parked(facts: &ClusterFacts<'_>) -> Option<Finding> {
 fn served(facts: &ClusterFacts<'_>) -> String {
     let (clients, all) = (count_of(facts.load.clients as usize, "client"), facts.load.all);
     let times = all.p50_us.zip(all.p99_us).map(|(p50, p99)| format!(", p50 {}, p99 {}", latency(p50), latency(p99)));
-    format!("{clients}, {} requests a second{}", grouped(all.requests_per_second), times.unwrap_or_default())
+    let requests = if all.requests_per_second == 1 { "request" } else { "requests" };
+    format!("{clients}, {} {requests} a second{}", grouped(all.requests_per_second), times.unwrap_or_default())
 }
 
 /// The worst that there is to say of the data.

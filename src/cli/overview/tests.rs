@@ -211,7 +211,7 @@ fn a_node_that_is_cut_off_is_named_and_what_it_alone_misses_dates_nothing() {
     replica_of_a(&mut gathered, 2).leader = None;
     let parts = [
         "node n3 runs, and is cut off from n1, n2 (for 60 s)",
-        "mend the network of n3, and stop no",
+        "mend the network between n3 and n1, n2, and stop no",
         "n2 gone, as n3 sees it",
     ];
     assert_has(&lines(&gathered, &insights(&["n1", "n2", "n3"], cut)), &parts);

@@ -100,8 +100,9 @@ fn lost(facts: &ClusterFacts<'_>) -> Option<Trouble> {
 
 /// What else than a node that is away keeps a shard's replicas from working, as something to do.
 fn hindrance(facts: &ClusterFacts<'_>, shard: &ShardHealth<'_>) -> Option<String> {
-    let cut_off = named(shard.idle.iter().filter(|node| facts.hearing.cut_off.contains_key(*node)));
-    let network = cut_off.map(|nodes| format!("mend the network of {nodes}"));
+    let mut cuts = facts.hearing.cut_off.iter();
+    let cut = cuts.find(|(node, peers)| shard.idle.iter().any(|idle| idle == *node || peers.contains(idle)));
+    let network = cut.and_then(|(node, peers)| Some(format!("mend the network between {node} and {}", named(peers)?)));
     network.or_else(|| Some(format!("make room on the disk of {}", named(&shard.full)?)))
 }
 
