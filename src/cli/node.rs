@@ -38,7 +38,7 @@ pub async fn run(args: &NodeArgs, log: &Log) -> Result<()> {
         ..defaults
     };
     let mut handle = node::start(NodeOptions {
-        idle_sleep: node::IdleSleep::default(),
+        idle_sleep: node::IdleSleep::alone(engine.reads),
         name: args.name.clone(),
         data: args.data.clone(),
         listen: args.listen,

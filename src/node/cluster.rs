@@ -38,6 +38,7 @@ pub async fn follow(shared: SharedNode) {
     let changed = Rc::clone(&shared.borrow().catalog_changed);
     let mut told = None;
     loop {
+        shared.borrow_mut().engine.note_activity();
         let Some(catalog) = shared.borrow().engine.catalog().cloned() else {
             changed.notified().await;
             continue;
@@ -235,6 +236,9 @@ pub async fn hear(shared: SharedNode) {
                 tracing::debug!(node = %target.node, "the catalog is not heard: {error}");
             }
             turn += 1;
+            // Nothing else would tell this node that there is something to wake for.
+            tokio::time::sleep(RETRY).await;
+            continue;
         }
         let idle_sleep = shared.borrow().idle_sleep.clone();
         idle_sleep.pause(RETRY).await;

@@ -47,6 +47,11 @@ impl Pulse {
         self.applied = self.applied.saturating_add(1);
     }
 
+    /// Whether several were applied since the last look. One alone may be the time, which a leader logs now and then.
+    pub const fn is_written(&self) -> bool {
+        self.applied > 1
+    }
+
     /// One look.
     pub fn look(&mut self, now: Moment, reigning: Option<Reigning<'_>>) {
         let count = f64::from(std::mem::take(&mut self.applied));

@@ -154,6 +154,18 @@ impl Node {
         self.engine.read_ahead(self.clock.now(), self.clock.wall(), &mut self.connections);
     }
 
+    /// Whether it must not sleep though nobody wants anything: something is unfinished, or a node is silent that should speak.
+    fn is_restless(&self, silence_max: std::time::Duration) -> bool {
+        let (now, heard) = (self.clock.now(), self.connections.nodes_heard());
+        let is_silent = |peer: &NodeName| {
+            let last = self.engine.catalog().and_then(|catalog| heard.get(&catalog.nodes.get(peer)?.incarnation?));
+            last.is_none_or(|last| now.since(*last) > silence_max)
+        };
+        self.connections.clients.as_ref().is_some_and(|clients| clients.has_timeouts())
+            || self.engine.is_restless()
+            || self.engine.heartbeat_peers().into_iter().any(is_silent)
+    }
+
     /// Has the gathered batch written, if none is under way.
     fn submit(&mut self, shared: &SharedNode, now: Moment) {
         let requests = self.engine.requests_since_batch();
@@ -324,6 +336,7 @@ impl Node {
                 proxy_link::take_memory(&mut self.engine, &mut self.connections, key, message.payload, now, wall)?
             }
             Kind::Messages => {
+                self.engine.note_activity();
                 proxy_link::take_for_hub(&self.engine, &mut self.connections, key, message.payload, now, wall)?;
             }
             Kind::Reads => self.engine.peer_reads(message.payload, now, wall),
@@ -376,9 +389,9 @@ pub async fn run_turns(shared: SharedNode) {
         let node = shared.borrow();
         Ticks::new(node.idle_sleep.clone(), node.clock.now())
     };
-    let mut ticked = 0_u64;
+    // Whether the node sleeps is decided by the time of the last tick, so that no turn asks the clock for that.
+    let (mut ticked, mut ticked_at) = (0_u64, Moment::default());
     loop {
-        let mut is_stirred = false;
         tokio::select! {
             biased;
             () = wake.notified() => {}
@@ -389,9 +402,10 @@ pub async fn run_turns(shared: SharedNode) {
                 node.engine.sleep_through(passed - 1);
                 node.engine.tick(now, wall, &mut node.connections);
                 sockets::tick(node);
-                node.log.look_around(now);
-                let has_timeouts = node.connections.clients.as_ref().is_some_and(|clients| clients.has_timeouts());
-                is_stirred = ticks.may_sleep() && (has_timeouts || node.engine.is_restless());
+                if passed == 1 {
+                    node.log.look_around(now);
+                }
+                ticked_at = now;
                 ticked += 1;
                 if (ticked.is_multiple_of(DISK_LOOK_TICKS) || passed > 1)
                     && let Some(free) = node.data.free_bytes()
@@ -409,9 +423,9 @@ pub async fn run_turns(shared: SharedNode) {
         }
         let node = &mut *shared.borrow_mut();
         node.turn(&shared);
-        if ticks.may_sleep() {
-            ticks.rest(node.engine.take_activity() || is_stirred, node.clock.now());
-        }
+        let is_stirred =
+            node.engine.take_activity() || ticks.is_drowsy(ticked_at) && node.is_restless(ticks.silence_max());
+        ticks.rest(is_stirred, ticked_at);
     }
 }
 

@@ -289,3 +289,37 @@ fn a_torn_last_record_is_cut_off_and_fetched_again() {
     assert!(found.iter().all(|value| value.as_ref().is_some_and(|v| v.len() == 1000)));
     cluster.end();
 }
+
+/// How often the threads of a process have been woken.
+fn wakings(process: &crate::harness::Process) -> u64 {
+    let tasks = std::fs::read_dir(format!("/proc/{}/task", process.id())).unwrap();
+    let status = tasks.filter_map(|task| std::fs::read_to_string(task.unwrap().path().join("status")).ok());
+    let count = |text: String| {
+        text.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:")?.trim().parse::<u64>().ok())
+    };
+    status.filter_map(count).sum()
+}
+
+#[test]
+fn idle_nodes_sleep_and_replace_a_leader_that_hangs_though_nobody_asks() {
+    let cluster = Cluster::start(3, &[&[1, 2, 3]], &[]);
+    redis::cmd("SET").arg("k").arg("v").exec(&mut cluster.connect()).unwrap();
+    until("nodes that sleep", || {
+        let all = || cluster.nodes.values().map(wakings).collect::<Vec<_>>();
+        let before = all();
+        std::thread::sleep(Duration::from_secs(1));
+        // Awake, ticks and heartbeats alone are 60 a second.
+        let counts: Vec<u64> = all().iter().zip(before).map(|(now, before)| now.saturating_sub(before)).collect();
+        if counts.iter().all(|count| *count < 55) { Ok(()) } else { Err(format!("{counts:?}")) }
+    });
+    let leader = cluster.leader("a");
+    let elected =
+        || cluster.nodes.keys().map(|node| cluster.log(node).matches(": leads shard=1 ").count()).sum::<usize>();
+    let (before, began) = (elected(), Instant::now());
+    cluster.nodes[&leader].signal("STOP");
+    until("another leader", || if elected() > before { Ok(()) } else { Err(cluster.log("n2")) });
+    println!("replaced after {:?}", began.elapsed());
+    assert_eq!(redis::cmd("GET").arg("k").query::<String>(&mut cluster.connect()).unwrap(), "v");
+    cluster.nodes[&leader].signal("CONT");
+    cluster.end();
+}

@@ -1,6 +1,9 @@
 //! Whether a node has anything to do, for one that sleeps while it has not (`node::idle_sleep`), and what it makes up for when it wakes.
 
+use std::collections::BTreeSet;
+
 use super::Engine;
+use crate::topology::NodeName;
 
 /// The ticks of its groups in one sleep, however long: a heartbeat is due with each, so that they stay in proportion to elections.
 pub(super) const TICKS_OF_SLEEP: u64 = 2;
@@ -29,6 +32,21 @@ impl Engine {
         self.activity.slept_ticks = ticks;
     }
 
+    /// There is something to do that the engine does not see.
+    pub const fn note_activity(&mut self) {
+        self.activity.note();
+    }
+
+    /// The nodes that send this one heartbeats, or answer its own.
+    pub fn heartbeat_peers(&self) -> BTreeSet<&NodeName> {
+        let others = self.replicas().flat_map(|replica| {
+            let leader = replica.group.leader();
+            let speaks = move |id: &_| *id != replica.id && (leader == Some(replica.id) || leader == Some(*id));
+            replica.group.members().all().filter(speaks)
+        });
+        others.filter_map(|id| self.homes.get(&id)).collect()
+    }
+
     /// Whether somebody wanted something since that was last asked.
     pub fn take_activity(&mut self) -> bool {
         std::mem::take(&mut self.activity.came)
@@ -39,6 +57,8 @@ impl Engine {
         let is_restless = |replica: &super::Replica| {
             replica.group.leader().is_none()
                 || replica.group.changes_members()
+                // So followers are awake while clients write.
+                || replica.pulse.is_written()
                 || replica.across.is_busy()
                 || replica.has_near_alarm()
         };
