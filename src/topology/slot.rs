@@ -26,7 +26,11 @@ impl Slot {
 
     /// The slot of a key.
     pub fn of_key(key: &[u8]) -> Self {
-        Self((crc32fast::hash(hash_tag(key)) % SLOT_COUNT as u32) as u16)
+        // A new one asks what the processor can do, which takes as long as the sum of a key.
+        static EMPTY: std::sync::LazyLock<crc32fast::Hasher> = std::sync::LazyLock::new(crc32fast::Hasher::new);
+        let mut sum = EMPTY.clone();
+        sum.update(hash_tag(key));
+        Self((sum.finalize() % SLOT_COUNT as u32) as u16)
     }
 
     /// The slot's number, 0 to 16383.

@@ -71,8 +71,20 @@ pub fn request_of(words: &[&[u8]]) -> Vec<u8> {
 }
 
 /// The number in the line that `kind` opens at `at`, and where the next line starts.
-#[inline]
+#[inline(always)]
 pub(super) fn length_line(bytes: &[u8], at: usize, kind: u8) -> Result<(usize, usize), MalformedRequest> {
+    let value = |digit: &u8| usize::from(digit - b'0');
+    // Nearly all are short, and each request has several, which every process reads.
+    match bytes.get(at..) {
+        Some([first, ones @ b'0'..=b'9', b'\r', b'\n', ..]) if *first == kind => Ok((value(ones), at + 4)),
+        Some([first, tens @ b'1'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n', ..]) if *first == kind => {
+            Ok((value(tens) * 10 + value(ones), at + 5))
+        }
+        _ => any_length_line(bytes, at, kind),
+    }
+}
+
+fn any_length_line(bytes: &[u8], at: usize, kind: u8) -> Result<(usize, usize), MalformedRequest> {
     const DIGITS_MAX: usize = 10;
     if bytes.get(at) != Some(&kind) {
         return Err(MalformedRequest { at });
@@ -123,6 +135,17 @@ mod tests {
             "PING\r\n",
         ] {
             assert!(parse_array(bad.as_bytes(), &mut spans).is_err(), "{bad:?}");
+        }
+    }
+
+    #[test]
+    fn short_lines_are_read_as_all_others() {
+        const SIGNS: &[u8] = b"$*019/:\r\n";
+        for number in 0..SIGNS.len().pow(5) {
+            let line = [0, 1, 2, 3, 4].map(|place| SIGNS[number / SIGNS.len().pow(place) % SIGNS.len()]);
+            for (end, at) in [(3, 0), (4, 0), (5, 0), (5, 1), (5, 6)] {
+                assert_eq!(length_line(&line[..end], at, b'$'), any_length_line(&line[..end], at, b'$'), "{line:?}");
+            }
         }
     }
 
