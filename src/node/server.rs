@@ -41,7 +41,7 @@ use crate::protocol::frame::{
 use crate::storage::WriteBatch;
 use crate::topology::{Catalog, NodeName, ShardId, ShardsConfig};
 
-/// Ticks between two publications of the metrics.
+/// Ticks between two publications of the metrics; twice as many while the node sleeps.
 const PUBLISH_TICKS: u64 = 10;
 /// Bytes that one read takes off a socket.
 const READ_BYTES: usize = 256 * 1024;
@@ -406,13 +406,15 @@ pub async fn run_turns(shared: SharedNode) {
                     node.log.look_around(now);
                 }
                 ticked_at = now;
-                ticked += 1;
-                if (ticked.is_multiple_of(DISK_LOOK_TICKS) || passed > 1)
+                let before = ticked;
+                ticked += passed;
+                let is_due = |every: u64| ticked / every != before / every;
+                if is_due(DISK_LOOK_TICKS)
                     && let Some(free) = node.data.free_bytes()
                 {
                     node.engine.disk_has(free);
                 }
-                if ticked % PUBLISH_TICKS == 1 || passed > 1 {
+                if before == 0 || is_due(if passed > 1 { 2 * PUBLISH_TICKS } else { PUBLISH_TICKS }) {
                     node.links.table.sweep();
                     node.marks.let_go_of_old(now);
                     vitals::look(node, now);

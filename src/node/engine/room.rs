@@ -82,6 +82,7 @@ pub struct ShardRoom {
 pub struct Disks {
     /// What was free at the last look; nothing where nobody looks.
     free_bytes: Option<u64>,
+    looked_tick: u64,
     /// What has been taken in since.
     taken_bytes: u64,
     /// With less there is little room.
@@ -142,11 +143,14 @@ impl Engine {
         (self.disks.free_bytes, self.disks.taken_bytes) = (Some(free_bytes), 0);
         self.disks.wanted_bytes = largest + KEPT_BYTES;
         let changes = self.disks.judge();
-        if changes || self.ticks % TELL_TICKS < LOOK_TICKS {
+        // A node that sleeps looks less often.
+        let (before, ticks) = (std::mem::replace(&mut self.disks.looked_tick, self.ticks), self.ticks);
+        let is_due = |every: u64| ticks / every != before / every;
+        if changes || is_due(TELL_TICKS) {
             self.tell_room();
         }
         self.judge_room();
-        if self.disks.room < Room::Enough && self.ticks % SNAPSHOT_TICKS < LOOK_TICKS {
+        if self.disks.room < Room::Enough && is_due(SNAPSHOT_TICKS) {
             self.make_room();
         }
     }
