@@ -200,3 +200,23 @@ fn proxies_behind_one_address_end_between_requests_and_lose_no_reply() {
     });
     cluster.end();
 }
+
+#[test]
+fn a_client_that_reads_nothing_learns_of_the_end_at_once() {
+    let mut cluster = Cluster::start(1, &[&[1]], &[]);
+    cluster.start_proxy(&[]);
+    let (mut stream, mut sent) = (TcpStream::connect(&cluster.proxies[1].address).unwrap(), 0_u64);
+    let count = |cluster: &Cluster| redis::cmd("GET").arg("n").query::<Option<u64>>(&mut cluster.connect()).unwrap();
+    stream.write_all(b"CLIENT REPLY OFF\r\nINCR n\r\n").unwrap();
+    until("it is served", || count(&cluster).ok_or_else(String::new));
+    cluster.proxies[1].signal("TERM");
+    while stream.write_all(b"INCR n\r\n").is_ok() {
+        sent += 1;
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    assert_eq!(cluster.proxies[1].wait(), Some(0));
+    // Two or three, unless the machine stands still; 60 and more if the proxy reads on until its time is over.
+    let lost = sent + 1 - count(&cluster).unwrap();
+    assert!(lost < 40 && !cluster.log("proxy1").contains("before their requests"), "{lost} of {sent}");
+    cluster.end();
+}

@@ -1,7 +1,7 @@
 //! A worker's end: no new clients, the others are let go (`frontend/parting.rs`), and no reply is lost on its way.
 //!
 //! A socket that is closed with unread bytes is reset, and the kernel forgets what it has not sent. So a socket is only shut for writing at
-//! first, and closed when all has arrived and its client has stopped sending.
+//! first, and closed when all has arrived. No later: a client that asks for no replies learns of the end only by that.
 
 use std::collections::VecDeque;
 use std::io::Read;
@@ -15,8 +15,10 @@ use crate::proxy::links::BackendLinks;
 
 /// How long clients have to come to a good moment. With a request's default deadline it is less than a proxy has to end.
 const GOOD_MOMENT_MAX: Duration = Duration::from_secs(2);
-/// A client that sent nothing for so long after its last reply has stopped.
-const LINGER: Duration = Duration::from_millis(200);
+/// Between two looks whether all has arrived.
+const LINGER: Duration = Duration::from_millis(50);
+/// From then on no socket lingers. Its client reads nothing, and the proxy has to end.
+const LINGERING_MAX: Duration = Duration::from_millis(4500);
 /// Reads of what is thrown away, of one socket at one look.
 const READS_MAX: usize = 256;
 
@@ -43,12 +45,12 @@ impl Drain {
         self.lingering.is_empty()
     }
 
-    fn close_silent(&mut self, now: Moment, scratch: &mut [u8]) {
+    fn close_finished(&mut self, now: Moment, scratch: &mut [u8]) {
         while self.lingering.front().is_some_and(|(looked, _)| now.since(*looked) >= LINGER)
             && let Some((_, mut stream)) = self.lingering.pop_front()
         {
-            let reads = (0..READS_MAX).take_while(|_| stream.read(scratch).is_ok_and(|count| count > 0)).count();
-            if reads > 0 || descriptors::is_sending(&stream) {
+            (0..READS_MAX).take_while(|_| stream.read(scratch).is_ok_and(|count| count > 0)).for_each(drop);
+            if descriptors::is_sending(&stream) && now.since(self.began) < LINGERING_MAX {
                 self.lingering.push_back((now, stream));
             }
         }
@@ -75,7 +77,7 @@ impl<B: BackendLinks> Worker<B> {
     #[cold]
     pub(super) fn let_clients_go(&mut self) {
         let Some(drain) = &mut self.drain else { return };
-        drain.close_silent(self.now, &mut self.scratch);
+        drain.close_finished(self.now, &mut self.scratch);
         if self.now.since(drain.began) >= GOOD_MOMENT_MAX {
             return self.engine.drain();
         }
