@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 use std::net::{SocketAddr, ToSocketAddrs};
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
 use clap::builder::Resettable;
@@ -220,10 +221,10 @@ pub struct NodeArgs {
     #[arg(long, env = "PONTOON_SNAPSHOT_ENTRIES", value_parser = clap::value_parser!(u64).range(1..))]
     pub snapshot_entries: Option<u64>,
     /// Bytes of entries after which it is written, where the last snapshot was smaller
-    #[arg(long, env = "PONTOON_SNAPSHOT_BYTES", value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, env = "PONTOON_SNAPSHOT_BYTES", value_parser = bytes_within(1..=u64::MAX))]
     pub snapshot_bytes: Option<u64>,
     /// Bytes of one file of the log, rounded up to multiples of 4096; at least three of them are on disk once snapshots have freed the first
-    #[arg(long, env = "PONTOON_LOG_SEGMENT_BYTES", value_parser = clap::value_parser!(u64).range(1 << 16..=1 << 32))]
+    #[arg(long, env = "PONTOON_LOG_SEGMENT_BYTES", value_parser = bytes_within(1 << 16..=1 << 32))]
     pub log_segment_bytes: Option<u64>,
     /// Memory of the node's data, like 512mb or 4gb, above which keys are evicted or writes refused; 0: no limit
     #[arg(long, env = "PONTOON_MAX_MEMORY", value_name = "BYTES", default_value = "0", value_parser = bytes)]
@@ -532,6 +533,10 @@ pub(super) fn listen_address(text: &str) -> Result<SocketAddr, String> {
 /// As in `maxmemory` of a redis.conf.
 pub(super) fn bytes(text: &str) -> Result<u64, String> {
     parse_bytes(text).ok_or_else(|| "a number of bytes is like 1000000, 512mb or 4gb".to_owned())
+}
+
+fn bytes_within(range: RangeInclusive<u64>) -> impl Fn(&str) -> Result<u64, String> + Clone {
+    move |text| Some(bytes(text)?).filter(|it| range.contains(it)).ok_or_else(|| format!("{text} is not in {range:?}"))
 }
 
 /// A number of bytes above zero.

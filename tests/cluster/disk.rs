@@ -146,7 +146,7 @@ fn a_full_disk_lets_its_node_fall_behind_alone_until_there_is_room() {
 
 #[test]
 fn while_all_disks_are_full_writes_are_refused_and_reads_and_deletions_go_on() {
-    let mut cluster = Cluster::start(3, &[ALL], &["--log-segment-bytes", "4194304"]);
+    let mut cluster = Cluster::start(3, &[ALL], &["--log-segment-bytes", "4mb"]);
     let mut disks = Vec::new();
     for node in NODES {
         wipe(&mut cluster, node);
