@@ -135,6 +135,11 @@ fn a_node_that_answers_at_both_addresses_moves_without_a_restart() {
     cluster.nodes.get_mut("n2").unwrap().kill();
     cluster.start_node_with("n2", &format!("--listen=0.0.0.0:{}", ports[1]));
     cluster.await_health();
+    // A node that has not found it again by the edit has no link to move.
+    until("links to the old address", || {
+        let links = cluster.status()["tls"]["processes"][1]["links"].to_string();
+        if ["n1", "n3"].iter().all(|node| links.contains(node)) { Ok(()) } else { Err(links) }
+    });
     let old = format!("127.0.0.1:{}", ports[1]);
     let text = config_text(2, &ports, &[ALL]).replace(&old, &old.replace("0.1:", "0.2:"));
     save(&cluster, &text);
