@@ -5,6 +5,7 @@ use serde::Serialize;
 use super::args::CheckArgs;
 use super::{print, print_json, redis};
 use crate::cluster_view::config_file;
+use crate::protocol::prose::count_of;
 use crate::topology::{ConfigError, NodeName, ShardsConfig, ShardsFile};
 
 /// What `--json` prints of a valid file.
@@ -73,13 +74,12 @@ fn invalid(error: &ConfigError) -> Invalid<'_> {
 }
 
 fn summary(file: &str, config: &ShardsConfig) -> String {
-    let counted = |count: usize, what: &str| format!("{count} {what}{}", if count == 1 { "" } else { "s" });
     let catalog: Vec<_> = config.first_catalog_members().iter().map(ToString::to_string).collect();
     format!(
         "{file}: valid, version {}: {}, {}, catalog on {}",
         config.version,
-        counted(config.nodes.len(), "node"),
-        counted(config.shards.len(), "shard"),
+        count_of(config.nodes.len(), "node"),
+        count_of(config.shards.len(), "shard"),
         catalog.join(", ")
     )
 }

@@ -83,6 +83,5 @@ impl NodeReadiness {
 }
 
 fn about(catalog: &Catalog, shard: ShardId, what: &str) -> String {
-    let name = catalog.shard(shard).map_or_else(|| shard.to_string(), |shard| shard.name.to_string());
-    format!("the replica of shard {name} {what}")
+    format!("the replica of shard {} {what}", catalog.label_of(shard))
 }

@@ -200,11 +200,7 @@ mod tests {
     use super::*;
 
     fn rewritten(line: &str) -> String {
-        let (mut bytes, mut spans) = (Vec::new(), Vec::new());
-        crate::protocol::request::write_array(
-            &mut bytes,
-            line.split(' ').map(str::as_bytes).collect::<Vec<_>>().into_iter(),
-        );
+        let (bytes, mut spans) = (request_of(&Vec::from_iter(line.split(' ').map(str::as_bytes))), Vec::new());
         parse_array(&bytes, &mut spans).unwrap();
         let words = |request: &Vec<u8>| {
             String::from_utf8_lossy(request).lines().skip(2).step_by(2).collect::<Vec<_>>().join(" ")

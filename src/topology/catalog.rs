@@ -275,6 +275,11 @@ impl Catalog {
         self.shards.iter().find(|s| s.id == id)
     }
 
+    /// What people call a shard: its name, or its id where the name is not known.
+    pub fn label_of(&self, id: ShardId) -> String {
+        self.shard(id).map_or_else(|| id.to_string(), |shard| shard.name.to_string())
+    }
+
     /// The shard with this name; one that is closing has it no more.
     pub fn shard_named(&self, name: &ShardName) -> Option<&ShardRecord> {
         self.shards.iter().find(|s| s.name == *name && !s.closing)

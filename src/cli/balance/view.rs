@@ -5,6 +5,7 @@ use serde::Serialize;
 use crate::cli::gather::Gathered;
 use crate::cli::report::rows_aligned;
 use crate::cluster_view::leaders::Leaders;
+use crate::protocol::prose::count_of;
 use crate::topology::Catalog;
 use crate::topology::balance::{Candidate, HostShare, Island, Placement, Situation, Transfer, Weigh};
 
@@ -109,7 +110,7 @@ impl BalanceView {
         match self.transfers.len() {
             0 => lines.push("no transfer would spread the leaders better".to_owned()),
             count => {
-                lines.push(format!("{count} transfer{}:", if count == 1 { "" } else { "s" }));
+                lines.push(format!("{}:", count_of(count, "transfer")));
                 lines.extend(self.transfers.iter().map(|transfer| format!("  {}", transfer.text())));
             }
         }
@@ -175,9 +176,8 @@ fn islands(islands: &[Island]) -> Vec<String> {
         if number > 0 {
             lines.push(String::new());
         }
-        let (hosts, shards) = (island.hosts.len(), island.shards);
-        let plural = |count: usize| if count == 1 { "" } else { "s" };
-        lines.push(format!("island {}: {hosts} host{}, {shards} shard{}", number + 1, plural(hosts), plural(shards)));
+        let (hosts, shards) = (count_of(island.hosts.len(), "host"), count_of(island.shards, "shard"));
+        lines.push(format!("island {}: {hosts}, {shards}", number + 1));
         let mut rows = vec![
             ["HOST", "ZONE", "LEADERS", "AFTER", "SHARE", "WRITES/S", "AFTER", "NODES"].map(str::to_owned).to_vec(),
         ];

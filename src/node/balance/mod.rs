@@ -51,8 +51,7 @@ pub async fn spread(shared: SharedNode) {
         }
         let leaders = Leaders::of(&catalog, &reports);
         for action in spreader.look(&catalog, &leaders, now) {
-            let name =
-                catalog.shard(action.shard).map_or_else(|| action.shard.to_string(), |shard| shard.name.to_string());
+            let name = catalog.label_of(action.shard);
             let (shard, from, to) = (name.as_str(), &action.from, &action.to);
             tracing::info!(shard, %from, %to, "the leadership is to change hands: {}", action.reason);
             if let Err(reason) = lines.give(&operator, &targets, &action).await {

@@ -267,9 +267,7 @@ impl Source {
         if self.attempts.values().any(|attempt| context.now.since(attempt.moved_at()) < LOG_AGAIN) {
             self.idle_since = context.now;
         }
-        let name = |shard: ShardId| {
-            context.catalog.shard(shard).map_or_else(|| shard.to_string(), |record| record.name.to_string())
-        };
+        let name = |shard: ShardId| context.catalog.label_of(shard);
         for (to, progress) in &mut self.progress {
             let runs = left.contains_key(to);
             let sent: u64 = self.attempts.values_mut().filter(|a| a.to() == *to).map(Attempt::take_sent).sum();

@@ -234,8 +234,7 @@ impl MoveTarget {
                 actions.push(MoveAction::Log(Step::ImportRefuse { slots: import.slots().collect() }));
             }
         }
-        let name =
-            |shard: ShardId| catalog.shard(shard).map_or_else(|| shard.to_string(), |record| record.name.to_string());
+        let name = |shard: ShardId| catalog.label_of(shard);
         for (source, stats) in &mut self.stats {
             stats.sample(context.now);
             let comes = |incoming: &Incoming| incoming.source.0 == *source && context.now.since(incoming.heard) < QUIET;

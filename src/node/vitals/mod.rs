@@ -179,8 +179,7 @@ fn peers_heard(node: &Node) -> impl Iterator<Item = (&NodeName, Option<Moment>)>
 }
 
 fn shard_name(engine: &Engine, shard: ShardId) -> String {
-    let record = engine.catalog().and_then(|catalog| catalog.shard(shard));
-    record.map_or_else(|| shard.to_string(), |record| record.name.to_string())
+    engine.catalog().map_or_else(|| shard.to_string(), |catalog| catalog.label_of(shard))
 }
 
 fn millis(span: Duration) -> u64 {

@@ -198,8 +198,7 @@ fn has_duration(spec: &CommandSpec, args: Args<'_>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::request::parse_array;
-    use crate::protocol::request::request_of;
+    use crate::protocol::request::{parse_array, request_of};
 
     /// What is sent of a line that ends at an offset, and what it spoils. Keys that begin with `x` are not wanted.
     fn step(ledger: &mut KeyLedger, offset: u64, line: &str) -> (usize, String) {
