@@ -14,7 +14,7 @@ resources:
 # Where you have pushed the image of packaging/container: add `newName`.
 images:
   - name: pontoon
-    newTag: 0.2.0
+    newTag: 0.3.0
 
 # No ConfigMap: shards.toml has hashes of passwords.
 secretGenerator:

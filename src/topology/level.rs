@@ -15,13 +15,14 @@ impl Level {
     /// What the first release understands.
     pub const FIRST: Self = Self(0);
     /// All that this release understands.
-    pub const NEWEST: Self = Self(1);
+    pub const NEWEST: Self = Self(2);
 
     /// The release that it came with.
     pub const fn came_with(self) -> &'static str {
         match self.0 {
             0 => FIRST_VERSION,
-            _ => "0.2.0",
+            1 => "0.2.0",
+            _ => "0.3.0",
         }
     }
 
