@@ -132,6 +132,24 @@ pub enum Bug {
     DollarAskedAgain,
     /// XADD makes an id of the leader's clock, also where that is behind the last id.
     IdByClockAlone,
+    /// A waiter whose proxy has lost its connection is served.
+    DetachedWaiterServed,
+    /// Waiters stay attached after an election or a restart.
+    WaitersSurviveElection,
+    /// The waiters of a proxy that has stopped sending heartbeats are served.
+    SilentProxyServed,
+    /// A detached waiter comes out of a snapshot or a slot move as an attached one.
+    DetachmentNotStored,
+    /// A read with a write to its slot queued behind it is sent without a write ID.
+    ReadBeforeWriteUnlogged,
+    /// A write is sent while an unlogged read of its slot is still unanswered.
+    WritePassesSentRead,
+    /// Entries that leave the log window are dropped although a member lacks them.
+    SpoolUnused,
+    /// Writers keep their speed while a member catches up and the spool fills.
+    WritersNotSlowed,
+    /// A leader's replacement is promoted before the leader has transferred its leadership.
+    LeaderLeavesThroughFourVoters,
 }
 
 /// All of them, with their names.
@@ -199,6 +217,15 @@ pub const ALL: &[(Bug, &str)] = &[
     (Bug::DollarNotFixed, "dollar-not-fixed"),
     (Bug::DollarAskedAgain, "dollar-asked-again"),
     (Bug::IdByClockAlone, "id-by-clock-alone"),
+    (Bug::DetachedWaiterServed, "detached-waiter-served"),
+    (Bug::WaitersSurviveElection, "waiters-survive-election"),
+    (Bug::SilentProxyServed, "silent-proxy-served"),
+    (Bug::DetachmentNotStored, "detachment-not-stored"),
+    (Bug::ReadBeforeWriteUnlogged, "read-before-write-unlogged"),
+    (Bug::WritePassesSentRead, "write-passes-sent-read"),
+    (Bug::SpoolUnused, "spool-unused"),
+    (Bug::WritersNotSlowed, "writers-not-slowed"),
+    (Bug::LeaderLeavesThroughFourVoters, "leader-leaves-through-four-voters"),
 ];
 
 /// Whether this one is planted.
