@@ -632,3 +632,14 @@ mod workers {
         caught("before its holder has heard", "same at a time", shares(20));
     }
 }
+
+#[test]
+fn a_job_may_be_lost_only_to_a_waiter_that_had_just_died() {
+    let jobs = |taken: &[u64]| checkers::waiters::Jobs { pushed: [(1, 100), (2, 900)].into(), taken: taken.into() };
+    assert_eq!(jobs(&[2, 1]).check([].into_iter()), Ok(()));
+    assert_eq!(jobs(&[2]).check([500].into_iter()), Ok(()));
+    assert_eq!(jobs(&[]).check([900, 500].into_iter()), Ok(()));
+    assert!(jobs(&[1]).check([500].into_iter()).unwrap_err().starts_with("job 2"), "it was pushed too late");
+    assert!(jobs(&[]).check([900].into_iter()).unwrap_err().starts_with("job 1"), "a waiter takes one job");
+    assert!(jobs(&[1, 2, 1]).check([].into_iter()).unwrap_err().contains("twice"));
+}

@@ -133,6 +133,8 @@ pub struct ShardStatus {
     types: BTreeMap<String, TypeReport>,
     /// Clients that wait for its keys.
     clients_blocked: u64,
+    /// Blocked clients whose requests no live proxy holds.
+    clients_detached: u64,
     /// Its scripts, if it has had any.
     #[serde(skip_serializing_if = "Option::is_none")]
     scripts: Option<crate::protocol::script::ScriptsReport>,
@@ -237,8 +239,15 @@ impl StatusReport {
         });
         let locks =
             self.shards.iter().flat_map(|shard| shard.locks.iter().filter_map(|locks| locks.remark(&shard.name)));
+        let detached = self.shards.iter().filter(|shard| shard.clients_detached > 0).map(|shard| {
+            format!(
+                "shard {}: blocked clients that get nothing until their proxy is back: {}",
+                shard.name, shard.clients_detached
+            )
+        });
         lost.chain(stopped)
             .chain(locks)
+            .chain(detached)
             .chain(self.progress.lines())
             .chain(changes)
             .chain(self.contents.databases.iter().filter_map(|database| database.warning.clone()))
@@ -525,6 +534,7 @@ fn shard(gathered: &Gathered, catalog: &Catalog, record: &ShardRecord) -> ShardS
         types: best.map_or_else(BTreeMap::new, |(_, replica)| replica.types.clone()),
         lost: is_lost(record, &reports),
         clients_blocked: best.map_or(0, |(_, replica)| replica.activity.clients_blocked),
+        clients_detached: best.map_or(0, |(_, replica)| replica.activity.clients_detached),
         scripts: best.and_then(|(_, replica)| replica.activity.scripts),
         locks: locks.map(|locks| LockStatus::of(locks, gathered, catalog)).collect(),
         voters: leader.map(|(_, replica)| replica.voters.len()),

@@ -166,6 +166,11 @@ pub trait Backend: Sized + Debug + 'static {
     /// Ends the wait of a blocked client.
     fn end_wait(side: &mut Frontend<Self>, client: u32, how: CancelHow);
 
+    /// Whether a client's last wait was granted a lease or a lock, and the reply is not sent yet.
+    fn has_unsent_grant(_side: &Frontend<Self>, _client: u32) -> bool {
+        false
+    }
+
     /// What a client watches or queued may have changed.
     fn session_changed(_side: &mut Frontend<Self>, _client: u32) {}
 

@@ -91,12 +91,20 @@ impl<B: Backend> Frontend<B> {
         })
     }
 
+    /// Whether a client waits in a blocking command, and is not being closed.
+    pub fn is_blocked(&self, key: u32) -> bool {
+        self.clients.get(key as usize).is_some_and(|client| client.blocked.is_some() && !client.closing)
+    }
+
     /// A client will send nothing more; what it asked is still answered, unless it is blocked: as Redis does, that is let go at once.
     pub fn client_ended(&mut self, key: u32) {
-        let Some(client) = self.clients.get_mut(key as usize) else { return };
-        if client.blocked.is_some() && client.session.protocol() != ClientProtocol::Beanstalk {
+        let Some(client) = self.clients.get(key as usize) else { return };
+        // A lease or lock that was granted in this very turn is given back.
+        let waits = client.blocked.is_some() || B::has_unsent_grant(self, key);
+        if waits && client.session.protocol() != ClientProtocol::Beanstalk {
             return self.close_client(key);
         }
+        let client = &mut self.clients[key as usize];
         client.closing = true;
         // beanstalkd says that its time is over.
         if client.blocked.is_some() {
@@ -205,7 +213,7 @@ impl<B: Backend> Frontend<B> {
         client.stalled = false;
         take_one_off(&self.stats.stalled);
         self.take_input(key);
-        if self.wants_input(key) {
+        if self.wants_input(key) || self.is_blocked(key) {
             self.actions.push(Action::ResumeClient(key));
         }
     }

@@ -135,8 +135,12 @@ impl Keyspace {
             Entry::Reject { transaction, identity, parts, .. } => {
                 Ok(self.apply_reject(identity, transaction, parts, out))
             }
-            Entry::Block { seed, resp3, identity, request, .. } => {
-                self.apply_block(identity, seed, resp3, request, spans, out)
+            Entry::Block { seed, resp3, identity, link, request, .. } => {
+                self.apply_block((identity, link), seed, resp3, request, spans, out)
+            }
+            Entry::Detach { link, .. } => {
+                self.apply_detach(link);
+                Ok(Applied::Nothing)
             }
             Entry::Exec { seed, resp3, identity, body, .. } => {
                 self.apply_transaction(identity, body, spans, seed, resp3, out)

@@ -8,7 +8,7 @@
 //! | 4 exec | as 1, a [transaction](crate::protocol::transaction) instead of the request |
 //! | 5 split | as 1, always with an identity, a [split command](crate::protocol::split) instead of the request |
 //! | 6 reject | `u8 transaction`, identity, for each part `u32 ordinal`, `u16 slot` |
-//! | 8 block | as 1, always with an identity |
+//! | 8 block | from level 2 on `u32` [connection](WaiterLink); then as 1, always with an identity |
 //! | 9 cancel | `u8 how`, `u8 flags`, `u16 slot`, identity |
 //! | 10 cover | as 1, a [wish for slots and a request](crate::protocol::coverage) instead of the request |
 //! | 11 pack | no entry, but [several](super::pack) |
@@ -19,6 +19,7 @@
 //! | 18 script sum | `u64 index`, `u64 sum`; from level 1 on |
 //! | 20 across | a [step of a transaction over several shards](crate::protocol::across::AcrossStep); from level 1 on |
 //! | 21 queue | a [step for queues](super::QueueStep); from level 1 on |
+//! | 22 detach | `u32` [connection](WaiterLink), or nothing for all; from level 2 on |
 //! | 32 to 40 | [steps of moves](super::moves::Step) |
 //!
 //! A client's entry says which [ownership](super::Keyspace::ownership) its leader had seen when it proposed it: what slots
@@ -27,6 +28,7 @@
 //! Entries outlive the program that wrote them: a [level](Level) or kind that is not known is an error that stops the
 //! replica, never something to skip. The level also says how the entry is applied: see [`Keyspace::level`](super::Keyspace::level).
 
+use super::blocking::{DETACHING_FROM, WaiterLink};
 use super::error::EntryError;
 use super::eviction::Victim;
 use super::moves::{KIND_FIRST, KIND_LAST, Step};
@@ -46,6 +48,7 @@ const KIND_SOURCE: u8 = 17;
 const KIND_SCRIPT_SUM: u8 = 18;
 const KIND_ACROSS: u8 = 20;
 const KIND_QUEUE: u8 = 21;
+const KIND_DETACH: u8 = 22;
 const KIND_BLOCK: u8 = 8;
 const KIND_CANCEL: u8 = 9;
 const KIND_COVER: u8 = 10;
@@ -187,6 +190,8 @@ pub enum Entry<'a> {
         resp3: bool,
         /// The request's name, under which it is executed once.
         identity: Identity,
+        /// The proxy connection that holds the request.
+        link: WaiterLink,
         /// The ownership that the leader had seen.
         seen: u64,
         /// The client's database.
@@ -232,6 +237,13 @@ pub enum Entry<'a> {
         /// A [`QueueStep`](super::QueueStep).
         step: &'a [u8],
     },
+    /// Waiters get nothing until their proxies send their requests again.
+    Detach {
+        /// The leader's proposal for log time.
+        time: LogTime,
+        /// Those of this connection; none: all.
+        link: Option<WaiterLink>,
+    },
     /// A blocked client waits no longer.
     Cancel {
         /// The leader's proposal for log time.
@@ -273,7 +285,7 @@ impl<'a> Entry<'a> {
                 Self::Split { time, seed, resp3, identity, seen, selection, body: bytes }
             }
             WriteKind::Block(Named { identity, .. }) => {
-                Self::Block { time, seed, resp3, identity, seen, selection, request: bytes }
+                Self::Block { time, seed, resp3, identity, link: WaiterLink::UNKNOWN, seen, selection, request: bytes }
             }
             WriteKind::Cancel { named: Named { identity, .. }, slot, how } => {
                 Self::Cancel { time, how, resp3, slot, identity }
@@ -294,6 +306,7 @@ impl<'a> Entry<'a> {
             | Self::Evict { time, .. }
             | Self::Block { time, .. }
             | Self::Cancel { time, .. }
+            | Self::Detach { time, .. }
             | Self::Cover { time, .. }
             | Self::Source { time, .. }
             | Self::ScriptSum { time, .. }
@@ -339,6 +352,7 @@ impl<'a> Entry<'a> {
             | Self::Evict { .. }
             | Self::Reject { .. }
             | Self::Cancel { .. }
+            | Self::Detach { .. }
             | Self::Source { .. }
             | Self::ScriptSum { .. }
             | Self::Move { .. }
@@ -364,6 +378,7 @@ impl<'a> Entry<'a> {
             Self::ScriptSum { .. } => KIND_SCRIPT_SUM,
             Self::Block { .. } => KIND_BLOCK,
             Self::Cancel { .. } => KIND_CANCEL,
+            Self::Detach { .. } => KIND_DETACH,
             Self::Cover { .. } => KIND_COVER,
             Self::Across { .. } => KIND_ACROSS,
             Self::Queue { .. } => KIND_QUEUE,
@@ -377,10 +392,16 @@ impl<'a> Entry<'a> {
             | Self::Cover { seed, resp3, identity, seen, selection, body: bytes, .. } => {
                 put_named(out, *seed, *resp3, identity.as_ref(), *seen, *selection, bytes);
             }
-            Self::Split { seed, resp3, identity, seen, selection, body: bytes, .. }
-            | Self::Block { seed, resp3, identity, seen, selection, request: bytes, .. } => {
+            Self::Split { seed, resp3, identity, seen, selection, body: bytes, .. } => {
                 put_named(out, *seed, *resp3, Some(identity), *seen, *selection, bytes);
             }
+            Self::Block { seed, resp3, identity, link, seen, selection, request, .. } => {
+                if level >= DETACHING_FROM {
+                    out.extend_from_slice(&link.0.to_le_bytes());
+                }
+                put_named(out, *seed, *resp3, Some(identity), *seen, *selection, request);
+            }
+            Self::Detach { link, .. } => out.extend(link.iter().flat_map(|link| link.0.to_le_bytes())),
             Self::Reject { transaction, identity, parts, .. } => {
                 out.push(u8::from(*transaction));
                 identity.encode(out);
@@ -424,11 +445,13 @@ impl<'a> Entry<'a> {
     /// Reads one entry that fills `bytes`.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, EntryError> {
         let [first, kind, rest @ ..] = bytes else { return Err(EntryError::Malformed("shorter than its head")) };
-        level_of(*first)?;
+        let level = level_of(*first)?;
         let (time, rest) = take(rest)?;
         let time = LogTime(u64::from_le_bytes(time));
         match *kind {
             KIND_WRITE | KIND_EXEC | KIND_SPLIT | KIND_BLOCK | KIND_COVER => {
+                let (link, rest) =
+                    if *kind == KIND_BLOCK && level >= DETACHING_FROM { take(rest)? } else { ([0; 4], rest) };
                 let (seed, rest) = take(rest)?;
                 let ([flags], rest) = take(rest)?;
                 if flags & !(FLAG_RESP3 | FLAG_IDENTITY | FLAG_SEEN | FLAG_SELECTION) != 0 {
@@ -442,7 +465,10 @@ impl<'a> Entry<'a> {
                 Ok(match *kind {
                     KIND_EXEC => Self::Exec { time, seed, resp3, identity, seen, selection, body: bytes },
                     KIND_SPLIT => Self::Split { time, seed, resp3, identity: named?, seen, selection, body: bytes },
-                    KIND_BLOCK => Self::Block { time, seed, resp3, identity: named?, seen, selection, request: bytes },
+                    KIND_BLOCK => {
+                        let link = WaiterLink(u32::from_le_bytes(link));
+                        Self::Block { time, seed, resp3, identity: named?, link, seen, selection, request: bytes }
+                    }
                     KIND_COVER => Self::Cover { time, seed, resp3, identity, seen, selection, body: bytes },
                     _ => Self::Write { time, seed, resp3, identity, seen, selection, request: bytes },
                 })
@@ -468,6 +494,11 @@ impl<'a> Entry<'a> {
                 let (keys_max, rest) = take(rest)?;
                 let slot = Slot::new(u16::from_le_bytes(number)).ok_or(EntryError::Malformed("no such slot"))?;
                 end(rest, Self::Sweep { time, slot, keys_max: u32::from_le_bytes(keys_max) })
+            }
+            KIND_DETACH if rest.is_empty() => Ok(Self::Detach { time, link: None }),
+            KIND_DETACH => {
+                let (link, rest) = take(rest)?;
+                end(rest, Self::Detach { time, link: Some(WaiterLink(u32::from_le_bytes(link))) })
             }
             KIND_QUEUE => Ok(Self::Queue { time, step: rest }),
             KIND_EVICT if Victim::decode_all(rest).all(|victim| victim.is_some()) => {

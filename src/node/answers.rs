@@ -23,6 +23,16 @@ pub struct Ticket {
     pub shard: ShardId,
 }
 
+impl Ticket {
+    /// The connection of the clients of a node's own port.
+    pub const OWN_PORT: u32 = u32::MAX;
+
+    /// Whether a proxy sent the request, and can send it again.
+    pub const fn is_of_proxy(&self) -> bool {
+        self.connection != Self::OWN_PORT
+    }
+}
+
 /// Takes answers from the engine. Each ticket gets exactly one, unless its connection is gone.
 pub trait Answers {
     /// The request was executed at `index`; `reply` is RESP, or JSON for the catalog's own requests.
@@ -36,6 +46,10 @@ pub trait Answers {
     fn hold_line(&mut self, ticket: Ticket);
     /// Whether somebody would still take the answer: the connection is open, and its other end gives signs of life.
     fn is_awaited(&self, ticket: Ticket, now: Moment) -> bool;
+    /// How many connections that may have had waiters were closed. While this is unchanged, only silence makes [`Self::is_awaited`] false.
+    fn closed_connections(&self) -> u64 {
+        0
+    }
     /// Whether an earlier request of its generation was refused, or nobody can tell any more: then it must not be taken
     /// (docs/internals/consistency.md: in order, R1).
     fn is_refused(&self, _ticket: Ticket) -> bool {

@@ -30,6 +30,8 @@ const OUTLET_BYTES_MAX: usize = 64 << 20;
 const REFUSED_KEPT: Duration = Duration::from_secs(60);
 /// A proxy that was silent for this long does not answer its clients: heartbeats come ten times a second. A node is gone.
 const SILENT_MAX: Duration = Duration::from_secs(5);
+/// A proxy that was silent for this long may hang, and its waiters are detached. With blocked clients it sends a heartbeat every 100 ms.
+const STALLED_AFTER: Duration = Duration::from_millis(350);
 /// A buffer that grew beyond this is given back once it is empty.
 const KEEP_BYTES_MAX: usize = 1 << 20;
 
@@ -196,6 +198,7 @@ pub struct Connection<S = Rc<Stream>> {
 pub struct Connections<S = Rc<Stream>> {
     slab: Slab<Connection<S>>,
     generation: u32,
+    closed: u64,
     dirty: Vec<usize>,
     /// Plain RESP clients, once there was one.
     pub clients: Option<Box<Clients>>,
@@ -213,6 +216,7 @@ impl<S> Default for Connections<S> {
         Self {
             slab: Slab::new(),
             generation: 0,
+            closed: 0,
             dirty: Vec::new(),
             clients: None,
             status_deltas: StatusDeltas::default(),
@@ -255,6 +259,7 @@ impl<S> Connections<S> {
     /// Forgets a connection.
     pub fn remove(&mut self, key: usize) {
         self.slab.try_remove(key);
+        self.closed += 1;
         self.hub.leave(key as u32);
     }
 
@@ -498,8 +503,13 @@ impl<S> Answers for Connections<S> {
         let Some(connection) = self.slab.get(ticket.connection as usize) else {
             return self.clients.as_ref().is_some_and(|clients| clients.awaits(ticket));
         };
-        let is_silent = connection.dialect.is_silent_proxy(now);
-        connection.generation == ticket.connection_generation && !connection.closing && !is_silent
+        let is_stalled = matches!(&connection.dialect, Dialect::Proxy(proxy) if now.since(proxy.heard) > STALLED_AFTER)
+            && !planted::is(Bug::SilentProxyServed);
+        connection.generation == ticket.connection_generation && !connection.closing && !is_stalled
+    }
+
+    fn closed_connections(&self) -> u64 {
+        self.closed + self.clients.as_ref().map_or(0, |clients| clients.abandoned_waits())
     }
 }
 

@@ -227,7 +227,8 @@ fn report(node: &Node) -> NodeReport {
             types: types.collect(),
             databases: replica.machine.databases(),
             activity: replica.machine.keyspace().map_or_else(ActivityReport::default, |keyspace| ActivityReport {
-                clients_blocked: keyspace.waiter_count() + replica.across.listeners.count() as u64,
+                clients_blocked: keyspace.attached_count() + replica.across.listeners.count() as u64,
+                clients_detached: keyspace.detached_count(),
                 locks: keyspace.ledger().report(status.log_time),
                 queues: replica.queue_reports(now, node.clock.wall(), QUEUES_MAX),
                 scripts: keyspace.scripts_report(),

@@ -362,6 +362,9 @@ impl Replica {
     /// Gives what came in since the last turn to the group: writes in one piece, then the question for `strong` reads, which may be
     /// [asked of fewer](crate::consensus::Group::read_index).
     pub fn propose(&mut self, spares: bool, turn: &mut Turn<'_>) {
+        if self.leading.is_some() {
+            self.follow_proxies(turn);
+        }
         let before_first = self.group.last_index();
         if self.proposals.is_empty() || self.propose_writes(turn) {
             for (behind, mut read) in std::mem::take(&mut self.reads_after_proposals) {

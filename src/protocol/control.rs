@@ -518,6 +518,9 @@ pub struct ActivityReport {
     /// Clients that wait for its keys.
     #[serde(default)]
     pub clients_blocked: u64,
+    /// Blocked clients whose requests no live proxy holds.
+    #[serde(default)]
+    pub clients_detached: u64,
     /// Its scripts, if it has had any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scripts: Option<super::script::ScriptsReport>,

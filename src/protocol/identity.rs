@@ -47,7 +47,8 @@ pub enum CancelHow {
     Unblocked = 2,
     /// It is gone, and so is whoever would take its answer.
     Gone = 3,
-    /// The same, of a client that waited for tasks: any that it was given are given back. From level 1 on.
+    /// The same, of a client that waited for tasks or, from level 2 on, for a place in a group: what it was given is given back. From
+    /// level 1 on.
     Unread = 4,
 }
 

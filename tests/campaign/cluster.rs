@@ -114,6 +114,8 @@ pub struct Cluster {
     pub dir: PathBuf,
     pub nodes: Vec<Member>,
     pub proxies: Vec<Member>,
+    /// When the proxies that were killed gave their last sign of life.
+    pub proxy_deaths: Vec<(usize, std::time::Instant)>,
     settings: Settings,
     /// What processes run in their first life, if that is not what they run later.
     old: Option<String>,
@@ -148,7 +150,7 @@ impl Cluster {
         let nodes: Vec<_> = (1..=settings.nodes).map(|n| member(format!("n{n}"), n)).collect();
         let proxies = (1..=PROXIES).map(|n| member(format!("p{n}"), 100 + n)).collect();
         let old = old.map(str::to_owned);
-        let mut cluster = Self { dir: dir.to_owned(), nodes, proxies, settings, old };
+        let mut cluster = Self { dir: dir.to_owned(), nodes, proxies, proxy_deaths: Vec::new(), settings, old };
         let mut text = cluster.head_of_file(1);
         for (shard, nodes) in cluster.first_shards() {
             let names: Vec<String> = nodes.iter().map(|node| format!("{:?}", cluster.nodes[*node].name)).collect();

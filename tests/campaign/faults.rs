@@ -57,6 +57,10 @@ pub enum Fault {
     DamagedSnapshot,
     KillProxy,
     StopProxy,
+    /// A proxy hangs, and is killed in the end.
+    StopAndKillProxy,
+    /// A leader and a proxy die together.
+    KillMachine,
 }
 
 /// One of each kind, in an order that puts unlike things next to each other.
@@ -69,7 +73,9 @@ pub const ALL: &[Fault] = &[
     Fault::ClockJump,
     Fault::DamagedLog,
     Fault::KillProxy,
+    Fault::KillMachine,
     Fault::Loss,
+    Fault::StopAndKillProxy,
     Fault::KillAll,
     Fault::Bridge,
     Fault::SlowSync { ms: 100 },
@@ -128,7 +134,8 @@ enum Undo {
     FullLink(usize),
     Clocks(Option<Drift>),
     Ballast(Vec<usize>),
-    StartProxy(usize),
+    /// And these nodes.
+    StartProxy(usize, Vec<usize>),
     ContinueProxy(usize),
 }
 
@@ -187,9 +194,13 @@ pub fn begin(cluster: &mut Cluster, fault: Fault, number: u64, random: &mut StdR
             Undo::Ballast(vec![leader])
         }
         Fault::DamagedLog | Fault::DamagedSnapshot => damage(cluster, fault, follower, random)?,
-        Fault::KillProxy => {
-            cluster.proxies[proxy].process = None;
-            Undo::StartProxy(proxy)
+        Fault::KillProxy | Fault::KillMachine | Fault::StopAndKillProxy => {
+            cluster.proxy_deaths.push((proxy, Instant::now()));
+            let nodes = Vec::from_iter((fault == Fault::KillMachine).then_some(leader));
+            let how = if fault == Fault::StopAndKillProxy { libc::SIGSTOP } else { libc::SIGKILL };
+            kill(cluster, &nodes);
+            signal(cluster.proxies[proxy].process.as_ref(), how);
+            Undo::StartProxy(proxy, nodes)
         }
         Fault::StopProxy => {
             signal(cluster.proxies[proxy].process.as_ref(), libc::SIGSTOP);
@@ -266,7 +277,11 @@ pub fn end(cluster: &mut Cluster, standing: Standing) -> Result<(), String> {
                 Ok(())
             }
         }),
-        Undo::StartProxy(proxy) => cluster.start_proxy(proxy),
+        Undo::StartProxy(proxy, nodes) => {
+            cluster.proxies[proxy].process = None;
+            nodes.into_iter().try_for_each(|node| cluster.start_node(node))?;
+            cluster.start_proxy(proxy)
+        }
         Undo::ContinueProxy(proxy) => {
             signal(cluster.proxies[proxy].process.as_ref(), libc::SIGCONT);
             Ok(())

@@ -25,6 +25,7 @@ mod ground;
 mod resp;
 mod run;
 mod staff;
+mod takers;
 #[path = "../workers/mod.rs"]
 mod workers;
 
@@ -78,6 +79,7 @@ fn campaign() {
     let broken: Vec<String> = all.iter().filter(|r| !r.broken.is_empty()).map(ToString::to_string).collect();
     assert!(broken.is_empty(), "promises were broken:\n{}", broken.join("\n"));
     assert!(seeds.len() < SELECTION.count() || sum(|r| r.worked) > 10 * seeds.len(), "workers did next to nothing");
+    assert!(seeds.len() < SELECTION.count() || sum(|r| r.awaited) > 10 * seeds.len(), "blocked clients got few jobs");
 }
 
 #[test]

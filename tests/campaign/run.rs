@@ -14,6 +14,7 @@ use super::cluster::{Cluster, Member, PROXIES, Process, REPLICAS, Settings, unti
 use super::edits::{Operator, Seen, Underway};
 use super::faults::{self, Fault};
 use super::resp::{Answer, Connection};
+use super::takers::Takers;
 use super::{audit, staff, workers};
 use crate::checkers::append::{self, Append};
 use crate::checkers::bank::{self, Bank};
@@ -28,6 +29,10 @@ const CALM: Duration = Duration::from_millis(700);
 const NODES_MAX: usize = 5;
 /// A healed cluster takes writes again within that.
 const HEALED_WITHIN: Duration = Duration::from_secs(10);
+
+/// For how long after a proxy's last sign of life its waiters may be served; and where the network delays that sign.
+const DEAD_WAITER_WINDOW: Duration = Duration::from_millis(500);
+const DELAYED_WINDOW: Duration = Duration::from_secs(3);
 
 /// What happens in a run.
 pub struct Plan {
@@ -79,6 +84,8 @@ pub struct Report {
     pub keys: usize,
     /// Tasks that workers have done, and leases that they have prolonged.
     pub worked: usize,
+    /// Jobs that blocked clients have got.
+    pub awaited: usize,
     /// Faults that came while slots moved, and while members changed.
     pub while_moving: usize,
     pub while_changing: usize,
@@ -103,7 +110,7 @@ impl fmt::Display for Report {
         write!(f, "seed {seed}: {}\n  ", told.join("; "))?;
         write!(f, "{} operations on {keys} keys: {done} ok, {not_applied} not applied, ", self.operations())?;
         write!(f, "{unknown} unknown ({percent:.2} %); longest gap {longest_gap:.2?}; {took:.1?}; ")?;
-        write!(f, "{} answers of workers counted; ", self.worked)?;
+        write!(f, "{} answers of workers counted; {} jobs for blocked clients; ", self.worked, self.awaited)?;
         if self.handed_over + self.while_changing > 0 {
             let (moving, changing) = (self.while_moving, self.while_changing);
             write!(f, "{} slots handed over, faults: {moving} in moves, {changing} in changes; ", self.handed_over)?;
@@ -135,19 +142,26 @@ pub fn run(plan: &Plan, first: &str, dir: &Path) -> Report {
 }
 
 /// Tells the clients to stop, also when a panic ends the scope that waits for them.
-struct StopAtEnd<'a>(&'a Shared);
+struct StopAtEnd<'a>(&'a Shared, &'a Takers);
 
 impl Drop for StopAtEnd<'_> {
     fn drop(&mut self) {
-        self.0.stop.store(true, Ordering::Relaxed);
+        for stop in [&self.0.stop, &self.1.stop_pushing, &self.1.stop_taking] {
+            stop.store(true, Ordering::Relaxed);
+        }
     }
 }
 
 fn story(plan: &Plan, cluster: &mut Cluster, report: &mut Report) -> Result<(), String> {
     let shared =
         Shared::new((0..PROXIES).map(|proxy| cluster.proxy_address(proxy)).collect(), plan.settings.staleness_max);
+    let takers = Takers::new();
     let ended = std::thread::scope(|scope| {
-        let _stop = StopAtEnd(&shared);
+        let _stop = StopAtEnd(&shared, &takers);
+        // The first release serves dead waiters.
+        if !plan.is_upgrade {
+            takers.start(scope, &shared.proxies);
+        }
         for number in 0..CLIENTS {
             let shared = &shared;
             scope.spawn(move || run_client(shared, plan.seed, number));
@@ -159,7 +173,8 @@ fn story(plan: &Plan, cluster: &mut Cluster, report: &mut Report) -> Result<(), 
         }
         let ended = trouble(plan, cluster, report);
         std::thread::sleep(CALM);
-        ended
+        let window = if plan.background.is_some() { DELAYED_WINDOW } else { DEAD_WAITER_WINDOW };
+        ended.and_then(|()| takers.judge(&cluster.proxy_deaths, window)).map(|taken| report.awaited = taken)
     });
     let audit = audit::read(&cluster.logs(), !plan.settings.clocks);
     report.handed_over = audit.handed_over;

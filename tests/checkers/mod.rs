@@ -16,4 +16,5 @@ pub mod queue;
 pub mod register;
 mod search;
 pub mod set;
+pub mod waiters;
 pub mod work;

@@ -1,12 +1,14 @@
 //! Blocked clients while leaders die and hang: every element is popped once, and nobody waits for ever.
 
 use std::collections::BTreeSet;
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use redis::{Connection, Value, cmd};
 
-use crate::harness::{Cluster, Stop, connect, until};
+use crate::harness::{Cluster, PATIENCE, Process, Stop, connect, until};
 
 const ALL: &[usize] = &[1, 2, 3];
 
@@ -176,5 +178,106 @@ fn waits_end_in_time_and_by_other_clients() {
         let length: u64 = cmd("LLEN").arg("k").query(&mut control).unwrap();
         if length == 1 { Ok(()) } else { Err("the element was popped for nobody".to_owned()) }
     });
+    cluster.end();
+}
+
+/// A client that has sent a request, and reads its reply later or never.
+fn send(address: &str, request: &[u8]) -> TcpStream {
+    let mut stream = TcpStream::connect(address).unwrap();
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.write_all(request).unwrap();
+    stream
+}
+
+fn await_reply(stream: &mut TcpStream, expected: &str) {
+    let mut reply = vec![0; expected.len()];
+    stream.read_exact(&mut reply).unwrap();
+    assert_eq!(String::from_utf8_lossy(&reply), expected);
+}
+
+/// Pushes a job and asserts that no waiter has taken it; then removes it.
+fn assert_nobody_is_served(control: &mut Connection) {
+    let lengths: (u64, u64) = redis::pipe().rpush("k", "job").llen("k").query(control).unwrap();
+    assert_eq!(lengths, (1, 1));
+    cmd("DEL").arg("k").exec(control).unwrap();
+}
+
+#[test]
+fn waiters_get_nothing_without_a_live_proxy_and_keep_their_places() {
+    let mut cluster = Cluster::start(3, &[ALL], &[]);
+    let mut control = cluster.connect();
+    let wait_at_new_proxy = |cluster: &mut Cluster| {
+        cluster.start_proxy(&[]);
+        let wait = |count| {
+            let waiter = send(&cluster.proxies[1].address, b"BLPOP k 0\r\n");
+            await_queued(cluster, count);
+            waiter
+        };
+        [1, 2, 3, 4].map(wait)
+    };
+
+    // A proxy hangs, and one of its clients closes meanwhile.
+    let [closed, mut waiters @ ..] = wait_at_new_proxy(&mut cluster);
+    cluster.proxies[1].signal("STOP");
+    await_queued(&cluster, 0);
+    assert_eq!(cluster.shard("a")["clients_detached"], 4);
+    assert_nobody_is_served(&mut control);
+    drop(closed);
+    cmd("RPUSH").arg("k").arg(&[0, 1, 2]).exec(&mut control).unwrap();
+    cluster.proxies[1].signal("CONT");
+    for (job, waiter) in waiters.iter_mut().enumerate() {
+        await_reply(waiter, &format!("*2\r\n$1\r\nk\r\n$1\r\n{job}\r\n"));
+    }
+    cluster.proxies.truncate(1);
+
+    let _waiters = wait_at_new_proxy(&mut cluster);
+    cluster.proxies.truncate(1);
+    assert_nobody_is_served(&mut control);
+
+    // A machine dies with a proxy and the leader.
+    let _waiters = wait_at_new_proxy(&mut cluster);
+    let leader = cluster.leader("a");
+    cluster.nodes.get_mut(&leader).unwrap().kill();
+    cluster.proxies.truncate(1);
+    await_other_leader(&cluster, &leader);
+    assert_nobody_is_served(&mut control);
+    cluster.start_node(&leader);
+    cluster.await_health();
+
+    // All nodes restart.
+    let _waiters = wait_at_new_proxy(&mut cluster);
+    cluster.nodes.values_mut().for_each(Process::kill);
+    cluster.proxies.truncate(1);
+    ["n1", "n2", "n3"].into_iter().for_each(|name| cluster.start_node(name));
+    cluster.await_health();
+    assert_nobody_is_served(&mut control);
+    cluster.end();
+}
+
+#[test]
+fn a_closed_client_is_not_served_however_much_it_sent_behind_its_wait() {
+    let cluster = Cluster::start(1, &[&[1]], &[]);
+    let mut waiter = send(&cluster.proxies[0].address, b"BLPOP k 0\r\n");
+    await_queued(&cluster, 1);
+    // More than the proxy reads of a blocked client, and less than its socket holds.
+    waiter.write_all(&b"PING\r\n".repeat(12_000)).unwrap();
+    drop(waiter);
+    await_queued(&cluster, 0);
+    assert_nobody_is_served(&mut cluster.connect());
+    cluster.end();
+}
+
+#[test]
+fn the_urgent_task_comes_first_of_more_than_the_leader_moves_in_one_step() {
+    let cluster = Cluster::start(1, &[&[1]], &[]);
+    let mut client = cluster.connect();
+    let put = "for i = 1, 1000 do redis.call('TASK.PUT', KEYS[1], 'bulk', 'AT', ARGV[1], 'PRI', 5000) end";
+    let (seconds, _): (u64, u64) = cmd("TIME").query(&mut client).unwrap();
+    let due_ms = (seconds + 6) * 1000;
+    (0..20).for_each(|_| cmd("EVAL").arg(put).arg(1).arg("q").arg(due_ms).exec(&mut client).unwrap());
+    cmd("TASK.PUT").arg("q").arg("urgent").arg("AT").arg(due_ms).arg("PRI").arg(0).exec(&mut client).unwrap();
+    let taken: Vec<(String, String, u64, String, u64, u64)> =
+        cmd("TASK.TAKE").arg("q").arg("BLOCK").arg(20_000).query(&mut client).unwrap();
+    assert_eq!(taken[0].3, "urgent");
     cluster.end();
 }

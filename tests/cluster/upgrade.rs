@@ -1,4 +1,4 @@
-//! Processes of the first release and of today's side by side.
+//! Processes of earlier releases and of today's side by side.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -13,7 +13,7 @@ fn run(cluster: &Cluster, args: &[&str]) -> (bool, String) {
 
 /// Stops a node of one release when all can do without it, as an operator does, and starts it by another.
 fn replace(cluster: &mut Cluster, name: &str, from: &str, to: &str) {
-    let hands_over = from == PONTOON;
+    let hands_over = from != first::program();
     until("a node that may be stopped", || {
         let (may_stop, text) = run(cluster, &["upgrade", "--may-stop", name]);
         if may_stop { Ok(()) } else { Err(text) }
@@ -100,6 +100,49 @@ fn releases_work_side_by_side_until_the_level_is_raised() {
     assert!(!told && text.contains("run 0.3.0 or newer"), "{text}");
     PONTOON.clone_into(&mut cluster.program);
     cluster.start_node("n3");
+    cluster.end();
+}
+
+#[test]
+fn a_cluster_of_0_2_0_is_upgraded_under_load_without_a_client_error() {
+    let old = first::program_of("e7a16d7");
+    let text = config_text(1, &free_ports(3), &[&[1, 2, 3], &[2, 3, 1]]);
+    let mut cluster = Cluster::start_by(&old, 3, &text, &[]);
+    PONTOON.clone_into(&mut cluster.program);
+    cluster.start_proxy(&[]);
+    let proxies: Vec<String> = cluster.proxies.iter().map(|proxy| proxy.address.clone()).collect();
+    let work = |proxy: usize, stop: &AtomicBool| {
+        let (mut client, list) = (connect(&proxies[proxy]), format!("list{proxy}"));
+        let (counter, script) = (format!("count{proxy}"), "return redis.call('incr', KEYS[1])");
+        for round in (1_u64..).take_while(|_| !stop.load(Ordering::Relaxed)) {
+            let mut pipe = redis::pipe();
+            pipe.cmd("EVAL").arg(script).arg(1).arg(&counter).rpush(&list, round).blpop(&list, 0.0);
+            assert_eq!(pipe.query(&mut client), Ok((round, 1, (list.clone(), round))));
+        }
+    };
+    let (stop_old, stop_new) = (AtomicBool::new(false), AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        let _stop = [Stop(&stop_old), Stop(&stop_new)];
+        let at_old_proxy = scope.spawn(|| work(0, &stop_old));
+        scope.spawn(|| work(1, &stop_new));
+        let waiter = scope.spawn(|| redis::cmd("BLPOP").arg("late").arg(0).query(&mut connect(&proxies[1])));
+        for name in ["n1", "n2", "n3"] {
+            replace(&mut cluster, name, &old, PONTOON);
+        }
+        // And back: nothing of today's is on its disk yet.
+        replace(&mut cluster, "n2", PONTOON, &old);
+        verify(&cluster.dir.path().join("operators.toml"));
+        replace(&mut cluster, "n2", &old, PONTOON);
+        stop_old.store(true, Ordering::Relaxed);
+        at_old_proxy.join().unwrap();
+        drop(cluster.proxies.remove(0));
+        until("the end of the upgrade", || {
+            let (finished, text) = run(&cluster, &["upgrade", "--finish"]);
+            if finished { Ok(()) } else { Err(text) }
+        });
+        redis::cmd("RPUSH").arg("late").arg("job").exec(&mut cluster.connect()).unwrap();
+        assert_eq!(waiter.join().unwrap(), Ok(("late".to_owned(), "job".to_owned())));
+    });
     cluster.end();
 }
 

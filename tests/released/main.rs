@@ -161,6 +161,14 @@ fn stored_data_opens_and_answers_as_it_did() {
     assert!(!expected.is_empty());
 }
 
+#[test]
+fn a_second_sample_of_format_2_opens_and_gives_its_own_answers() {
+    let sample = here().join("2-plain");
+    let expected: Vec<Json> = serde_json::from_slice(&std::fs::read(sample.join("expected.json")).unwrap()).unwrap();
+    assert!(!expected.is_empty());
+    alone(|| opens_and_answers(&sample, &expected));
+}
+
 /// These parts of a sample's data in a new directory; none: all.
 fn unpack(sample: &Path, parts: &[&str]) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();

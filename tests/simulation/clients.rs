@@ -14,6 +14,7 @@ use super::random::Random;
 use super::replies;
 use super::staff::{self, Staff};
 use super::streams::{Host, Parcel, StreamId};
+use super::takers::{self, Takers};
 use super::workload::{self, Action, Key, Keys, Mood, Wish, command};
 use super::world::{Due, World};
 
@@ -60,6 +61,7 @@ pub struct Clients {
     pub listeners: Listeners,
     pub consumers: Consumers,
     pub staff: Staff,
+    pub takers: Takers,
     clients: Vec<Option<Connection>>,
     /// By id, from one on.
     pub operations: Vec<Operation>,
@@ -81,6 +83,7 @@ impl Clients {
             listeners: Listeners::default(),
             consumers: Consumers::default(),
             staff: Staff::default(),
+            takers: Takers::default(),
             think_max_us,
             wanted: None,
             stopped: false,
@@ -106,6 +109,9 @@ impl Clients {
 
     /// A client does the next thing.
     pub fn act(&mut self, world: &mut World, client: usize) {
+        if client >= takers::FIRST {
+            return self.takers.act(world, client, self.stopped);
+        }
         if client >= staff::FIRST {
             return self.staff.act(world, client);
         }
@@ -228,6 +234,9 @@ impl Clients {
 
     /// Something comes over a client's connection.
     pub fn hear(&mut self, world: &mut World, client: usize, stream: StreamId, parcel: Parcel) {
+        if client >= takers::FIRST {
+            return self.takers.hear(world, client, stream, parcel);
+        }
         if client >= staff::FIRST {
             return self.staff.hear(world, client, stream, parcel);
         }

@@ -40,6 +40,10 @@ pub enum Fault {
     ProxyPaused {
         proxy: usize,
     },
+    /// To be killed.
+    ProxyHangs {
+        proxy: usize,
+    },
     /// If no other came after it.
     Parted {
         number: u64,
@@ -74,6 +78,8 @@ enum Kind {
     TightMemory,
     ProxyKill,
     ProxyPause,
+    ProxyHangsAndDies,
+    MachineDies,
     BrokenLink,
     LateBytes,
     ClientGone,
@@ -95,7 +101,7 @@ const SET_CLOCKS_INEXACT_US: u64 = 1_500_000;
 const GIVING_WAY_MAX: usize = 2;
 
 /// Every kind, its name, and how often it comes in a mixture.
-const KINDS: [(Kind, &str, usize); 31] = [
+const KINDS: [(Kind, &str, usize); 33] = [
     (Kind::PowerCut, "power cut", 3),
     (Kind::Kill, "kill", 2),
     (Kind::PowerCutOfAll, "power cut of all", 1),
@@ -115,6 +121,8 @@ const KINDS: [(Kind, &str, usize); 31] = [
     (Kind::TightMemory, "tight memory", 1),
     (Kind::ProxyKill, "proxy kill", 2),
     (Kind::ProxyPause, "proxy pause", 2),
+    (Kind::ProxyHangsAndDies, "proxy hangs and dies", 2),
+    (Kind::MachineDies, "node and proxy die", 2),
     (Kind::BrokenLink, "broken link", 3),
     (Kind::LateBytes, "late bytes", 3),
     (Kind::ClientGone, "client gone", 2),
@@ -143,6 +151,7 @@ impl Plan {
         let chance = |(kind, _, chance)| match kind {
             Kind::ClocksSet => 6 + random.below(20),
             Kind::PowerCut | Kind::Kill | Kind::PowerCutOfAll | Kind::TornWrite | Kind::FullDisk => 0,
+            Kind::MachineDies => 0,
             Kind::VoterBetween | Kind::FailedWrite | Kind::FailedSync | Kind::ClockStep | Kind::ClockRate => 0,
             _ => chance,
         };
@@ -205,8 +214,15 @@ pub fn strike(world: &mut World, clients: &mut Clients, plan: &Plan) {
         Kind::ClockRate => bend_clock(world, node),
         Kind::TornWrite | Kind::FullDisk | Kind::FailedWrite | Kind::FailedSync => spoil_disk(world, node, kind),
         Kind::TightMemory => tighten_memory(world, node),
-        Kind::ProxyKill => kill_proxy(world),
-        Kind::ProxyPause => pause_proxy(world),
+        Kind::ProxyKill | Kind::MachineDies => {
+            let proxy = world.random.below(world.proxies.len());
+            kill_proxy(world, proxy);
+            if kind == Kind::MachineDies {
+                down(world, node, true);
+            }
+        }
+        Kind::ProxyPause => pause_proxy(world, |proxy| Fault::ProxyPaused { proxy }),
+        Kind::ProxyHangsAndDies => pause_proxy(world, |proxy| Fault::ProxyHangs { proxy }),
         Kind::BrokenLink | Kind::LateBytes => {
             let proxy = world.random.below(world.proxies.len());
             world.break_streams(Host::Proxy(proxy), Host::Node(node), kind == Kind::LateBytes);
@@ -254,6 +270,8 @@ pub fn undo(world: &mut World, fault: Fault) {
         Fault::ProxyDown { proxy } if world.proxies[proxy].running.is_none() => world.start_proxy(proxy),
         Fault::ProxyDown { .. } => {}
         Fault::ProxyPaused { proxy } => world.resume_proxy(proxy),
+        Fault::ProxyHangs { proxy } if world.proxies[proxy].paused => kill_proxy(world, proxy),
+        Fault::ProxyHangs { .. } => {}
         Fault::BadWeather => world.weather = FAIR,
         Fault::Deaf { node } => drop(world.deaf.remove(&node)),
         Fault::Regretted => world.edit(Edit::TakenBack),
@@ -431,18 +449,17 @@ fn tighten_memory(world: &mut World, node: usize) {
     }
 }
 
-fn kill_proxy(world: &mut World) {
-    let proxy = world.random.below(world.proxies.len());
+fn kill_proxy(world: &mut World, proxy: usize) {
     if world.proxies[proxy].running.is_some() {
         world.end_proxy(proxy);
         until(world, 10_000, 1_500_000, Fault::ProxyDown { proxy });
     }
 }
 
-fn pause_proxy(world: &mut World) {
+fn pause_proxy(world: &mut World, then: fn(usize) -> Fault) {
     let proxy = world.random.below(world.proxies.len());
     world.proxies[proxy].paused = world.proxies[proxy].running.is_some();
-    until(world, 100_000, 3_000_000, Fault::ProxyPaused { proxy });
+    until(world, 100_000, 3_000_000, then(proxy));
 }
 
 /// An edit of members is taken back a moment later. Some nodes hear of it and then of nothing, some of nothing at all; meanwhile

@@ -32,6 +32,7 @@ mod replies;
 mod setting;
 mod staff;
 mod streams;
+mod takers;
 mod telling;
 mod voter;
 #[path = "../workers/mod.rs"]
@@ -45,7 +46,7 @@ use std::panic::catch_unwind;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use pontoon::keyspace::{Read, ReadAt};
+use pontoon::keyspace::{DETACHING_FROM, Read, ReadAt};
 use pontoon::protocol::request::{Args, parse_array};
 
 use self::checkers::history::{Outcome, Reply};
@@ -89,6 +90,8 @@ struct Report {
     consumed: usize,
     /// Tasks that workers have done, and leases that they have prolonged.
     worked: usize,
+    /// Jobs that blocked clients have got.
+    awaited: usize,
     faults: BTreeMap<&'static str, u64>,
 }
 
@@ -112,6 +115,9 @@ fn run(seed: u64, seconds: u64) -> Report {
     }
     if seed % 3 == 2 || env::var_os("PONTOON_CONSUMERS").is_some() {
         clients.consumers.start(&mut world);
+    }
+    if setting.catalog.level >= DETACHING_FROM {
+        clients.takers.start(&mut world);
     }
     world.schedule(500_000, Due::NextFault);
     if let Some(every_us) = setting.transfer_every_us {
@@ -140,6 +146,9 @@ fn judge(world: &mut World, clients: &mut Clients) -> Report {
     clients.stopped = true;
     let stopped_us = world.now_us;
     while !(clients.listeners.are_served(world, stopped_us) && clients.consumers.are_served(world, stopped_us)) {
+        (0..500).for_each(|_| step(world, clients, None));
+    }
+    while !clients.takers.are_served(world, stopped_us) {
         (0..500).for_each(|_| step(world, clients, None));
     }
     clients.listeners.check_order(world);
@@ -307,6 +316,7 @@ fn report(world: &World, clients: &Clients) -> Report {
         delivered: clients.listeners.delivered,
         consumed: clients.consumers.received(),
         worked: clients.staff.done(),
+        awaited: clients.takers.taken(),
         faults: world.faults.clone(),
     }
 }
@@ -328,6 +338,7 @@ impl Report {
         self.delivered += other.delivered;
         self.consumed += other.consumed;
         self.worked += other.worked;
+        self.awaited += other.awaited;
         other.faults.into_iter().for_each(|(kind, count)| *self.faults.entry(kind).or_default() += count);
     }
 }
@@ -386,6 +397,7 @@ fn a_cluster_keeps_its_promises_under_faults() {
         assert!(total.delivered as u64 > 50 * count && total.consumed as u64 > 10 * count, "{total:?}");
         assert!(total.written as u64 > 300 * count && total.unknown > 0 && total.refused > 0, "{total:?}");
         assert!(total.coordinated > 2 * count && total.worked as u64 > count, "{total:?}");
+        assert!(total.awaited as u64 > 5 * count, "{total:?}");
         assert!(total.terms_led as u64 > 5 * count && total.states_installed > 0, "{total:?}");
         assert!(total.slots_moved as u64 > 5 * count && total.evicted > count, "{total:?}");
     }

@@ -371,6 +371,7 @@ impl World {
             }
             return;
         };
+        self.proxies_heard.extend(self.proxy_streams.get(&stream).map(|proxy| (*proxy, self.now_us)));
         let mut reader = running.readers.remove(&stream).unwrap_or_default();
         reader.unread.extend_from_slice(&bytes);
         if self.tells {

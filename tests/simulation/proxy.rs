@@ -188,6 +188,7 @@ impl World {
                     let stream = self.open_stream(Host::Proxy(proxy), Host::Node(node.at()));
                     running.links.get_mut(&node.0).expect("just seen").stream = Some(stream);
                     running.places.insert(stream, Place::Node(node));
+                    self.proxy_streams.insert(stream, (proxy, self.proxies[proxy].life));
                     running.engine.node_connected(node);
                 }
             }

@@ -86,6 +86,10 @@ pub struct World {
     pub deadline_us: u64,
     pub members: Vec<Member>,
     pub proxies: Vec<Proxy>,
+    /// When a node last read bytes from each life of a proxy.
+    pub proxies_heard: BTreeMap<(usize, u64), u64>,
+    /// The life of the proxy that opened each connection to a node.
+    pub proxy_streams: BTreeMap<StreamId, (usize, u64)>,
     pub links: Vec<Vec<Link>>,
     pub streams: BTreeMap<StreamId, Stream>,
     pub next_stream: StreamId,
@@ -132,6 +136,8 @@ impl World {
             deadline_us: setting.deadline_us,
             members,
             proxies: (0..setting.proxies).map(|_| Proxy::new()).collect(),
+            proxies_heard: BTreeMap::new(),
+            proxy_streams: BTreeMap::new(),
             links,
             streams: BTreeMap::new(),
             next_stream: 0,

@@ -104,7 +104,7 @@ fn json_has_the_documented_fields() {
         {"node": "n2", "role": "leader", "applied": 100, "lag": 1, "alive": true, "orphan": false, "leaving": false},
         {"node": "n3", "role": null, "applied": null, "lag": null, "alive": false, "orphan": false, "leaving": false},
     ]);
-    let shard = json!({"name": "a", "id": 1, "closing": false, "leader": "n2", "term": 5, "slots": 16384, "slots_wanted": 16384, "keys": 100, "bytes": 1000, "types": {"string": {"keys": 100, "bytes": 1000}}, "clients_blocked": 0, "lost": false, "voters": 3, "replicas_wanted": 3, "replicas": replicas});
+    let shard = json!({"name": "a", "id": 1, "closing": false, "leader": "n2", "term": 5, "slots": 16384, "slots_wanted": 16384, "keys": 100, "bytes": 1000, "types": {"string": {"keys": 100, "bytes": 1000}}, "clients_blocked": 0, "clients_detached": 0, "lost": false, "voters": 3, "replicas_wanted": 3, "replicas": replicas});
     assert_eq!(report["shards"], json!([shard]));
     assert_eq!(report["catalog"]["leader"], json!(null));
 }

@@ -4,6 +4,7 @@ use super::super::moves::Step;
 use super::super::tests::{apply, read, tick, try_apply, try_read, whole};
 use super::super::{Entry, Loader, Read};
 use super::*;
+use crate::keyspace::WaiterLink;
 use crate::protocol::across::{OperationAnswer, SlotList};
 use crate::protocol::request::write_array;
 use crate::protocol::transaction;
@@ -224,8 +225,16 @@ fn a_key_that_is_too_long_leaves_the_other_keys_as_they_are() {
 
 fn block(keyspace: &mut Keyspace, line: &str) -> (Applied, String) {
     let (request, selection, time, mut out) = (request(line), Selection::DEFAULT, LogTime(NOW), Vec::new());
-    let entry =
-        Entry::Block { seen: u64::MAX, time, seed: 0, selection, resp3: false, identity: IDENTITY, request: &request };
+    let entry = Entry::Block {
+        link: WaiterLink::UNKNOWN,
+        seen: u64::MAX,
+        time,
+        seed: 0,
+        selection,
+        resp3: false,
+        identity: IDENTITY,
+        request: &request,
+    };
     (keyspace.apply(&entry, &mut out).unwrap(), String::from_utf8(out).unwrap())
 }
 

@@ -8,6 +8,8 @@
 //! | session | session, `u64 low`, `u64 log time` of its last sign of life, `u64 log time` of its latest birth |
 //! | answer | session, `u64 sequence`, `u16 slot` or 65535 for none, `u8` 1 for a reply or 0 for gone, the reply |
 //! | waiter | session, `u64 sequence`, `u8` [mode](Waiter::mode), the request |
+//! | attached waiter | as a waiter, with its `u32` [connection](WaiterLink) before the mode; from level 2 on |
+//! | detached waiter | as a waiter; from level 2 on |
 //!
 //! Waiters come in the order of their queues; their keys and what they wait for follow from the request.
 
@@ -15,14 +17,17 @@ use std::sync::Arc;
 
 use super::super::item_stream::{Fields, ItemPieces, ItemReader, ItemSource};
 use super::super::reply_cache::{CacheItem, CachedAnswer, Cursor, FrozenReplyCache, Kept, Reply, ReplyCache};
-use super::BlockedClients;
 use super::waiting::{WaitQueues, Waiter};
+use super::{BlockedClients, WaiterLink};
+use crate::planted::{self, Bug};
 use crate::topology::{LogTime, SessionId, Slot, WriteId};
 
 const SESSION: u8 = 1;
 const ANSWER: u8 = 2;
 const WAITER: u8 = 3;
 const FORGOTTEN: u8 = 4;
+const ATTACHED: u8 = 5;
+const DETACHED: u8 = 6;
 const NO_SLOT: u16 = u16::MAX;
 
 /// Blocked clients as they were at one log position, as bytes.
@@ -89,7 +94,14 @@ impl ItemSource for FrozenBlocked {
         let Place::Waiter(before) = self.at else { return false };
         let Some((number, waiter)) = self.waiting.waiter_after(before) else { return false };
         self.at = Place::Waiter(Some(number));
-        put_id(item, WAITER, waiter.id);
+        match self.waiting.link_of(number) {
+            None if !planted::is(Bug::DetachmentNotStored) => put_id(item, DETACHED, waiter.id),
+            None | Some(WaiterLink::UNKNOWN) => put_id(item, WAITER, waiter.id),
+            Some(link) => {
+                put_id(item, ATTACHED, waiter.id);
+                item.extend_from_slice(&link.0.to_le_bytes());
+            }
+        }
         item.push(waiter.mode());
         item.extend_from_slice(&waiter.request);
         true
@@ -162,19 +174,19 @@ impl BlockedLoader {
                 };
                 self.reply_cache.load_reply(session, Kept { sequence: number, slot, answer })
             }
-            WAITER => {
-                let [mode] = fields.array()?;
-                self.wait(id, mode, fields.0)
-            }
+            WAITER => self.wait(id, Some(WaiterLink::UNKNOWN), fields),
+            ATTACHED => self.wait(id, Some(WaiterLink(u32::from_le_bytes(fields.array()?))), fields),
+            DETACHED => self.wait(id, None, fields),
             _ => Err("neither a session nor an answer nor a blocked client"),
         }
     }
 
-    fn wait(&mut self, id: WriteId, mode: u8, request: &[u8]) -> Result<(), &'static str> {
+    fn wait(&mut self, id: WriteId, link: Option<WaiterLink>, mut fields: Fields<'_>) -> Result<(), &'static str> {
+        let [mode] = fields.array()?;
         if self.waiting.contains(id) {
             return Err("a blocked client twice");
         }
-        self.waiting.add(Waiter::of(id, mode, request)?);
+        self.waiting.add(Waiter::of(id, mode, fields.0)?, link);
         Ok(())
     }
 }

@@ -13,8 +13,13 @@
 //! again, and nothing is popped twice. Time is the proxy's: it logs the end of the wait ([`Entry::Cancel`](super::Entry::Cancel)),
 //! and the answer is what this state says, the nil or what was popped before.
 //!
+//! Only waiters that a live proxy holds are served: see `attachment`.
+//!
 //! From the ground up: `waiting` (plain data) < this < `commands`; `codec` beside, for snapshots.
 
+mod attachment;
+#[cfg(test)]
+mod attachment_tests;
 mod codec;
 mod commands;
 mod parting;
@@ -44,15 +49,16 @@ use crate::protocol::reply::ReplyWriter;
 use crate::protocol::request::{Args, Span, parse_array};
 use crate::topology::{Database, LogTime, Slot, WriteId};
 
+pub use attachment::{DETACHING_FROM, WaiterLink};
 pub use codec::{BlockedLoader, BlockedPieces};
 use commands::attempt;
 pub use commands::{COMMANDS, execute};
 pub use waiting::{AwaitedType, Waiter};
 use waiting::{GroupName, WaitQueues};
 
-/// Takers of tasks that one entry serves for a queue. The leader wakes the rest.
+/// Below feature level 2: the takers of tasks that one entry serves for a queue.
 const TAKERS_MAX: usize = 256;
-/// Candidates for a group that are tried in vain in one go. One whose own name is still alive holds up nobody.
+/// Below feature level 2: the candidates for a group that one entry tries in vain.
 const REFUSED_MAX: usize = 16;
 
 /// What a shard knows of blocked clients. Frozen in no time; the first change after that copies it.
@@ -64,7 +70,7 @@ pub struct BlockedClients {
     ready_set: BTreeSet<OwnedKey>,
     /// Answers of this entry to whom they are for. Not replicated.
     served: Vec<Served>,
-    /// Who was let go unanswered, and the slot whose owner they are to ask. Not replicated.
+    /// Who was detached or let go unanswered, and the slot whose owner they are to ask. Not replicated.
     parted: Vec<(WriteId, Slot)>,
     /// The queues that a leader has to look at. Not replicated.
     pub(super) queue_news: QueueNews,
@@ -175,7 +181,7 @@ impl Keyspace {
     /// Applies a blocking command: answers it, or lets it wait.
     pub(super) fn apply_block(
         &mut self,
-        identity: Identity,
+        (identity, link): (Identity, WaiterLink),
         seed: u64,
         resp3: bool,
         request: &[u8],
@@ -198,6 +204,7 @@ impl Keyspace {
         }
         self.reply_cache.hear(identity, self.log_time);
         if self.blocking.waiting.contains(identity.id) {
+            self.reattach(identity.id, link, spans);
             return Ok(Applied::Waits(identity.id));
         }
         if let Some(known) = self.known(identity, out) {
@@ -213,19 +220,21 @@ impl Keyspace {
             let request = fixed.as_deref().unwrap_or(request);
             let waiter = Waiter::new(identity.id, resp3, self.selection.database, spec, args, request);
             if self.blocking.waiting.has_room_for(&waiter) {
-                if waiter.awaited == AwaitedType::Task {
-                    waiter
-                        .keys
-                        .iter()
-                        .for_each(|key| self.blocking.queue_news.note(FullKey::new(waiter.database, key)));
-                }
-                Arc::make_mut(&mut self.blocking.waiting).add(waiter);
+                self.watch_queues_of(&waiter);
+                Arc::make_mut(&mut self.blocking.waiting).add(waiter, Some(link));
                 return Ok(Applied::Waits(identity.id));
             }
             ReplyWriter::new(out, resp3).error(errors::TOO_MANY_BLOCKED);
         }
         self.remember(identity.id, slot, CachedAnswer::Reply(Reply::new(&out[start..])));
         Ok(Applied::Reply)
+    }
+
+    /// Has the leader set alarms for the queues whose tasks a client waits for.
+    fn watch_queues_of(&mut self, waiter: &Waiter) {
+        if waiter.awaited == AwaitedType::Task {
+            waiter.keys.iter().for_each(|key| self.blocking.queue_news.note(FullKey::new(waiter.database, key)));
+        }
     }
 
     /// Its proxy will go on waiting under another name. So it has to hear now if it was served before, and must not be served after.
@@ -256,7 +265,7 @@ impl Keyspace {
         if !waits && self.reply_cache.judge(identity, self.log_time) != CacheLookup::New {
             let mut answer = Vec::new();
             if how == CancelHow::Unread && self.known(identity, &mut answer) == Some(Applied::Repeated) {
-                self.give_back_unread(&answer);
+                self.give_back_unread(slot, &answer);
             }
             return Applied::Nothing;
         }
@@ -331,14 +340,17 @@ impl Keyspace {
         }
         self.blocking.queue_news.note(key);
         let was_noted = !self.blocking.ready_set.insert(key.into());
-        while served < TAKERS_MAX
+        while served < self.batch_limit(TAKERS_MAX)
             && self.may_have_task(key)
             && let Some((number, waiter)) = self.blocking.waiting.next_for(key, after)
         {
             after = Some(number);
             if waiter.awaited == AwaitedType::Task {
                 self.serve(&waiter, spans);
-                served += if self.blocking.waiting.contains(waiter.id) { TAKERS_MAX } else { 1 };
+                if self.blocking.waiting.contains(waiter.id) {
+                    break;
+                }
+                served += 1;
             }
         }
         if !was_noted {
@@ -350,12 +362,12 @@ impl Keyspace {
     fn serve_group(&mut self, key: &[u8], spans: &mut Vec<Span>) {
         let (key, mut after, mut refused) = (self.selected(key), None, 0);
         while self.blocking.waiting.is_group(key)
-            && let Some((number, waiter)) = self.blocking.waiting.next_for(key, after)
+            && let Some((number, waiter)) = self.blocking.waiting.next_worker(key, self.places_taken(key), after)
         {
             after = Some(number);
             if waiter.awaited == AwaitedType::Round {
                 self.serve(&waiter, spans);
-            } else if waiter.awaited == AwaitedType::Place && refused < REFUSED_MAX {
+            } else if refused < self.batch_limit(REFUSED_MAX) {
                 self.serve(&waiter, spans);
                 refused += usize::from(self.blocking.waiting.contains(waiter.id));
             }

@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
+use super::super::groups::members_max;
 use super::super::reply_cache::{CachedAnswer, Reply};
 use super::super::store::Keyspace;
 use super::waiting::{AwaitedType, Waiter};
-use super::{BlockedClients, commands};
+use super::{BlockedClients, DETACHING_FROM, WaiterLink, commands};
 use crate::planted::{self, Bug};
 use crate::protocol::command::{ASK_AGAIN, CommandId, CommandSpec, StreamRead, resolve};
 use crate::protocol::request::{Args, parse_array};
-use crate::topology::{Database, Slot, WriteId};
+use crate::topology::{Database, Level, Slot, WriteId};
 
 impl Waiter {
     /// The client whose request this is.
@@ -24,7 +25,8 @@ impl Waiter {
         let (awaited, keys) = (commands::special(spec).awaited, commands::awaited_keys(spec, args));
         let read = (spec.id == CommandId::XReadGroup).then(|| StreamRead::parse(args, true).ok()).flatten();
         let group = read.and_then(|read| read.member(args)).map(|(group, _)| group.into());
-        Self { id, awaited, group, resp3, database, keys, request: request.into() }
+        let members_max = if awaited == AwaitedType::Place { members_max(args) } else { u64::MAX };
+        Self { id, awaited, group, members_max, resp3, database, keys, request: request.into() }
     }
 
     /// The client whose request this is, as another replica or shard has it.
@@ -69,19 +71,20 @@ impl BlockedClients {
         self.waiting.after(id)
     }
 
-    /// Takes over who waited for slots that come, in their order.
-    pub fn take_over(&mut self, waiters: Vec<Arc<Waiter>>) {
+    /// Takes over who waited for slots that come, in their order. They are detached until their proxies have followed them.
+    pub fn take_over(&mut self, waiters: Vec<Arc<Waiter>>, level: Level) {
+        let link = (level < DETACHING_FROM || planted::is(Bug::DetachmentNotStored)).then_some(WaiterLink::UNKNOWN);
         for waiter in waiters {
             if !self.waiting.contains(waiter.id) {
-                Arc::make_mut(&mut self.waiting).add(waiter);
+                Arc::make_mut(&mut self.waiting).add(waiter, link);
             }
         }
     }
 }
 
 impl Keyspace {
-    /// Blocked clients that were let go unanswered since the last call, each with a slot that is not here any more: they are
-    /// to ask its owner under the same name.
+    /// Blocked clients that were detached since the last call, or let go because this slot of theirs has left. Their proxies have to send
+    /// the request again, with the same write ID.
     pub fn take_parted(&mut self) -> Vec<(WriteId, Slot)> {
         std::mem::take(&mut self.blocking.parted)
     }

@@ -27,6 +27,7 @@ fn block(keyspace: &mut Keyspace, sequence: u64, line: &str) -> (Applied, String
     let (request, mut out) = (request(line), Vec::new());
     let identity = identity(sequence);
     let entry = Entry::Block {
+        link: WaiterLink::UNKNOWN,
         seen: 0,
         time: LogTime(1),
         seed: 0,
@@ -180,6 +181,7 @@ fn several_keys_and_bad_arguments() {
     assert_eq!(try_apply(&mut k, 1, "BRPOPLPUSH a b 0"), (Applied::Reply, "$-1\r\n".to_owned()));
     let text = request("GET a");
     let entry = Entry::Block {
+        link: WaiterLink::UNKNOWN,
         seen: 0,
         time: LogTime(1),
         seed: 0,

@@ -1,5 +1,7 @@
 //! Which clients wait for which key: a queue for each key, in the order of the log.
 //!
+//! Only [attached](super::attachment) waiters are found for serving. A detached one keeps its number, and so its place.
+//!
 //! Invariants: `queues` has exactly the waiters' keys; a waiter's number is higher than that of every waiter before it;
 //! numbers are never used again. All of it is replicated state, so a new leader has every queue as it was.
 
@@ -8,6 +10,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use super::super::full_key::FullKey;
+use super::WaiterLink;
 use crate::topology::{Database, Slot, WriteId};
 
 /// Clients that may wait in one shard.
@@ -47,6 +50,8 @@ pub struct Waiter {
     pub awaited: AwaitedType,
     /// The consumer group that it reads in, if it does.
     pub group: GroupName,
+    /// If it waits at a group of workers: it gets nothing while the group has this many members.
+    pub members_max: u64,
     /// Whether it speaks RESP3.
     pub resp3: bool,
     /// The database of its keys.
@@ -65,10 +70,6 @@ impl Waiter {
         WAITER_BYTES + self.request.len() + keys
     }
 
-    const fn is_worker(&self) -> bool {
-        matches!(self.awaited, AwaitedType::Place | AwaitedType::Round)
-    }
-
     /// The slot that its answer belongs to.
     pub fn slot(&self) -> Slot {
         self.database.slot(self.keys.first().map_or(&[], |key| key))
@@ -82,6 +83,8 @@ pub struct WaitQueues {
     bytes: usize,
     waiters: BTreeMap<u64, Arc<Waiter>>,
     numbers: BTreeMap<WriteId, u64>,
+    /// The connections of the attached waiters.
+    links: BTreeMap<u64, WaiterLink>,
     /// By slot first, so that a slot's waiters are found when it moves.
     queues: BTreeMap<(Slot, Database), Queues>,
 }
@@ -93,10 +96,36 @@ type Queues = BTreeMap<Box<[u8]>, Queue>;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Queue {
     all: BTreeSet<u64>,
-    /// Those of them who read streams, by group: an entry is for one of a group, so the others are not tried.
+    /// Those of them that are attached. The other indexes have only these.
+    attached: BTreeSet<u64>,
+    /// Those who read streams, by group: an entry is for one of a group, so the others are not tried.
     readers: BTreeMap<GroupName, BTreeSet<u64>>,
-    /// How many of them take the key for a group of workers.
-    workers: usize,
+    /// Those who take the key for a group of workers, by [`Waiter::members_max`]: the waiters of a full lock are not tried.
+    workers: BTreeMap<u64, BTreeSet<u64>>,
+}
+
+impl Queue {
+    fn set_attached(&mut self, number: u64, waiter: &Waiter, is_attached: bool) {
+        fn update<K: Ord>(index: &mut BTreeMap<K, BTreeSet<u64>>, key: K, number: u64, is_attached: bool) {
+            if is_attached {
+                index.entry(key).or_default().insert(number);
+            } else if index.get_mut(&key).is_some_and(|rest| rest.remove(&number) && rest.is_empty()) {
+                index.remove(&key);
+            }
+        }
+        if is_attached {
+            self.attached.insert(number);
+        } else {
+            self.attached.remove(&number);
+        }
+        match waiter.awaited {
+            AwaitedType::Stream => update(&mut self.readers, waiter.group.clone(), number, is_attached),
+            AwaitedType::Place | AwaitedType::Round => {
+                update(&mut self.workers, waiter.members_max, number, is_attached);
+            }
+            AwaitedType::List | AwaitedType::SortedSet | AwaitedType::Task => {}
+        }
+    }
 }
 
 impl WaitQueues {
@@ -138,13 +167,13 @@ impl WaitQueues {
 
     /// Whether somebody waits for this from a key.
     pub fn awaits(&self, key: FullKey<'_>, awaited: AwaitedType) -> bool {
-        let numbers = self.queue(key).into_iter().flat_map(|queue| &queue.all);
+        let numbers = self.queue(key).into_iter().flat_map(|queue| &queue.attached);
         numbers.filter_map(|number| self.waiters.get(number)).any(|waiter| waiter.awaited == awaited)
     }
 
     /// Whether anybody who waits for a key takes it for a group of workers.
     pub fn is_group(&self, key: FullKey<'_>) -> bool {
-        self.queue(key).is_some_and(|queue| queue.workers > 0)
+        self.queue(key).is_some_and(|queue| !queue.workers.is_empty())
     }
 
     /// The groups in which somebody waits for entries of a key.
@@ -159,7 +188,49 @@ impl WaitQueues {
 
     /// The first who waits for a key after the one with this number.
     pub fn next_for(&self, key: FullKey<'_>, after: Option<u64>) -> Option<(u64, Arc<Waiter>)> {
-        self.next_in(&self.queue(key)?.all, after)
+        self.next_in(&self.queue(key)?.attached, after)
+    }
+
+    /// The same among those who may get something from a group of workers with so many members.
+    pub fn next_worker(&self, key: FullKey<'_>, members: u64, after: Option<u64>) -> Option<(u64, Arc<Waiter>)> {
+        let with_room = self.queue(key)?.workers.range(members + 1..);
+        with_room.filter_map(|(_, numbers)| self.next_in(numbers, after)).min_by_key(|(number, _)| *number)
+    }
+
+    /// The number of the waiter with this write ID.
+    pub fn number_of(&self, id: WriteId) -> Option<u64> {
+        self.numbers.get(&id).copied()
+    }
+
+    /// How many are detached.
+    pub fn detached_count(&self) -> usize {
+        self.waiters.len() - self.links.len()
+    }
+
+    /// The connection of the waiter with this number, if it is attached.
+    pub fn link_of(&self, number: u64) -> Option<WaiterLink> {
+        self.links.get(&number).copied()
+    }
+
+    /// The waiters that are attached to one connection, or to any.
+    pub fn attached_to(&self, link: Option<WaiterLink>) -> Vec<Arc<Waiter>> {
+        let numbers = self.links.iter().filter(|(_, own)| link.is_none_or(|link| link == **own));
+        numbers.filter_map(|(number, _)| self.waiters.get(number).cloned()).collect()
+    }
+
+    /// Attaches a waiter to a connection, or detaches it. Returns the waiter if it was attached before and is not now, or the reverse.
+    pub fn set_link(&mut self, id: WriteId, link: Option<WaiterLink>) -> Option<Arc<Waiter>> {
+        let number = *self.numbers.get(&id)?;
+        let before = match link {
+            Some(link) => self.links.insert(number, link),
+            None => self.links.remove(&number),
+        };
+        let waiter = self.waiters.get(&number).filter(|_| before.is_some() != link.is_some())?;
+        for key in &waiter.keys {
+            let queue = self.queues.get_mut(&(waiter.database.slot(key), waiter.database))?.get_mut(key)?;
+            queue.set_attached(number, waiter, link.is_some());
+        }
+        Some(Arc::clone(waiter))
     }
 
     fn queue(&self, key: FullKey<'_>) -> Option<&Queue> {
@@ -184,8 +255,8 @@ impl WaitQueues {
         numbers.iter().filter_map(|number| Some(self.waiters.get(number)?.id)).collect()
     }
 
-    /// Puts a client at the end of the queues of its keys.
-    pub fn add(&mut self, waiter: impl Into<Arc<Waiter>>) {
+    /// Puts a client at the end of the queues of its keys; detached, if it has no connection.
+    pub fn add(&mut self, waiter: impl Into<Arc<Waiter>>, link: Option<WaiterLink>) {
         let waiter = waiter.into();
         let number = self.next_number;
         self.next_number += 1;
@@ -193,11 +264,9 @@ impl WaitQueues {
             let queues = self.queues.entry((waiter.database.slot(key), waiter.database)).or_default();
             let queue = queues.entry(key.clone()).or_default();
             queue.all.insert(number);
-            queue.workers += usize::from(waiter.is_worker());
-            if waiter.awaited == AwaitedType::Stream {
-                queue.readers.entry(waiter.group.clone()).or_default().insert(number);
-            }
+            queue.set_attached(number, &waiter, link.is_some());
         }
+        self.links.extend(link.map(|link| (number, link)));
         self.bytes += waiter.bytes();
         self.numbers.insert(waiter.id, number);
         self.waiters.insert(number, waiter);
@@ -207,16 +276,14 @@ impl WaitQueues {
     pub fn remove(&mut self, id: WriteId) -> Option<Arc<Waiter>> {
         let number = self.numbers.remove(&id)?;
         let waiter = self.waiters.remove(&number)?;
+        self.links.remove(&number);
         self.bytes -= waiter.bytes();
         for key in &waiter.keys {
             let place = (waiter.database.slot(key), waiter.database);
             let Some(queues) = self.queues.get_mut(&place) else { continue };
             if let Some(queue) = queues.get_mut(key) {
                 queue.all.remove(&number);
-                queue.workers -= usize::from(waiter.is_worker());
-                if queue.readers.get_mut(&waiter.group).is_some_and(|rest| rest.remove(&number) && rest.is_empty()) {
-                    queue.readers.remove(&waiter.group);
-                }
+                queue.set_attached(number, &waiter, false);
                 if queue.all.is_empty() {
                     queues.remove(key);
                 }
@@ -262,6 +329,7 @@ mod tests {
             id: id(sequence),
             awaited: AwaitedType::List,
             group: None,
+            members_max: u64::MAX,
             resp3: false,
             database: Database::FIRST,
             keys,
@@ -273,7 +341,7 @@ mod tests {
     fn queues_are_in_the_order_of_arrival_and_vanish_with_their_last() {
         let mut waiting = WaitQueues::default();
         for (sequence, keys) in [(5, &["a", "b"][..]), (3, &["b"]), (9, &["b", "a", "c"])] {
-            waiting.add(waiter(sequence, keys));
+            waiting.add(waiter(sequence, keys), Some(WaiterLink(1)));
         }
         let queue = |waiting: &WaitQueues, key: &str| {
             let (mut found, mut after) = (Vec::new(), None);
@@ -306,7 +374,7 @@ mod tests {
         let large = |sequence| Waiter { request: vec![0; 100 << 20].into(), ..waiter(sequence, &["a"]) };
         for sequence in 1..=2 {
             assert!(waiting.has_room_for(&large(sequence)));
-            waiting.add(large(sequence));
+            waiting.add(large(sequence), None);
         }
         assert!(!waiting.has_room_for(&large(3)) && waiting.has_room_for(&waiter(3, &["a"])));
         waiting.remove(id(1));

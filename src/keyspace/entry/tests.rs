@@ -1,6 +1,7 @@
 //! Entries as bytes and back.
 
 use super::*;
+use crate::keyspace::WaiterLink;
 use crate::topology::{SessionId, WriteId};
 
 fn examples() -> [Entry<'static>; 17] {
@@ -70,7 +71,16 @@ fn examples() -> [Entry<'static>; 17] {
         Entry::Clock { time, distance_ms: -300_000 },
         Entry::Sweep { time, slot, keys_max: 100 },
         Entry::Mark { time, id: MarkId(u64::MAX - 1) },
-        Entry::Block { seen: 0, selection, time, seed: 4, resp3: true, identity, request: b"*0\r\n" },
+        Entry::Block {
+            link: WaiterLink::UNKNOWN,
+            seen: 0,
+            selection,
+            time,
+            seed: 4,
+            resp3: true,
+            identity,
+            request: b"*0\r\n",
+        },
         Entry::Cancel { time, how: CancelHow::Unblocked, resp3: false, slot, identity },
         Entry::Write {
             seen: 0,

@@ -67,6 +67,13 @@ fn join(call: &mut WriteCall<'_>) -> Result<bool, ErrorReply> {
     Ok(token.inspect(|token| call.reply.integer(token.cast_signed())).is_some())
 }
 
+/// The `MAX` of a `GROUP.JOIN` that was found valid.
+pub fn members_max(args: Args<'_>) -> u64 {
+    let option = (5..args.len()).step_by(2).rfind(|at| args.is(at - 1, "max"));
+    // Above the limit of every group, the command is tried and answers with that limit's error.
+    option.and_then(|at| within(args, at, 1, MEMBERS_MAX).ok()).unwrap_or(u64::MAX)
+}
+
 fn beat(call: &mut WriteCall<'_>) -> CommandResult {
     let args = call.args;
     let (claim, lease_ms) = (claim(args)?, milliseconds(args, 4, 1)?);

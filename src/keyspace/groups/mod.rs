@@ -10,18 +10,18 @@ mod shares;
 #[cfg(test)]
 mod tests;
 
-pub use commands::COMMANDS;
+pub use commands::{COMMANDS, members_max};
 
 use super::blocking::AwaitedType;
 use super::call::{ErrorReply, collection_of};
-use super::full_key::FullKey;
+use super::full_key::{FullKey, OwnedKey};
 use super::record::Record;
 use super::slot_data::Changed;
 use super::store::Keyspace;
 use super::tasks::QueueClock;
 use super::value::{Queue, QueueHead, TaskLine, notes};
 use crate::protocol::errors;
-use crate::topology::LogTime;
+use crate::topology::{LogTime, Slot};
 
 /// What a group knows beside its members.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -102,6 +102,29 @@ impl Keyspace {
         match self.live(key, clock) {
             Some(record) => Ok(GroupHead::of(group_of(record)?).round),
             None => Ok(self.version_of(key.database, key.bytes).unwrap_or(0)),
+        }
+    }
+
+    /// The members of a group, to pass over candidates whose `MAX` they exhaust. Zero where every candidate has to be tried: below
+    /// feature level 2, and while a member's lease is over.
+    pub(super) fn places_taken(&self, key: FullKey<'_>) -> u64 {
+        let group = self.queue_at(key, self.log_time).filter(|group| group.head().is_group && self.is_unbatched());
+        let has_expired =
+            |group: &Queue| group.next_chance_ms(self.slot_clocks(key, self.log_time).of(group)) == Some(0);
+        group.filter(|group| !has_expired(group)).map_or(0, Queue::task_count)
+    }
+
+    /// Removes the member that joined with this token, which its client never read. Tokens are unique within a slot.
+    pub(super) fn revoke_membership(&mut self, slot: Slot, token: u64) {
+        // A join raises the group's round to its token.
+        let candidates = self.queues_in(slot).filter(|(_, it)| it.head().is_group && GroupHead::of(it).round >= token);
+        let mut members = candidates.flat_map(|(key, group)| group.tasks().map(move |(member, _)| (key, member)));
+        let found = members.find(|(_, member)| member.token == token).map(|(key, it)| (OwnedKey::from(key), it.id));
+        drop(members);
+        if let Some((key, id)) = found.filter(|_| self.admits(slot)) {
+            let key = key.as_key();
+            let leave = |group: &mut Queue, _, _| (GroupChange::Round, drop(group.remove(&id)));
+            drop(self.within(key.database, |keyspace| keyspace.edit_group(key.bytes, leave)));
         }
     }
 

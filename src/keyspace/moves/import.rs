@@ -363,7 +363,7 @@ impl Keyspace {
             data.fit();
             self.install(slot, data);
         }
-        self.blocking.take_over(import.waiters);
+        self.blocking.take_over(import.waiters, self.level);
     }
 
     /// Refuses these attempts for ever, unless they succeeded, and drops what came of them.

@@ -5,6 +5,7 @@ use super::super::slot_time::SlotTime;
 use super::super::tests::{apply, read, whole};
 use super::super::value::{Collection, LastDelivery, Stream, StreamHead, StreamId, StreamPlace, Value};
 use super::super::{Applied, CachedAnswer, Entry, Keyspace, Loader, Random};
+use crate::keyspace::WaiterLink;
 use crate::protocol::command::ASK_AGAIN;
 use crate::protocol::identity::{CancelHow, Identity};
 use crate::protocol::request::write_array;
@@ -51,7 +52,16 @@ fn block(keyspace: &mut Keyspace, client: u128, line: &str) -> Option<String> {
     let (mut request, mut out) = (Vec::new(), Vec::new());
     write_array(&mut request, line.split(' ').map(str::as_bytes).collect::<Vec<_>>().into_iter());
     let (time, selection, identity) = (LogTime(1), Selection::DEFAULT, identity(client));
-    let entry = Entry::Block { seen: 0, time, seed: 0, selection, resp3: false, identity, request: &request };
+    let entry = Entry::Block {
+        link: WaiterLink::UNKNOWN,
+        seen: 0,
+        time,
+        seed: 0,
+        selection,
+        resp3: false,
+        identity,
+        request: &request,
+    };
     (!matches!(keyspace.apply(&entry, &mut out).unwrap(), Applied::Waits(_))).then(|| words(&out))
 }
 

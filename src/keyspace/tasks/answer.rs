@@ -21,8 +21,8 @@ pub const COMMANDS: Commands = &[
     ("task.del", Write(delete)),
 ];
 
-/// Tasks that one `RETRY` makes ready at most, so that it costs no pause.
-const RETRIED_MAX: u64 = 10_000;
+/// Below feature level 2: the tasks that one `RETRY` makes ready.
+const RETRIED_MAX: usize = 10_000;
 const SCHEDULE_WITH_DEADLINE: &str = "ERR a task with a schedule cannot have a deadline";
 
 /// An id and a token. None: no task can have them.
@@ -102,7 +102,7 @@ fn release(call: &mut WriteCall<'_>) -> CommandResult {
 fn retry(call: &mut WriteCall<'_>) -> CommandResult {
     let args = call.args;
     let (most, id) = match args.len() {
-        3 => (within(args, 2, 0, i64::MAX.unsigned_abs())?.min(RETRIED_MAX), None),
+        3 => (within(args, 2, 0, i64::MAX.unsigned_abs())?.min(call.keyspace.batch_limit(RETRIED_MAX) as u64), None),
         4 if args.is(2, "id") => (1, Some(QueueIds::of(args.get(1)).parse(args.get(3)))),
         _ => return Err(errors::SYNTAX.into()),
     };

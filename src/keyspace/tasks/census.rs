@@ -10,8 +10,8 @@ use crate::protocol::queue_report::{QueueCounts, QueueReport};
 use crate::topology::LogTime;
 
 const ALL: Range<u128> = 0..u128::MAX;
-/// Priorities whose first tasks are looked at for the oldest.
-const PRIORITIES_MAX: usize = 64;
+/// The priorities whose first tasks a periodic report considers for the oldest; below feature level 2, `TASK.INFO` too.
+pub const PRIORITIES_MAX: usize = 64;
 /// Queues and groups that one report passes.
 const PASSED_MAX: usize = 20_000;
 
@@ -84,11 +84,11 @@ impl ShownState {
     }
 }
 
-/// For how long the oldest task has been due that nobody has. Of ready tasks the first of each priority are looked at.
-pub fn oldest_ms(queue: &Queue, clock: QueueClock) -> u64 {
+/// For how long the oldest task has been due that nobody has. Of ready tasks the first of each of so many priorities is looked at.
+pub fn oldest_ms(queue: &Queue, clock: QueueClock, priorities: usize) -> u64 {
     let ready = std::iter::successors(queue.first_ready(0), |task| queue.first_ready(task.priority.checked_add(1)?));
     let stretches = [ShownState::Ready, ShownState::Overdue].into_iter().flat_map(|state| state.stretches(clock));
-    let firsts = ready.take(PRIORITIES_MAX).chain(stretches.filter_map(|(line, keys)| queue.first(line, keys)));
+    let firsts = ready.take(priorities).chain(stretches.filter_map(|(line, keys)| queue.first(line, keys)));
     firsts.map(|task| clock.date_ms.saturating_sub(task.due_ms)).max().unwrap_or(0)
 }
 
@@ -118,7 +118,8 @@ impl Keyspace {
             let (ready, overdue, taken) =
                 (count(ShownState::Ready), count(ShownState::Overdue), count(ShownState::Taken));
             let (waiting, failed) = (ready + overdue + count(ShownState::Lane), count(ShownState::Failed));
-            let (later, oldest_ms) = (queue.task_count() - waiting - taken - failed, oldest_ms(queue, clock));
+            let (later, oldest_ms) =
+                (queue.task_count() - waiting - taken - failed, oldest_ms(queue, clock, PRIORITIES_MAX));
             let counts = QueueCounts { waiting, later, taken, overdue, failed, oldest_ms };
             QueueReport {
                 name: super::ids::QueueIds::of(key.bytes).queue.escape_ascii().to_string(),

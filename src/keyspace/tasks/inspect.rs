@@ -2,7 +2,7 @@
 
 use super::super::call::{CommandResult, Commands, Read, ReadCall};
 use super::super::value::{Queue, Task, TaskLine, TaskSpot, TaskState};
-use super::census::{ShownState, oldest_ms, spots_behind};
+use super::census::{PRIORITIES_MAX, ShownState, oldest_ms, spots_behind};
 use super::clock::QueueClock;
 use super::ids::QueueIds;
 use super::options::within;
@@ -43,7 +43,7 @@ fn info(call: &mut ReadCall<'_>) -> CommandResult {
     let (queue, none) = (call.queue(call.args.get(1))?, Queue::default());
     let (queue, clock) = queue.unwrap_or((&none, QueueClock { date_ms: 0, elapsed_ms: 0, lease_ms: 0, number: 0 }));
     match call.args.len() {
-        2 => write_queue(&mut call.reply, queue, clock),
+        2 => write_queue(&mut call.reply, queue, clock, call.keyspace.batch_limit(PRIORITIES_MAX)),
         3 => match QueueIds::of(call.args.get(1)).parse(call.args.get(2)).and_then(|id| queue.get(&id)) {
             Some((task, data)) => write_task(&mut call.reply, &task, data, clock),
             None => call.reply.null(),
@@ -53,11 +53,11 @@ fn info(call: &mut ReadCall<'_>) -> CommandResult {
     Ok(())
 }
 
-fn write_queue(reply: &mut ReplyWriter<'_>, queue: &Queue, clock: QueueClock) {
+fn write_queue(reply: &mut ReplyWriter<'_>, queue: &Queue, clock: QueueClock, priorities: usize) {
     let head = queue.head();
     let states = ShownState::ALL.map(|(state, name)| (name, state.count(queue, clock)));
     let others = [
-        ("oldest", oldest_ms(queue, clock)),
+        ("oldest", oldest_ms(queue, clock, priorities)),
         ("limit", head.limit),
         ("tries", head.tries),
         ("lease", head.lease_ms),

@@ -8,7 +8,7 @@ use super::super::value::{DATE_MAX_MS, Queue, Task, TaskId, TaskLine, TaskState}
 use super::clock::QueueClock;
 use crate::planted::{self, Bug};
 
-/// Tasks that one command brings to where they belong when their time has come, so that a million at once cost no pause.
+/// Below feature level 2: the due tasks that one command moves to where they belong.
 pub const BROUGHT_MAX: usize = 64;
 /// After a first failure; it doubles with each further one.
 const PAUSE_MS: u64 = 1000;
@@ -85,15 +85,18 @@ impl Queue {
         (lane != 0).then(|| self.first(TaskLine::Occupied, lane.into()..u128::from(lane) + 1))?
     }
 
+    /// The lines whose tasks move when their time has come.
+    pub(super) const TIMED_LINES: [TaskLine; 3] = [TaskLine::Leases, TaskLine::Delays, TaskLine::Dates];
+
+    /// Those lines, each with its present time.
+    pub(super) fn timed_lines(clock: QueueClock) -> impl Iterator<Item = (TaskLine, u64)> {
+        Self::TIMED_LINES.into_iter().zip([clock.lease_ms, clock.elapsed_ms, clock.date_ms])
+    }
+
     /// Brings so many tasks at most whose time has come to where they belong. Returns whether there were any.
     pub(in super::super) fn bring_due(&mut self, clock: QueueClock, most: usize) -> bool {
-        let lines = [
-            (TaskLine::Leases, clock.lease_ms),
-            (TaskLine::Delays, clock.elapsed_ms),
-            (TaskLine::Dates, clock.date_ms),
-        ];
         let mut brought = 0;
-        for (line, now_ms) in lines {
+        for (line, now_ms) in Self::timed_lines(clock) {
             while brought < most
                 && let Some(task) = self.first(line, 0..u128::from(now_ms) + 1)
             {

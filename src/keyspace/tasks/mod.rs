@@ -1,10 +1,11 @@
 //! Queues of tasks: `TASK.*` (docs/internals/tasks.md has the rules).
 //!
 //! From the ground up: `clock` (the times that a queue lives in) < `life` (what happens to a task) < the commands: `put`, `take`, `answer`,
-//! `settings`, `inspect`. Beside them `steps` is what leaders log for queues, `census` counts tasks, and `tubes` is
+//! `settings`, `inspect`. Beside them `steps` is what leaders log for queues, `backlog` paces very many due tasks, `census` counts tasks, and `tubes` is
 //! for clients of beanstalkd.
 
 mod answer;
+mod backlog;
 mod census;
 mod clock;
 mod ids;
@@ -20,10 +21,12 @@ mod take;
 pub mod tests;
 mod tubes;
 
+#[cfg(test)]
+pub use backlog::ADVANCED_MAX;
 pub use clock::{QueueClock, SlotClocks};
 pub use options::{milliseconds, within};
 pub use orphan::{OrphanCursor, OrphanQueue};
-pub use steps::{QueueNews, QueueStep};
+pub use steps::{QueueAttention, QueueNews, QueueStep};
 
 use super::call::{Commands, ErrorReply, ReadCall, WriteCall};
 use super::full_key::FullKey;
@@ -57,20 +60,21 @@ impl WriteCall<'_> {
         }
         let full_key = self.keyspace.selected(key);
         let clocks = self.keyspace.slot_clocks(full_key, self.keyspace.log_time);
-        let (changed, is_unplanned, result) = self.edit(key, |queue: &mut Queue| {
+        let most = self.keyspace.batch_limit(life::BROUGHT_MAX);
+        let (changed, needs_leader, result) = self.edit(key, |queue: &mut Queue| {
             let clock = clocks.of(queue);
-            let brought = queue.bring_due(clock, life::BROUGHT_MAX);
+            let brought = queue.bring_due(clock, most);
             let (changed, result) = change(queue, clock);
             let changed = Changed::when(brought || changed == Changed::Yes);
             if changed == Changed::Yes {
                 queue.tidy(clock);
             }
-            (changed, (changed, queue.count(TaskLine::Unplanned) > 0, result))
+            (changed, (changed, queue.count(TaskLine::Unplanned) > 0 || queue.may_have_backlog(), result))
         })?;
         if changed == Changed::Yes {
             self.note_ready(key);
         }
-        if is_unplanned {
+        if needs_leader {
             self.keyspace.blocking.queue_news.note(full_key);
         }
         Ok(result)

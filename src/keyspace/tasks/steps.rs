@@ -1,7 +1,7 @@
 //! What a leader logs for queues, and what it asks the state to know when.
 //!
-//! Nothing is logged when a task comes due, unless somebody waits for it. Which queues need a look is no replicated state: a new leader looks
-//! at all of them.
+//! Nothing is logged when a task comes due, unless somebody waits for it or very many do at once. Which queues need a look is no replicated
+//! state: a new leader looks at all of them.
 
 use std::collections::BTreeSet;
 
@@ -31,6 +31,8 @@ wire_enum! {
         Plan { database: Database, key: &'a [u8], name: &'a [u8], since: u64, next_ms: Option<u64> } = 2,
         /// What a worker has made of a task while its replica had no leader.
         Merge { database: Database, key: &'a [u8], id: &'a [u8], number: u64, deadline_ms: u64, data: &'a [u8] } = 3,
+        /// One batch of a [backlog](super::backlog) of due tasks is moved. From feature level 2 on.
+        Advance { database: Database, key: &'a [u8] } = 4,
     }
 }
 
@@ -54,6 +56,8 @@ impl QueueNews {
 pub struct QueueAttention {
     /// In how many milliseconds those who wait are to be tried, or a member is gone.
     pub wake_in_ms: Option<u64>,
+    /// In how many milliseconds the queue has a [backlog](super::backlog).
+    pub backlog_in_ms: Option<u64>,
     /// Tasks whose next times it has to say.
     pub unplanned: Vec<Task>,
     /// The date.
@@ -74,6 +78,7 @@ impl Keyspace {
         match QueueStep::decoded(step).ok_or(EntryError::Malformed("no step of a queue"))? {
             QueueStep::Lead {} => {}
             QueueStep::Wake { database, key }
+            | QueueStep::Advance { database, key }
             | QueueStep::Plan { database, key, .. }
             | QueueStep::Merge { database, key, .. }
                 if !self.admits(database.slot(key)) => {}
@@ -81,6 +86,7 @@ impl Keyspace {
                 self.within(database, |keyspace| keyspace.end_leases_of_members(key));
                 self.blocking.note_ready(FullKey::new(database, key));
             }
+            QueueStep::Advance { database, key } => self.within(database, |keyspace| keyspace.advance(key)),
             QueueStep::Merge { database, key, id, number, deadline_ms, data } => {
                 self.within(database, |keyspace| keyspace.merge_result(key, id, (number, deadline_ms), data));
             }
@@ -119,6 +125,7 @@ impl Keyspace {
             wake_in_ms: (queue.head().is_group || self.blocking.awaits(key, AwaitedType::Task))
                 .then(|| queue.next_chance_ms(now))
                 .flatten(),
+            backlog_in_ms: queue.backlog_in_ms(now).filter(|_| self.is_unbatched() && !queue.head().is_group),
             unplanned: spots.flat_map(|spot| queue.tasks_at(spot)).collect(),
             date_ms: now.date_ms,
         }
@@ -128,6 +135,7 @@ impl Keyspace {
     pub(in super::super) fn may_have_task(&self, key: FullKey<'_>) -> bool {
         let queue = self.queue_at(key, self.log_time);
         queue.is_some_and(|queue| queue.next_chance_ms(self.slot_clocks(key, self.log_time).of(queue)) == Some(0))
+            && !self.has_backlog(key, self.log_time)
     }
 
     /// Whether there is any queue or group.
@@ -137,7 +145,12 @@ impl Keyspace {
 
     /// All queues and groups.
     pub fn queues(&self) -> impl Iterator<Item = (FullKey<'_>, &Queue)> {
-        let tables = self.slots_with_queues().filter_map(|slot| self.slot(slot)).flat_map(|data| data.tables());
+        self.slots_with_queues().flat_map(|slot| self.queues_in(slot))
+    }
+
+    /// Those of one slot.
+    pub(in super::super) fn queues_in(&self, slot: Slot) -> impl Iterator<Item = (FullKey<'_>, &Queue)> {
+        let tables = self.slot(slot).into_iter().flat_map(|data| data.tables());
         tables.flat_map(|(database, table)| {
             table.records_at_queues().filter_map(move |record| {
                 Some((FullKey::new(database, record.key.as_bytes()), Queue::of(&record.value)?))
@@ -150,7 +163,7 @@ impl Keyspace {
         slots.filter(|slot| self.slot(*slot).is_some_and(|data| data.has_queues()))
     }
 
-    pub(super) fn queue_at(&self, key: FullKey<'_>, clock: LogTime) -> Option<&Queue> {
+    pub(in super::super) fn queue_at(&self, key: FullKey<'_>, clock: LogTime) -> Option<&Queue> {
         Queue::of(&self.live(key, clock)?.value)
     }
 }

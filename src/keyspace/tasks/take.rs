@@ -2,7 +2,7 @@
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::super::blocking::AwaitedType;
+use super::super::blocking::{AwaitedType, DETACHING_FROM};
 use super::super::call::{Block, BlockingCommand, Commands, ErrorReply, WriteCall};
 use super::super::full_key::FullKey;
 use super::super::slot_data::Changed;
@@ -15,7 +15,7 @@ use crate::protocol::command::TakeRequest;
 use crate::protocol::queue_parts::PartedName;
 use crate::protocol::reply::ReplyWriter;
 use crate::protocol::reply_scan::{bulk, elements, integer};
-use crate::topology::Database;
+use crate::topology::{Database, Slot};
 
 /// The commands here.
 pub const COMMANDS: Commands =
@@ -77,9 +77,21 @@ pub fn write_row(reply: &mut ReplyWriter<'_>, [queue, id, data]: [&[u8]; 3], [to
 }
 
 impl Keyspace {
-    /// Gives the tasks of an answer back that nobody has read. That was no try.
-    pub(in super::super) fn give_back_unread(&mut self, answer: &[u8]) {
-        for row in elements(answer) {
+    /// Undoes what an answer granted that nobody has read: a place in a group of this slot, or leases of tasks, which then count as no try.
+    pub(in super::super) fn give_back_unread(&mut self, slot: Slot, answer: &[u8]) {
+        let mut rows = elements(answer);
+        if self.level() >= DETACHING_FROM {
+            if let Some(token) = integer(answer) {
+                return self.revoke_membership(slot, token.cast_unsigned());
+            }
+            // A client that waits for several shards takes in a transaction, whose reply wraps the rows.
+            if answer.starts_with(b"*1\r\n*")
+                && rows.first().is_some_and(|it| elements(it).iter().all(|it| it.starts_with(b"*")))
+            {
+                rows = elements(rows[0]);
+            }
+        }
+        for row in rows {
             let [queue, id, token, ..] = elements(row)[..] else { continue };
             let (Some(queue), Some(id), Some(token)) = (bulk(queue), bulk(id), integer(token)) else { continue };
             let key = PartedName::of(queue).map_or_else(|| queue.to_vec(), |name| name.key(name.part_of_id(id)));

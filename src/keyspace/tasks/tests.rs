@@ -6,6 +6,7 @@ use super::super::tests::{apply, read, whole};
 use super::super::value::{Collection, StreamPlace, ValueBuilder};
 use super::super::{Applied, CachedAnswer, Entry, Keyspace, Loader, Random};
 use super::*;
+use crate::keyspace::WaiterLink;
 use crate::protocol::identity::{CancelHow, Identity};
 use crate::protocol::request::write_array;
 use crate::protocol::wire::Wire;
@@ -64,8 +65,16 @@ fn identity(sequence: u64) -> Identity {
 pub fn block(keyspace: &mut Keyspace, sequence: u64, line: &str) {
     let (mut request, identity, selection) = (Vec::new(), identity(sequence), Selection::DEFAULT);
     write_array(&mut request, line.split(' ').map(str::as_bytes).collect::<Vec<_>>().into_iter());
-    let entry =
-        Entry::Block { seen: 0, time: LogTime(T), seed: 0, selection, resp3: false, identity, request: &request };
+    let entry = Entry::Block {
+        link: WaiterLink::UNKNOWN,
+        seen: 0,
+        time: LogTime(T),
+        seed: 0,
+        selection,
+        resp3: false,
+        identity,
+        request: &request,
+    };
     assert_eq!(keyspace.apply(&entry, &mut Vec::new()), Ok(Applied::Waits(identity.id)), "{line}");
 }
 

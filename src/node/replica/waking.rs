@@ -1,18 +1,21 @@
-//! What a leader does for queues by the clock: it wakes those who wait when a task comes due, and says when `CRON` tasks run next.
+//! What a leader does for queues by the clock: it wakes those who wait when a task comes due, works off backlogs of due tasks, and says when
+//! `CRON` tasks run next.
 //!
 //! Invariant: every queue that needs it has an alarm, or is among the state's news. An alarm may be early: the state is asked again then.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Replica, Turn};
-use crate::keyspace::{Entry, Keyspace, OwnedKey, QueueStep};
+use crate::keyspace::{Entry, FullKey, Keyspace, OwnedKey, QueueAttention, QueueStep};
 use crate::net::Moment;
 use crate::net::time_zones::time_zone;
+use crate::protocol::command::resolve;
 use crate::protocol::cron::Cron;
 use crate::protocol::orphan::OrphanResult;
 use crate::protocol::queue_report::QueueReport;
+use crate::protocol::request_body::RequestBody;
 use crate::protocol::wire::Wire;
-use crate::topology::LogTime;
+use crate::topology::{LogTime, Selection};
 
 /// A step that has changed nothing by then was lost, or met a lock.
 const AGAIN_MS: u64 = 200;
@@ -29,12 +32,20 @@ pub struct Alarms {
     by_key: BTreeMap<OwnedKey, LogTime>,
     by_time: BTreeSet<(LogTime, OwnedKey)>,
     is_one_near: bool,
+    /// When queues get a backlog of due tasks, and the earliest of these times.
+    backlogs: BTreeMap<OwnedKey, LogTime>,
+    first_backlog: Option<LogTime>,
 }
 
 impl Alarms {
     /// Whether one is so near that the node must not sleep.
     pub const fn is_one_near(&self) -> bool {
         self.is_one_near
+    }
+
+    /// Whether any queue may have a backlog of due tasks at this time.
+    pub fn may_have_backlog(&self, time: LogTime) -> bool {
+        self.first_backlog.is_some_and(|first| first <= time)
     }
 
     fn set(&mut self, key: OwnedKey, at: Option<LogTime>) {
@@ -56,17 +67,24 @@ impl Alarms {
         let due = self.by_time.iter().take_while(|(at, _)| *at <= time).take(LOOKS_MAX);
         let mut steps = Vec::new();
         for key in due.map(|(_, key)| key.clone()).collect::<Vec<_>>() {
-            let again_ms = look_at(keyspace, &key, time, &mut steps);
-            self.set(key, again_ms.map(|ms| LogTime(time.0.saturating_add(ms))));
+            let (attention, after) =
+                (keyspace.attention_for(key.as_key(), time), |ms| LogTime(time.0.saturating_add(ms)));
+            match attention.backlog_in_ms {
+                Some(ms) => self.backlogs.insert(key.clone(), after(ms)),
+                None => self.backlogs.remove(&key),
+            };
+            let again_ms = look_at(&attention, &key, &mut steps);
+            self.set(key, again_ms.map(after));
         }
+        self.first_backlog = self.backlogs.values().min().copied();
         self.is_one_near = self.by_time.first().is_some_and(|(at, _)| at.0 < time.0 + SLEEP_MAX_MS);
         steps
     }
 }
 
 /// Adds what is to be logged for a queue. Returns when to look again.
-fn look_at(keyspace: &Keyspace, key: &OwnedKey, time: LogTime, steps: &mut Vec<Vec<u8>>) -> Option<u64> {
-    let (attention, before) = (keyspace.attention_for(key.as_key(), time), steps.len());
+fn look_at(attention: &QueueAttention, key: &OwnedKey, steps: &mut Vec<Vec<u8>>) -> Option<u64> {
+    let before = steps.len();
     let (database, key) = (key.as_key().database, key.as_key().bytes);
     for task in &attention.unplanned {
         let (name, after_ms) = (task.id.text(), attention.date_ms.max(task.due_ms));
@@ -78,10 +96,16 @@ fn look_at(keyspace: &Keyspace, key: &OwnedKey, time: LogTime, steps: &mut Vec<V
         }
         steps.push(QueueStep::Plan { database, key, name: &name, since: task.since, next_ms }.encoded());
     }
-    if attention.wake_in_ms == Some(0) {
+    if attention.backlog_in_ms == Some(0) {
+        steps.push(QueueStep::Advance { database, key }.encoded());
+    } else if attention.wake_in_ms == Some(0) {
         steps.push(QueueStep::Wake { database, key }.encoded());
     }
-    if steps.len() > before { Some(AGAIN_MS) } else { attention.wake_in_ms }
+    if steps.len() > before {
+        Some(AGAIN_MS)
+    } else {
+        attention.wake_in_ms.into_iter().chain(attention.backlog_in_ms).min()
+    }
 }
 
 impl Replica {
@@ -97,6 +121,23 @@ impl Replica {
         for step in self.blocked.alarms.ring(keyspace, time) {
             self.proposals.pack(&Entry::Queue { time, step: &step }, level, |_| None);
         }
+    }
+
+    /// Whether a write names a queue that has a backlog of due tasks. Apply would move all of them at once, and stall the node.
+    #[cold]
+    pub(super) fn meets_backlog(
+        &self,
+        body: RequestBody<'_>,
+        selection: Selection,
+        time: LogTime,
+        turn: &mut Turn<'_>,
+    ) -> bool {
+        let Some(keyspace) = self.machine.keyspace() else { return false };
+        body.any_selected(selection, turn.spans, |args, selection| {
+            let has_backlog =
+                |position| keyspace.has_backlog(FullKey::new(selection.database, args.get(position)), time);
+            resolve(args).is_ok_and(|spec| spec.key_positions(args).any(has_backlog))
+        })
     }
 
     /// As leader: logs the results that would change something, and says of each whether nothing is left to do.

@@ -36,6 +36,11 @@ impl Replica {
         if self.is_full() {
             return self.refuse(ticket, RefusalReason::Busy, turn);
         }
+        if let WriteKind::Block(named) = kind
+            && self.gather_returning(named.identity.id, head, body, ticket, turn)
+        {
+            return;
+        }
         if let Some(slot) = head.slot {
             if self.moving.is_frozen(slot) {
                 return self.answer_elsewhere(ticket, slot, deadline, turn);
@@ -70,6 +75,10 @@ impl Replica {
             return self.refuse(ticket, RefusalReason::Busy, turn);
         }
         let time = leading.at(turn.now, turn.wall, self.machine.log_time());
+        if self.blocked.alarms.may_have_backlog(time) && self.meets_backlog(kind.body(body), head.selection, time, turn)
+        {
+            return self.refuse(ticket, RefusalReason::Busy, turn);
+        }
         self.log_distance(time, turn);
         // Apply decides (judged at apply, R5). But what it refuses, later writes of the client would have overtaken (in order, R1).
         if !kind.is_blocking() && !kind.is_retried() && self.is_forgotten(kind, time) {
@@ -87,7 +96,14 @@ impl Replica {
             body
         };
         let seen = self.machine.keyspace().map_or(0, Keyspace::ownership);
-        let entry = Entry::of_write(kind, body, time, turn.seed, head.resp3, seen, head.selection);
+        let mut entry = Entry::of_write(kind, body, time, turn.seed, head.resp3, seen, head.selection);
+        if let Entry::Block { link, .. } = &mut entry {
+            // Its proxy may have died while it waited for a lock.
+            if !turn.answers.is_awaited(ticket, turn.now) {
+                return self.refuse(ticket, RefusalReason::Busy, turn);
+            }
+            *link = self.blocked.links.register(ticket);
+        }
         let mut ticket = Some(ticket);
         if planted::is(Bug::AnsweredBeforeMajority) && body.starts_with(b"*3\r\n$3\r\nSET\r\n") {
             ticket.take().into_iter().for_each(|ticket| turn.answers.reply(ticket, self.state_index, b"+OK\r\n"));
@@ -103,6 +119,11 @@ impl Replica {
         } else {
             self.proposals.pack(&entry, self.entry_level(), waiting);
         }
+    }
+
+    /// How many requests are about to be proposed.
+    pub(in crate::node) fn waiting_proposals(&self) -> usize {
+        self.proposals.waiting()
     }
 
     /// Why a write is not taken for want of room on the shard's disks, if it is not. One that may have been taken before must not be told

@@ -35,7 +35,7 @@ use crate::topology::{
 };
 
 /// The place of a connection in the tickets of plain RESP clients: no connection has it.
-const NO_CONNECTION: u32 = u32::MAX;
+const NO_CONNECTION: u32 = Ticket::OWN_PORT;
 /// The id of what no client has asked.
 const NO_REQUEST: u64 = u64::MAX;
 
@@ -218,7 +218,7 @@ impl Backend for OwnReplicas {
 
     /// An answer that comes finds nothing.
     fn withdraw(side: &mut Clients, key: RequestKey) {
-        side.forget_ending(key);
+        side.abandon_wait(key);
     }
 
     fn client_leaves(_: &mut Clients, _: u32) {}

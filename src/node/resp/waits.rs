@@ -27,6 +27,7 @@ pub struct OwnWaits {
     /// Those whose time has come.
     due: Vec<(u64, CancelHow)>,
     sequence: u64,
+    abandoned: u64,
 }
 
 impl Clients {
@@ -60,7 +61,18 @@ impl Clients {
         self.find_due_waits();
     }
 
-    /// A request has its answer, or its client is gone. The leader ends the wait of a request that nobody awaits.
+    /// How many clients have closed while they waited.
+    pub const fn abandoned_waits(&self) -> u64 {
+        self.backend.waits.abandoned
+    }
+
+    /// A request's client is gone. The leader cancels the wait of a request that nobody awaits.
+    pub(super) fn abandon_wait(&mut self, key: RequestKey) {
+        self.backend.waits.abandoned += u64::from(self.requests[key].backend.wait.is_some());
+        self.forget_ending(key);
+    }
+
+    /// A request has its answer.
     pub(super) fn forget_ending(&mut self, key: RequestKey) {
         self.backend.waits.endings.remove(&self.requests.id(key));
     }

@@ -89,8 +89,8 @@ impl Frontend<RaftShards> {
         }
         if is_wait {
             self.forget_wait(client);
-            let has_tasks = body.starts_with(b"*") && !is_null(body);
-            let take = self.given_up_wait(key).filter(|wait| wait.3 == CancelHow::Unread && has_tasks);
+            let is_grant = body.starts_with(b":") || body.starts_with(b"*") && !is_null(body);
+            let take = self.given_up_wait(key).filter(|wait| wait.3 == CancelHow::Unread && is_grant);
             let client = &mut self.clients[client as usize];
             client.backend.last_take = take.map(|take| Box::new((client.output.position() + body.len() as u64, take)));
         }

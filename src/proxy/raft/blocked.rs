@@ -13,12 +13,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::RaftShards;
+use super::dispatch::REFUSAL_PAUSE_MIN;
 use super::request::PendingKind;
 use crate::cluster_view::routing::{NodeIndex, ShardIndex};
 use crate::frontend::metrics::{CommandClass, Outcome};
 use crate::frontend::request::{Answer, RequestKey, State};
 use crate::frontend::route::Place;
 use crate::frontend::{Frontend, NOBODY};
+use crate::keyspace::DETACHING_FROM;
 use crate::net::Moment;
 use crate::protocol::command::CommandId;
 use crate::protocol::errors;
@@ -90,6 +92,10 @@ impl Frontend<RaftShards> {
         if request.backend.kind != PendingKind::Block {
             return false;
         }
+        // A proxy that has stalled first has to notice which of its clients closed meanwhile.
+        let client = &mut self.clients[request.client as usize].backend;
+        let at = client.queue_at(request.shard);
+        client.queues[at].not_before = client.queues[at].not_before.max(self.now + REFUSAL_PAUSE_MIN);
         match reason {
             // What was never sent before was never executed.
             RefusalReason::Forgotten if request.backend.hands > 1 => return true,
@@ -262,8 +268,17 @@ impl Frontend<RaftShards> {
     /// nobody.
     pub(super) fn given_up_wait(&self, key: RequestKey) -> Option<Abandoned> {
         let request = &self.requests[key];
-        let waits = request.backend.kind == PendingKind::Block && request.backend.hands > 0;
-        let takes = matches!(request.command.id(), CommandId::TaskTake | CommandId::BsReserve);
+        let takes = match request.command.id() {
+            CommandId::TaskTake | CommandId::BsReserve => true,
+            CommandId::GroupJoin => self.backend.offered >= DETACHING_FROM,
+            _ => false,
+        };
+        // A client that waits for several shards takes its tasks by a transaction.
+        let is_take_across =
+            request.backend.kind == PendingKind::Transaction && request.class == CommandClass::Blocking;
+        let waits = (request.backend.kind == PendingKind::Block
+            || takes && is_take_across && self.backend.offered >= DETACHING_FROM)
+            && request.backend.hands > 0;
         let how = if takes { CancelHow::Unread } else { CancelHow::Gone };
         Some((request.shard, request.slot?, request.backend.identity.filter(|_| waits)?, how))
     }

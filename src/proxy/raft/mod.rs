@@ -294,6 +294,11 @@ impl Backend for RaftShards {
         side.cancel_wait(client, how);
     }
 
+    fn has_unsent_grant(side: &RaftFrontend, client: u32) -> bool {
+        let client = &side.clients[client as usize];
+        client.backend.last_take.as_ref().is_some_and(|take| take.0 > client.output.sent_position())
+    }
+
     fn may_listen(side: &RaftFrontend, client: u32, rights: &Rights) -> bool {
         side.has_rights_to_topics(client, rights)
     }
@@ -327,8 +332,8 @@ impl Backend for RaftShards {
     }
 
     fn client_leaves(side: &mut RaftFrontend, client: u32) {
-        side.abandon_wait(client);
         side.forget_wait_across(client);
+        side.abandon_wait(client);
         side.stop_listening(client);
     }
 

@@ -65,7 +65,7 @@ impl<B: BackendLinks> Worker<B> {
         for _ in 0..READS_PER_TURN_MAX {
             let Some(socket) = &mut self.clients[key as usize] else { return };
             if !socket.inflow.is_readable() || !self.engine.wants_input(key) {
-                return;
+                return self.read_client(key);
             }
             let found = match &mut socket.transport {
                 Transport::Plain => return self.read_client(key),

@@ -157,7 +157,14 @@ impl<B: BackendLinks> Worker<B> {
     pub(super) fn read_client(&mut self, key: u32) {
         for _ in 0..READS_PER_TURN_MAX {
             let Some(socket) = self.clients.get_mut(key as usize).and_then(Option::as_mut) else { return };
-            if !socket.inflow.is_readable() || !self.engine.wants_input(key) {
+            if !socket.inflow.is_readable() {
+                return;
+            }
+            if !self.engine.wants_input(key) {
+                // A blocked client that has closed must not be served, however much input it left behind.
+                if socket.inflow.has_ended() && self.engine.is_blocked(key) {
+                    self.engine.client_ended(key);
+                }
                 return;
             }
             if !matches!(socket.transport, Transport::Plain) {

@@ -55,6 +55,11 @@ impl Inflow {
         self.readable
     }
 
+    /// Whether the other end has closed, though what it sent before may be unread.
+    pub const fn has_ended(&self) -> bool {
+        self.ended
+    }
+
     /// Reads once: into the room behind what is kept of a large message, where there is one, else into the buffer.
     #[inline]
     pub fn read_to(&mut self, socket: &impl AsRawFd, room: Option<&mut Vec<u8>>, buffer: &mut [u8]) -> Inflowing {

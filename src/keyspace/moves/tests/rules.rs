@@ -3,6 +3,7 @@
 //! wait.
 
 use super::*;
+use crate::keyspace::WaiterLink;
 use crate::keyspace::snapshot::Loader;
 use crate::keyspace::{CachedAnswer, ReadAt, Served};
 use crate::protocol::coverage::{self, SlotRuns};
@@ -240,8 +241,16 @@ fn id(sequence: u64) -> WriteId {
 fn block(keyspace: &mut Keyspace, sequence: u64, line: &str) -> Applied {
     let (request, time, seen) = (request(line), keyspace.log_time(), keyspace.ownership());
     let identity = Identity { id: id(sequence), low: 1, born: time };
-    let entry =
-        Entry::Block { time, seed: 0, selection: Selection::DEFAULT, resp3: false, identity, seen, request: &request };
+    let entry = Entry::Block {
+        link: WaiterLink::UNKNOWN,
+        time,
+        seed: 0,
+        selection: Selection::DEFAULT,
+        resp3: false,
+        identity,
+        seen,
+        request: &request,
+    };
     keyspace.apply(&entry, &mut Vec::new()).unwrap()
 }
 

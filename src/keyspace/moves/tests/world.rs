@@ -7,6 +7,7 @@ use super::super::super::random::Random;
 use super::super::super::snapshot::Loader;
 use super::*;
 use crate::keyspace::Served;
+use crate::keyspace::{DETACHING_FROM, WaiterLink};
 use crate::protocol::coverage::{self, SlotRuns};
 use crate::protocol::identity::CancelHow;
 use crate::topology::{Level, LogIndex, Selection, Spread};
@@ -155,6 +156,7 @@ impl World {
         self.served.extend(one);
         if let Some((id, slots)) = finishes {
             assert_eq!(self.leader(shard).import_state(id, &slots), ImportState::Taken, "all of it came");
+            self.follow_waiters(shard, &slots);
         }
         let raised_ms = self.leader(shard).log_time().0.saturating_sub(self.time_at(shard).0);
         if raised_ms > 0 {
@@ -169,6 +171,22 @@ impl World {
         }
         let [result, _] = results;
         result
+    }
+
+    /// The proxies of the waiters that have arrived with these slots send their requests again.
+    fn follow_waiters(&mut self, shard: ShardId, slots: &[SlotEpoch]) {
+        for replica in self.shards.get_mut(&shard).unwrap().iter_mut().filter(|it| it.level() >= DETACHING_FROM) {
+            let arrived = replica.blocking.waiters_after(None).filter(|it| slots.iter().any(|of| of.slot == it.slot()));
+            let arrived: Vec<_> = arrived.cloned().collect();
+            assert_eq!(replica.detached_count(), arrived.len() as u64, "waiters arrive detached");
+            for waiter in arrived {
+                let (time, identity) = (LogTime(0), Identity { id: waiter.id, low: 0, born: LogTime(0) });
+                let (selection, request) = (Spread(0x8001).selection(waiter.database.number()), &waiter.request);
+                let (link, seen) = (WaiterLink::UNKNOWN, replica.ownership());
+                let entry = Entry::Block { link, time, seed: 0, resp3: false, identity, seen, selection, request };
+                assert_eq!(replica.apply(&entry, &mut Vec::new()), Ok(Applied::Waits(waiter.id)));
+            }
+        }
     }
 
     /// Whether this is the last entry of an import that has all the others.
@@ -295,8 +313,17 @@ impl World {
         let identity = Identity { id: WriteId { session: SessionId(77), sequence }, low: 0, born };
         self.apply_both(tag_slot(tag), |keyspace, time| {
             let (mut entry, seen) = (Vec::new(), keyspace.ownership());
-            Entry::Block { time, seed: 0, resp3: false, identity, seen, selection, request: &request }
-                .encode(Level::FIRST, &mut entry);
+            Entry::Block {
+                link: WaiterLink::UNKNOWN,
+                time,
+                seed: 0,
+                resp3: false,
+                identity,
+                seen,
+                selection,
+                request: &request,
+            }
+            .encode(Level::FIRST, &mut entry);
             entry
         });
     }

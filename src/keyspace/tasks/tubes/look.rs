@@ -16,7 +16,7 @@ pub const COMMANDS: Commands =
 
 /// A ready job is urgent below this priority.
 const URGENT_BELOW: u32 = 1024;
-/// Jobs that are looked at of those whose time has come, and that no write has brought to their place yet.
+/// Below feature level 2: the due jobs that a read considers among those that no write has moved yet.
 const DUE_MAX: usize = 1024;
 
 /// `space id`: number and data, or nil.
@@ -28,10 +28,12 @@ fn peek(call: &mut ReadCall<'_>) -> CommandResult {
 
 /// `tube ready|delayed|buried`: the same of the first job in that state.
 fn first(call: &mut ReadCall<'_>) -> CommandResult {
-    let args = call.args;
+    let (args, most) = (call.args, call.keyspace.batch_limit(DUE_MAX));
     let found = call.queue(args.get(1))?.and_then(|(queue, clock)| {
         let task = match args.get(2) {
-            b"ready" => due(queue, clock).chain(queue.first_ready(0)).min_by_key(|task| (task.priority, task.number)),
+            b"ready" => {
+                due(queue, clock, most).chain(queue.first_ready(0)).min_by_key(|task| (task.priority, task.number))
+            }
             b"delayed" => first_delayed(queue, clock),
             _ => queue.first(TaskLine::Failed, 0..u128::MAX),
         };
@@ -76,18 +78,20 @@ fn job(call: &mut ReadCall<'_>) -> CommandResult {
 fn tubes(call: &mut ReadCall<'_>) -> CommandResult {
     let (space, key) = (space_of(call), key_in_space(call.args)?);
     let wanted = call.keyspace.tubes(space, call.clock).filter(|tube| key == space.bytes || key == tube.key);
-    let mut reports: Vec<_> = wanted.filter(|tube| !tube.queue.is_idle(tube.clock)).map(report).collect();
+    let most = call.keyspace.batch_limit(DUE_MAX);
+    let mut reports: Vec<_> =
+        wanted.filter(|tube| !tube.queue.is_idle(tube.clock)).map(|tube| report(tube, most)).collect();
     reports.sort_by_key(|report| report.key);
     call.reply.array(reports.len());
     reports.iter().for_each(|report| report.write(&mut call.reply));
     Ok(())
 }
 
-fn report(Tube { key, queue, clock, .. }: Tube<'_>) -> TubeReport<'_> {
+fn report(Tube { key, queue, clock, .. }: Tube<'_>, most: usize) -> TubeReport<'_> {
     let count = |state: ShownState| state.count(queue, clock);
     let ready = count(ShownState::Ready) + count(ShownState::Overdue);
     let (reserved, buried) = (count(ShownState::Taken), count(ShownState::Failed));
-    let urgent = due(queue, clock).filter(|task| task.priority < URGENT_BELOW).count() as u64;
+    let urgent = due(queue, clock, most).filter(|task| task.priority < URGENT_BELOW).count() as u64;
     let (history, left_ms) = (TubeHistory::of(queue), queue.head().pause_end_ms.saturating_sub(clock.elapsed_ms));
     let delayed = queue.task_count() - ready - reserved - buried;
     TubeReport {
@@ -103,13 +107,13 @@ pub fn first_delayed(queue: &Queue, clock: QueueClock) -> Option<Task> {
     ShownState::Later.stretches(clock).into_iter().rev().find_map(|(line, keys)| queue.first(line, keys))
 }
 
-fn due(queue: &Queue, clock: QueueClock) -> impl Iterator<Item = Task> {
+fn due(queue: &Queue, clock: QueueClock, most: usize) -> impl Iterator<Item = Task> {
     let stretches = ShownState::Ready.stretches(clock).into_iter();
     let spots =
         stretches.filter(|(line, _)| !matches!(line, TaskLine::Jobs | TaskLine::Named)).flat_map(|(line, keys)| {
             queue.spots_from(TaskSpot::before(line, 0)).take_while(move |spot| spot.key < keys.end)
         });
-    spots.take(DUE_MAX).flat_map(|spot| queue.tasks_at(spot))
+    spots.take(most).flat_map(|spot| queue.tasks_at(spot))
 }
 
 /// Whole seconds, of which the present millisecond has begun.

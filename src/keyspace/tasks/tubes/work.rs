@@ -32,8 +32,8 @@ pub const COMMANDS: Commands = &[
     ("bs.pause", Write(pause)),
 ];
 
-/// Jobs that one `kick` makes ready at most, so that it costs no pause.
-const KICKED_MAX: u64 = 10_000;
+/// Below feature level 2: the jobs that one `kick` makes ready.
+const KICKED_MAX: usize = 10_000;
 /// For [`Queue::next_to_take`]: its order is never turned.
 const USUAL_ORDER: u64 = 1;
 
@@ -178,7 +178,7 @@ fn touch(call: &mut WriteCall<'_>) -> CommandResult {
 
 /// `tube count`: how many.
 fn kick(call: &mut WriteCall<'_>) -> CommandResult {
-    let most = number(call.args, 2)?.min(KICKED_MAX);
+    let most = number(call.args, 2)?.min(call.keyspace.batch_limit(KICKED_MAX) as u64);
     let kicked = call.edit_queue(call.args.get(1), |queue, clock| {
         let has_buried = queue.count(TaskLine::Failed) > 0;
         let kick_one = |_| {

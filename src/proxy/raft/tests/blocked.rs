@@ -105,6 +105,7 @@ fn a_new_leader_is_asked_under_the_same_name() {
     let (c, got) = w.blocked("10");
     w.refuse(0, &got, RefusalReason::NotLeader, None);
     w.elect(0, 2);
+    w.tick(1);
     let again = w.take(2);
     assert_eq!((again.identity(), &again.body), (got.identity(), &got.body));
     // Its node dies with the request.

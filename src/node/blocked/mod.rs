@@ -1,29 +1,34 @@
 //! The requests of blocked clients that a leader holds: whom to answer once the state says what became of them.
 //!
 //! Who waits is in the state, on every replica; this is only the way back. When leadership goes, all are refused and their
-//! proxies ask the next leader under the same names. A client whose request nobody holds for a while is taken for gone,
-//! and the leader logs the end of its wait: no element is popped for nobody for long.
+//! proxies ask the next leader under the same names. The leader detaches the waiters of a proxy that has died or stalled, and refuses their
+//! requests so that a proxy that recovers sends them again. A waiter whose request nobody holds for a while is cancelled.
 //!
 //! Invariant: every name here waits in the state. One that has no ticket, or whose ticket nobody awaits, has a moment from
 //! which on it counts as gone.
 
+mod links;
+mod returning;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use self::links::BlockedLinks;
+use self::returning::{Resent, Returning};
 use super::answers::Ticket;
 use super::machine::EntryOutcome;
 use super::replica::{Replica, Turn};
-use crate::keyspace::{CachedAnswer, Entry, Keyspace, Served};
+use crate::keyspace::{CachedAnswer, DETACHING_FROM, Entry, Keyspace, Served};
 use crate::net::Moment;
-use crate::protocol::frame::RefusalReason;
+use crate::protocol::frame::{RefusalReason, RequestHead};
 use crate::protocol::identity::{CancelHow, Identity};
 use crate::protocol::request_kind::WriteKind;
 use crate::topology::{LogIndex, LogTime, WriteId};
 
-/// How long a blocked client may be without a connection before it is taken for gone.
+/// How long a waiter that is not detached may be without a connection before it is cancelled.
 const LOST_MAX: Duration = Duration::from_secs(1);
-/// How long after an election its proxy may take to find the new leader.
-const ELECTION_GRACE: Duration = Duration::from_secs(10);
+/// How long a waiter keeps its place after an election, or after it was detached.
+const PLACE_KEPT: Duration = Duration::from_secs(10);
 /// How many waits are ended in one go.
 const GONE_MAX: usize = 1024;
 
@@ -31,6 +36,11 @@ const GONE_MAX: usize = 1024;
 #[derive(Debug, Default)]
 pub struct Blocked {
     requests: BTreeMap<WriteId, Request>,
+    /// The connections that they came over.
+    pub links: BlockedLinks,
+    returning: Returning,
+    /// How many connections the node had closed when the requests were last checked.
+    closed: u64,
     /// When those who wait for tasks are to be tried.
     pub alarms: super::replica::waking::Alarms,
 }
@@ -39,6 +49,14 @@ pub struct Blocked {
 struct Request {
     ticket: Option<Ticket>,
     gone_at: Option<Moment>,
+    /// Whether it came back, and has waited for the others.
+    has_returned: bool,
+}
+
+impl Request {
+    const fn is_away(&self) -> bool {
+        self.ticket.is_none() && !self.has_returned
+    }
 }
 
 impl Blocked {
@@ -49,13 +67,24 @@ impl Blocked {
 
     /// A request waits. Returns the ticket that it had before: it was sent again.
     pub fn hold(&mut self, id: WriteId, ticket: Ticket) -> Option<Ticket> {
-        let held = Request { ticket: Some(ticket), gone_at: None };
+        let held = Request { ticket: Some(ticket), gone_at: None, has_returned: false };
         self.requests.insert(id, held).and_then(|before| before.ticket)
     }
 
     /// A request waits that nobody here may have asked for.
     pub fn without_ticket(&mut self, id: WriteId, now: Moment) {
-        self.requests.entry(id).or_insert(Request { ticket: None, gone_at: Some(now + ELECTION_GRACE) });
+        self.requests.entry(id).or_insert(Request {
+            ticket: None,
+            gone_at: Some(now + PLACE_KEPT),
+            has_returned: false,
+        });
+    }
+
+    /// A waiter was detached. Returns the ticket to refuse.
+    fn detach(&mut self, id: WriteId, now: Moment) -> Option<Ticket> {
+        let request = self.requests.get_mut(&id)?;
+        request.gone_at = Some(now + PLACE_KEPT);
+        request.ticket.take()
     }
 
     /// The request has its answer.
@@ -70,7 +99,9 @@ impl Blocked {
 
     /// This replica does not lead any more.
     pub fn release(&mut self) -> Vec<Ticket> {
-        std::mem::take(&mut self.requests).into_values().filter_map(|request| request.ticket).collect()
+        self.links = BlockedLinks::default();
+        let held = std::mem::take(&mut self.requests).into_values().filter_map(|request| request.ticket);
+        held.chain(self.returning.take().map(|request| request.ticket)).collect()
     }
 
     /// Those who are taken for gone now. They stay until the end of their wait is logged.
@@ -79,6 +110,10 @@ impl Blocked {
         for (id, request) in &mut self.requests {
             match (request.ticket.is_some_and(&is_awaited), request.gone_at) {
                 (true, _) => request.gone_at = None,
+                (false, None) if request.ticket.is_some_and(|it| !it.is_of_proxy()) && gone.len() < GONE_MAX => {
+                    gone.push(*id);
+                    request.gone_at = Some(now + LOST_MAX);
+                }
                 (false, None) => request.gone_at = Some(now + LOST_MAX),
                 (false, Some(at)) if at <= now && gone.len() < GONE_MAX => {
                     gone.push(*id);
@@ -129,10 +164,14 @@ impl Replica {
         }
     }
 
-    /// Answers the blocked clients that the last entry let go: they ask whoever serves their slots, under the same names.
+    /// Answers the blocked clients that the last entry detached or let go: their proxies ask the slot's owner, with the same write IDs.
     pub(super) fn answer_parted(&mut self, turn: &mut Turn<'_>) {
         for (id, slot) in self.machine.take_parted() {
-            if let Some(ticket) = self.blocked.end(id) {
+            if self.machine.keyspace().is_some_and(|keyspace| keyspace.waiter_slot(id).is_some()) {
+                if let Some(ticket) = self.blocked.detach(id, turn.now) {
+                    self.refuse(ticket, RefusalReason::Unknown, turn);
+                }
+            } else if let Some(ticket) = self.blocked.end(id) {
                 self.redirect(ticket, self.location(slot), turn);
             }
         }
@@ -159,6 +198,67 @@ impl Replica {
     pub fn release_blocked(&mut self, turn: &mut Turn<'_>) {
         for ticket in self.blocked.release() {
             self.refuse(ticket, RefusalReason::NotLeader, turn);
+        }
+    }
+
+    /// As leader: holds back the request of a waiter that nobody holds, until the other such waiters have come back too. `false`: it is
+    /// not held back.
+    pub(super) fn gather_returning(
+        &mut self,
+        id: WriteId,
+        head: &RequestHead,
+        body: &[u8],
+        ticket: Ticket,
+        turn: &mut Turn<'_>,
+    ) -> bool {
+        let is_away =
+            self.blocked.requests.get(&id).is_some_and(Request::is_away) && self.entry_level() >= DETACHING_FROM;
+        let Some(place) = self.machine.keyspace().filter(|_| is_away).and_then(|keyspace| keyspace.waiter_place(id))
+        else {
+            return false;
+        };
+        let request = Resent { id, head: *head, body: body.into(), ticket };
+        if let Some(earlier) = self.blocked.returning.hold(place, request, turn.now) {
+            self.refuse(earlier, RefusalReason::Superseded, turn);
+        }
+        true
+    }
+
+    /// As leader, before a turn's entries are proposed: brings the log up to date on which waiters live proxies hold.
+    pub(super) fn follow_proxies(&mut self, turn: &mut Turn<'_>) {
+        self.detach_unheld(turn);
+        if self.blocked.requests.is_empty() && self.blocked.returning.is_empty() {
+            return;
+        }
+        let closed = turn.answers.closed_connections();
+        if std::mem::replace(&mut self.blocked.closed, closed) != closed {
+            self.cancel_gone(turn);
+        }
+        let Blocked { requests, returning, .. } = &mut self.blocked;
+        if returning.is_due(turn.now, || requests.values().filter(|request| request.is_away()).count()) {
+            for Resent { id, head, body, ticket } in returning.take() {
+                self.blocked.requests.entry(id).and_modify(|request| request.has_returned = true);
+                self.request(&head, &body, ticket, turn);
+            }
+        }
+    }
+
+    /// Detaches the waiters that no live proxy holds. The entry goes ahead of those
+    /// entries, which may push, and again behind them, since they may have blocking commands of the same connection.
+    fn detach_unheld(&mut self, turn: &Turn<'_>) {
+        let Some(keyspace) = self.machine.keyspace().filter(|_| self.entry_level() >= DETACHING_FROM) else { return };
+        // It leaves log time alone: the first entry that raises it tells how long leases were paused.
+        let (time, term) = (keyspace.log_time(), self.group.term());
+        for link in self.blocked.links.due(term, turn.now, &*turn.answers) {
+            let (entry, mut data) = (Entry::Detach { time, link }, Vec::new());
+            entry.encode(self.entry_level(), &mut data);
+            if self.group.propose([data.into()]).is_err() {
+                return;
+            }
+            self.blocked.links.detached(term, link);
+            if self.waiting_proposals() > 0 {
+                self.propose_own(&entry);
+            }
         }
     }
 

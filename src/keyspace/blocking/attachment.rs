@@ -1,0 +1,81 @@
+//! Whether a waiter may be served: only while a live proxy holds its request (docs/internals/consistency.md: live waiters, R18).
+//!
+//! A waiter is *attached* to the proxy connection that sent its request. The leader logs [`Entry::Detach`](super::super::Entry::Detach) when
+//! that connection breaks or falls silent, and for all connections when it begins to lead. A detached waiter keeps its place in the queues
+//! of its keys, but is passed over until its proxy sends the request again. Waiters arrive detached when their slot moves.
+
+use std::sync::Arc;
+
+use super::super::full_key::FullKey;
+use super::super::store::Keyspace;
+use super::super::value::ValueType;
+use super::commands::offered;
+use super::waiting::{AwaitedType, Waiter};
+use crate::planted::{self, Bug};
+use crate::protocol::request::Span;
+use crate::topology::{Level, WriteId};
+
+/// The feature level from which waiters are detached.
+pub const DETACHING_FROM: Level = Level(2);
+
+/// Identifies one of a leader's proxy connections. It is valid for one term: the next leader detaches all waiters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct WaiterLink(pub u32);
+
+impl WaiterLink {
+    /// Stands for every connection below [`DETACHING_FROM`], where the log does not record it.
+    pub const UNKNOWN: Self = Self(0);
+}
+
+impl Keyspace {
+    /// How many waiters are detached.
+    pub fn detached_count(&self) -> u64 {
+        self.blocking.waiting.detached_count() as u64
+    }
+
+    /// How many waiters are attached: the clients that are known to be blocked.
+    pub fn attached_count(&self) -> u64 {
+        self.waiter_count() - self.detached_count()
+    }
+
+    /// A waiter's place among all waiters of the shard.
+    pub fn waiter_place(&self, id: WriteId) -> Option<u64> {
+        self.blocking.waiting.number_of(id)
+    }
+
+    /// Detaches the waiters of one connection, or all waiters.
+    pub(in super::super) fn apply_detach(&mut self, link: Option<WaiterLink>) {
+        for waiter in self.blocking.waiting.attached_to(link) {
+            if !planted::is(Bug::DetachedWaiterServed) {
+                Arc::make_mut(&mut self.blocking.waiting).set_link(waiter.id, None);
+            }
+            self.blocking.parted.push((waiter.id, waiter.slot()));
+        }
+    }
+
+    /// Attaches a waiter whose request was sent again, and serves it if it missed something while it was detached.
+    pub(super) fn reattach(&mut self, id: WriteId, link: WaiterLink, spans: &mut Vec<Span>) {
+        if self.level() < DETACHING_FROM {
+            return;
+        }
+        let Some(waiter) = Arc::make_mut(&mut self.blocking.waiting).set_link(id, Some(link)) else { return };
+        self.watch_queues_of(&waiter);
+        // The other waiters of its keys have been tried. Trying them again would make the requests after an election quadratic.
+        if waiter.keys.iter().any(|key| self.has_something_for(&waiter, FullKey::new(waiter.database, key))) {
+            self.serve(&waiter, spans);
+        }
+    }
+
+    /// Whether [`Self::serve_waiters`] would try this waiter for this key. A value of another type does not end a wait.
+    fn has_something_for(&self, waiter: &Waiter, key: FullKey<'_>) -> bool {
+        let value = self.live(key, self.log_time).map(|record| &record.value);
+        match waiter.awaited {
+            AwaitedType::List | AwaitedType::SortedSet => value.and_then(offered) == Some(waiter.awaited),
+            AwaitedType::Stream => {
+                waiter.group.is_some() || value.is_some_and(|value| value.value_type() == ValueType::Stream)
+            }
+            AwaitedType::Task => self.may_have_task(key),
+            AwaitedType::Place | AwaitedType::Round => true,
+        }
+    }
+}
