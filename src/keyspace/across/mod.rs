@@ -201,11 +201,13 @@ impl Keyspace {
     fn work(&mut self, moment: LockMoment, work: &[u8]) {
         let now = LockMoment { time: self.log_time, distance_ms: self.wall_distance_ms };
         self.set_moment(if planted::is(Bug::WorkAtLaterTime) { now } else { moment });
+        self.blocking.are_hidden = self.level >= super::DETACHING_FROM;
         let mut reply = Vec::new();
         for operation in Operation::all_in(work) {
             reply.clear();
             self.operate(operation, &mut reply);
         }
+        self.blocking.are_hidden = false;
         self.set_moment(now);
     }
 

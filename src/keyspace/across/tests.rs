@@ -258,3 +258,20 @@ fn a_blocked_client_that_was_served_hears_so_though_its_keys_have_parted() {
     let (applied, reply) = block(&mut k, "BLPOP a b 0");
     assert!(applied == Applied::Repeated && reply.ends_with("job\r\n"), "{reply}");
 }
+
+#[test]
+fn a_join_that_was_prepared_is_committed_although_others_wait() {
+    let mut k = shard();
+    apply(&mut k, NOW, "GROUP.JOIN a old 10 MAX 1");
+    let (time, selection, request) =
+        (LogTime(NOW), Selection::DEFAULT, request("GROUP.JOIN a waits 9000 MAX 1 BLOCK 0"));
+    let (link, identity, seen) = (WaiterLink::UNKNOWN, IDENTITY, u64::MAX);
+    let waits = Entry::Block { link, seen, time, seed: 0, selection, resp3: false, identity, request: &request };
+    assert_eq!(k.apply(&waits, &mut Vec::new()), Ok(Applied::Waits(identity.id)));
+    tick(&mut k, NOW + 50);
+    let (lock, join, mut answers) = (lock(&mut k, &[slot("a")]), work("GROUP.JOIN a new 9000 MAX 1"), Vec::new());
+    Workbench::default().try_all(&k, &mut k.trial(lock, 0).unwrap(), &join, &mut answers);
+    assert_eq!(answers, OperationAnswer::Reply { reply: b":2\r\n" }.encoded());
+    log(&mut k, AcrossStep::Finish { lock, work: &join });
+    assert!(read(&k, NOW + 50, "GROUP.MEMBERS a").contains("new") && k.take_served().is_empty(), "one holder");
+}

@@ -1,19 +1,21 @@
 //! Whether a waiter may be served: only while a live proxy holds its request (docs/internals/consistency.md: live waiters, R18).
 //!
-//! A waiter is *attached* to the proxy connection that sent its request. The leader logs [`Entry::Detach`](super::super::Entry::Detach) when
+//! A waiter is *attached* to the proxy connection that sent its request. The leader logs [`Entry::Detach`] when
 //! that connection breaks or falls silent, and for all connections when it begins to lead. A detached waiter keeps its place in the queues
 //! of its keys, but is passed over until its proxy sends the request again. Waiters arrive detached when their slot moves.
 
 use std::sync::Arc;
 
+use super::super::entry::Entry;
 use super::super::full_key::FullKey;
 use super::super::store::Keyspace;
 use super::super::value::ValueType;
 use super::commands::offered;
 use super::waiting::{AwaitedType, Waiter};
 use crate::planted::{self, Bug};
+use crate::protocol::identity::Identity;
 use crate::protocol::request::Span;
-use crate::topology::{Level, WriteId};
+use crate::topology::{Level, Selection, WriteId};
 
 /// The feature level from which waiters are detached.
 pub const DETACHING_FROM: Level = Level(2);
@@ -41,6 +43,16 @@ impl Keyspace {
     /// A waiter's place among all waiters of the shard.
     pub fn waiter_place(&self, id: WriteId) -> Option<u64> {
         self.blocking.waiting.number_of(id)
+    }
+
+    /// The log entry that attaches a waiter again whose client has no proxy.
+    pub fn reattachment(&self, id: WriteId, level: Level) -> Option<Vec<u8>> {
+        let Waiter { resp3, database, ref request, .. } = *self.blocking.waiting.find(id)?;
+        let (time, seen, link) = (self.log_time, self.ownership(), WaiterLink::UNKNOWN);
+        let (identity, selection) = (Identity { id, low: 0, born: time }, Selection { database, ..Selection::DEFAULT });
+        let mut bytes = Vec::new();
+        Entry::Block { time, seed: 0, resp3, identity, link, seen, selection, request }.encode(level, &mut bytes);
+        Some(bytes)
     }
 
     /// Detaches the waiters of one connection, or all waiters.

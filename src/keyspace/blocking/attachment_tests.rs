@@ -93,6 +93,17 @@ fn a_detached_waiter_is_passed_over_and_keeps_its_place() {
 }
 
 #[test]
+fn a_leader_attaches_the_waiters_of_its_own_port_again() {
+    let k = &mut keyspace();
+    wait(k, 1, WaiterLink::UNKNOWN, "XREAD BLOCK 0 STREAMS k $");
+    detach(k, None);
+    apply(k, T, "XADD k 1-1 a b");
+    let entry = k.reattachment(identity(1).id, Level::NEWEST).unwrap();
+    log(k, &Entry::decode(&entry).unwrap());
+    assert_eq!(who_is_served(k), [1]);
+}
+
+#[test]
 fn a_lock_that_its_client_never_read_goes_to_the_next_waiter() {
     let k = &mut keyspace();
     apply(k, T, "GROUP.JOIN k a 9000 MAX 1");

@@ -74,6 +74,8 @@ pub struct BlockedClients {
     parted: Vec<(WriteId, Slot)>,
     /// The queues that a leader has to look at. Not replicated.
     pub(super) queue_news: QueueNews,
+    /// Set while the write set of a cross-shard transaction is applied. It was prepared without waiters, and has to do the same now.
+    pub(super) are_hidden: bool,
 }
 
 /// What became of a blocked client's request.

@@ -129,7 +129,7 @@ impl Keyspace {
     }
 
     fn has_candidates(&self, key: &[u8]) -> bool {
-        self.blocking.awaits(self.selected(key), AwaitedType::Place)
+        !self.blocking.are_hidden && self.blocking.awaits(self.selected(key), AwaitedType::Place)
     }
 }
 

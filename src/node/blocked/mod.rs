@@ -168,12 +168,21 @@ impl Replica {
     pub(super) fn answer_parted(&mut self, turn: &mut Turn<'_>) {
         for (id, slot) in self.machine.take_parted() {
             if self.machine.keyspace().is_some_and(|keyspace| keyspace.waiter_slot(id).is_some()) {
-                if let Some(ticket) = self.blocked.detach(id, turn.now) {
-                    self.refuse(ticket, RefusalReason::Unknown, turn);
-                }
+                self.ask_for_return(id, turn);
             } else if let Some(ticket) = self.blocked.end(id) {
                 self.redirect(ticket, self.location(slot), turn);
             }
+        }
+    }
+
+    /// A waiter was detached. Its proxy is made to send the request again; for a client of the node's own port, the leader does.
+    fn ask_for_return(&mut self, id: WriteId, turn: &mut Turn<'_>) {
+        let ticket = self.blocked.requests.get(&id).and_then(|request| request.ticket);
+        if ticket.is_some_and(|ticket| !ticket.is_of_proxy()) {
+            let entry = self.machine.keyspace().and_then(|keyspace| keyspace.reattachment(id, self.entry_level()));
+            self.propose_encoded(entry);
+        } else if let Some(ticket) = self.blocked.detach(id, turn.now) {
+            self.refuse(ticket, RefusalReason::Unknown, turn);
         }
     }
 
@@ -236,10 +245,22 @@ impl Replica {
         }
         let Blocked { requests, returning, .. } = &mut self.blocked;
         if returning.is_due(turn.now, || requests.values().filter(|request| request.is_away()).count()) {
-            for Resent { id, head, body, ticket } in returning.take() {
-                self.blocked.requests.entry(id).and_modify(|request| request.has_returned = true);
-                self.request(&head, &body, ticket, turn);
-            }
+            self.release_returning(turn);
+        }
+    }
+
+    /// Before the end of a wait is logged: its request must not be overtaken, or a timeout would miss an element that came in time.
+    pub(super) fn release_before_cancel(&mut self, id: WriteId, turn: &mut Turn<'_>) {
+        let place = self.machine.keyspace().and_then(|keyspace| keyspace.waiter_place(id));
+        if place.is_some_and(|place| self.blocked.returning.has(place)) {
+            self.release_returning(turn);
+        }
+    }
+
+    fn release_returning(&mut self, turn: &mut Turn<'_>) {
+        for Resent { id, head, body, ticket } in self.blocked.returning.take() {
+            self.blocked.requests.entry(id).and_modify(|request| request.has_returned = true);
+            self.request(&head, &body, ticket, turn);
         }
     }
 

@@ -40,6 +40,11 @@ impl Returning {
         self.requests.insert(place, request).map(|earlier| earlier.ticket)
     }
 
+    /// Whether the request of the waiter at a place is held.
+    pub fn has(&self, place: u64) -> bool {
+        self.requests.contains_key(&place)
+    }
+
     /// Whether none is held.
     pub fn is_empty(&self) -> bool {
         self.requests.is_empty()

@@ -36,10 +36,10 @@ impl Replica {
         if self.is_full() {
             return self.refuse(ticket, RefusalReason::Busy, turn);
         }
-        if let WriteKind::Block(named) = kind
-            && self.gather_returning(named.identity.id, head, body, ticket, turn)
-        {
-            return;
+        match kind {
+            WriteKind::Block(named) if self.gather_returning(named.identity.id, head, body, ticket, turn) => return,
+            WriteKind::Cancel { named, .. } => self.release_before_cancel(named.identity.id, turn),
+            _ => {}
         }
         if let Some(slot) = head.slot {
             if self.moving.is_frozen(slot) {
@@ -119,6 +119,11 @@ impl Replica {
         } else {
             self.proposals.pack(&entry, self.entry_level(), waiting);
         }
+    }
+
+    /// Proposes an entry for which nobody waits, if there is one.
+    pub(in crate::node) fn propose_encoded(&mut self, entry: Option<Vec<u8>>) {
+        entry.into_iter().for_each(|entry| self.proposals.push(entry, None));
     }
 
     /// How many requests are about to be proposed.

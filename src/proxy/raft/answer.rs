@@ -15,9 +15,8 @@ use crate::protocol::command::{ASK_AGAIN, Merge};
 use crate::protocol::coverage;
 use crate::protocol::errors;
 use crate::protocol::frame::{ReadLevel, ReplyHead};
-use crate::protocol::identity::CancelHow;
 use crate::protocol::reply::ReplyWriter;
-use crate::protocol::reply_scan::{is_error, is_null};
+use crate::protocol::reply_scan::is_error;
 use crate::protocol::split;
 
 impl Frontend<RaftShards> {
@@ -32,6 +31,10 @@ impl Frontend<RaftShards> {
         self.came_back(key);
         if self.clients[self.requests[key].client as usize].session.listens() {
             self.track(key, node, head);
+        }
+        let request = &self.requests[key];
+        if request.class == CommandClass::Blocking && request.backend.kind == PendingKind::Transaction {
+            self.note_grant(key, body);
         }
         self.give_back_name(key);
         let request = &self.requests[key];
@@ -89,10 +92,7 @@ impl Frontend<RaftShards> {
         }
         if is_wait {
             self.forget_wait(client);
-            let is_grant = body.starts_with(b":") || body.starts_with(b"*") && !is_null(body);
-            let take = self.given_up_wait(key).filter(|wait| wait.3 == CancelHow::Unread && is_grant);
-            let client = &mut self.clients[client as usize];
-            client.backend.last_take = take.map(|take| Box::new((client.output.position() + body.len() as u64, take)));
+            self.note_grant(key, body);
         }
         self.answer(key, body, large);
     }

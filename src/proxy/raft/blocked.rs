@@ -12,9 +12,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::RaftShards;
 use super::dispatch::REFUSAL_PAUSE_MIN;
 use super::request::PendingKind;
+use super::{RaftShards, Request};
 use crate::cluster_view::routing::{NodeIndex, ShardIndex};
 use crate::frontend::metrics::{CommandClass, Outcome};
 use crate::frontend::request::{Answer, RequestKey, State};
@@ -22,6 +22,7 @@ use crate::frontend::route::Place;
 use crate::frontend::{Frontend, NOBODY};
 use crate::keyspace::DETACHING_FROM;
 use crate::net::Moment;
+use crate::protocol::across::is_nothing;
 use crate::protocol::command::CommandId;
 use crate::protocol::errors;
 use crate::protocol::frame::{Refusal, RefusalReason};
@@ -58,6 +59,16 @@ pub struct Wait {
 
 /// A wait whose client is gone: where it is, its name, and how it is to end.
 pub type Abandoned = (ShardIndex, Slot, Identity, CancelHow);
+
+/// The client that a node is told a request of [`NOBODY`] comes from. Nodes keep each client's requests in order, and the cancel of one
+/// closed client must not wait behind that of another, whose slot may be locked or frozen.
+#[cold]
+pub fn sender_of_abandoned(request: &Request, nobody: u64) -> u64 {
+    match (request.backend.kind, request.backend.identity) {
+        (PendingKind::Cancel { .. }, Some(identity)) => identity.id.session.0 as u64 | 1 << 63,
+        _ => nobody,
+    }
+}
 
 impl Frontend<RaftShards> {
     /// Lets a client wait for its request for as long as it says. It is not handed over yet.
@@ -262,6 +273,17 @@ impl Frontend<RaftShards> {
         let cancel = self.claim_cancel(NOBODY, how, slot, identity);
         self.requests[cancel].deadline = self.now + GONE_PATIENCE;
         self.launch(cancel, Place { shard, slot: Some(slot), many: false });
+    }
+
+    /// Notes the leases or the lock that a reply grants, to give them back if its client closes before it is sent. Call it while the request
+    /// still has its write ID.
+    pub(super) fn note_grant(&mut self, key: RequestKey, body: &[u8]) {
+        let is_transaction = self.requests[key].backend.kind == PendingKind::Transaction;
+        let reply = body.strip_prefix(b"*1\r\n").filter(|_| is_transaction).unwrap_or(body);
+        let is_grant = reply.starts_with(b":") || reply.starts_with(b"*") && !is_nothing(reply);
+        let take = self.given_up_wait(key).filter(|wait| wait.3 == CancelHow::Unread && is_grant);
+        let client = &mut self.clients[self.requests[key].client as usize];
+        client.backend.last_take = take.map(|take| Box::new((client.output.position() + reply.len() as u64, take)));
     }
 
     /// What the shard is to be told of a request that is given up: whoever waits under its name would get elements for

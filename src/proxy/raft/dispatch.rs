@@ -4,15 +4,16 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use super::answer::{as_it_came, failure_text};
+use super::blocked::sender_of_abandoned;
 use super::delay;
 use super::queue::RequestQueue;
 use super::request::{PendingKind, SplitParts};
 use super::{RaftShards, Request};
 use crate::cluster_view::routing::{NodeIndex, RoutingTable, ShardIndex};
-use crate::frontend::Frontend;
 use crate::frontend::load::slow::WaitedFor;
 use crate::frontend::metrics::Outcome;
 use crate::frontend::request::{RequestKey, State};
+use crate::frontend::{Frontend, NOBODY};
 use crate::keyspace::Random;
 use crate::net::Moment;
 use crate::planted::{self, Bug};
@@ -89,7 +90,8 @@ impl Frontend<RaftShards> {
             let id = self.requests.id(key);
             let request = &mut self.requests[key];
             let named = request.name(self.settings.session, &mut self.backend.names, log_time);
-            let head = head(id, client.id, request, named, queue, &self.backend.routing, self.now);
+            let sender = if client_key == NOBODY { sender_of_abandoned(request, client.id) } else { client.id };
+            let head = head(id, sender, request, named, queue, &self.backend.routing, self.now);
             request.backend.refused = None;
             let link = &mut self.backend.links[node.at()];
             link.put_request(&head, &request.bytes, request.large.as_ref());
