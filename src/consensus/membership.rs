@@ -9,9 +9,11 @@
 //! - A voter that is to go leaves in the same joint change in which its successor comes, so that the number of voters never
 //!   falls below what it was; without a successor it leaves only when all others vote.
 //! - No step is taken after which those who were just heard of would be no majority of the voters.
-//! - The leader gives its leadership away before it leaves.
+//! - A leader that is to go transfers its leadership first, and is then replaced like any other voter. Only the sole voter of a group adds
+//!   its successor before that, because it has no other voter to transfer to.
 
 use super::{MemberChange, Members};
+use crate::planted::{self, Bug};
 use crate::topology::{LogIndex, ReplicaId};
 
 /// A learner that lacks no more entries than this may vote: it has them before a quorum could miss it.
@@ -53,7 +55,7 @@ pub struct LeaderView<'a> {
     pub members: &'a Members,
     /// What is known of them.
     pub progress: &'a [MemberProgress],
-    /// The highest index that is committed.
+    /// The commit index that the members' progress is measured against.
     pub committed: LogIndex,
 }
 
@@ -143,15 +145,20 @@ impl LeaderView<'_> {
     fn promote(&self, add: ReplicaId, surplus: Option<ReplicaId>) -> Option<MembershipStep> {
         let mut voters = self.members.voters.clone();
         voters.push(add);
-        let change = match surplus {
+        let can_transfer = self.members.voters.len() > 1 && !planted::is(Bug::LeaderLeavesThroughFourVoters);
+        let step = match surplus {
             Some(remove) if remove != self.me => {
                 voters.retain(|id| *id != remove);
-                MemberChange::Exchange { add, remove }
+                MembershipStep::Change(MemberChange::Exchange { add, remove })
             }
-            // A leader can only be replaced when another one leads. With one more voter there is one that can.
-            _ => MemberChange::AddVoter(add),
+            // The next leader makes the exchange. With one more voter instead, two of four could share a zone, whose loss stops the group.
+            Some(me) if can_transfer => {
+                voters.retain(|id| *id != me);
+                MembershipStep::Transfer(self.successor(&voters)?)
+            }
+            _ => MembershipStep::Change(MemberChange::AddVoter(add)),
         };
-        self.is_majority_active(&voters).then_some(MembershipStep::Change(change))
+        self.is_majority_active(&voters).then_some(step)
     }
 
     fn dismiss(&self, surplus: ReplicaId, wanted: &[ReplicaId]) -> Option<MembershipStep> {
@@ -168,10 +175,14 @@ impl LeaderView<'_> {
         surplus.copied().min_by_key(|id| (*id == self.me, self.is_active(*id), *id))
     }
 
-    /// Who of these should lead next: a voter that lives and has most.
+    /// Who of these should lead next: the active voter with the longest log, if it has caught up. Writes wait until it has all.
     pub(super) fn successor(&self, among: &[ReplicaId]) -> Option<ReplicaId> {
         let able = |p: &&MemberProgress| {
-            p.active && p.id != self.me && among.contains(&p.id) && self.members.voters.contains(&p.id)
+            p.active
+                && p.is_in_step(self.committed)
+                && p.id != self.me
+                && among.contains(&p.id)
+                && self.members.voters.contains(&p.id)
         };
         self.progress.iter().filter(able).max_by_key(|p| (p.matched, std::cmp::Reverse(p.id))).map(|p| p.id)
     }
@@ -254,6 +265,8 @@ mod tests {
         /// Takes steps until none is left; what they were, in short.
         fn story(&mut self, wanted: &[u64]) -> String {
             let mut told = Vec::new();
+            // A sole voter needs a second one to transfer its leadership to.
+            let voters_max = self.members.voters.len().max(wanted.len()).max(2);
             while let Some(step) = self.step(wanted) {
                 assert!(told.len() < 100, "no end: {told:?}");
                 let before = self.members.voters.len();
@@ -268,6 +281,7 @@ mod tests {
                 });
                 self.take(step);
                 assert!(self.members.voters.len() + 1 >= before);
+                assert!(self.members.voters.len() <= voters_max, "too many voters after {told:?}");
                 let alive = self.members.voters.iter().filter(|id| !self.dead.contains(id)).count();
                 assert!(alive * 2 > self.members.voters.len(), "no majority after {told:?}");
                 assert!(self.members.voters.contains(&ReplicaId(self.me)), "the leader left: {told:?}");
@@ -319,10 +333,41 @@ mod tests {
         let mut world = World::new(&[1, 2, 3], &[]);
         assert_eq!(
             world.story(&[4, 5, 6]),
-            "learn 4, learn 5, learn 6, 4 for 2, leave, 5 for 3, leave, vote 6, lead 4, remove 1"
+            "learn 4, learn 5, learn 6, 4 for 2, leave, 5 for 3, leave, lead 4, 6 for 1, leave"
         );
         let mut alone = World::new(&[1], &[]);
         assert_eq!(alone.story(&[7]), "learn 7, vote 7, lead 7, remove 1");
+    }
+
+    #[test]
+    fn a_leader_that_is_replaced_transfers_first_and_leaves_in_one_joint_change() {
+        let story = |voters: &[u64], dead: &[u64], wanted: &[u64]| World::new(voters, dead).story(wanted);
+        assert_eq!(story(&[1, 2, 3], &[], &[2, 3, 9]), "learn 9, lead 2, 9 for 1, leave");
+        assert_eq!(story(&[1, 2, 3], &[2], &[2, 3, 9]), "learn 9, lead 3, 9 for 1, leave");
+        assert_eq!(story(&[1, 2], &[], &[2, 9]), "learn 9, lead 2, 9 for 1, leave");
+        assert_eq!(story(&[1, 2, 3, 4, 5], &[2, 3], &[2, 3, 4, 5, 9]), "learn 9, lead 4, 9 for 1, leave");
+        assert_eq!(story(&[1], &[], &[7, 8]), "learn 7, learn 8, vote 7, lead 7, 8 for 1, leave");
+    }
+
+    #[test]
+    fn a_leader_that_is_replaced_waits_while_no_voter_can_take_over() {
+        let mut world = World::new(&[1, 2, 3], &[]);
+        world.members.learners = ids(&[9]);
+        for (dead, empty) in [(&[2, 3][..], &[][..]), (&[2], &[3])] {
+            (world.dead, world.empty) = (ids(dead), ids(empty));
+            assert_eq!(world.step(&[2, 3, 9]), None, "{dead:?} are dead, {empty:?} far behind");
+        }
+    }
+
+    #[test]
+    fn every_change_ends_without_more_voters_than_before_or_after() {
+        let subset = |bits: u32| (1..=7).filter(|id| bits >> (id - 1) & 1 == 1).collect::<Vec<u64>>();
+        for (count, wanted) in (1..=5).flat_map(|count| (1..128).map(move |bits| (count, subset(bits)))) {
+            let mut world = World::new(&Vec::from_iter(1..=count), &[]);
+            let story = world.story(&wanted);
+            world.members.voters.sort_unstable();
+            assert_eq!(world.members, Members::of_voters(ids(&wanted)), "{story}");
+        }
     }
 
     #[test]
