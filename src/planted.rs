@@ -150,6 +150,8 @@ pub enum Bug {
     WritersNotSlowed,
     /// A leader's replacement is promoted before the leader has transferred its leadership.
     LeaderLeavesThroughFourVoters,
+    /// A leader answers the ReadIndex request of any member at once, also where the two are no majority.
+    FollowerReadWithoutMajority,
 }
 
 /// All of them, with their names.
@@ -226,6 +228,7 @@ pub const ALL: &[(Bug, &str)] = &[
     (Bug::SpoolUnused, "spool-unused"),
     (Bug::WritersNotSlowed, "writers-not-slowed"),
     (Bug::LeaderLeavesThroughFourVoters, "leader-leaves-through-four-voters"),
+    (Bug::FollowerReadWithoutMajority, "follower-read-without-majority"),
 ];
 
 /// Whether this one is planted.

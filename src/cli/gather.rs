@@ -16,7 +16,7 @@ use crate::protocol::measures::MeasuresReport;
 use crate::protocol::vitals::VitalsReport;
 use crate::topology::{Catalog, ClusterId, NodeName, Revision, ShardId, ShardRecord, ShardsConfig};
 
-/// A node that has not told everything by then counts as not alive.
+/// A node that takes longer to accept a connection, or to report its status, counts as not alive.
 const NODE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The report of one node, or why there is none.
@@ -166,20 +166,20 @@ impl Inquiry<'_> {
         let (mut tasks, known) = (JoinSet::new(), self.known.map(|catalog| (catalog.cluster, catalog.revision)));
         for (i, target) in targets.iter().enumerate() {
             let (operator, target) = (self.operator.clone(), target.clone());
-            tasks.spawn(async move { (i, timeout(NODE_TIMEOUT, ask_node(&operator, &target, known)).await) });
+            tasks.spawn(async move { (i, ask_node(&operator, &target, known).await) });
         }
         let silent = |target| NodeAnswer { target, report: Err("no answer within 1 s".to_owned()) };
         let mut answers: Vec<NodeAnswer> = targets.into_iter().map(silent).collect();
         let (mut catalog, mut connections) = (None, Vec::new());
         while let Some(joined) = tasks.join_next().await {
             match joined {
-                Ok((i, Ok(Ok((connection, report, its_catalog))))) => {
+                Ok((i, Ok((connection, report, its_catalog)))) => {
                     connections.extend(self.events.map(|events| (answers[i].target.node.clone(), connection, events)));
                     answers[i].report = Ok(report);
                     catalog = newest(catalog, its_catalog);
                 }
-                Ok((i, Ok(Err(error)))) => answers[i].report = Err(error.reason().to_owned()),
-                Ok((_, Err(_))) | Err(_) => {}
+                Ok((i, Err(error))) => answers[i].report = Err(error.reason().to_owned()),
+                Err(_) => {}
             }
         }
         // Only now, so that they can say whether they have heard those meanwhile who were silent here.
@@ -209,8 +209,9 @@ async fn ask_node(
     target: &Target,
     known: Option<(ClusterId, Revision)>,
 ) -> Result<(OperatorConnection, NodeReport, Option<Catalog>), OperatorError> {
-    let mut connection = operator.connect(target).await?;
-    let ControlReply::Status(report) = connection.ask(&ControlRequest::Status).await? else {
+    let mut connection = target.within(NODE_TIMEOUT, operator.connect(target)).await?;
+    let ControlReply::Status(report) = target.within(NODE_TIMEOUT, connection.ask(&ControlRequest::Status)).await?
+    else {
         return Err(target.refused("an answer to another question"));
     };
     if known.is_some_and(|(cluster, revision)| report.cluster == Some(cluster) && report.revision <= revision) {

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use crate::net::Moment;
+use crate::net::{Moment, RoundTrip};
 
 /// The times by which a node is judged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,7 +17,7 @@ pub struct HealthTimes {
     pub heartbeat_at_rest: Duration,
     /// A connection on which nothing was heard for this long is given up.
     pub silence_max: Duration,
-    /// The longest time that a connect and its handshake may take.
+    /// The longest time that a connect and its handshake may take; twice as long after a failure, for links with a long round trip.
     pub connect_max: Duration,
     /// The pause after the first failed connect; doubled by each further one.
     pub backoff_min: Duration,
@@ -74,7 +74,9 @@ pub struct Health {
     rests: bool,
     sequence: u64,
     asked: Moment,
-    round_trip: Option<Duration>,
+    /// The heartbeat whose answer is being timed, and when it left. Over a long link, later ones leave before that answer comes.
+    timed: Option<(u64, Moment)>,
+    round_trip: RoundTrip,
 }
 
 impl Health {
@@ -89,7 +91,8 @@ impl Health {
             rests: false,
             sequence: 0,
             asked: now,
-            round_trip: None,
+            timed: None,
+            round_trip: RoundTrip::default(),
         }
     }
 
@@ -105,7 +108,12 @@ impl Health {
 
     /// The last measured round trip of a heartbeat.
     pub const fn round_trip(&self) -> Option<Duration> {
-        self.round_trip
+        self.round_trip.last()
+    }
+
+    /// What a timeout adds for each round trip to this node.
+    pub fn allowance(&self) -> Duration {
+        self.round_trip.allowance()
     }
 
     /// Failed connects since the last success.
@@ -121,7 +129,9 @@ impl Health {
                 Due::Connect
             }
             Phase::Down(_) => Due::Nothing,
-            Phase::Connecting(since) if now.since(since) >= self.times.connect_max => Due::GiveUp,
+            Phase::Connecting(since) if now.since(since) >= self.times.connect_max * (1 + self.failures.min(1)) => {
+                Due::GiveUp
+            }
             Phase::Connecting(_) => Due::Nothing,
             Phase::Up if now.since(self.heard) >= self.times.silence_max => Due::GiveUp,
             Phase::Up if now >= self.next_heartbeat => {
@@ -129,6 +139,7 @@ impl Health {
                     now + if self.rests { self.times.heartbeat_at_rest } else { self.times.heartbeat };
                 self.sequence += 1;
                 self.asked = now;
+                self.timed.get_or_insert((self.sequence, now));
                 Due::Heartbeat(self.sequence)
             }
             Phase::Up => Due::Nothing,
@@ -151,6 +162,7 @@ impl Health {
     pub fn connected(&mut self, now: Moment) {
         self.phase = Phase::Up;
         self.failures = 0;
+        self.timed = None;
         self.heard = now;
         self.next_heartbeat = now;
     }
@@ -161,7 +173,7 @@ impl Health {
         let pause = self.times.backoff_min.saturating_mul(1 << exponent).min(self.times.backoff_max);
         let share = 50 + u32::try_from(jitter % 51).unwrap_or(0);
         self.failures = self.failures.saturating_add(1);
-        self.round_trip = None;
+        self.round_trip = RoundTrip::default();
         self.phase = Phase::Down(now + pause * share / 100);
     }
 
@@ -183,8 +195,8 @@ impl Health {
 
     /// A status with this sequence was received.
     pub fn answered(&mut self, sequence: u64, now: Moment) {
-        if sequence == self.sequence && sequence != 0 {
-            self.round_trip = Some(now.since(self.asked));
+        if let Some((_, sent)) = self.timed.take_if(|(timed, _)| sequence >= *timed) {
+            self.round_trip.note(now.since(sent));
         }
     }
 }
@@ -205,6 +217,7 @@ mod tests {
         health.connected(at(5));
         assert_eq!(health.due(at(5)), Due::Heartbeat(1));
         assert_eq!(health.due(at(50)), Due::Nothing);
+        health.answered(1, at(50));
         assert_eq!(health.due(at(105)), Due::Heartbeat(2));
         health.answered(2, at(108));
         assert_eq!(health.round_trip(), Some(Duration::from_millis(3)));
@@ -251,5 +264,19 @@ mod tests {
         assert_eq!(health.due(at(0)), Due::Connect);
         assert_eq!(health.due(at(999)), Due::Nothing);
         assert_eq!(health.due(at(1000)), Due::GiveUp);
+        health.disconnected(at(1000), 0);
+        assert_eq!([1010, 3009, 3010].map(|ms| health.due(at(ms))), [Due::Connect, Due::Nothing, Due::GiveUp]);
+    }
+
+    #[test]
+    fn a_round_trip_that_is_longer_than_the_time_between_heartbeats_is_measured() {
+        let mut health = Health::new(HealthTimes::default(), at(0));
+        health.connected(at(0));
+        assert_eq!([0, 100, 200].map(|ms| health.due(at(ms))), [1, 2, 3].map(Due::Heartbeat));
+        health.answered(0, at(150));
+        health.answered(1, at(210));
+        assert_eq!(health.due(at(300)), Due::Heartbeat(4));
+        health.answered(2, at(310));
+        assert_eq!((health.round_trip(), health.allowance().as_millis()), (Some(Duration::from_millis(210)), 210));
     }
 }

@@ -141,6 +141,19 @@ impl Target {
         }
     }
 
+    /// Limits the time of one step with this node. A limit for several steps together would run out over a long link: to connect alone
+    /// takes up to four round trips.
+    ///
+    /// # Errors
+    /// That of the step, or [`OperatorError::Unreachable`].
+    pub async fn within<T>(
+        &self,
+        limit: Duration,
+        step: impl Future<Output = Result<T, OperatorError>>,
+    ) -> Result<T, OperatorError> {
+        timeout(limit, step).await.map_err(|_| self.unreachable(format!("no answer within {} s", limit.as_secs())))?
+    }
+
     fn unreachable(&self, reason: impl ToString) -> OperatorError {
         OperatorError::Unreachable { node: self.node.clone(), addr: self.addr.clone(), reason: reason.to_string() }
     }
@@ -273,7 +286,7 @@ impl Operator {
         answers
     }
 
-    /// The same. A node that takes longer than this counts as silent.
+    /// The same. A node that takes longer than this to let the operator in, or then to answer, counts as silent.
     pub async fn ask_all_within(
         &self,
         targets: &[Target],
@@ -283,10 +296,8 @@ impl Operator {
         let ask = |target: Target| {
             let (this, request) = (self.clone(), request.clone());
             async move {
-                match timeout(patience, this.ask(&target, &request)).await {
-                    Ok(answer) => answer,
-                    Err(_) => Err(target.unreachable(format!("no answer within {} s", patience.as_secs()))),
-                }
+                let mut connection = target.within(patience, this.connect(&target)).await?;
+                target.within(patience, connection.ask(&request)).await
             }
         };
         let mut asked: Vec<_> = targets.iter().map(|target| tokio::spawn(ask(target.clone()))).collect();

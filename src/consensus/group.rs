@@ -6,6 +6,7 @@ mod elections;
 mod member_changes;
 mod questions;
 mod ready;
+mod succession;
 
 use std::collections::VecDeque;
 
@@ -21,6 +22,7 @@ use acknowledgment::LastAcknowledgment;
 use durable_term::DurableTerm;
 use elections::Elections;
 use questions::Questions;
+use succession::Succession;
 
 pub use questions::ReadAnswer;
 pub use ready::{Committed, GroupActions, PendingMessages};
@@ -104,6 +106,7 @@ pub struct Group {
     declines: bool,
     elections: Elections,
     questions: Questions,
+    succession: Succession,
     acknowledged: LastAcknowledgment,
     terms: DurableTerm,
     /// The last entry that every member has, as the leader's last heartbeat said.
@@ -171,6 +174,7 @@ impl Group {
             declines: false,
             elections: Elections::default(),
             questions: Questions::default(),
+            succession: Succession::default(),
             acknowledged: LastAcknowledgment::default(),
             terms: DurableTerm::of(hard_state.term),
             told_everywhere: LogIndex(0),
@@ -200,14 +204,16 @@ impl Group {
         if message.get_msg_type() == MessageType::MsgHeartbeat {
             self.told_everywhere = LogIndex(message.index);
         }
+        match message.get_msg_type() {
+            MessageType::MsgReadIndex if self.is_confirmed_by_sender(&message) => return self.answer_at_once(message),
+            MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => self.note_candidate(&message),
+            _ => {}
+        }
         let from = ReplicaId(message.from);
-        let asks = message.get_msg_type() == MessageType::MsgReadIndex;
         let is_mine = message.context.starts_with(&self.boot_nonce.to_le_bytes());
-        let (sent_before, unanswered) = (self.raw.raft.msgs.len(), self.raw.raft.pending_read_count());
+        let unanswered = self.raw.raft.pending_read_count();
         let _ = self.raw.step(message);
-        if asks && self.is_majority_with(from) {
-            self.ask_only(from, sent_before);
-        } else if is_mine && self.raw.raft.pending_read_count() < unanswered {
+        if is_mine && self.raw.raft.pending_read_count() < unanswered {
             self.questions.quickest.get_or_insert(from);
         }
         self.note_transfer();
@@ -254,7 +260,7 @@ impl Group {
             return None;
         }
         let progress = self.progress();
-        let (me, members, committed) = (ReplicaId(self.raw.raft.id), self.members(), self.committed());
+        let (me, members, committed) = (ReplicaId(self.raw.raft.id), self.members(), self.earlier_commit());
         let in_step = progress.iter().filter(|p| p.is_in_step(committed) && among.contains(&p.id));
         let among: Vec<ReplicaId> = in_step.map(|p| p.id).collect();
         let to = LeaderView { me, members, progress: &progress, committed }.successor(&among)?;

@@ -1,11 +1,11 @@
 //! What a replica knows of its group from looking at it again and again: how much is written to it, and, as its leader, which
 //! followers are in step, so that one of them could take over now.
 //!
-//! A follower is in step that has, at one look, what was committed at the look before, and was heard of. The library forgets at times
+//! A follower is in step that has, at one look, what was committed up to [`LAG_MAX`] earlier, and was heard of. The library forgets at times
 //! whom it heard of, to count again; so who was in step counts as that for [`IN_STEP`]. Writes are counted where they are applied, so
 //! that a new leader knows the rate as well as the old one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use crate::net::Moment;
@@ -13,6 +13,8 @@ use crate::topology::{LogIndex, ReplicaId, Term};
 
 /// How long a follower counts as in step after it was seen to be.
 const IN_STEP: Duration = Duration::from_millis(700);
+/// The acknowledgments of a distant follower are a round trip old, so it may lag by this much.
+const LAG_MAX: Duration = Duration::from_millis(350);
 /// The time over which writes are averaged.
 const AVERAGED: Duration = Duration::from_secs(10);
 
@@ -23,8 +25,10 @@ pub struct Pulse {
     /// Since then.
     applied: u32,
     writes_per_second: f64,
-    /// The reign that followers were looked at in, and what was committed then.
-    reign: Option<(Term, LogIndex)>,
+    /// The term that followers were looked at in.
+    reign: Option<Term>,
+    /// What was committed at its recent looks, the oldest first.
+    commits: VecDeque<(Moment, LogIndex)>,
     /// Whether it was looked at twice: only then does it mean something who is in step.
     knows: bool,
     in_step: BTreeMap<ReplicaId, Moment>,
@@ -66,8 +70,11 @@ impl Pulse {
             (self.reign, self.knows) = (None, false);
             return self.in_step.clear();
         };
-        match self.reign.replace((term, committed)) {
-            Some((before, has)) if before == term => {
+        while self.commits.len() > 1 && now.since(self.commits[0].0) > LAG_MAX {
+            self.commits.pop_front();
+        }
+        match self.reign.replace(term).zip(self.commits.front().copied()) {
+            Some((before, (_, has))) if before == term => {
                 let in_step = followers.iter().filter(|(_, matched, is_heard)| *is_heard && *matched >= has);
                 self.in_step.extend(in_step.map(|(id, ..)| (*id, now)));
                 self.knows = true;
@@ -75,8 +82,10 @@ impl Pulse {
             _ => {
                 self.knows = false;
                 self.in_step.clear();
+                self.commits.clear();
             }
         }
+        self.commits.push_back((now, committed));
         self.in_step.retain(|_, seen| now.since(*seen) <= IN_STEP);
     }
 
@@ -134,6 +143,15 @@ mod tests {
         );
         pulse.look(at(1_100), None);
         assert!(pulse.in_step().count() == 0 && !pulse.knows());
+    }
+
+    #[test]
+    fn a_follower_that_is_a_round_trip_behind_is_in_step_and_one_that_is_further_is_not() {
+        let mut pulse = Pulse::default();
+        // One entry is committed each millisecond.
+        let looks = (1_000..3_000).step_by(100);
+        let last = looks.map(|ms| look(&mut pulse, ms, TERM, ms, &[(1, ms - 220, true), (2, ms - 500, true)])).last();
+        assert_eq!(last.unwrap(), [1]);
     }
 
     #[test]

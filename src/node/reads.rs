@@ -19,10 +19,13 @@ use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::topology::{LogIndex, Selection, SlotEpoch};
 
-/// How long an unanswered question stands before it is asked again.
+/// How long an unanswered question stands before it is asked again, plus two round trips.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
-/// Questions younger than that on their way at one time; each costs a round of heartbeats.
+/// Young questions on their way at one time; each costs a round of heartbeats.
 const YOUNG_QUESTIONS_MAX: usize = 2;
+/// On a local network a question is young until it is asked again. Over a long link it is young for this fraction of a round trip, or a
+/// read would wait for the answer to an earlier question before its own could leave.
+const YOUNG_PART_OF_ROUND_TRIP: u32 = 8;
 /// Questions whose answers are still of use; beyond that, the reads of the oldest wait for the answer to the next.
 const QUESTIONS_MAX: usize = 64;
 
@@ -96,6 +99,8 @@ pub struct Reads {
     applied: VecDeque<(LogIndex, WaitingRead)>,
     next_context: u64,
     probe_wanted: bool,
+    /// The allowance for one round trip to another node.
+    pub round_trip: Duration,
 }
 
 impl Reads {
@@ -127,11 +132,13 @@ impl Reads {
 
     /// The context of the next question to ask, if one is due. `reign`: what this replica is now, if it leads.
     pub fn next_question(&mut self, now: Moment, reign: Option<Reign>) -> Option<u64> {
-        let is_young = |question: &&Question| now.since(question.asked) < RETRY_AFTER;
-        let young = self.questions.iter().rev().take(YOUNG_QUESTIONS_MAX).take_while(is_young).count();
-        let wanted = !self.unasked.is_empty() || self.probe_wanted;
-        let again = young == 0 && !self.questions.is_empty();
-        if !again && (!wanted || young >= YOUNG_QUESTIONS_MAX) {
+        let is_due = if !self.unasked.is_empty() || self.probe_wanted {
+            let mut newest_first = self.questions.iter().rev();
+            newest_first.nth(YOUNG_QUESTIONS_MAX - 1).is_none_or(|it| now.since(it.asked) >= self.young_for())
+        } else {
+            self.questions.back().is_some_and(|it| now.since(it.asked) >= RETRY_AFTER + self.round_trip * 2)
+        };
+        if !is_due {
             return None;
         }
         if self.questions.len() >= QUESTIONS_MAX
@@ -145,6 +152,10 @@ impl Reads {
         let reads = std::mem::take(&mut self.unasked);
         self.questions.push_back(Question { context: self.next_context, asked: now, reign, reads, ahead: None });
         Some(self.next_context)
+    }
+
+    fn young_for(&self) -> Duration {
+        if self.round_trip.is_zero() { RETRY_AFTER } else { self.round_trip / YOUNG_PART_OF_ROUND_TRIP }
     }
 
     /// The reads of the newest question, if none of them was read ahead.
@@ -317,6 +328,19 @@ mod tests {
             assert_eq!(reads.confirmed(first, LogIndex(7), |_, _, _| ()), None, "nobody waits for it any more");
             assert!(reads.is_empty());
         }
+    }
+
+    #[test]
+    fn over_a_long_link_questions_overlap_and_none_is_repeated_before_its_answer_is_due() {
+        let mut reads = Reads { round_trip: Duration::from_millis(200), ..Reads::default() };
+        let mut asks = |ms, is_wanted: bool| {
+            if is_wanted {
+                reads.ask(read(ms));
+            }
+            reads.next_question(at(ms), None).is_some()
+        };
+        assert_eq!([0, 1, 2, 25, 26].map(|ms| asks(ms, true)), [true, true, false, true, true]);
+        assert_eq!([126, 525, 526].map(|ms| asks(ms, false)), [false, false, true]);
     }
 
     #[test]

@@ -19,6 +19,7 @@ mod cores;
 mod databases;
 mod dev;
 mod disk;
+mod distance;
 mod eviction;
 mod examples;
 mod export;

@@ -69,9 +69,13 @@ impl Draft {
     }
 
     /// The shards get these weights, in order.
-    #[cfg(feature = "failpoints")]
     pub fn weigh(&mut self, weights: &[u64]) {
         self.shards.iter_mut().zip(weights).for_each(|(shard, weight)| shard.weight = *weight);
+    }
+
+    /// The shard at this place gets one node in the place of another.
+    pub fn replace(&mut self, shard: usize, old: usize, new: usize) {
+        self.shards[shard].nodes.iter_mut().filter(|node| **node == old).for_each(|node| *node = new);
     }
 
     /// Without a shard.
@@ -142,7 +146,6 @@ impl World {
     }
 
     /// The operator changes just this.
-    #[cfg(feature = "failpoints")]
     pub fn propose(&mut self, change: impl FnOnce(&mut Draft)) {
         change(&mut self.draft);
         self.draft.version += 1;

@@ -6,7 +6,7 @@
 //! zero on, on all cores; `PONTOON_SIMULATE_S=60` lets things go wrong for so many virtual seconds, `PONTOON_FIRST_FAILURE=1`
 //! ends with the first seed that fails, `PONTOON_LISTENERS=1` gives every seed publishers and subscribers,
 //! `PONTOON_CONSUMERS=1` a stream with producers and consumers, `PONTOON_APART=1` keys with parts in several shards,
-//! `PONTOON_WORKERS=1` tasks and groups with their workers.
+//! `PONTOON_WORKERS=1` tasks and groups with their workers, `PONTOON_ROUND_TRIP_MS=200` long links between hosts.
 //! Deliberately absent: sockets and threads around the engines, the catalog's own
 //! group, wiped disks.
 
@@ -16,6 +16,7 @@ mod checkers;
 mod clients;
 mod clock;
 mod consumers;
+mod distance;
 mod edits;
 mod eviction;
 mod faults;
@@ -102,6 +103,7 @@ fn run(seed: u64, seconds: u64) -> Report {
     eviction::choose_policy(seed, &mut setting);
     let plan = Plan::of(&mut random, &setting);
     let mut world = World::new(random, &setting);
+    world.distance = distance::Distance::of_seed(seed);
     (0..setting.nodes).for_each(|node| world.start(node));
     (0..setting.proxies).for_each(|proxy| world.start_proxy(proxy));
     let has_workers = seed % 6 == 3 || env::var_os("PONTOON_WORKERS").is_some();

@@ -548,7 +548,7 @@ impl World {
     }
 
     fn carry_frame(&mut self, from: usize, to: usize, payload: Vec<u8>) {
-        let delay = self.delay();
+        let delay = self.delay() + self.distance.one_way_us(Host::Node(from), Host::Node(to));
         let lost = self.random.per_mille(self.weather.loss_per_mille);
         let now_us = self.now_us;
         let block = self.blocks.get(&(Host::Node(from), Host::Node(to)));

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use pontoon::topology::{Catalog, ShardId};
 
 use super::clock::Clocks;
+use super::distance::Distance;
 use super::edits::Draft;
 use super::faults::Fault;
 use super::invariants::Invariants;
@@ -102,6 +103,7 @@ pub struct World {
     /// How many partitions there were.
     pub partitions: u64,
     pub weather: Weather,
+    pub distance: Distance,
     pub invariants: Invariants,
     /// Since when the machines' clocks say different times.
     pub clocks: Clocks,
@@ -146,6 +148,7 @@ impl World {
             voter: None,
             partitions: 0,
             weather: FAIR,
+            distance: Distance::default(),
             invariants: Invariants::default(),
             clocks: Clocks { true_until_us: u64::MAX, inexact_us: 0 },
             faults: BTreeMap::new(),

@@ -1,9 +1,13 @@
 //! When a replica stands for election: when its time without a leader is over, or at once, or not at all.
 
+use std::cmp::Reverse;
+
 use raft::StateRole;
+use raft::eraftpb::MessageType;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::Group;
+use super::{Group, Message};
+use crate::topology::ReplicaId;
 
 /// Each election in a row without a leader is delayed by up to so many ticks more than the one before.
 const PUT_OFF_TICKS: u64 = 4;
@@ -17,6 +21,10 @@ pub(super) struct Elections {
     count: u64,
     /// For how many ticks the next time is put off.
     put_off_ticks: u64,
+    /// The last term in which a candidate asked for its vote.
+    asked_in: Option<u64>,
+    /// Whether it has withdrawn in favour of a better candidate, and has not stood since.
+    has_withdrawn: bool,
 }
 
 impl Group {
@@ -24,6 +32,8 @@ impl Group {
     pub fn tick(&mut self) {
         self.quiet_ticks = self.quiet_ticks.saturating_sub(1);
         self.ask_the_others();
+        let raft = &self.raw.raft;
+        self.succession.tick(self.committed(), raft.state == StateRole::Leader, raft.lead_transferee.map(ReplicaId));
         // Until a snapshot is on disk the library looks for the entries before it when it stands for election.
         if self.installing.is_some() {
             return;
@@ -35,6 +45,37 @@ impl Group {
         if self.unpersisted.is_empty() || !self.votes_alone() || self.raw.raft.state == StateRole::Leader {
             self.raw.tick();
         }
+    }
+
+    /// Looks at a request for a vote or a pre-vote before the library takes it.
+    ///
+    /// Replicas that begin an election less than half a round trip apart would grant each other's pre-votes, and then split the vote. So
+    /// the one with the shorter log withdraws, or of equal logs the one with the higher id.
+    pub(super) fn note_candidate(&mut self, request: &Message) {
+        let raft = &mut self.raw.raft;
+        if request.get_msg_type() == MessageType::MsgRequestVote {
+            self.elections.asked_in = self.elections.asked_in.max(Some(request.term));
+            return;
+        }
+        let own = (raft.raft_log.last_term(), raft.raft_log.last_index(), Reverse(raft.id));
+        let is_better = (request.log_term, request.index, Reverse(request.from)) > own;
+        if raft.state == StateRole::PreCandidate && request.term > raft.term && is_better {
+            raft.become_follower(raft.term, raft::INVALID_ID);
+            self.elections.has_withdrawn = true;
+        }
+    }
+
+    /// Whether it has voted, or withdrawn in favour of another, so recently that the result may still be on its way.
+    fn awaits_result(&self) -> bool {
+        let raft = &self.raw.raft;
+        let has_voted = match raft.state {
+            StateRole::Candidate => true,
+            // If it stood again, the pre-votes that it had asked for before would still count.
+            StateRole::Follower if self.elections.has_withdrawn => true,
+            StateRole::Follower => self.elections.asked_in == Some(raft.term) && raft.vote != raft::INVALID_ID,
+            StateRole::PreCandidate | StateRole::Leader => false,
+        };
+        has_voted && raft.leader_id == raft::INVALID_ID && raft.election_elapsed < self.lease_ticks
     }
 
     /// Whether the next tick makes it stand for election.
@@ -58,6 +99,7 @@ impl Group {
             return true;
         }
         elections.count += 1;
+        elections.has_withdrawn = false;
         let draw = xxh3_64_with_seed(&self.raw.raft.id.to_le_bytes(), elections.count);
         elections.put_off_ticks = draw % (PUT_OFF_TICKS * elections.count.min(PUT_OFF_GROWS_MAX));
         false
@@ -86,8 +128,12 @@ impl Group {
         self.declines = declines;
     }
 
-    /// Makes the election time run out after `ticks` more, because the leader is known to be gone.
+    /// Makes the election time run out after `ticks` more, because the leader is known to be gone. An election that is under way is left
+    /// alone: a new one would void its votes, again and again where they take longer than the caller waits.
     pub fn hurry_election(&mut self, ticks: usize) {
+        if self.awaits_result() {
+            return;
+        }
         let raft = &mut self.raw.raft;
         if raft.state == StateRole::Leader || self.quiet_ticks > 0 || self.keeps_leases {
             return;

@@ -33,8 +33,21 @@ impl Group {
             return None;
         }
         let progress = self.progress();
-        let (me, members, committed) = (ReplicaId(self.raw.raft.id), self.members(), self.committed());
-        next_step(&LeaderView { me, members, progress: &progress, committed }, wanted)
+        let (me, members, committed) = (ReplicaId(self.raw.raft.id), self.members(), self.earlier_commit());
+        let view = LeaderView { me, members, progress: &progress, committed };
+        match next_step(&view, wanted)? {
+            // It may be alive and decline, because its disk is full or its clock is wrong.
+            MembershipStep::Transfer(to) if self.succession.was_offered(to) => {
+                let others: Vec<_> = wanted.iter().copied().filter(|id| !self.succession.was_offered(*id)).collect();
+                Some(MembershipStep::Transfer(view.successor(&others).unwrap_or(to)))
+            }
+            step => Some(step),
+        }
+    }
+
+    /// The commit index that a member must be close to in order to count as caught up, however distant it is.
+    pub(super) fn earlier_commit(&self) -> LogIndex {
+        self.succession.earlier_commit().unwrap_or_else(|| self.committed())
     }
 
     /// What is left to do for this leader until the voters are these; nothing on others.

@@ -1,10 +1,15 @@
-//! Reads: whether a leader still leads, and how few of the others it has to ask for that.
+//! ReadIndex: whether a leader still leads, and how few of the others it has to ask for that.
+//!
+//! A leader answers a follower's request at once if the two are a majority. The answer carries the leader's term, and a follower that has
+//! reached a later term drops it. So if the follower accepts the answer, neither of them had voted in a later term when the read arrived.
+//! No later leader can have been elected by then, and the leader's commit index covers every acknowledged write.
 
 use raft::StateRole;
 use raft::eraftpb::MessageType;
 
 use super::super::{Members, Message};
 use super::Group;
+use crate::planted::{self, Bug};
 use crate::topology::{LogIndex, ReplicaId};
 
 /// A confirmed read: everything committed when it was asked is at or below `index`.
@@ -39,16 +44,31 @@ impl Group {
         }
     }
 
-    /// Whether this leader and the voter `other` are a majority: then a question of `other` is answered when it confirms the
-    /// leader itself, and others need not be asked. If that confirmation is lost, those that come with heartbeats serve.
-    pub(super) fn is_majority_with(&self, other: ReplicaId) -> bool {
+    /// Whether the sender of a ReadIndex request is the only confirmation that this leader needs.
+    pub(super) fn is_confirmed_by_sender(&self, request: &Message) -> bool {
+        let is_majority =
+            self.is_majority_with(ReplicaId(request.from)) || planted::is(Bug::FollowerReadWithoutMajority);
+        is_majority && self.leads_surely()
+    }
+
+    /// Answers a ReadIndex request without a round of heartbeats.
+    pub(super) fn answer_at_once(&mut self, mut request: Message) {
+        let raft = &mut self.raw.raft;
+        let (to, from, term, index) = (request.from, raft.id, raft.term, raft.raft_log.committed);
+        let mut answer = Message { to, from, term, index, entries: request.take_entries(), ..Message::default() };
+        answer.set_msg_type(MessageType::MsgReadIndexResp);
+        raft.msgs.push(answer);
+    }
+
+    /// Whether this leader and the voter `other` are a majority.
+    fn is_majority_with(&self, other: ReplicaId) -> bool {
         let Members { voters, voters_outgoing, .. } = self.members();
         let leads = self.raw.raft.state == StateRole::Leader;
         leads && voters_outgoing.is_empty() && voters.len() <= 3 && voters.contains(&other) && self.votes()
     }
 
     /// Removes heartbeats to all others than `whom`, from the messages after the first `sent_before`.
-    pub(super) fn ask_only(&mut self, whom: ReplicaId, sent_before: usize) {
+    fn ask_only(&mut self, whom: ReplicaId, sent_before: usize) {
         let messages = &mut self.raw.raft.msgs;
         let asked = messages.split_off(sent_before.min(messages.len()));
         let is_needed = |m: &Message| m.to == whom.0 || m.get_msg_type() != MessageType::MsgHeartbeat;

@@ -1,5 +1,7 @@
 //! Groups without disks or nodes around them, in orders of events that those seldom come to.
 
+mod distance;
+
 use raft::{GetEntriesContext, Storage};
 
 use super::*;
@@ -153,11 +155,9 @@ fn a_link_that_breaks_between_a_commit_and_a_write_makes_nobody_acknowledge_what
 }
 
 #[test]
-fn replicas_that_stand_for_election_at_the_same_moment_do_not_for_ever() {
+fn replicas_that_stand_for_election_at_the_same_moment_elect_one_of_them() {
     let mut trio = Trio::of_groups((1..=3).map(|number| group_with(number, 24)).collect());
     trio.tick(24);
-    assert!(trio.groups.iter().all(|group| !group.leads()), "each votes for itself");
-    trio.tick(4 * 24);
     assert_eq!(trio.groups.iter().filter(|group| group.leads_surely()).count(), 1);
 }
 

@@ -13,7 +13,7 @@ use super::super::route::Place;
 use super::super::{Frontend, NOBODY};
 use super::cache::{CacheIndex, Callee};
 use super::{NotSent, ScriptAnswer};
-use crate::net::Moment;
+use crate::net::{Moment, RoundTrip};
 use crate::protocol::command::lookup;
 use crate::protocol::errors;
 use crate::protocol::frame::ReadLevel;
@@ -21,7 +21,7 @@ use crate::protocol::script::{LibraryRecord, LookupReply, ScriptError, ScriptFla
 
 /// How long it may take until what another process changed is seen here.
 const FRESH_FOR: Duration = Duration::from_secs(1);
-/// How long a lookup is waited for by requests that can do without it.
+/// How long a lookup is waited for by requests that can do without it, plus twice the time that lookups usually take.
 const PATIENCE: Duration = Duration::from_millis(250);
 
 /// One worker's knowledge.
@@ -38,6 +38,8 @@ pub struct RegistryView {
     ended: Option<Moment>,
     /// The lookup that is on its way: since when, and after how many changes.
     open: Option<(Moment, u64)>,
+    /// How long successful lookups take.
+    round_trip: RoundTrip,
     /// By the clients' ids.
     waiters: BTreeMap<u64, Waiter>,
 }
@@ -84,7 +86,8 @@ impl<B: Backend> Frontend<B> {
             }
             return Ok(());
         }
-        let is_overdue = self.registry.open.is_some_and(|(since, _)| self.now.since(since) >= PATIENCE);
+        let patience = PATIENCE + self.registry.round_trip.allowance() * 2;
+        let is_overdue = self.registry.open.is_some_and(|(since, _)| self.now.since(since) >= patience);
         if is_overdue || !matches!(self.require_lookup(client, wanted), Err(NotSent::Later)) {
             return Ok(());
         }
@@ -136,6 +139,9 @@ impl<B: Backend> Frontend<B> {
 
     /// All who wait go on. The first of those that came too late for this lookup begins the next.
     fn end_lookup(&mut self, result: &Result<(), ScriptError>) {
+        if let (Some((since, _)), Ok(())) = (self.registry.open, result) {
+            self.registry.round_trip.note(self.now.since(since));
+        }
         (self.registry.open, self.registry.ended) = (None, Some(self.now));
         self.registry.waiters.retain(|id, waiter| {
             if matches!(waiter.stage, Stage::Asked) {

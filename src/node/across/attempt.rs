@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use super::super::answers::Ticket;
-use super::{AcrossActions, AcrossContext, Addressee, PATIENCE, REPEAT, time_for};
+use super::{AcrossActions, AcrossContext, Addressee, PATIENCE, time_for};
 use crate::keyspace::{Execution, ExecutionStart};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
@@ -20,6 +20,8 @@ use crate::topology::{ShardId, Slot};
 
 /// Operations up to this length go with the wish for a lock, which is repeated while it waits.
 const FIRST_BYTES_MAX: usize = 16 << 10;
+/// A question is repeated at least this often however long the round trip is: a participant drops a waiting wish that is not repeated.
+const REPEAT_MAX: Duration = Duration::from_millis(200);
 
 /// A client's request, over all its attempts.
 #[derive(Debug)]
@@ -162,15 +164,22 @@ impl AcrossAttempt {
                 Some(highest) if highest < shard_of(part) => self.approach.patience.as_millis() as u32,
                 Some(_) => 0,
             };
-            self.ask(part, patience_ms, Addressee::Leader, context.now, actions);
+            self.ask(part, patience_ms, Addressee::Leader, context, actions);
             return true;
         }
         let wanting: Vec<usize> = (0..self.parts.len()).filter(|part| self.is_wanting(*part)).collect();
-        wanting.iter().for_each(|part| self.ask(*part, 0, Addressee::Leader, context.now, actions));
+        wanting.iter().for_each(|part| self.ask(*part, 0, Addressee::Leader, context, actions));
         !wanting.is_empty()
     }
 
-    fn ask(&mut self, part: usize, patience_ms: u32, to: Addressee, now: Moment, actions: &mut AcrossActions) {
+    fn ask(
+        &mut self,
+        part: usize,
+        patience_ms: u32,
+        to: Addressee,
+        context: &AcrossContext<'_>,
+        actions: &mut AcrossActions,
+    ) {
         let (of, name, mut room) = (&self.execution.parts()[part], self.name_of(part), Vec::new());
         let (progress, untried) = (&mut self.parts[part], of.untried());
         let operations = if progress.lock.is_some() || untried.len() <= FIRST_BYTES_MAX { untried } else { &[] };
@@ -179,9 +188,11 @@ impl AcrossAttempt {
             None => AcrossBody::Lock { name, slots: SlotList::new(&of.slots, &mut room), patience_ms, operations },
         };
         actions.send(of.shard, to, body);
-        let arrival = now + time_for(operations.len());
-        let silent_since = progress.question.and_then(|before| before.silent_since).or(Some(arrival));
-        progress.question = Some(Question { patience_ms, repeat_at: arrival + REPEAT, silent_since });
+        let sending = time_for(operations.len());
+        let answer_due = context.now + sending + context.round_trip * 3;
+        let silent_since = progress.question.and_then(|before| before.silent_since).or(Some(answer_due));
+        let repeat_at = context.repeat_at().min(context.now + REPEAT_MAX) + sending;
+        progress.question = Some(Question { patience_ms, repeat_at, silent_since });
     }
 
     /// Takes what the leader of a shard says about a part.
@@ -206,8 +217,13 @@ impl AcrossAttempt {
     }
 
     /// Asks again what is not answered.
-    pub fn repeat(&mut self, now: Moment, owner: &dyn Fn(Slot) -> ShardId, actions: &mut AcrossActions) -> AttemptFate {
-        let holds_others = self.locks().nth(1).is_some();
+    pub fn repeat(
+        &mut self,
+        context: &AcrossContext<'_>,
+        owner: &dyn Fn(Slot) -> ShardId,
+        actions: &mut AcrossActions,
+    ) -> AttemptFate {
+        let (now, holds_others) = (context.now, self.locks().nth(1).is_some());
         for part in 0..self.parts.len() {
             let Some(question) = self.parts[part].question.filter(|question| question.repeat_at <= now) else {
                 continue;
@@ -219,7 +235,7 @@ impl AcrossAttempt {
                 return AttemptFate::Fails(of.shard);
             }
             let to = if question.silent_since.is_some() { Addressee::All } else { Addressee::Leader };
-            self.ask(part, question.patience_ms, to, now, actions);
+            self.ask(part, question.patience_ms, to, context, actions);
         }
         AttemptFate::GoesOn
     }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::attempt::{AcrossAttempt, AcrossRequest, Approach, AttemptFate};
 use super::participant::Participant;
-use super::{AcrossAction, AcrossActions, AcrossContext, AcrossCounts, Addressee, PATIENCE, REPEAT, time_for};
+use super::{AcrossAction, AcrossActions, AcrossContext, AcrossCounts, Addressee, PATIENCE, time_for};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::protocol::across::{AcrossBody, AcrossMessage, AcrossStep, LockDecision, LockName};
@@ -257,7 +257,7 @@ impl Coordinator {
     ) -> bool {
         let Some(work) = context.keyspace.ledger().decisions().get(&(shard, lock)) else { return false };
         actions.send(shard, to, AcrossBody::Finish { lock, work });
-        self.unfinished.insert((shard, lock), context.now + REPEAT + time_for(work.len()) * 3);
+        self.unfinished.insert((shard, lock), context.repeat_at() + time_for(work.len()) * 3);
         if planted::is(Bug::DecisionForgottenEarly) {
             self.forget(shard, lock);
         }
@@ -275,7 +275,7 @@ impl Coordinator {
         let running = self.attempts.iter().filter(|(_, attempt)| !attempt.is_deciding);
         for number in running.map(|(number, _)| *number).collect::<Vec<_>>() {
             let attempt = self.attempts.get_mut(&number).expect("only itself ends an attempt");
-            match attempt.repeat(context.now, &|slot| owner_of(slot, &self.moved, context), actions) {
+            match attempt.repeat(context, &|slot| owner_of(slot, &self.moved, context), actions) {
                 AttemptFate::GoesOn => self.advance(number, context, own, actions),
                 AttemptFate::Fails(shard) => {
                     self.silent.insert(shard);

@@ -47,7 +47,7 @@ use crate::topology::{Catalog, LogIndex, ReplicaId, ShardId, Slot, Term};
 
 /// How long after a message it is sent again, unless it was answered.
 const REPEAT: Duration = Duration::from_millis(50);
-/// A lock lasts a millisecond or two. One of this age is in trouble, and so is a shard that says nothing for so long.
+/// On a local network a lock lasts a millisecond or two. One that is overdue by this much is in trouble, and so is a shard whose answer is.
 const PATIENCE: Duration = Duration::from_millis(100);
 
 /// How much longer a message of this length may take.
@@ -67,6 +67,8 @@ pub struct AcrossContext<'a> {
     pub catalog: &'a Catalog,
     /// The monotonic clock.
     pub now: Moment,
+    /// The allowance for one round trip to another node.
+    pub round_trip: Duration,
     /// The wall clock, as the log would tell it.
     pub date_ms: u64,
     /// What it lacks for writes that add data.
@@ -82,6 +84,17 @@ pub struct AcrossContext<'a> {
 }
 
 impl AcrossContext<'_> {
+    /// When a message that is sent now is sent again. Its answer takes a commit and the way there and back.
+    fn repeat_at(&self) -> Moment {
+        self.now + REPEAT + self.round_trip * 2
+    }
+
+    /// When a lock that is granted now should have ended. Its own commit, the decision and their messages take three round trips, and a
+    /// second participant that is locked after it takes two more.
+    fn lock_due(&self) -> Moment {
+        self.now + self.round_trip * 6
+    }
+
     /// Whether a shard is gone for good. One that the catalog does not know yet is not.
     fn is_retired(&self, shard: ShardId) -> bool {
         let was_known = shard < self.catalog.next_shard || planted::is(Bug::UnknownShardRetired);
@@ -285,12 +298,12 @@ impl Across {
     }
 
     /// Whether the `Freeze` of these slots is logged now. If not, it comes back as an action when their locks have ended, or not at all.
-    pub fn admit_freeze(&mut self, step: &Step<'static>, slots: Vec<Slot>, now: Moment) -> bool {
+    pub fn admit_freeze(&mut self, step: &Step<'static>, slots: Vec<Slot>, now: Moment, round_trip: Duration) -> bool {
         if self.phase != Phase::Leading {
             return true;
         }
         self.guards = true;
-        !self.stands_still() && self.participant.admit_freeze(step, slots, now)
+        !self.stands_still() && self.participant.admit_freeze(step, slots, now, round_trip)
     }
 
     /// Takes what the leader of a shard says.

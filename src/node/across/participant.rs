@@ -22,14 +22,19 @@ use crate::topology::{LogIndex, ReplicaId, ShardId, Slot};
 const LOCKS_MAX: usize = 10_000;
 /// Locks that are asked about in one tick.
 const ASKED_MAX: usize = 256;
-/// A wish that was not repeated for so long is of a coordinator that has failed.
+/// A wish that was not repeated for so long, plus a round trip, is of a coordinator that has failed.
 const UNREPEATED_MAX: Duration = Duration::from_millis(300);
+/// Over long links a `Freeze` keeps its place in the line for this many round trips, in addition to [`PATIENCE`]: few locks end in less.
+const FREEZE_ROUND_TRIPS: u32 = 50;
+/// The most that this adds. The move repeats its `Freeze` sooner, which renews the claim.
+const FREEZE_CLAIM_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 struct HeldLock {
     name: LockName,
     slots: Vec<Slot>,
-    since: Moment,
+    /// When it should have ended. Its age counts from then.
+    due: Moment,
     /// When its coordinator is asked next.
     ask_at: Moment,
     asker: Addressee,
@@ -55,7 +60,7 @@ pub struct Participant {
     last_lock: u64,
     locks: BTreeMap<u64, HeldLock>,
     by_name: BTreeMap<LockName, u64>,
-    /// The slots of the locks and of the `freezes`, and since when.
+    /// The slots of the locks and of the `freezes`, and when each should be open again.
     closed: BTreeMap<Slot, Moment>,
     /// Locks whose work is in the log, and who is to hear when it is done.
     ending: BTreeMap<u64, (ShardId, Addressee)>,
@@ -90,7 +95,7 @@ impl Participant {
         for (number, lock) in ledger.locks() {
             let (name, slots, now) = (lock.name, lock.slots.clone(), context.now);
             let asker = Addressee::All;
-            self.add(*number, HeldLock { name, slots, since: now, ask_at: now, asker, first: None, tried: None });
+            self.add(*number, HeldLock { name, slots, due: now, ask_at: now, asker, first: None, tried: None });
         }
     }
 
@@ -117,18 +122,22 @@ impl Participant {
         Ok(false)
     }
 
-    pub fn admit_freeze(&mut self, step: &Step<'static>, slots: Vec<Slot>, now: Moment) -> bool {
+    pub fn admit_freeze(&mut self, step: &Step<'static>, slots: Vec<Slot>, now: Moment, round_trip: Duration) -> bool {
         if slots.iter().any(|slot| self.closed.contains_key(slot)) {
-            self.waiting.add(Claim { by: Claimant::Move(step.clone()), slots, until: now + PATIENCE });
+            let until = now + PATIENCE + (round_trip * FREEZE_ROUND_TRIPS).min(FREEZE_CLAIM_MAX);
+            match self.waiting.claim_of_move(step) {
+                Some(claim) => claim.until = until,
+                None => self.waiting.add(Claim { by: Claimant::Move(step.clone()), slots, until }),
+            }
             self.has_news = true;
             return false;
         }
-        self.freeze(slots, now);
+        self.freeze(slots, now + round_trip);
         true
     }
 
-    fn freeze(&mut self, slots: Vec<Slot>, now: Moment) {
-        self.closed.extend(slots.iter().map(|slot| (*slot, now)));
+    fn freeze(&mut self, slots: Vec<Slot>, due: Moment) {
+        self.closed.extend(slots.iter().map(|slot| (*slot, due)));
         self.freezes.push((slots, None));
     }
 
@@ -177,7 +186,7 @@ impl Participant {
         context: &AcrossContext<'_>,
         actions: &mut AcrossActions,
     ) {
-        let (until, to) = (context.now + UNREPEATED_MAX, Addressee::Replica(asker));
+        let (until, to) = (context.now + UNREPEATED_MAX + context.round_trip, Addressee::Replica(asker));
         if let Some(claim) = self.waiting.claim_of(name) {
             claim.until = until;
             return actions.send(name.coordinator, to, AcrossBody::Waiting { name });
@@ -209,12 +218,15 @@ impl Participant {
         self.last_lock += 1;
         actions
             .log(AcrossStep::Lock { lock: self.last_lock, name, slots: SlotList::new(&slots, &mut Vec::new()) }, None);
-        let (since, first) = (context.now, Some(wish.operations));
-        self.add(self.last_lock, HeldLock { name, slots, since, ask_at: since + PATIENCE, asker, first, tried: None });
+        let (due, first) = (context.lock_due(), Some(wish.operations));
+        self.add(
+            self.last_lock,
+            HeldLock { name, slots, due, ask_at: context.now + PATIENCE, asker, first, tried: None },
+        );
     }
 
     fn add(&mut self, number: u64, lock: HeldLock) {
-        self.closed.extend(lock.slots.iter().map(|slot| (*slot, lock.since)));
+        self.closed.extend(lock.slots.iter().map(|slot| (*slot, lock.due)));
         self.by_name.insert(lock.name, number);
         self.locks.insert(number, lock);
     }
@@ -256,7 +268,7 @@ impl Participant {
     ) {
         let Some(lock) = self.locks.get_mut(&number) else { return };
         let (name, now) = (lock.name, context.now);
-        (lock.asker, lock.ask_at) = (asker, now + PATIENCE);
+        (lock.asker, lock.ask_at) = (asker, now + PATIENCE + context.round_trip * 2);
         if lock.first.is_none() && lock.tried.is_none() && from == 0 {
             let begin = |trial| Tried { trial, count: 0, answers: Vec::new(), from, on_way_until: now };
             lock.tried = context.keyspace.trial(number, context.room_bytes).map(begin);
@@ -320,7 +332,7 @@ impl Participant {
         let mut orphans = Vec::new();
         let due = self.locks.iter_mut().filter(|(_, lock)| lock.first.is_none() && lock.ask_at <= context.now);
         for (number, lock) in due.take(ASKED_MAX) {
-            lock.ask_at = context.now + PATIENCE;
+            lock.ask_at = context.now + PATIENCE + context.round_trip;
             // A shard retires only without decisions.
             if context.is_retired(lock.name.coordinator) {
                 orphans.push(*number);
@@ -366,7 +378,7 @@ impl Participant {
                     );
                 }
                 Claim { by: Claimant::Move(step), slots, .. } if is_next => {
-                    self.freeze(slots, now);
+                    self.freeze(slots, now + context.round_trip);
                     actions.0.push(AcrossAction::Freeze(step));
                 }
                 // The move asks again.
@@ -381,7 +393,7 @@ impl Participant {
     }
 }
 
-/// For how long one of these slots has been closed, at most; none: all are open.
+/// For how long one of these slots has been closed beyond the expected time, at most; none: all are open.
 fn age_of(closed: &BTreeMap<Slot, Moment>, slots: &[Slot], now: Moment) -> Option<Duration> {
-    slots.iter().filter_map(|slot| closed.get(slot)).map(|since| now.since(*since)).max()
+    slots.iter().filter_map(|slot| closed.get(slot)).map(|due| now.since(*due)).max()
 }

@@ -9,8 +9,10 @@ use crate::keyspace::Keyspace;
 use crate::net::Moment;
 use crate::protocol::verification::MarkId;
 
-/// Transactions wait so long at most, which is well within their deadline.
+/// On a local network transactions wait so long at most, which is well within their deadline.
 const STANDSTILL_MAX: Duration = Duration::from_secs(1);
+/// Round trips that are added: a transaction that has begun takes five to end, and the exporter takes four for its steps.
+const STANDSTILL_ROUND_TRIPS: u32 = 10;
 
 /// For whom the leader stands still, and until when.
 #[derive(Clone, Copy, Debug)]
@@ -22,12 +24,13 @@ pub(super) struct LeaderStandstill {
 
 impl Across {
     /// Stands still. Returns whether all is over that had begun; none: it does not lead, stands still for another, or has done so for too long.
-    pub fn stand_still(&mut self, id: MarkId, keyspace: &Keyspace, now: Moment) -> Option<bool> {
+    pub fn stand_still(&mut self, id: MarkId, keyspace: &Keyspace, now: Moment, round_trip: Duration) -> Option<bool> {
+        let until = now + STANDSTILL_MAX + round_trip * STANDSTILL_ROUND_TRIPS;
         self.end_standstill_by(now);
         let standstill = match self.standstill {
             _ if self.phase != Phase::Leading => return None,
             Some(it) if it.id == id || !it.is_over => it,
-            _ => *self.standstill.insert(LeaderStandstill { id, until: now + STANDSTILL_MAX, is_over: false }),
+            _ => *self.standstill.insert(LeaderStandstill { id, until, is_over: false }),
         };
         let is_moving = self.participant.is_freezing() || keyspace.exports().any(|export| export.is_frozen());
         (standstill.id == id && !standstill.is_over).then(|| !self.coordinator.has_begun_any() && !is_moving)

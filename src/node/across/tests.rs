@@ -21,6 +21,7 @@ struct Leader {
     keyspace: Keyspace,
     catalog: Catalog,
     now: Moment,
+    round_trip: Duration,
     across: Across,
     /// Entries that are not applied.
     log: Vec<Vec<u8>>,
@@ -29,6 +30,8 @@ struct Leader {
     /// The ids of requests that have waited.
     resumed: Vec<u64>,
     refused: Vec<RefusalReason>,
+    /// How many `Freeze` steps have come out of waiting.
+    freezes: usize,
     is_disk_full: bool,
 }
 
@@ -56,11 +59,13 @@ impl Leader {
             keyspace,
             catalog,
             now,
+            round_trip: Duration::ZERO,
             across,
             log,
             sent,
             resumed,
             refused: Vec::new(),
+            freezes: 0,
             is_disk_full: false,
         };
         leader.commit();
@@ -90,6 +95,7 @@ impl Leader {
             keyspace: &self.keyspace,
             catalog: &self.catalog,
             now: self.now,
+            round_trip: self.round_trip,
             date_ms: TIME.get(),
             shortage: None,
             room_bytes: u64::MAX,
@@ -106,6 +112,7 @@ impl Leader {
                 AcrossAction::Send(.., body) => self.sent.push(body),
                 AcrossAction::Resume(line) => self.resumed.extend(line.iter().map(|held| held.ticket.id)),
                 AcrossAction::Refuse(_, reason @ RefusalReason::DiskFull) => self.refused.push(reason),
+                AcrossAction::Freeze(_) => self.freezes += 1,
                 other => panic!("{other:?}"),
             }
         }
@@ -138,6 +145,12 @@ impl Leader {
 
     /// Takes a transaction that adds to its own key and to the other shard's.
     fn add(&mut self, amount: u64) {
+        self.arrive(amount);
+        self.commit();
+    }
+
+    /// The same, without beginning it.
+    fn arrive(&mut self, amount: u64) {
         let keys = [self.shard, if self.shard == A { B } else { A }].map(|shard| self.key_of(shard));
         let (requests, mut body) =
             (keys.each_ref().map(|key| request(&["INCRBY", key, &amount.to_string()])), Vec::new());
@@ -148,7 +161,6 @@ impl Leader {
         let identity = Identity { id: WriteId { session: SessionId(1), sequence: amount }, low: 0, born: TIME };
         let deadline = self.now + Duration::from_secs(60);
         self.across.coordinate(AcrossRequest { identity, ticket: ticket(0, 0), came: self.now, deadline, start });
-        self.commit();
     }
 }
 
@@ -283,14 +295,18 @@ fn behind_a_request_that_waits_for_a_lock_all_of_its_client_do() {
 #[test]
 fn who_stands_still_ends_what_it_has_begun_and_begins_nothing() {
     let ((mut a, mut b), id) = (pair_deciding(), MarkId(1));
-    assert_eq!(a.across.stand_still(id, &a.keyspace, a.now), Some(false));
-    assert_eq!(a.across.stand_still(MarkId(2), &a.keyspace, a.now), None, "for one at a time");
+    assert_eq!(a.across.stand_still(id, &a.keyspace, a.now, Duration::ZERO), Some(false));
+    assert_eq!(a.across.stand_still(MarkId(2), &a.keyspace, a.now, Duration::ZERO), None, "for one at a time");
     a.add(10);
-    assert_eq!(a.across.stand_still(id, &a.keyspace, a.now), Some(false), "the other's work is not done");
+    assert_eq!(
+        a.across.stand_still(id, &a.keyspace, a.now, Duration::ZERO),
+        Some(false),
+        "the other's work is not done"
+    );
     a.tell(&mut b);
     b.commit();
     b.tell(&mut a);
-    assert_eq!(a.across.stand_still(id, &a.keyspace, a.now), Some(true));
+    assert_eq!(a.across.stand_still(id, &a.keyspace, a.now, Duration::ZERO), Some(true));
     assert_eq!([a.count(), b.count()], ["1"; 2]);
     // Nobody comes back.
     a.tick(Duration::from_secs(1));
@@ -306,4 +322,82 @@ fn a_participant_without_room_has_the_request_refused_for_that() {
     a.add(10);
     settle(&mut a, &mut b, "1");
     assert_eq!(a.refused, [RefusalReason::DiskFull]);
+}
+
+const TICK: Duration = Duration::from_millis(25);
+
+/// Two leaders that are far from each other, and from their followers.
+struct FarPair {
+    leaders: [Leader; 2],
+    /// For each leader: the messages that are on their way to it, and the entries that it waits to commit, each with its moment.
+    messages: [Vec<(Moment, Vec<u8>)>; 2],
+    entries: [Vec<(Moment, Vec<u8>)>; 2],
+    round_trip: Duration,
+}
+
+impl FarPair {
+    fn new(round_trip: Duration, is_measured: bool) -> Self {
+        let known = if is_measured { round_trip } else { Duration::ZERO };
+        let leaders = [A, B].map(|shard| Leader { round_trip: known, ..Leader::new(shard, 1) });
+        Self { leaders, messages: Default::default(), entries: Default::default(), round_trip }
+    }
+
+    fn run(&mut self, time: Duration) {
+        for at in (0..time.as_millis() / TICK.as_millis()).flat_map(|_| 0..2) {
+            let (leader, round_trip) = (&mut self.leaders[at], self.round_trip);
+            let now = leader.now;
+            let take_due = |queue: &mut Vec<(Moment, Vec<u8>)>| -> Vec<Vec<u8>> {
+                queue.extract_if(.., |(due, _)| *due <= now).map(|(_, bytes)| bytes).collect()
+            };
+            let proposed = std::mem::replace(&mut leader.log, take_due(&mut self.entries[at]));
+            leader.commit();
+            leader.hear([B, A][at], &take_due(&mut self.messages[at]));
+            leader.tick(TICK);
+            self.entries[at].extend(proposed.into_iter().chain(leader.log.drain(..)).map(|it| (now + round_trip, it)));
+            self.messages[1 - at].extend(leader.sent.drain(..).map(|it| (now + round_trip / 2, it)));
+        }
+    }
+}
+
+#[test]
+fn over_long_links_the_first_attempt_commits_and_without_a_measurement_a_later_one() {
+    for (ms, is_measured) in [(50, true), (200, true), (200, false)] {
+        let mut pair = FarPair::new(Duration::from_millis(ms), is_measured);
+        pair.leaders[0].arrive(1);
+        pair.run(pair.round_trip * if is_measured { 7 } else { 15 });
+        assert_eq!(pair.leaders.each_ref().map(Leader::count), ["1"; 2], "{ms} ms");
+        assert_eq!(pair.leaders[0].across.counts().restarts == 0, is_measured, "{ms} ms");
+    }
+}
+
+#[test]
+fn a_silent_shard_keeps_the_slots_of_another_locked_for_a_tenth_of_a_second_and_a_few_round_trips() {
+    for (round_trip_ms, ticks_max) in [(0, 6), (40, 12), (200, 36)] {
+        let mut a = Leader { round_trip: Duration::from_millis(round_trip_ms), ..Leader::new(A, 1) };
+        a.add(1);
+        a.commit();
+        assert!(!a.keyspace.ledger().locks().is_empty());
+        (0..ticks_max).for_each(|_| a.tick(TICK));
+        a.commit();
+        assert!(a.keyspace.ledger().locks().is_empty(), "{round_trip_ms} ms");
+    }
+}
+
+#[test]
+fn over_long_links_a_freeze_keeps_its_place_among_transactions_that_never_leave_its_slot_free() {
+    let mut pair = FarPair::new(Duration::from_millis(200), true);
+    let (slot, freeze) = (Slot::of_key(pair.leaders[0].key_of(A).as_bytes()), Step::Freeze { number: 1, round: 1 });
+    (1..=3).for_each(|amount| pair.leaders[0].arrive(amount));
+    pair.run(TICK * 4);
+    // The move asks once a second, and each transaction holds the slot for more than half of that.
+    for second in 0..4 {
+        let (a, round_trip) = (&mut pair.leaders[0], pair.round_trip);
+        if a.freezes == 0 {
+            assert!(!a.across.admit_freeze(&freeze, vec![slot], a.now, round_trip));
+        }
+        pair.run(Duration::from_millis(500));
+        pair.leaders[0].arrive(10 + second);
+        pair.run(Duration::from_millis(500));
+    }
+    assert_eq!(pair.leaders[0].freezes, 1);
 }

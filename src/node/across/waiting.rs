@@ -136,6 +136,11 @@ impl WaitingRoom {
         self.claims.get_mut(self.places.get(&name)?)
     }
 
+    /// The claim of a move's `Freeze`.
+    pub fn claim_of_move(&mut self, step: &Step<'static>) -> Option<&mut Claim> {
+        self.claims.values_mut().find(|claim| matches!(&claim.by, Claimant::Move(waiting) if waiting == step))
+    }
+
     pub fn withdraw(&mut self, name: LockName) -> bool {
         self.places.remove(&name).and_then(|place| self.claims.remove(&place)).is_some()
     }

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
-use tokio::time::timeout;
 
 use super::server::{Node, SharedNode};
 use crate::cluster_view::leaders::Leaders;
@@ -80,14 +79,11 @@ impl Lines {
         let mut tasks = JoinSet::new();
         for target in targets {
             let (operator, target, line) = (operator.clone(), target.clone(), self.take(target));
-            tasks.spawn(async move {
-                let asked = ask(&operator, &target, line, &ControlRequest::Leaders);
-                (timeout(PATIENCE, asked).await, target)
-            });
+            tasks.spawn(async move { (ask(&operator, &target, line, &ControlRequest::Leaders).await, target) });
         }
         let mut reports = BTreeMap::new();
         while let Some(joined) = tasks.join_next().await {
-            if let Ok((Ok(Ok((ControlReply::Leaders(report), line))), target)) = joined {
+            if let Ok((Ok((ControlReply::Leaders(report), line)), target)) = joined {
                 reports.insert(target.node.clone(), report);
                 self.0.insert(target.node.clone(), (target, line));
             }
@@ -100,14 +96,13 @@ impl Lines {
         let target = targets.iter().find(|target| target.node == action.from).ok_or("there is no such node")?;
         let request = ControlRequest::GiveLeadership { shard, to: replica, term, reason: action.reason.clone() };
         let line = self.take(target);
-        match timeout(PATIENCE, ask(operator, target, line, &request)).await {
-            Ok(Ok((ControlReply::Done, line))) => {
+        match ask(operator, target, line, &request).await {
+            Ok((ControlReply::Done, line)) => {
                 self.0.insert(target.node.clone(), (target.clone(), line));
                 Ok(())
             }
-            Ok(Ok((other, _))) => Err(format!("an answer to another question: {other:?}")),
-            Ok(Err(error)) => Err(error.to_string()),
-            Err(_) => Err("no answer".to_owned()),
+            Ok((other, _)) => Err(format!("an answer to another question: {other:?}")),
+            Err(error) => Err(error.to_string()),
         }
     }
 
@@ -124,8 +119,8 @@ async fn ask(
 ) -> Result<(ControlReply, OperatorConnection), OperatorError> {
     let mut line = match line {
         Some(line) => line,
-        None => operator.connect(target).await?,
+        None => target.within(PATIENCE, operator.connect(target)).await?,
     };
-    let reply = line.ask(request).await?;
+    let reply = target.within(PATIENCE, line.ask(request)).await?;
     Ok((reply, line))
 }

@@ -44,7 +44,8 @@ impl Engine {
     pub fn stand_still(&mut self, shard: ShardId, id: MarkId, now: Moment) -> Option<Option<Term>> {
         self.activity.note();
         let replica = self.replicas.get_mut(&shard)?;
-        let is_still = replica.across.stand_still(id, replica.machine.keyspace()?, now)?;
+        let is_still =
+            replica.across.stand_still(id, replica.machine.keyspace()?, now, self.clocks.farthest().allowance())?;
         Some(is_still.then(|| replica.group.term()))
     }
 

@@ -8,15 +8,18 @@
 //! Only a median counts: of two clocks nobody can tell which is wrong, so at least three must be heard of. A clock is told over
 //! the stream that carries everything else, so what is heard may be late, which makes the teller look slow: of the last
 //! few tellings the one that was least late is believed.
+//!
+//! The same messages measure the round trip to each node, for the timeouts that depend on it (docs/internals/timeouts.md). Each carries
+//! its sender's monotonic time, and echoes the last one from its receiver, advanced by how long the sender has held it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{Engine, HandOver};
-use crate::net::Moment;
+use crate::net::{Moment, RoundTrip};
 use crate::node::replica::Replica;
 use crate::protocol::frame::{Kind, put_message};
-use crate::topology::{LogTime, NodeName, ReplicaId, ShardId};
+use crate::topology::{Level, LogTime, NodeName, ReplicaId, ShardId};
 
 /// Ticks between two tellings.
 pub(super) const TELL_TICKS: u64 = 40;
@@ -28,6 +31,34 @@ const TELLINGS: usize = 3;
 const PATIENCE: Duration = Duration::from_secs(3);
 /// Fewer clocks than that, the own one included, have no median.
 const CLOCKS_MIN: usize = 3;
+/// The feature level from which a node understands [`Stamps`].
+const STAMPS_FROM: Level = Level(2);
+
+/// Monotonic times in microseconds. They follow the sender's name and a zero byte.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Stamps {
+    /// By the sender's clock.
+    sent_us: u64,
+    /// By the receiver's clock: when it would have sent the message that this one answers without delay. Zero: there is none.
+    echo_us: u64,
+}
+
+impl Stamps {
+    fn put(self, out: &mut Vec<u8>) {
+        out.push(0);
+        out.extend_from_slice(&self.sent_us.to_le_bytes());
+        out.extend_from_slice(&self.echo_us.to_le_bytes());
+    }
+
+    fn read(bytes: &[u8]) -> Option<Self> {
+        let (sent, rest) = bytes.strip_prefix(&[0])?.split_first_chunk::<8>()?;
+        Some(Self { sent_us: u64::from_le_bytes(*sent), echo_us: u64::from_le_bytes(*rest.first_chunk::<8>()?) })
+    }
+}
+
+fn micros(now: Moment) -> u64 {
+    now.since(Moment::default()).as_micros() as u64
+}
 
 /// What one node told.
 #[derive(Debug)]
@@ -35,6 +66,9 @@ struct Told {
     at: Moment,
     /// How far its clock was ahead of the own one, the newest first.
     ahead_ms: [i64; TELLINGS],
+    /// The `sent_us` of the message that came `at`, until it is echoed.
+    unechoed_us: Option<u64>,
+    round_trip: RoundTrip,
 }
 
 impl Told {
@@ -58,13 +92,35 @@ impl Clocks {
     pub fn hear(&mut self, node: NodeName, clock: LogTime, now: Moment, wall: LogTime) {
         let ahead =
             i64::try_from(clock.0).unwrap_or(i64::MAX).saturating_sub(i64::try_from(wall.0).unwrap_or(i64::MAX));
-        let told = self.told.entry(node).or_insert(Told { at: now, ahead_ms: [ahead; TELLINGS] });
+        let first = Told { at: now, ahead_ms: [ahead; TELLINGS], unechoed_us: None, round_trip: RoundTrip::default() };
+        let told = self.told.entry(node).or_insert(first);
         if now.since(told.at) > FRESH {
             told.ahead_ms = [ahead; TELLINGS];
         }
         told.ahead_ms.rotate_right(1);
         told.ahead_ms[0] = ahead;
         told.at = now;
+    }
+
+    /// Takes the stamps of the message that was just heard.
+    fn hear_stamps(&mut self, node: &NodeName, stamps: Stamps, now: Moment) {
+        let Some(told) = self.told.get_mut(node) else { return };
+        told.unechoed_us = Some(stamps.sent_us);
+        // An echo from the future is meant for an earlier run of this process.
+        if (1..=micros(now)).contains(&stamps.echo_us) {
+            told.round_trip.note(Duration::from_micros(micros(now) - stamps.echo_us));
+        }
+    }
+
+    /// The stamps of a message that is sent to a node now.
+    fn stamps_for(&mut self, node: &NodeName, now: Moment) -> Stamps {
+        let echo = |told: &mut Told| told.unechoed_us.take()?.checked_add(now.since(told.at).as_micros() as u64);
+        Stamps { sent_us: micros(now), echo_us: self.told.get_mut(node).and_then(echo).unwrap_or(0) }
+    }
+
+    /// The round trip to the most distant node that was heard recently.
+    pub fn farthest(&self) -> RoundTrip {
+        self.told.values().map(|told| told.round_trip).max_by_key(RoundTrip::estimate).unwrap_or_default()
     }
 
     /// Looks whether the own clock is far off. `limit`: what is far; zero: nothing.
@@ -115,24 +171,32 @@ impl Engine {
 
     /// Another node says what its clock shows.
     pub fn peer_clock(&mut self, payload: &[u8], now: Moment, wall: LogTime) {
-        let Some((clock, name)) = payload.split_first_chunk::<8>() else { return };
+        let Some((clock, rest)) = payload.split_first_chunk::<8>() else { return };
+        let (name, stamps) = rest.split_at(memchr::memchr(0, rest).unwrap_or(rest.len()));
         let Ok(name) = std::str::from_utf8(name) else { return };
         let node = NodeName::new(name);
         if self.peers.contains_key(&node) {
-            self.clocks.hear(node, LogTime(u64::from_le_bytes(*clock)), now, wall);
+            self.clocks.hear(node.clone(), LogTime(u64::from_le_bytes(*clock)), now, wall);
+            if let Some(stamps) = Stamps::read(stamps) {
+                self.clocks.hear_stamps(&node, stamps, now);
+            }
         }
     }
 
     /// Tells the others what time it is here, and gives up what a node with a wrong clock must not have.
     pub(super) fn follow_clocks(&mut self, now: Moment, wall: LogTime) {
         let limit = self.options.clock_off_max;
-        for outbox in self.peers.values_mut().filter(|outbox| outbox.connected) {
+        for (node, outbox) in self.peers.iter_mut().filter(|(_, outbox)| outbox.connected) {
+            let stamps = (outbox.level >= STAMPS_FROM).then(|| self.clocks.stamps_for(node, now));
             put_message(&mut outbox.frames, Kind::Clock, |out| {
                 out.extend_from_slice(&wall.0.to_le_bytes());
                 out.extend_from_slice(self.node.as_str().as_bytes());
+                stamps.into_iter().for_each(|stamps| stamps.put(out));
             });
         }
         self.clocks.judge(limit, now);
+        let round_trip = self.clocks.farthest().allowance();
+        self.replicas.values_mut().for_each(|replica| replica.set_round_trip(round_trip));
         if !self.clocks.is_far() {
             return;
         }
@@ -202,6 +266,32 @@ mod tests {
         let mut clocks = told(&[60_000, 60_000], 5);
         clocks.judge(Duration::ZERO, at(6));
         assert!(!clocks.is_far(), "switched off");
+    }
+
+    #[test]
+    fn the_round_trip_is_measured_whatever_the_clocks_show_and_however_long_an_echo_is_held() {
+        let (near, far) = (NodeName::new("near"), NodeName::new("far"));
+        let (mut here, mut there) = (Clocks::default(), Clocks::default());
+        let ms = |ms| Moment::at(Duration::from_millis(ms));
+        let deliver = |to: &mut Clocks, from: &NodeName, stamps: Stamps, now| {
+            let mut bytes = Vec::new();
+            stamps.put(&mut bytes);
+            to.hear(from.clone(), LogTime(0), now, LogTime(0));
+            to.hear_stamps(from, Stamps::read(&bytes).unwrap(), now);
+        };
+        // The other node's monotonic clock is 70 s ahead, and each way takes 100 ms.
+        deliver(&mut there, &near, here.stamps_for(&far, ms(1_000)), ms(71_100));
+        assert_eq!(there.farthest().last(), None);
+        deliver(&mut here, &far, there.stamps_for(&near, ms(71_800)), ms(1_900));
+        deliver(&mut here, &near, Stamps { sent_us: 1, echo_us: 1_899_000 }, ms(1_900));
+        assert_eq!(here.farthest().allowance(), Duration::from_millis(200));
+        assert_eq!(there.stamps_for(&near, ms(72_800)).echo_us, 0, "each stamp is echoed once");
+
+        let mut restarted = Clocks::default();
+        deliver(&mut restarted, &far, Stamps { sent_us: 1, echo_us: 5_000_000 }, ms(10));
+        assert_eq!(restarted.farthest().last(), None);
+        here.judge(LIMIT, ms(8_000));
+        assert_eq!(here.farthest().allowance(), Duration::ZERO, "nodes that are gone do not count");
     }
 
     #[test]

@@ -101,6 +101,8 @@ pub const NODE_GAUGES: &[NodeRow] = &[
         |of| of.engine.clocks().off_ms().unsigned_abs()),
     ("clock_is_far_off", "Whether that is so far that the node leads no shard",
         |of| u64::from(of.engine.clocks().is_far())),
+    ("peer_round_trip_microseconds", "The round trip to the most distant node that this one is linked to",
+        |of| of.engine.clocks().farthest().estimate().as_micros() as u64),
     ("config_refused", "Whether the file that the node watches is another one than what is accepted",
         |of| u64::from(of.config_refused)),
     ("moves_rate_bytes",

@@ -46,6 +46,8 @@ pub struct SourceContext<'a> {
 
 /// The moves of a shard's slots to others, while this replica leads it.
 pub struct Source {
+    /// The allowance for one round trip to another node.
+    pub round_trip: Duration,
     options: MoveOptions,
     plan: MovePlan,
     /// As of how many steps the state was followed: between them the exports are what they are.
@@ -91,6 +93,7 @@ impl Source {
     /// Nothing is under way.
     pub fn new(options: MoveOptions) -> Self {
         Self {
+            round_trip: Duration::ZERO,
             options,
             plan: MovePlan::default(),
             followed: None,
@@ -107,7 +110,7 @@ impl Source {
 
     /// This replica does not lead any more, or does anew: nothing that was found out counts.
     pub fn forget(&mut self) {
-        *self = Self { moved: self.moved, ..Self::new(self.options) };
+        *self = Self { moved: self.moved, round_trip: self.round_trip, ..Self::new(self.options) };
     }
 
     /// What has gone since the start.
@@ -131,6 +134,7 @@ impl Source {
         for number in order {
             let Some(attempt) = self.attempts.get_mut(&number) else { continue };
             let contact = self.contacts.entry(attempt.to()).or_default();
+            contact.round_trip = self.round_trip;
             let may_freeze = !stuck.contains(&attempt.to()) && frozen < FROZEN_MAX && frozen + left < FROZEN_IN_ALL_MAX;
             frozen += usize::from(attempt.work(context, contact, may_freeze, &mut bytes, actions));
         }
@@ -221,7 +225,7 @@ impl Source {
 
     /// The shards that do not go on with what they are given: they take no places of others, and get no more.
     fn stuck(&self, now: Moment) -> BTreeSet<ShardId> {
-        self.attempts.values().filter(|attempt| attempt.stands_still(now)).map(Attempt::to).collect()
+        self.attempts.values().filter(|attempt| attempt.stands_still(now, self.round_trip)).map(Attempt::to).collect()
     }
 
     fn start(&mut self, context: &SourceContext<'_>, stuck: &BTreeSet<ShardId>, actions: &mut Vec<MoveAction>) {

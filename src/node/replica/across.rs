@@ -83,7 +83,7 @@ impl Replica {
     pub(super) fn may_log(&mut self, step: &Step<'static>, now: Moment) -> bool {
         let (Step::Freeze { number, .. }, Some(keyspace)) = (step, self.machine.keyspace()) else { return true };
         let slots = keyspace.export(*number).into_iter().flat_map(|export| &export.slots).map(|it| it.slot);
-        let may = self.across.admit_freeze(step, slots.collect(), now);
+        let may = self.across.admit_freeze(step, slots.collect(), now, self.round_trip());
         if may {
             self.across.note_unproposed();
         }
@@ -157,6 +157,7 @@ impl Replica {
             keyspace,
             catalog,
             now: turn.now,
+            round_trip: self.round_trip(),
             date_ms: self.clock(turn).get().saturating_add_signed(keyspace.wall_distance_ms()),
             shortage,
             room_bytes: self.memory.room_bytes(),

@@ -61,6 +61,11 @@ impl Moving {
         self.source = Source::new(options);
     }
 
+    /// Sets what timeouts allow for one round trip to another node.
+    pub const fn set_round_trip(&mut self, round_trip: Duration) {
+        self.source.round_trip = round_trip;
+    }
+
     /// Whether the slot is decided about elsewhere.
     pub fn is_frozen(&self, slot: Slot) -> bool {
         !self.frozen.is_empty() && self.frozen.contains(&slot)

@@ -29,7 +29,7 @@ pub const MAX_STALENESS: Duration = Duration::from_secs(5);
 const ORPHANED_AFTER: Duration = Duration::from_secs(2);
 /// Reads that may wait in one shard; more are refused as `Busy`.
 const READS_WAITING_MAX: usize = 200_000;
-/// How long a `strong` read may wait at a follower: one that is cut off does not know it, and the leader could answer.
+/// How long a `strong` read may wait at a follower, plus two round trips: one that is cut off does not know it, and the leader could answer.
 const FOLLOWER_PATIENCE: Duration = Duration::from_millis(400);
 /// Once replies that were made ahead are so long, the others wait for the confirmation.
 const AHEAD_BYTES_MAX: usize = 64 << 10;
@@ -109,6 +109,8 @@ impl Replica {
             // What an earlier leader acknowledged is in a leader's log, and about to be applied.
             ReadLevel::Session if leads => true,
             ReadLevel::Any if self.is_fresh(turn.now) => false,
+            // The proof of freshness would expire on its way, so the leader treats the read as a `strong` one.
+            ReadLevel::Any if leads && self.round_trip() * 2 > self.reading.max_staleness => true,
             ReadLevel::Any if self.is_orphan(turn.now) => {
                 self.counts.orphan_reads += 1;
                 false
@@ -140,8 +142,8 @@ impl Replica {
                 }
                 self.reads_after_proposals.push((self.proposals.seal(), read));
             }
-            ReadLevel::Strong => self.reads.ask(read),
-            ReadLevel::Session | ReadLevel::Any => self.reads.wait_for(floor, read),
+            ReadLevel::Strong | ReadLevel::Any => self.reads.ask(read),
+            ReadLevel::Session => self.reads.wait_for(floor, read),
         }
     }
 
@@ -285,8 +287,8 @@ impl Replica {
         if self.leading.is_some() || self.reads.is_empty() {
             return;
         }
-        let now = turn.now;
-        let gone = self.reads.remove(|r| now.since(r.came) >= FOLLOWER_PATIENCE);
+        let (now, patience) = (turn.now, FOLLOWER_PATIENCE + self.round_trip() * 2);
+        let gone = self.reads.remove(|r| now.since(r.came) >= patience);
         let tickets: Vec<Ticket> = gone.iter().map(|r| r.ticket).collect();
         tickets.iter().for_each(|ticket| self.refuse(*ticket, RefusalReason::Behind, turn));
         self.refuse_behind(&tickets, turn);
@@ -336,6 +338,16 @@ impl Replica {
             self.fresh_when_applied.push_back((index, confirmed.asked));
             self.lease.confirmed(confirmed);
         }
+    }
+
+    /// Sets what timeouts allow for one round trip to another node.
+    pub const fn set_round_trip(&mut self, round_trip: Duration) {
+        self.reads.round_trip = round_trip;
+        self.moving.set_round_trip(round_trip);
+    }
+
+    pub(super) const fn round_trip(&self) -> Duration {
+        self.reads.round_trip
     }
 
     /// Where the contexts of its questions begin.

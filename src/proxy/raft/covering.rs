@@ -34,7 +34,7 @@ use crate::topology::{SLOT_COUNT, Selection, Slot};
 
 /// Slots of which it is asked at one time where they are.
 const PROBES_MAX: usize = 256;
-/// How long `INFO` waits for the shards to count their keys.
+/// How long `INFO` waits for the shards to count their keys, plus three round trips.
 const COUNT_DEADLINE: Duration = Duration::from_millis(300);
 
 /// What is left of a command over all keys.
@@ -197,7 +197,7 @@ impl Frontend<RaftShards> {
 
     /// Has the shards answer a command about their keys, which is a part of another one, within a moment.
     pub(super) fn count_keys(&mut self, whole: RequestKey, spec: &'static CommandSpec, command: &[u8]) {
-        let cover = Cover::new(spec, command, self.now + COUNT_DEADLINE);
+        let cover = Cover::new(spec, command, self.now + COUNT_DEADLINE + self.backend.round_trip() * 3);
         self.requests[whole].backend.cover = Some(Box::new(cover));
         self.ask_owners(whole);
     }

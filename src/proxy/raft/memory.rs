@@ -18,7 +18,7 @@ use crate::protocol::request::Args;
 use crate::topology::MemoryChange;
 use crate::topology::config::MemoryConfig;
 
-/// How long a node that is connected and silent is waited for.
+/// How long a node that is connected and silent is waited for, plus a round trip for each exchange.
 const PATIENCE: Duration = Duration::from_millis(500);
 /// Between two questions whether a change has arrived.
 const ASK_AGAIN: Duration = Duration::from_millis(10);
@@ -65,7 +65,7 @@ impl Frontend<RaftShards> {
             return Some(self.ask_for_memory(key, None, self.now + self.settings.limits.request_deadline));
         };
         let lacks_answers = self.backend.answers(question.number).any(|answer| answer.is_none());
-        if lacks_answers && self.now.since(question.asked) < PATIENCE {
+        if lacks_answers && self.now.since(question.asked) < PATIENCE + self.backend.round_trip() {
             return Some(self.wait_for_answers(key, question));
         }
         if request.sets() { self.change_memory(key, request, question) } else { None }
@@ -75,7 +75,9 @@ impl Frontend<RaftShards> {
     fn awaits_catalog(&mut self, key: u32) -> bool {
         let revision = self.backend.routing.revision();
         let is_behind = self.backend.catalog.is_none() || self.backend.links.iter().any(|link| link.has > revision);
-        is_behind && self.now.since(*self.clients[key as usize].waits_since.get_or_insert(self.now)) < PATIENCE
+        is_behind
+            && self.now.since(*self.clients[key as usize].waits_since.get_or_insert(self.now))
+                < PATIENCE + self.backend.round_trip() * 2
     }
 
     /// The next step of a change. None: it is done.

@@ -18,7 +18,7 @@ use crate::topology::Level;
 const ROSTER_FROM: Level = Level(1);
 /// How long an answer serves further clients, and how long until the node is asked again.
 const FRESH: Duration = Duration::from_millis(100);
-/// How long a client waits for an answer.
+/// How long a client waits for an answer, plus a round trip.
 const PATIENCE: Duration = Duration::from_millis(500);
 /// An older answer may name proxies that have gone.
 const STALE: Duration = Duration::from_secs(2);
@@ -31,6 +31,11 @@ pub struct ToldRoster {
 }
 
 impl RaftShards {
+    /// What a timeout adds for each round trip to the most distant node.
+    pub(super) fn round_trip(&self) -> Duration {
+        self.links.iter().map(|link| link.health.allowance()).max().unwrap_or_default()
+    }
+
     fn roster_node(&self) -> Option<NodeIndex> {
         let nodes = (0..self.links.len() as u32).map(NodeIndex);
         nodes
@@ -67,7 +72,7 @@ impl Frontend<RaftShards> {
             }
         }
         let since = *self.clients[key as usize].waits_since.get_or_insert(now);
-        (now.since(since) < PATIENCE).then(|| self.postpone(key))
+        (now.since(since) < PATIENCE + self.backend.round_trip()).then(|| self.postpone(key))
     }
 
     /// Takes a node's answer.

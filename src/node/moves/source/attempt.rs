@@ -19,19 +19,21 @@ use crate::topology::{MoveId, ReplicaId, ShardId, Slot, SlotEpoch, SlotLocation}
 
 /// What may have changed so that the rest is sent while requests wait.
 const FREEZE_BYTES_MAX: u64 = if cfg!(feature = "failpoints") { 16 } else { 64 * 1024 };
-/// How soon the target must have answered lately before requests are made to wait for it.
-const FREEZE_ANSWER_MAX: Duration = Duration::from_millis(100);
-/// How long after a question it is asked again.
+/// The same for each millisecond of a round trip, in addition. More changes during a round over a long link, and writers would be slowed
+/// for bytes that take no longer to send than the round trip itself.
+const FREEZE_BYTES_PER_MS: u64 = 2 * 1024;
+/// How long after a question it is asked again, plus two round trips.
 const ASK_AGAIN: Duration = Duration::from_millis(150);
-/// How long the target must say that it has never heard of a frozen attempt until that is believed: two questions' time.
+/// How long the target must say that it has never heard of a frozen attempt until that is believed: two questions' time, so
+/// four round trips are added.
 const DOUBT_MIN: Duration = Duration::from_millis(250);
-/// How long nothing may be confirmed before the target is asked what it has.
+/// How long nothing may be confirmed before the target is asked what it has, plus three round trips.
 const CONFIRM_MAX: Duration = Duration::from_millis(300);
 /// Changed keys that are counted of one export.
 const CHANGED_KEYS_MAX: usize = 100_000;
 /// Pieces without data that are read in one go.
 const EMPTY_PIECES_MAX: usize = 64;
-/// A copy of which nothing was confirmed for so long stands still.
+/// A copy of which nothing was confirmed for so long, plus three round trips, stands still.
 const STANDSTILL: Duration = Duration::from_secs(1);
 
 /// An export of this shard, and how far its target has it.
@@ -276,7 +278,7 @@ impl Attempt {
 
     /// Asks the target what it has, or tells it to begin, once in a while.
     fn ask(&mut self, context: &SourceContext<'_>, contact: &mut Contact, actions: &mut Vec<MoveAction>) {
-        if self.asked.is_some_and(|asked| context.now.since(asked) < ASK_AGAIN) {
+        if self.asked.is_some_and(|asked| context.now.since(asked) < ASK_AGAIN + contact.round_trip * 2) {
             return;
         }
         self.asked = Some(context.now);
@@ -307,12 +309,13 @@ impl Attempt {
         if leads && !self.answered {
             self.answered = true;
             self.answer_took = self.asked.map(|asked| context.now.since(asked));
+            self.answer_took.into_iter().for_each(|took| contact.answered(took));
         }
         match state {
             ImportState::Taken => self.settle(ExportEndHow::Gone, context.now),
             ImportState::Refused => self.settle(ExportEndHow::UndoRefused, context.now),
             ImportState::Unknown if leads && self.fate.is_none() => {
-                if self.is_frozen() && !self.is_doubted_enough(context.now) {
+                if self.is_frozen() && !self.is_doubted_enough(context.now, contact.round_trip) {
                     return;
                 }
                 // One who leads has applied all that was decided before.
@@ -336,8 +339,8 @@ impl Attempt {
 
     /// Whether it was said for long enough that the target has never heard of the attempt: messages may be late, so an answer may be
     /// from before the import began. One that is frozen is asked about again; what is said then is no older than the question.
-    fn is_doubted_enough(&mut self, now: Moment) -> bool {
-        now.since(*self.doubted.get_or_insert(now)) >= DOUBT_MIN
+    fn is_doubted_enough(&mut self, now: Moment, round_trip: Duration) -> bool {
+        now.since(*self.doubted.get_or_insert(now)) >= DOUBT_MIN + round_trip * 4
     }
 
     fn settle(&mut self, how: ExportEndHow, now: Moment) {
@@ -394,7 +397,7 @@ impl Attempt {
     ) {
         let Some(first) = self.unconfirmed.front() else { return };
         let since = self.moved.max(first.at);
-        if context.now.since(since) >= CONFIRM_MAX {
+        if context.now.since(since) >= CONFIRM_MAX + contact.round_trip * 3 {
             self.resend = true;
             self.ask(context, contact, actions);
         }
@@ -482,13 +485,13 @@ impl Attempt {
             return freezes;
         }
         let changed = context.keyspace.changed(number, CHANGED_KEYS_MAX);
-        if changed.bytes > FREEZE_BYTES_MAX {
+        if changed.bytes > FREEZE_BYTES_MAX + FREEZE_BYTES_PER_MS * contact.round_trip.as_millis() as u64 {
             if self.log(Step::ExportRound { number, round }, context.now, actions) {
                 self.rounds.ended(changed.bytes, changed.keys, context.now);
             }
             return false;
         }
-        if self.answer_took.is_none_or(|took| took > FREEZE_ANSWER_MAX) {
+        if !self.answer_took.is_some_and(|took| contact.is_quick_enough(took)) {
             self.ask(context, contact, actions);
             return false;
         }
@@ -501,10 +504,10 @@ impl Attempt {
 
     /// Whether it is its target that holds it up: then it does not take the place of one to another shard. What waits for its share of
     /// the bytes that may be sent is held up by nobody.
-    pub fn stands_still(&self, now: Moment) -> bool {
+    pub fn stands_still(&self, now: Moment, round_trip: Duration) -> bool {
         let is_read = self.finish_read || self.round_read == Some(self.export.round);
         let waits_for_target = !self.unconfirmed.is_empty() || self.reader.is_none() || is_read;
-        now.since(self.moved) > STANDSTILL
+        now.since(self.moved) > STANDSTILL + round_trip * 3
             && waits_for_target
             && self.fate.is_none()
             && !self.waits_for_turn

@@ -6,20 +6,31 @@ use super::super::pace::{Quickest, on_way_bytes_max};
 use crate::net::Moment;
 use crate::topology::{Catalog, ReplicaId, ShardId};
 
-/// How long a leader may say nothing to what it is asked before all are asked again.
+/// How long a leader may say nothing to what it is asked before all are asked again, plus three round trips.
 const SILENCE_MAX: Duration = Duration::from_millis(500);
-/// A leader that confirms a piece so much later than it could has more to do than it can: its clients wait too.
+/// A leader that confirms a piece so much later than it could has more to do than it can: its clients wait too. A quarter of a round trip
+/// is added, because long links have more jitter.
 const LATE_MAX: Duration = Duration::from_millis(12);
+/// How soon the leader must have answered lately before requests are made to wait for it, plus three round trips.
+const FREEZE_ANSWER_MAX: Duration = Duration::from_millis(100);
+/// Each slower answer in a row raises that limit by this much, so that a target which is always slow still gets its slots.
+const FREEZE_ANSWER_STEP: Duration = Duration::from_millis(25);
+/// The most steps by which the limit grows.
+const FREEZE_ANSWER_STEPS_MAX: u32 = 40;
 
 /// What is known of another shard's leader.
 #[derive(Debug, Default)]
 pub struct Contact {
+    /// The allowance for one round trip to another node.
+    pub round_trip: Duration,
     leader: Option<ReplicaId>,
     heard: Option<Moment>,
     /// When the leader was asked what it has not answered.
     asked: Option<Moment>,
     /// The least time that the leader took to confirm a piece of late: what the way to it and its log cost.
     quickest: Quickest,
+    /// Answers in a row that were too slow for a freeze.
+    slow_answers: u32,
 }
 
 impl Contact {
@@ -35,7 +46,18 @@ impl Contact {
 
     /// The leader confirmed a piece, which was sent once, after so long. Returns whether it is late.
     pub fn confirmed(&mut self, took: Duration, now: Moment) -> bool {
-        took > self.quickest.note(took, now) + LATE_MAX
+        took > self.quickest.note(took, now) + LATE_MAX + self.round_trip / 4
+    }
+
+    /// The leader answered a question after so long.
+    pub fn answered(&mut self, took: Duration) {
+        let is_slow = took > FREEZE_ANSWER_MAX + self.round_trip * 3;
+        self.slow_answers = if is_slow { (self.slow_answers + 1).min(FREEZE_ANSWER_STEPS_MAX) } else { 0 };
+    }
+
+    /// Whether slots may be frozen for a leader whose last answer took so long.
+    pub fn is_quick_enough(&self, took: Duration) -> bool {
+        took <= FREEZE_ANSWER_MAX + self.round_trip * 3 + FREEZE_ANSWER_STEP * self.slow_answers
     }
 
     /// Bytes of one attempt that may be on their way to the leader.
@@ -59,7 +81,7 @@ impl Contact {
         if self.leader.is_some() && self.asked.is_none() {
             self.asked = Some(now);
         }
-        if self.asked.is_some_and(|asked| now.since(asked) > SILENCE_MAX) {
+        if self.asked.is_some_and(|asked| now.since(asked) > SILENCE_MAX + self.round_trip * 3) {
             (self.leader, self.asked) = (None, None);
         }
     }
@@ -93,6 +115,22 @@ fn replicas(shard: ShardId, catalog: &Catalog) -> impl Iterator<Item = ReplicaId
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_answer_that_allows_a_freeze_may_be_slower_over_a_long_link_and_after_many_slow_ones() {
+        let (mut contact, ms) = (Contact::default(), Duration::from_millis);
+        assert!(contact.is_quick_enough(ms(100)) && !contact.is_quick_enough(ms(120)));
+        assert!(Contact { round_trip: ms(200), ..Contact::default() }.is_quick_enough(ms(450)));
+        let answers = (1..100).find(|_| {
+            contact.answered(ms(300));
+            contact.is_quick_enough(ms(300))
+        });
+        assert_eq!(answers, Some(8));
+        contact.answered(ms(2));
+        assert!(!contact.is_quick_enough(ms(120)), "it is quick again");
+        (0..100).for_each(|_| contact.answered(ms(5_000)));
+        assert!(!contact.is_quick_enough(ms(5_000)), "requests would time out");
+    }
 
     #[test]
     fn a_leader_is_late_by_what_it_could_do_however_far_away_it_is() {

@@ -82,3 +82,17 @@ fn r9_a_shard_that_never_had_a_slot_tells_no_time_that_writes_would_be_dated_by(
     });
     assert!(trio.told_time(0) > LogTime(0));
 }
+
+#[test]
+fn a_leader_answers_any_reads_where_the_round_trip_is_too_long_for_a_state_to_be_fresh() {
+    let mut trio = Trio::led(ReadOptions { max_staleness: Duration::from_millis(100), ..second() }, true);
+    // The last proof of freshness is one round trip old.
+    trio.now_ms += 200;
+    let near = trio.read(0, ReadLevel::Any);
+    assert_eq!(trio.refusal(near), Some(RefusalReason::Behind));
+    trio.engines[0].replica_mut(SHARD).unwrap().set_round_trip(Duration::from_millis(200));
+    let far = trio.read(0, ReadLevel::Any);
+    assert_eq!(trio.reply(far), None, "it has to be confirmed");
+    trio.exchange();
+    assert_eq!(trio.reply(far), Some("$-1\r\n"));
+}
