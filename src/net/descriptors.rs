@@ -84,16 +84,16 @@ pub fn send_rest_with_end(_: &std::net::TcpStream) {}
 
 /// Whether the other end is still there, and has not acknowledged all that was written.
 #[cfg(target_os = "linux")]
-pub fn is_sending(stream: &std::net::TcpStream) -> bool {
+pub fn is_sending(stream: &impl AsFd) -> bool {
     let mut bytes: libc::c_int = 0;
     // SAFETY: the call writes one integer.
-    let is_told = unsafe { libc::ioctl(std::os::fd::AsRawFd::as_raw_fd(stream), libc::TIOCOUTQ, &raw mut bytes) } == 0;
-    is_told && bytes > 0 && stream.peer_addr().is_ok()
+    let is_told = unsafe { libc::ioctl(stream.as_fd().as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) } == 0;
+    is_told && bytes > 0 && SockRef::from(stream).peer_addr().is_ok()
 }
 
 /// Elsewhere it is not known. A client that reads slowly, and sends again after a pause, may lose its last replies.
 #[cfg(not(target_os = "linux"))]
-pub fn is_sending(_: &std::net::TcpStream) -> bool {
+pub fn is_sending(_: &impl AsFd) -> bool {
     false
 }
 

@@ -9,6 +9,7 @@ pub mod descriptors;
 pub mod entropy;
 pub mod file_events;
 pub mod http;
+pub mod lingering;
 pub mod listen;
 pub mod readiness;
 pub mod resolver;

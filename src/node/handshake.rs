@@ -9,8 +9,8 @@ use tokio::net::TcpStream;
 use super::connections::Dialect;
 use super::proxy_link;
 use super::server::SharedNode;
-use crate::net::descriptors;
 use crate::net::tls::{LinkKey, Stream};
+use crate::net::{descriptors, lingering};
 use crate::protocol::control::{Hello, Welcome};
 use crate::protocol::frame::{Kind, PREAMBLE, put_message};
 use crate::topology::{Incarnation, Level};
@@ -148,6 +148,16 @@ pub async fn closed(stream: &Stream) {
             Ok(0) | Err(_) => return,
             // A socket that is ready does not wait, and who was refused must not keep the node to himself.
             Ok(_) => tokio::task::yield_now().await,
+        }
+    }
+}
+
+/// Keeps a client's socket, which is shut down for writing, until its last reply is [safe](lingering).
+pub async fn linger(stream: &Stream) {
+    for _ in 0..lingering::OUTPUT_MAX.as_secs() / lingering::INPUT_MAX.as_secs() {
+        let is_closed = tokio::time::timeout(lingering::INPUT_MAX, closed(stream)).await.is_ok();
+        if is_closed || !descriptors::is_sending(stream.socket()) {
+            return;
         }
     }
 }

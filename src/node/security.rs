@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::Shutdown;
 use std::rc::{Rc, Weak};
-use std::time::Duration;
 
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
@@ -24,8 +23,6 @@ use crate::topology::config::{ClientPolicy, NAME_BYTES_MAX};
 
 /// Handshakes that are computed between two looks at all sockets, so that a crowd does not hold up heartbeats.
 const HANDSHAKES_AT_ONCE: usize = 4;
-/// How long somebody who is refused may take to read why.
-const LINGER: Duration = Duration::from_secs(1);
 const SECRET_NEEDED: &str =
     "links need the cluster's secret: put shards.secret beside shards.toml, or name it with --secret";
 
@@ -75,7 +72,7 @@ impl Entrance {
         let stream = Stream::from(socket);
         handshake::write_all(&stream, &refusal).await.ok()?;
         handshake::shut_down(&stream);
-        let _ = timeout(LINGER, handshake::closed(&stream)).await;
+        handshake::linger(&stream).await;
         None
     }
 

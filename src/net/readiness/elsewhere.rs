@@ -36,6 +36,12 @@ impl Readiness {
         self.poll.registry().register(&mut SourceFd(&socket.as_raw_fd()), Token(token as usize), interest)
     }
 
+    /// Stops waiting for a socket.
+    pub fn unwatch(&self, socket: &impl AsRawFd) {
+        // It fails only for a socket that is not watched.
+        let _ = self.poll.registry().deregister(&mut SourceFd(&socket.as_raw_fd()));
+    }
+
     /// Waits until something is ready, so long at most; returns how many [`Self::ready`] there are.
     ///
     /// # Errors

@@ -41,6 +41,14 @@ impl Readiness {
         if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
     }
 
+    /// Stops waiting for a socket. Closing it is not enough while a duplicate of it is open.
+    pub fn unwatch(&self, socket: &impl AsRawFd) {
+        // SAFETY: takes no memory. It fails only for a socket that is not watched.
+        unsafe {
+            libc::epoll_ctl(self.epoll.as_raw_fd(), libc::EPOLL_CTL_DEL, socket.as_raw_fd(), std::ptr::null_mut())
+        };
+    }
+
     /// Waits until something is ready, so long at most, in steps of a millisecond; returns how many [`Self::ready`] there are.
     ///
     /// # Errors

@@ -102,3 +102,15 @@ fn a_broken_connection_is_an_error_and_no_signal() {
     });
     assert!(matches!(broken.map(|error| error.kind()), Some(ErrorKind::BrokenPipe | ErrorKind::ConnectionReset)));
 }
+
+#[test]
+fn a_duplicate_of_an_unwatched_socket_is_reported_under_its_own_token_only() {
+    let (here, _there) = pair();
+    let (mut readiness, duplicate) = (Readiness::new().unwrap(), here.try_clone().unwrap());
+    readiness.watch(&here, 1).unwrap();
+    readiness.unwatch(&here);
+    drop(here);
+    readiness.watch(&duplicate, 2).unwrap();
+    assert_eq!(readiness.wait(LONG).unwrap(), 1);
+    assert_eq!(readiness.ready(0).token, 2);
+}

@@ -4,7 +4,6 @@ use std::cell::RefCell;
 use std::io::{self, ErrorKind, IoSlice};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::task::spawn_local;
@@ -25,8 +24,6 @@ use crate::topology::{SessionId, ShardId};
 
 /// Bytes that one read takes off a socket. They are worked on before another client's turn; more of a large request is read at once.
 const READ_BYTES: usize = 16 * 1024;
-/// How long a client that is being closed may take to read what was written to it.
-const LINGER: Duration = Duration::from_secs(1);
 
 /// The sockets, by the places of their clients.
 #[derive(Default)]
@@ -109,7 +106,7 @@ pub async fn serve(shared: &SharedNode, stream: Rc<Stream>) {
         tokio::task::yield_now().await;
     }
     // The last replies are on their way; the client closes when it has read them.
-    let _ = tokio::time::timeout(LINGER, handshake::closed(&stream)).await;
+    handshake::linger(&stream).await;
 }
 
 fn open(node: &mut Node, stream: &Rc<Stream>, go_on: &Rc<Notify>) -> (u32, u64) {
@@ -312,6 +309,7 @@ fn write_once(stream: &Stream, output: &Outbox) -> io::Result<usize> {
 #[cfg(test)]
 mod tests {
     use std::io::Read;
+    use std::time::Duration;
 
     use super::*;
 

@@ -118,9 +118,9 @@ impl<B: BackendLinks> Worker<B> {
         } else {
             let reply = refusal(errors::TLS_REQUIRED, self.engine.clients[key as usize].session.protocol());
             self.shared.process.keyring.plain_refused(socket.stream.peer_addr().ok());
-            // A courtesy: whether it arrives or not, the connection is closed.
+            // An empty send buffer takes it, unless the connection is broken.
             let _ = send(&socket.stream, &reply);
-            self.client_broke(key);
+            self.turn_away(key);
         }
         false
     }
@@ -187,7 +187,7 @@ impl<B: BackendLinks> Worker<B> {
     fn fail_handshake(&mut self, key: u32, error: &io::Error) {
         let peer = self.clients[key as usize].as_ref().and_then(|socket| socket.stream.peer_addr().ok());
         self.shared.process.keyring.handshake_failed(peer, error);
-        self.client_broke(key);
+        self.turn_away(key);
     }
 
     /// Closes the clients that were let in with less than this.

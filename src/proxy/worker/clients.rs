@@ -2,7 +2,7 @@
 //!
 //! What a client sent is read into the one buffer that all share, and an idle one without TLS is a descriptor and a few flags.
 
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Read};
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::time::Duration;
 
@@ -65,6 +65,7 @@ impl<B: BackendLinks> Worker<B> {
                         Some(libc::EMFILE | libc::ENFILE | libc::ENOBUFS | libc::ENOMEM)
                     ) =>
                 {
+                    self.lingering.clear();
                     if self.exhausted_until.replace(self.now + EXHAUSTED_PAUSE).is_none() {
                         tracing::error!(%error, "no more connections can be accepted for now");
                     }
@@ -100,13 +101,14 @@ impl<B: BackendLinks> Worker<B> {
         if let Err(error) = set_up() {
             return tracing::debug!(%error, "a connection broke while it was accepted");
         }
+        let connections_max = self.engine.settings.limits.connections_max;
         let clients_max = self.shared.server_state.parameters.clients_max();
-        if self.engine.client_count() >= self.connections_max || self.shared.process.clients() >= clients_max {
+        if self.engine.client_count() >= connections_max || self.shared.process.clients() >= clients_max {
             self.stats.connections_rejected.add(1);
             let reply = refusal(errors::TOO_MANY_CLIENTS, port);
-            // A courtesy: whether it arrives or not, the connection is closed.
+            // An empty send buffer takes it, unless the connection is broken.
             let _ = crate::net::readiness::send(&stream, &reply);
-            return;
+            return self.linger(stream);
         }
         let id = self.next_client;
         self.next_client += self.peers.len() as u64;
@@ -119,10 +121,13 @@ impl<B: BackendLinks> Worker<B> {
         if self.clients.len() <= key as usize {
             self.clients.resize_with(key as usize + 1, || None);
         }
-        // What it sent already is told now. The one whose place this was may not have been closed yet.
+        // The one whose place this was may not have been closed yet.
+        if let Some(before) = self.clients[key as usize].take() {
+            self.close_socket(before);
+        }
+        // What it sent already is told now.
         if let Err(error) = self.readiness.watch(&stream, Socket::Client(key).token()) {
             tracing::error!(%error, "a connection cannot be waited for");
-            self.clients[key as usize] = None;
             return self.engine.client_broke(key);
         }
         let (inflow, transport, policy) = (Inflow::default(), Transport::Unknown, ClientPolicy::Any);
@@ -133,9 +138,46 @@ impl<B: BackendLinks> Worker<B> {
 
     /// Closes a client's socket, unless its place is another's by now; the engine has forgotten the client.
     pub(super) fn close_client(&mut self, key: u32, id: u64) {
-        let socket = self.clients[key as usize].take_if(|socket| socket.id == id);
-        if let Some((drain, socket)) = self.drain.as_mut().zip(socket) {
-            drain.linger(socket, self.now);
+        if let Some(socket) = self.clients[key as usize].take_if(|socket| socket.id == id) {
+            self.close_socket(socket);
+        }
+    }
+
+    fn close_socket(&mut self, socket: ClientSocket) {
+        if let Some(drain) = &mut self.drain {
+            return drain.linger(socket, self.now);
+        }
+        if !socket.inflow.is_exhausted()
+            && let Ok(stream) = socket.stream.try_clone()
+        {
+            self.readiness.unwatch(&socket.stream);
+            // This sends the `close_notify` of TLS.
+            drop(socket);
+            self.linger(stream);
+        }
+    }
+
+    /// Closes a client that was sent the reason outside of the order of replies.
+    pub(super) fn turn_away(&mut self, key: u32) {
+        self.engine.client_broke(key);
+        if let Some(socket) = self.clients[key as usize].take() {
+            self.close_socket(socket);
+        }
+    }
+
+    /// Closes a socket once its last reply is safe, unless descriptors are scarce.
+    fn linger(&mut self, mut stream: TcpStream) {
+        if descriptors::limit().is_some_and(|most| descriptors::is_among_last(&stream, most)) {
+            // Without unread input the close is orderly.
+            return drop(stream.read(&mut self.scratch));
+        }
+        let watch = |stream: &TcpStream, number| self.readiness.watch(stream, Socket::Lingering(number).token());
+        self.lingering.add(stream, self.now, watch);
+    }
+
+    pub(super) fn read_lingering(&mut self, number: u32) {
+        if self.lingering.discard_input(number, self.now, &mut self.scratch) {
+            self.again.push(Socket::Lingering(number));
         }
     }
 

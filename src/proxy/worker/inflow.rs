@@ -22,6 +22,8 @@ pub struct Inflow {
     readable: bool,
     /// The end is there to be read.
     ended: bool,
+    /// A read has returned the end.
+    is_exhausted: bool,
     /// The last read went on with a large message.
     was_large: bool,
 }
@@ -60,6 +62,11 @@ impl Inflow {
         self.ended
     }
 
+    /// Whether all input was read up to its end, so that closing the socket cannot reset the connection.
+    pub const fn is_exhausted(&self) -> bool {
+        self.is_exhausted
+    }
+
     /// Reads once: into the room behind what is kept of a large message, where there is one, else into the buffer.
     #[inline]
     pub fn read_to(&mut self, socket: &impl AsRawFd, room: Option<&mut Vec<u8>>, buffer: &mut [u8]) -> Inflowing {
@@ -80,7 +87,7 @@ impl Inflow {
         self.readable = !session.is_drained() || self.ended;
         match read {
             Ok(0) => {
-                self.readable = false;
+                (self.readable, self.is_exhausted) = (false, true);
                 Inflowing::End
             }
             Ok(count) => Inflowing::Bytes(count),
@@ -111,7 +118,7 @@ impl Inflow {
         loop {
             return match receive() {
                 Ok(0) => {
-                    self.readable = false;
+                    (self.readable, self.is_exhausted) = (false, true);
                     Inflowing::End
                 }
                 Ok(count) => {

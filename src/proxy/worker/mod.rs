@@ -30,6 +30,7 @@ use crate::cluster_view::routing::NodeIndex;
 use crate::frontend::ClientProtocol as Port;
 use crate::frontend::metrics::WorkerStats;
 use crate::frontend::{Action, ClientView, Frontend, Settings, Shared};
+use crate::net::lingering::LingeringSockets;
 use crate::net::readiness::{Readiness, Ready};
 use crate::net::{Clock, Moment};
 use crate::protocol::frame::ReadLevel;
@@ -83,6 +84,8 @@ enum Socket {
     Link(NodeIndex),
     Listener(Port),
     Bell,
+    /// That of a former client, by its number among the [`LingeringSockets`].
+    Lingering(u32),
     /// No socket: the queue of clients' handshakes, which takes its turns like one.
     Handshakes,
 }
@@ -96,6 +99,7 @@ impl Socket {
             Self::Link(NodeIndex(node)) => 1 << Self::KIND_SHIFT | node as u64,
             Self::Listener(port) => 2 << Self::KIND_SHIFT | port as u64,
             Self::Bell | Self::Handshakes => 3 << Self::KIND_SHIFT,
+            Self::Lingering(number) => 4 << Self::KIND_SHIFT | number as u64,
         }
     }
 
@@ -105,6 +109,7 @@ impl Socket {
             0 => Self::Client(place),
             1 => Self::Link(NodeIndex(place)),
             2 => Self::Listener(Port::ALL[place as usize]),
+            4 => Self::Lingering(place),
             _ => Self::Bell,
         }
     }
@@ -142,7 +147,7 @@ struct Worker<B: BackendLinks> {
     next_client: u64,
     tls: link_tls::WorkerTls,
     next_attempt: u64,
-    connections_max: usize,
+    lingering: LingeringSockets,
     reads: ReadLevel,
     number: usize,
     peers: Vec<Postbox>,
@@ -198,7 +203,7 @@ impl<B: BackendLinks> Worker<B> {
             next_client: options.number as u64 + 1,
             tls: link_tls::WorkerTls::default(),
             next_attempt: 0,
-            connections_max: options.settings.limits.connections_max,
+            lingering: LingeringSockets::default(),
             reads: options.reads,
             number: options.number,
             peers: options.peers,
@@ -273,6 +278,7 @@ impl<B: BackendLinks> Worker<B> {
             self.accept_after_exhaustion();
             self.pass_over_silent();
             self.end_late_handshakes();
+            self.lingering.expire(self.now);
             self.review_links();
             self.note_plain_clients();
             if self.names.is_waiting() {
@@ -291,6 +297,7 @@ impl<B: BackendLinks> Worker<B> {
             Socket::Link(node) => self.link_ready(node, ready),
             Socket::Listener(port) => self.accept(port),
             Socket::Bell => self.read_mail(),
+            Socket::Lingering(number) => self.read_lingering(number),
             Socket::Handshakes => self.continue_handshakes(),
         }
     }
@@ -301,6 +308,7 @@ impl<B: BackendLinks> Worker<B> {
             Socket::Link(node) => self.read_link(node),
             Socket::Listener(port) => self.accept(port),
             Socket::Bell => self.read_mail(),
+            Socket::Lingering(number) => self.read_lingering(number),
             Socket::Handshakes => self.continue_handshakes(),
         }
     }

@@ -87,6 +87,8 @@ fn one_port_serves_with_tls_and_without() {
         // More than sockets hold, and the end right behind it.
         exchange(&mut tls, &("GET k\r\n".repeat(5) + "QUIT\r\n"), &(value.repeat(5) + "+OK\r\n"));
         assert_eq!(tls.read(&mut [0]).expect("the end is announced"), 0);
+        let still_sending = format!("*1\r\n$-5\r\n{}", "x".repeat(12 << 20));
+        exchange(&mut client(address, &dir), &still_sending, "-ERR Protocol error: invalid bulk length\r\n");
     }
     // A client's handshake opens no link.
     let mut tls = client(&addresses[1], &dir);
