@@ -11,9 +11,17 @@ use crate::protocol::command::{self, CommandError, CommandId, CommandRow, Comman
 use crate::protocol::errors::{FAILURE_CODES, failure_in};
 use crate::protocol::reply_scan::{is_error, reply_end};
 
-/// Codes of errors that are told apart: a script may make up any.
+/// The error codes of Pontoon and of Redis servers. Each always has a count of its own.
+#[rustfmt::skip]
+const KNOWN_CODES: [&str; 32] = [
+    "ASK", "BUSY", "BUSYGROUP", "BUSYKEY", "CLUSTERDOWN", "CROSSSLOT", "DENIED", "ERR", "EXECABORT", "FULL", "INVALIDOBJ", "LOADING",
+    "MASTERDOWN", "MISCONF", "MOVED", "NOAUTH", "NOGROUP", "NOPERM", "NOPROTO", "NOREPLICAS", "NOSCRIPT", "NOTBUSY", "OOM", "READONLY",
+    "TIMEOUT", "TRYAGAIN", "UNAVAILABLE", "UNBLOCKED", "UNKILLABLE", "WRONGPASS", "WRONGTYPE", FURTHER_CODES,
+];
+/// A script can make up any code. A new one gets a count of its own while a worker has fewer than this.
 const CODES_MAX: usize = 128;
-/// What all further ones are counted as.
+const CODE_BYTES_MAX: usize = 32;
+/// What all further ones are counted as, and those that are not plain words: codes become metric labels and field names of `INFO`.
 const FURTHER_CODES: &str = "OTHERS";
 
 /// Classes of latency: up to 1, 2, 4 ... microseconds. The last, of half a minute, takes what is slower too.
@@ -156,8 +164,11 @@ impl CommandStats {
         let code =
             reply[text_at.unwrap_or(0) + 1..].split(|byte| matches!(byte, b' ' | b'\r')).next().unwrap_or_default();
         let mut errors = self.errors.lock().unwrap_or_else(PoisonError::into_inner);
-        let code = String::from_utf8_lossy(code);
-        let code = if errors.len() < CODES_MAX || errors.contains_key(&*code) { &*code } else { FURTHER_CODES };
+        let is_word = (1..=CODE_BYTES_MAX).contains(&code.len())
+            && code.iter().all(|byte| byte.is_ascii_alphanumeric() || b"_-.".contains(byte));
+        let has_room =
+            |code: &&str| errors.len() < CODES_MAX || errors.contains_key(*code) || KNOWN_CODES.contains(code);
+        let code = is_word.then(|| str::from_utf8(code).ok()).flatten().filter(has_room).unwrap_or(FURTHER_CODES);
         *errors.entry(code.to_owned()).or_default() += 1;
     }
 }
@@ -338,5 +349,21 @@ mod tests {
         let codes = CommandTotals::of(workers.iter());
         assert_eq!(codes.errors().map(|(_, count)| count).sum::<u64>(), 201);
         assert!(codes.errors().count() <= CODES_MAX + workers.len());
+    }
+
+    #[test]
+    fn made_up_codes_are_plain_words_and_displace_no_known_code() {
+        let stats = CommandStats::default();
+        for code in ["\x1b]0;title\x07", "a\"b", "a\\", "a:b=c", "\u{e9}", "", &"A".repeat(33), "MY_CODE"] {
+            stats.note_error(format!("-{code} is wrong\r\n").as_bytes());
+        }
+        let totals = || CommandTotals::of([&stats].into_iter());
+        assert_eq!(totals().errors().collect::<Vec<_>>(), [("MY_CODE", 1), (FURTHER_CODES, 7)]);
+        (0..300).for_each(|n| stats.note_error(format!("-user{n} is unknown\r\n").as_bytes()));
+        for code in FAILURE_CODES.into_iter().chain(["WRONGTYPE"]) {
+            stats.note_error(format!("-{code} text\r\n").as_bytes());
+            assert!(totals().errors().any(|counted| counted == (code, 1)), "{code}");
+        }
+        assert_eq!(totals().errors().count(), CODES_MAX + FAILURE_CODES.len() + 1);
     }
 }
