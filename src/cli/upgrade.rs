@@ -1,6 +1,8 @@
 //! `pontoon upgrade`: which process runs which release, what to do next, and the end of it, from which on there is no way back.
 
+use std::collections::BTreeSet;
 use std::fmt::Write;
+use std::time::Duration;
 
 use anyhow::bail;
 use serde::Serialize;
@@ -15,13 +17,17 @@ use crate::cluster_view::operator::{Operator, Target};
 use crate::cluster_view::upgrade::{hindrances, name_of};
 use crate::protocol::control::{ControlReply, ControlRequest};
 use crate::topology::config::CATALOG_NAME;
-use crate::topology::{Catalog, CatalogOutcome, Level, NodeName, Release, ShardRecord};
+use crate::topology::{Catalog, CatalogOutcome, Level, NodeName, Release, ShardRecord, ShardsConfig};
 
 /// A replica is in step if it lacks no more entries than this: nodes report at slightly different moments.
 const LAG_MAX: u64 = 1_000;
 
 /// How long after the last start of a node somebody is reminded to finish an upgrade.
 const OPEN_LONG_MS: u64 = 3 * 24 * 60 * 60 * 1_000;
+
+/// How long `--finish` waits until all processes use the new level, and how often it looks.
+const SPREAD_MAX: Duration = Duration::from_secs(30);
+const SPREAD_POLL: Duration = Duration::from_millis(50);
 
 /// What `--json` prints.
 #[derive(Debug, Serialize)]
@@ -64,8 +70,9 @@ pub async fn run(args: &UpgradeArgs) -> anyhow::Result<()> {
             bail!("nothing was changed: {reason}");
         }
         finish(&operator, &gathered.targets()).await?;
+        let gathered = await_new_level(&operator, &config).await?;
         return if args.json {
-            print_json(&Upgrade::of(&gather(&operator, &config).await, catalog))
+            print_json(&Upgrade::of(&gathered, catalog_of(&gathered)?))
         } else {
             print(&format!("the cluster is at level {}: earlier releases cannot take part any more", Level::NEWEST))
         };
@@ -86,6 +93,45 @@ async fn finish(operator: &Operator, targets: &[Target]) -> anyhow::Result<()> {
         }
         other => bail!("an answer to another question: {other:?}"),
     }
+}
+
+/// Waits until every node and every connected proxy accepts the commands of the new level.
+async fn await_new_level(operator: &Operator, config: &ShardsConfig) -> anyhow::Result<Gathered> {
+    let mut behind = Vec::new();
+    let looking = async {
+        loop {
+            let gathered = gather(operator, config).await;
+            behind = not_yet_using(&gathered, Level::NEWEST).into_iter().collect();
+            if behind.is_empty() {
+                return gathered;
+            }
+            tokio::time::sleep(SPREAD_POLL).await;
+        }
+    };
+    let Ok(gathered) = tokio::time::timeout(SPREAD_MAX, looking).await else {
+        bail!(
+            "the cluster is at level {} now, but these have not confirmed that they use it: {}. Check them with `pontoon status`, \
+             then run `pontoon upgrade --finish` again",
+            Level::NEWEST,
+            behind.join("; ")
+        );
+    };
+    Ok(gathered)
+}
+
+/// The processes that have not reported that they use a level.
+fn not_yet_using(gathered: &Gathered, level: Level) -> BTreeSet<String> {
+    let raised = gathered.catalog.as_ref().filter(|catalog| catalog.level >= level).map(|catalog| catalog.raised);
+    let mut behind = BTreeSet::new();
+    for answer in &gathered.answers {
+        match answer.report.as_ref().ok().filter(|report| raised.is_some_and(|raised| report.revision >= raised)) {
+            Some(report) => {
+                behind.extend(report.proxies.iter().filter(|it| it.offered_level < Some(level)).map(name_of))
+            }
+            None => _ = behind.insert(format!("node `{}`", answer.target.node)),
+        }
+    }
+    behind
 }
 
 /// The processes that do not understand a level, or do not answer; none: the cluster may use it.

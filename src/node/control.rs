@@ -277,7 +277,10 @@ fn report(node: &Node) -> NodeReport {
 fn proxies(node: &Node) -> Vec<ProxyReport> {
     let told = node.connections.proxy_reports().into_iter().map(|(key, report)| {
         let from = node.connections.peek(key).and_then(|connection| connection.outlet.stream.socket().peer_addr().ok());
-        ProxyReport { from: from.map(|address| address.ip().to_string()), ..report.clone() }
+        // Each worker of a proxy learns the level by itself.
+        let workers = node.connections.proxies_heard().filter(|(other, _)| other.run_id == report.run_id);
+        let offered_level = workers.map(|(worker, _)| worker.offered_level).min().flatten();
+        ProxyReport { from: from.map(|address| address.ip().to_string()), offered_level, ..report.clone() }
     });
     told.collect()
 }

@@ -436,6 +436,9 @@ pub struct ProxyReport {
     /// Whether it was told to end, so that nobody need miss it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_ending: bool,
+    /// The feature level whose commands it offers to clients. Reported from level 2 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub offered_level: Option<Level>,
     /// What it runs.
     #[serde(flatten)]
     pub release: Release,

@@ -85,8 +85,11 @@ fn releases_work_side_by_side_until_the_level_is_raised() {
         let (finished, text) = run(&cluster, &["upgrade", "--finish"]);
         if finished { Ok(()) } else { Err(text) }
     });
+    assert_eq!(unlock("me"), Ok(0), "new commands are known as soon as the command has returned");
+    for node in cluster.nodes.values() {
+        redis::cmd("SELECT").arg(1).exec(&mut connect(&node.address)).unwrap();
+    }
     assert!(run(&cluster, &["upgrade"]).1.contains("next: nothing"));
-    until("a command that came with the level", || unlock("me").map_err(|e| e.to_string()));
     redis::cmd("SET").arg("lock").arg("me").exec(&mut cluster.connect()).unwrap();
     assert_eq!([unlock("you"), unlock("me"), unlock("me")].map(Result::unwrap), [0, 1, 0]);
     // From here on the first release keeps its hands off.

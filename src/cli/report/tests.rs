@@ -270,6 +270,7 @@ fn what_leaves_or_is_kept_away_is_told() {
         other_ports: BTreeMap::new(),
         is_exposed: false,
         is_ending: false,
+        offered_level: None,
         listeners: Some(3),
         file_trouble: Some("so it is too".to_owned()),
         release: Release::own(),

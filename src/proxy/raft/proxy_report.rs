@@ -17,10 +17,13 @@ use crate::protocol::frame::{Kind, put_message};
 use crate::protocol::measures::LOADS_FROM;
 use crate::protocol::tls_report::TlsReport;
 use crate::protocol::users_report::UsersReport;
-use crate::topology::Release;
+use crate::topology::{Level, Release};
 
 /// How often it is looked who uses the proxy.
 const RECOUNT: Duration = Duration::from_millis(500);
+
+/// The feature level from which a proxy reports the level that it offers.
+const OFFER_REPORTED_FROM: Level = Level(2);
 
 /// What nodes were told last, of all that changes.
 #[derive(Debug, Default)]
@@ -29,6 +32,7 @@ pub struct LastReport {
     tls: TlsReport,
     listeners: u64,
     is_ending: bool,
+    offered: Level,
     /// With when that was looked at.
     users: (UsersReport, Moment),
     /// The frame with the newest report of the load; empty but in the worker that tells it.
@@ -52,6 +56,7 @@ impl Frontend<RaftShards> {
             file_trouble: self.backend.told.trouble.clone(),
             is_exposed: self.process.access.is_exposed,
             is_ending: self.backend.told.is_ending,
+            offered_level: Some(self.backend.offered).filter(|level| *level >= OFFER_REPORTED_FROM),
             release: Release::own(),
         };
         let json = serde_json::to_vec(&report).expect("a report is plain data");
@@ -111,7 +116,9 @@ impl Frontend<RaftShards> {
             reason.truncate((0..=most).rev().find(|at| reason.is_char_boundary(*at)).unwrap_or(0));
         }
         let tls = self.process.tls_report(self.now);
-        if !self.recount_users() && trouble == self.backend.told.trouble && tls == self.backend.told.tls {
+        let offered = std::mem::replace(&mut self.backend.told.offered, self.backend.offered);
+        let is_raised = offered != self.backend.offered && self.backend.offered >= OFFER_REPORTED_FROM;
+        if !self.recount_users() && !is_raised && trouble == self.backend.told.trouble && tls == self.backend.told.tls {
             return;
         }
         (self.backend.told.trouble, self.backend.told.tls) = (trouble, tls);
