@@ -79,6 +79,7 @@ mod totals;
 mod transaction;
 mod undo;
 mod value;
+mod watch;
 
 pub use across::{AttemptPart, Execution, ExecutionStart, LockLedger, SlotLock, Trial, Workbench};
 pub use apply::{Applied, Read, ReadAt};

@@ -48,6 +48,15 @@ pub enum Changed {
     No,
 }
 
+/// What the removal of a key means to clients that watch an absent key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Removal {
+    /// The key was there until now.
+    Write,
+    /// The key was already absent to clients. Its removal is dated right after its last write.
+    Expiry,
+}
+
 impl Changed {
     /// `Yes` if so.
     pub const fn when(is_changed: bool) -> Self {
@@ -254,13 +263,21 @@ impl SlotData {
         _ = self.tables.of(key.database).edit(position, key.bytes, version, |record, version| record.version = version);
     }
 
-    /// Removes a key.
+    #[cfg(test)]
     pub fn remove(&mut self, position: HashPosition, key: FullKey<'_>) -> Option<Record> {
+        self.remove_as(position, key, Removal::Write)
+    }
+
+    /// Removes a key that was deleted, or has expired.
+    pub fn remove_as(&mut self, position: HashPosition, key: FullKey<'_>, removal: Removal) -> Option<Record> {
         let record = self.tables.of(key.database).remove(position, key.bytes)?;
         self.version += 1;
-        let before = std::mem::replace(&mut self.last_removal_version, self.version);
+        let version = if removal == Removal::Expiry { record.version + 1 } else { self.version };
+        let before = self.last_removal_version;
+        self.last_removal_version = before.max(version);
         if key.database.is_whole() {
-            self.removals.get_or_insert_with(|| Box::new(LastRemovals::new(before))).note(position, self.version);
+            let removals = self.removals.get_or_insert_with(|| Box::new(LastRemovals::new(before)));
+            removals.note(position, version.max(removals.version(position)));
         }
         Some(record)
     }
@@ -279,12 +296,12 @@ impl SlotData {
     }
 
     /// Removes the key that is [due first](Self::first_due), or at most `fields_max` expired fields of it. None: nothing is due.
-    pub fn remove_one_expired(&mut self, log_time: LogTime, fields_max: usize) -> Option<Expired> {
+    pub fn remove_one_expired(&mut self, log_time: LogTime, fields_max: usize, removal: Removal) -> Option<Expired> {
         let ((database, record), now_ms) = (self.first_due(log_time)?, self.now_ms(log_time));
         let (position, bytes) = (record.position, record.key.clone());
         let key = FullKey::new(database, bytes.as_bytes());
         if record.is_expired(now_ms) {
-            return self.remove(position, key).map(Expired::Key);
+            return self.remove_as(position, key, removal).map(Expired::Key);
         }
         let removed = self.edit(position, key, log_time.get(), |value| {
             let count = Hash::of_mut(value).map_or(0, |hash| hash.remove_expired(now_ms, fields_max));
@@ -352,7 +369,7 @@ mod tests {
         }
         slot.set_expiry(same, FullKey::first(b"b"), at(200));
         assert_eq!(slot.next_expiry(), at(100));
-        let mut removed = |now_ms| match slot.remove_one_expired(LogTime(now_ms), 1)? {
+        let mut removed = |now_ms| match slot.remove_one_expired(LogTime(now_ms), 1, Removal::Write)? {
             Expired::Key(record) => Some(record.key.as_bytes().to_vec()),
             Expired::Fields(..) => None,
         };
@@ -390,11 +407,14 @@ mod tests {
         }
         slot.put(HashPosition(1), FullKey::first(b"h"), hash.into_value(), at(500), 0);
         assert_eq!((slot.next_expiry(), slot.sums(Database::FIRST).expiring), (at(100), 1));
-        assert!(matches!(slot.remove_one_expired(LogTime(105), 4), Some(Expired::Fields(_, 4))));
-        assert!(matches!(slot.remove_one_expired(LogTime(105), 4), Some(Expired::Fields(_, 2))));
-        assert!(slot.remove_one_expired(LogTime(105), 4).is_none());
+        assert!(matches!(slot.remove_one_expired(LogTime(105), 4, Removal::Write), Some(Expired::Fields(_, 4))));
+        assert!(matches!(slot.remove_one_expired(LogTime(105), 4, Removal::Write), Some(Expired::Fields(_, 2))));
+        assert!(slot.remove_one_expired(LogTime(105), 4, Removal::Write).is_none());
         assert_eq!(slot.next_expiry(), at(106));
-        assert!(matches!(slot.remove_one_expired(LogTime(109), 1), Some(Expired::Key(_))), "all fields are expired");
+        assert!(
+            matches!(slot.remove_one_expired(LogTime(109), 1, Removal::Write), Some(Expired::Key(_))),
+            "all fields are expired"
+        );
         assert_eq!(slot.sums(Database::FIRST), Sums::default());
     }
 

@@ -19,7 +19,7 @@ use super::limits::ValueLimits;
 use super::moves::{Changes, Moves};
 use super::record::{ExpireAt, HashPosition, Record};
 use super::reply_cache::ReplyCache;
-use super::slot_data::{Changed, Expired, SlotData};
+use super::slot_data::{Changed, Expired, Removal, SlotData};
 use super::slot_set::SlotSet;
 use super::totals::{Totals, Usage};
 use super::value::{Collection, Hash, Text, Value};
@@ -497,6 +497,10 @@ impl Keyspace {
 
     /// Takes a key out.
     pub(super) fn take(&mut self, key: &[u8]) -> Option<Record> {
+        self.take_as(key, Removal::Write)
+    }
+
+    fn take_as(&mut self, key: &[u8], removal: Removal) -> Option<Record> {
         // A slot is not copied for a key that is not there.
         self.peek(key)?;
         let key = self.selected(key);
@@ -505,7 +509,7 @@ impl Keyspace {
         self.note_replaced(slot, key);
         self.recorder.changed(key);
         self.blocking.note_removed(key);
-        self.change(slot, key.database, |data| data.remove(position, key))
+        self.change(slot, key.database, |data| data.remove_as(position, key, removal))
     }
 
     /// Removes a key if it is expired, or some of its fields that are: commands do not see the others, and sweeps
@@ -519,7 +523,8 @@ impl Keyspace {
         let (is_expired, expire_at) = (record.is_expired(now_ms), record.expire_at);
         let writer = self.recorder.writer.take();
         if is_expired {
-            self.remove(key);
+            let record = self.take_as(key, self.removal_by_expiry());
+            record.into_iter().for_each(|record| self.discard(record.into_value()));
             self.notify_expired(self.selected(key), expire_at);
         } else {
             self.edit_collection(key, |hash: &mut Hash| {
@@ -532,14 +537,14 @@ impl Keyspace {
 
     /// Removes at most `removals_max` expired keys and fields of a slot.
     pub(super) fn sweep(&mut self, slot: Slot, removals_max: u32) {
-        let (now, mut left) = (self.log_time, removals_max as usize);
+        let (now, mut left, removal) = (self.log_time, removals_max as usize, self.removal_by_expiry());
         while left > 0
             && !self.is_locked(slot)
             && let Some((database, record)) = self.slot(slot).and_then(|data| data.first_due(now))
         {
             let due = self.moves.notes(slot).then(|| record.key.clone());
             let before = due.and_then(|key| self.note_edit(slot, FullKey::new(database, key.as_bytes())));
-            match self.change(slot, database, |data| data.remove_one_expired(now, left)) {
+            match self.change(slot, database, |data| data.remove_one_expired(now, left, removal)) {
                 Some(Expired::Key(record)) => {
                     left -= 1;
                     let key = FullKey::new(database, record.key.as_bytes());

@@ -1,14 +1,15 @@
-//! Transactions: what `WATCH` reads, and how a logged transaction is applied.
+//! Transactions: how a logged transaction is applied.
 //!
 //! All or nothing: first the ownership of every slot that is touched, then the versions of the watched keys, and only
 //! then the requests, each by the same path as one that came alone. An error of one of them does not stop the others, as
 //! in Redis. All live in the entry's one log time.
 
 use super::apply::Applied;
-use super::call::{CommandResult, Commands, Read, ReadCall};
+use super::call::{Commands, Read};
 use super::error::EntryError;
 use super::random::Random;
 use super::store::Keyspace;
+use super::watch::{is_unchanged, watch};
 use crate::protocol::command::{Route, resolve, resolve_at};
 use crate::protocol::identity::Identity;
 use crate::protocol::reply::ReplyWriter;
@@ -18,17 +19,6 @@ use crate::topology::{Selection, Slot};
 
 /// The commands here.
 pub const COMMANDS: Commands = &[("watch", Read(watch))];
-
-/// `WATCH` as its shard answers it: the version of each key.
-fn watch(call: &mut ReadCall<'_>) -> CommandResult {
-    let keys = call.args.from(1);
-    call.reply.array(keys.len());
-    for key in keys {
-        let version = call.keyspace.version_of(call.selection.database, key).unwrap_or_default();
-        call.reply.integer(version as i64);
-    }
-    Ok(())
-}
 
 impl Keyspace {
     /// Applies a transaction; see the module.
@@ -63,7 +53,10 @@ impl Keyspace {
             self.within(database, |keyspace| keyspace.remove_if_expired(key));
         }
         let mut reply = ReplyWriter::new(out, resp3);
-        if transaction.watched().any(|(database, key, version)| self.version_of(database, key) != Some(version)) {
+        let holds = |(database, key, watched)| {
+            self.watch_state(database, key).is_some_and(|state| is_unchanged(watched, state))
+        };
+        if !transaction.watched().all(holds) {
             reply.null_array();
             return Applied::Reply;
         }

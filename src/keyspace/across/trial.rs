@@ -102,7 +102,7 @@ impl Keyspace {
             Operation::Version { database, key } => self.without_trace(&[database.slot(key)], |it| {
                 // A field that expired has changed its hash.
                 it.within(database, |it| it.remove_if_expired(key));
-                let version = it.version_of(database, key);
+                let version = it.watch_state(database, key);
                 version.map_or(OperationAnswer::Nothing, |version| OperationAnswer::Version { version })
             }),
             Operation::Lend { database, key, bytes_max } => {
