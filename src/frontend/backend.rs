@@ -20,7 +20,7 @@ use crate::protocol::command::{CommandError, CommandSpec, Merge};
 use crate::protocol::identity::CancelHow;
 use crate::protocol::request::Args;
 use crate::protocol::roster::RosterEntry;
-use crate::topology::{ShardName, Slot, Spread};
+use crate::topology::{Level, ShardName, Slot, Spread};
 
 /// Whether a request was taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -202,6 +202,14 @@ pub trait Backend: Sized + Debug + 'static {
     fn hold_reply(_side: &mut Frontend<Self>, _request: RequestKey, _reply: Vec<u8>) {
         unreachable!("no blanks are left: `has_blanks`");
     }
+
+    /// The feature level that requests from a proxy to its shards may use.
+    fn offered_level(&self) -> Level {
+        Level::FIRST
+    }
+
+    /// Tracks the [keys that the scripts of a request have read](crate::protocol::script::KeysRead), before the client gets the reply.
+    fn track_keys_read(_side: &mut Frontend<Self>, _request: RequestKey, _keys: &[u8]) {}
 
     /// Passes on an invalidation that a worker has sent by [`Action::Redirect`](super::Action::Redirect).
     fn take_redirected(_side: &mut Frontend<Self>, _redirected: Redirected) {}

@@ -44,6 +44,7 @@ pub mod scripted;
 pub mod scripts;
 pub mod server_stats;
 mod session;
+pub mod subscription_quota;
 pub mod sync;
 #[cfg(test)]
 mod tests;
@@ -341,6 +342,7 @@ impl<B: Backend> Frontend<B> {
             self.forget_former_monitors();
             self.flush_if_due();
             self.expire_held_jobs();
+            self.tick_offers();
             self.report();
         }
         // Each once: one that is stalled again by both of its reasons would be there twice as often with each tick.

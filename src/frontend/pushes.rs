@@ -12,13 +12,16 @@ impl<B: Backend> Frontend<B> {
     /// As [`Self::push`], but behind the replies that the client is owed; that to a blocking command may be overtaken.
     pub fn push_in_order(&mut self, key: u32, message: &[u8], shared: Option<&Bytes>) {
         let (client, limits) = (&self.clients[key as usize], &self.settings.limits);
-        if client.closing {
+        // A client that has closed its sending side is still owed what its unanswered requests publish.
+        if client.closing && (client.is_answered() || client.blocked.is_some()) {
             return;
         }
         let room =
             if self.unread_bytes < limits.outputs_bytes_max { UNREAD_BYTES_MAX } else { limits.output_bytes_max };
         if client.output.waiting_bytes() > room || client.in_flight_bytes > 2 * limits.in_flight_bytes_max {
-            tracing::warn!(client = client.id, "client disconnected: it does not read its messages");
+            if !client.closing {
+                tracing::warn!(client = client.id, "client disconnected: it does not read its messages");
+            }
             return self.dismiss_listener(key);
         }
         if client.is_answered() || client.blocked == Some(client.first) {

@@ -19,7 +19,7 @@ use crate::protocol::key_counts::DatabaseKeys;
 use crate::protocol::memcached::translate;
 use crate::protocol::reply::ReplyWriter;
 use crate::protocol::reply_scan::{is_error, is_null};
-use crate::protocol::script::split_trace;
+use crate::protocol::script::{split_keys_read, split_trace};
 
 /// The replies to all parts of a request, put together.
 #[derive(Debug)]
@@ -59,6 +59,12 @@ impl<B: Backend> Frontend<B> {
         let answer = large.as_deref().unwrap_or(body);
         if answer == NEEDS_LOCKS {
             return self.send_under_locks(key);
+        }
+        if matches!(self.requests[key].answer, Answer::Script(_) | Answer::Exec(_))
+            && let Some((keys, rest)) = split_keys_read(answer)
+        {
+            B::track_keys_read(self, key, keys);
+            return self.answer_specially(key, rest, large.as_ref().map(|large| large.slice_ref(rest)));
         }
         let mut reply = Vec::new();
         match std::mem::replace(&mut self.requests[key].answer, Answer::Plain) {

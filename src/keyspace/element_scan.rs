@@ -8,6 +8,7 @@ use super::call::{ErrorReply, Word, integer};
 use super::keys::scan_number;
 use crate::protocol::request::Args;
 use crate::protocol::{errors, glob};
+use crate::topology::Level;
 
 const COUNT_DEFAULT: u64 = 10;
 
@@ -21,14 +22,15 @@ pub fn scan_cursor(args: Args<'_>) -> Result<u64, ErrorReply> {
 pub struct ScanOptions<'a> {
     count: u64,
     pattern: Option<&'a [u8]>,
+    level: Level,
     /// NOVALUES, of HSCAN alone.
     pub no_values: bool,
 }
 
 impl<'a> ScanOptions<'a> {
-    /// The options in these arguments.
-    pub fn parse(args: Args<'a>) -> Result<Self, ErrorReply> {
-        let mut options = Self { count: COUNT_DEFAULT, pattern: None, no_values: false };
+    /// The options in these arguments, for a shard at this feature level.
+    pub fn parse(args: Args<'a>, level: Level) -> Result<Self, ErrorReply> {
+        let mut options = Self { count: COUNT_DEFAULT, pattern: None, level, no_values: false };
         let mut position = 3;
         while position < args.len() {
             let has_value = position + 1 < args.len();
@@ -56,18 +58,21 @@ impl<'a> ScanOptions<'a> {
         elements: impl Iterator<Item = (u64, T)>,
         all: bool,
         name: impl Fn(&T) -> &[u8],
-    ) -> (Vec<T>, u64) {
-        let (mut found, mut visited, mut last) = (Vec::new(), 0, None);
+    ) -> Result<(Vec<T>, u64), ErrorReply> {
+        let matcher = glob::Matcher::at_level(self.pattern, self.level);
+        let (mut found, mut visited, mut last, mut next) = (Vec::new(), 0, None, 0);
         for (position, element) in elements {
             if !all && visited >= self.count && last != Some(position) {
-                return (found, position);
+                next = position;
+                break;
             }
             (visited, last) = (visited + 1, Some(position));
-            if self.pattern.is_none_or(|pattern| glob::matches(pattern, name(&element))) {
+            if matcher.matches(name(&element)) {
                 found.push(element);
             }
         }
-        (found, 0)
+        matcher.finish()?;
+        Ok((found, next))
     }
 }
 
@@ -80,8 +85,8 @@ mod tests {
         let (mut bytes, mut spans) = (Vec::new(), Vec::new());
         write_array(&mut bytes, words.iter().copied());
         parse_array(&bytes, &mut spans).unwrap();
-        let options = ScanOptions::parse(Args::new(&bytes, &spans)).unwrap();
-        options.walk(elements.iter().copied(), false, |name| name.as_bytes())
+        let options = ScanOptions::parse(Args::new(&bytes, &spans), Level::NEWEST).unwrap();
+        options.walk(elements.iter().copied(), false, |name| name.as_bytes()).unwrap()
     }
 
     #[test]

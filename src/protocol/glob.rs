@@ -3,8 +3,21 @@
 //! `*`, `?`, `[abc]`, `[^a-c]`, `\` before any byte. An unclosed class ends with the pattern, a reversed range is turned
 //! around, no pattern but `*` and the empty one matches the empty text. Work is
 //! bounded by pattern times text (one star at a time is tried again, which for globs is enough).
+//!
+//! That product can take minutes, so patterns from clients are limited: a command that can fail matches by a [`Matcher`], and a pattern
+//! that is kept for later is checked by [`longest_retried_bytes`].
 
 use std::cell::Cell;
+
+use crate::topology::Level;
+
+/// The feature level from which apply limits the work of matching.
+pub const BOUNDED_FROM: Level = Level(2);
+/// The steps that a [`Matcher`] starts with. One step compares one byte of the pattern.
+const STEPS_AT_START: u64 = 1_000_000;
+/// The steps that it gains for each byte of text, so that ordinary patterns pass however much text there is.
+const STEPS_PER_BYTE: u64 = 32;
+const TOO_COSTLY: &str = "ERR the pattern takes too long to match: shorten the parts that follow a '*'";
 
 /// Redis matches a star by recursion, and with more of them nothing.
 const STARS_MAX: usize = 1000;
@@ -24,8 +37,9 @@ pub fn metered<R>(allowance: u64, work: impl FnOnce() -> R) -> (R, u64) {
 
 /// Whether `pattern` matches all of `text`.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
-    let Some(mut left) = ALLOWANCE.get() else { return matches_with::<false>(pattern, text, |_| true) };
-    let found = matches_with::<false>(pattern, text, |bytes| {
+    let Some(mut left) = ALLOWANCE.get() else { return matches_with::<false>(pattern, text, |_, _| true) };
+    let found = matches_with::<false>(pattern, text, |rest, is_at_end| {
+        let bytes = if is_at_end || rest.starts_with(b"[") { rest.len() } else { 1 };
         left = left.saturating_sub(bytes as u64);
         left > 0
     });
@@ -35,10 +49,99 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
 
 /// As [`matches()`], where ASCII letters match in either case.
 pub fn matches_nocase(pattern: &[u8], text: &[u8]) -> bool {
-    matches_with::<true>(pattern, text, |_| true)
+    matches_with::<true>(pattern, text, |_, _| true)
 }
 
-fn matches_with<const NOCASE: bool>(pattern: &[u8], text: &[u8], mut pay: impl FnMut(usize) -> bool) -> bool {
+/// Matches one pattern against the texts of one command, within a limit on the work.
+#[derive(Debug)]
+pub struct Matcher<'a> {
+    /// None matches everything.
+    pattern: Option<&'a [u8]>,
+    ignores_case: bool,
+    /// Zero once the limit is reached.
+    steps_left: Cell<u64>,
+}
+
+impl<'a> Matcher<'a> {
+    /// For matching outside of apply.
+    pub const fn new(pattern: &'a [u8]) -> Self {
+        Self { pattern: Some(pattern), ignores_case: false, steps_left: Cell::new(STEPS_AT_START) }
+    }
+
+    /// For a shard at this feature level.
+    pub fn at_level(pattern: Option<&'a [u8]>, level: Level) -> Self {
+        let steps = if level >= BOUNDED_FROM { STEPS_AT_START } else { u64::MAX };
+        Self { pattern, ignores_case: false, steps_left: Cell::new(steps) }
+    }
+
+    /// Lets ASCII letters match in either case.
+    #[must_use]
+    pub const fn ignoring_case(mut self) -> Self {
+        self.ignores_case = true;
+        self
+    }
+
+    /// Whether the pattern matches all of `text`. Past the limit nothing matches, and [`Self::finish`] fails.
+    pub fn matches(&self, text: &[u8]) -> bool {
+        let Some(pattern) = self.pattern else { return true };
+        if !self.ignores_case && ALLOWANCE.get().is_some() {
+            // A script pays for the work instead.
+            return matches(pattern, text);
+        }
+        if self.steps_left.get() == 0 {
+            return false;
+        }
+        let mut left = self.steps_left.get().saturating_add(STEPS_PER_BYTE * (text.len() as u64 + 1));
+        let pay = |rest: &[u8], is_at_end: bool| {
+            let bytes = match rest {
+                _ if is_at_end => rest.iter().take_while(|byte| **byte == b'*').count(),
+                [b'[', ..] => element_bytes(rest),
+                _ => 1,
+            };
+            left = left.saturating_sub(bytes as u64);
+            left > 0
+        };
+        let found = match self.ignores_case {
+            true => matches_with::<true>(pattern, text, pay),
+            false => matches_with::<false>(pattern, text, pay),
+        };
+        self.steps_left.set(left);
+        found
+    }
+
+    /// Checks that all answers were true.
+    ///
+    /// # Errors
+    /// The error for the client, if the limit was reached.
+    pub const fn finish(&self) -> Result<(), &'static str> {
+        if self.steps_left.get() == 0 { Err(TOO_COSTLY) } else { Ok(()) }
+    }
+}
+
+/// The length of the longest part between a star and the next star or the end. Matching takes at most that many steps for each byte of
+/// text, in addition to one pass over the pattern.
+pub fn longest_retried_bytes(mut pattern: &[u8]) -> usize {
+    let (mut longest, mut part) = (0, None);
+    while let [first, ..] = pattern {
+        let bytes = element_bytes(pattern);
+        part = if *first == b'*' { Some(0) } else { part.map(|part| part + bytes) };
+        longest = longest.max(part.unwrap_or(0));
+        pattern = &pattern[bytes..];
+    }
+    longest
+}
+
+/// The length of the first element of a pattern.
+fn element_bytes(pattern: &[u8]) -> usize {
+    match pattern {
+        [b'[', class @ ..] => pattern.len() - match_class::<false>(class, 0).1.len(),
+        [b'\\', _, ..] => 2,
+        _ => 1,
+    }
+}
+
+/// Before each step `pay` gets the rest of the pattern, and whether the text is at its end. It can stop the match.
+fn matches_with<const NOCASE: bool>(pattern: &[u8], text: &[u8], mut pay: impl FnMut(&[u8], bool) -> bool) -> bool {
     if text.is_empty() {
         return pattern.is_empty() || pattern == b"*";
     }
@@ -47,7 +150,7 @@ fn matches_with<const NOCASE: bool>(pattern: &[u8], text: &[u8], mut pay: impl F
     // What follows the last star, and the text that it was last tried on.
     let mut retry: Option<(&[u8], &[u8])> = None;
     loop {
-        if !pay(if unread.is_empty() || rest.starts_with(b"[") { rest.len() } else { 1 }) {
+        if !pay(rest, unread.is_empty()) {
             return false;
         }
         if unread.is_empty() {
@@ -81,15 +184,18 @@ fn match_one<const NOCASE: bool>(pattern: &[u8], byte: u8) -> Option<&[u8]> {
     let (literal, after) = match pattern {
         [] => return None,
         [b'?', after @ ..] => return Some(after),
-        [b'[', class @ ..] => return match_class::<NOCASE>(class, byte),
+        [b'[', class @ ..] => {
+            let (found, after) = match_class::<NOCASE>(class, byte);
+            return found.then_some(after);
+        }
         [b'\\', escaped, after @ ..] => (escaped, after),
         [literal, after @ ..] => (literal, after),
     };
     (fold::<NOCASE>(*literal) == fold::<NOCASE>(byte)).then_some(after)
 }
 
-/// A class from behind its opening bracket.
-fn match_class<const NOCASE: bool>(class: &[u8], byte: u8) -> Option<&[u8]> {
+/// Whether a class, from behind its opening bracket, matches the byte; and the pattern behind it.
+fn match_class<const NOCASE: bool>(class: &[u8], byte: u8) -> (bool, &[u8]) {
     let (negated, mut rest) = match class {
         [b'^', rest @ ..] => (true, rest),
         rest => (false, rest),
@@ -118,7 +224,7 @@ fn match_class<const NOCASE: bool>(class: &[u8], byte: u8) -> Option<&[u8]> {
             }
         };
     }
-    (found != negated).then_some(rest)
+    (found != negated, rest)
 }
 
 fn fold<const NOCASE: bool>(byte: u8) -> u8 {
@@ -190,10 +296,35 @@ mod tests {
         assert!(!matches(pattern.as_bytes(), "a".repeat(50_000).as_bytes()));
     }
 
+    #[test]
+    fn a_matcher_fails_on_a_costly_pattern_and_passes_any_amount_of_ordinary_text() {
+        let (costly, text) = (format!("*{}b", "a".repeat(5_000)), vec![b'a'; 60_000]);
+        let matcher = Matcher::new(costly.as_bytes());
+        assert!(matcher.matches(&costly.as_bytes()[1..]) && matcher.finish().is_ok());
+        assert!(!matcher.matches(&text));
+        assert_eq!(matcher.finish(), Err(TOO_COSTLY));
+
+        let matcher = Matcher::new(b"*[a-c][a-c]x");
+        matcher.steps_left.set(1);
+        assert!(!matcher.matches(&text) && matcher.matches(b"abx") && matcher.finish().is_ok());
+        assert_eq!(Matcher::at_level(Some(b"*"), Level(1)).steps_left.get(), u64::MAX);
+    }
+
+    #[test]
+    fn only_real_stars_begin_a_retried_part() {
+        for (pattern, bytes) in
+            [("prefix", 0), ("prefix*", 0), ("a*bcd*ef", 3), ("*a[*]b", 5), ("*a\\*b", 4), ("*[ab", 3)]
+        {
+            assert_eq!(longest_retried_bytes(pattern.as_bytes()), bytes, "{pattern}");
+        }
+    }
+
     proptest! {
         #[test]
         fn no_bytes_make_it_panic(pattern in "[ab*?\\[\\]^\\\\-]{0,12}", text in "[ab\\]^-]{0,12}") {
-            let _ = matches(pattern.as_bytes(), text.as_bytes());
+            let (pattern, text) = (pattern.as_bytes(), text.as_bytes());
+            prop_assert_eq!(Matcher::new(pattern).matches(text), matches(pattern, text));
+            prop_assert!(longest_retried_bytes(pattern) <= pattern.len());
         }
 
         #[test]

@@ -71,6 +71,9 @@ fn listeners_at_one_proxy_hear_what_happens_at_another() {
     events(&mut writer, &there);
     caches(&mut writer, &there);
     redirects(&mut writer, &there);
+    own_messages(&there);
+    undeclared_keys(&mut writer, &there);
+    limits(&mut writer, &there);
     Line::to(&cluster.nodes["n1"].address).send("SUBSCRIBE a").gets("ERR messages need a proxy");
 
     let mut deaf = Line::to(&there);
@@ -160,6 +163,93 @@ fn caches(writer: &mut Line, there: &str) {
     cache.gets(">[invalidate [{k}a {k}b]]");
     writer.send("FLUSHALL").gets("OK");
     cache.gets(">[invalidate nil]");
+}
+
+/// As with Redis, a change of subscriptions takes effect after the requests before it.
+fn own_messages(there: &str) {
+    let mut client = Line::resp3(there);
+    let script = r#"EVAL "return redis.call('publish','own','x')" 1 k"#;
+    for (prefix, publish, replies) in [
+        ("", "PUBLISH own x", "1; >[message own x]"),
+        ("p", "PUBLISH own x", "1; >[pmessage own own x]"),
+        ("s", "SPUBLISH own x", "1; >[smessage own x]"),
+        ("", script, "0; >[message own x]"),
+        ("", "MULTI;PUBLISH own x;EXEC", "OK; QUEUED; [1]; >[message own x]"),
+    ] {
+        for (end, confirmation) in [
+            (format!("{prefix}unsubscribe own"), format!(">[{prefix}unsubscribe own 0]")),
+            ("RESET".into(), "RESET".into()),
+        ] {
+            client.send(&format!("{prefix}subscribe own;{publish};{end};HELLO 3"));
+            client.gets(&format!(">[{prefix}subscribe own 1]; {replies}; {confirmation}"));
+            client.read();
+        }
+    }
+    for (publish, count) in [("PUBLISH own x", 1), (script, 0)] {
+        client.send(&format!("SUBSCRIBE own;MULTI;{publish};UNSUBSCRIBE own;PUBLISH own late;EXEC"));
+        client.gets(">[subscribe own 1]; OK; QUEUED; QUEUED; QUEUED");
+        client.gets(&format!("[{count} >[unsubscribe own 0] 0]; >[message own x]"));
+    }
+    client.send("MULTI;PUBLISH own early;SUBSCRIBE own;PUBLISH own x;EXEC");
+    client.gets("OK; QUEUED; QUEUED; QUEUED; [0 >[subscribe own 1] 1]; >[message own x]");
+    client.send("PUBLISH own x;QUIT").gets("1; >[message own x]; OK");
+
+    let mut client = Line::resp3(there);
+    client.send("SUBSCRIBE half;PUBLISH half x").0.get_ref().shutdown(std::net::Shutdown::Write).unwrap();
+    client.gets(">[subscribe half 1]; 1; >[message half x]");
+}
+
+/// Some of the keys are on the shard of the declared one, and some on the other.
+fn undeclared_keys(writer: &mut Line, there: &str) {
+    let mut cache = Line::resp3(there);
+    cache.send("CLIENT TRACKING ON").gets("OK");
+    let get = r#""return redis.call('get',ARGV[1])""#;
+    for number in 0..6 {
+        for (way, (before, after, replies)) in [
+            (format!("EVAL {get} 1 declared"), "", "nil"),
+            (format!("EVAL_RO {get} 1 declared"), "", "nil"),
+            (format!("EVAL_RO {get} 0"), "", "nil"),
+            (format!("MULTI;EVAL {get} 1 declared"), ";PING;EXEC", "OK; QUEUED; QUEUED; [nil PONG]"),
+        ]
+        .iter()
+        .enumerate()
+        {
+            let key = format!("undeclared{way}:{number}");
+            cache.send(&format!("{before} {key}{after}")).gets(replies);
+            writer.send(&format!("SET {key} 1")).gets("OK");
+            cache.gets(&format!(">[invalidate [{key}]]"));
+        }
+    }
+}
+
+fn limits(writer: &mut Line, there: &str) {
+    let send = |line: &mut Line, words: &[&str]| {
+        line.0.get_mut().write_all(&redis::cmd(words[0]).arg(&words[1..]).get_packed_command()).unwrap();
+    };
+    let mut client = Line::resp3(there);
+    let (name, too_long) = ("a".repeat(5_000), "a".repeat(70_000));
+    let costly = format!("*{}b", "a".repeat(1_000));
+    let numbers: Vec<String> = (0..=10_000).map(|number| number.to_string()).collect();
+    let patterns: Vec<&str> = ["PSUBSCRIBE"].into_iter().chain(numbers.iter().map(String::as_str)).collect();
+    let slow = "ERR the pattern takes too long to match";
+    let class = format!("*[{}]!", "!".repeat(1 << 20));
+    for (words, reply) in [
+        (&patterns[..], "ERR too many subscriptions: the limit of one connection is 10000 patterns"),
+        (&["PSUBSCRIBE", "fine", &costly], "ERR a part of the pattern after a '*' is larger"),
+        (&["SUBSCRIBE", &too_long], "ERR the channel's name is larger"),
+        (&["PUBLISH", &too_long, "x"], "ERR the channel's name is larger"),
+        (&["EVAL", "return redis.call('publish',ARGV[1],'x')", "0", &too_long], "ERR the channel's name is larger"),
+        (&["SUBSCRIBE", &name], &format!(">[subscribe {name} 1]")),
+        (&["PUBSUB", "CHANNELS", &costly], slow),
+        (&["CONFIG", "GET", &class], slow),
+        (&["SADD", &name, &name], "1"),
+        (&["SSCAN", &name, "0", "MATCH", &costly], slow),
+    ] {
+        send(&mut client, words);
+        client.gets(reply);
+    }
+    send(writer, &["KEYS", &costly]);
+    assert!(writer.read().contains("the pattern takes too long to match"));
 }
 
 /// Of so many connections some are another worker's than the one that hears for them.

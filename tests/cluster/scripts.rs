@@ -115,7 +115,7 @@ fn scripts_find_their_shard_and_do_without_the_other() {
     cmd("FUNCTION").arg("RESTORE").arg(dump).arg("REPLACE").exec(&mut other).unwrap();
     talk(&second, &[(&["EVALSHA", &sha, "1", "k0"], "-NOSCRIPT"), (&["FCALL", "f", "0"], ":1")]);
 
-    // The first proxy has not heard from the registry since its flush, and never will.
+    // The first proxy has not heard from the registry since its flush, and cannot now.
     let is_of_a = |key: &str| {
         let found = cluster.run(&["where", key, "--json"]).stdout;
         serde_json::from_slice::<serde_json::Value>(&found).unwrap()["shard"] == "a"
@@ -124,6 +124,34 @@ fn scripts_find_their_shard_and_do_without_the_other() {
     let key = keys.iter().find(|key| is_of_a(key) != has_registry).unwrap();
     cluster.nodes.get_mut(if has_registry { "n1" } else { "n2" }).unwrap().kill();
     talk(&first, &[(&["EVAL", &get, "1", key], ":3"), (&["EVALSHA", &sha, "1", key], ":3")]);
+    // It shares the script when the registry is back.
+    cluster.start_node(if has_registry { "n1" } else { "n2" });
+    until("the shared script", || {
+        cmd("EVALSHA").arg(&sha).arg(1).arg(key).exec(&mut other).map_err(|it| it.to_string())
+    });
+    cluster.end();
+}
+
+#[test]
+fn a_script_given_to_one_proxy_is_known_at_another_at_once() {
+    let mut cluster = Cluster::start(3, &[ALL, ALL], &[]);
+    cluster.start_proxy(&[]);
+    let [first, second] = [0, 1].map(|at| cluster.proxies[at].address.clone());
+    let scripts: Vec<(String, String)> = (0..20).map(|number| long(&format!("return {number}"))).collect();
+    for (number, (source, sha)) in scripts.iter().enumerate() {
+        let reply = format!(":{number}");
+        match number % 3 {
+            0 => talk(&first, &[(&["EVAL", source, "1", "k"], &reply)]),
+            1 => talk(&first, &[(&["EVAL_RO", source, "0"], &reply)]),
+            _ => talk(&first, &[(&["MULTI"], "+OK"), (&["EVAL", source, "0"], "+QUEUED"), (&["EXEC"], "*1|:")]),
+        }
+        talk(&second, &[(&["SCRIPT", "EXISTS", sha], "*1|:1"), (&["EVALSHA", sha, "1", "k"], &reply)]);
+    }
+    let ((source, sha), (last, last_sha)) = (&scripts[0], long("return 20"));
+    talk(&first, &[(&["EVAL", &last, "0"], ":20"), (&["SCRIPT", "FLUSH"], "+OK")]);
+    talk(&second, &[(&["EVALSHA", &last_sha, "0"], "-NOSCRIPT"), (&["EVALSHA", sha, "0"], "-NOSCRIPT")]);
+    talk(&second, &[(&["EVAL", source, "0"], ":0")]);
+    talk(&first, &[(&["EVALSHA", sha, "0"], ":0")]);
     cluster.end();
 }
 

@@ -112,3 +112,22 @@ fn after_a_failover_and_after_an_edit_clients_subscribe_again() {
         assert_eq!(client.reply(), format!("*3 $7 message $1 {channel} $1 2"));
     }
 }
+
+#[test]
+fn a_client_hears_its_own_message_before_its_subscription_ends() {
+    let (_servers, proxy) = two_groups();
+    let mut client = proxy.client();
+    assert!(client.ask("HELLO 3").starts_with("%7"));
+    // The message takes longer on its connection than the reply does on another.
+    let large = "x".repeat(1 << 20);
+    for _ in 0..5 {
+        assert_eq!(client.ask("SUBSCRIBE own"), ">3 $9 subscribe $3 own :1");
+        client.send(&format!("PUBLISH own {large}"));
+        client.send("UNSUBSCRIBE own");
+        let heard = [client.reply(), client.reply()];
+        assert!(heard.iter().any(|reply| reply.starts_with(">3 $7 message $3 own")));
+        assert_eq!(client.reply(), ">3 $11 unsubscribe $3 own :0");
+    }
+    let patterns: Vec<String> = (0..=10_000).map(|number| number.to_string()).collect();
+    assert!(client.ask(&format!("PSUBSCRIBE {}", patterns.join(" "))).starts_with("-ERR too many subscriptions"));
+}

@@ -52,6 +52,7 @@ impl Call<'_, '_> {
 
     fn command_list(&mut self) {
         let args = self.args;
+        let matcher = glob::Matcher::new(args.get(args.len() - 1)).ignoring_case();
         let wanted: Box<dyn Fn(&CommandSpec) -> bool + '_> = match args.len() {
             2 => Box::new(|_| true),
             5 if args.is(2, "filterby") && args.is(3, "module") => Box::new(|_| false),
@@ -60,12 +61,15 @@ impl Call<'_, '_> {
                 Box::new(move |spec| category.is_some_and(|category| spec.categories.has(category)))
             }
             5 if args.is(2, "filterby") && args.is(3, "pattern") => {
-                Box::new(move |spec| glob::matches_nocase(args.get(4), spec.name.as_bytes()))
+                Box::new(|spec| matcher.matches(spec.name.as_bytes()))
             }
             _ => return self.reply.error(errors::SYNTAX),
         };
         let with_subcommands = all().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
         let names: Vec<_> = with_subcommands.filter(|spec| wanted(spec)).map(|spec| spec.name).collect();
+        if let Err(error) = matcher.finish() {
+            return self.reply.error(error);
+        }
         self.reply.array(names.len());
         names.iter().for_each(|name| self.reply.bulk(name.as_bytes()));
     }
@@ -89,6 +93,9 @@ impl Call<'_, '_> {
         let mut keys = Vec::new();
         while let Some((position, flags)) = positions.next_with_flags() {
             keys.push((inner.get(position), spec.exact_flags(inner, flags)));
+        }
+        if spec.miscounts_keys(inner) {
+            keys.clear();
         }
         if keys.is_empty() && !spec.flags.has(Flag::NoMandatoryKeys) {
             return self.reply.error("ERR Invalid arguments specified for command");

@@ -33,8 +33,9 @@ impl Call<'_, '_> {
         let mut found: Vec<(&'static str, &[u8], String)> = Vec::new();
         for wanted in self.args.from(2) {
             let is_pattern = wanted.iter().any(|byte| b"[*?".contains(byte));
+            let matcher = glob::Matcher::new(wanted).ignoring_case();
             let fits = |name: &str| match is_pattern {
-                true => !is_hidden(name) && glob::matches_nocase(wanted, name.as_bytes()),
+                true => !is_hidden(name) && matcher.matches(name.as_bytes()),
                 false => name.as_bytes().eq_ignore_ascii_case(wanted),
             };
             for (name, own) in server_state.parameters.values(fits) {
@@ -43,6 +44,9 @@ impl Call<'_, '_> {
                 if found.iter().all(|(known, ..)| *known != name) {
                     found.push((name, if is_pattern { name.as_bytes() } else { wanted }, value));
                 }
+            }
+            if let Err(error) = matcher.finish() {
+                return self.reply.error(error);
             }
         }
         self.reply.map(found.len());

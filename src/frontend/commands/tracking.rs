@@ -8,6 +8,8 @@ use crate::protocol::request::Args;
 
 /// Prefixes of one client. Each is compared with every other, and with every key that changes.
 const PREFIXES_MAX: usize = 1_000;
+/// No key is longer.
+const PREFIX_BYTES_MAX: usize = 64 << 10;
 
 /// What stands behind `ON` or `OFF`.
 #[derive(Default)]
@@ -73,6 +75,9 @@ impl<'a> Options<'a> {
         let mut prefixes = before.map(|tracking| tracking.prefixes.clone()).unwrap_or_default();
         if prefixes.len() + self.prefixes.len() > PREFIXES_MAX {
             return Err(format!("ERR a client can track {PREFIXES_MAX} prefixes at most"));
+        }
+        if self.prefixes.iter().any(|prefix| prefix.len() > PREFIX_BYTES_MAX) {
+            return Err(errors::too_large("the prefix", PREFIX_BYTES_MAX));
         }
         for (at, prefix) in self.prefixes.iter().enumerate() {
             let existing = prefixes.iter().map(|other| ("an existing", &**other));

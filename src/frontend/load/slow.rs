@@ -182,7 +182,7 @@ impl<B: Backend> Frontend<B> {
             Answer::Part(whole) if !self.lacks_one_part(*whole) => return,
             // The requests of a transaction took their time together.
             Answer::Exec(_) => EXEC,
-            Answer::Script(ScriptAnswer::Lookup) => return,
+            Answer::Script(ScriptAnswer::Lookup | ScriptAnswer::Offers) => return,
             Answer::Script(ScriptAnswer::Call(callee)) => {
                 named = as_named(request.command.id(), callee, bytes).unwrap_or_default();
                 &named

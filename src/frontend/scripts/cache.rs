@@ -5,10 +5,10 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
-use std::sync::atomic::{AtomicU32, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::protocol::script::{CallHead, ScriptFlags, Sha};
+use crate::protocol::script::{CallHead, ScriptFlags, Sha, ShareOutcome};
 
 /// Past one of these, the half that was not called for the longest is forgotten. Some programs write their data into their scripts.
 const SCRIPTS_MAX: usize = 10_000;
@@ -31,6 +31,10 @@ pub struct Callee {
     /// A `SCRIPT FLUSH` before this date does not concern it.
     given_ms: AtomicU64,
     used_ms: AtomicU64,
+    /// When the registry last confirmed that it has the script; zero if it has not.
+    shared_ms: AtomicU64,
+    /// Whether the registry may evict it unless it is told of its use.
+    is_evictable: AtomicBool,
     /// Whether it joins strings, as a script does that makes the names of keys.
     joins_strings: bool,
     /// How many more calls go alone, to see whether it keeps to its keys; or [`STRAYS`].
@@ -48,6 +52,8 @@ impl Callee {
             function,
             given_ms: AtomicU64::new(0),
             used_ms: AtomicU64::new(0),
+            shared_ms: AtomicU64::new(0),
+            is_evictable: AtomicBool::new(false),
             joins_strings,
             probation,
         }
@@ -81,6 +87,23 @@ impl Callee {
 
     pub(super) fn note_given(&self, date_ms: u64) {
         advance(&self.given_ms, date_ms);
+    }
+
+    pub(super) fn given_ms(&self) -> u64 {
+        self.given_ms.load(Relaxed)
+    }
+
+    pub(super) fn shared_ms(&self) -> Option<u64> {
+        Some(self.shared_ms.load(Relaxed)).filter(|date_ms| *date_ms > 0)
+    }
+
+    pub(super) fn is_evictable(&self) -> bool {
+        self.is_evictable.load(Relaxed)
+    }
+
+    pub(super) fn note_shared(&self, outcome: ShareOutcome, date_ms: u64) {
+        self.shared_ms.store(if outcome == ShareOutcome::Missing { 0 } else { date_ms }, Relaxed);
+        self.is_evictable.store(outcome == ShareOutcome::Shared, Relaxed);
     }
 
     pub(super) fn note_used(&self, date_ms: u64) {
@@ -145,6 +168,15 @@ impl ScriptCache {
         let mut scripts = self.lock();
         if self.flushed_ms.fetch_max(date_ms, SeqCst) < date_ms {
             self.retain(&mut scripts, |script| script.given_ms.load(Relaxed) > date_ms);
+            scripts.by_sha.values().for_each(|script| script.note_shared(ShareOutcome::Missing, 0));
+        }
+    }
+
+    pub(super) fn forget(&self, sha: Sha) {
+        let mut scripts = self.lock();
+        if let Some(script) = scripts.by_sha.remove(&sha) {
+            scripts.bytes -= script.source.len();
+            self.generation.fetch_add(1, SeqCst);
         }
     }
 

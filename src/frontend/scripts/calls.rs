@@ -9,6 +9,7 @@ use std::sync::Arc;
 use super::super::Frontend;
 use super::super::across::Destination;
 use super::super::backend::{Backend, Taken};
+use super::super::listening::TrackingMode;
 use super::super::request::{Answer, Request, RequestKey, State};
 use super::super::route::Place;
 use super::{Callee, NotSent, ScriptAnswer};
@@ -16,7 +17,9 @@ use crate::protocol::command::{CommandId, CommandSpec, Flag};
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::request::{Args, parse_array, write_array};
-use crate::protocol::script::{CallHead, NO_FUNCTION, NO_SCRIPT, SHORT_SOURCE_BYTES_MAX, ScriptFlags, Sha};
+use crate::protocol::script::{
+    CallHead, KEYS_READ_FROM, NO_FUNCTION, NO_SCRIPT, SHORT_SOURCE_BYTES_MAX, ScriptFlags, Sha,
+};
 use crate::topology::Slot;
 use crate::topology::slot::hash_tag;
 
@@ -59,6 +62,8 @@ impl<B: Backend> Frontend<B> {
             home: (key_count == 0 && !(in_multi && is_unplaced)).then(|| database.slot(&callee.sha.hex())),
             may_move: is_unplaced && !in_multi && self.backend.forwards_calls(),
             is_traced: !in_multi && self.is_monitored(),
+            reports_reads: client.session.tracking().is_some_and(|it| it.mode != TrackingMode::Broadcast)
+                && self.backend.offered_level() >= KEYS_READ_FROM,
             may_lock: self.backend.coordinates() == Some(true),
             shortage: None,
             function: &callee.function,
@@ -72,6 +77,7 @@ impl<B: Backend> Frontend<B> {
             return Ok(self.send_call(key, spec, args, (&head, goes_alone), &callee));
         }
         self.clients[key as usize].session.transaction_mut().scripts.goes_alone |= goes_alone;
+        self.share_script(key, spec, &callee);
         Ok(self.queue_call(key, spec, args, head))
     }
 
@@ -137,6 +143,7 @@ impl<B: Backend> Frontend<B> {
             Ok(destination) => destination,
             Err(taken) => return taken,
         };
+        self.share_script(key, spec, callee);
         let request_key = self.claim_whole(key, spec, args.bytes().len());
         self.set_write(request_key, !head.read_only);
         let request = &mut self.requests[request_key];

@@ -3,7 +3,7 @@
 //! A client whose request needs the answer is not read meanwhile, so nothing overtakes that request. While scripts are called the registry
 //! is asked twice a second beside them. If it does not answer, what is known stays in use: its shard may be down while others serve.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,12 +12,15 @@ use super::super::request::Answer;
 use super::super::route::Place;
 use super::super::{Frontend, NOBODY};
 use super::cache::{CacheIndex, Callee};
+use super::sharing::ShareQueue;
 use super::{NotSent, ScriptAnswer};
 use crate::net::{Moment, RoundTrip};
 use crate::protocol::command::lookup;
 use crate::protocol::errors;
 use crate::protocol::frame::ReadLevel;
-use crate::protocol::script::{LibraryRecord, LookupReply, ScriptError, ScriptFlags, Sha, registry_slot, write_lookup};
+use crate::protocol::script::{
+    LibraryRecord, LookupReply, ScriptError, ScriptFlags, Sha, ShareOutcome, registry_slot, write_lookup,
+};
 
 /// How long it may take until what another process changed is seen here.
 const FRESH_FOR: Duration = Duration::from_secs(1);
@@ -28,6 +31,9 @@ const PATIENCE: Duration = Duration::from_millis(250);
 #[derive(Debug, Default)]
 pub struct RegistryView {
     pub(super) scripts: CacheIndex,
+    pub(super) shares: ShareQueue,
+    /// The scripts that the last lookup found. They may be more than the cache holds.
+    found: BTreeSet<Sha>,
     /// By their names in lower case.
     pub(super) functions: BTreeMap<Vec<u8>, Arc<Callee>>,
     /// Of the libraries.
@@ -95,6 +101,12 @@ impl<B: Backend> Frontend<B> {
         Err(NotSent::Later)
     }
 
+    /// Whether the lookup that a client has waited for found a script.
+    pub(super) fn was_found(&self, client: u32, sha: Sha) -> bool {
+        let waiter = self.registry.waiters.get(&self.clients[client as usize].id);
+        waiter.is_some_and(|it| matches!(it.stage, Stage::Answered(Ok(())))) && self.registry.found.contains(&sha)
+    }
+
     /// A client's request is taken: what it heard says nothing about its next one.
     pub(super) fn end_lookup_wait(&mut self, id: u64) {
         self.registry.waiters.remove(&id);
@@ -156,12 +168,15 @@ impl<B: Backend> Frontend<B> {
         let (wall_ms, cache, view) = (self.wall().get(), &self.server_state.scripts, &mut self.registry);
         view.changes = view.open.map_or(view.changes, |(_, changes)| changes);
         cache.hear_of_flush(reply.flushed_ms);
+        view.found.clear();
         for source in &reply.sources {
             let flags = ScriptFlags::of_script(source).unwrap_or_default();
             let script = Callee::new(Sha::of(source), (*source).into(), flags, Vec::new());
             script.note_given(reply.flushed_ms + 1);
             script.note_used(wall_ms);
-            cache.add(script);
+            // The reply does not say whether it was loaded. The first offer finds out.
+            script.note_shared(ShareOutcome::Shared, wall_ms);
+            view.found.insert(cache.add(script).sha);
         }
         if view.version.replace(reply.version) == Some(reply.version) {
             return;

@@ -1,11 +1,12 @@
 //! `EVAL`, `EVALSHA`, `FCALL`, `SCRIPT` and `FUNCTION` before Pontoon's own shards (docs/internals/scripts.md).
 //!
 //! What a client names is found here (`cache`, `lookup`), and sent as a [call](crate::protocol::script::CallHead) (`calls`). So a syntax
-//! error or an unknown SHA reaches no log. `SCRIPT` and `FUNCTION` go to the shard of the registry.
+//! error or an unknown SHA reaches no log. `SCRIPT` and `FUNCTION` go to the shard of the registry, and so do the scripts of `EVAL` (`sharing`).
 
 mod cache;
 mod calls;
 mod lookup;
+mod sharing;
 
 use std::sync::Arc;
 
@@ -23,7 +24,7 @@ use crate::protocol::command::CommandSpec;
 use crate::protocol::reply::ReplyWriter;
 use crate::protocol::reply_scan::is_error;
 use crate::protocol::request::Args;
-use crate::protocol::script::{ScriptError, ScriptFlags, Sha, read_elsewhere, registry_slot};
+use crate::protocol::script::{ScriptError, ScriptFlags, Sha, TOO_MANY_SCRIPTS, read_elsewhere, registry_slot};
 
 /// What is done with a shard's answer.
 #[derive(Debug)]
@@ -32,6 +33,10 @@ pub enum ScriptAnswer {
     Call(Arc<Callee>),
     /// It tells what the registry has. No client gets it.
     Lookup,
+    /// It tells which scripts the registry has taken. No client gets it.
+    Offers,
+    /// It is that of a `SCRIPT LOAD` of a script that was not known here.
+    Loaded(Sha),
     /// Libraries were changed.
     Changed,
     /// All scripts are gone.
@@ -60,6 +65,8 @@ impl<B: Backend> Frontend<B> {
         let result = match spec.name {
             _ if !spec.keys.is_empty() => self.take_call(key, spec, args),
             "script|exists" => self.take_exists(key, args),
+            // The flush must not overtake the offer of an earlier `EVAL`.
+            "script|flush" if self.must_drain(key) => Err(NotSent::Later),
             "script|load" => self.take_load(key, spec, args),
             _ => Ok(self.take_for_registry(key, spec, args)),
         };
@@ -120,14 +127,19 @@ impl<B: Backend> Frontend<B> {
         let mut reply = Vec::new();
         let mut writer = ReplyWriter::new(&mut reply, false);
         writer.array(args.len() - 2);
-        args.from(2).for_each(|sha| writer.boolean(Sha::parse(sha).and_then(|sha| self.known_script(sha)).is_some()));
+        for sha in args.from(2).map(Sha::parse) {
+            writer.boolean(sha.is_some_and(|sha| self.known_script(sha).is_some() || self.was_found(key, sha)));
+        }
         Ok(self.reply_or_queue(key, |out| out.append(&mut reply)))
     }
 
     /// In a transaction the script is stored at once, so that the transaction need not be of the registry's shard.
     fn take_load(&mut self, key: u32, spec: &CommandSpec, args: Args<'_>) -> Result<Taken, NotSent> {
-        self.given_script(key, args.get(2))?;
-        let answer = self.clients[key as usize].session.in_multi().then_some(ScriptAnswer::Queued);
+        let script = self.given_script(key, args.get(2))?;
+        let answer = match self.clients[key as usize].session.in_multi() {
+            true => Some(ScriptAnswer::Queued),
+            false => script.shared_ms().is_none().then_some(ScriptAnswer::Loaded(script.sha)),
+        };
         Ok(self.send_to_registry(key, spec, args, true, answer))
     }
 
@@ -159,8 +171,10 @@ impl<B: Backend> Frontend<B> {
         let request = self.prepare(key, spec, args.bytes(), None);
         self.set_write(request, write);
         if let Some(answer) = answer {
+            if !matches!(answer, ScriptAnswer::Loaded(_)) {
+                self.await_answer(request);
+            }
             self.requests[request].answer = Answer::Script(answer);
-            self.await_answer(request);
         }
         self.launch(request, Place { shard, slot: Some(slot), many: false });
         Taken::Yes
@@ -188,6 +202,17 @@ impl<B: Backend> Frontend<B> {
                 self.requests.free(key);
                 self.lookup_answered(answer);
                 false
+            }
+            ScriptAnswer::Offers => {
+                self.requests.free(key);
+                self.offers_answered(answer);
+                false
+            }
+            ScriptAnswer::Loaded(sha) => {
+                if answer.strip_prefix(b"-").is_some_and(|error| error.starts_with(TOO_MANY_SCRIPTS.as_bytes())) {
+                    self.server_state.scripts.forget(sha);
+                }
+                true
             }
             ScriptAnswer::Changed | ScriptAnswer::Flushed => {
                 self.server_state.scripts.note_change();

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use super::super::apply::ReadAt;
 use super::super::scripts::{RemoteRun, ScriptStop};
 use super::super::store::Keyspace;
+use super::super::watch::is_unchanged;
 use super::commands::{AcrossCall, PendingReply};
 use super::parts::{Asked, AttemptPart, Halt, Parts, Purpose};
 use crate::planted::{self, Bug};
@@ -17,7 +18,7 @@ use crate::protocol::command::{CommandSpec, Flag, Route, resolve_at};
 use crate::protocol::errors;
 use crate::protocol::reply::ReplyWriter;
 use crate::protocol::request::{Args, Span, parse_array, write_array};
-use crate::protocol::script::{CallHead, NO_SCRIPT, ScriptFlags, Sha, Shortage};
+use crate::protocol::script::{CallHead, KeysRead, NO_SCRIPT, ScriptFlags, Sha, Shortage};
 use crate::protocol::transaction::{self, next_request, selected};
 use crate::topology::{LogTime, Selection, ShardId, Slot};
 
@@ -60,6 +61,7 @@ pub struct Execution {
     /// Long sources that the transaction has carried so far.
     sources: Vec<(Sha, Arc<[u8]>)>,
     steps_left: u64,
+    keys_read: KeysRead,
     /// Whether nothing is to be done, whatever the parts were asked.
     is_void: bool,
 }
@@ -141,6 +143,7 @@ impl Execution {
             script,
             sources,
             steps_left: STEPS_MAX,
+            keys_read: KeysRead::default(),
             is_void: false,
         }
     }
@@ -191,8 +194,9 @@ impl Execution {
     }
 
     fn check_watched(&self) -> Result<(), Interruption> {
-        for (asked, version) in &self.watched {
-            let is_same = self.parts.answer(*asked)? == OperationAnswer::Version { version: *version };
+        for (asked, watched) in &self.watched {
+            let answer = self.parts.answer(*asked)?;
+            let is_same = matches!(answer, OperationAnswer::Version { version } if is_unchanged(*watched, version));
             if !is_same && !planted::is(Bug::WatchedElsewhereIgnored) {
                 return Err(Interruption::Changed);
             }
@@ -208,6 +212,7 @@ impl Execution {
             reply.write(&self.parts, out)?;
             within_limit(out.len())?;
         }
+        self.keys_read.put_before(0, out);
         Ok(())
     }
 
@@ -291,8 +296,14 @@ impl Execution {
         };
         let at = ReadAt { clock: LogTime(0), resp3: self.start.resp3, selection: self.selection };
         let run = RemoteRun { head, source: &source, at, seed: self.start.seed, date_us: self.start.date_us };
-        match keyspace.run_remotely(run, args, &mut self.steps_left, &mut shards, out) {
-            Ok(()) => Ok(()),
+        let ran = keyspace.run_remotely(run, args, &mut self.steps_left, &mut shards, out);
+        // A run that has to wait is repeated from the start.
+        let keys_read = keyspace.scripts.keys_read.take();
+        match ran {
+            Ok(()) => {
+                self.keys_read.merge(&keys_read);
+                Ok(())
+            }
             Err(ScriptStop::Waits) => Err(halt.into()),
             Err(stop) => Err(Interruption::Error(stop.error().to_owned())),
         }

@@ -58,11 +58,11 @@ fn hscan(call: &mut ReadCall<'_>) -> CommandResult {
         call.reply.array(0);
         return Ok(());
     };
-    let options = ScanOptions::parse(call.args)?;
+    let options = ScanOptions::parse(call.args, call.keyspace.level())?;
     let (found, next) = if hash.encoding() == HashEncoding::HashTable {
-        options.walk(hash.iter_from_position(cursor), false, |field| field.name)
+        options.walk(hash.iter_from_position(cursor), false, |field| field.name)?
     } else {
-        options.walk(hash.iter().map(|field| (0, field)), true, |field| field.name)
+        options.walk(hash.iter().map(|field| (0, field)), true, |field| field.name)?
     };
     call.reply.array(2);
     call.reply.bulk(next.to_string().as_bytes());

@@ -96,21 +96,21 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    fn select(&self, record: &Record) -> bool {
+    fn has_type(&self, record: &Record) -> bool {
         self.type_name.is_none_or(|name| record.value.type_name().as_bytes().eq_ignore_ascii_case(name))
-            && self.pattern.is_none_or(|pattern| glob::matches(pattern, record.key.as_bytes()))
     }
 }
 
 fn scan(call: &mut ReadCall<'_>) -> CommandResult {
     let cursor = Cursor::parse(call.args.get(1)).ok_or(errors::INVALID_CURSOR)?;
     let options = Options::parse(call.args)?;
-    let mut found = Vec::new();
+    let (matcher, mut found) = (glob::Matcher::at_level(options.pattern, call.keyspace.level()), Vec::new());
     let next = walk(call, cursor, options.count, |record| {
-        if options.select(record) {
+        if options.has_type(record) && matcher.matches(record.key.as_bytes()) {
             found.push(record);
         }
     });
+    matcher.finish()?;
     call.reply.array(2);
     call.reply.bulk(next.number().to_string().as_bytes());
     call.reply.array(found.len());

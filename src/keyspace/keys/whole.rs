@@ -61,12 +61,15 @@ fn keys(call: &mut ReadCall<'_>) -> CommandResult {
 
 /// KEYS for some slots.
 pub fn keys_of(call: &mut ReadCall<'_>, slots: impl Iterator<Item = Slot>) {
-    let pattern = call.args.get(1);
-    let matches = |record: &&Record| glob::matches(pattern, record.key.as_bytes());
+    let matcher = glob::Matcher::at_level(Some(call.args.get(1)), call.keyspace.level());
+    let matches = |record: &&Record| matcher.matches(record.key.as_bytes());
     let occupied = slots.filter(|slot| call.keyspace.occupied().contains(*slot));
     let slots = occupied.filter_map(|slot| call.keyspace.slot(slot));
     let found: Vec<&Record> =
         slots.flat_map(|data| live(data, call.selection.database, call.clock)).filter(matches).collect();
+    if let Err(error) = matcher.finish() {
+        return call.reply.error(error);
+    }
     call.reply.array(found.len());
     found.iter().for_each(|record| call.reply.bulk(record.key.as_bytes()));
 }

@@ -15,7 +15,7 @@ use super::prices::{self, CALL_STEPS, KEPT_KEY_STEPS, MATCHED_BYTES, MEMORY_BYTE
 use crate::lua::{Lua, LuaHost, LuaResult, LuaValue, Raised};
 use crate::protocol::access::{Denial, Rights};
 use crate::protocol::command::{CommandError, CommandGroup, CommandId, CommandSpec, Flag, Route, lookup, resolve_at};
-use crate::protocol::messages::Notice;
+use crate::protocol::messages::{Notice, check_channel};
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::reply::ReplyWriter;
 use crate::protocol::request::{Args, Span};
@@ -205,13 +205,19 @@ impl<'a> ScriptHost<'a> {
         let (Ok(spec) | Err(CommandError::WrongArity(spec))) = resolved else {
             return Err(raise(lua, "ERR Invalid command passed to redis.acl_check_cmd()"));
         };
-        Ok(self.rights.as_ref().and_then(|rights| rights.check(spec, args).err()).is_none_or(Denial::is_of_command))
+        Ok(self.rights.as_ref().and_then(|rights| self.denial(rights, spec, args)).is_none_or(Denial::is_of_command))
     }
 
     /// Whether the script's caller may give this command.
     fn check_rights(&self, spec: &CommandSpec, args: Args<'_>) -> Result<(), ScriptError> {
         let Some(rights) = &self.rights else { return Ok(()) };
-        rights.check(spec, args).map_err(|denial| ScriptError(rights.script_error(denial, spec).into()))
+        let denial = self.denial(rights, spec, args);
+        denial.map_or(Ok(()), |denial| Err(ScriptError(rights.script_error(denial, spec).into())))
+    }
+
+    fn denial(&self, rights: &Rights, spec: &CommandSpec, args: Args<'_>) -> Option<Denial> {
+        let check = || rights.check(spec, args).err();
+        if self.level() >= glob::BOUNDED_FROM { check() } else { glob::metered(u64::MAX, check).0 }
     }
 
     /// The command that the script asks for, if it may.
@@ -246,6 +252,9 @@ impl<'a> ScriptHost<'a> {
         if (spec.is_write() || spec.publishes()) && self.head.read_only {
             return Err(READ_ONLY.into());
         }
+        if spec.publishes() && self.level() >= glob::BOUNDED_FROM {
+            check_channel(args.get(1)).map_err(|error| ScriptError(error.into()))?;
+        }
         // A script that has begun to write is not stopped half-way.
         let is_exempt = self.has_written || self.head.flags.has(ScriptFlags::ALLOW_OOM);
         if let Some(shortage) = self.head.shortage.filter(|_| spec.flags.has(Flag::DenyOom) && !is_exempt) {
@@ -256,6 +265,10 @@ impl<'a> ScriptHost<'a> {
         }
         self.has_written |= spec.is_write();
         self.has_read |= spec.flags.has(Flag::Read);
+        if self.head.reports_reads && spec.flags.has(Flag::Read) {
+            let mut keys_read = self.keyspace().scripts.keys_read.borrow_mut();
+            spec.key_positions(args).for_each(|at| keys_read.add(args.get(at)));
+        }
         Ok(spec)
     }
 

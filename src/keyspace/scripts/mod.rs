@@ -7,7 +7,7 @@
 //! transaction (`undo`).
 //!
 //! `interpreter` runs one call; `api`, `host` and `library` are the table `redis`; `convert` is between RESP and Lua; `registry` has what was
-//! loaded; `sources` and `state` have what a shard keeps.
+//! loaded, and `shared` what proxies got by `EVAL`; `sources` and `state` have what a shard keeps.
 
 mod api;
 mod convert;
@@ -17,6 +17,7 @@ mod interpreter;
 mod library;
 mod prices;
 mod registry;
+mod shared;
 mod sources;
 mod state;
 #[cfg(test)]
@@ -44,7 +45,7 @@ use crate::protocol::command::CommandSpec;
 use crate::protocol::errors;
 use crate::protocol::reply::ReplyWriter;
 use crate::protocol::request::Args;
-use crate::protocol::script::{CallHead, NO_SCRIPT, ScriptError, ScriptFlags, Sha, write_elsewhere};
+use crate::protocol::script::{CallHead, KeysRead, NO_SCRIPT, ScriptError, ScriptFlags, Sha, write_elsewhere};
 use crate::topology::{Database, Slot};
 
 /// Why a script was ended before its time. No `pcall` catches that.
@@ -130,6 +131,8 @@ pub struct Scripts {
     is_running: Cell<bool>,
     /// Whether a call has run that gave no command which only reads.
     read_nothing: Cell<bool>,
+    /// Collected for calls that ask for them. Whoever runs a call takes them, so this is empty between requests.
+    pub(super) keys_read: RefCell<KeysRead>,
     compiled: RefCell<CompiledCache>,
     buffers: RefCell<CallBuffers>,
     counts: Cell<ScriptCounts>,
@@ -219,6 +222,7 @@ impl Keyspace {
         carry_out(self, out);
         let stop = std::mem::take(&mut self.scripts.budget).stop;
         self.close_journal(stop.is_some());
+        self.scripts.keys_read.take().put_before(start, out);
         if let Some(stop) = stop {
             out.truncate(start);
             out.shrink_to(start * 2);
@@ -309,7 +313,9 @@ impl Keyspace {
         let (code, start) = (self.scripts.code_of(&head, source)?, out.len());
         let seed = self.draw() ^ at.clock.get();
         let host = ScriptHost::new(StateAccess::Reading(self), head, at, seed, self.scripts.buffers.take());
-        if let Err(stop) = run(host, &code, args, &mut STEPS_MAX.saturating_sub(prices::of_source(source)), out) {
+        let ran = run(host, &code, args, &mut STEPS_MAX.saturating_sub(prices::of_source(source)), out);
+        self.scripts.keys_read.take().put_before(start, out);
+        if let Err(stop) = ran {
             out.truncate(start);
             if stop == ScriptStop::Unsettled {
                 return Ok(Read::Unsettled);

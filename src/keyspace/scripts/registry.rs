@@ -1,4 +1,4 @@
-//! `SCRIPT` and `FUNCTION` at the shard of the hidden database. What they keep is in three ordinary keys there, so it is replicated, snapshot
+//! `SCRIPT` and `FUNCTION` at the shard of the hidden database. What they keep is in a few ordinary keys there, so it is replicated, snapshot
 //! and moved as any data is.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,16 +12,25 @@ use super::super::table::Table;
 use super::super::value::{Collection, Hash, Text, Value};
 use super::interpreter::functions_of;
 use super::prices;
+use super::shared::SHARED;
 use super::sources::SourceKind;
 use crate::protocol::command::CommandSpec;
 use crate::protocol::reply::ReplyWriter;
 use crate::protocol::request::Args;
-use crate::protocol::script::{LibraryRecord, LookupReply, ScriptError, ScriptsReport, Sha, library_name};
+use crate::protocol::script::{
+    LibraryRecord, LookupReply, SHARING_FROM, ScriptError, ScriptOffer, ScriptsReport, Sha, ShareOutcome,
+    TOO_MANY_SCRIPTS, library_name,
+};
 use crate::protocol::{errors, glob};
-use crate::topology::Database;
+use crate::topology::{Database, Level};
 
 /// A hash from SHA to source.
-const SCRIPTS: &[u8] = b"scripts";
+pub const SCRIPTS: &[u8] = b"scripts";
+/// The sum of the lengths of those sources. It is missing until the first load at [`LIMITS_FROM`].
+const SCRIPT_BYTES: &[u8] = b"scripts:bytes";
+const LIMITS_FROM: Level = Level(2);
+pub const LOADED_SCRIPTS_MAX: usize = 100_000;
+pub const LOADED_BYTES_MAX: u64 = 128 << 20;
 /// The date of the last `SCRIPT FLUSH`.
 const FLUSHED: &[u8] = b"scripts:flushed";
 /// A hash from name to [`LibraryRecord`].
@@ -46,16 +55,24 @@ impl Keyspace {
             "script|load" => {
                 let sha = Sha::of(args.get(2));
                 if self.field(SCRIPTS, &sha.0).is_none() {
+                    self.reserve_for_script(args.get(2).len())?;
                     self.edit_collection(SCRIPTS, |all: &mut Hash| (Changed::Yes, all.put(&sha.0, args.get(2), None)));
                 }
                 reply.bulk(&sha.hex());
                 return Ok(());
             }
+            "script|exists" if self.level >= SHARING_FROM => {
+                let Some(offers) = ScriptOffer::all_in(args) else { return self.read_registry(spec, args, reply) };
+                ShareOutcome::write_all(offers.map(|offer| self.share_script(offer)), reply);
+                return Ok(());
+            }
             "script|flush" if has_mode => {
                 let date_ms =
                     self.log_time.get().saturating_add_signed(self.wall_distance_ms).max(self.flushed_ms() + 1);
-                self.put(FLUSHED, Value::String(Text::integer(date_ms.cast_signed())), None);
+                self.set_number(FLUSHED, date_ms);
                 self.remove(SCRIPTS);
+                self.remove(SCRIPT_BYTES);
+                self.flush_shared_scripts();
             }
             "script|flush" => return Err("ERR SCRIPT FLUSH only support SYNC|ASYNC option".into()),
             "function|flush" if has_mode => drop(self.remove(LIBRARIES)),
@@ -92,8 +109,26 @@ impl Keyspace {
         let version = self.hidden(LIBRARIES).map_or(0, |record| record.version);
         let is_news = args.get(2) != version.to_le_bytes();
         let libraries = self.encoded_libraries().take_while(|_| is_news).map(|(_, library)| library).collect();
-        let sources = args.from(3).filter_map(|sha| self.field(SCRIPTS, sha)).collect();
+        let sources =
+            args.from(3).filter_map(|sha| self.field(SCRIPTS, sha).or_else(|| self.field(SHARED, sha))).collect();
         LookupReply { flushed_ms: self.flushed_ms(), version, libraries, sources }
+    }
+
+    /// Counts the source of a script that is about to be loaded, unless it would pass a limit.
+    fn reserve_for_script(&mut self, length: usize) -> Done {
+        if self.level < LIMITS_FROM {
+            return Ok(());
+        }
+        let all = self.hidden(SCRIPTS).and_then(|record| Hash::of(&record.value));
+        let sum = || all.into_iter().flat_map(Hash::iter).map(|field| field.value.len() as u64).sum();
+        let bytes = self.number(SCRIPT_BYTES).unwrap_or_else(sum) + length as u64;
+        if all.map_or(0, Hash::len) >= LOADED_SCRIPTS_MAX || bytes > LOADED_BYTES_MAX {
+            let limits = format!("{LOADED_SCRIPTS_MAX} scripts and {} MiB", LOADED_BYTES_MAX >> 20);
+            let cure = "Pass data in KEYS and ARGV, and remove the scripts with SCRIPT FLUSH";
+            return Err(ScriptError(format!("{TOO_MANY_SCRIPTS}: the limit is {limits}. {cure}").into()));
+        }
+        self.set_number(SCRIPT_BYTES, bytes);
+        Ok(())
     }
 
     fn load_library(&mut self, args: Args<'_>) -> Result<Vec<u8>, ScriptError> {
@@ -176,25 +211,33 @@ impl Keyspace {
             }
         }
         let mut libraries = self.libraries();
-        libraries.retain(|name, _| pattern.is_none_or(|pattern| glob::matches_nocase(pattern, name)));
+        let matcher = glob::Matcher::at_level(pattern, self.level).ignoring_case();
+        libraries.retain(|name, _| matcher.matches(name));
+        matcher.finish()?;
         reply.array(libraries.len());
         libraries.iter().for_each(|(name, library)| write_library(name, library, with_code, reply));
         Ok(())
     }
 
-    fn hidden(&self, key: &[u8]) -> Option<&Record> {
+    pub(super) fn hidden(&self, key: &[u8]) -> Option<&Record> {
         self.record(FullKey::new(Database::HIDDEN, key))
     }
 
-    fn field(&self, key: &[u8], name: &[u8]) -> Option<&[u8]> {
+    pub(super) fn field(&self, key: &[u8], name: &[u8]) -> Option<&[u8]> {
         Some(Hash::of(&self.hidden(key)?.value)?.get(name)?.value)
     }
 
-    fn flushed_ms(&self) -> u64 {
-        match self.hidden(FLUSHED).map(|record| &record.value) {
-            Some(Value::String(date)) => date.as_integer().map_or(0, i64::unsigned_abs),
-            _ => 0,
-        }
+    pub(super) fn number(&self, key: &[u8]) -> Option<u64> {
+        let Value::String(text) = &self.hidden(key)?.value else { return None };
+        text.as_integer().map(i64::unsigned_abs)
+    }
+
+    pub(super) fn set_number(&mut self, key: &[u8], number: u64) {
+        self.put(key, Value::String(Text::integer(number.cast_signed())), None);
+    }
+
+    pub(super) fn flushed_ms(&self) -> u64 {
+        self.number(FLUSHED).unwrap_or(0)
     }
 
     fn encoded_libraries(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
@@ -208,10 +251,10 @@ impl Keyspace {
 
     /// What is loaded here and what has run; none if there is nothing to tell.
     pub fn scripts_report(&self) -> Option<ScriptsReport> {
-        let [loaded, libraries] =
-            [SCRIPTS, LIBRARIES].map(|key| self.hidden(key).map_or(0, |record| record.value.stream_size()));
+        let [loaded, shared, libraries] =
+            [SCRIPTS, SHARED, LIBRARIES].map(|key| self.hidden(key).map_or(0, |record| record.value.stream_size()));
         let super::ScriptCounts { runs, over_budget, foreign_keys, .. } = self.script_counts();
-        Some(ScriptsReport { loaded, libraries, runs, over_budget, foreign_keys })
+        Some(ScriptsReport { loaded, shared, libraries, runs, over_budget, foreign_keys })
             .filter(|it| *it != ScriptsReport::default())
     }
 }

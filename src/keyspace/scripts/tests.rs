@@ -7,7 +7,9 @@ use super::super::tests::{SEED, apply, read, whole};
 use super::super::{Applied, Entry, Loader};
 use super::*;
 use crate::protocol::request::{parse_array, write_array};
-use crate::protocol::script::{LookupReply, Shortage, read_elsewhere, write_lookup};
+use crate::protocol::script::{
+    LookupReply, ScriptOffer, Shortage, listed_keys, read_elsewhere, split_keys_read, write_lookup,
+};
 use crate::protocol::transaction;
 use crate::topology::{Epoch, Level, LogIndex, LogTime, Selection};
 
@@ -304,6 +306,85 @@ fn libraries_are_loaded_whole_or_not_at_all() {
     let (_, answer) = ask(&keyspace, NOW, &lookup);
     let reply = LookupReply::read(&answer).unwrap();
     assert_eq!((reply.libraries.len(), reply.sources), (1, vec![&b"return 1"[..]]));
+}
+
+fn at_level_2() -> Keyspace {
+    let mut keyspace = whole();
+    keyspace.rise(Level(2));
+    keyspace
+}
+
+/// Offers scripts with their sources and this date, or without. Returns the reply.
+fn offer(keyspace: &mut Keyspace, sources: &[String], date_ms: Option<u64>) -> String {
+    let offers = sources.iter().map(String::as_bytes);
+    let offers = offers.map(|source| ScriptOffer { sha: Sha::of(source), upload: date_ms.map(|date| (date, source)) });
+    let mut request = Vec::new();
+    ScriptOffer::write_all(&offers.collect::<Vec<_>>(), &mut request);
+    log(keyspace, &request)
+}
+
+fn is_in_registry(keyspace: &Keyspace, source: &str) -> bool {
+    let mut lookup = Vec::new();
+    write_lookup(None, &[Sha::of(source.as_bytes())], &mut lookup);
+    LookupReply::read(&ask(keyspace, NOW, &lookup).1).unwrap().sources == [source.as_bytes()]
+}
+
+#[test]
+fn shared_scripts_evict_the_least_recently_used_and_never_a_loaded_one() {
+    let mut keyspace = at_level_2();
+    let sources: Vec<String> = (0..shared::SHARED_SCRIPTS_MAX + 2).map(|n| format!("return {n}")).collect();
+    log(&mut keyspace, &request(&["SCRIPT", "LOAD", &sources[0]]));
+    assert_eq!(offer(&mut keyspace, &sources[..2], None), "+lm");
+    assert_eq!(offer(&mut keyspace, &sources[..3], Some(NOW)), "+lss");
+    assert_eq!(offer(&mut keyspace, &sources[1..2], None), "+s");
+    offer(&mut keyspace, &sources[3..], Some(NOW));
+    assert_eq!([0, 1, 2, 3].map(|at| is_in_registry(&keyspace, &sources[at])), [true, true, false, true]);
+
+    let large = ["a", "b"].map(|letter| letter.repeat(shared::SHARED_BYTES_MAX as usize / 2 + 1));
+    log(&mut keyspace, &request(&["SCRIPT", "FLUSH"]));
+    assert_eq!(keyspace.scripts_report().unwrap_or_default().shared, 0);
+    assert_eq!(offer(&mut keyspace, &sources[..1], Some(NOW)), "+m", "a late offer does not undo the flush");
+    assert_eq!(offer(&mut keyspace, &large, Some(NOW + 1)), "+ss");
+    assert_eq!(keyspace.scripts_report().unwrap().shared, 1);
+}
+
+#[test]
+fn loaded_scripts_have_limits_from_level_2_on() {
+    let load = |keyspace: &mut Keyspace, source: &str| log(keyspace, &request(&["SCRIPT", "LOAD", source]));
+    let mut keyspace = of_all_slots();
+    keyspace.within(Database::HIDDEN, |keyspace| {
+        keyspace.edit_collection(registry::SCRIPTS, |all: &mut super::super::value::Hash| {
+            (1..registry::LOADED_SCRIPTS_MAX).for_each(|n| _ = all.put(&n.to_le_bytes(), b"", None));
+            (super::super::slot_data::Changed::Yes, ())
+        });
+    });
+    ["return 1", "return 2"].iter().for_each(|source| begins(&load(&mut keyspace, source), "$40"));
+    keyspace.rise(Level(2));
+    begins(
+        &load(&mut keyspace, "return 3"),
+        "-ERR too many scripts are loaded: the limit is 100000 scripts and 128 MiB",
+    );
+    begins(&load(&mut keyspace, "return 1"), "$40");
+
+    log(&mut keyspace, &request(&["SCRIPT", "FLUSH"]));
+    let nearly_all = registry::LOADED_BYTES_MAX - 10;
+    keyspace.within(Database::HIDDEN, |keyspace| keyspace.set_number(b"scripts:bytes", nearly_all));
+    begins(&load(&mut keyspace, "return 3"), "$40");
+    begins(&load(&mut keyspace, "return 4"), "-ERR too many scripts");
+    log(&mut keyspace, &request(&["SCRIPT", "FLUSH"]));
+    begins(&load(&mut keyspace, "return 4"), "$40");
+}
+
+#[test]
+fn a_call_that_asks_gets_the_keys_that_it_read_before_its_reply() {
+    let mut keyspace = at_level_2();
+    let source = "redis.call('set', 'written', 1) redis.call('mget', 'b', 'a') return 7";
+    let answer = log_bytes(&mut keyspace, &call(CallHead { reports_reads: true, ..head(source) }), false);
+    let (list, reply) = split_keys_read(&answer).unwrap();
+    assert_eq!((listed_keys(list).unwrap().collect::<Vec<_>>(), reply), (vec![&b"a"[..], b"b"], &b":7\r\n"[..]));
+    let stopped = head("redis.call('get', 'a') return string.rep('x', 2^27)");
+    begins(&log(&mut keyspace, &call(CallHead { reports_reads: true, ..stopped })), "-ERR");
+    assert_eq!(eval(&mut keyspace, source), ":7");
 }
 
 /// Writes of every kind to a few keys of two databases, as Lua.

@@ -14,11 +14,11 @@ fn sscan(call: &mut ReadCall<'_>) -> CommandResult {
         write_page(&mut call.reply, 0, &[]);
         return Ok(());
     };
-    let options = ScanOptions::parse(call.args)?;
+    let options = ScanOptions::parse(call.args, call.keyspace.level())?;
     let (found, next) = if set.encoding() == SetEncoding::HashTable {
-        options.walk(set.iter_from_position(cursor), false, |member| member)
+        options.walk(set.iter_from_position(cursor), false, |member| member)?
     } else {
-        options.walk(set.in_order().map(|member| (0, member)), true, |member| member)
+        options.walk(set.in_order().map(|member| (0, member)), true, |member| member)?
     };
     write_page(&mut call.reply, next, &found);
     Ok(())

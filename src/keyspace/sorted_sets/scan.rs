@@ -16,13 +16,13 @@ fn zscan(call: &mut ReadCall<'_>) -> CommandResult {
         call.reply.array(0);
         return Ok(());
     };
-    let options = ScanOptions::parse(call.args)?;
+    let options = ScanOptions::parse(call.args, call.keyspace.level())?;
     let is_small = set.encoding() == SortedSetEncoding::ListPack;
     let (found, next) = if is_small {
-        options.walk(set.iter().map(|member| (0, member)), true, |(member, _)| *member)
+        options.walk(set.iter().map(|member| (0, member)), true, |(member, _)| *member)?
     } else {
         let members = set.iter_from_position(cursor).map(|(position, member, score)| (position, (member, score)));
-        options.walk(members, false, |(member, _)| *member)
+        options.walk(members, false, |(member, _)| *member)?
     };
     call.reply.array(2);
     call.reply.bulk(next.to_string().as_bytes());

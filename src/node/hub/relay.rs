@@ -160,8 +160,13 @@ fn describe(topics: &Topics<u32>, name: &str, args: Args<'_>) -> Option<Vec<u8>>
     let mut reply = ReplyWriter::new(&mut bytes, false);
     match name {
         "channels" => {
-            let fits = |channel: &&[u8]| args.from(2).all(|pattern| glob::matches(pattern, channel));
+            let matcher = args.from(2).next().map(glob::Matcher::new);
+            let fits = |channel: &&[u8]| matcher.as_ref().is_none_or(|matcher| matcher.matches(channel));
             let channels: Vec<&[u8]> = topics.all(kind).map(|(channel, _)| channel).filter(fits).collect();
+            if let Some(Err(error)) = matcher.as_ref().map(glob::Matcher::finish) {
+                reply.error(error);
+                return Some(bytes);
+            }
             reply.array(channels.len());
             channels.into_iter().for_each(|channel| reply.bulk(channel));
         }

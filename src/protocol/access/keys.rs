@@ -7,7 +7,6 @@ use super::Denial;
 use crate::protocol::command::flags::KeyFlags;
 use crate::protocol::command::{Category, CommandId, CommandSpec, KeyFlag, KeyPlace, KeySpec};
 use crate::protocol::glob;
-use crate::protocol::numbers::parse_i64;
 use crate::protocol::request::Args;
 use crate::topology::rules::KeyRule;
 
@@ -93,7 +92,7 @@ impl KeyRights {
     fn allows(&self, key: &[u8], flags: KeyFlags) -> bool {
         self.letting(flags).any(|pattern| match &pattern.prefix {
             Some(prefix) => key.starts_with(prefix),
-            None => glob::matches(&pattern.glob, key),
+            None => glob::Matcher::new(&pattern.glob).matches(key),
         })
     }
 
@@ -137,12 +136,7 @@ fn literal_start(glob: &[u8]) -> &[u8] {
 /// Whether the number of keys is not one that the request can have. Its command refuses it then, and that is the error to tell.
 fn miscounts_keys(spec: &CommandSpec, args: Args<'_>) -> bool {
     // What servers make of such a request is not known here.
-    spec.id != CommandId::Foreign
-        && spec.keys.iter().any(|keys| {
-            let KeyPlace::Counted { number, .. } = keys.place else { return false };
-            let mut rest = args.from(number.into());
-            rest.next().and_then(parse_i64).is_none_or(|count| count < 1 || count > rest.len() as i64)
-        })
+    spec.id != CommandId::Foreign && spec.miscounts_keys(args)
 }
 
 /// Whether an option has a zero byte behind it. Redis stops reading there, and would follow an option that was not seen here.

@@ -249,8 +249,9 @@ impl Grant {
 
     /// A pattern to listen to has to stand in the rules letter by letter.
     fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
-        let fits =
-            |rule: &String| if is_pattern { rule.as_bytes() == name } else { glob::matches(rule.as_bytes(), name) };
+        let fits = |rule: &String| {
+            if is_pattern { rule.as_bytes() == name } else { glob::Matcher::new(rule.as_bytes()).matches(name) }
+        };
         self.channels.as_ref().is_none_or(|rules| rules.iter().any(fits))
     }
 }

@@ -85,6 +85,15 @@ impl KeyPlace {
 }
 
 impl CommandSpec {
+    /// Whether a request has a key count that is not positive, or larger than the number of arguments that follow it.
+    pub fn miscounts_keys(&self, args: Args<'_>) -> bool {
+        self.keys.iter().any(|keys| {
+            let KeyPlace::Counted { number, .. } = keys.place else { return false };
+            let mut rest = args.from(number.into());
+            rest.next().and_then(parse_i64).is_none_or(|count| count < 1 || count > rest.len() as i64)
+        })
+    }
+
     /// What a request does to a key of which the table says `flags`. For some commands that depends on options.
     pub fn exact_flags(&self, args: Args<'_>, flags: KeyFlags) -> KeyFlags {
         use KeyFlag::{Access, Ow, Ro, Rw, Update};

@@ -6,7 +6,7 @@ mod topics;
 
 pub use frames::{FeedPosition, FromHub, LANES, RELAY, ToHub};
 pub use notice::{EventClass, Notice, NoticeKind, event_messages, notices};
-pub use topics::{TopicKind, Topics};
+pub use topics::{TopicKind, Topics, check_channel, check_pattern};
 
 use crate::topology::Level;
 

@@ -4,10 +4,36 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use crate::protocol::glob;
 use crate::protocol::wire::{Wire, wire_enum};
+use crate::protocol::{errors, glob};
 
 const KINDS: usize = 6;
+/// Of a channel or a pattern: as long as a key.
+const NAME_BYTES_MAX: usize = 64 << 10;
+/// A message cannot be refused for a subscriber's pattern. So this and the length of a channel bound the work of matching the two.
+const RETRIED_BYTES_MAX: usize = 256;
+
+/// Checks the name of a channel.
+///
+/// # Errors
+/// The error for the client.
+pub fn check_channel(name: &[u8]) -> Result<(), String> {
+    if name.len() > NAME_BYTES_MAX { Err(errors::too_large("the channel's name", NAME_BYTES_MAX)) } else { Ok(()) }
+}
+
+/// Checks a pattern that a client wants to subscribe to.
+///
+/// # Errors
+/// The error for the client.
+pub fn check_pattern(pattern: &[u8]) -> Result<(), String> {
+    if pattern.len() > NAME_BYTES_MAX {
+        return Err(errors::too_large("the pattern", NAME_BYTES_MAX));
+    }
+    if glob::longest_retried_bytes(pattern) > RETRIED_BYTES_MAX {
+        return Err(errors::too_large("a part of the pattern after a '*'", RETRIED_BYTES_MAX));
+    }
+    Ok(())
+}
 
 wire_enum! {
     /// What one can listen to. Each kind has names of its own.

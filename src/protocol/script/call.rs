@@ -17,6 +17,7 @@ const MAY_MOVE: u8 = 2;
 const LACKS_MEMORY: u8 = 4;
 const LACKS_DISK: u8 = 8;
 const MAY_LOCK: u8 = 16;
+const REPORTS_READS: u8 = 32;
 const IS_TRACED: u8 = 128;
 const NO_HOME: u16 = u16::MAX;
 const FIXED_BYTES: usize = 32;
@@ -57,6 +58,8 @@ pub struct CallHead<'a> {
     pub may_move: bool,
     /// Whether its sender wants to hear [which commands it gave](super::ScriptTrace).
     pub is_traced: bool,
+    /// Whether its sender wants to know [which keys it read](super::KeysRead).
+    pub reports_reads: bool,
     /// Whether its sender wants to hear if it [needs locks](crate::protocol::across::NEEDS_LOCKS).
     pub may_lock: bool,
     /// The leader's verdict.
@@ -80,7 +83,7 @@ impl<'a> CallHead<'a> {
         let (sha, rest) = rest.split_first_chunk()?;
         let (function, rest) = split_sized(rest)?;
         let (rights, source) = split_sized(rest)?;
-        let shortage = match marks & !(HAS_SOURCE | MAY_MOVE | MAY_LOCK | IS_TRACED) {
+        let shortage = match marks & !(HAS_SOURCE | MAY_MOVE | MAY_LOCK | REPORTS_READS | IS_TRACED) {
             0 => None,
             LACKS_MEMORY => Some(Shortage::Memory),
             LACKS_DISK => Some(Shortage::Disk),
@@ -93,6 +96,7 @@ impl<'a> CallHead<'a> {
             home: Slot::new(u16::from_le_bytes([low, high])),
             may_move: marks & MAY_MOVE != 0,
             is_traced: marks & IS_TRACED != 0,
+            reports_reads: marks & REPORTS_READS != 0,
             may_lock: marks & MAY_LOCK != 0,
             shortage,
             function,
@@ -112,6 +116,7 @@ impl<'a> CallHead<'a> {
         let marks = mark(HAS_SOURCE, self.source.is_some())
             | mark(MAY_MOVE, self.may_move)
             | mark(IS_TRACED, self.is_traced)
+            | mark(REPORTS_READS, self.reports_reads)
             | mark(MAY_LOCK, self.may_lock)
             | mark(LACKS_MEMORY, self.shortage == Some(Shortage::Memory))
             | mark(LACKS_DISK, self.shortage == Some(Shortage::Disk));

@@ -5,14 +5,18 @@
 //! proxies ask by a [lookup](LookupReply).
 
 mod call;
+mod keys_read;
 mod lookup;
+mod share;
 mod shebang;
 mod trace;
 
 pub use call::{
     CallHead, SHORT_SOURCE_BYTES_MAX, Shortage, calls_max, is_call, may_have_calls, read_elsewhere, write_elsewhere,
 };
+pub use keys_read::{KEYS_READ_FROM, KeysRead, listed_keys, split_keys_read};
 pub use lookup::{FunctionRecord, LibraryRecord, LookupReply, write_lookup};
+pub use share::{SHARING_FROM, ScriptOffer, ShareOutcome};
 pub use shebang::{BAD_NAME, ScriptFlags, is_name, library_name, without_shebang};
 pub use trace::{ScriptTrace, split_trace, traced_commands};
 
@@ -27,6 +31,8 @@ use crate::topology::{Database, Slot};
 
 /// Nobody has the source of a script.
 pub const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
+/// How the refusal of a `SCRIPT LOAD` begins that would pass a limit.
+pub const TOO_MANY_SCRIPTS: &str = "ERR too many scripts are loaded";
 /// No library has a function.
 pub const NO_FUNCTION: &str = "ERR Function not found";
 
@@ -62,6 +68,9 @@ impl Sha {
 pub struct ScriptsReport {
     /// Scripts in the registry, if its shard has that.
     pub loaded: u64,
+    /// Scripts there that proxies got by `EVAL`.
+    #[serde(default)]
+    pub shared: u64,
     /// Libraries there.
     pub libraries: u64,
     /// Calls that began.
@@ -79,6 +88,7 @@ impl fmt::Display for ScriptsReport {
             ("stopped over their budget", self.over_budget),
             ("stopped for keys of other shards", self.foreign_keys),
             ("loaded scripts", self.loaded),
+            ("shared scripts", self.shared),
             ("libraries", self.libraries),
         ];
         others.iter().filter(|(_, count)| *count > 0).try_for_each(|(what, count)| write!(f, ", {what} {count}"))
@@ -155,6 +165,7 @@ mod tests {
         fn a_call_reads_back(function: Vec<u8>, rights: Vec<u8>, source: Option<Vec<u8>>, home: u16, read_only: bool) {
             let head = CallHead {
                 is_traced: true,
+                reports_reads: read_only,
                 sha: Sha::of(&rights),
                 flags: ScriptFlags::DECLARED,
                 read_only,

@@ -222,7 +222,7 @@ impl Backend for RaftShards {
             CommandId::Config | CommandId::Info => side.await_memory(client, spec, args),
             // `FUNCTION FLUSH` is answered here only when it is known that the cluster has no functions.
             CommandId::Function if side.backend.offers(Level(1)).is_none() => Some(side.refuse_without_owner(client)),
-            _ => None,
+            _ => side.await_earlier_messages(client, spec),
         }
     }
 
@@ -317,6 +317,14 @@ impl Backend for RaftShards {
 
     fn hold_reply(side: &mut RaftFrontend, request: RequestKey, reply: Vec<u8>) {
         side.hold_reply(request, reply);
+    }
+
+    fn offered_level(&self) -> Level {
+        self.offered
+    }
+
+    fn track_keys_read(side: &mut RaftFrontend, request: RequestKey, keys: &[u8]) {
+        side.track_keys_read(request, keys);
     }
 
     fn take_redirected(side: &mut RaftFrontend, redirected: Redirected) {

@@ -113,6 +113,23 @@ impl Frontend<RedisShards> {
         }
     }
 
+    /// Sends a `PING` on each open feed. Returns its number.
+    pub(super) fn ping_feeds(&mut self) -> u64 {
+        self.backend.subscriptions.number += 1;
+        let number = self.backend.subscriptions.number;
+        for at in 0..self.backend.subscriptions.feeds.len() {
+            if self.backend.subscriptions.feeds[at].is_open {
+                self.ask_feed(at, &[b"PING"], Asked { number, topic: None });
+            }
+        }
+        number
+    }
+
+    /// Whether the feeds that are still there have answered all up to this number.
+    pub(super) fn have_feeds_answered(&self, number: u64) -> bool {
+        self.backend.subscriptions.feeds.iter().all(|feed| feed.due.front().is_none_or(|asked| asked.number > number))
+    }
+
     fn ask_feed(&mut self, feed: usize, words: &[&[u8]], asked: Asked) {
         let feed = &mut self.backend.subscriptions.feeds[feed];
         if feed.due.is_empty() {

@@ -16,6 +16,7 @@ use super::feeds::Feed;
 use crate::cluster_view::routing::ShardIndex;
 use crate::frontend::listening::write_change;
 use crate::frontend::request::{RequestKey, State};
+use crate::frontend::subscription_quota::{Subscription, SubscriptionQuota};
 use crate::frontend::{Backend, Frontend, Taken};
 use crate::protocol::command::CommandSpec;
 use crate::protocol::errors;
@@ -59,6 +60,8 @@ pub struct OwnTopics {
     shared: BTreeSet<u32>,
     /// Sharded channels, which are counted apart.
     sharded: BTreeSet<u32>,
+    /// The number of the `PING` on all feeds that its next request waits for.
+    barrier: Option<u64>,
 }
 
 /// A request to listen that is not answered.
@@ -82,6 +85,7 @@ pub struct Subscriptions {
     pub(super) number: u64,
     /// Requests that wait for one group, or for all of them, in order.
     waiting: BTreeMap<Option<usize>, VecDeque<Waiting>>,
+    quota: SubscriptionQuota,
 }
 
 impl SubscriptionKind {
@@ -118,6 +122,25 @@ impl Subscriptions {
     pub(super) fn find(&self, kind: SubscriptionKind, name: &[u8]) -> Option<u32> {
         self.names[kind as usize].get(name).copied()
     }
+
+    fn set_listener(&mut self, place: u32, key: u32, listens: bool) {
+        let topic = &mut self.topics[place as usize];
+        let is_change = if listens { topic.clients.insert(key) } else { topic.clients.remove(&key) };
+        if is_change {
+            let (is_pattern, is_shared) =
+                (topic.kind == SubscriptionKind::Pattern, topic.clients.len() > listens.into());
+            self.quota.count(key, Subscription { name: &topic.name, is_pattern, is_shared }, listens);
+        }
+    }
+
+    fn admit(&self, key: u32, kind: SubscriptionKind, args: Args<'_>) -> Result<(), String> {
+        let new = args.from(1).filter_map(|name| {
+            let clients = self.find(kind, name).map(|place| &self.topics[place as usize].clients);
+            let (is_pattern, is_shared) = (kind == SubscriptionKind::Pattern, clients.is_some());
+            clients.is_none_or(|all| !all.contains(&key)).then_some(Subscription { name, is_pattern, is_shared })
+        });
+        self.quota.admit(key, new)
+    }
 }
 
 impl Frontend<RedisShards> {
@@ -134,8 +157,25 @@ impl Frontend<RedisShards> {
         if spec.name == kind.words()[0] {
             return self.subscribe(key, kind, spec, args);
         }
+        if let Some(later) = self.await_earlier_messages(key) {
+            return later;
+        }
         self.unsubscribe(key, kind, args);
         Taken::Yes
+    }
+
+    /// Delays a request that ends subscriptions until the messages that the client published have arrived. They come on the feeds, which
+    /// replies can overtake. None: the request can be carried out now.
+    pub(super) fn await_earlier_messages(&mut self, key: u32) -> Option<Taken> {
+        let client = &self.clients[key as usize];
+        let barrier = client.backend.listening.as_ref().filter(|_| client.session.resp3())?.barrier;
+        if self.must_drain(key) {
+            return Some(Taken::Later);
+        }
+        let number = barrier.unwrap_or_else(|| self.ping_feeds());
+        let is_passed = self.have_feeds_answered(number);
+        self.clients[key as usize].backend.listening.as_mut()?.barrier = (!is_passed).then_some(number);
+        (!is_passed).then(|| self.postpone(key))
     }
 
     fn subscribe(&mut self, key: u32, kind: SubscriptionKind, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
@@ -144,6 +184,10 @@ impl Frontend<RedisShards> {
         let (first, is_sharded) = (owners.next().unwrap_or(any), kind == SubscriptionKind::Sharded);
         if is_sharded && owners.any(|owner| owner != first) {
             return self.refuse_cross_slot(key);
+        }
+        if let Err(error) = self.backend.subscriptions.admit(key, kind, args) {
+            self.error_here(key, &error);
+            return Taken::Yes;
         }
         let shard = is_sharded.then(|| first.at());
         let topics = args.from(1).map(|name| self.want_topic(kind, name, shard)).collect();
@@ -199,16 +243,16 @@ impl Frontend<RedisShards> {
 
     /// Lets a client listen to what it asked for, if no server refused it.
     fn confirm(&mut self, waiting: &Waiting) {
-        let topics = &mut self.backend.subscriptions.topics;
-        let refusal = waiting.topics.iter().find_map(|topic| topics[*topic as usize].refusal.clone());
+        let subscriptions = &mut self.backend.subscriptions;
+        let refusal = waiting.topics.iter().find_map(|topic| subscriptions.topics[*topic as usize].refusal.clone());
         if let Some(request) = self.requests.find(waiting.request) {
             let key = self.requests[request].client;
             let client = &mut self.clients[key as usize];
             let (mut reply, mut listening) = (Vec::new(), client.backend.listening.take().unwrap_or_default());
             let mut writer = ReplyWriter::new(&mut reply, client.session.resp3());
             for place in waiting.topics.iter().filter(|_| refusal.is_none()) {
-                let topic = &mut topics[*place as usize];
-                topic.clients.insert(key);
+                subscriptions.set_listener(*place, key, true);
+                let topic = &subscriptions.topics[*place as usize];
                 let mine = listening.of(topic.kind);
                 mine.insert(*place);
                 write_change(&mut writer, topic.kind.words()[0], Some(&topic.name), mine.len());
@@ -260,7 +304,7 @@ impl Frontend<RedisShards> {
         for name in names {
             let place = self.backend.subscriptions.find(kind, &name).filter(|place| listening.of(kind).remove(place));
             if let Some(place) = place {
-                self.backend.subscriptions.topics[place as usize].clients.remove(&key);
+                self.backend.subscriptions.set_listener(place, key, false);
                 self.forget_if_unheard(place);
             }
             write_change(&mut writer, kind.words()[1], Some(&name), listening.of(kind).len());
@@ -286,7 +330,7 @@ impl Frontend<RedisShards> {
     pub(super) fn stop_listening(&mut self, key: u32) {
         let Some(listening) = self.clients[key as usize].backend.listening.take() else { return };
         for place in listening.shared.into_iter().chain(listening.sharded) {
-            self.backend.subscriptions.topics[place as usize].clients.remove(&key);
+            self.backend.subscriptions.set_listener(place, key, false);
             self.forget_if_unheard(place);
         }
     }

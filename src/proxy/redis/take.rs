@@ -43,7 +43,7 @@ impl Frontend<RedisShards> {
     /// A command of the connection that is not answered as elsewhere.
     pub(super) fn take_of_servers(&mut self, key: u32, spec: &'static CommandSpec, args: Args<'_>) -> Option<Taken> {
         let refusal = match spec.id {
-            CommandId::Quit => return None,
+            CommandId::Quit => return self.await_earlier_messages(key),
             id if self.only_listens(key) && !matches!(id, CommandId::Ping | CommandId::Reset | CommandId::Foreign) => {
                 errors::only_listens(spec.name)
             }
@@ -56,6 +56,9 @@ impl Frontend<RedisShards> {
             CommandId::Select => return self.take_select(key, args),
             CommandId::SwapDb => return Some(self.take_every_shard(key, spec, args, Merge::AllOk)),
             CommandId::Reset => {
+                if let Some(later) = self.await_earlier_messages(key) {
+                    return Some(later);
+                }
                 self.leave_database(key);
                 self.stop_listening(key);
                 return None;

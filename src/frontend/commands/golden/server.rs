@@ -407,6 +407,16 @@ fn the_command_table_is_shown() {
         a
         $1
         b
+        > COMMAND GETKEYS EVAL script 3 a b
+        *0
+        > COMMAND GETKEYSANDFLAGS FCALL f 3 a b
+        *0
+        > COMMAND GETKEYS LMPOP 3 a LEFT
+        -ERR Invalid arguments specified for command
+        > COMMAND GETKEYSANDFLAGS ZUNIONSTORE target 3 a b
+        -ERR Invalid arguments specified for command
+        > COMMAND GETKEYS ZUNIONSTORE target 0 a
+        -ERR Invalid arguments specified for command
         > COMMAND GETKEYS PING
         -ERR The command has no key arguments
         > COMMAND GETKEYS nope

@@ -3,10 +3,14 @@
 //! Commands of the connection write their replies at once, and leave a blank for what they cannot know. The client gets the reply when all
 //! its blanks are filled.
 
+use std::collections::VecDeque;
+
 use slab::Slab;
 
 use crate::frontend::Frontend;
 use crate::frontend::request::{RequestKey, State};
+use crate::protocol::command::resolve;
+use crate::protocol::request::{Args, parse_array};
 use crate::proxy::raft::RaftShards;
 use crate::topology::Slot;
 
@@ -17,6 +21,8 @@ pub enum Errand {
     Sync,
     /// A relay's reply to this request, which has a slot if its channel is sharded.
     Relay(Option<Slot>, Vec<u8>),
+    /// The reply to this change of subscriptions, which is carried out when all earlier blanks are filled.
+    Change(Vec<u8>),
 }
 
 /// Who waits for a node's word.
@@ -26,6 +32,8 @@ pub enum Recipient {
     Request(u64),
     /// A held reply, and which of its blanks.
     Blank(usize, usize),
+    /// The client with this place and ID, whose next request [waits](super::barriers).
+    Barrier(u32, u64),
 }
 
 #[derive(Debug)]
@@ -34,7 +42,12 @@ struct HeldReply {
     bytes: Vec<u8>,
     /// Where in `bytes` each belongs, and what fills it.
     blanks: Vec<(usize, Vec<u8>)>,
+    /// The errands that have not begun, with the numbers of their blanks.
+    errands: VecDeque<(usize, Errand)>,
+    /// How many have begun and are not answered.
     missing: usize,
+    /// An errand may be answered while it is begun.
+    is_advancing: bool,
 }
 
 /// All replies with blanks.
@@ -53,6 +66,11 @@ impl Blanks {
     pub const fn are_open(&self) -> bool {
         !self.open.is_empty()
     }
+
+    /// Whether an earlier command of the reply that is being written has not taken effect yet.
+    pub fn have_pending_effects(&self) -> bool {
+        self.open.iter().rev().any(|(_, errand)| !matches!(errand, Errand::Sync))
+    }
 }
 
 impl Frontend<RaftShards> {
@@ -62,14 +80,9 @@ impl Frontend<RaftShards> {
         let all = &mut self.backend.messages.blanks;
         let open = std::mem::take(&mut all.open);
         let blanks = open.iter().map(|(offset, _)| (*offset, Vec::new())).collect();
-        let held =
-            all.held.insert(HeldReply { request: self.requests.id(request), bytes, blanks, missing: open.len() });
-        for (number, (_, errand)) in open.into_iter().enumerate() {
-            match errand {
-                Errand::Sync => self.sync_hubs(Recipient::Blank(held, number)),
-                Errand::Relay(slot, request) => self.relay(slot, request, Recipient::Blank(held, number)),
-            }
-        }
+        let (request, errands) = (self.requests.id(request), open.into_iter().map(|(_, it)| it).enumerate().collect());
+        let held = all.held.insert(HeldReply { request, bytes, blanks, errands, missing: 0, is_advancing: false });
+        self.advance_reply(held);
     }
 
     /// Gives a recipient what it waits for. Its client may be gone.
@@ -78,15 +91,55 @@ impl Frontend<RaftShards> {
             Recipient::Request(id) => {
                 return self.requests.find(id).into_iter().for_each(|it| self.answer(it, bytes, None));
             }
+            Recipient::Barrier(key, id) => {
+                self.backend.messages.barriers.pass(key, id);
+                return self.resumable.push((key, id));
+            }
             Recipient::Blank(held, number) => (held, number),
         };
         let all = &mut self.backend.messages.blanks.held;
         all[held].blanks[number].1 = bytes.to_vec();
         all[held].missing -= 1;
-        if all[held].missing > 0 {
-            return;
+        if !all[held].is_advancing {
+            self.advance_reply(held);
         }
-        let HeldReply { request, bytes, blanks, .. } = all.remove(held);
+    }
+
+    /// Begins the errands whose turn it is, and answers the client if none is left.
+    fn advance_reply(&mut self, held: usize) {
+        loop {
+            let reply = &mut self.backend.messages.blanks.held[held];
+            let is_due =
+                reply.errands.front().is_some_and(|(_, it)| reply.missing == 0 || !matches!(it, Errand::Change(_)));
+            reply.is_advancing = is_due;
+            let Some((number, errand)) = is_due.then(|| reply.errands.pop_front()).flatten() else { break };
+            reply.missing += 1;
+            let (request, recipient) = (reply.request, Recipient::Blank(held, number));
+            match errand {
+                Errand::Sync => self.sync_hubs(recipient),
+                Errand::Relay(slot, command) => self.relay(slot, command, recipient),
+                Errand::Change(command) => {
+                    let lines = self.change_for(request, &command).unwrap_or_default();
+                    self.fill(recipient, &lines);
+                }
+            }
+        }
+        if self.backend.messages.blanks.held[held].missing == 0 {
+            self.finish_reply(held);
+        }
+    }
+
+    /// Carries out a deferred change of subscriptions. None: the client is gone.
+    fn change_for(&mut self, request: u64, command: &[u8]) -> Option<Vec<u8>> {
+        let (key, mut spans, mut lines) = (self.requests[self.requests.find(request)?].client, Vec::new(), Vec::new());
+        parse_array(command, &mut spans).ok()?;
+        let args = Args::new(command, &spans);
+        self.change_subscriptions(key, resolve(args).ok()?, args, &mut lines);
+        Some(lines)
+    }
+
+    fn finish_reply(&mut self, held: usize) {
+        let HeldReply { request, bytes, blanks, .. } = self.backend.messages.blanks.held.remove(held);
         let Some(request) = self.requests.find(request) else { return };
         let (mut reply, mut from) = (self.pooled_buffer(), 0);
         for (offset, filling) in blanks {

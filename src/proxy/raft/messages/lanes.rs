@@ -16,7 +16,7 @@ use crate::frontend::{Frontend, Taken};
 use crate::net::Moment;
 use crate::protocol::command::{CommandId, CommandSpec};
 use crate::protocol::errors;
-use crate::protocol::messages::{LANES, ToHub};
+use crate::protocol::messages::{LANES, ToHub, check_channel};
 use crate::protocol::request::Args;
 use crate::proxy::raft::RaftShards;
 use crate::topology::Slot;
@@ -59,6 +59,10 @@ impl Frontend<RaftShards> {
     /// Takes `PUBLISH` or `SPUBLISH`. It leaves when its client's earlier requests are answered, so that subscribers find what those
     /// wrote, or right behind a message of the same lane.
     pub(in crate::proxy::raft) fn take_publish(&mut self, key: u32, spec: &CommandSpec, args: Args<'_>) -> Taken {
+        if let Err(error) = check_channel(args.get(1)) {
+            self.error_here(key, &error);
+            return Taken::Yes;
+        }
         let slot = slot_of(spec, args);
         let last = self.clients[key as usize].last.some().map(|last| &self.requests[last]);
         let follows = last.is_some_and(|it| {

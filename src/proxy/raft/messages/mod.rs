@@ -3,6 +3,7 @@
 //!
 //! A worker tells nodes nothing of all this before the first client wants it.
 
+mod barriers;
 mod blanks;
 mod feeds;
 mod lanes;
@@ -14,10 +15,12 @@ pub use self::feeds::HubLink;
 use super::RaftShards;
 use crate::cluster_view::routing::NodeIndex;
 use crate::frontend::Frontend;
+use crate::frontend::subscription_quota::SubscriptionQuota;
 use crate::net::Moment;
 use crate::protocol::command::{CommandId, CommandSpec};
 use crate::protocol::frame::FrameError;
-use crate::protocol::messages::{FromHub, LANES, TopicKind, Topics};
+use crate::protocol::messages::{FromHub, LANES, TopicKind, Topics, check_channel};
+use crate::protocol::reply::ReplyWriter;
 use crate::protocol::request::Args;
 
 /// All that a worker has for messages.
@@ -28,6 +31,8 @@ pub struct Messages {
     feeds: feeds::Feeds,
     lanes: [lanes::PublishLane; LANES],
     blanks: Blanks,
+    barriers: barriers::Barriers,
+    quota: SubscriptionQuota,
     tracked: tracking::TrackedKeys,
     /// The value of `notify-keyspace-events`.
     event_letters: String,
@@ -52,17 +57,33 @@ impl Frontend<RaftShards> {
     pub(super) fn carry_out_messages(&mut self, key: u32, spec: &CommandSpec, args: Args<'_>, out: &mut Vec<u8>) {
         self.join_hubs();
         self.follow_parameters();
+        if spec.publishes()
+            && let Err(error) = check_channel(args.get(1))
+        {
+            return ReplyWriter::new(out, false).error(&error);
+        }
         let errand = if spec.publishes() || spec.id == CommandId::PubSub {
             Errand::Relay(lanes::slot_of(spec, args), args.bytes().to_vec())
         } else {
             match spec.id {
                 CommandId::Reset => self.stop_listening(key),
                 CommandId::Client => self.follow_tracking(key),
+                _ if self.must_defer_change(key, spec, out) => {
+                    self.backend.messages.blanks.leave(out.len(), Errand::Sync);
+                    self.backend.messages.blanks.leave(out.len(), Errand::Change(args.bytes().to_vec()));
+                }
                 _ => self.change_subscriptions(key, spec, args, out),
             }
             Errand::Sync
         };
         self.backend.messages.blanks.leave(out.len(), errand);
+    }
+
+    /// Whether a change of subscriptions in a transaction has to wait for the messages of the commands before it.
+    fn must_defer_change(&self, key: u32, spec: &CommandSpec, reply: &[u8]) -> bool {
+        // Only the reply to `EXEC` has begun before the command.
+        let may_lose_messages = !reply.is_empty() && spec.name.contains("unsub") && self.can_hear_itself(key);
+        may_lose_messages || self.backend.messages.blanks.have_pending_effects()
     }
 
     /// Takes a frame of a node's hub.

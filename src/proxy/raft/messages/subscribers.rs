@@ -13,6 +13,7 @@ use crate::cluster_view::routing::NodeIndex;
 use crate::frontend::Frontend;
 use crate::frontend::listening::write_change;
 use crate::frontend::outbox::COPY_BYTES_MAX;
+use crate::frontend::subscription_quota::Subscription;
 use crate::net::Moment;
 use crate::protocol::access::Rights;
 use crate::protocol::command::CommandSpec;
@@ -45,11 +46,19 @@ impl Frontend<RaftShards> {
             "psubscribe" | "punsubscribe" => TopicKind::Pattern,
             _ => TopicKind::Sharded,
         };
+        let (listens, messages) = (!spec.name.contains("unsub"), &self.backend.messages);
+        let new = args.from(1).filter(|name| listens && !messages.topics.has(kind, name, key)).map(|name| {
+            let is_shared = messages.topics.listeners(kind, name).is_some();
+            Subscription { name, is_pattern: kind == TopicKind::Pattern, is_shared }
+        });
+        if let Err(error) = messages.quota.admit(key, new) {
+            return ReplyWriter::new(out, false).error(&error);
+        }
         let all = if args.len() == 1 { self.backend.messages.topics.names_of(kind, key) } else { Vec::new() };
         let nothing = (args.len() == 1 && all.is_empty()).then_some(None);
         let mut reply = ReplyWriter::new(out, self.clients[key as usize].session.resp3());
         for name in args.from(1).chain(all.iter().map(Arc::as_ref)).map(Some).chain(nothing) {
-            name.into_iter().for_each(|name| self.set_topic(key, kind, name, !spec.name.contains("unsub")));
+            name.into_iter().for_each(|name| self.set_topic(key, kind, name, listens));
             let counts @ [channels, patterns, sharded] =
                 TopicKind::SUBSCRIBED.map(|kind| self.backend.messages.topics.count_of(kind, key));
             write_change(
@@ -72,6 +81,10 @@ impl Frontend<RaftShards> {
             _ => return,
         }
         let clients = topics.listeners(kind, name).map_or(0, |clients| clients.len() as u32);
+        if TopicKind::SUBSCRIBED.contains(&kind) {
+            let (is_pattern, is_shared) = (kind == TopicKind::Pattern, clients > u32::from(listens));
+            self.backend.messages.quota.count(key, Subscription { name, is_pattern, is_shared }, listens);
+        }
         self.tell_hubs(ToHub::Topic { kind, name, clients });
         self.count_listeners();
     }
@@ -99,6 +112,7 @@ impl Frontend<RaftShards> {
     /// A client listens to nothing any more.
     pub(in crate::proxy::raft) fn stop_listening(&mut self, key: u32) {
         if self.clients[key as usize].session.listens() {
+            self.backend.messages.barriers.remove(key);
             self.clients[key as usize].session.listen(|listening| *listening = Default::default());
             TopicKind::ALL.into_iter().for_each(|kind| self.end_topics(key, kind));
             self.follow_tracking(key);

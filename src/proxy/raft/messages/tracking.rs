@@ -22,6 +22,7 @@ use crate::protocol::frame::{ReadLevel, ReplyHead};
 use crate::protocol::messages::{Notice, TopicKind, notices};
 use crate::protocol::reply::ReplyWriter;
 use crate::protocol::request::Args;
+use crate::protocol::script::listed_keys;
 use crate::proxy::raft::RaftShards;
 use crate::topology::{ShardId, WriteId};
 
@@ -42,6 +43,9 @@ struct RecentChange {
     displaced: Option<Moment>,
 }
 
+/// The node and shard that answered a read, and the log index at which they did.
+type ReadPosition = ((NodeIndex, ShardId), u64);
+
 /// The keys that clients of a worker have read.
 #[derive(Debug, Default)]
 pub struct TrackedKeys {
@@ -52,6 +56,8 @@ pub struct TrackedKeys {
     flushed: Option<Moment>,
     /// The last answered write of a client that does not want to hear of its own, and that client's id.
     own_write: Option<(WriteId, u64)>,
+    /// The ID of the last tracked request that was answered.
+    last_reply: Option<(u64, ReadPosition)>,
     /// The places of clients that invalidations were redirected to, by id.
     redirected: HashMap<u64, u32>,
     /// The script whose reply comes next, if it has read no key.
@@ -98,11 +104,12 @@ impl TrackedKeys {
         *place = RecentChange { hash, origin, index: position.index, came: Some(now), displaced };
     }
 
-    /// Whether a change may have come already that a read has not seen, which began at `born` and was answered at `index`.
-    fn is_overtaken(&self, key: &[u8], born: Moment, origin: (NodeIndex, ShardId), index: u64) -> bool {
+    /// Whether a change may have come already that a read has not seen, which began at `born` and was answered at `position`.
+    fn is_overtaken(&self, key: &[u8], born: Moment, position: Option<ReadPosition>) -> bool {
         let hash = xxh3_64(key);
         let last = self.recent.get(hash as usize % RECENT_CHANGES).copied().unwrap_or_default();
-        let is_unseen = last.hash == hash && (last.origin != Some(origin) || last.index > index);
+        let is_unseen = last.hash == hash
+            && position.is_none_or(|(origin, index)| last.origin != Some(origin) || last.index > index);
         let latest = self.flushed.max(last.displaced).max(last.came.filter(|_| is_unseen));
         latest >= Some(born) && !planted::is(Bug::InvalidationBeforeValue)
     }
@@ -152,11 +159,12 @@ impl Frontend<RaftShards> {
         let (reader, origin) = ((request.client, client.id), (node, self.backend.routing.shard(request.shard).id));
         // A write that was sent again may have a reply from an earlier index.
         let index = if request.backend.hands > 1 { 0 } else { head.index.0 };
+        tracked.last_reply = Some((head.id, (origin, index)));
         let mut overtaken = Vec::new();
         request.parsed_body().any_command(&mut Vec::new(), |args| {
             let spec = resolve(args).ok().filter(|spec| spec.flags.has(Flag::Read) || spec.route == Route::Script);
             for key in spec.into_iter().flat_map(|spec| spec.key_positions(args)).map(|at| args.get(at)) {
-                match tracked.is_overtaken(key, request.born, origin, index) {
+                match tracked.is_overtaken(key, request.born, Some((origin, index))) {
                     true => overtaken.push(key.into()),
                     false => tracked.add(key, reader),
                 }
@@ -165,6 +173,30 @@ impl Frontend<RaftShards> {
         });
         if !overtaken.is_empty() {
             self.tell_tracker(reader.0, Invalidation::Keys(overtaken));
+        }
+        self.count_listeners();
+    }
+
+    /// Tracks the keys that the scripts of a request have read, declared or not. The reply is about to be passed on.
+    #[cold]
+    pub(in crate::proxy::raft) fn track_keys_read(&mut self, key: RequestKey, list: &[u8]) {
+        let request = &self.requests[key];
+        let (place, client) = (request.client, &self.clients[request.client as usize]);
+        if !request.backend.is_tracked || client.session.tracking().is_none() {
+            return;
+        }
+        let Some(keys) = listed_keys(list) else { return self.tell_tracker(place, Invalidation::All) };
+        let (id, tracked) = (self.requests.id(key), &mut self.backend.messages.tracked);
+        let position = tracked.last_reply.filter(|(answered, _)| *answered == id).map(|(_, position)| position);
+        let mut overtaken = Vec::new();
+        for key in keys {
+            match tracked.is_overtaken(key, request.born, position) {
+                true => overtaken.push(key.into()),
+                false => tracked.add(key, (place, client.id)),
+            }
+        }
+        if !overtaken.is_empty() {
+            self.tell_tracker(place, Invalidation::Keys(overtaken));
         }
         self.count_listeners();
     }
