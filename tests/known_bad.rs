@@ -7,7 +7,7 @@ use checkers::append::{self, Append};
 use checkers::bank::{self, Bank};
 use checkers::counter::{self, Counter};
 use checkers::fleeting::{self, Fleeting};
-use checkers::history::{Level, NO_LAST_READ, Operation, Outcome, Reply, Verdict, WRONG_FORM};
+use checkers::history::{Level, NO_LAST_READ, Operation, Outcome, Reply, SHOWS_LATER_WRITE, Verdict, WRONG_FORM};
 use checkers::queue::{self, Queue};
 use checkers::register::{self, Register};
 use checkers::set::{self, Set};
@@ -48,6 +48,34 @@ fn passes(what: &str, verdict: Verdict) {
 fn caught(what: &str, rule: &str, verdict: Verdict) {
     let violation = verdict.expect_err(what);
     assert!(violation.rule.contains(rule), "{what}: found by another rule: {violation}");
+}
+
+#[test]
+fn a_pipelined_read_shows_no_later_write_of_its_session() {
+    let ok = || Reply::text("OK");
+    for is_acknowledged in [true, false] {
+        let register = |shown: u64| {
+            let later = Register::Set(2);
+            register::check(&[
+                done(1, (0, 10), Register::Set(1), ok()),
+                session(done(1, (0, 10), Register::Get, Reply::text(shown))),
+                if is_acknowledged { done(1, (0, 10), later, ok()) } else { unknown(1, (0, 10), later) },
+                done(99, (LAST, LAST + 1), Register::Get, Reply::text(2)),
+            ])
+        };
+        passes("the write before it", register(1));
+        caught("the write behind it", SHOWS_LATER_WRITE, register(2));
+        let list = |shown: &[i64]| {
+            let later = Append::Push(7);
+            append::check(&[
+                any(done(1, (0, 10), Append::Read, numbers(shown))),
+                if is_acknowledged { done(1, (0, 10), later, Reply::Number(1)) } else { unknown(1, (0, 10), later) },
+                done(99, (LAST, LAST + 1), Append::Read, numbers(&[7])),
+            ])
+        };
+        passes("an empty list", list(&[]));
+        caught("the element behind it", SHOWS_LATER_WRITE, list(&[7]));
+    }
 }
 
 mod lists {

@@ -88,6 +88,20 @@ pub trait Backend: Sized + Debug + 'static {
     /// None is known, or it has the wrong number of arguments.
     fn resolve(&self, args: Args<'_>) -> Result<&'static CommandSpec, CommandError>;
 
+    /// The requests that a client has sent are about to be parsed, one after the other.
+    fn begin_intake(_client: &mut Self::Client) {}
+
+    /// No more of them follow for now.
+    fn end_intake(_side: &mut Frontend<Self>, _client: u32) {}
+
+    /// Whether a command has to wait until its client's earlier requests are answered, because it could overtake one of them.
+    fn could_overtake(_side: &Frontend<Self>, _client: u32, _spec: &CommandSpec) -> bool {
+        false
+    }
+
+    /// A client has read some of its replies.
+    fn output_sent(_side: &mut Frontend<Self>, _client: u32) {}
+
     /// A request that could not be resolved: its command after all, or what became of it.
     fn take_unresolved(
         side: &mut Frontend<Self>,

@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use super::Session;
 use super::backend::Backend;
 use super::beanstalk::BeanstalkClient;
+use super::limits::window::Window;
 use super::outbox::Outbox;
 use super::request::{RequestKey, Requests};
 use crate::net::Moment;
@@ -47,9 +48,9 @@ pub struct Client<B: Backend> {
     pub first: RequestKey,
     /// The newest unanswered request.
     pub last: RequestKey,
-    /// Requests not answered.
-    pub in_flight: u32,
-    /// Their bytes.
+    /// How many requests are not answered, and how many may be.
+    pub window: Window,
+    /// The bytes of those requests.
     pub in_flight_bytes: usize,
     /// Requests, parts included, that wait until they can be sent.
     pub waiting: u32,
@@ -89,7 +90,7 @@ impl<B: Backend> Client<B> {
             output: Outbox::default(),
             first: RequestKey::NONE,
             last: RequestKey::NONE,
-            in_flight: 0,
+            window: Window::new(u32::MAX),
             in_flight_bytes: 0,
             waiting: 0,
             draining: false,
@@ -113,7 +114,7 @@ impl<B: Backend> Client<B> {
             None => self.first = key,
         }
         self.last = key;
-        self.in_flight += 1;
+        self.window.in_flight += 1;
         self.in_flight_bytes += requests[key].cost_bytes;
     }
 
@@ -132,7 +133,7 @@ impl<B: Backend> Client<B> {
     #[inline]
     pub fn dismiss_first(&mut self, requests: &Requests<B>) {
         let request = &requests[self.first];
-        self.in_flight -= 1;
+        self.window.in_flight -= 1;
         self.in_flight_bytes -= request.cost_bytes;
         self.first = request.next;
         if self.first.some().is_none() {

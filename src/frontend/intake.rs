@@ -12,6 +12,7 @@ use super::backend::{Backend, Taken};
 use super::beanstalk::BeanstalkClient;
 use super::client::Client;
 use super::inbox::room_behind;
+use super::limits::window::Window;
 use super::metrics::{CommandClass, Counter};
 use super::outbox::{COPY_BYTES_MAX, KEPT_BYTES_MAX, Outbox};
 use super::request::{Answer, RequestKey};
@@ -40,7 +41,8 @@ impl<B: Backend> Frontend<B> {
         if client.session.protocol() == ClientProtocol::Beanstalk {
             client.parsers.beanstalk = Some(Box::new(BeanstalkClient::open(&self.process.beanstalk)));
         }
-        self.clients.insert(Client { address, local_address: local, ..client }) as u32
+        let window = Window::new(self.settings.limits.pipeline_depth_max);
+        self.clients.insert(Client { address, local_address: local, window, ..client }) as u32
     }
 
     /// Bytes from a client. It is not to be read again while [`Self::wants_input`] is false.
@@ -136,6 +138,7 @@ impl<B: Backend> Frontend<B> {
             let buffer = client.output.take_buffer();
             self.pool_buffer(buffer);
         }
+        B::output_sent(self, key);
         self.consider_resuming(key);
         self.close_if_done(key);
     }
@@ -222,13 +225,20 @@ impl<B: Backend> Frontend<B> {
     #[inline]
     fn has_room(&self, client: &Client<B>) -> bool {
         let limits = &self.settings.limits;
-        client.in_flight < limits.pipeline_depth_max
+        client.window.has_room()
             && client.awaited == 0
             && (!client.draining || client.is_answered())
             && client.in_flight_bytes < limits.in_flight_bytes_max
-            && limits.has_output_room(client.output.waiting_bytes(), self.now.since(client.progress), self.unread_bytes)
+            && self.has_output_room(client)
             && (client.waiting == 0
                 || self.waiting < limits.waiting_requests_max && self.waiting_bytes < limits.waiting_bytes_max)
+    }
+
+    /// Whether a client has read enough of its replies to be given more.
+    #[inline]
+    pub fn has_output_room(&self, client: &Client<B>) -> bool {
+        let unread_for = self.now.since(client.progress);
+        self.settings.limits.has_output_room(client.output.waiting_bytes(), unread_for, self.unread_bytes)
     }
 
     fn stall(&mut self, key: u32) {
@@ -304,6 +314,7 @@ impl<B: Backend> Frontend<B> {
         let needs_login = self.guard.users.needs_login;
         let requests_before = self.stats.requests.get();
         let (mut taken, mut is_late) = (0, false);
+        B::begin_intake(&mut self.clients[key as usize].backend);
         while taken < buffer.len() {
             let client = &self.clients[key as usize];
             if client.closing {
@@ -370,6 +381,7 @@ impl<B: Backend> Frontend<B> {
         } else if B::HEARS_OF_OWNERS {
             self.clients[key as usize].waits_since = None;
         }
+        B::end_intake(self, key);
         taken
     }
 }

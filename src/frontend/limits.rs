@@ -1,5 +1,7 @@
 //! What one proxy worker allows: every queue and wait has its bound here.
 
+pub mod window;
+
 use std::time::Duration;
 
 use crate::protocol::patience;
@@ -7,7 +9,7 @@ use crate::protocol::patience;
 /// Bounds on one worker. Past one of them a client's socket is not read, unless it says otherwise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WorkerLimits {
-    /// Requests of one client that are not answered yet.
+    /// Requests of one client that are not answered yet; fewer while its replies are large ([`window`]).
     pub pipeline_depth_max: u32,
     /// Bytes of those requests.
     pub in_flight_bytes_max: usize,

@@ -167,7 +167,9 @@ impl<B: Backend> Frontend<B> {
     pub(super) fn pass_on(&mut self, key: RequestKey, body: &[u8], large: Option<Bytes>) {
         let request = &mut self.requests[key];
         let client_key = request.client;
-        if self.clients[client_key as usize].first != key {
+        let client = &mut self.clients[client_key as usize];
+        client.window.note_reply(large.as_ref().map_or(body.len(), Bytes::len));
+        if client.first != key {
             return request.keep_reply(body, large);
         }
         if !request.delivery.muted {

@@ -4,6 +4,8 @@
 //! replies before it have gone to the client. Buffers stay with their records, so that the steady path allocates nothing.
 //! Invariant: (key, serial) names one use of a record; after [`Requests::free`] it names nothing.
 
+pub mod key_set;
+
 use bytes::Bytes;
 
 use super::backend::Backend;
@@ -20,6 +22,21 @@ use crate::topology::{Selection, Slot};
 
 /// A record's buffer that grew past this is freed with its use.
 const KEPT_BYTES_MAX: usize = 1024;
+
+/// By the numbers of the commands: whether it is a write that returns stored values.
+static RETURNS_VALUES: [bool; CommandId::COUNT] = {
+    #[rustfmt::skip]
+    let names = [
+        "getdel", "getex", "getset", "lmove", "lmpop", "lpop", "rpop", "rpoplpush", "spop", "zmpop", "zpopmax", "zpopmin", "sort",
+        "xautoclaim", "xclaim", "xreadgroup", "mc.gat", "mc.gats", "mc.mgt", "mc.mgn",
+    ];
+    let (mut table, mut at) = ([false; CommandId::COUNT], 0);
+    while at < names.len() {
+        table[CommandId::named(names[at]).number()] = true;
+        at += 1;
+    }
+    table
+};
 
 /// A record's place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -164,6 +181,14 @@ impl<B: Backend> Request<B> {
     #[inline]
     pub fn body(&self) -> &[u8] {
         self.large.as_deref().unwrap_or(&self.bytes)
+    }
+
+    /// Whether its reply may be much larger than the request.
+    #[inline]
+    pub fn has_unbounded_reply(&self) -> bool {
+        !self.write
+            || matches!(self.answer, Answer::Script(_) | Answer::Exec(_))
+            || RETURNS_VALUES.get(self.command.id().number()) == Some(&true)
     }
 
     /// Gives the record its request; `large` is the same, where that is shared already.

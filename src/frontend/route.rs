@@ -55,6 +55,9 @@ impl<B: Backend> Frontend<B> {
         if self.is_paused(key, spec) {
             return self.postpone(key);
         }
+        if B::could_overtake(self, key, spec) && self.must_drain(key) {
+            return Taken::Later;
+        }
         let session = &mut self.clients[key as usize].session;
         session.note(spec, self.now);
         let is_transactional = spec.group == CommandGroup::Transactions || session.transaction().is_some();

@@ -55,6 +55,10 @@ pub trait Answers {
     fn is_refused(&self, _ticket: Ticket) -> bool {
         false
     }
+    /// Whether a read is to be executed now. If not, its sender retries it.
+    fn takes_read(&mut self, _ticket: Ticket) -> bool {
+        true
+    }
     /// Who follows the logs for listeners, if anybody does.
     fn hub(&mut self) -> Option<&mut Hub> {
         None

@@ -4,6 +4,8 @@
 //! whose buffer is long is not read until it drained ([`Outlet::is_clogged`]). What a socket is matters to nothing but its
 //! [flush](Outlet::flush): a simulation has sockets of its own.
 
+mod read_budget;
+
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::rc::Rc;
@@ -12,6 +14,7 @@ use std::time::Duration;
 
 use slab::Slab;
 
+pub use self::read_budget::ReadBudget;
 use super::answers::{Answers, Ticket};
 use super::hub::{Hub, Outlets};
 use super::resp::Clients;
@@ -26,6 +29,8 @@ use crate::topology::{Catalog, Incarnation, Level, LogIndex, NodeName, ReplicaId
 
 /// Unsent bytes above which a connection is not read any more.
 const OUTLET_BYTES_MAX: usize = 64 << 20;
+/// Unsent bytes above which a proxy's reads are refused. Its heartbeats and writes are still read.
+const READ_REPLIES_BYTES_MAX: usize = 16 << 20;
 /// How long a refusal is remembered at least.
 const REFUSED_KEPT: Duration = Duration::from_secs(60);
 /// A proxy that was silent for this long does not answer its clients: heartbeats come ten times a second. A node is gone.
@@ -82,7 +87,13 @@ impl Outlet {
             match self.stream.try_write(&self.out[self.written..]) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(sent) => self.written += sent,
-                Err(e) if e.kind() == io::ErrorKind::WouldBlock => return Ok(false),
+                Err(e) if e.kind() == io::ErrorKind::WouldBlock => {
+                    // A buffer that is never empty would grow for ever.
+                    if self.written >= self.unsent_bytes().max(READ_REPLIES_BYTES_MAX) {
+                        self.out.drain(..std::mem::take(&mut self.written));
+                    }
+                    return Ok(false);
+                }
                 Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
                 Err(e) => return Err(e),
             }
@@ -205,6 +216,8 @@ pub struct Connections<S = Rc<Stream>> {
     /// What proxies are told of the replicas.
     pub status_deltas: StatusDeltas,
     hub: Hub,
+    /// The time that is left for reads in this turn.
+    pub read_budget: ReadBudget,
     /// For redirects.
     pub catalog: Option<Arc<Catalog>>,
     /// The catalog that was sent last, as bytes.
@@ -221,6 +234,7 @@ impl<S> Default for Connections<S> {
             clients: None,
             status_deltas: StatusDeltas::default(),
             hub: Hub::default(),
+            read_budget: ReadBudget::default(),
             catalog: None,
             encoded: None,
         }
@@ -295,6 +309,7 @@ impl<S> Connections<S> {
 
     /// The connections that were written to since the last call.
     pub fn take_dirty(&mut self) -> Vec<usize> {
+        self.read_budget.renew();
         for key in &self.dirty {
             if let Some(connection) = self.slab.get_mut(*key) {
                 connection.dirty = false;
@@ -413,6 +428,13 @@ impl<S> Answers for Connections<S> {
         self.with_hub(|hub, out| hub.tell(shard, position, batch, now, out));
     }
 
+    /// Older proxies and plain RESP clients are never refused: they could not retry a read in its place.
+    fn takes_read(&mut self, ticket: Ticket) -> bool {
+        let Some(connection) = self.slab.get(ticket.connection as usize) else { return true };
+        connection.outlet.unsent_bytes() <= READ_REPLIES_BYTES_MAX && self.read_budget.admits()
+            || connection.level < RefusalReason::BACKPRESSURE_FROM
+    }
+
     fn read_nothing(&mut self, ticket: Ticket) {
         if self.hub.tracks_reads(ticket.connection)
             && let Some(connection) = self.holder(ticket)
@@ -455,9 +477,7 @@ impl<S> Answers for Connections<S> {
         match &mut connection.dialect {
             Dialect::Proxy(refused) => {
                 refused.note(ticket.client, ticket.shard, ticket.generation);
-                let is_known = connection.level > Level::FIRST || reason != RefusalReason::DiskFull;
-                let reason = if is_known { reason } else { RefusalReason::Busy };
-                Refusal { id: ticket.id, reason, leader, moved: None }.put(out);
+                Refusal { id: ticket.id, reason: reason.known_at(connection.level), leader, moved: None }.put(out);
             }
             Dialect::Control => {
                 let reply = match reason {
@@ -530,6 +550,18 @@ mod tests {
             outlet.stream.writable().await.expect("the socket can be asked");
         }
         assert!(!outlet.is_clogged(), "who waits for room would wait for ever");
+    }
+
+    #[test]
+    fn reads_are_refused_while_many_replies_wait_unless_the_proxy_could_not_retry_them() {
+        let mut connections: Connections<()> = Connections::default();
+        let key = connections.insert((), Dialect::Proxy(Refused::default()));
+        let ticket = connections.ticket(key, 1, 7, 0, ShardId(1));
+        assert!(connections.takes_read(ticket));
+        connections.reply(ticket, LogIndex(1), &vec![0; READ_REPLIES_BYTES_MAX]);
+        assert!(!connections.takes_read(ticket));
+        connections.get(key).unwrap().level = Level(1);
+        assert!(connections.takes_read(ticket));
     }
 
     #[test]

@@ -13,7 +13,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, watch};
 use tokio::task::spawn_local;
 
-use super::connections::Connections;
+use super::connections::{Connections, ReadBudget};
 use super::control;
 use super::engine::long::join_piece;
 use super::engine::{DISK_LOOK_TICKS, Engine, NodeAction};
@@ -386,7 +386,8 @@ impl Node {
 pub async fn run_turns(shared: SharedNode) {
     let wake = Rc::clone(&shared.borrow().wake);
     let mut ticks = {
-        let node = shared.borrow();
+        let node = &mut *shared.borrow_mut();
+        node.connections.read_budget = ReadBudget::new(node.clock.clone());
         Ticks::new(node.idle_sleep.clone(), node.clock.now())
     };
     // Whether the node sleeps is decided by the time of the last tick, so that no turn asks the clock for that.

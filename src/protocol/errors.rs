@@ -5,6 +5,7 @@
 //!
 //! [`ReplyWriter::error`]: super::reply::ReplyWriter::error
 
+use super::frame::RefusalReason;
 use super::request::Args;
 
 /// A value that is not a string where a string is needed.
@@ -167,13 +168,101 @@ pub const NOT_FRESH: &str = "UNAVAILABLE this read was not answered in time: its
 /// A read that needed a leader.
 pub const NO_LEADER_TO_READ: &str = "UNAVAILABLE this read was not answered in time: its shard had no reachable leader \
     that could confirm what is newest";
-/// A request waited for a leader or for room and was never sent.
+/// A read for a Redis server that could show a later write of its client if it were sent again.
+pub const READ_NOT_RETRIED: &str = "TIMEOUT this read was not retried: the connection to its server broke, and a later \
+    write of this client may have been applied";
+/// A request waited for a leader and was never sent.
 pub const NOT_SENT: &str = "UNAVAILABLE this request was not sent: its shard had no reachable leader in time; nothing \
     was changed";
 /// [`NOT_SENT`], with what is known of the servers that it waited for.
 pub fn not_sent(reason: &str) -> String {
     if reason.is_empty() { NOT_SENT.to_owned() } else { format!("{NOT_SENT} ({reason})") }
 }
+/// How the error for a write begins that was not executed although its shard has a leader.
+const NOT_EXECUTED: &str = "UNAVAILABLE this request was not executed: ";
+
+/// Why a request was not executed by its deadline.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    /// Its shard had no leader that could be reached.
+    NoLeader,
+    /// It waited for locks.
+    Locks,
+    /// It needed too many round trips between shards.
+    RoundTrips,
+    /// Another shard that it needs did not answer.
+    SilentShard,
+    /// Its slot was being moved.
+    MovingSlot,
+    /// Its shard refused it for lack of capacity.
+    Overload,
+    /// The connection to its node or server was full.
+    FullLink,
+    /// The replicas that it was sent to were behind.
+    LaggingReplica,
+    /// It could not be sent before earlier requests of its client were answered.
+    EarlierRequests,
+    /// It was refused, and a retry would have come after later requests of its client.
+    Overtaken,
+    /// Nothing more is known.
+    Slow,
+}
+
+impl Cause {
+    /// The cause that a refusal names, if it names one.
+    pub const fn of_refusal(reason: RefusalReason) -> Option<Self> {
+        use RefusalReason as R;
+        Some(match reason {
+            R::NotLeader | R::Dropped | R::NoReplica => Self::NoLeader,
+            R::Locked => Self::Locks,
+            R::RoundTrips => Self::RoundTrips,
+            R::ShardSilent => Self::SilentShard,
+            R::SlotMoving | R::NotOwner => Self::MovingSlot,
+            R::Busy | R::Backpressure => Self::Overload,
+            R::Loading | R::Behind | R::ExpiryUnsettled => Self::LaggingReplica,
+            R::Superseded => Self::EarlierRequests,
+            _ => return None,
+        })
+    }
+
+    const fn words(self) -> &'static str {
+        match self {
+            Self::NoLeader => "its shard had no reachable leader in time",
+            Self::Locks => "it waited until its deadline for locks that other transactions held",
+            Self::RoundTrips => "it needed too many round trips between shards; give its keys one {hash tag}",
+            Self::SilentShard => "another shard that has some of its keys did not answer in time",
+            Self::MovingSlot => "its slot was still moving to another shard at the deadline",
+            Self::Overload => "its shard was overloaded until the deadline",
+            Self::FullLink => "the connection to its shard was overloaded until the deadline",
+            Self::LaggingReplica => "the replicas of its shard were still catching up at the deadline",
+            Self::EarlierRequests => "an earlier request of this connection was not answered in time",
+            Self::Overtaken => "it was refused, and a later request of this connection may have been executed",
+            Self::Slow => "its shard did not get to it in time",
+        }
+    }
+
+    /// The error for a request that has certainly changed nothing.
+    pub fn not_executed(self) -> String {
+        match self {
+            Self::NoLeader => NOT_SENT.to_owned(),
+            _ => format!("{NOT_EXECUTED}{}; nothing was changed", self.words()),
+        }
+    }
+
+    /// The error for a read.
+    pub fn read_timed_out(self) -> String {
+        match self {
+            Self::Slow => READ_TIMED_OUT.to_owned(),
+            _ => format!("{READ_TIMED_OUT}: {}", self.words()),
+        }
+    }
+}
+
+/// Whether an error is one of [`Cause::not_executed`].
+pub fn is_not_executed(error: &[u8]) -> bool {
+    error.starts_with(NOT_SENT.as_bytes()) || error.starts_with(NOT_EXECUTED.as_bytes())
+}
+
 /// A command that a server knows, whose keys cannot be told from its arguments.
 pub fn keys_unknown(name: &str) -> String {
     format!(

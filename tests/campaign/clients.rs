@@ -264,7 +264,13 @@ impl Client<'_> {
         let push = Request { key, action: Append::Push(value), commands: push, read: false };
         let read = Request { key, action: Append::Read, commands: read, read: true };
         match self.random.random_range(0..10) {
-            0..6 => self.perform(&[push], |m| &mut m.appends)?,
+            0..4 => self.perform(&[push], |m| &mut m.appends)?,
+            4..6 => {
+                let later = self.value();
+                let commands: &[&[&str]] = &[&["RPUSH", &name, &later.to_string()]];
+                let later = Request { key, action: Append::Push(later), commands, read: false };
+                self.perform(&[push, read, later], |m| &mut m.appends)?;
+            }
             6..8 => return self.read(Kind::List, key),
             _ => self.perform(&[push, read], |m| &mut m.appends)?,
         }
@@ -335,8 +341,11 @@ impl Client<'_> {
         }
         let name = format!("counter{key}");
         let commands: &[&[&str]] = &[&["INCR", &name]];
-        let request = Request { key, action: Counter::Increment, commands, read: false };
-        self.perform(&[request], |m| &mut m.counters)?;
+        let increment = Request { key, action: Counter::Increment, commands, read: false };
+        let read = Request { key, action: Counter::Read, commands: &[&["GET", &name]], read: true };
+        let length = if self.random.random_bool(0.3) { self.random.random_range(3..8) } else { 1 };
+        let pipeline: Vec<_> = [increment, read].into_iter().cycle().take(length).collect();
+        self.perform(&pipeline, |m| &mut m.counters)?;
         self.perhaps_look_back(Kind::Counter, key);
         Ok(())
     }
@@ -453,6 +462,7 @@ pub fn bank_read(key: u64) -> Vec<Vec<String>> {
 }
 
 /// One operation: commands of which the last one's answer counts.
+#[derive(Clone, Copy)]
 struct Request<'a, A> {
     key: u64,
     action: A,

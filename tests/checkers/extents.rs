@@ -4,7 +4,7 @@
 
 use std::collections::HashMap;
 
-use super::history::{Level, Operation};
+use super::history::{Level, Operation, SHOWS_LATER_WRITE};
 
 /// An operation with a place in the order of writes. An unknown write has one when a read showed it.
 pub struct Extent<'a, A> {
@@ -54,10 +54,14 @@ pub fn check<'a, A>(extents: &[Extent<'a, A>]) -> Result<(), Regression<'a, A>> 
             };
             return fail(rule, other);
         }
+        let own = sessions.get(&operation.session).copied();
+        if let Some(read) = own.filter(|own| this.write && !extents[*own].write && extents[*own].extent >= this.extent)
+        {
+            return fail(SHOWS_LATER_WRITE, read);
+        }
         if operation.reply().is_none() {
             continue;
         }
-        let own = sessions.get(&operation.session).copied();
         let bound = this.write || operation.level != Level::Any;
         if let Some(other) = own.filter(|other| bound && this.extent < least(*other)) {
             return fail(if this.write { WRITES_OF_SESSION } else { SESSION }, other);

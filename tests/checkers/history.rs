@@ -169,6 +169,7 @@ pub type Verdict = Result<(), Violation>;
 
 /// A reply that has nothing of what the command answers: perhaps that of another request.
 pub const WRONG_FORM: &str = "a reply has the form of another command's";
+pub const SHOWS_LATER_WRITE: &str = "a read shows a write that its session sent later";
 pub const NO_LAST_READ: &str = "no strong read was answered after all else: nothing can be said";
 
 /// The strong read that began after all else had ended.

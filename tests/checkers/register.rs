@@ -5,7 +5,9 @@
 
 use std::collections::HashMap;
 
-use super::history::{Level, NEVER, Operation, Outcome, Reply, Verdict, Violation, WRONG_FORM, last_read};
+use super::history::{
+    Level, NEVER, Operation, Outcome, Reply, SHOWS_LATER_WRITE, Verdict, Violation, WRONG_FORM, last_read,
+};
 use super::search::{Found, NOTHING, Needs, Step, search};
 
 /// Values are unique, and not zero.
@@ -91,6 +93,10 @@ fn shown_is_of_a_write(operation: &Operation<Register>, writers: &HashMap<u64, &
     }
     if writer.start > operation.end {
         return Err(Violation::of("a read shows what was written later", &[writer, operation]));
+    }
+    // Both are in one slice, in the order in which they were sent.
+    if writer.session == operation.session && std::ptr::from_ref(*writer) > std::ptr::from_ref(operation) {
+        return Err(Violation::of(SHOWS_LATER_WRITE, &[operation, writer]));
     }
     Ok(())
 }

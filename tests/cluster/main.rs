@@ -32,6 +32,7 @@ mod memory;
 mod messages;
 mod once;
 mod page;
+mod pipelines;
 mod plain;
 mod reads;
 mod rebuild;

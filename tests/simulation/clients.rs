@@ -1,7 +1,8 @@
 //! What clients do, and what they remember of it.
 //!
-//! A client has one connection to some proxy, sends a few requests at once, waits for all answers, and thinks. It never
-//! repeats a write. When its connection ends, what was not answered may have been done or not, and it goes to some proxy
+//! A client has one connection to some proxy, sends a few requests at once, sometimes more before those are answered, waits
+//! for all answers, and thinks. It never repeats a write.
+//! When its connection ends, what was not answered may have been done or not, and it goes to some proxy
 //! anew: another session.
 
 use std::collections::{BTreeSet, VecDeque};
@@ -20,9 +21,6 @@ use super::world::{Due, World};
 
 /// How much later than its deadline a request may be answered: the node's own deadline, the way back, ticks.
 const GRACE_US: u64 = 2_500_000;
-/// Whether a client may send a write of a key right behind a read of it that follows another write. Not yet: a leader that falls
-/// between the two refuses the read between them, while both writes may be committed; asked again, the read shows the second.
-const READS_KEEP_THEIR_PLACE: bool = false;
 /// How many requests go out at once at most.
 const PIPELINE_MAX: u64 = 6;
 
@@ -39,6 +37,8 @@ pub struct Operation {
     pub outcome: Option<Outcome>,
     /// How many of its requests may go alone, so that the deadlines of later ones begin when they are answered.
     turns: u64,
+    /// The operation before it that was unanswered when it was sent. Its deadline counts from that answer.
+    behind: Option<u64>,
     proxy: usize,
 }
 
@@ -52,6 +52,8 @@ struct Connection {
     /// The operations under way, and how many replies to each are missing.
     waiting: VecDeque<(Option<u64>, usize)>,
     mood: Mood,
+    /// The place that it sends more requests for, without waiting for answers.
+    follow_up: Option<usize>,
     /// Members of sets that were added here.
     added: Vec<(usize, u64)>,
 }
@@ -124,7 +126,8 @@ impl Clients {
             };
         }
         let waits = self.clients[client].as_ref().is_some_and(|connection| !connection.waiting.is_empty());
-        if self.stopped || waits {
+        let follow_up = self.clients[client].as_mut().and_then(|connection| connection.follow_up.take());
+        if self.stopped || waits && follow_up.is_none() {
             return;
         }
         if self.clients[client].is_none() && !self.connect(world, client) {
@@ -132,16 +135,19 @@ impl Clients {
             return world.schedule(again, Due::Client { client });
         }
         let count = if world.random.per_mille(250) { world.random.within(2, PIPELINE_MAX) } else { 1 };
+        // Reads and writes of one key show most about order.
+        let mood = self.clients[client].as_ref().expect("connected").mood;
+        let is_of_one_key = count > 1 && world.random.per_mille(500);
+        let place = follow_up.or_else(|| is_of_one_key.then(|| self.keys.any_place(&mut world.random, mood)));
         let mut bytes = Vec::new();
-        let (mut read, mut writes) = (BTreeSet::new(), false);
-        for _ in 0..count {
-            let wait = self.ask(world, client, &mut bytes, (&mut read, &mut writes));
-            // Nothing that is sent behind it would be looked at.
-            if wait {
-                break;
-            }
+        // Nothing that is sent behind a blocking command would be looked at.
+        let blocks = (0..count).any(|_| self.ask(world, client, &mut bytes, place));
+        let connection = self.clients[client].as_mut().expect("connected");
+        if is_of_one_key && follow_up.is_none() && !blocks && world.random.per_mille(600) {
+            connection.follow_up = place;
+            let soon = world.random.within(100, 2_000);
+            world.schedule(soon, Due::Client { client });
         }
-        let connection = self.clients[client].as_ref().expect("connected");
         world.send_bytes(connection.stream, 0, bytes);
     }
 
@@ -168,36 +174,25 @@ impl Clients {
             waiting: [(None, 1)].into(),
             // Who writes waits for a majority, and does not see what goes on without one.
             mood: if world.random.per_mille(300) { Mood::Read } else { Mood::Mixed },
+            follow_up: None,
             added: Vec::new(),
         });
         true
     }
 
-    /// Appends one operation's requests. Returns whether it is one that may wait for long. `read`: the groups of keys that
-    /// were read by what is appended to, behind a write; `writes`: whether that has one.
-    fn ask(
-        &mut self,
-        world: &mut World,
-        client: usize,
-        bytes: &mut Vec<u8>,
-        (read, writes): (&mut BTreeSet<usize>, &mut bool),
-    ) -> bool {
+    /// Appends one operation's requests, for the `chosen` place or any. Returns whether it is one that may wait for long.
+    fn ask(&mut self, world: &mut World, client: usize, bytes: &mut Vec<u8>, chosen: Option<usize>) -> bool {
         let connection = self.clients[client].as_mut().expect("connected");
         let id = self.operations.len() as u64 + 1;
         let place = self.wanted.as_ref().and_then(|(_, wanted)| pick(&mut world.random, wanted));
         let (place, mood) = match place {
             Some(place) => (place, Mood::Write),
-            None => (self.keys.any_place(&mut world.random, connection.mood), connection.mood),
+            None => {
+                (chosen.unwrap_or_else(|| self.keys.any_place(&mut world.random, connection.mood)), connection.mood)
+            }
         };
-        let group = self.keys.group(place);
-        if !READS_KEEP_THEIR_PLACE && read.contains(&group) {
-            return false;
-        }
+        let behind = connection.waiting.iter().rev().find_map(|(id, _)| *id);
         let Wish { keys, action } = self.keys.wish(&mut world.random, place, id, &mut connection.added, mood);
-        *writes |= action.is_write();
-        if *writes && !action.is_write() {
-            read.insert(group);
-        }
         let session = connection.session;
         world.tell(|| format!("client {client} session {session} operation {id}: {action:?} of {keys:?}"));
         let names: Vec<&str> = keys.iter().map(|key| self.keys.all[*key].name.as_str()).collect();
@@ -227,6 +222,7 @@ impl Clients {
             end_us: NEVER,
             outcome: None,
             turns: if is_apart { 2 } else { is_script.into() },
+            behind,
             proxy: connection.proxy,
         });
         waits
@@ -317,10 +313,10 @@ impl Clients {
         if operation.outcome.is_some() {
             return;
         }
-        let pipeline = self.operations[..id as usize].iter().rev().take_while(|it| it.session == operation.session);
-        let pipeline = pipeline.take_while(|it| it.start_us == operation.start_us);
-        let turns: u64 = pipeline.map(|it| it.turns).sum();
-        let start_us = operation.start_us + turns * world.deadline_us;
+        // The operation before it is looked after by itself.
+        let first_us =
+            operation.behind.map_or(0, |before| self.operations[before as usize - 1].end_us.min(world.now_us));
+        let start_us = operation.start_us.max(first_us) + operation.turns * world.deadline_us;
         if world.now_us < start_us + world.deadline_us + GRACE_US {
             return world
                 .schedule(start_us + world.deadline_us + GRACE_US - world.now_us, Due::Patience { operation: id });

@@ -165,12 +165,6 @@ impl Keys {
         self.current.len()
     }
 
-    /// The first of the places whose keys may be in one request with those of this place.
-    pub fn group(&self, place: usize) -> usize {
-        let is_split = |place: &usize| self.all[*place].kind == Kind::Split;
-        if is_split(&place) { (0..self.places()).find(is_split).expect("this one is") } else { place }
-    }
-
     /// The key that is used at a place now.
     fn take(&mut self, place: usize) -> usize {
         let (key, used) = self.current[place];

@@ -54,6 +54,7 @@ worker_stats! {
         cross_slot: "cross_slot", "Requests refused because their keys are of several shards";
         straying_calls: "straying_calls", "Calls of scripts that were stopped for keys that they had not declared";
         reroutes: "rerouted_requests", "Requests that followed their slots to another shard";
+        logged_reads: "logged_reads", "Reads sent through the log because a write to their key was pipelined behind them";
         moves_learned: "slot_moves_learned", "Refusals that told first where a slot had moved to";
         transactions: "transactions", "Transactions that were to be carried out";
         transactions_aborted: "transactions_aborted",

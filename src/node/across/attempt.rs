@@ -13,6 +13,7 @@ use crate::keyspace::{Execution, ExecutionStart};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::protocol::across::{AcrossBody, AcrossStep, LockDecision, LockName, SlotList};
+use crate::protocol::frame::RefusalReason;
 use crate::protocol::identity::Identity;
 use crate::protocol::script::{Shortage, may_have_calls};
 use crate::protocol::wire::Wire;
@@ -81,6 +82,8 @@ pub struct AcrossAttempt {
     declared: usize,
     parts: Vec<PartProgress>,
     has_run: bool,
+    /// When it first sent further operations to a shard whose lock it held.
+    working_since: Option<Moment>,
     reply: Option<Vec<u8>>,
 }
 
@@ -96,7 +99,18 @@ impl AcrossAttempt {
     pub fn new(name: LockName, request: AcrossRequest, approach: Approach, owner: &dyn Fn(Slot) -> ShardId) -> Self {
         let execution = Execution::new(request.start.clone(), owner);
         let (declared, parts) = (execution.parts().len(), Vec::new());
-        Self { request, approach, is_deciding: false, name, execution, declared, parts, has_run: false, reply: None }
+        Self {
+            request,
+            approach,
+            is_deciding: false,
+            name,
+            execution,
+            declared,
+            parts,
+            has_run: false,
+            working_since: None,
+            reply: None,
+        }
     }
 
     /// The shards and slots that it needs so far.
@@ -113,6 +127,21 @@ impl AcrossAttempt {
     /// Whether a part has asked for its lock and may wait for it, so that a refusal is not for the order's sake.
     pub fn could_wait(&self, part: usize) -> bool {
         self.parts.get(part).and_then(|it| it.question).is_some_and(|question| question.patience_ms == u32::MAX)
+    }
+
+    /// What the request spent most of its time on, when its deadline has passed.
+    pub fn cause_of_timeout(&self, now: Moment) -> RefusalReason {
+        let is_long = |since: Moment| now.since(since) >= now.since(self.request.came) / 2;
+        let mut silences = self.parts.iter().filter_map(|part| part.question?.silent_since);
+        if silences.any(is_long) {
+            RefusalReason::ShardSilent
+        } else if self.working_since.is_some_and(is_long) {
+            RefusalReason::RoundTrips
+        } else if self.has_run {
+            RefusalReason::Locked
+        } else {
+            RefusalReason::Busy
+        }
     }
 
     const fn name_of(&self, part: usize) -> LockName {
@@ -188,6 +217,7 @@ impl AcrossAttempt {
             None => AcrossBody::Lock { name, slots: SlotList::new(&of.slots, &mut room), patience_ms, operations },
         };
         actions.send(of.shard, to, body);
+        self.working_since = self.working_since.or(progress.lock.map(|_| context.now));
         let sending = time_for(operations.len());
         let answer_due = context.now + sending + context.round_trip * 3;
         let silent_since = progress.question.and_then(|before| before.silent_since).or(Some(answer_due));

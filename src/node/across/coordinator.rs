@@ -112,7 +112,9 @@ impl Coordinator {
     ) {
         let record = request.start.slots[0];
         if context.now >= request.deadline {
-            return actions.refuse(request.ticket, RefusalReason::DeadlinePassed);
+            let is_silent = approach.first.is_some_and(|shard| self.silent.contains(&shard));
+            let reason = if is_silent { RefusalReason::ShardSilent } else { RefusalReason::Locked };
+            return actions.refuse(request.ticket, reason);
         }
         if context.keyspace.owns(record).is_none() {
             return actions.0.push(AcrossAction::Elsewhere(request.ticket, record, request.deadline));
@@ -141,7 +143,7 @@ impl Coordinator {
         let Some(attempt) = self.attempts.get_mut(&number).filter(|attempt| !attempt.is_deciding) else { return };
         if context.now >= attempt.request.deadline {
             let attempt = self.give_up(number, actions);
-            return actions.refuse(attempt.request.ticket, RefusalReason::DeadlinePassed);
+            return actions.refuse(attempt.request.ticket, attempt.cause_of_timeout(context.now));
         }
         attempt.advance(context, &|slot| owner_of(slot, &self.moved, context), actions);
         if attempt.is_deciding {

@@ -238,7 +238,7 @@ impl Replica {
             self.deferred.insert(line);
         }
         if deadline.since(turn.now) < Duration::from_millis(1) {
-            return self.refuse(ticket, RefusalReason::DeadlinePassed, turn);
+            return self.refuse(ticket, RefusalReason::Locked, turn);
         }
         // The turn's own bits may be those of no request, or of the one before.
         turn.seed = xxhash_rust::xxh3::xxh3_64_with_seed(&ticket.id.to_le_bytes(), turn.seed ^ self.clock(turn).get());

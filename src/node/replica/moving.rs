@@ -213,7 +213,7 @@ impl Replica {
 
     pub(super) fn expire_held(&mut self, turn: &mut Turn<'_>) {
         for request in self.moving.held.expired(turn.now) {
-            self.refuse(request.ticket, RefusalReason::DeadlinePassed, turn);
+            self.refuse(request.ticket, RefusalReason::SlotMoving, turn);
         }
     }
 

@@ -168,6 +168,9 @@ impl Replica {
         if self.must_wait(body) || !self.is_trusted() {
             return self.refuse_read(ticket, RefusalReason::Busy, turn);
         }
+        if !turn.answers.takes_read(ticket) {
+            return self.refuse_read(ticket, RefusalReason::Backpressure, turn);
+        }
         turn.scratch.clear();
         match self.execute(body, covers, ReadAt { clock, resp3, selection }, turn.spans, turn.scratch) {
             Some(Read::Answered) => {

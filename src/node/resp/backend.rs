@@ -21,7 +21,7 @@ use crate::node::answers::Ticket;
 use crate::node::connections::Connections;
 use crate::node::engine::Engine;
 use crate::protocol::command::{CommandError, CommandGroup, CommandId, CommandSpec, Route, resolve_at};
-use crate::protocol::errors;
+use crate::protocol::errors::{self, Cause};
 use crate::protocol::frame::{RefusalReason, RequestHead};
 use crate::protocol::identity::CancelHow;
 use crate::protocol::key_counts::DatabaseKeys;
@@ -222,7 +222,17 @@ impl Backend for OwnReplicas {
     }
 
     fn client_leaves(_: &mut Clients, _: u32) {}
-    fn settle(_: &mut Clients) {}
+
+    fn output_sent(side: &mut Clients, client: u32) {
+        if side.clients[client as usize].backend.resume() {
+            side.backend.due.push(client);
+            side.recheck = true;
+        }
+    }
+
+    fn settle(side: &mut Clients) {
+        side.recheck = false;
+    }
 
     fn tick(side: &mut Clients) {
         side.find_due_waits();
@@ -298,19 +308,31 @@ impl Clients {
 
     /// The next request that a replica may get.
     pub fn next_request(&mut self) -> Option<Sent> {
-        while let Some(client) = self.backend.due.last() {
-            // The client may have gone.
-            let next =
-                self.clients.get_mut(*client as usize).and_then(|client| Some((client.backend.next()?, client.id)));
-            let Some(((key, follows), client_id)) = next else {
-                self.backend.due.pop();
-                continue;
-            };
-            return Some(self.send(key, follows, client_id));
+        while let Some(client) = self.backend.due.last().copied() {
+            if let Some(sent) = self.next_of(client) {
+                return Some(sent);
+            }
+            self.backend.due.pop();
         }
         let (key, cancel) = self.next_cancel()?;
         // Its own reply is for nobody: the request that waits is answered.
         Some(self.addressed(key, NO_REQUEST, RequestKind::Write(cancel), 0))
+    }
+
+    fn next_of(&mut self, client_key: u32) -> Option<Sent> {
+        // The client may have gone.
+        let client = self.clients.get(client_key as usize)?;
+        let is_unbounded = self.requests[client.backend.front()?].has_unbounded_reply();
+        let has_output_room = self.has_output_room(client);
+        let client = &mut self.clients[client_key as usize];
+        if client.backend.pauses(is_unbounded, &client.window, has_output_room) {
+            return None;
+        }
+        let ((key, follows), client_id) = (client.backend.next()?, client.id);
+        if is_unbounded {
+            client.backend.count_unbounded(true);
+        }
+        Some(self.send(key, follows, client_id))
     }
 
     fn send(&mut self, key: RequestKey, follows: Follows, client_id: u64) -> Sent {
@@ -370,6 +392,7 @@ impl Clients {
     pub fn refused(&mut self, ticket: Ticket, reason: RefusalReason, leader: Option<String>) {
         let Some(key) = self.find(ticket) else { return };
         let request = &self.requests[key];
+        let cause = Cause::of_refusal(reason).unwrap_or(Cause::Slow);
         let text = match (reason, leader) {
             _ if request.backend.is_held => errors::OUTCOME_UNKNOWN.to_owned(),
             (
@@ -383,8 +406,8 @@ impl Clients {
             (RefusalReason::Unknown, _) => errors::OUTCOME_UNKNOWN.to_owned(),
             (RefusalReason::Busy, _) => errors::OVERLOADED.to_owned(),
             (RefusalReason::DiskFull, _) => errors::DISK_FULL.to_owned(),
-            _ if request.write => errors::NOT_SENT.to_owned(),
-            _ => errors::READ_TIMED_OUT.to_owned(),
+            _ if request.write => cause.not_executed(),
+            _ => cause.read_timed_out(),
         };
         let mut error = Vec::new();
         crate::protocol::reply::ReplyWriter::new(&mut error, false).error(&text);
@@ -399,7 +422,11 @@ impl Clients {
         self.forget_ending(key);
         let request = &self.requests[key];
         let (client, follows) = (request.client, request.backend.follows);
-        if self.clients[client as usize].backend.answered(follows) {
+        let queue = &mut self.clients[client as usize].backend;
+        if request.has_unbounded_reply() {
+            queue.count_unbounded(false);
+        }
+        if queue.answered(follows) {
             self.backend.due.push(client);
         }
         // What is answered at once, and has lent its bytes, was not slow.

@@ -2,11 +2,17 @@
 //!
 //! A replica answers reads when it may, and writes when they are committed. So a read that comes behind an unanswered write is marked, to be
 //! answered after it. And a write that comes behind an unanswered read waits here, with all that came behind it: the read would show it.
+//!
+//! Nothing is retried on this port, so replies are bounded by sending only some of the requests that may return much data.
 
 use std::collections::VecDeque;
 
+use crate::frontend::limits::window::{SlowStart, Window};
 use crate::frontend::request::RequestKey;
 use crate::topology::{LogIndex, ShardId};
+
+/// How many requests of one client that may return any amount of data are at replicas at a time.
+const UNBOUNDED_REPLIES_MAX: u32 = 256;
 
 /// What is known of one client's requests.
 #[derive(Debug, Default)]
@@ -17,6 +23,11 @@ pub struct SendQueue {
     unanswered_in_log: usize,
     /// Unanswered reads that follow no write.
     unanswered_reads: usize,
+    /// Unanswered requests that may return any amount of data.
+    unbounded: u32,
+    slow_start: SlowStart,
+    /// Whether the next request waits for earlier replies to arrive, or to be read.
+    is_paused: bool,
     /// The highest index that answered, of each shard: indexes of different shards say nothing of each other.
     floors: Vec<(ShardId, LogIndex)>,
 }
@@ -40,6 +51,40 @@ impl SendQueue {
         self.waiting.len() == 1
     }
 
+    /// The request that is sent next.
+    pub fn front(&self) -> Option<RequestKey> {
+        self.waiting.front().map(|(request, _)| *request)
+    }
+
+    /// Whether that request has to wait so that replies do not pile up. `is_unbounded`: it may return any amount of data.
+    pub fn pauses(&mut self, is_unbounded: bool, window: &Window, has_output_room: bool) -> bool {
+        let undelivered = window.in_flight.saturating_sub(self.waiting.len() as u32);
+        self.is_paused = !has_output_room
+            || window.is_overfull() && undelivered >= window.depth() && !self.is_idle()
+            || self.slow_start.holds(self.unbounded, || is_unbounded)
+            || is_unbounded && self.unbounded >= UNBOUNDED_REPLIES_MAX;
+        self.is_paused
+    }
+
+    /// Counts a request that may return any amount of data, when it is sent and when it is answered.
+    pub const fn count_unbounded(&mut self, is_sent: bool) {
+        self.unbounded = if is_sent { self.unbounded + 1 } else { self.unbounded - 1 };
+    }
+
+    /// Ends a pause if everything that was sent is answered. Returns whether it did.
+    pub fn resume(&mut self) -> bool {
+        let resumes = self.is_paused && self.is_idle();
+        if resumes {
+            self.is_paused = false;
+            self.slow_start.end_round();
+        }
+        resumes
+    }
+
+    const fn is_idle(&self) -> bool {
+        self.unanswered_in_log + self.unanswered_reads == 0
+    }
+
     /// Takes the next request that may be sent.
     pub fn next(&mut self) -> Option<(RequestKey, Follows)> {
         let may_go = |(_, write): &(RequestKey, bool)| !write || self.unanswered_reads == 0;
@@ -57,7 +102,7 @@ impl SendQueue {
     /// A request that was sent is answered. Returns whether others may go on that waited for it.
     pub fn answered(&mut self, follows: Follows) -> bool {
         *self.unanswered(follows) -= 1;
-        follows == Follows::Nothing && self.unanswered_reads == 0 && !self.waiting.is_empty()
+        self.resume() || follows == Follows::Nothing && self.unanswered_reads == 0 && !self.waiting.is_empty()
     }
 
     const fn unanswered(&mut self, follows: Follows) -> &mut usize {

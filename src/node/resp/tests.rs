@@ -162,3 +162,15 @@ fn what_a_client_asked_that_has_gone_is_awaited_by_nobody() {
     assert!(!port.connections.is_awaited(sent[0].ticket, Moment::default()));
     port.answer(&sent[0], 1, "+OK\r\n");
 }
+
+#[test]
+fn a_long_pipeline_is_sent_in_rounds_that_follow_the_size_of_its_replies() {
+    let mut port = Port::new(&["a"]);
+    let first = port.say(&"GET k\r\n".repeat(1000));
+    first.iter().for_each(|sent| port.answer(sent, 7, "$-1\r\n"));
+    let second = port.sent();
+    assert_eq!((first.len(), second.len()), (32, 128));
+    let large = format!("$262144\r\n{}\r\n", "x".repeat(262_144));
+    second.iter().for_each(|sent| port.answer(sent, 7, &large));
+    assert_eq!(port.sent().len(), 32, "as many as make 8 MiB");
+}

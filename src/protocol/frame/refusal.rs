@@ -1,7 +1,7 @@
 //! Answers to requests that were not executed.
 
 use super::{FrameError, Kind, put_message, u64_at};
-use crate::topology::{Epoch, ReplicaId, ShardId, Slot, SlotLocation};
+use crate::topology::{Epoch, Level, ReplicaId, ShardId, Slot, SlotLocation};
 
 /// Why a replica did not answer a request. All but [`Unknown`](Self::Unknown) and
 /// [`Forgotten`](Self::Forgotten) promise that nothing was changed.
@@ -38,11 +38,24 @@ pub enum RefusalReason {
     DiskFull = 14,
     /// The replica lacks the source of a script: the call is to be sent with it. Known from level 1 on.
     NoSource = 15,
+    /// The node has many replies to send to this proxy, or has spent its turn on expensive reads. Known from level 2 on, as are those below.
+    Backpressure = 16,
+    /// The deadline passed while the request waited for locks.
+    Locked = 17,
+    /// The deadline passed while a cross-shard transaction went back and forth between its shards.
+    RoundTrips = 18,
+    /// The deadline passed while another shard of a cross-shard transaction did not answer.
+    ShardSilent = 19,
+    /// The deadline passed while the request's slot was frozen for a move.
+    SlotMoving = 20,
 }
 
 impl RefusalReason {
+    /// The feature level of proxies that can retry any read without reordering it, and know the causes of timeouts.
+    pub const BACKPRESSURE_FROM: Level = Level(2);
+
     /// All reasons.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 20] = [
         Self::NotLeader,
         Self::NotOwner,
         Self::Superseded,
@@ -58,7 +71,28 @@ impl RefusalReason {
         Self::Cancelled,
         Self::DiskFull,
         Self::NoSource,
+        Self::Backpressure,
+        Self::Locked,
+        Self::RoundTrips,
+        Self::ShardSilent,
+        Self::SlotMoving,
     ];
+
+    /// Whether the request's deadline has passed at the node.
+    pub const fn is_timeout(self) -> bool {
+        matches!(self, Self::DeadlinePassed | Self::Locked | Self::RoundTrips | Self::ShardSilent | Self::SlotMoving)
+    }
+
+    /// The closest reason that a proxy of this feature level knows.
+    pub fn known_at(self, level: Level) -> Self {
+        match self {
+            _ if level >= Self::BACKPRESSURE_FROM => self,
+            _ if self.is_timeout() => Self::DeadlinePassed,
+            Self::Backpressure => Self::Busy,
+            Self::DiskFull if level.is_first() => Self::Busy,
+            _ => self,
+        }
+    }
 
     /// The name in logs and metrics.
     pub const fn name(self) -> &'static str {
@@ -78,6 +112,11 @@ impl RefusalReason {
             Self::Cancelled => "cancelled",
             Self::DiskFull => "disk_full",
             Self::NoSource => "no_source",
+            Self::Backpressure => "backpressure",
+            Self::Locked => "locked",
+            Self::RoundTrips => "round_trips",
+            Self::ShardSilent => "shard_silent",
+            Self::SlotMoving => "slot_moving",
         }
     }
 }
@@ -136,6 +175,16 @@ impl Refusal {
 mod tests {
     use super::super::HEADER_BYTES;
     use super::*;
+
+    #[test]
+    fn older_proxies_get_only_reasons_that_they_know() {
+        for reason in RefusalReason::ALL {
+            assert!(reason.known_at(Level(0)) as u8 <= RefusalReason::NoSource as u8);
+            assert!(reason.known_at(Level(1)) as u8 <= RefusalReason::NoSource as u8);
+            assert_eq!(reason.known_at(Level(1)).is_timeout(), reason.is_timeout());
+            assert_eq!(reason.known_at(Level(2)), reason);
+        }
+    }
 
     #[test]
     fn refusals_read_back_what_they_wrote() {

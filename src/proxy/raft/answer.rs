@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
+use super::read_order::Logging;
 use super::request::PendingKind;
 use super::{RaftShards, Request};
 use crate::cluster_view::routing::NodeIndex;
@@ -13,7 +14,7 @@ use crate::frontend::request::{RequestKey, State};
 use crate::planted::{self, Bug};
 use crate::protocol::command::{ASK_AGAIN, Merge};
 use crate::protocol::coverage;
-use crate::protocol::errors;
+use crate::protocol::errors::{self, Cause};
 use crate::protocol::frame::{ReadLevel, ReplyHead};
 use crate::protocol::reply::ReplyWriter;
 use crate::protocol::reply_scan::is_error;
@@ -64,14 +65,15 @@ impl Frontend<RaftShards> {
         let queue = &mut client.backend.queues[at];
         queue.remove(&mut self.requests, key);
         queue.floor = queue.floor.max(head.index);
+        queue.pace.progress = self.now;
         let request = &self.requests[key];
-        if request.write || request.backend.strong {
+        if request.write || request.backend.read.strong {
             queue.confirmed_at = queue.confirmed_at.max(request.backend.handed_at);
             queue.doubts_floor = false;
         }
         let go_on = queue.handed == 0 && (queue.closed || queue.waiting().is_some());
         if !queue.closed {
-            queue.refusals = 0;
+            queue.pace.refusals = 0;
         }
         self.finish(key, body, large);
         if go_on {
@@ -110,7 +112,8 @@ impl Frontend<RaftShards> {
         let request = &self.requests[key];
         let shard = &self.backend.shard_stats[request.shard.at()];
         shard.latencies(request.class, outcome).record(self.now.since(request.born));
-        if !request.write && matches!(outcome, Outcome::Ok | Outcome::Error) {
+        let is_read = !request.write || request.backend.read.logging == Logging::Yes;
+        if is_read && matches!(outcome, Outcome::Ok | Outcome::Error) {
             self.count_read(request.shard.at(), request.backend.node);
         }
     }
@@ -162,16 +165,19 @@ fn merge_split(replies: &[u8], merge: Merge) -> Vec<u8> {
 }
 
 /// What a client reads whose request was given up.
-pub fn failure_text(outcome: Outcome, request: &Request, has_leader: bool) -> Cow<'static, str> {
+pub fn failure_text(outcome: Outcome, request: &Request, has_leader: bool, cause: Cause) -> Cow<'static, str> {
+    let is_logged = request.backend.read.logging == Logging::Yes;
     let text = match outcome {
         Outcome::Error if request.is_transaction() => return errors::exec_abort(errors::DISK_FULL).into(),
         Outcome::Error => errors::DISK_FULL,
         // One over several shards goes into the log.
-        _ if request.write && request.class == CommandClass::Read => errors::READ_TIMED_OUT,
-        Outcome::Unknown => errors::OUTCOME_UNKNOWN,
-        _ if request.write => errors::NOT_SENT,
-        _ if has_leader || request.state == State::Handed => errors::READ_TIMED_OUT,
-        _ if request.level == ReadLevel::Any => errors::NOT_FRESH,
+        _ if request.write && request.class == CommandClass::Read && !is_logged => {
+            return cause.read_timed_out().into();
+        }
+        Outcome::Unknown if !is_logged => errors::OUTCOME_UNKNOWN,
+        _ if request.write && !is_logged => return cause.not_executed().into(),
+        _ if has_leader || request.state == State::Handed => return cause.read_timed_out().into(),
+        _ if request.level == ReadLevel::Any && !is_logged => errors::NOT_FRESH,
         _ => errors::NO_LEADER_TO_READ,
     };
     text.into()

@@ -3,6 +3,7 @@
 use super::blocked::{Abandoned, Wait};
 use super::memory::MemoryQuestion;
 use super::queue::RequestQueue;
+use super::read_order::Intake;
 use super::waits_across::WaitAcross;
 use crate::cluster_view::routing::ShardIndex;
 use crate::topology::Slot;
@@ -12,6 +13,8 @@ use crate::topology::Slot;
 pub struct RaftClient {
     /// Its requests by shard, in the order of shards.
     pub queues: Vec<RequestQueue>,
+    /// Whether more of its requests are being parsed.
+    pub intake: Intake,
     /// The highest generation that one of its queues had.
     pub generation: u32,
     /// How many changes of the routing table there were when it came: what it saw, it saw later.
@@ -43,6 +46,7 @@ impl RaftClient {
     pub const fn new(born_at: u64) -> Self {
         Self {
             queues: Vec::new(),
+            intake: Intake::Idle,
             generation: 0,
             born_at,
             settled_at: born_at,

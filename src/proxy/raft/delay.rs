@@ -1,15 +1,17 @@
-//! What held up the requests of a queue, so that the slow log can tell what each waited for.
+//! What held up the requests of a queue, so that errors and the slow log can tell what each waited for.
 //!
 //! It is noted only where something does not go its usual way: a refusal, no node to send to, a lost connection.
 
 use std::time::Duration;
 
+use super::dispatch::NODES_LOST_MAX;
 use super::request::PendingKind;
 use super::{RaftShards, Request};
 use crate::frontend::Frontend;
 use crate::frontend::load::slow::WaitedFor;
 use crate::frontend::request::State;
 use crate::net::Moment;
+use crate::protocol::errors::Cause;
 use crate::protocol::frame::RefusalReason;
 
 /// The last time that a queue was held up, by one thing after another.
@@ -50,12 +52,34 @@ pub const fn of_refusal(reason: RefusalReason) -> Option<WaitedFor> {
         R::NotLeader | R::Dropped | R::Unknown => Some(WaitedFor::Leader),
         R::NotOwner => Some(WaitedFor::MovingSlot),
         R::Loading | R::Behind | R::ExpiryUnsettled | R::NoReplica => Some(WaitedFor::LaggingReplica),
-        R::Busy => Some(WaitedFor::BusyShard),
+        R::Busy | R::Backpressure => Some(WaitedFor::BusyShard),
+        R::Locked | R::RoundTrips | R::ShardSilent | R::SlotMoving => None,
         R::Superseded | R::DeadlinePassed | R::Forgotten | R::Cancelled | R::DiskFull | R::NoSource => None,
     }
 }
 
 impl Frontend<RaftShards> {
+    /// Why a request is given up.
+    pub(super) fn cause_of_failure(&self, request: &Request) -> Cause {
+        let named = request.backend.refused.filter(|reason| reason.is_timeout()).and_then(Cause::of_refusal);
+        let has_leader = self.backend.routing.leader_node(request.shard).is_some();
+        let is_first = request.backend.previous_in_queue.some().is_none();
+        match (self.cause_of_slowness(request, 0), named) {
+            _ if request.backend.read.nodes_lost >= NODES_LOST_MAX => Cause::Slow,
+            (WaitedFor::Leader, _) => Cause::NoLeader,
+            (WaitedFor::BusyShard, _) => Cause::Overload,
+            (_, Some(cause)) => cause,
+            _ if !has_leader => Cause::NoLeader,
+            (WaitedFor::MovingSlot, _) => Cause::MovingSlot,
+            (WaitedFor::FullLink, _) => Cause::FullLink,
+            (WaitedFor::LaggingReplica, _) => Cause::LaggingReplica,
+            (WaitedFor::Locks, _) => Cause::Locks,
+            _ if request.backend.refused == Some(RefusalReason::Busy) => Cause::Overload,
+            _ if request.state != State::Handed && !is_first => Cause::EarlierRequests,
+            _ => Cause::Slow,
+        }
+    }
+
     /// What a request waited for that is answered now, or given up.
     pub(super) fn cause_of_slowness(&self, request: &Request, reply_bytes: usize) -> WaitedFor {
         let queues = &self.clients[request.client as usize].backend.queues;
@@ -66,10 +90,13 @@ impl Frontend<RaftShards> {
             None if is_overdue && self.backend.routing.leader_node(request.shard).is_none() => WaitedFor::Leader,
             // No reply is empty: it is given up, and its node has not even refused it.
             None if reply_bytes == 0 && request.state == State::Handed => WaitedFor::SilentNode,
-            None if request.backend.has_moved => WaitedFor::MovingSlot,
+            None if request.backend.refused == Some(RefusalReason::Locked) => WaitedFor::Locks,
+            None if request.backend.has_moved || request.backend.refused == Some(RefusalReason::SlotMoving) => {
+                WaitedFor::MovingSlot
+            }
             None if matches!(request.backend.kind, PendingKind::Across { .. }) => WaitedFor::Locks,
             None => match WaitedFor::by_kind(request, reply_bytes) {
-                WaitedFor::Node if request.backend.after_writes => WaitedFor::EarlierRequests,
+                WaitedFor::Node if request.backend.read.after_writes => WaitedFor::EarlierRequests,
                 other => other,
             },
         }

@@ -7,6 +7,7 @@ use super::answer::{as_it_came, failure_text};
 use super::blocked::sender_of_abandoned;
 use super::delay;
 use super::queue::RequestQueue;
+use super::read_order::{Intake, Logging};
 use super::request::{PendingKind, SplitParts};
 use super::{RaftShards, Request};
 use crate::cluster_view::routing::{NodeIndex, RoutingTable, ShardIndex};
@@ -26,7 +27,7 @@ use crate::topology::{Epoch, LogTime};
 /// A node answers by the deadline itself; past this much more the proxy answers in its place.
 const ANSWER_GRACE: Duration = Duration::from_millis(250);
 /// So many nodes may be lost with a read that takes long.
-const NODES_LOST_MAX: u8 = 2;
+pub const NODES_LOST_MAX: u8 = 2;
 /// The first pause after a refusal that a new target does not cure; doubled by each further one.
 pub const REFUSAL_PAUSE_MIN: Duration = Duration::from_millis(1);
 /// The longest pause between two tries.
@@ -45,16 +46,28 @@ impl Frontend<RaftShards> {
     }
 
     fn hand_over(&mut self, client_key: u32, at: usize) {
-        let client = &mut self.clients[client_key as usize];
-        let queue = &mut client.backend.queues[at];
-        while let Some(key) = queue.waiting() {
-            if queue.closed {
+        loop {
+            let client = &mut self.clients[client_key as usize];
+            let queue = &client.backend.queues[at];
+            let Some(key) = queue.waiting().filter(|_| !queue.closed) else { return };
+            if client.backend.held > 0 && !self.requests[key].backend.holds {
                 return;
+            }
+            if client.window.is_overfull() && self.waits_for_window(client_key, at, key) {
+                return;
+            }
+            let client = &mut self.clients[client_key as usize];
+            let queue = &mut client.backend.queues[at];
+            let request = &self.requests[key];
+            if !request.write && queue.follows_writes() && request.backend.read.logging == Logging::Undecided {
+                if client.backend.intake != Intake::Idle {
+                    client.backend.intake = Intake::ReadWaits;
+                    return;
+                }
+                let logged = queue.decide_logging(&mut self.requests, client.window.depth());
+                self.stats.logged_reads.add(logged);
             }
             let request = &self.requests[key];
-            if client.backend.held > 0 && !request.backend.holds {
-                return;
-            }
             let level = level_of(&self.backend.routing, queue, request);
             let target = if queue.not_before > self.now {
                 None
@@ -69,6 +82,9 @@ impl Frontend<RaftShards> {
                     let waited_for = if target.is_some() { WaitedFor::FullLink } else { WaitedFor::Leader };
                     queue.note_delay(waited_for, request.born, self.now);
                 }
+                if target.is_some_and(|node| self.backend.links[node.at()].flow.is_sending(self.now)) {
+                    queue.pace.note_congestion(request.born, self.now);
+                }
                 if queue.handed == 0 && !queue.listed {
                     queue.listed = true;
                     self.backend.listed.push((client_key, client.id, queue.shard));
@@ -78,7 +94,13 @@ impl Frontend<RaftShards> {
             if queue.handed > 0 && node != queue.node {
                 return;
             }
-            if request.write && queue.delays_writes(self.backend.links[node.at()].level) {
+            if request.write
+                && (queue.delays_writes(self.backend.links[node.at()].level)
+                    || queue.has_conflicting_read(&self.requests)
+                    || queue.pace.slow_start.holds(queue.handed, || {
+                        request.backend.read.logging == Logging::Yes || request.has_unbounded_reply()
+                    }))
+            {
                 return;
             }
             queue.hand(&mut self.requests, key, node, level);
@@ -102,6 +124,26 @@ impl Frontend<RaftShards> {
                 self.backend.dirty_nodes.push(node);
             }
         }
+    }
+
+    /// Whether the next request of a queue waits for its client's replies to drain. Its deadline does not run meanwhile.
+    #[cold]
+    fn waits_for_window(&mut self, client_key: u32, at: usize, key: RequestKey) -> bool {
+        let request = &self.requests[key];
+        // Earlier requests may be waiting for one of these.
+        let is_exempt = request.backend.holds || request.backend.kind.is_blocking();
+        if is_exempt || !self.is_beyond_window(client_key, request.shard) {
+            return false;
+        }
+        let client = &mut self.clients[client_key as usize];
+        let queue = &mut client.backend.queues[at];
+        if queue.handed == 0 {
+            queue.pace.progress = self.now;
+            if !std::mem::replace(&mut queue.listed, true) {
+                self.backend.listed.push((client_key, client.id, queue.shard));
+            }
+        }
+        true
     }
 
     /// Tells the node that has a listener that none of its client listens there any more. Nobody waits for the answer.
@@ -157,24 +199,34 @@ impl Frontend<RaftShards> {
         let at = client.backend.queue_at(shard);
         let queue = &mut client.backend.queues[at];
         queue.refuse(&mut self.requests, key);
-        let is_full = refusal.reason == RefusalReason::DiskFull && !self.requests[key].backend.maybe_taken;
+        let request = &self.requests[key];
+        let is_full = refusal.reason == RefusalReason::DiskFull && !request.backend.maybe_taken;
+        if refusal.reason == RefusalReason::Backpressure {
+            queue.pace.note_congestion(request.born, self.now);
+        }
         if refusal.reason != RefusalReason::Superseded && !goes_on && !is_full {
-            queue.refusals += 1;
-            let pause = pause_after(refusal.reason, queue.refusals, write);
+            queue.pace.refusals += 1;
+            let pause = pause_after(refusal.reason, queue.pace.refusals, write);
             queue.not_before = queue.not_before.max(self.now + pause);
         }
         if let Some(waited_for) = delay::of_refusal(refusal.reason) {
             queue.note_delay(waited_for, self.requests[key].born, queue.not_before.max(self.now));
         }
+        let is_late = refusal.reason.is_timeout() && !self.has_time_left(key);
         let request = &self.requests[key];
         let outcome = match refusal.reason {
             reason if request.backend.kind.is_blocking() => {
                 self.take_refused_name(key, reason).then_some(Outcome::Unknown)
             }
-            RefusalReason::DeadlinePassed | RefusalReason::Forgotten if request.backend.maybe_taken => {
+            reason if request.backend.maybe_taken && (is_late || reason == RefusalReason::Forgotten) => {
                 Some(Outcome::Unknown)
             }
-            RefusalReason::DeadlinePassed => Some(Outcome::TimedOut),
+            _ if is_late => Some(Outcome::TimedOut),
+            // Reads go on while disks are full.
+            RefusalReason::DiskFull if is_full && request.backend.read.logging == Logging::Yes => {
+                self.unlog(key);
+                None
+            }
             RefusalReason::DiskFull if is_full => Some(Outcome::Error),
             // Another name will do, or none: that is seen when all that was handed over with it is back.
             _ => None,
@@ -185,6 +237,13 @@ impl Frontend<RaftShards> {
         self.reopen_queue(client_key, shard);
     }
 
+    /// Whether a request that timed out at its node has a later deadline by now.
+    fn has_time_left(&mut self, key: RequestKey) -> bool {
+        self.extend_deadline(key);
+        let request = &mut self.requests[key];
+        std::mem::take(&mut request.backend.is_extended) && self.now < request.deadline
+    }
+
     /// A node fell silent. A read may keep it busy: one that two nodes fell silent over is not asked of a third.
     pub(super) fn give_up_deadly_reads(&mut self, node: NodeIndex) {
         let sent = self.backend.links[node.at()].outbox.sent_position();
@@ -193,8 +252,9 @@ impl Frontend<RaftShards> {
         });
         let mut deadly = Vec::new();
         for key in suspects {
-            self.requests[key].backend.nodes_lost += 1;
-            deadly.extend((self.requests[key].backend.nodes_lost == NODES_LOST_MAX).then(|| self.requests.id(key)));
+            self.requests[key].backend.read.nodes_lost += 1;
+            deadly
+                .extend((self.requests[key].backend.read.nodes_lost == NODES_LOST_MAX).then(|| self.requests.id(key)));
         }
         for id in deadly {
             let Some(key) = self.requests.find(id) else { continue };
@@ -281,6 +341,9 @@ impl Frontend<RaftShards> {
         let Some(client) = self.clients.get_mut(client_key as usize) else { return };
         let at = client.backend.queue_at(shard);
         let queue = &mut client.backend.queues[at];
+        if queue.handed == 0 {
+            queue.pace.slow_start.end_round();
+        }
         if queue.closed && queue.handed == 0 {
             client.backend.generation += 1;
             let mut bytes = 0;
@@ -330,7 +393,8 @@ impl Frontend<RaftShards> {
     /// Takes a request out of its queue and answers it with an error.
     pub(super) fn give_up(&mut self, key: RequestKey, outcome: Outcome) {
         let request = &self.requests[key];
-        let text = failure_text(outcome, request, self.backend.routing.leader_node(request.shard).is_some());
+        let has_leader = self.backend.routing.leader_node(request.shard).is_some();
+        let text = failure_text(outcome, request, has_leader, self.cause_of_failure(request));
         self.backend.shard_stats[request.shard.at()].failed.add(1);
         self.note_if_slow(key, 0, as_it_came);
         self.leave_queue(key);
@@ -399,15 +463,15 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// Whether the reply to an overdue request is on its way, and no slower than large ones may be.
+    /// Whether the reply to an overdue request is on its way, or may be queued behind other replies that are.
     fn is_coming(&self, key: RequestKey) -> bool {
         let request = &self.requests[key];
-        let coming = Some(request)
-            .filter(|f| f.state == State::Handed)
-            .and_then(|f| self.backend.links[f.backend.node.at()].coming());
-        coming.is_some_and(|(id, bytes)| {
-            id == self.requests.id(key) && self.now < request.deadline + ANSWER_GRACE + patience::for_bytes(bytes)
-        })
+        if request.state != State::Handed {
+            return false;
+        }
+        let (link, due) = (&self.backend.links[request.backend.node.at()], request.deadline + ANSWER_GRACE);
+        let is_arriving = |(id, bytes)| id == self.requests.id(key) && self.now < due + patience::for_bytes(bytes);
+        link.flow.may_bring(due, self.now) || link.coming().is_some_and(is_arriving)
     }
 
     pub(super) fn is_handed_to(&self, key: RequestKey, node: NodeIndex) -> bool {
@@ -481,7 +545,7 @@ fn head(
         generation: queue.generation,
         resp3: request.resp3,
         selection: request.selection,
-        level: if request.backend.strong { ReadLevel::Strong } else { request.level },
+        level: if request.backend.read.strong { ReadLevel::Strong } else { request.level },
         slot: request.slot,
         epoch: request.slot.map_or(Epoch(0), |s| routing.epoch(s)),
         remaining_ms: u32::try_from(request.deadline.since(now).as_millis()).unwrap_or(u32::MAX),

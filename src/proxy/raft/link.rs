@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::messages::HubLink;
 use super::node_addresses::LinkAddress;
+use super::pacing::Flow;
 use crate::cluster_view::health::Health;
 use crate::cluster_view::last_status::LastStatus;
 use crate::frontend::outbox::{COPY_BYTES_MAX, Outbox};
@@ -37,6 +38,8 @@ pub struct Link {
     pub health: Health,
     /// Bytes to send.
     pub outbox: Outbox,
+    /// Whether it is busy with bulk data.
+    pub flow: Flow,
     /// Whether it is on the list of links with bytes to send.
     pub dirty: bool,
     /// The revision of the catalog that was sent over it.
@@ -76,6 +79,7 @@ impl Link {
             stage: Stage::Closed,
             health,
             outbox: Outbox::default(),
+            flow: Flow::default(),
             dirty: false,
             roster: super::roster::ToldRoster::default(),
             offered: Revision(0),
@@ -101,6 +105,7 @@ impl Link {
         self.leaving = false;
         self.knows_load = false;
         self.outbox.clear();
+        self.flow = Flow::default();
         self.offered = Revision(0);
         self.stands_at = None;
         self.has = Revision(0);

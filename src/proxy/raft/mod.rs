@@ -20,8 +20,10 @@ mod messages;
 mod node_addresses;
 mod nodes;
 mod orphans;
+mod pacing;
 mod proxy_report;
 mod queue;
+mod read_order;
 mod recut;
 mod request;
 mod reroute;
@@ -178,6 +180,16 @@ impl Backend for RaftShards {
     #[inline]
     fn resolve(&self, args: Args<'_>) -> Result<&'static CommandSpec, CommandError> {
         resolve_at(args, self.offered)
+    }
+
+    #[inline]
+    fn begin_intake(client: &mut RaftClient) {
+        client.intake = read_order::Intake::Parsing;
+    }
+
+    #[inline]
+    fn end_intake(side: &mut RaftFrontend, client: u32) {
+        side.end_intake(client);
     }
 
     /// A command that the cluster may have waits until that is known.
@@ -369,6 +381,7 @@ impl Backend for RaftShards {
     }
 
     fn expire(side: &mut RaftFrontend) {
+        side.extend_deadlines();
         side.expire_requests();
         side.ask_orphans();
         side.tell_trouble();

@@ -248,7 +248,11 @@ impl Frontend<RaftShards> {
                     kept
                 };
                 debug_assert!(rest.len() < FRAME_BYTES_MAX);
-                self.backend.links[node.at()].keep_input(rest);
+                let link = &mut self.backend.links[node.at()];
+                if !rest.is_empty() {
+                    link.flow.note_received(self.now);
+                }
+                link.keep_input(rest);
             }
             Err(reason) => self.give_up_link(node, &reason),
         }
@@ -269,6 +273,7 @@ impl Frontend<RaftShards> {
         if frame.kind.is_urgent() || (!frame.more && !link.is_cut()) {
             return self.take_message(node, frame.kind, frame.payload, None);
         }
+        link.flow.note_received(self.now);
         let Some(whole) = link.gather(frame, self.settings.limits.reply_bytes_max)? else { return Ok(()) };
         self.take_message(node, frame.kind, &whole, Some(&whole))
     }
@@ -346,6 +351,7 @@ impl Frontend<RaftShards> {
     fn take_status(&mut self, node: NodeIndex, status: &NodeStatus) {
         let link = &mut self.backend.links[node.at()];
         link.health.answered(status.sequence, self.now);
+        link.flow.note_status(status.sequence);
         if let Some(round_trip) = link.health.round_trip() {
             self.backend.node_stats[node.at()].round_trip_us.set(round_trip.as_micros() as u64);
         }
@@ -413,6 +419,7 @@ impl Frontend<RaftShards> {
                 let (revision, known) =
                     (self.revision_to_tell(node), self.backend.links[node.at()].last_status.version());
                 Heartbeat { sequence, revision, known }.put(&mut frame);
+                self.backend.links[node.at()].flow.note_heartbeat(sequence, self.now);
                 self.backend.links[node.at()].outbox.put_urgent(&frame);
                 self.mark_node(node);
             }
@@ -445,6 +452,10 @@ impl Frontend<RaftShards> {
 
     /// Notes that bytes were sent to a node.
     pub fn node_sent(&mut self, node: NodeIndex, count: usize) {
-        self.backend.links[node.at()].outbox.advance(count);
+        let link = &mut self.backend.links[node.at()];
+        link.outbox.advance(count);
+        if !link.outbox.is_empty() && count > 0 {
+            link.flow.note_sent(self.now);
+        }
     }
 }

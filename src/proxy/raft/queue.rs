@@ -1,14 +1,15 @@
 //! The requests of one client to one shard, in order (docs/internals/consistency.md: in order, R1).
 //!
 //! The queue is a list of unanswered requests: first those that one node has (handed over or refused by it), then those
-//! that wait. Four rules keep a client's order without knowing what its commands mean:
+//! that wait. These rules keep a client's order:
 //! - while a node has requests of a queue, later ones go to the same node or wait;
 //! - a refusal closes the queue: nothing more is handed over until every handed request came back, answered or refused;
 //!   then what is left is handed over again in order, under the next generation;
 //! - a read behind unanswered writes goes to the leader and says so, and so do the reads behind it; reads behind an
 //!   unanswered `strong` one are as strong;
 //! - a write waits for the answers to reads that follow no write: it would be seen by them, if they had to be asked again. So it waits once, not
-//!   for each read of a pipeline: those that follow it have their place in the leader's log.
+//!   for each read of a pipeline: those that follow it have their place in the leader's log;
+//! - a write also waits for the other reads that touch its keys, unless they are [logged](super::read_order).
 //!
 //! They hold for a `strong` read at a follower as they do at the leader. It never misses its client's own writes:
 //! unanswered ones keep it at the leader, answered ones are committed before its index is asked for. It never sees a
@@ -22,6 +23,8 @@
 //! whatever was known to anybody when it was sent.
 
 use super::delay::Delay;
+use super::pacing::QueuePace;
+use super::read_order::{SentReads, decide_logging};
 use super::{Request, Requests};
 use crate::cluster_view::routing::{NodeIndex, ShardIndex};
 use crate::frontend::load::slow::WaitedFor;
@@ -61,12 +64,13 @@ pub struct RequestQueue {
     pub has_misplaced: bool,
     /// Whether it is on the engine's list of queues that wait for a change.
     pub listed: bool,
-    /// Refusals since the last reply.
-    pub refusals: u32,
     /// Nothing is handed over before.
     pub not_before: Moment,
     /// What held it up last, if anything ever has.
     pub delay: Option<Box<Delay>>,
+    /// How it progresses.
+    pub pace: QueuePace,
+    sent_reads: Option<Box<SentReads>>,
     first: RequestKey,
     last: RequestKey,
     first_waiting: RequestKey,
@@ -89,9 +93,10 @@ impl RequestQueue {
             closed: false,
             has_misplaced: false,
             listed: false,
-            refusals: 0,
             not_before: Moment::default(),
             delay: None,
+            pace: QueuePace::default(),
+            sent_reads: None,
             first: RequestKey::NONE,
             last: RequestKey::NONE,
             first_waiting: RequestKey::NONE,
@@ -175,19 +180,35 @@ impl RequestQueue {
         self.first_waiting = request.backend.next_in_queue;
         request.state = State::Handed;
         request.backend.node = node;
-        request.backend.after_writes = !request.write && self.handed_writes + self.handed_after_writes > 0;
-        request.backend.strong = !request.write && (level == ReadLevel::Strong || self.handed_strong > 0);
+        request.backend.read.after_writes = !request.write && self.follows_writes();
+        request.backend.read.strong = !request.write && (level == ReadLevel::Strong || self.handed_strong > 0);
         self.node = node;
         self.handed += 1;
         self.handed_writes += u32::from(request.write);
-        self.handed_after_writes += u32::from(request.backend.after_writes);
-        self.handed_strong += u32::from(request.backend.strong);
+        self.handed_after_writes += u32::from(request.backend.read.after_writes);
+        self.handed_strong += u32::from(request.backend.read.strong);
     }
 
     /// Whether the node has reads before which a write must not take effect. `level`: the node's; one of the first release gives no
     /// `strong` read a place in its log.
     pub fn delays_writes(&self, level: Level) -> bool {
         self.handed > self.handed_writes + self.handed_after_writes || level == Level::FIRST && self.handed_strong > 0
+    }
+
+    /// Whether the next request, a write, touches a key of a plain read that was sent behind an earlier write.
+    #[inline]
+    pub fn has_conflicting_read(&mut self, requests: &Requests) -> bool {
+        self.handed_after_writes > 0 && self.sent_reads.get_or_insert_default().block(requests, self.first_waiting)
+    }
+
+    /// Whether a read that is sent now has its place behind unanswered writes.
+    pub const fn follows_writes(&self) -> bool {
+        self.handed_writes + self.handed_after_writes > 0
+    }
+
+    /// Decides which of the waiting reads are logged, and returns how many are. `depth`: that of the client's window.
+    pub fn decide_logging(&self, requests: &mut Requests, depth: u32) -> u64 {
+        decide_logging(requests, (self.first_waiting, self.last), depth)
     }
 
     /// Takes a request out, whatever its state.
@@ -222,8 +243,13 @@ impl RequestQueue {
     fn came_back(&mut self, request: &Request) {
         self.handed -= 1;
         self.handed_writes -= u32::from(request.write);
-        self.handed_after_writes -= u32::from(request.backend.after_writes);
-        self.handed_strong -= u32::from(request.backend.strong);
+        if request.backend.read.after_writes {
+            self.handed_after_writes -= 1;
+            if self.handed_after_writes == 0 {
+                self.sent_reads = None;
+            }
+        }
+        self.handed_strong -= u32::from(request.backend.read.strong);
     }
 
     /// Opens a closed queue of which every handed request came back: what is left waits again. Returns how many of

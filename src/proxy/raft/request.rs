@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::Request;
 use super::covering::Cover;
+use super::read_order::Logging;
 use super::write_ids::WriteIds;
 use crate::cluster_view::routing::NodeIndex;
 use crate::frontend::request::{Answer, RequestKey};
@@ -76,6 +77,19 @@ impl PendingKind {
     }
 }
 
+/// How a read is sent, and what has become of it.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ReadState {
+    /// Whether it was handed over as one that follows unanswered writes.
+    pub after_writes: bool,
+    /// Whether it was handed over as a `strong` one.
+    pub strong: bool,
+    /// Whether it goes through the log.
+    pub logging: Logging,
+    /// How many nodes fell silent that had it, if it may have been the reason.
+    pub nodes_lost: u8,
+}
+
 /// A request as nodes see it.
 #[derive(Debug)]
 pub struct RaftRequest {
@@ -95,10 +109,10 @@ pub struct RaftRequest {
     pub kind: PendingKind,
     /// Whether nobody wants its reply: it finds out where its slot is.
     pub probe: bool,
-    /// Whether it was handed over as a read that follows unanswered writes.
-    pub after_writes: bool,
-    /// Whether it was handed over as a `strong` read.
-    pub strong: bool,
+    /// What is known of it as a read.
+    pub read: ReadState,
+    /// Whether its deadline was extended since a node last reported it as passed.
+    pub is_extended: bool,
     /// Whether all else of its client waits for its answer.
     pub holds: bool,
     /// Whether a follower refused it, so that only the leader is asked from now on.
@@ -111,8 +125,6 @@ pub struct RaftRequest {
     pub hands: u8,
     /// Whether it was sent and nobody said what became of it: it may have taken effect.
     pub maybe_taken: bool,
-    /// How many nodes fell silent that had it, where it is a read that may have been the reason.
-    pub nodes_lost: u8,
     /// The last refusal.
     pub refused: Option<RefusalReason>,
     /// Whether it has followed its slot to another shard.
@@ -132,15 +144,14 @@ impl Default for RaftRequest {
             position: 0,
             kind: PendingKind::Command,
             probe: false,
-            after_writes: false,
-            strong: false,
+            read: ReadState::default(),
+            is_extended: false,
             holds: false,
             leader_only: false,
             is_tracked: false,
             identity: None,
             hands: 0,
             maybe_taken: false,
-            nodes_lost: 0,
             refused: None,
             has_moved: false,
             cover: None,
@@ -183,7 +194,7 @@ impl Request {
                 return RequestKind::Listen;
             }
             let covers = matches!(it.kind, PendingKind::Cover);
-            return RequestKind::Read(ReadKind { after_writes: it.after_writes, covers });
+            return RequestKind::Read(ReadKind { after_writes: it.read.after_writes, covers });
         };
         RequestKind::Write(match it.kind {
             PendingKind::Across { is_transaction } => return RequestKind::Across(AcrossKind { named, is_transaction }),
@@ -267,6 +278,6 @@ impl Request {
 
     /// Whether it was handed over as one that only a leader answers.
     pub const fn needs_leader(&self) -> bool {
-        self.write || self.backend.after_writes || self.backend.leader_only
+        self.write || self.backend.read.after_writes || self.backend.leader_only
     }
 }

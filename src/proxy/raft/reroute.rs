@@ -12,6 +12,7 @@
 //! None of this costs the requests of slots that stay anything but the comparison of two numbers: how many changes the
 //! table has seen, and how many when the client's queues were last looked through.
 
+use super::read_order::Logging;
 use super::request::{PendingKind, RaftRequest};
 use super::{RaftShards, Request};
 use crate::cluster_view::routing::{Heard, NodeIndex, ShardIndex, Standing};
@@ -177,11 +178,15 @@ impl Frontend<RaftShards> {
             next = self.requests[key].backend.next_in_queue.some();
             match self.place_of(key) {
                 Place::Shard(to) | Place::Record(to) => self.move_to(key, to, &mut queues),
-                Place::Pieces => self.cut_again(key, &mut queues),
+                Place::Pieces => {
+                    self.unlog(key);
+                    self.cut_again(key, &mut queues);
+                }
                 Place::Across(_) if self.requests[key].backend.kind == PendingKind::Block => {
                     waits.push(self.requests.id(key))
                 }
                 Place::Across(to) => {
+                    self.unlog(key);
                     self.give_back_name(key);
                     self.requests[key].make_across();
                     self.requests[key].attach_source();
@@ -256,6 +261,8 @@ impl Frontend<RaftShards> {
         let first = owner(record);
         if slots.iter().all(|slot| owner(*slot) == first) {
             Place::Shard(first)
+        } else if request.backend.read.logging == Logging::Yes && request.backend.maybe_taken {
+            Place::Record(first)
         } else if is_cut(request) {
             Place::Pieces
         } else if request.write && request.backend.maybe_taken {

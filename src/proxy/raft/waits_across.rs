@@ -280,8 +280,7 @@ impl Frontend<RaftShards> {
             WaitStage::Taking { is_of_one } => {
                 let reply = answer.strip_prefix(b"*1\r\n").filter(|_| is_of_one).unwrap_or(answer);
                 // A blocked client waits through an outage.
-                let is_unsent =
-                    reply.strip_prefix(b"-").is_some_and(|text| text.starts_with(errors::NOT_SENT.as_bytes()));
+                let is_unsent = reply.strip_prefix(b"-").is_some_and(errors::is_not_executed);
                 if is_unsent || is_of_one && is_nothing(reply) {
                     wait.has_listened |= is_unsent;
                     self.look(key);

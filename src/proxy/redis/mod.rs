@@ -24,6 +24,7 @@ mod own;
 mod pause;
 mod probe;
 mod promises;
+mod read_order;
 pub mod refusal;
 mod replies;
 mod request;
@@ -164,6 +165,13 @@ impl Backend for RedisShards {
         }
     }
 
+    /// A replica could get a write from its leader before it answers an earlier read.
+    #[inline]
+    fn could_overtake(side: &RedisFrontend, client: u32, spec: &CommandSpec) -> bool {
+        let read = side.clients[client as usize].backend.last_replica_read;
+        read != 0 && (spec.is_write() || spec.id == CommandId::Exec) && side.requests.find(read).is_some()
+    }
+
     fn take_unresolved(
         side: &mut RedisFrontend,
         client: u32,
@@ -212,7 +220,9 @@ impl Backend for RedisShards {
             Answer::Exec(_) => side.clients[request.client as usize].backend.watching = false,
             _ => {}
         }
-        if side.backend.had_asides && side.clients[request.client as usize].backend.is_aside {
+        let client = request.client;
+        side.keep_read_order(key);
+        if side.backend.had_asides && side.clients[client as usize].backend.is_aside {
             return side.launch_aside(key);
         }
         side.dispatch(key);

@@ -23,6 +23,10 @@ pub struct RedisClient {
     pub is_aside: bool,
     /// The database that it selected; none: number 0.
     pub database: Option<usize>,
+    /// The id of its last write.
+    pub last_write: u64,
+    /// The id of its last read that a replica may answer.
+    pub last_replica_read: u64,
     /// The channels and patterns to which it listens, if any.
     pub listening: Option<Box<OwnTopics>>,
 }

@@ -5,14 +5,14 @@
 
 use std::borrow::Cow;
 
-use super::link::{AnswerTo, Expected, Stage, Use};
+use super::link::{AnswerTo, Expected, Link, Stage, Use};
 use super::request::{OWN, QUEUES};
 use super::{NO_LINK, RedisShards};
 use crate::cluster_view::routing::NodeIndex;
 use crate::frontend::Frontend;
 use crate::frontend::metrics::Outcome;
 use crate::frontend::request::{Answer, RequestKey, State};
-use crate::protocol::errors;
+use crate::protocol::errors::{self, Cause};
 use crate::protocol::frame::ReadLevel;
 use crate::protocol::patience;
 use crate::proxy::raft::LinkError;
@@ -163,6 +163,7 @@ impl Frontend<RedisShards> {
         if usage == Use::Feed {
             self.lose_feed(key);
         }
+        self.give_up_overtaken(due.iter(), sent);
         for expected in due {
             if let AnswerTo::Layout(number) = expected.due {
                 self.forget_layout(number);
@@ -226,7 +227,7 @@ impl Frontend<RedisShards> {
         });
         for key in overtaken.collect::<Vec<_>>() {
             self.withdraw(key);
-            self.give_up(key, Outcome::TimedOut);
+            self.fail(key, Outcome::TimedOut, &Cause::Overtaken.not_executed());
         }
     }
 
@@ -237,8 +238,14 @@ impl Frontend<RedisShards> {
         let text = match outcome {
             Outcome::Unknown => errors::OUTCOME_UNKNOWN.into(),
             _ if handed && !request.write => errors::READ_TIMED_OUT.into(),
+            _ if self.backlogged_lane(key).is_some() => Cause::FullLink.not_executed().into(),
             _ => Cow::from(self.not_sent(key)),
         };
+        self.fail(key, outcome, &text);
+    }
+
+    /// The same with this error.
+    pub(super) fn fail(&mut self, key: RequestKey, outcome: Outcome, text: &str) {
         self.count_answer(key, outcome);
         let reply = format!("-{text}\r\n");
         self.finish(key, reply.as_bytes(), None);
@@ -270,14 +277,28 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// Whether the reply to an overdue request is on its way, and no slower than large ones may be.
+    /// Whether an overdue request only waits in line: its server answers in order, and is still answering earlier requests. Or whether its
+    /// own reply is arriving, no slower than large ones may.
     fn is_coming(&self, key: RequestKey) -> bool {
         let request = &self.requests[key];
-        let link = self.backend.links.get(request.backend.link).filter(|_| request.state == State::Handed);
+        let link = match request.state {
+            State::Handed => self.backend.links.get(request.backend.link),
+            _ => self.backlogged_lane(key),
+        };
         link.is_some_and(|link| {
             let is_next = link.due.front().is_some_and(|next| next.due == AnswerTo::Request(request.id(key)));
-            is_next && self.now < request.deadline + patience::for_bytes(link.input.len())
+            let restarted = link.heard + self.settings.limits.patience(request.body().len());
+            link.heard > request.born && self.now < restarted
+                || is_next && self.now < request.deadline + patience::for_bytes(link.input.len())
         })
+    }
+
+    /// The leader's connection that a waiting request is for, if that has requests that it could not send yet.
+    fn backlogged_lane(&self, key: RequestKey) -> Option<&Link> {
+        let request = &self.requests[key];
+        let lane = self.backend.shards[request.shard.at()].lanes[usize::from(request.resp3)];
+        let is_backlogged = |link: &&Link| link.outbox.waiting_bytes() > self.settings.limits.link_bytes_max / 2;
+        self.backend.links.get(lane).filter(|_| !request.backend.own).filter(is_backlogged)
     }
 
     /// Nobody waits for a request any more.

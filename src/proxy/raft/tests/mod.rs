@@ -7,6 +7,7 @@ mod deadlines;
 mod load;
 mod moves;
 mod node_addresses;
+mod pipelines;
 mod retries;
 mod server_state;
 mod stories;

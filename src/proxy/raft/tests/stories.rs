@@ -576,7 +576,7 @@ fn a_write_waits_for_reads_that_follow_no_write_and_for_no_others() {
         assert!(w.nodes.iter().all(|node| node.got.is_empty()), "asked again, the read would show the write");
         w.reply(reader, &first, 11, "$-1\r\n");
         let [set, get, last] = [(); 3].map(|()| w.take(0));
-        assert!(set.is_write() && get.follows_writes() && last.is_write());
+        assert!(set.is_write() && get.identity().is_some() && last.is_write(), "the second read is logged");
         w.reply(0, &set, 12, "+OK\r\n");
         w.reply(0, &get, 12, "$1\r\n1\r\n");
         w.reply(0, &last, 13, "+OK\r\n");

@@ -3,7 +3,7 @@
 //!
 //! Every write appends a token of its own, so that a key's value is its history. In the end: every request is answered once,
 //! in its place; each token is there once, in the order in which its client sent them; and what a client reads of a key only
-//! ever grows and has all that it wrote before, and, unless a leader or a connection was lost, nothing that it wrote later.
+//! ever grows and has all that it wrote before, and nothing that it wrote later.
 
 use std::collections::BTreeSet;
 
@@ -74,6 +74,15 @@ fn keys_of(words: &[String]) -> (Vec<String>, Option<String>) {
         "MSET" | "MSETNX" => (words[1..].iter().step_by(2).cloned().collect(), Some(words[2].clone())),
         _ => (words[1..].to_vec(), None),
     }
+}
+
+fn reply_to_read(state: &State, words: &[String]) -> String {
+    let value = |key: &String| {
+        let value = state.values.get(key).map(|tokens| tokens.join(",")).unwrap_or_default();
+        format!("${}\r\n{value}\r\n", value.len())
+    };
+    let values: String = words[1..].iter().map(value).collect();
+    if words[0] == "MGET" { format!("*{}\r\n{values}", words.len() - 1) } else { values }
 }
 
 impl Cluster {
@@ -225,11 +234,14 @@ impl Cluster {
             }
             let (keys, token) = keys_of(words);
             self.log(shard, |state| {
-                keys.iter().for_each(|key| state.values.entry(key.clone()).or_default().push(token.clone().unwrap()));
+                for key in keys.iter().filter(|_| token.is_some()) {
+                    state.values.entry(key.clone()).or_default().extend(token.clone());
+                }
             });
             let one = match words[0].as_str() {
                 "MSET" => "+OK\r\n".to_owned(),
                 "MSETNX" => ":1\r\n".to_owned(),
+                "GET" | "MGET" => reply_to_read(self.newest(shard), words),
                 _ => format!(":{}\r\n", self.newest(shard).values[&keys[0]].len()),
             };
             self.records.insert((identity.id.session.0, *sequence), one.clone());
@@ -254,7 +266,8 @@ impl Cluster {
             return self.refuse(w, at, got, RefusalReason::Behind, None);
         }
         let state = self.shards[shard][applied - 1].clone();
-        let (keys, _) = keys_of(&words(&got.body, &mut Vec::new()));
+        let words = words(&got.body, &mut Vec::new());
+        let (keys, _) = keys_of(&words);
         if self.minds_epochs {
             let slot = slot_of(&keys[0]);
             let known = state.owned.get(&slot).copied().or_else(|| state.gone.get(&slot).map(|gone| gone.epoch.0));
@@ -265,14 +278,7 @@ impl Cluster {
         if let Some(slot) = keys.iter().map(|key| slot_of(key)).find(|slot| !state.owned.contains_key(slot)) {
             return self.elsewhere(w, at, got, slot, &state, dice);
         }
-        let value = |key: &String| {
-            let value = state.values.get(key).map(|tokens| tokens.join(",")).unwrap_or_default();
-            format!("${}\r\n{value}\r\n", value.len())
-        };
-        let values: String = keys.iter().map(value).collect();
-        let is_array = String::from_utf8_lossy(&got.body).contains("MGET");
-        let reply = if is_array { format!("*{}\r\n{values}", keys.len()) } else { values };
-        self.answer(w, at, got, applied, &reply);
+        self.answer(w, at, got, applied, &reply_to_read(&state, &words));
     }
 
     /// Some slots are frozen, those that are get a new owner, or stay after all.
@@ -469,7 +475,7 @@ fn story(seed: u64, clients: usize, steps: usize) {
     let mut values: BTreeMap<String, Vec<String>> = BTreeMap::new();
     (0..2).for_each(|shard| values.extend(cluster.newest(shard).values.clone()));
     for client in sockets {
-        check(&w.read(client), &asked.remove(&client).unwrap_or_default(), &values, calm, seed);
+        check(&w.read(client), &asked.remove(&client).unwrap_or_default(), &values, seed);
     }
     w.nothing_left();
     assert_eq!(w.engine.backend.names.span(), 0, "seed {seed}");
@@ -482,7 +488,7 @@ fn line<'a>(output: &mut &'a str) -> &'a str {
     line
 }
 
-fn check(output: &str, asked: &[Asked], values: &BTreeMap<String, Vec<String>>, calm: bool, seed: u64) {
+fn check(output: &str, asked: &[Asked], values: &BTreeMap<String, Vec<String>>, seed: u64) {
     let mut rest = output;
     let mut written: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     let mut seen: BTreeMap<&str, &str> = BTreeMap::new();
@@ -525,9 +531,7 @@ fn check(output: &str, asked: &[Asked], values: &BTreeMap<String, Vec<String>>, 
                     assert!(value.starts_with(before), "seed {seed}: {request:?}: {value} after {before}");
                     let own: Vec<_> = value.split(',').filter(|token| all_own.contains(token)).collect();
                     let expected = written.get(key.as_str()).cloned().unwrap_or_default();
-                    assert!(own.starts_with(&expected), "seed {seed}: {request:?}: {own:?} instead of {expected:?}");
-                    // A read that is asked for again may show what was sent behind it, and taken.
-                    assert!(!calm || own == expected, "seed {seed}: {request:?}: {own:?} instead of {expected:?}");
+                    assert_eq!(own, expected, "seed {seed}: {request:?}");
                 }
             }
         }

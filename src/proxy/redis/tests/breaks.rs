@@ -70,3 +70,35 @@ fn a_server_that_talks_nonsense_is_left() {
     world.pass(300);
     assert_eq!(world.asks(client, &format!("SET {a} 1")), "+OK");
 }
+
+#[test]
+fn a_read_never_shows_a_later_write_wherever_its_connection_breaks() {
+    let (a, _) = keys();
+    let mut not_retried = 0;
+    for after in 0..200 {
+        let mut world = World::new();
+        let client = world.client();
+        world.breaks_after = Some(("h:1".to_owned(), after));
+        world.send(client, &format!("SET {a} first\nGET {a}\nSET {a} later\nGET none"));
+        world.pass(500);
+        world.breaks_after = None;
+        world.pass(500);
+        let heard = world.heard(client);
+        assert!(!heard.contains("$5 later") && heard.ends_with("$-1"), "after {after} bytes: {heard}");
+        not_retried += heard.matches("-TIMEOUT this read was not retried").count();
+    }
+    assert!(not_retried > 0, "no break was where it matters");
+}
+
+#[test]
+fn a_write_waits_for_reads_at_replicas_and_later_reads_follow_it() {
+    let (a, _) = keys();
+    let mut world = World::new();
+    let client = world.client_at(ReadLevel::Any);
+    world.server("h:2").frozen = true;
+    world.send(client, &format!("GET {a}\nSET {a} 1\nGET {a}\nSET {a} 2"));
+    assert_eq!(world.done("h:1"), [""; 0], "the replica could get the write before it answers");
+    world.thaw("h:2");
+    assert_eq!(world.heard(client), "$-1 +OK $1 1 +OK");
+    assert_eq!(world.done("h:1").len(), 3);
+}

@@ -141,7 +141,10 @@ fn what_was_refused_never_goes_after_a_later_request() {
     world.thaw("h:1");
     world.pass(500);
     let heard = world.heard(client);
-    assert!(heard.starts_with("-UNAVAILABLE this request was not sent") && heard.ends_with("+OK"), "{heard}");
+    assert!(
+        heard.starts_with("-UNAVAILABLE this request was not executed: it was refused") && heard.ends_with("+OK"),
+        "{heard}"
+    );
     assert_eq!(world.done("h:1"), [format!("SET {a} 2")]);
 }
 

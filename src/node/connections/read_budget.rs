@@ -1,0 +1,95 @@
+//! Limits the time that one turn of a node spends on reads. A node sends nothing during a turn, so a long pipeline of expensive reads
+//! would make it look dead to proxies and to its peers.
+
+use std::time::Duration;
+
+use crate::net::{Clock, Moment};
+
+/// Once the reads of a turn have taken this long, clients with expensive reads have to send the rest again.
+const TURN_MAX: Duration = Duration::from_millis(50);
+/// The reads between two looks at the clock count as expensive if they took this long.
+const EXPENSIVE_MIN: Duration = Duration::from_millis(1);
+/// The most reads between two looks at the clock.
+const INTERVAL_MAX: u32 = 16;
+
+/// See the module. Without a clock it admits every read.
+#[derive(Default)]
+pub struct ReadBudget {
+    clock: Option<Clock>,
+    /// Reads that are admitted before the next look at the clock.
+    unchecked: u32,
+    interval: u32,
+    /// The first and the latest look in this turn.
+    looks: Option<(Moment, Moment)>,
+}
+
+impl ReadBudget {
+    /// A budget that is measured by this clock.
+    pub fn new(clock: Clock) -> Self {
+        Self { clock: Some(clock), ..Self::default() }
+    }
+
+    /// A turn has ended.
+    pub const fn renew(&mut self) {
+        (self.unchecked, self.interval, self.looks) = (1, 0, None);
+    }
+
+    /// Whether the next read is executed in this turn.
+    #[inline]
+    pub fn admits(&mut self) -> bool {
+        if self.unchecked == 0 {
+            return self.check();
+        }
+        self.unchecked -= 1;
+        true
+    }
+
+    #[inline(never)]
+    fn check(&mut self) -> bool {
+        let now = self.clock.as_ref().map_or_else(Moment::default, Clock::now);
+        let (first, latest) = self.looks.unwrap_or((now, now));
+        self.looks = Some((first, now));
+        let is_spent = now.since(first) >= TURN_MAX && now.since(latest) >= EXPENSIVE_MIN;
+        let is_cheap = now.since(latest) < EXPENSIVE_MIN;
+        self.unchecked = if is_cheap { self.interval } else { 0 };
+        self.interval = if is_cheap { (self.interval * 4 + 3).min(INTERVAL_MAX) } else { 0 };
+        !is_spent
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+    use super::*;
+    use crate::net::clock::TimeSource;
+    use crate::topology::LogTime;
+
+    #[derive(Default)]
+    struct Microseconds(AtomicU64);
+
+    impl TimeSource for Microseconds {
+        fn now(&self) -> Moment {
+            Moment::at(Duration::from_micros(self.0.load(Relaxed)))
+        }
+
+        fn wall(&self) -> LogTime {
+            LogTime(0)
+        }
+    }
+
+    #[test]
+    fn expensive_reads_are_cut_off_and_cheap_ones_behind_them_are_not() {
+        let time = Arc::new(Microseconds::default());
+        let mut budget = ReadBudget::new(Clock::of(time.clone()));
+        let admitted = |budget: &mut ReadBudget, cost_us| {
+            (0..1000).take_while(|_| budget.admits()).inspect(|_| _ = time.0.fetch_add(cost_us, Relaxed)).count()
+        };
+        for _ in 0..2 {
+            budget.renew();
+            assert_eq!(admitted(&mut budget, 10_000), 6);
+            assert_eq!(admitted(&mut budget, 2), 1000);
+        }
+    }
+}

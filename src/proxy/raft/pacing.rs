@@ -1,0 +1,135 @@
+//! Long pipelines and large values: which requests are held back, and whose deadlines are extended because they only wait in line.
+//!
+//! A deadline limits how long a request waits for its shard. It restarts whenever the request's queue makes progress, so a long pipeline
+//! takes as long as it needs, while all requests for a shard that is down still fail together.
+
+use std::time::Duration;
+
+use super::{RaftShards, Request, Requests};
+use crate::cluster_view::routing::ShardIndex;
+use crate::frontend::Frontend;
+use crate::frontend::limits::window::SlowStart;
+use crate::frontend::request::{Answer, RequestKey, State};
+use crate::net::Moment;
+use crate::protocol::patience;
+
+/// A connection that has moved no bulk data for this long is not the reason for a delay.
+const STALLED_AFTER: Duration = Duration::from_secs(1);
+
+/// The pace of one queue.
+#[derive(Debug, Default)]
+pub struct QueuePace {
+    /// When it last got a reply, or was seen to wait for something other than its shard.
+    pub progress: Moment,
+    /// Refusals since the last reply.
+    pub refusals: u32,
+    /// For requests that a node cannot refuse once it knows how large their replies are.
+    pub slow_start: SlowStart,
+}
+
+impl QueuePace {
+    /// Its first request, which came at `born`, waits for the data of other clients. That is no excuse for ever.
+    pub fn note_congestion(&mut self, born: Moment, now: Moment) {
+        if now < born + patience::LONGEST {
+            self.progress = now;
+        }
+    }
+}
+
+/// Whether a connection to a node is busy with bulk data, and how far its answers lag.
+#[derive(Debug, Default)]
+pub struct Flow {
+    /// When a write last left bytes behind.
+    sent: Option<Moment>,
+    /// When a read last ended within a message.
+    received: Option<Moment>,
+    /// The heartbeat that is being timed: its sequence number, and when it was sent.
+    probe: Option<(u64, Moment)>,
+    /// Everything that the node had answered by this time has arrived.
+    caught_up: Moment,
+}
+
+impl Flow {
+    /// Some bytes were sent, and more are waiting.
+    pub const fn note_sent(&mut self, now: Moment) {
+        self.sent = Some(now);
+    }
+
+    /// A part of a message has arrived.
+    pub const fn note_received(&mut self, now: Moment) {
+        self.received = Some(now);
+    }
+
+    /// A heartbeat is sent.
+    pub fn note_heartbeat(&mut self, sequence: u64, now: Moment) {
+        self.probe.get_or_insert((sequence, now));
+    }
+
+    /// A heartbeat is answered. The answer has queued behind all earlier replies.
+    pub fn note_status(&mut self, sequence: u64) {
+        if let Some((_, sent)) = self.probe.take_if(|(probe, _)| *probe <= sequence) {
+            self.caught_up = sent;
+        }
+    }
+
+    /// Whether requests are queuing on the connection, and moving.
+    pub fn is_sending(&self, now: Moment) -> bool {
+        self.sent.is_some_and(|sent| now.since(sent) < STALLED_AFTER)
+    }
+
+    /// Whether an answer that the node gave by `due` may still be behind data that is arriving.
+    pub fn may_bring(&self, due: Moment, now: Moment) -> bool {
+        self.caught_up < due
+            && now < due + patience::LONGEST
+            && self.received.is_some_and(|received| now.since(received) < STALLED_AFTER)
+    }
+}
+
+impl Frontend<RaftShards> {
+    /// Whether the next request for a shard has to wait, of a client whose window is overfull. Replies leave in order, so only the oldest
+    /// requests are worth sending, and only while the client reads.
+    #[cold]
+    pub(super) fn is_beyond_window(&self, client_key: u32, shard: ShardIndex) -> bool {
+        let client = &self.clients[client_key as usize];
+        let oldest = std::iter::successors(client.first.some(), |key| self.requests[*key].next.some());
+        let mut window = oldest.take(client.window.depth() as usize);
+        !self.has_output_room(client) || !window.any(|key| waits_for(&self.requests, key, shard))
+    }
+
+    /// Extends the deadlines of all requests that wait in line.
+    pub(super) fn extend_deadlines(&mut self) {
+        let soon = self.now + self.settings.limits.request_deadline;
+        let is_queued = |request: &Request| matches!(request.state, State::Waiting | State::Refused | State::Handed);
+        for key in self.requests.select(|request| request.deadline < soon && is_queued(request)) {
+            self.extend_deadline(key);
+        }
+    }
+
+    /// Lets a request's deadline count from the last progress of its queue.
+    pub(super) fn extend_deadline(&mut self, key: RequestKey) {
+        let request = &mut self.requests[key];
+        let queues = &mut self.clients[request.client as usize].backend.queues;
+        let Ok(at) = queues.binary_search_by_key(&request.shard, |queue| queue.shard) else { return };
+        let pace = &mut queues[at].pace;
+        if request.state == State::Handed && request.backend.previous_in_queue.some().is_none() {
+            let link = &self.backend.links[request.backend.node.at()];
+            if request.backend.position > link.outbox.sent_position() && link.flow.is_sending(self.now) {
+                pace.note_congestion(request.born, self.now);
+            }
+        }
+        let deadline = pace.progress + self.settings.limits.patience(request.body().len());
+        if pace.progress > request.born && deadline > request.deadline {
+            (request.deadline, request.backend.is_extended) = (deadline, true);
+        }
+    }
+}
+
+/// Whether a request, or a part of it, is still to be sent to a shard.
+fn waits_for(requests: &Requests, key: RequestKey, shard: ShardIndex) -> bool {
+    match &requests[key] {
+        Request { answer: Answer::Scatter(scatter), .. } => {
+            scatter.parts.iter().any(|part| waits_for(requests, *part, shard))
+        }
+        request => request.state == State::Waiting && request.shard == shard,
+    }
+}

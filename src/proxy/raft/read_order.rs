@@ -1,0 +1,149 @@
+//! A read never shows a later write of its own connection (docs/internals/consistency.md: reads precede writes, R17).
+//!
+//! A plain read is executed again when it is retried. So the rule is that no write is sent while an earlier plain read of one of its keys is
+//! unanswered ([`SentReads`]). That alone would cost a commit for each pair of a read and a write. Therefore a read that already has such a
+//! write queued behind it is *logged*: it is sent like a write, under a write ID, and a retry returns the reply from its place in the log.
+
+use super::request::PendingKind;
+use super::{RaftShards, Request, Requests};
+use crate::frontend::Frontend;
+use crate::frontend::request::key_set::KeySet;
+use crate::frontend::request::{Answer, RequestKey};
+use crate::frontend::scripts::ScriptAnswer;
+use crate::planted::{self, Bug};
+use crate::protocol::command::{CommandId, resolve};
+use crate::protocol::request::{Args, Span, parse_array};
+
+/// Reads are not logged for a client whose window is smaller. Its replies are so large that a commit costs little in comparison, and every
+/// replica would have to keep them.
+const LOGGED_DEPTH_MIN: u32 = 4;
+
+/// Whether a read goes through the log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Logging {
+    /// This is decided when it is about to be sent behind an unanswered write.
+    #[default]
+    Undecided,
+    /// It is a plain read.
+    No,
+    /// It counts as a write until it is answered.
+    Yes,
+}
+
+/// Whether more requests of a client are being parsed, so that it is too early to decide about its reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Intake {
+    /// None are.
+    Idle,
+    /// They are.
+    Parsing,
+    /// They are, and a read waits for the last of them.
+    ReadWaits,
+}
+
+/// The keys of a queue's plain reads that were sent behind writes. It is dropped when all of those reads are back.
+#[derive(Debug, Default)]
+pub struct SentReads {
+    keys: KeySet,
+    /// Whether a write waits for them.
+    is_blocking: bool,
+}
+
+impl SentReads {
+    /// Whether this write, the next of its queue, has to wait.
+    pub fn block(&mut self, requests: &Requests, write: RequestKey) -> bool {
+        if self.is_blocking {
+            return true;
+        }
+        // The reads before the previous write were added when that was sent.
+        let mut previous = requests[write].backend.previous_in_queue;
+        while let Some(read) = previous.some().map(|key| &requests[key]).filter(|request| !request.write) {
+            if !(planted::is(Bug::ReadBeforeWriteUnlogged) && read.backend.read.logging == Logging::Yes) {
+                self.keys.add(read.parsed_body());
+            }
+            previous = read.backend.previous_in_queue;
+        }
+        // The end of a wait has no command, and its blocking command has passed here.
+        let write = &requests[write];
+        self.is_blocking = !write.body().is_empty()
+            && self.keys.overlaps(write.parsed_body())
+            && !planted::is(Bug::WritePassesSentRead);
+        self.is_blocking
+    }
+}
+
+/// Decides for all waiting reads of a queue, from `last` back to `first`, whether they are logged. `depth`: that of the client's window.
+/// Returns how many are.
+pub fn decide_logging(requests: &mut Requests, (first, last): (RequestKey, RequestKey), depth: u32) -> u64 {
+    let (mut written, mut spans, mut logged) = (KeySet::default(), Vec::new(), 0);
+    let mut key = last;
+    loop {
+        let request = &mut requests[key];
+        if !request.write && request.backend.read.logging == Logging::Undecided {
+            let is_logged = depth >= LOGGED_DEPTH_MIN
+                && written.overlaps(request.parsed_body())
+                && can_be_logged(request, &mut spans);
+            request.backend.read.logging = if is_logged { Logging::Yes } else { Logging::No };
+            request.write = is_logged && !planted::is(Bug::ReadBeforeWriteUnlogged);
+            logged += u64::from(is_logged);
+        }
+        if key == first {
+            return logged;
+        }
+        // A logged read counts too: an earlier read that is retried must not show a newer state than it does.
+        if request.write {
+            written.add(request.parsed_body());
+        }
+        key = request.backend.previous_in_queue;
+    }
+}
+
+/// Whether a read gets the same reply in the log, and that reply is kept with its slot.
+fn can_be_logged(request: &Request, spans: &mut Vec<Span>) -> bool {
+    let is_of_client =
+        matches!(request.answer, Answer::Plain | Answer::Part(_) | Answer::Script(ScriptAnswer::Call(_)));
+    if !is_of_client || request.backend.kind != PendingKind::Command || parse_array(request.body(), spans).is_err() {
+        return false;
+    }
+    let args = Args::new(request.body(), spans);
+    let Ok(spec) = resolve(args) else { return false };
+    // Replicas differ in when a key was last read, so the log does not report it.
+    let reports_idle_time = match spec.id {
+        CommandId::Object => true,
+        CommandId::McMg => args.from(2).any(|flags| flags.contains(&b'l')),
+        _ => spec.name == "mc.me",
+    };
+    !reports_idle_time && request.slot.is_some() && spec.slots(args, request.selection).next() == request.slot
+}
+
+impl Frontend<RaftShards> {
+    /// All requests that a client has sent so far are parsed, or have to wait.
+    #[inline]
+    pub(super) fn end_intake(&mut self, client_key: u32) {
+        let client = &mut self.clients[client_key as usize];
+        if std::mem::replace(&mut client.backend.intake, Intake::Idle) == Intake::ReadWaits {
+            self.dispatch_all(client_key);
+        }
+    }
+
+    #[inline(never)]
+    fn dispatch_all(&mut self, client_key: u32) {
+        // A queue that is added meanwhile moves later ones up: one may be dispatched twice, and none is left out.
+        let mut at = 0;
+        while let Some(queue) = self.clients.get(client_key as usize).and_then(|it| it.backend.queues.get(at)) {
+            if queue.waiting().is_some() {
+                self.dispatch(client_key, at);
+            }
+            at += 1;
+        }
+    }
+
+    /// Makes a logged read a plain one again. It is not at a node, and is answered or was not executed.
+    pub(super) fn unlog(&mut self, key: RequestKey) {
+        if self.requests[key].backend.read.logging == Logging::Yes {
+            self.give_back_name(key);
+            let request = &mut self.requests[key];
+            (request.write, request.backend.read.logging, request.backend.maybe_taken) = (false, Logging::No, false);
+        }
+    }
+}

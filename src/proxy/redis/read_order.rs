@@ -1,0 +1,54 @@
+//! A read never shows a later write of its own connection. Redis servers remember no replies, so a read that cannot be retried safely fails.
+
+use std::collections::BTreeMap;
+
+use super::RedisShards;
+use super::link::{AnswerTo, Expected};
+use crate::frontend::Frontend;
+use crate::frontend::metrics::Outcome;
+use crate::frontend::request::key_set::KeySet;
+use crate::frontend::request::{Answer, RequestKey};
+use crate::protocol::errors;
+use crate::protocol::frame::ReadLevel;
+use crate::protocol::request_body::RequestBody;
+
+impl Frontend<RedisShards> {
+    /// A write waits for its client's reads at replicas. Reads behind an unanswered write follow it to the leader, so that a pipeline
+    /// waits once and not for every read.
+    #[inline]
+    pub(super) fn keep_read_order(&mut self, key: RequestKey) {
+        let request = &self.requests[key];
+        if !request.write && request.level != ReadLevel::Any {
+            return;
+        }
+        let id = self.requests.id(if let Answer::Part(whole) = request.answer { whole } else { key });
+        let client = &mut self.clients[request.client as usize].backend;
+        if request.write {
+            client.last_write = id;
+        } else if self.requests.find(client.last_write).is_some() {
+            self.requests[key].level = ReadLevel::Strong;
+        } else {
+            client.last_replica_read = id;
+        }
+    }
+
+    /// A connection broke with these answers due, after `sent` bytes. Gives up the requests whose retry would come after a later write of
+    /// their client that may have been executed.
+    pub(super) fn give_up_overtaken<'a>(&mut self, due: impl DoubleEndedIterator<Item = &'a Expected>, sent: u64) {
+        let mut written: BTreeMap<u32, KeySet> = BTreeMap::new();
+        for expected in due.rev() {
+            let AnswerTo::Request(id) = expected.due else { continue };
+            let Some(key) = self.requests.find(id) else { continue };
+            let request = &self.requests[key];
+            let (client, body) = (request.client, RequestBody::Command(request.body()));
+            if request.write && expected.end <= sent {
+                written.entry(client).or_default().add(body);
+                if self.clients[client as usize].backend.refused > 0 {
+                    self.forsake_refused(client, request.shard.at(), request.backend.sequence);
+                }
+            } else if !request.write && written.get_mut(&client).is_some_and(|keys| keys.overlaps(body)) {
+                self.fail(key, Outcome::TimedOut, errors::READ_NOT_RETRIED);
+            }
+        }
+    }
+}
