@@ -223,6 +223,12 @@ pub struct NodeArgs {
     /// Bytes of entries after which it is written, where the last snapshot was smaller
     #[arg(long, env = "PONTOON_SNAPSHOT_BYTES", value_parser = bytes_within(1..=u64::MAX))]
     pub snapshot_bytes: Option<u64>,
+    /// Bytes of a shard's newest log entries that stay in memory for replicas that are behind
+    #[arg(long, env = "PONTOON_LOG_WINDOW_BYTES", value_name = "BYTES", value_parser = bytes_within(1 << 16..=1 << 27))]
+    pub log_window_bytes: Option<u64>,
+    /// Bytes of older entries that a shard keeps on disk for them, where a quarter of its data is less
+    #[arg(long, env = "PONTOON_SPOOL_BYTES", value_name = "BYTES", value_parser = bytes_within(1 << 20..=1 << 40))]
+    pub spool_bytes: Option<u64>,
     /// Bytes of one file of the log, rounded up to multiples of 4096; at least three of them are on disk once snapshots have freed the first
     #[arg(long, env = "PONTOON_LOG_SEGMENT_BYTES", value_parser = bytes_within(1 << 16..=1 << 32))]
     pub log_segment_bytes: Option<u64>,

@@ -27,6 +27,8 @@ pub async fn run(args: &NodeArgs, log: &Log) -> Result<()> {
     let engine = EngineOptions {
         snapshot_entries: args.snapshot_entries.unwrap_or(defaults.snapshot_entries),
         snapshot_bytes: args.snapshot_bytes.unwrap_or(defaults.snapshot_bytes),
+        window_bytes_max: args.log_window_bytes.map_or(defaults.window_bytes_max, |bytes| bytes as usize),
+        spool_bytes: args.spool_bytes.unwrap_or(defaults.spool_bytes),
         memory_bytes_max: args.max_memory,
         clock_off_max: Duration::from_millis(args.clock_off_max_ms),
         moves: args.moves.options(),

@@ -141,6 +141,9 @@ pub struct ShardStatus {
     /// Its locked slots, by coordinator.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     locks: Vec<LockStatus>,
+    /// Its leader's spool, while a replica or a backup is far behind.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    catch_up: Option<crate::protocol::catch_up::CatchUpReport>,
     /// Whether all disks that had its data are gone.
     pub lost: bool,
     /// How many replicas vote, as its leader knows; unknown without one.
@@ -296,7 +299,9 @@ impl StatusReport {
         }
         let scripts =
             self.shards.iter().filter_map(|it| Some(format!("scripts of shard {}: {}", it.name, it.scripts?)));
+        let spool = |it: &ShardStatus| Some(format!("spool of shard {}: {}", it.name, it.catch_up.as_ref()?));
         for lines in [
+            self.shards.iter().filter_map(spool).collect(),
             DatabaseStatus::lines(&self.contents.databases),
             super::queues::lines(&self.contents.queues),
             scripts.chain(super::listeners::line(&self.proxies)).collect(),
@@ -537,6 +542,7 @@ fn shard(gathered: &Gathered, catalog: &Catalog, record: &ShardRecord) -> ShardS
         clients_detached: best.map_or(0, |(_, replica)| replica.activity.clients_detached),
         scripts: best.and_then(|(_, replica)| replica.activity.scripts),
         locks: locks.map(|locks| LockStatus::of(locks, gathered, catalog)).collect(),
+        catch_up: leader.and_then(|(_, replica)| replica.activity.catch_up.clone()),
         voters: leader.map(|(_, replica)| replica.voters.len()),
         replicas_wanted: record.replicas.len(),
         replicas: wanted.chain(leaving).map(view).collect(),

@@ -1,6 +1,7 @@
 //! One replica's membership in one Raft group. See the [module](super) for how it is driven.
 
 mod acknowledgment;
+mod catch_up;
 mod durable_term;
 mod elections;
 mod member_changes;
@@ -14,7 +15,6 @@ use bytes::Bytes;
 use raft::eraftpb::{Entry, MessageType};
 use raft::{RawNode, StateRole};
 
-use super::codec::entry_type;
 use super::log_window::{LogEntry, LogWindow};
 use super::{HardState, LeaderView, MemberProgress, Members, Message, SnapshotPoint};
 use crate::topology::{LogIndex, ReplicaId, Term};
@@ -24,6 +24,7 @@ use elections::Elections;
 use questions::Questions;
 use succession::Succession;
 
+pub use catch_up::{FollowerLag, LagStage};
 pub use questions::ReadAnswer;
 pub use ready::{Committed, GroupActions, PendingMessages};
 
@@ -109,8 +110,8 @@ pub struct Group {
     succession: Succession,
     acknowledged: LastAcknowledgment,
     terms: DurableTerm,
-    /// The last entry that every member has, as the leader's last heartbeat said.
-    told_everywhere: LogIndex,
+    /// The last entry that no member needs, as the leader's last heartbeat said.
+    told_unneeded: LogIndex,
     /// Entries after this one are wanted by somebody who is no member.
     kept_after: Option<LogIndex>,
     /// The same of somebody who is reading them now, and for whom more are kept.
@@ -177,7 +178,7 @@ impl Group {
             succession: Succession::default(),
             acknowledged: LastAcknowledgment::default(),
             terms: DurableTerm::of(hard_state.term),
-            told_everywhere: LogIndex(0),
+            told_unneeded: LogIndex(0),
             kept_after: None,
             read_after: None,
         })
@@ -202,7 +203,7 @@ impl Group {
             return;
         }
         if message.get_msg_type() == MessageType::MsgHeartbeat {
-            self.told_everywhere = LogIndex(message.index);
+            self.told_unneeded = LogIndex(message.index);
         }
         match message.get_msg_type() {
             MessageType::MsgReadIndex if self.is_confirmed_by_sender(&message) => return self.answer_at_once(message),
@@ -212,7 +213,11 @@ impl Group {
         let from = ReplicaId(message.from);
         let is_mine = message.context.starts_with(&self.boot_nonce.to_le_bytes());
         let unanswered = self.raw.raft.pending_read_count();
-        let _ = self.raw.step(message);
+        if message.get_msg_type() == MessageType::MsgHeartbeatResponse {
+            self.step_heartbeat_response(message);
+        } else {
+            let _ = self.raw.step(message);
+        }
         if is_mine && self.raw.raft.pending_read_count() < unanswered {
             self.questions.quickest.get_or_insert(from);
         }
@@ -342,6 +347,11 @@ impl Group {
         &self.applied().members
     }
 
+    /// Where the members last changed since the start.
+    pub const fn members_changed_at(&self) -> LogIndex {
+        self.members_at
+    }
+
     /// Whether this replica is one of the voters at the applied point. A newcomer without a state is not.
     pub fn votes(&self) -> bool {
         let me = ReplicaId(self.raw.raft.id);
@@ -412,10 +422,8 @@ pub enum RestoreError {
 }
 
 fn to_entry(entry: LogEntry) -> Result<Entry, RestoreError> {
-    let kind = entry_type(entry.kind).ok_or(RestoreError::EntryKind { index: entry.index, kind: entry.kind })?;
-    let mut raw = Entry { term: entry.term.0, index: entry.index.0, data: entry.data, ..Entry::default() };
-    raw.set_entry_type(kind);
-    Ok(raw)
+    let LogEntry { index, kind, .. } = entry;
+    entry.into_raft().ok_or(RestoreError::EntryKind { index, kind })
 }
 
 #[cfg(test)]

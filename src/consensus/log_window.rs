@@ -1,7 +1,8 @@
 //! The part of a group's log that Raft can still ask for, in memory.
 //!
 //! Entries share their bytes with the messages that brought them. The window's start moves with [`LogWindow::compact`]:
-//! a follower that needs older entries is sent a snapshot. The log on disk may go back further; only a restart reads it.
+//! older entries that are still needed go to the spool, and a follower that needs more than that is sent a snapshot. The log on disk may
+//! go back further; only a restart reads it.
 
 use std::collections::VecDeque;
 
@@ -9,6 +10,8 @@ use bytes::Bytes;
 use raft::eraftpb::{Entry, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, Storage, StorageError};
 
+use super::codec::entry_type;
+use super::spool::LogSpool;
 use super::{HardState, SnapshotPoint};
 use crate::topology::{LogIndex, Term};
 
@@ -34,6 +37,13 @@ impl LogEntry {
         let kind = entry.get_entry_type() as u8;
         Self { index: LogIndex(entry.index), term: Term(entry.term), kind, data: entry.data }
     }
+
+    /// As the library has it; none if its kind is unknown.
+    pub(super) fn into_raft(self) -> Option<Entry> {
+        let mut entry = Entry { term: self.term.0, index: self.index.0, data: self.data, ..Entry::default() };
+        entry.set_entry_type(entry_type(self.kind)?);
+        Some(entry)
+    }
 }
 
 /// The storage that raft-rs reads.
@@ -46,11 +56,16 @@ pub(super) struct LogWindow {
     hard_state: HardState,
     entries: VecDeque<Entry>,
     entries_bytes: usize,
+    /// The entries up to `start` that are still needed.
+    pub(super) spool: LogSpool,
+    /// Whether a block that is not in memory yields no entries instead of an error, so that an empty append is sent.
+    pub(super) probes: bool,
 }
 
 impl LogWindow {
     pub(super) fn new(start: SnapshotPoint, hard_state: HardState) -> Self {
-        Self { applied: start.clone(), start, hard_state, entries: VecDeque::new(), entries_bytes: 0 }
+        let (entries, spool) = (VecDeque::new(), LogSpool::default());
+        Self { applied: start.clone(), start, hard_state, entries, entries_bytes: 0, spool, probes: false }
     }
 
     /// Appends entries, the first of which may replace an old tail.
@@ -66,15 +81,21 @@ impl LogWindow {
         self.entries.extend(entries.iter().cloned());
     }
 
-    /// Forgets entries up to `index`, which must be applied.
-    pub(super) fn compact(&mut self, index: LogIndex) {
+    /// Removes the entries up to `index`, which must be applied. Those after `unneeded` go to the spool, in blocks of `block_bytes`.
+    pub(super) fn compact(&mut self, index: LogIndex, unneeded: LogIndex, block_bytes: usize) {
         let index = index.0.min(self.applied.index.0);
         if index <= self.start.index.0 {
             return;
         }
         let Ok(term) = self.term(index) else { return };
         let count = (index - self.start.index.0) as usize;
-        let dropped: usize = self.entries.drain(..count).map(|e| e.data.len()).sum();
+        let spooled_after = unneeded.0.clamp(self.start.index.0, index);
+        let Ok(term_before) = self.term(spooled_after) else { return };
+        self.spool.release(unneeded);
+        let mut dropped = 0;
+        let removed = self.entries.drain(..count).inspect(|entry| dropped += entry.data.len());
+        let spooled = removed.filter(|entry| entry.index > spooled_after).map(LogEntry::of);
+        self.spool.append(Term(term_before), spooled, block_bytes);
         self.entries_bytes -= dropped;
         // A restart brings all entries since the last snapshot, and there may be millions.
         let room = (2 * self.entries.len()).max(ROOM_ENTRIES_MIN);
@@ -90,6 +111,7 @@ impl LogWindow {
         self.start = point;
         self.entries.clear();
         self.entries_bytes = 0;
+        self.spool.release(LogIndex(u64::MAX));
     }
 
     pub(super) fn set_hard_state(&mut self, hard_state: HardState) {
@@ -110,6 +132,39 @@ impl LogWindow {
 
     pub(super) const fn bytes(&self) -> usize {
         self.entries_bytes
+    }
+
+    /// The index before the first entry in memory.
+    pub(super) const fn window_start(&self) -> LogIndex {
+        self.start.index
+    }
+
+    /// The index before the first entry that can be sent.
+    #[inline]
+    pub(super) fn log_start(&self) -> LogIndex {
+        self.spool.start().unwrap_or(self.start.index)
+    }
+
+    /// Bytes of the entries after `after`, up to `last`.
+    pub(super) fn bytes_between(&self, after: LogIndex, last: LogIndex) -> u64 {
+        let place = |index: LogIndex| (index.0.clamp(self.start.index.0, self.last()) - self.start.index.0) as usize;
+        let in_window = self.entries.range(place(after)..place(last.max(after))).map(|entry| entry.data.len() as u64);
+        self.spool.bytes_after(after).saturating_sub(self.spool.bytes_after(last)) + in_window.sum::<u64>()
+    }
+
+    /// The rest of a block of the spool, from `low` and before `high`.
+    #[cold]
+    fn spooled_entries(&self, low: u64, high: u64, context: &GetEntriesContext) -> raft::Result<Vec<Entry>> {
+        const COMPACTED: Error = Error::Store(StorageError::Compacted);
+        match self.spool.entries(LogIndex(low)) {
+            Some(entries) => {
+                let entries = entries.iter().take((high - low) as usize).cloned().map(LogEntry::into_raft);
+                entries.collect::<Option<_>>().ok_or(COMPACTED)
+            }
+            None if low <= self.log_start().0 || !context.can_async() => Err(COMPACTED),
+            None if self.probes => Ok(Vec::new()),
+            None => Err(Error::Store(StorageError::LogTemporarilyUnavailable)),
+        }
     }
 
     pub(super) fn last(&self) -> u64 {
@@ -161,10 +216,10 @@ impl Storage for LogWindow {
         low: u64,
         high: u64,
         max_size: impl Into<Option<u64>>,
-        _context: GetEntriesContext,
+        context: GetEntriesContext,
     ) -> raft::Result<Vec<Entry>> {
         if low <= self.start.index.0 {
-            return Err(Error::Store(StorageError::Compacted));
+            return self.spooled_entries(low, high, &context);
         }
         let from = (low - self.start.index.0 - 1) as usize;
         let to = (high - self.start.index.0 - 1) as usize;
@@ -182,14 +237,14 @@ impl Storage for LogWindow {
             return Ok(self.start.term.0);
         }
         if index < self.start.index.0 {
-            return Err(Error::Store(StorageError::Compacted));
+            return self.spool.term(LogIndex(index)).map(|term| term.0).ok_or(Error::Store(StorageError::Compacted));
         }
         let entry = self.entries.get((index - self.start.index.0 - 1) as usize);
         entry.map(|e| e.term).ok_or(Error::Store(StorageError::Unavailable))
     }
 
     fn first_index(&self) -> raft::Result<u64> {
-        Ok(self.start.index.0 + 1)
+        Ok(self.log_start().0 + 1)
     }
 
     fn last_index(&self) -> raft::Result<u64> {
@@ -219,7 +274,7 @@ mod tests {
         assert_eq!(window.cut_for(300, LogIndex(first + 2)), LogIndex(first + 2), "a member still needs the others");
         assert_eq!(window.cut_for(2000, LogIndex(u64::MAX)), window.start.index);
         window.applied.index = LogIndex(first + 9);
-        window.compact(LogIndex(first + 2));
+        window.compact(LogIndex(first + 2), LogIndex(u64::MAX), 0);
         assert_eq!((window.bytes(), window.start.index), (700, LogIndex(first + 2)));
     }
 }

@@ -24,14 +24,16 @@ mod codec;
 mod group;
 mod log_window;
 mod membership;
+mod spool;
 
 pub use codec::{CodecError, decode_message, encode_in_parts, encode_message};
 pub use group::{
-    Committed, Group, GroupActions, GroupOptions, PendingMessages, ProposeError, ReadAnswer, Reign, RestoreError,
-    Restored,
+    Committed, FollowerLag, Group, GroupActions, GroupOptions, LagStage, PendingMessages, ProposeError, ReadAnswer,
+    Reign, RestoreError, Restored,
 };
 pub use log_window::LogEntry;
 pub use membership::{LeaderView, MemberProgress, MembershipStep, Standstill, left_to_do, next_step};
+pub use spool::{SpoolBlock, SpoolOutcome, SpoolTask, SpoolUsage};
 
 use raft::eraftpb::Snapshot;
 

@@ -233,6 +233,7 @@ fn report(node: &Node) -> NodeReport {
                 queues: replica.queue_reports(now, node.clock.wall(), QUEUES_MAX),
                 scripts: keyspace.scripts_report(),
                 backup_until_ms: replica.backups.until_ms,
+                catch_up: record.and_then(|record| replica.catch_up_report(record)),
             }),
             slots: replica.machine.slots(),
             readable: status.readable,

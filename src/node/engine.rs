@@ -20,6 +20,7 @@ mod peers;
 mod removal;
 mod room;
 mod snapshots;
+mod spools;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -28,12 +29,13 @@ use std::time::Duration;
 use self::snapshots::Snapshots;
 use super::admission::can_be_logged;
 use super::answers::{Answers, Ticket};
-use super::machine::FrozenMachine;
+use super::machine::{FrozenMachine, Machine};
 use super::marks::Marked;
 use super::memory::Memory;
 use super::moves::{Bucket, Waits};
 use super::replica::{REMOVALS_MAX, Replica, Turn};
 use super::script_pace::ScriptPace;
+use super::spool::SpoolJob;
 use crate::consensus::{
     GroupActions, HardState, Message, PendingMessages, SnapshotPoint, encode_message, snapshot_point,
 };
@@ -102,6 +104,10 @@ pub enum NodeAction {
     },
     /// Free this on another thread.
     Garbage(Garbage),
+    /// The same for a state that a snapshot has replaced.
+    Discard(Machine),
+    /// Run this on another thread, then call [`Engine::spool_job_done`].
+    Spool(SpoolJob),
     /// The catalog has a new revision.
     CatalogChanged(Arc<Catalog>),
     /// Tell the proxies: a replica's role changed.
@@ -223,6 +229,7 @@ impl Engine {
         replica.follow_policy();
         replica.begin_questions_at(self.random.next());
         replica.account();
+        spools::limit_spool(&mut replica, &self.options, &self.disks);
         if replica.log_starts_afresh {
             let start = replica.group.applied();
             self.batch.reset(shard.0, start.index.0, start.term.0);
@@ -381,6 +388,8 @@ impl Engine {
             }
             (0..passed.min(activity::TICKS_OF_SLEEP)).for_each(|_| replica.group.tick());
             replica.note_leader(now);
+            spools::limit_spool(replica, &self.options, &self.disks);
+            replica.pace_writers(now);
             let keeps = |id| {
                 let home = self.homes.get(id);
                 home.is_some_and(|home| *home == self.node || self.lease_keepers.contains(home))
@@ -538,17 +547,15 @@ impl Engine {
         self.drive_moves(&mut replica, &mut turn);
         self.drive_across(&mut replica, &mut turn);
         replica.group.compact(self.options.window_bytes_max);
-        let due = self.options.snapshot_bytes.max(replica.snapshot_bytes);
-        let snapshot = replica.applied_bytes > due || replica.applied_entries > self.options.snapshot_entries;
+        self.start_spool_jobs(&mut replica);
+        let snapshot = replica.is_snapshot_due(&self.options, self.replicas.len() + 1);
         let more = replica.has_unproposed() && !replica.dirty;
         if replica.may_read_ahead() {
             self.asking.push(shard);
         }
         (self.group_actions, self.scratch, self.spans) = (group_actions, scratch, spans);
         self.replicas.insert(shard, replica);
-        if snapshot {
-            self.snapshot(shard);
-        }
+        self.follow_snapshots(shard, snapshot);
         if more {
             self.mark(shard);
         }
@@ -561,7 +568,7 @@ impl Engine {
         }
         if let Some(point) = group_actions.snapshot.take() {
             tracing::info!(%shard, index = %point.index, "state received");
-            replica.installed(&point, turn);
+            self.actions.extend(replica.installed(&point, turn).map(NodeAction::Discard));
             self.batch.reset(shard.0, point.index.0, point.term.0);
             self.catalog_applied(replica);
         }
@@ -589,7 +596,9 @@ impl Engine {
 
     fn apply(&mut self, replica: &mut Replica, group_actions: &mut GroupActions, turn: &mut Turn<'_>) {
         let shard = replica.shard;
+        let began = self.apply_begins();
         replica.apply(&mut group_actions.committed, turn);
+        replica.since_snapshot.time += self.apply_time_since(began);
         self.actions.extend(replica.machine.take_garbage().map(NodeAction::Garbage));
         self.actions.extend(replica.marked.drain(..).map(|marked| NodeAction::Marked { shard, marked }));
         self.catalog_applied(replica);

@@ -3,7 +3,7 @@
 //! Which step is `consensus::next_step`'s to say. Here is only which catalog it is asked about.
 
 use super::replica::Replica;
-use crate::consensus::{MemberChange, MembershipStep, Standstill};
+use crate::consensus::{LagStage, MemberChange, MembershipStep, Standstill};
 use crate::topology::{Catalog, ReplicaId, ReplicaRecord, ShardRecord};
 
 impl Replica {
@@ -30,6 +30,9 @@ impl Replica {
         match step {
             None if self.may_be_brought_in(record) => self.confirm_members(catalog),
             None => {}
+            // A few entries may be gigabytes, for which commits would wait.
+            Some(MembershipStep::Change(MemberChange::AddVoter(add) | MemberChange::Exchange { add, .. }))
+                if self.group.lags().any(|lag| lag.replica == add && lag.stage != LagStage::CaughtUp) => {}
             Some(MembershipStep::Transfer(to)) => {
                 tracing::info!(shard = %record.name, replica = %to, "gets the leadership, as this replica is to leave");
                 self.group.transfer(to);

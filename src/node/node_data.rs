@@ -19,7 +19,7 @@ use crate::keyspace::Keyspace;
 use crate::net::Entropy;
 use crate::storage::{
     DataDir, DirectoryIdentity, Disk, LogOptions, RecoveredGroup, Reserve, SegmentLog, SnapshotReader, SnapshotWriter,
-    StorageError,
+    SpoolDir, StorageError,
     snapshot::{self, Replaced},
 };
 use crate::topology::{
@@ -33,6 +33,7 @@ const CATALOG_DOCUMENT: &str = "catalog";
 /// There in an old copy, from when it was found to be one: others may have forgotten by the next start.
 const OLD_COPY_DOCUMENT: &str = "old-copy";
 const LEASES_DOCUMENT: &str = "leases";
+const SPOOL_DIR: &str = "spool";
 
 /// Why a node cannot start or a replica cannot be.
 #[derive(Debug, thiserror::Error)]
@@ -211,6 +212,7 @@ impl NodeData {
         if let Some(found) = dir.read_document(OLD_COPY_DOCUMENT)? {
             return Err(NodeDataError::OldCopy { dir: path.to_path_buf(), found });
         }
+        SpoolDir::new(disk, path.join(SPOOL_DIR)).clear()?;
         let mut reserve = Reserve::of(disk, path);
         reserve.hold()?;
         snapshot::open_directory(disk, &dir.snapshot_dir())?;
@@ -298,6 +300,11 @@ impl NodeData {
     pub fn snapshots(&self) -> SnapshotDir {
         let (disk, dir) = (self.dir.disk().clone(), self.dir.snapshot_dir());
         SnapshotDir { disk, dir, segment_bytes: self.segment_bytes }
+    }
+
+    /// The spools, for another thread.
+    pub fn spools(&self) -> SpoolDir {
+        SpoolDir::new(self.dir.disk(), self.dir.path().join(SPOOL_DIR))
     }
 
     /// The last catalog that the node knew.

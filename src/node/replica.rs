@@ -12,6 +12,7 @@
 mod across;
 mod backlog;
 mod backups;
+mod catch_up;
 mod counts;
 mod divergence;
 mod evicting;
@@ -19,6 +20,7 @@ mod moving;
 mod notices;
 mod proposals;
 mod reading;
+mod restart;
 mod scripts;
 mod sweeping;
 mod timing;
@@ -45,6 +47,7 @@ use super::memory::Memory;
 use super::moves::Waits;
 use super::pulse::Pulse;
 use super::reads::{Reads, WaitingRead};
+use super::throttle::Throttle;
 use crate::consensus::{Committed, Group, ProposeError, SnapshotPoint};
 use crate::keyspace::{Entry, EntryError, unpack};
 use crate::net::Moment;
@@ -62,6 +65,7 @@ pub use counts::ReplicaCounts;
 pub use evicting::{Debt, MemoryShare};
 pub use moving::{Letter, Moving};
 pub use reading::{MAX_STALENESS, ReadOptions};
+pub use restart::SinceSnapshot;
 pub use sweeping::REMOVALS_MAX;
 
 /// Writes that may wait for their entries in one shard; more are refused as `Busy`.
@@ -147,10 +151,8 @@ pub struct Replica {
     pub state_index: LogIndex,
     /// Whether a state for this replica is on its way from another node.
     pub receiving: bool,
-    /// Bytes of entries applied since the last snapshot on disk.
-    pub applied_bytes: u64,
-    /// Entries applied since the last snapshot on disk.
-    pub applied_entries: u64,
+    /// What was applied since the last snapshot on disk.
+    pub since_snapshot: SinceSnapshot,
     /// The size of the last snapshot on disk.
     pub snapshot_bytes: u64,
     /// What is committed and waits for its turn.
@@ -181,6 +183,8 @@ pub struct Replica {
     /// A newer one that goes to the log with the next entries.
     pub unwritten: Option<crate::consensus::HardState>,
     proposals: Proposals,
+    /// Holds the proposals back while a follower catches up.
+    pub throttle: Throttle,
     writes: VecDeque<WaitingWrite>,
     /// Writes whose entries are no longer in this replica's log. They may be in another's, and still be committed.
     displaced: Vec<WaitingWrite>,
@@ -228,8 +232,7 @@ impl Replica {
             failed: None,
             staged: None,
             receiving: false,
-            applied_bytes: 0,
-            applied_entries: 0,
+            since_snapshot: SinceSnapshot::default(),
             snapshot_bytes,
             backlog: backlog::Backlog::default(),
             backups: backups::Backups::default(),
@@ -246,6 +249,7 @@ impl Replica {
             written: None,
             unwritten: None,
             proposals: Proposals::default(),
+            throttle: Throttle::default(),
             writes: VecDeque::new(),
             displaced: Vec::new(),
             reads: Reads::default(),
@@ -354,9 +358,9 @@ impl Replica {
         self.memory.account(std::mem::replace(&mut self.share.accounted_bytes, bytes), bytes);
     }
 
-    /// Whether something came in that has not been proposed or asked.
+    /// Whether something came in that has not been proposed or asked, and need not wait.
     pub fn has_unproposed(&self) -> bool {
-        !self.proposals.is_empty() || !self.reads_after_proposals.is_empty()
+        (!self.proposals.is_empty() || !self.reads_after_proposals.is_empty()) && !self.throttle.is_holding()
     }
 
     /// Gives what came in since the last turn to the group: writes in one piece, then the question for `strong` reads, which may be
@@ -366,7 +370,8 @@ impl Replica {
             self.follow_proxies(turn);
         }
         let before_first = self.group.last_index();
-        if self.proposals.is_empty() || self.propose_writes(turn) {
+        let is_held = self.throttle.is_slowing() && self.holds_proposals(turn.now);
+        if !is_held && (self.proposals.is_empty() || self.propose_writes(turn)) {
             for (behind, mut read) in std::mem::take(&mut self.reads_after_proposals) {
                 read.floor = read.floor.max(LogIndex(before_first.0 + behind as u64));
                 self.reads.wait_for(read.floor, read);
@@ -427,8 +432,8 @@ impl Replica {
         self.take_read_nothing();
         let outcome = match &part.data {
             Ok(data) => {
-                self.applied_bytes += data.len() as u64 + 32;
-                self.applied_entries += 1;
+                self.since_snapshot.bytes += data.len() as u64 + 32;
+                self.since_snapshot.entries += 1;
                 self.pulse.count_write();
                 self.apply_entry(data, part, turn)
             }
@@ -525,14 +530,19 @@ impl Replica {
     }
 
     /// The state was replaced by the staged one at `point`: nobody can tell what became of the writes up to there (whole states, R12).
-    pub fn installed(&mut self, point: &SnapshotPoint, turn: &mut Turn<'_>) {
-        match self.staged.take_if(|(index, _)| *index == point.index) {
-            Some((index, machine)) => (self.state_index, self.machine) = (index, machine),
+    /// Returns the old state.
+    pub fn installed(&mut self, point: &SnapshotPoint, turn: &mut Turn<'_>) -> Option<Machine> {
+        let mut staged = self.staged.take_if(|(index, _)| *index == point.index);
+        match &mut staged {
+            Some((index, machine)) => {
+                self.state_index = *index;
+                std::mem::swap(&mut self.machine, machine);
+            }
             None => self.fail(format!("a snapshot at index {} was accepted without its state", point.index)),
         }
         self.backlog.clear();
         self.divergence = divergence::Divergence::default();
-        (self.applied_bytes, self.applied_entries) = (0, 0);
+        self.since_snapshot = SinceSnapshot::default();
         self.follow_policy();
         let displaced = std::mem::take(&mut self.displaced);
         for write in std::mem::take(&mut self.writes).into_iter().chain(displaced) {
@@ -547,6 +557,7 @@ impl Replica {
         // Whatever became of them by then is in the new state: they ask again (whole states, R12).
         self.release_blocked(turn);
         self.step_applied(turn);
+        staged.map(|(_, old)| old)
     }
 
     /// Notices that leadership came or went. Returns whether it did.

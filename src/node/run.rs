@@ -296,6 +296,7 @@ async fn open(options: &NodeOptions) -> Result<(SharedNode, TcpListener, Option<
     let replicas = data.restore_all(catalog.as_ref())?;
     let leftovers = catalog.as_ref().map_or_else(|| Ok(Vec::new()), |catalog| data.leftovers(catalog))?;
     let mut engine = Engine::new(name.clone(), options.engine, entropy.next());
+    engine.measure_apply_with(clock.clone());
     engine.take_on(data.level());
     if let Some(catalog) = catalog {
         engine.adopt_catalog(Arc::new(catalog));

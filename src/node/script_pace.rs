@@ -40,6 +40,21 @@ impl ScriptPace {
         self.0.steps.get()
     }
 
+    /// The steps of all scripts so far.
+    #[inline]
+    pub fn steps(&self) -> u64 {
+        self.0.steps.get()
+    }
+
+    /// The least time that the steps after the first `steps` take at this pace.
+    #[inline]
+    pub fn time_since(&self, steps: u64) -> Duration {
+        match self.steps() - steps {
+            0 => Duration::ZERO,
+            spent => Duration::from_nanos(spent.saturating_mul(TICK.as_nanos() as u64) / TICK_STEPS),
+        }
+    }
+
     /// A tick comes, so much later than it was due.
     pub fn tick(&self, late: Duration) {
         let rest = if self.has_room() || late < TICK { 0 } else { REST_TICKS };

@@ -250,8 +250,10 @@ impl Node {
                 NodeAction::WriteSnapshot { shard, point, state } => {
                     transfer::write(self, shared, shard, point, state);
                 }
+                NodeAction::Spool(job) => super::spool::start(self, shared, job),
                 NodeAction::Marked { shard, marked } => self.marks.keep(shard, marked, now),
                 NodeAction::Garbage(garbage) => drop(tokio::task::spawn_blocking(move || drop(garbage))),
+                NodeAction::Discard(state) => drop(tokio::task::spawn_blocking(move || drop(state))),
                 NodeAction::CatalogChanged(catalog) => self.catalog_is(catalog),
                 NodeAction::PeersChanged => self.catalog_changed.notify_one(),
                 NodeAction::LogForgotten(shard) => removal::finish(self, shared, shard),

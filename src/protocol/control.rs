@@ -515,7 +515,7 @@ pub struct DatabaseReport {
     pub is_held: bool,
 }
 
-/// What the clients of a replica do besides reading and writing.
+/// What a replica does besides reading and writing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ActivityReport {
     /// Clients that wait for its keys.
@@ -536,6 +536,9 @@ pub struct ActivityReport {
     /// Its queues, if it leads.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub queues: Vec<super::queue_report::QueueReport>,
+    /// Its spool, if it leads and a replica or a backup is far behind.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub catch_up: Option<super::catch_up::CatchUpReport>,
 }
 
 /// A replica, as its node sees it.

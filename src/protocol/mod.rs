@@ -4,6 +4,7 @@ pub mod access;
 pub mod across;
 pub mod backup;
 pub mod beanstalk;
+pub mod catch_up;
 pub mod command;
 pub mod control;
 pub mod coverage;

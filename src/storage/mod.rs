@@ -4,6 +4,7 @@
 //! - [`disk`]: the file seam, and [`simulated`]: a disk that loses what was not synced;
 //! - [`log`]: one segment log per node, shared by all its Raft groups, so that one sync serves them all;
 //! - [`snapshot`]: one file per group that replaces the head of its log;
+//! - [`spool`]: log entries for followers that are far behind, never synced;
 //! - [`identity`]: the data directory, whose it is and what must be known before anything else;
 //! - [`document`]: small JSON documents, replaced whole;
 //! - [`reserve`]: space for what must be written though the disk is full;
@@ -20,6 +21,7 @@ pub mod log;
 pub mod reserve;
 pub mod simulated;
 pub mod snapshot;
+pub mod spool;
 pub mod whole_file;
 
 pub use disk::{Disk, DiskFile, DiskLock};
@@ -29,4 +31,5 @@ pub use log::{LogOptions, LogUsage, Recovered, RecoveredEntry, RecoveredGroup, S
 pub use reserve::Reserve;
 pub use simulated::SimulatedDisk;
 pub use snapshot::{SnapshotReader, SnapshotWriter};
+pub use spool::SpoolDir;
 pub use whole_file::WholeFile;

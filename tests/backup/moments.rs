@@ -128,3 +128,34 @@ fn any_moment_of_a_run_with_resharding_is_restored() {
         new.end();
     }
 }
+
+#[test]
+fn a_backup_that_falls_behind_by_more_than_the_window_reads_the_spool() {
+    let old = Cluster::start(1, &[&[1]], &["--log-window-bytes", "64kb"]);
+    let (mut client, dir) = (old.connect(), old.data("backup"));
+    let follower = Follower::start(&old, &dir, &[]);
+    let signal = |name: &str| {
+        let sent = std::process::Command::new("kill").args([name, &follower.child.id().to_string()]).status();
+        assert!(sent.unwrap().success());
+    };
+    // The longest value needs several answers.
+    let values = [200_000, 300_000, 100_000, 400_000, 3_000_000, 10].map(|length| vec![b'v'; length]);
+    signal("-STOP");
+    values.iter().enumerate().for_each(|(key, value)| cmd("SET").arg(key).arg(value).exec(&mut client).unwrap());
+    until("entries in the spool's files", || match std::fs::read_dir(old.data("n1").join("spool")) {
+        Ok(files) => (files.count() >= 3).then_some(()).ok_or_else(|| "too few".to_owned()),
+        Err(error) => Err(error.to_string()),
+    });
+    signal("-CONT");
+    follower.catch_up(&old);
+    assert!(!follower.log().contains("a gap"), "{}", follower.log());
+    follower.stop();
+
+    let mut new = empty_nodes(1, &[&[1]]);
+    done(&new.run(&["restore", dir.to_str().unwrap()]));
+    new.start_proxy(&[]);
+    let restored: Vec<Vec<u8>> = cmd("MGET").arg(Vec::from_iter(0..values.len())).query(&mut new.connect()).unwrap();
+    assert!(restored == values);
+    old.end();
+    new.end();
+}

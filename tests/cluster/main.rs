@@ -13,6 +13,7 @@ mod alerts;
 mod balance;
 mod beanstalk;
 mod blocking;
+mod catch_up;
 mod cluster_clients;
 mod commands;
 mod cores;

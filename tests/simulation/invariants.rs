@@ -8,6 +8,7 @@ use pontoon::node::machine::{Machine, MachineLoader};
 use pontoon::node::replica::Replica;
 use pontoon::topology::{Epoch, LogIndex, ReplicaId, ShardId, Slot, Term};
 
+use super::catch_up::SpoolRule;
 use super::random::mixed;
 
 /// States are compared at one in so many indexes, the same for all replicas: reading all of a state takes its time.
@@ -27,6 +28,7 @@ pub struct Invariants {
     dropped: BTreeMap<ShardId, Vec<(ReplicaId, LogIndex)>>,
     /// The ownerships that were seen.
     pub ownerships: usize,
+    pub spools: SpoolRule,
     pub snapshots: u64,
     pub states_sent: u64,
     pub states_installed: u64,
@@ -43,6 +45,7 @@ impl Invariants {
     /// A node starts over from its disk.
     pub fn started(&mut self, node: usize) {
         self.applied.retain(|_, (of, _)| *of != node);
+        self.spools.started(node);
     }
 
     /// The catalog dropped a replica, as it was no member at this position. Its node destroys it.

@@ -11,6 +11,7 @@
 //! group, wiped disks.
 
 mod across;
+mod catch_up;
 #[path = "../checkers/mod.rs"]
 mod checkers;
 mod clients;

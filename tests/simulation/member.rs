@@ -114,6 +114,7 @@ impl Member {
         let leftovers = home.leftovers(&catalog)?;
         let options = EngineOptions {
             window_bytes_max: limits.window_bytes,
+            spool_bytes: limits.spool_bytes,
             snapshot_bytes: 1 << 20,
             snapshot_entries: limits.snapshot_entries,
             reads: ReadOptions { lease, ..ReadOptions::default() },

@@ -8,6 +8,7 @@ use pontoon::node::engine::{NodeAction, TICK};
 use pontoon::node::machine::{FrozenMachine, MachineLoader};
 use pontoon::node::node_data::NodeDataError;
 use pontoon::node::proxy_link;
+use pontoon::node::spool::SpoolJob;
 use pontoon::protocol::control::Hello;
 use pontoon::protocol::frame::{Assembler, Heartbeat, Kind, put_message, split_frame};
 use pontoon::topology::{Level, LogTime, ReplicaId, ShardId, Term};
@@ -41,6 +42,7 @@ pub enum Happening {
         parcel: Parcel,
     },
     BatchDone,
+    SpoolWork(SpoolJob),
     SnapshotDone {
         shard: ShardId,
         point: SnapshotPoint,
@@ -87,6 +89,7 @@ impl Happening {
             Self::SnapshotDone { shard, .. } => (4, shard.0),
             Self::StateComes { transfer, .. } | Self::StateDone { transfer, .. } => (5, *transfer),
             Self::StateSent { to, .. } => (6, to.0),
+            Self::SpoolWork(job) => (7, job.shard.0),
         }
     }
 }
@@ -309,6 +312,11 @@ impl World {
                 running.log.pinned_by(1).into_iter().for_each(|group| engine.snapshot(ShardId(group)));
                 engine.batch_written(batch);
             }
+            Happening::SpoolWork(job) => {
+                if let Some(error) = self.run_spool_job(node, job).filter(|error| is_power_cut(error)) {
+                    return self.died(node, &error);
+                }
+            }
             Happening::SnapshotDone { shard, point, state } => {
                 let Some(id) = engine.replica(shard).map(|r| r.id) else { return };
                 let written = running.home.snapshots().write(shard, id, &point, state.pieces());
@@ -467,6 +475,7 @@ impl World {
         }
         for replica in running.engine.replicas() {
             noted ^= self.invariants.observe(node, self.now_us, replica);
+            self.invariants.spools.observe(node, self.now_us, replica, self.limits);
         }
         self.clocks.note_leaders(running, self.now_us);
         self.note(noted);
@@ -526,7 +535,11 @@ impl World {
                     }
                     running.removals.remove(&shard);
                 }
-                NodeAction::Garbage(_) | NodeAction::Marked { .. } => {}
+                NodeAction::Spool(job) => {
+                    let took = self.random.within(50, 2_000 + self.members[node].sync_extra_us);
+                    self.send_to(node, took, Happening::SpoolWork(job));
+                }
+                NodeAction::Garbage(_) | NodeAction::Discard(_) | NodeAction::Marked { .. } => {}
                 NodeAction::OldCopy(found) => panic!("node {node} lost what it had acknowledged: {found:?}"),
             }
         }
@@ -589,7 +602,7 @@ impl World {
         let mut loader = MachineLoader::new(shard);
         pieces.iter().for_each(|piece| loader.push(piece).expect("pieces of a state"));
         running.incoming.insert(transfer, Incoming { shard, writer, loader, rest });
-        let took = self.random.within(500, 50_000);
+        let took = self.random.within(500, 50_000) + self.limits.transfer_us;
         self.send_to(node, took, Happening::StateDone { from, from_life, shard, transfer, message });
     }
 
@@ -605,6 +618,8 @@ impl World {
         rest.iter().for_each(|piece| loader.push(piece).expect("pieces of a state"));
         let state = loader.finish().expect("a whole state");
         self.invariants.states_installed += 1;
+        let point = snapshot_point(&message).expect("a state's message");
+        self.invariants.spools.installed(node, ReplicaId(message.to), point.index);
         running.engine.snapshot_received(shard, message.clone(), state, bytes);
         self.answer_transfer(from, from_life, shard, &message, true);
         self.turn(node);

@@ -18,6 +18,11 @@ pub struct Limits {
     pub leases_per_mille: u64,
     pub snapshot_entries: u64,
     pub window_bytes: usize,
+    pub spool_bytes: u64,
+    /// How often in a thousand reads of a spool its files are damaged.
+    pub spool_damage_per_mille: u64,
+    /// How much longer than usual a snapshot takes to arrive.
+    pub transfer_us: u64,
 }
 
 pub struct Setting {
@@ -59,6 +64,9 @@ impl Setting {
                 leases_per_mille: [0, 0, 1000, 1000, 700][random.below(5)],
                 snapshot_entries: random.within(10, 400),
                 window_bytes: random.within(300, 20_000) as usize,
+                spool_bytes: [0, 4_000, 20_000, 200_000][random.below(4)],
+                spool_damage_per_mille: [0, 0, 30][random.below(3)],
+                transfer_us: [0, 0, 400_000][random.below(3)],
             },
             deadline_us: [1_500_000, 3_000_000, 10_000_000][random.below(3)],
             think_max_us: random.within(10_000, 80_000),
@@ -68,18 +76,30 @@ impl Setting {
     }
 }
 
-#[cfg(feature = "failpoints")]
 impl Setting {
     /// Two shards on three nodes each, led from different ones, and some clients: for runs that are about one thing.
+    #[cfg(feature = "failpoints")]
     pub fn of_two_shards(nodes: usize) -> Self {
+        Self::of_two_shards_at(nodes, Level::FIRST)
+    }
+
+    /// The same at any feature level.
+    pub fn of_two_shards_at(nodes: usize, level: Level) -> Self {
         let shards: Vec<Vec<usize>> = (0..2).map(|shard| (0..3).map(|i| (shard + i) % nodes).collect()).collect();
         Self {
-            catalog: catalog(nodes, &shards, Level::FIRST),
+            catalog: catalog(nodes, &shards, level),
             shards,
             nodes,
             proxies: 2,
             clients: 5,
-            limits: Limits { leases_per_mille: 0, snapshot_entries: 60, window_bytes: 4_000 },
+            limits: Limits {
+                leases_per_mille: 0,
+                snapshot_entries: 60,
+                window_bytes: 4_000,
+                spool_bytes: 8_000,
+                spool_damage_per_mille: 0,
+                transfer_us: 0,
+            },
             deadline_us: 3_000_000,
             think_max_us: 15_000,
             transfer_every_us: None,

@@ -14,6 +14,8 @@ use crate::topology::{LogIndex, ReplicaId, Revision, Term};
 const SPARE_WINDOW_BYTES: usize = 256 * 1024;
 /// So many times more is kept for who is reading the log: the longest value must fit.
 const READ_WINDOWS: usize = 4;
+/// A block of the spool ends when it has more data than this, or than a quarter of the window.
+const BLOCK_BYTES: usize = 1 << 20;
 
 /// One committed entry.
 #[derive(Clone, Debug)]
@@ -24,6 +26,13 @@ pub struct Committed {
     pub term: Term,
     /// What it says; empty for a new leader's first entry and for changes of members, which the group applied itself.
     pub data: Bytes,
+}
+
+impl From<&LogEntry> for Committed {
+    fn from(entry: &LogEntry) -> Self {
+        let data = if entry.kind == EntryType::EntryNormal as u8 { entry.data.clone() } else { Bytes::new() };
+        Self { index: entry.index, term: entry.term, data }
+    }
 }
 
 /// What is on its way to the disk, and the messages that wait for it.
@@ -68,6 +77,9 @@ pub(super) fn is_misnumbered(message: &Message) -> bool {
 impl Group {
     /// Moves what is new into `group_actions`. `false`: nothing was.
     pub fn collect(&mut self, group_actions: &mut GroupActions) -> bool {
+        if !self.raw.store().spool.is_empty() {
+            self.replay();
+        }
         if !self.raw.has_ready() {
             return false;
         }
@@ -185,52 +197,52 @@ impl Group {
         (1..=index.0).contains(&self.raw.raft.pending_request_snapshot)
     }
 
-    /// Forgets applied entries so that at most `bytes_max` of them stay. It also forgets nearly all that every
-    /// member has, which it will not be asked for again.
+    /// Removes applied entries from memory so that at most `bytes_max` of them stay; those that are still needed go to the spool. It
+    /// also forgets nearly all that no member needs.
     pub fn compact(&mut self, bytes_max: usize) {
         let bytes = self.raw.store().bytes();
         let cut = if bytes > bytes_max {
             let read = self.read_after.filter(|_| bytes <= bytes_max.saturating_mul(READ_WINDOWS));
             self.raw.store().cut_for(bytes_max / 2, read.unwrap_or(LogIndex(u64::MAX)))
         } else if bytes > SPARE_WINDOW_BYTES {
-            let everywhere = self.matched_everywhere().unwrap_or(self.told_everywhere);
-            self.raw.store().cut_for(SPARE_WINDOW_BYTES, everywhere.min(self.kept_after.unwrap_or(everywhere)))
+            let unneeded = self.unneeded_by_members().unwrap_or(self.told_unneeded);
+            self.raw.store().cut_for(SPARE_WINDOW_BYTES, unneeded.min(self.kept_after.unwrap_or(unneeded)))
         } else {
             return;
         };
-        self.raw.mut_store().compact(cut);
+        if cut > self.raw.store().window_start() {
+            let is_spooled = bytes > bytes_max && self.spool_usage().limit_bytes > 0;
+            let unneeded = if is_spooled { self.unneeded_in_spool() } else { cut };
+            self.raw.mut_store().compact(cut, unneeded, BLOCK_BYTES.min(bytes_max / 4));
+        }
     }
 
     /// Entries after `kept` are forgotten only when there are too many, though every member has them. Of those after `read`, which are
-    /// being read now, there may be more.
+    /// being read now, there may be more, and the rest goes to the spool.
     pub const fn keep_after(&mut self, kept: Option<LogIndex>, read: Option<LogIndex>) {
         (self.kept_after, self.read_after) = (kept, read);
     }
 
-    /// The term of an entry, if all that follow it are in memory.
+    /// The term of an entry, if all that follow it are in memory or in the spool.
     pub fn term_at(&self, index: LogIndex) -> Option<Term> {
         raft::Storage::term(self.raw.store(), index.0).ok().map(Term)
     }
 
     /// An applied entry as it was handed out, as long as it is in memory.
     pub fn committed_entry(&self, index: LogIndex) -> Option<Committed> {
+        if let Some(spooled) = self.raw.store().spool.entries(index) {
+            return spooled.first().map(Committed::from);
+        }
         let entry = self.raw.store().get(index).filter(|_| index <= self.applied().index)?;
         let data = if entry.get_entry_type() == EntryType::EntryNormal { entry.data.clone() } else { Bytes::new() };
         Some(Committed { index, term: Term(entry.term), data })
     }
 
-    /// Lets a heartbeat say how far every member's log goes, so that followers need not keep that for the day on which they lead. The
+    /// Lets a heartbeat say up to where no member needs the log, so that followers need not keep that for the day on which they lead. The
     /// library leaves a heartbeat's `index` unused. Safety does not depend on it: who needs a forgotten entry gets a snapshot.
     pub fn tell_matched(&self, message: &mut Message) {
         if message.get_msg_type() == MessageType::MsgHeartbeat {
-            message.index = self.matched_everywhere().map_or(0, |index| index.0);
+            message.index = self.unneeded_by_members().map_or(0, |index| index.0);
         }
-    }
-
-    /// The last entry that every member is known to have; none on others than the leader.
-    fn matched_everywhere(&self) -> Option<LogIndex> {
-        let leads = self.raw.raft.state == StateRole::Leader;
-        let least = self.raw.raft.prs().iter().map(|(_, progress)| progress.matched).min();
-        least.filter(|_| leads).map(LogIndex)
     }
 }

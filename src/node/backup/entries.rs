@@ -1,17 +1,20 @@
 //! The entries of a replica's log for a backup: only those that are applied, and so committed.
 
 use super::BEHIND;
+use crate::consensus::{Committed, LogEntry};
 use crate::net::Moment;
 use crate::node::replica::Replica;
 use crate::protocol::backup::{ANSWERED_BYTES, BackupAnswer, EntryId};
 use crate::protocol::wire::Wire;
 
-/// Answers [`BackupQuestion::Log`](crate::protocol::backup::BackupQuestion::Log).
+/// Answers [`BackupQuestion::Log`](crate::protocol::backup::BackupQuestion::Log). `spooled` is a block that was read from the spool.
+/// The answer ends before an entry that is neither there nor in memory.
 pub fn answer(
     replica: &mut Replica,
     backup: u64,
     after: Option<EntryId>,
     skip: u64,
+    spooled: &[LogEntry],
     now: Moment,
 ) -> Result<Vec<u8>, &'static str> {
     let is_drained = replica.trusted_state()?.is_drained();
@@ -28,7 +31,14 @@ pub fn answer(
     replica.probe();
     let (mut bytes, mut skip) = (Vec::new(), usize::try_from(skip).unwrap_or(usize::MAX));
     while last.index < applied.index && bytes.len() < ANSWERED_BYTES {
-        let entry = replica.group.committed_entry(last.index.next()).ok_or("an applied entry is missing")?;
+        let next = last.index.next();
+        let was_read = || Some(Committed::from(&spooled[spooled.binary_search_by_key(&next, |it| it.index).ok()?]));
+        let Some(entry) = replica.group.committed_entry(next).or_else(was_read) else {
+            if bytes.is_empty() {
+                return Err("an applied entry is missing");
+            }
+            break;
+        };
         if skip == 0 {
             if entry.data.len() > ANSWERED_BYTES && !bytes.is_empty() {
                 break;

@@ -8,14 +8,18 @@ mod births;
 mod entries;
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use self::births::Arriving;
 use super::server::{Node, SharedNode};
+use super::spool::SpoolJob;
 use super::{background, handshake, transfer};
+use crate::consensus::{LogEntry, SpoolOutcome, SpoolTask};
 use crate::net::tls::Stream;
 use crate::protocol::backup::{ANSWERED_BYTES, BACKUPS_FROM, BackupAnswer, BackupProgress, BackupQuestion};
 use crate::protocol::frame::{Kind, put_message};
@@ -31,6 +35,8 @@ struct Conversation {
     /// The pieces of a frozen state.
     pieces: Option<mpsc::Receiver<Vec<u8>>>,
     arriving: Option<Arriving>,
+    /// The block of a spool that is being read, and its shard.
+    spooled: Option<(ShardId, Arc<[LogEntry]>)>,
 }
 
 /// Answers until the connection ends. `first` is the first question, `unread` what came after it.
@@ -70,12 +76,14 @@ impl Conversation {
         const NO_BIRTH: &str = "no state was announced";
         match BackupQuestion::decoded(question).ok_or("the question is not understood")? {
             BackupQuestion::Log { backup, shard, after, skip } => {
+                self.read_spool(shared, shard, after.map(|after| after.index.next())).await?;
+                let spooled = self.spooled.as_ref().map_or(&[][..], |(_, entries)| entries);
                 let node = &mut *shared.borrow_mut();
                 check_level(node)?;
                 let now = node.clock.now();
                 node.wake.notify_one();
                 let replica = node.engine.replica_mut(shard).ok_or(NO_REPLICA)?;
-                return Ok(entries::answer(replica, backup, after, skip, now)?);
+                return Ok(entries::answer(replica, backup, after, skip, spooled, now)?);
             }
             BackupQuestion::State { shard, at_least } => return self.freeze(&shared.borrow(), shard, at_least),
             BackupQuestion::Next => {
@@ -91,6 +99,26 @@ impl Conversation {
             BackupQuestion::End { checksum } => self.arriving.take().ok_or(NO_BIRTH)?.end(checksum).await?,
         }
         Ok(BackupAnswer::Done.encoded())
+    }
+
+    /// Gets the block with the entry at `next`, if that is only in the spool's files.
+    async fn read_spool(&mut self, shared: &SharedNode, shard: ShardId, next: Option<LogIndex>) -> Result<(), String> {
+        let (dir, job) = {
+            let node = shared.borrow();
+            let replica = node.engine.replica(shard).ok_or(NO_REPLICA)?;
+            let block = next.and_then(|next| replica.group.block_to_read(next));
+            let first = block.map(|block| block.first);
+            self.spooled.take_if(|(of, entries)| *of != shard || entries.first().map(|entry| entry.index) != first);
+            let Some(block) = block.filter(|_| self.spooled.is_none()) else { return Ok(()) };
+            (node.data.spools(), SpoolJob { shard, replica: replica.id, task: SpoolTask::Read(block), keep_free: 0 })
+        };
+        let done = spawn_blocking(move || job.run(&dir)).await.map_err(|error| error.to_string())?;
+        match done.outcome {
+            SpoolOutcome::Read(_, entries) => self.spooled = Some((shard, entries)),
+            // The spool is dropped, so the backup hears that the entries are gone.
+            _ => shared.borrow_mut().engine.spool_job_done(done),
+        }
+        Ok(())
     }
 
     fn freeze(&mut self, node: &Node, shard: ShardId, at_least: LogIndex) -> Result<Vec<u8>, String> {

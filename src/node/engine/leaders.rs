@@ -219,6 +219,9 @@ impl Replica {
         if let Some(change) = self.describe_change(catalog).or_else(|| self.group.changes_members().then(String::new)) {
             return Some(format!("its members are changing{}{change}", if change.is_empty() { "" } else { ": " }));
         }
+        if self.group.lags().any(|lag| lag.stage == crate::consensus::LagStage::Snapshot) {
+            return Some("it is sending a snapshot".to_owned());
+        }
         let [copying, frozen, coming, held] = self.move_phases();
         (copying + frozen + coming + held > 0 || self.slots_left(Some(catalog)) > 0)
             .then(|| "its slots are moving".to_owned())

@@ -17,6 +17,8 @@ pub const CLOCK_OFF_MAX: Duration = Duration::from_secs(5);
 pub struct EngineOptions {
     /// Bytes of entries that a group keeps in memory for slow followers.
     pub window_bytes_max: usize,
+    /// Bytes of older entries that it keeps for them in its spool, or a quarter of its data, if that is more.
+    pub spool_bytes: u64,
     /// Bytes of applied entries after which a replica's state is written as a snapshot, or the size of the last one, if
     /// that is larger.
     pub snapshot_bytes: u64,
@@ -46,6 +48,7 @@ impl Default for EngineOptions {
     fn default() -> Self {
         Self {
             window_bytes_max: 32 << 20,
+            spool_bytes: 256 << 20,
             snapshot_bytes: 64 << 20,
             gathered_bytes_max: 256 << 20,
             snapshot_entries: u64::MAX,

@@ -71,6 +71,8 @@ impl Engine {
             (Ok(message), Some(_)) if ReplicaId(message.to) != id => {}
             // The disk is slower than they come, or full. They will be sent again.
             (Ok(message), _) if !message.entries.is_empty() && (is_slow || is_full) => {}
+            // The same where scripts are applied more slowly than they come.
+            (Ok(message), Some(replica)) if replica.backlog.is_full() && !message.entries.is_empty() => {}
             (Ok(message), Some(replica)) if replica.failed.is_none() && snapshot_point(&message).is_none() => {
                 // The library takes it for impossible.
                 let counted_on = counted_on(&message).filter(|index| *index > replica.group.last_index());

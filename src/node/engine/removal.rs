@@ -28,6 +28,8 @@ impl Engine {
         let mut replica = self.replicas.remove(&shard).expect("just seen");
         let (scratch, spans) = (&mut self.scratch, &mut self.spans);
         replica.dissolve(&mut Turn { now, wall, answers, scratch, spans, seed: 0 });
+        replica.group.limit_spool(0);
+        self.start_spool_jobs(&mut replica);
         self.parts.retain(|(of, _)| *of != shard);
         self.dirty.retain(|of| *of != shard);
         self.snapshots.forget(shard);

@@ -239,7 +239,7 @@ impl Engine {
 
     /// Writes the state that lets go of most.
     fn make_room(&mut self) {
-        let gain = |replica: &Replica| replica.snapshot_bytes + replica.applied_bytes - state_bytes(replica);
+        let gain = |replica: &Replica| replica.snapshot_bytes + replica.since_snapshot.bytes - state_bytes(replica);
         let gains = self.replicas.values().map(|replica| (gain(replica), replica.shard));
         if let Some((_, shard)) = gains.filter(|(gain, _)| *gain >= WORTH_BYTES).max() {
             self.snapshot(shard);
@@ -249,5 +249,5 @@ impl Engine {
 
 /// What a replica's state takes on disk at most.
 fn state_bytes(replica: &Replica) -> u64 {
-    (replica.snapshot_bytes + replica.applied_bytes).min(replica.machine.bytes())
+    (replica.snapshot_bytes + replica.since_snapshot.bytes).min(replica.machine.bytes())
 }

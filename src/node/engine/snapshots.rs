@@ -5,10 +5,13 @@
 //! the requests leave (see `background.rs`), and the log grows a little further meanwhile.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use super::{Engine, NodeAction};
 use crate::consensus::{Message, SnapshotPoint, snapshot_point};
+use crate::net::{Clock, Moment};
 use crate::node::machine::Machine;
+use crate::node::replica::SinceSnapshot;
 use crate::planted::{self, Bug};
 use crate::topology::{LogIndex, ReplicaId, ShardId};
 
@@ -28,6 +31,8 @@ pub(super) struct Snapshots {
     pauses: BTreeMap<ShardId, u64>,
     /// The position of each shard's last one.
     written: BTreeMap<ShardId, LogIndex>,
+    /// Measures how long entries take to apply. Without it only the steps of scripts count.
+    clock: Option<Clock>,
 }
 
 impl Snapshots {
@@ -50,6 +55,37 @@ impl Snapshots {
 }
 
 impl Engine {
+    /// Lets slow entries of any kind make a snapshot due. The clock decides nothing else.
+    pub fn measure_apply_with(&mut self, clock: Clock) {
+        self.snapshots.clock = Some(clock);
+    }
+
+    /// The time, and the steps of all scripts so far.
+    #[inline]
+    pub(super) fn apply_begins(&self) -> (Option<Moment>, u64) {
+        (self.snapshots.clock.as_ref().map(Clock::now), self.script_pace.steps())
+    }
+
+    /// How long a replay of what was applied since then would take. Scripts are paced, and may take longer than they compute.
+    #[inline]
+    pub(super) fn apply_time_since(&self, (began, steps): (Option<Moment>, u64)) -> Duration {
+        let measured = self.snapshots.clock.as_ref().zip(began).map(|(clock, began)| clock.now().since(began));
+        measured.unwrap_or_default().max(self.script_pace.time_since(steps))
+    }
+
+    /// After a replica's turn: starts its snapshot if that is due, and one that waited for the end of an entry.
+    #[inline]
+    pub(super) fn follow_snapshots(&mut self, shard: ShardId, is_due: bool) {
+        // In the middle of the first entry after a snapshot there is nothing new to write.
+        let is_new = |replica: &super::Replica| self.snapshots.written.get(&shard) < Some(&replica.applied());
+        if is_due && self.replica(shard).is_some_and(is_new) {
+            self.snapshot(shard);
+        }
+        if !self.snapshots.due.is_empty() {
+            self.write_next_snapshot();
+        }
+    }
+
     /// Writes the state of a shard as a snapshot when its turn comes, if it is not due already.
     pub fn snapshot(&mut self, shard: ShardId) {
         let waits = self.snapshots.is_writing(shard) || self.snapshots.due.contains(&shard);
@@ -122,6 +158,8 @@ impl Engine {
         if let Some(point) = point.filter(|p| replica.group.takes_snapshot(p.index)) {
             replica.staged = Some((point.index, state));
             replica.snapshot_bytes = bytes;
+        } else {
+            self.actions.push(NodeAction::Discard(state));
         }
         self.mark(shard);
     }
@@ -130,6 +168,7 @@ impl Engine {
     pub fn snapshot_sent(&mut self, shard: ShardId, to: ReplicaId, arrived: bool) {
         if let Some(replica) = self.replicas.get_mut(&shard) {
             replica.group.report_snapshot(to, arrived);
+            replica.counts.snapshots_sent += u64::from(arrived);
             self.mark(shard);
         }
     }
@@ -171,14 +210,20 @@ impl Engine {
             && let Some(shard) = self.snapshots.due.pop_front()
         {
             let Some(replica) = self.replicas.get_mut(&shard) else { continue };
-            let is_behind = !replica.backlog.is_empty() && !planted::is(Bug::SnapshotBesideBacklog);
             // One that is receiving a state is about to have a newer one on disk. One that is left out comes due again.
-            if replica.receiving || replica.failed.is_some() || replica.differs() || is_behind {
-                continue;
+            let is_fit = !replica.receiving && replica.failed.is_none() && !replica.differs();
+            let ignores_backlog = planted::is(Bug::SnapshotBesideBacklog);
+            if is_fit && replica.backlog.is_within_entry() && !ignores_backlog {
+                replica.backlog.pause_after_entry();
+                return self.snapshots.due.push_front(shard);
             }
+            if replica.backlog.resume() && !std::mem::replace(&mut replica.dirty, true) {
+                self.dirty.push(shard);
+            }
+            let point = if ignores_backlog { Some(replica.point()) } else { replica.state_point() };
+            let Some(point) = point.filter(|_| is_fit) else { continue };
             let Some(state) = replica.machine.freeze() else { continue };
-            (replica.applied_bytes, replica.applied_entries) = (0, 0);
-            let point = replica.point();
+            replica.since_snapshot = SinceSnapshot::default();
             self.snapshots.pauses.remove(&shard);
             self.snapshots.writing = Some(shard);
             if planted::is(Bug::CompactedBeforeSnapshot) {

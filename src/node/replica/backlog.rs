@@ -3,20 +3,23 @@
 //! Only a script waits, with all that follows it in its shard's log. The group counts these entries as applied, the state does not.
 //!
 //! Invariants, while there is a backlog:
-//! - No snapshot is taken, and no reply is made ahead: the state may stand in the middle of a pack.
+//! - No reply is made ahead, and a snapshot waits for the end of an entry: the state may stand in the middle of a pack.
 //! - A new leader takes nothing before it has applied all entries of earlier terms.
 //! - No more scripts are proposed.
 
 use std::cell::Cell;
 
 use super::{Part, Replica, Turn};
-use crate::consensus::Committed;
+use crate::consensus::{Committed, SnapshotPoint};
 use crate::keyspace::{Entry, PREFETCHED_ENTRIES};
 use crate::node::script_pace::ScriptPace;
 use crate::protocol::command::{Route, resolve};
 use crate::protocol::request::Span;
 use crate::protocol::request_body::RequestBody;
 use crate::topology::{LogIndex, Term};
+
+/// A follower whose backlog is larger accepts no more entries.
+const BYTES_MAX: usize = 64 << 20;
 
 /// Entries that are committed and wait.
 #[derive(Debug, Default)]
@@ -26,6 +29,11 @@ pub struct Backlog {
     entries: Vec<Committed>,
     /// Of the first of them.
     parts_applied: usize,
+    bytes: usize,
+    /// The term of the last entry that is wholly applied; none before the first.
+    applied_term: Option<Term>,
+    /// Whether apply stops at the end of the current entry, for a snapshot.
+    pauses: bool,
     /// The steps of this replica's scripts that the node knows of.
     told_steps: Cell<u64>,
     ran_at: Cell<u64>,
@@ -35,6 +43,26 @@ impl Backlog {
     /// Whether nothing waits.
     pub const fn is_empty(&self) -> bool {
         self.entries.is_empty()
+    }
+
+    /// Whether so much waits that no more is accepted.
+    pub const fn is_full(&self) -> bool {
+        self.bytes > BYTES_MAX
+    }
+
+    /// Whether the state stands in the middle of a pack.
+    pub const fn is_within_entry(&self) -> bool {
+        self.parts_applied > 0
+    }
+
+    /// Applies nothing beyond the current entry until [`Self::resume`]. Under constant load a backlog may never become empty.
+    pub const fn pause_after_entry(&mut self) {
+        self.pauses = true;
+    }
+
+    /// Ends the pause. Returns whether there was one.
+    pub const fn resume(&mut self) -> bool {
+        std::mem::replace(&mut self.pauses, false)
     }
 
     /// Index and term of the first entry of which something waits.
@@ -57,20 +85,39 @@ impl Replica {
     /// Applies the backlog and then `committed`, as far as scripts may run, and answers who waits. `committed` is empty afterwards.
     pub fn apply(&mut self, committed: &mut Vec<Committed>, turn: &mut Turn<'_>) {
         self.resume_feed(turn);
-        if !self.backlog.is_empty() {
+        let had_backlog = !self.backlog.is_empty();
+        if had_backlog {
+            self.backlog.bytes += bytes_of(committed);
             self.backlog.entries.append(committed);
             std::mem::swap(&mut self.backlog.entries, committed);
         }
         let parts_applied = std::mem::take(&mut self.backlog.parts_applied);
-        if let Some((index, part)) = self.apply_parts(committed.iter().flat_map(Part::all_of).skip(parts_applied), turn)
-        {
-            committed.drain(..committed.partition_point(|entry| entry.index < index));
-            (self.backlog.entries, self.backlog.parts_applied) = (std::mem::take(committed), part as usize);
+        let end = if self.backlog.pauses { usize::from(parts_applied > 0) } else { committed.len() };
+        let stop = self.apply_parts(committed[..end].iter().flat_map(Part::all_of).skip(parts_applied), turn);
+        let backlog = &mut self.backlog;
+        if let Some((index, part)) = stop.or_else(|| committed.get(end).map(|entry| (entry.index, 0))) {
+            let (done, left) = committed.split_at(committed.partition_point(|entry| entry.index < index));
+            backlog.bytes = if had_backlog { backlog.bytes - bytes_of(done) } else { bytes_of(left) };
+            backlog.applied_term = done.last().map(|entry| entry.term).or(backlog.applied_term);
+            committed.drain(..done.len());
+            (backlog.entries, backlog.parts_applied) = (std::mem::take(committed), part as usize);
+        } else if let Some(last) = committed.last() {
+            (backlog.bytes, backlog.applied_term) = (0, Some(last.term));
         }
         committed.clear();
         self.advance_feed(turn);
         self.hear_time(turn);
         self.note_evicted();
+    }
+
+    /// The point in the log that the state stands for; none in the middle of a pack, or while a change of members is in the backlog.
+    pub fn state_point(&self) -> Option<SnapshotPoint> {
+        if self.backlog.is_empty() {
+            return Some(self.point());
+        }
+        let (index, term) = (self.applied(), self.backlog.applied_term?);
+        let is_known = !self.backlog.is_within_entry() && self.group.members_changed_at() <= index;
+        is_known.then(|| SnapshotPoint { index, term, members: self.group.members().clone() })
     }
 
     /// Returns index and number of the first part that has to wait.
@@ -107,6 +154,10 @@ impl Replica {
             self.backlog.ran_at.set(self.backlog.pace.spend(steps - self.backlog.told_steps.replace(steps)));
         }
     }
+}
+
+fn bytes_of(entries: &[Committed]) -> usize {
+    entries.iter().map(|entry| entry.data.len()).sum()
 }
 
 #[cold]

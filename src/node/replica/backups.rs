@@ -1,6 +1,7 @@
 //! What a replica does for backups: it keeps the entries that they have not stored, and says which state and entries it has.
 //!
-//! Entries are kept in the group's window, which has its bound. A backup that falls further behind finds them gone, and takes a new state.
+//! Entries are kept in the group's window and, for a backup that runs, in its spool. Both have their bounds. A backup that falls further
+//! behind finds them gone, and takes a new state.
 
 use std::time::Duration;
 

@@ -7,6 +7,10 @@ pub struct ReplicaCounts {
     pub snapshots_written: u64,
     /// Snapshots for which there was no space.
     pub snapshots_failed: u64,
+    /// Snapshots that other replicas have received from this one.
+    pub snapshots_sent: u64,
+    /// Writes that were held back so that a follower could catch up.
+    pub writes_slowed: u64,
     /// Times that scripts were found to have run differently than on the leader.
     pub divergences: u64,
     /// Reads answered.

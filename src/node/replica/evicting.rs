@@ -107,7 +107,9 @@ impl Replica {
         };
         let bytes = self.share.debt_bytes.max(self.share.asked_bytes);
         // The group may have refused the last round.
-        if bytes == 0 || self.state_index < self.share.until.min(self.group.last_index()) {
+        // The last round may be among proposals that are held back.
+        let logged = if self.throttle.is_holding() { self.share.until } else { self.group.last_index() };
+        if bytes == 0 || self.state_index < self.share.until.min(logged) {
             return false;
         }
         let Some(keyspace) = self.machine.keyspace() else { return false };

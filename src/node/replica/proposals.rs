@@ -84,6 +84,16 @@ impl Proposals {
         self.waiting.len()
     }
 
+    /// Their deadlines, in order of arrival.
+    pub fn deadlines(&self) -> impl ExactSizeIterator<Item = Moment> + '_ {
+        self.waiting.iter().map(|(_, waiter)| waiter.deadline)
+    }
+
+    /// The size of all entries.
+    pub fn bytes(&self) -> u64 {
+        (self.sealed.iter().map(Bytes::len).sum::<usize>() + self.pack.bytes()) as u64
+    }
+
     /// The entries for the log, and who waits for them.
     pub fn take(&mut self) -> (Vec<Bytes>, impl Iterator<Item = (Position, EntryWaiter)>) {
         self.seal();

@@ -1,6 +1,7 @@
 //! Three nodes in memory, their messages carried by hand: what reads promise while links are cut and nodes start again.
 
 mod arrival;
+mod catch_up;
 mod eviction;
 mod hung;
 mod members;
@@ -9,6 +10,7 @@ mod old_copy;
 mod packs;
 mod pinned;
 mod proposers;
+mod restart;
 mod room;
 mod scripts;
 mod sweeping;
@@ -655,46 +657,4 @@ fn r8_where_only_wrong_clocks_are_left_one_of_them_leads_after_a_while() {
     trio.separate(0, 2);
     trio.ticks(600);
     assert!(trio.leaders().iter().any(|leader| *leader > 0), "{:?}", trio.leaders());
-}
-
-#[test]
-fn r12_a_state_comes_as_a_whole_and_who_waits_for_what_was_before_it_asks_again() {
-    let mut trio = Trio::led(second(), true);
-    let wait = trio.wait_for_list();
-    trio.exchange();
-    trio.separate(0, 1);
-    trio.separate(0, 2);
-    let born = trio.wall();
-    let (asked, other) = (trio.write_named(0, 1, born, &["INCR", "n"]), trio.write_named(0, 2, born, &["INCR", "n"]));
-    trio.exchange();
-    // What the others did meanwhile, the first of the two writes included.
-    let mut state = Keyspace::new(1);
-    Slot::all().for_each(|slot| state.own(slot, Epoch(1)));
-    let id = WriteId { session: SessionId(1), sequence: 1 };
-    let (mut request, time) = (Vec::new(), LogTime(born.0 + 7));
-    write_array(&mut request, ["INCR", "n"].into_iter().map(str::as_bytes));
-    let identity = Some(Identity { id, low: 1, born });
-    let entry = Entry::Write {
-        seen: 0,
-        time,
-        seed: 1,
-        selection: Selection::DEFAULT,
-        resp3: false,
-        identity,
-        request: &request,
-    };
-    state.apply(&entry, &mut Vec::new()).unwrap();
-    let expected = state.freeze().digest(LogIndex(0));
-    let (now, wall) = (trio.now(), trio.wall());
-    let mut turn =
-        Turn { now, wall, answers: &mut trio.told, scratch: &mut Vec::new(), spans: &mut Vec::new(), seed: 0 };
-    let replica = trio.engines[0].replica_mut(SHARD).unwrap();
-    let point = SnapshotPoint { index: LogIndex(replica.group.last_index().0 + 5), ..replica.point() };
-    replica.staged = Some((point.index, Machine::Data(state.into())));
-    replica.installed(&point, &mut turn);
-    let keyspace = replica.machine.keyspace().unwrap();
-    assert_eq!(keyspace.freeze().digest(LogIndex(0)), expected, "data, records, lows and log time");
-    assert!(keyspace.knows_write(id) && replica.state_index == point.index);
-    assert_eq!([asked, other].map(|id| trio.refusal(id)), [Some(RefusalReason::Unknown); 2]);
-    assert_eq!(trio.refusal(wait), Some(RefusalReason::NotLeader));
 }

@@ -6,11 +6,11 @@ use crate::protocol::request::{Args, parse_array};
 use crate::protocol::script::{CallHead, Sha};
 
 /// Has more steps than a tick, and takes no time: each call pays for 250,000 draws.
-const LONG: &str = "redis.call('srandmember', 'none', -250000) return redis.call('get', 'k')";
+pub(super) const LONG: &str = "redis.call('srandmember', 'none', -250000) return redis.call('get', 'k')";
 const READS: &str = "return redis.call('get', 'k')";
 
 impl Trio {
-    fn with_scripts() -> Self {
+    pub(super) fn with_scripts() -> Self {
         let mut trio = Self::new(second(), true);
         trio.engines.iter_mut().for_each(|engine| engine.take_on(Level::NEWEST));
         trio.ticks(60);
@@ -19,7 +19,7 @@ impl Trio {
         trio
     }
 
-    fn call(&mut self, node: usize, source: &str, kind: RequestKind) -> u64 {
+    pub(super) fn call(&mut self, node: usize, source: &str, kind: RequestKind) -> u64 {
         let (asked, mut spans, mut body) =
             (b"*4\r\n$4\r\nEVAL\r\n$0\r\n\r\n$1\r\n1\r\n$1\r\nk\r\n", Vec::new(), Vec::new());
         parse_array(asked, &mut spans).unwrap();

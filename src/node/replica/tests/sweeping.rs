@@ -17,9 +17,9 @@ fn a_slot_full_of_expired_keys_is_empty_within_a_second_and_no_go_is_long() {
     assert_eq!(keys(&trio, 0), KEYS);
     trio.ticks(39);
     assert_eq!(keys(&trio, 0), KEYS, "nothing is expired");
-    let before = trio.replica(0).applied_entries;
+    let before = trio.replica(0).since_snapshot.entries;
     trio.ticks(12);
     assert_eq!([0, 1, 2].map(|node| keys(&trio, node)), [0; 3]);
-    let (entries, goes) = (trio.replica(0).applied_entries - before, (KEYS / REMOVALS_MAX) as u64);
+    let (entries, goes) = (trio.replica(0).since_snapshot.entries - before, (KEYS / REMOVALS_MAX) as u64);
     assert!((goes..goes + 20).contains(&entries), "{entries} entries");
 }

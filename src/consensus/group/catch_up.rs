@@ -1,0 +1,179 @@
+//! Followers that are behind: which entries are kept for them, and how they are sent entries from the spool.
+//!
+//! The library asks its storage for entries. For a block that is not in memory it gets `LogTemporarilyUnavailable`, and sends nothing.
+//! [`Group::replay`] sees from the follower's progress which blocks are next, has them read, and then lets the library send again.
+
+use raft::{Progress, ProgressState, StateRole};
+
+use super::super::spool::{SpoolBlock, SpoolOutcome, SpoolTask, SpoolUsage};
+use super::super::{MemberProgress, Message};
+use super::Group;
+use crate::planted::{self, Bug};
+use crate::topology::{LogIndex, ReplicaId};
+
+/// Blocks that a follower is sent beyond what it has acknowledged. This bounds the memory of both sides.
+const BLOCKS_IN_FLIGHT_MAX: usize = 16;
+/// Blocks that are read ahead for a follower.
+const BLOCKS_AHEAD_MAX: usize = 4;
+
+/// Where a follower's next entry is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LagStage {
+    /// Nowhere: the follower is sent a snapshot as soon as it answers.
+    NeedsSnapshot,
+    /// After the snapshot that it is being sent.
+    Snapshot,
+    /// In the spool.
+    Spool,
+    /// In the window.
+    Window,
+    /// In the window, and so near its end that the follower may vote.
+    CaughtUp,
+}
+
+/// How far a follower is behind, as its leader sees it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FollowerLag {
+    /// The follower.
+    pub replica: ReplicaId,
+    /// Where its next entry is.
+    pub stage: LagStage,
+    /// The last entry that it has, is assumed to have, or will have with its snapshot.
+    pub position: LogIndex,
+    /// Committed entries after that.
+    pub entries: u64,
+    /// Bytes of the spool after that; zero if the next entry is gone.
+    pub spooled_bytes: u64,
+    /// Whether it answered recently.
+    pub is_active: bool,
+    /// Whether it does not vote.
+    pub is_learner: bool,
+}
+
+/// The entry after which the leader continues to send.
+const fn resumes_after(progress: &Progress) -> u64 {
+    match progress.state {
+        ProgressState::Snapshot => progress.pending_snapshot,
+        ProgressState::Probe | ProgressState::Replicate => progress.next_idx.saturating_sub(1),
+    }
+}
+
+impl Group {
+    /// Sets how many bytes the spool may hold. Zero, as at the start: there is no spool.
+    pub fn limit_spool(&mut self, bytes: u64) {
+        self.raw.mut_store().spool.limit(if planted::is(Bug::SpoolUnused) { 0 } else { bytes });
+    }
+
+    /// The spool's size and counters.
+    pub fn spool_usage(&self) -> SpoolUsage {
+        self.raw.store().spool.usage()
+    }
+
+    /// File work that the spool needs. The result goes to [`Group::spool_task_done`].
+    #[inline]
+    pub fn next_spool_task(&mut self) -> Option<SpoolTask> {
+        self.raw.mut_store().spool.next_task()
+    }
+
+    /// Takes the result of a task.
+    pub fn spool_task_done(&mut self, outcome: SpoolOutcome) {
+        self.raw.mut_store().spool.complete(outcome);
+    }
+
+    /// The block that has the entry at `index`, if that entry is in the spool and not in memory.
+    pub fn block_to_read(&self, index: LogIndex) -> Option<SpoolBlock> {
+        self.raw.store().spool.block_to_read(index)
+    }
+
+    /// Bytes of the entries after `after`, up to `last`; in the spool, by whole blocks. Costs a step for each entry of the window.
+    pub fn log_bytes(&self, after: LogIndex, last: LogIndex) -> u64 {
+        self.raw.store().bytes_between(after, last)
+    }
+
+    /// How far each follower is behind; nothing unless this replica leads.
+    pub fn lags(&self) -> impl Iterator<Item = FollowerLag> + '_ {
+        let (raft, store, committed) = (&self.raw.raft, self.raw.store(), self.committed());
+        // In the order of the members: the library's own is that of a hash map.
+        let followers = self.members().all_voters().chain(self.members().learners.iter().copied());
+        followers.filter(|id| raft.state == StateRole::Leader && id.0 != raft.id).filter_map(move |id| {
+            let progress = raft.prs().get(id.0)?;
+            let (sent, is_active) = (LogIndex(resumes_after(progress)), progress.recent_active);
+            let position = if progress.state == ProgressState::Replicate { LogIndex(progress.matched) } else { sent };
+            let is_gone = sent < store.log_start();
+            let stage = match progress.state {
+                ProgressState::Snapshot => LagStage::Snapshot,
+                _ if is_gone => LagStage::NeedsSnapshot,
+                _ if position < store.window_start() => LagStage::Spool,
+                _ if MemberProgress { id, matched: position, active: is_active }.is_in_step(committed) => {
+                    LagStage::CaughtUp
+                }
+                _ => LagStage::Window,
+            };
+            Some(FollowerLag {
+                replica: id,
+                stage,
+                position,
+                entries: committed.0.saturating_sub(position.0),
+                spooled_bytes: if is_gone { 0 } else { store.spool.bytes_after(position) },
+                is_active,
+                is_learner: self.members().learners.contains(&id),
+            })
+        })
+    }
+
+    /// The last entry that no member will ask this leader for; none on other replicas. A member whose next entry is already gone needs
+    /// a snapshot and no entries, so a dead member stops costing anything once the spool has overflowed.
+    pub(super) fn unneeded_by_members(&self) -> Option<LogIndex> {
+        if self.raw.raft.state != StateRole::Leader {
+            return None;
+        }
+        let start = self.raw.store().log_start().0;
+        let served = self.raw.raft.prs().iter().map(|(_, it)| it).filter(|it| resumes_after(it) >= start);
+        // What was sent after `matched` may be lost, and a probe may be rejected.
+        let has = served.map(|it| if it.state == ProgressState::Snapshot { it.pending_snapshot } else { it.matched });
+        Some(LogIndex(has.fold(self.committed().0, u64::min)))
+    }
+
+    /// The last entry that does not belong in the spool.
+    pub(super) fn unneeded_in_spool(&self) -> LogIndex {
+        let is_alone = self.members().all().nth(1).is_none();
+        let members =
+            if is_alone { self.committed() } else { self.unneeded_by_members().unwrap_or(self.told_unneeded) };
+        members.min(self.read_after.unwrap_or(members))
+    }
+
+    /// Drops the blocks that are not needed any more. As leader, sends those that were read and has the next ones read.
+    #[cold]
+    pub(super) fn replay(&mut self) {
+        let unneeded = self.unneeded_in_spool();
+        self.raw.mut_store().spool.release(unneeded);
+        let replaying: Vec<_> = self.lags().filter(|lag| lag.stage == LagStage::Spool).collect();
+        let mut wanted = Vec::new();
+        for FollowerLag { replica, position, .. } in replaying {
+            let end = self.raw.store().spool.place(position.next()) + BLOCKS_IN_FLIGHT_MAX;
+            let mut sent = None;
+            while let Some(progress) = self.raw.raft.prs().get(replica.0).filter(|it| !it.is_paused()) {
+                let (spool, next) = (&self.raw.store().spool, LogIndex(progress.next_idx));
+                let place = spool.place(next);
+                if place >= end || sent.replace(next) == Some(next) {
+                    break;
+                }
+                if spool.entries(next).is_none() {
+                    let ahead = if progress.state == ProgressState::Probe { 1 } else { BLOCKS_AHEAD_MAX };
+                    wanted.extend(place..end.min(place + ahead));
+                    break;
+                }
+                self.raw.raft.send_append(replica.0);
+            }
+        }
+        self.raw.mut_store().spool.fetch(&wanted);
+    }
+
+    /// Takes the answer to a heartbeat. A follower whose next block is not in memory is sent an empty append, which it rejects if
+    /// earlier ones were lost. Otherwise the leader would wait for their acknowledgment for ever.
+    pub(super) fn step_heartbeat_response(&mut self, message: Message) {
+        self.raw.mut_store().probes = true;
+        let _ = self.raw.step(message);
+        self.raw.mut_store().probes = false;
+    }
+}

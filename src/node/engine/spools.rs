@@ -1,0 +1,66 @@
+//! How large the replicas' spools may be, and the way of their file work to the shell and back.
+
+use super::{Disks, Engine, EngineOptions, NodeAction};
+use crate::consensus::{SpoolOutcome, SpoolTask};
+use crate::node::replica::Replica;
+use crate::node::spool::{SpoolJob, SpoolJobDone};
+use crate::topology::{Level, ReplicaId, ShardId};
+
+/// A spool may hold this fraction of its shard's data: beyond that a snapshot is not much more expensive.
+const DATA_SHARE: u64 = 4;
+/// Spools shrink when less than this is free beyond what the disk needs for all writes to go on.
+const SPARE_BYTES: u64 = 64 << 20;
+/// The same for a single write, which may come before the next look at the disk.
+const SPARE_BYTES_MIN: u64 = 16 << 20;
+
+/// Sets the limit of a replica's spool, by its data and the free space.
+pub(super) fn limit_spool(replica: &mut Replica, options: &EngineOptions, disks: &Disks) {
+    let usage = replica.group.spool_usage();
+    let room = disks.free_bytes().map_or(u64::MAX, |free| {
+        free.saturating_add(usage.bytes - usage.unwritten_bytes).saturating_sub(disks.wanted_bytes() + SPARE_BYTES)
+    });
+    // At the first feature level, followers are not told what other members lack.
+    let knows_needs = replica.level > Level::FIRST || replica.group.leads_surely();
+    let wanted = options.spool_bytes.max(replica.machine.bytes() / DATA_SHARE);
+    replica.group.limit_spool(if knows_needs { wanted.min(room) } else { 0 });
+}
+
+impl Engine {
+    /// Passes on the file work of a replica's spool.
+    #[inline]
+    pub(super) fn start_spool_jobs(&mut self, replica: &mut Replica) {
+        while let Some(task) = replica.group.next_spool_task() {
+            self.start_spool_job(replica.shard, replica.id, task);
+        }
+    }
+
+    #[cold]
+    fn start_spool_job(&mut self, shard: ShardId, replica: ReplicaId, task: SpoolTask) {
+        let keep_free = self.disks.free_bytes().map_or(0, |_| self.disks.wanted_bytes() + SPARE_BYTES_MIN);
+        self.activity.note();
+        self.actions.push(NodeAction::Spool(SpoolJob { shard, replica, task, keep_free }));
+    }
+
+    /// Takes the result of a [`NodeAction::Spool`].
+    pub fn spool_job_done(&mut self, done: SpoolJobDone) {
+        let SpoolJobDone { shard, replica: id, outcome, error } = done;
+        let Some(replica) = self.replicas.get_mut(&shard).filter(|replica| replica.id == id) else {
+            // The replica was removed during the write.
+            if let SpoolOutcome::Written(block) = outcome {
+                self.start_spool_job(shard, id, SpoolTask::Remove(vec![block]));
+            }
+            return;
+        };
+        let (is_removal, failures) = (matches!(outcome, SpoolOutcome::Removed), replica.group.spool_usage().failures);
+        replica.group.spool_task_done(outcome);
+        match error {
+            Some(error) if is_removal => tracing::warn!(%shard, "a spool file stays until the next start: {error}"),
+            Some(error) if replica.group.spool_usage().failures > failures => {
+                tracing::warn!(%shard, "the spool is dropped, and a replica that needs it is sent a snapshot: {error}");
+            }
+            // The block was not needed any more.
+            _ => {}
+        }
+        self.mark(shard);
+    }
+}

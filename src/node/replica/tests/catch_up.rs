@@ -1,0 +1,146 @@
+//! A replica that was cut off for more than the window catches up from the spool or by a snapshot, whatever happens to the link or the
+//! spool's disk.
+
+use super::*;
+use crate::consensus::SpoolTask;
+use crate::storage::{SimulatedDisk, SpoolDir};
+
+const AWAY: usize = 2;
+
+struct Story {
+    trio: Trio,
+    disk: SimulatedDisk,
+    snapshots: usize,
+    reads: usize,
+}
+
+impl Story {
+    /// The third replica has missed 54 MB.
+    fn new(prepare: impl FnOnce(&mut Self)) -> Self {
+        let mut trio = Trio::new(second(), true);
+        trio.engines.iter_mut().for_each(|engine| engine.take_on(Level::NEWEST));
+        trio.ticks(60);
+        (0..2).for_each(|other| trio.separate(AWAY, other));
+        let mut story = Self { trio, disk: SimulatedDisk::new(1), snapshots: 0, reads: 0 };
+        prepare(&mut story);
+        story.trio.tick();
+        let value = "x".repeat(900_000);
+        for _ in 0..60 {
+            story.trio.engines[0].peer_lost(&name(AWAY), false);
+            let write = story.trio.write(0, &value);
+            story.work();
+            assert_eq!(story.trio.reply(write), Some("+OK\r\n"));
+        }
+        story.trio.engines[0].peer_connected(&name(AWAY));
+        story
+    }
+
+    /// Does the leader's file work once.
+    fn work(&mut self) {
+        self.trio.exchange();
+        for action in self.trio.engines[0].take_actions() {
+            match action {
+                NodeAction::Spool(job) => {
+                    self.reads += usize::from(matches!(job.task, SpoolTask::Read(_)));
+                    let done = job.run(&SpoolDir::new(&self.disk.disk(), "/spool".into()));
+                    self.trio.engines[0].spool_job_done(done);
+                }
+                NodeAction::SendSnapshot { .. } => self.snapshots += 1,
+                _ => {}
+            }
+        }
+    }
+
+    fn ticks(&mut self, count: usize) {
+        for _ in 0..count {
+            self.trio.tick();
+            self.work();
+        }
+    }
+
+    fn files(&self) -> Vec<String> {
+        self.disk.disk().list_dir("/spool".as_ref()).unwrap().unwrap_or_default()
+    }
+}
+
+#[test]
+fn blocks_that_are_lost_on_their_way_are_sent_again_and_only_so_many_are_in_flight() {
+    let mut story = Story::new(|_| ());
+    let (blocks, before) = (story.files().len(), story.trio.replica(AWAY).applied());
+    story.trio.cut.clear();
+    while story.trio.replica(AWAY).applied() == before {
+        story.ticks(1);
+    }
+    story.trio.separate(0, AWAY);
+    story.ticks(12);
+    assert!((16..blocks).contains(&story.reads), "{} of {blocks} blocks were read", story.reads);
+    story.trio.cut.clear();
+    story.ticks(30);
+    assert_eq!(story.trio.replica(AWAY).applied(), story.trio.replica(0).applied());
+    assert_eq!((story.snapshots, story.files().len()), (0, 0));
+}
+
+#[test]
+fn a_damaged_block_costs_a_snapshot() {
+    let mut story = Story::new(|_| ());
+    story.disk.flip(&std::path::Path::new("/spool").join(&story.files()[3]), 1000, 1);
+    story.trio.cut.clear();
+    story.ticks(30);
+    let usage = story.trio.replica(0).group.spool_usage();
+    assert_eq!((story.snapshots, usage.failures, usage.bytes, story.files().len()), (1, 1, 0, 0));
+}
+
+#[test]
+fn a_disk_without_room_for_the_spool_costs_a_snapshot_and_no_write() {
+    let fills_up: fn(&mut Story) = |story| story.disk.limit_bytes(Some(5 << 20));
+    let is_nearly_full: fn(&mut Story) = |story| story.trio.engines[0].disk_has(95 << 20);
+    for (prepare, failures) in [(fills_up, 1), (is_nearly_full, 0)] {
+        let mut story = Story::new(prepare);
+        story.trio.cut.clear();
+        story.ticks(10);
+        let usage = story.trio.replica(0).group.spool_usage();
+        assert_eq!((story.snapshots, usage.failures, story.files().len()), (1, failures, 0));
+    }
+}
+
+#[test]
+fn r12_a_state_comes_as_a_whole_and_who_waits_for_what_was_before_it_asks_again() {
+    let mut trio = Trio::led(second(), true);
+    let wait = trio.wait_for_list();
+    trio.exchange();
+    trio.separate(0, 1);
+    trio.separate(0, 2);
+    let born = trio.wall();
+    let (asked, other) = (trio.write_named(0, 1, born, &["INCR", "n"]), trio.write_named(0, 2, born, &["INCR", "n"]));
+    trio.exchange();
+    // What the others did meanwhile, the first of the two writes included.
+    let mut state = Keyspace::new(1);
+    Slot::all().for_each(|slot| state.own(slot, Epoch(1)));
+    let id = WriteId { session: SessionId(1), sequence: 1 };
+    let (mut request, time) = (Vec::new(), LogTime(born.0 + 7));
+    write_array(&mut request, ["INCR", "n"].into_iter().map(str::as_bytes));
+    let identity = Some(Identity { id, low: 1, born });
+    let entry = Entry::Write {
+        seen: 0,
+        time,
+        seed: 1,
+        selection: Selection::DEFAULT,
+        resp3: false,
+        identity,
+        request: &request,
+    };
+    state.apply(&entry, &mut Vec::new()).unwrap();
+    let expected = state.freeze().digest(LogIndex(0));
+    let (now, wall) = (trio.now(), trio.wall());
+    let mut turn =
+        Turn { now, wall, answers: &mut trio.told, scratch: &mut Vec::new(), spans: &mut Vec::new(), seed: 0 };
+    let replica = trio.engines[0].replica_mut(SHARD).unwrap();
+    let point = SnapshotPoint { index: LogIndex(replica.group.last_index().0 + 5), ..replica.point() };
+    replica.staged = Some((point.index, Machine::Data(state.into())));
+    replica.installed(&point, &mut turn);
+    let keyspace = replica.machine.keyspace().unwrap();
+    assert_eq!(keyspace.freeze().digest(LogIndex(0)), expected, "data, records, lows and log time");
+    assert!(keyspace.knows_write(id) && replica.state_index == point.index);
+    assert_eq!([asked, other].map(|id| trio.refusal(id)), [Some(RefusalReason::Unknown); 2]);
+    assert_eq!(trio.refusal(wait), Some(RefusalReason::NotLeader));
+}
