@@ -104,7 +104,7 @@ impl Group {
                 ProgressState::Snapshot => LagStage::Snapshot,
                 _ if is_gone => LagStage::NeedsSnapshot,
                 _ if position < store.window_start() => LagStage::Spool,
-                _ if MemberProgress { id, matched: position, active: is_active }.is_in_step(committed) => {
+                _ if MemberProgress { id, matched: position, active: is_active }.is_in_step(self.earlier_commit()) => {
                     LagStage::CaughtUp
                 }
                 _ => LagStage::Window,
