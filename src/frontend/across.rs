@@ -86,9 +86,10 @@ impl<B: Backend> Frontend<B> {
         self.stats.straying_calls.add(1);
         let (client, is_transaction) =
             (&self.clients[request.client as usize], matches!(request.answer, Answer::Exec(_)));
+        let mut earlier = std::iter::successors(client.first.some(), |it| self.requests[*it].next.some());
+        let is_alone = client.last == key && earlier.find(|it| !self.is_done_or_placeholder(*it)) == Some(key);
         let slot = request.slot.or_else(|| Slot::all().next());
-        let shard =
-            slot.and_then(|slot| self.backend.owner(slot)).filter(|_| (client.first, client.last) == (key, key));
+        let shard = slot.and_then(|slot| self.backend.owner(slot)).filter(|_| is_alone);
         let Some(shard) = shard else {
             let text = errors::NON_LOCAL_KEY;
             let text = if is_transaction { &errors::exec_abort(text) } else { text };

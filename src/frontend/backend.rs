@@ -99,7 +99,7 @@ pub trait Backend: Sized + Debug + 'static {
         false
     }
 
-    /// A client has read some of its replies.
+    /// A client has read some of its replies, or may have been given more room for them.
     fn output_sent(_side: &mut Frontend<Self>, _client: u32) {}
 
     /// A request that could not be resolved: its command after all, or what became of it.

@@ -335,7 +335,10 @@ impl<B: Backend> Frontend<B> {
             self.clients.iter().map(|(key, c)| (key as u32, c.output.waiting_bytes(), self.now.since(c.progress)));
         let readers = self.settings.limits.look_at_readers(unread);
         self.unread_bytes = readers.unread_bytes;
-        readers.full.into_iter().for_each(|key| self.consider_resuming(key));
+        for key in readers.full {
+            B::output_sent(self, key);
+            self.consider_resuming(key);
+        }
         for key in readers.late {
             let client = &self.clients[key as usize];
             let (id, bytes) = (client.id, client.output.waiting_bytes());

@@ -388,8 +388,8 @@ impl Engine {
             }
             (0..passed.min(activity::TICKS_OF_SLEEP)).for_each(|_| replica.group.tick());
             replica.note_leader(now);
-            spools::limit_spool(replica, &self.options, &self.disks);
-            replica.pace_writers(now);
+            let spool_bytes = spools::limit_spool(replica, &self.options, &self.disks);
+            replica.pace_writers(spool_bytes, now);
             let keeps = |id| {
                 let home = self.homes.get(id);
                 home.is_some_and(|home| *home == self.node || self.lease_keepers.contains(home))

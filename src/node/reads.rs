@@ -155,7 +155,9 @@ impl Reads {
     }
 
     fn young_for(&self) -> Duration {
-        if self.round_trip.is_zero() { RETRY_AFTER } else { self.round_trip / YOUNG_PART_OF_ROUND_TRIP }
+        // Answers are late: more requests would push out those that are about to be answered.
+        let is_backed_up = self.questions.len() >= QUESTIONS_MAX / 2;
+        if self.round_trip.is_zero() || is_backed_up { RETRY_AFTER } else { self.round_trip / YOUNG_PART_OF_ROUND_TRIP }
     }
 
     /// The reads of the newest question, if none of them was read ahead.

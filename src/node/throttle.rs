@@ -10,7 +10,7 @@
 //! Invariants:
 //! - A follower that makes no progress for [`STALL_MAX`] slows nobody.
 //! - A proposal is held for [`HOLD_MAX`] at most, and for no more than a quarter of the time until its deadline. Writers that keep enough
-//!   requests in flight can therefore outrun a very slow follower. Then the spool overflows, and no write fails.
+//!   requests in flight can therefore exceed their credit. For them the spool may grow past its limit while writers are slowed.
 
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ const GAIN_WITHIN: Duration = Duration::from_secs(3);
 const TRANSFER_BYTES_PER_MS: u64 = 64 << 10;
 /// The least time over which the spool's free space is spread.
 const TRANSFER_MS_MIN: u64 = 4_000;
-/// Credit and debt are limited to this fraction of the spool's limit.
+/// Credit is limited to this fraction of the spool's limit. Debt is not: one release may be larger than that.
 const BURST_SHARE: u64 = 32;
 
 /// The sizes of a shard at its leader.
@@ -185,7 +185,7 @@ impl Pursuer {
         };
         // Without a spool, as on a nearly full disk, the window is what a follower can lack.
         let burst = (sizes.spool_limit_bytes.max(sizes.window_bytes) / BURST_SHARE).cast_signed();
-        *credit = (*credit).max(-burst).saturating_add_unsigned(earned).min(burst);
+        *credit = (*credit).max(-HELD_BYTES_MAX.cast_signed()).saturating_add_unsigned(earned).min(burst);
     }
 }
 
@@ -274,6 +274,14 @@ mod tests {
             assert!(model.longest_wait_ms <= 252, "a quarter of the deadline, but {} ms", model.longest_wait_ms);
             assert!(!model.throttle.is_slowing());
         }
+    }
+
+    #[test]
+    fn a_batch_that_is_larger_than_the_credit_is_paid_in_full() {
+        let mut model = Model::new(400 * MIB, MIB / 4);
+        model.run(2, None, true);
+        model.batch = 20 * MIB;
+        model.catch_up(120 * MIB);
     }
 
     #[test]

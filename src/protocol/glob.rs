@@ -16,7 +16,7 @@ pub const BOUNDED_FROM: Level = Level(2);
 /// The steps that a [`Matcher`] starts with. One step compares one byte of the pattern.
 const STEPS_AT_START: u64 = 1_000_000;
 /// The steps that it gains for each byte of text, so that ordinary patterns pass however much text there is.
-const STEPS_PER_BYTE: u64 = 32;
+const STEPS_PER_BYTE: u64 = 256;
 const TOO_COSTLY: &str = "ERR the pattern takes too long to match: shorten the parts that follow a '*'";
 
 /// Redis matches a star by recursion, and with more of them nothing.

@@ -89,6 +89,25 @@ fn a_long_pipeline_of_large_values_is_answered_in_bounded_memory() {
 }
 
 #[test]
+fn a_client_may_send_all_of_a_large_pipeline_before_it_reads() {
+    const PAIRS: usize = 1500;
+    let cluster = Cluster::start(1, &[&[1]], &[]);
+    let mut value = vec![b'x'; 64 << 10];
+    let pair = redis::pipe().set("blob", &value).get("blob").get_packed_pipeline();
+    for address in [&cluster.proxies[0].address, &cluster.nodes["n1"].address] {
+        let mut connection = open(address);
+        connection.get_ref().set_write_timeout(Some(Duration::from_secs(40))).unwrap();
+        (0..PAIRS).for_each(|_| connection.get_mut().write_all(&pair).unwrap());
+        for _ in 0..PAIRS {
+            assert_eq!(line(&mut connection) + &line(&mut connection), "+OK\r\n$65536\r\n", "{address}");
+            connection.read_exact(&mut value).unwrap();
+            assert_eq!(line(&mut connection), "\r\n");
+        }
+    }
+    cluster.end();
+}
+
+#[test]
 fn transactions_that_queue_for_a_key_do_not_blame_a_leader() {
     let mut cluster = Cluster::start(1, &[&[1], &[1]], &[]);
     cluster.start_proxy(&["--deadline-ms", "500"]);

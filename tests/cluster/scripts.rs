@@ -100,6 +100,11 @@ fn scripts_find_their_shard_and_do_without_the_other() {
         );
     }
     keys.iter().for_each(|key| talk(&first, &[(&["SET", key, "3"], "+OK")]));
+    // The reply waits for the registry, and that must not keep the script from being run again under locks.
+    for key in &keys {
+        let source = format!("return redis.call('get', ARGV[1] .. '{}')", &key[1..]);
+        talk(&first, &[(&["EVAL_RO", &source, "1", "k0", "k"], "$1|3")]);
+    }
     talk(&first, &[(&["SELECT", "1"], "+OK"), (&["EVAL", of_all, "0"], "$-1"), (&["DBSIZE"], ":16")]);
 
     // What one proxy changes, another one hears of.

@@ -39,7 +39,7 @@ impl Group {
             // It may be alive and decline, because its disk is full or its clock is wrong.
             MembershipStep::Transfer(to) if self.succession.was_offered(to) => {
                 let others: Vec<_> = wanted.iter().copied().filter(|id| !self.succession.was_offered(*id)).collect();
-                Some(MembershipStep::Transfer(view.successor(&others).unwrap_or(to)))
+                view.successor(&others).map(MembershipStep::Transfer)
             }
             step => Some(step),
         }

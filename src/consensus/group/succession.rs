@@ -8,13 +8,16 @@ use crate::topology::{LogIndex, ReplicaId};
 /// it never has the present one while a nearer majority commits writes.
 const COMMIT_AGE_TICKS: usize = 12;
 
+/// Ticks until a voter that did not take the leadership is tried again. The group takes no writes during an attempt.
+const OFFER_PAUSE_TICKS: u32 = 120;
+
 /// Recent commit indexes and leadership transfers of one replica.
 #[derive(Debug, Default)]
 pub(super) struct Succession {
     /// One for each tick, the oldest first.
     commits: VecDeque<LogIndex>,
-    /// The voters that were offered this leadership, in order. As long as it lasts, none of them has taken it.
-    offered: Vec<ReplicaId>,
+    /// The voters that recently failed to take this leadership, each with the ticks until it is tried again.
+    offered: Vec<(ReplicaId, u32)>,
 }
 
 impl Succession {
@@ -24,16 +27,11 @@ impl Succession {
             self.commits.pop_front();
         }
         self.commits.push_back(committed);
-        if !leads {
-            self.offered.clear();
-        }
-        if let Some(to) = transferee.filter(|to| self.offered.last() != Some(to)) {
-            // A second offer means that all candidates have had one, so another round begins.
-            if self.offered.contains(&to) {
-                self.offered.clear();
-            }
-            self.offered.push(to);
-        }
+        self.offered.retain_mut(|(voter, ticks)| {
+            *ticks -= 1;
+            leads && *ticks > 0 && Some(*voter) != transferee
+        });
+        self.offered.extend(transferee.map(|to| (to, OFFER_PAUSE_TICKS)));
     }
 
     /// The commit index that a member must be close to in order to count as caught up. None before the first tick.
@@ -41,8 +39,8 @@ impl Succession {
         self.commits.front().copied()
     }
 
-    /// Whether a transfer to this voter has been tried in the present round.
+    /// Whether a transfer to this voter has been tried recently.
     pub(super) fn was_offered(&self, voter: ReplicaId) -> bool {
-        self.offered.contains(&voter)
+        self.offered.iter().any(|(offered, _)| *offered == voter)
     }
 }

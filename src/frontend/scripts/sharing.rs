@@ -9,15 +9,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::super::backend::Backend;
-use super::super::request::{Answer, State};
+use super::super::request::{Answer, RequestKey, State};
 use super::super::route::Place;
 use super::super::{Frontend, NOBODY};
 use super::{Callee, ScriptAnswer};
-use crate::net::Moment;
+use crate::net::{Moment, RoundTrip};
 use crate::protocol::command::{CommandId, CommandSpec, lookup};
 use crate::protocol::script::{SHARING_FROM, ScriptOffer, Sha, ShareOutcome, registry_slot};
 
-/// The longest that the reply to an `EVAL` waits for the registry.
+/// The longest that the reply to an `EVAL` waits for the registry, plus three times what an offer usually takes.
 const HOLD_MAX: Duration = Duration::from_millis(750);
 /// How long `EVAL` trusts that the registry still has a script. A script in use is offered again after half of this.
 const TRUSTED_MS: u64 = 1_000;
@@ -39,6 +39,7 @@ pub struct ShareQueue {
     /// The scripts of the one request in flight, and whether each went with its source.
     in_flight: Vec<(Sha, bool)>,
     sent_at: Moment,
+    round_trip: RoundTrip,
     is_failing: bool,
 }
 
@@ -56,6 +57,10 @@ struct QueuedOffer {
 }
 
 impl ShareQueue {
+    fn hold_max(&self) -> Duration {
+        HOLD_MAX + self.round_trip.allowance() * 3
+    }
+
     fn entry(&mut self, script: &Arc<Callee>, date_ms: u64) -> Option<&mut QueuedOffer> {
         if self.offers.len() < QUEUED_MAX && self.bytes < QUEUED_BYTES_MAX && !self.offers.contains_key(&script.sha) {
             self.bytes += script.source.len();
@@ -123,7 +128,7 @@ impl ShareQueue {
 
     /// Returns the placeholders to release because the registry takes too long.
     fn expire(&mut self, now: Moment) -> Vec<u64> {
-        let is_overdue = |offer: &QueuedOffer| !offer.held.is_empty() && now.since(offer.held_since) >= HOLD_MAX;
+        let is_overdue = |offer: &QueuedOffer| !offer.held.is_empty() && now.since(offer.held_since) >= self.hold_max();
         if self.offers.values().any(is_overdue) { self.stop_holding() } else { Vec::new() }
     }
 
@@ -149,13 +154,15 @@ impl<B: Backend> Frontend<B> {
         }
         let wall_ms = self.wall().get();
         let age_ms = script.shared_ms().map_or(u64::MAX, |shared_ms| wall_ms.abs_diff(shared_ms));
-        if age_ms < TRUSTED_MS / 2 {
+        if !is_given && age_ms < TRUSTED_MS / 2 {
             return;
         }
-        let (may_upload, holds) = (is_given && age_ms >= TRUSTED_MS, !self.registry.shares.is_failing);
-        let Some(offer) = self.registry.shares.entry(script, wall_ms).filter(|_| may_upload) else { return };
+        // A script that is trusted to be there may have been flushed at another proxy. It is offered too, but no reply waits for that.
+        let (holds, hold_max) =
+            (age_ms >= TRUSTED_MS && !self.registry.shares.is_failing, self.registry.shares.hold_max());
+        let Some(offer) = self.registry.shares.entry(script, wall_ms).filter(|_| is_given) else { return };
         // A flush before the reply is concurrent with the `EVAL`. So a held offer is dated ahead, which also covers clocks that differ.
-        let date_ms = script.given_ms() + if holds { HOLD_MAX.as_millis() as u64 } else { 0 };
+        let date_ms = script.given_ms() + if holds { hold_max.as_millis() as u64 } else { 0 };
         offer.upload_date_ms = offer.upload_date_ms.max(Some(date_ms));
         if holds {
             let placeholder = self.requests.claim(key, self.now, self.now);
@@ -168,6 +175,14 @@ impl<B: Backend> Frontend<B> {
             offer.held.push(self.requests.id(placeholder));
             self.send_offers();
         }
+    }
+
+    /// Whether a request has nothing left to do at any shard.
+    pub(in crate::frontend) fn is_done_or_placeholder(&self, key: RequestKey) -> bool {
+        let request = &self.requests[key];
+        let is_eval = matches!(request.command.id(), CommandId::Eval | CommandId::Eval_Ro);
+        request.state == State::Ready
+            || is_eval && request.state == State::Scattered && matches!(request.answer, Answer::Plain)
     }
 
     fn send_offers(&mut self) {
@@ -183,7 +198,11 @@ impl<B: Backend> Frontend<B> {
 
     pub(super) fn offers_answered(&mut self, reply: &[u8]) {
         let wall_ms = self.wall().get();
-        let released = self.registry.shares.take_reply(reply, wall_ms);
+        let shares = &mut self.registry.shares;
+        if !shares.is_failing && ShareOutcome::all_in(reply).is_some() {
+            shares.round_trip.note(self.now.since(shares.sent_at));
+        }
+        let released = shares.take_reply(reply, wall_ms);
         self.release_placeholders(released);
         if !self.registry.shares.is_failing {
             self.send_offers();

@@ -8,13 +8,15 @@ use crate::topology::{Level, ReplicaId, ShardId};
 
 /// A spool may hold this fraction of its shard's data: beyond that a snapshot is not much more expensive.
 const DATA_SHARE: u64 = 4;
+/// While writers are slowed, a spool may be this many times larger: with many requests in flight they cannot be slowed enough.
+const SLOWED_FACTOR: u64 = 4;
 /// Spools shrink when less than this is free beyond what the disk needs for all writes to go on.
 const SPARE_BYTES: u64 = 64 << 20;
 /// The same for a single write, which may come before the next look at the disk.
 const SPARE_BYTES_MIN: u64 = 16 << 20;
 
-/// Sets the limit of a replica's spool, by its data and the free space.
-pub(super) fn limit_spool(replica: &mut Replica, options: &EngineOptions, disks: &Disks) {
+/// Sets the limit of a replica's spool, by its data and the free space. Returns the size that writers are paced by.
+pub(super) fn limit_spool(replica: &mut Replica, options: &EngineOptions, disks: &Disks) -> u64 {
     let usage = replica.group.spool_usage();
     let room = disks.free_bytes().map_or(u64::MAX, |free| {
         free.saturating_add(usage.bytes - usage.unwritten_bytes).saturating_sub(disks.wanted_bytes() + SPARE_BYTES)
@@ -22,7 +24,10 @@ pub(super) fn limit_spool(replica: &mut Replica, options: &EngineOptions, disks:
     // At the first feature level, followers are not told what other members lack.
     let knows_needs = replica.level > Level::FIRST || replica.group.leads_surely();
     let wanted = options.spool_bytes.max(replica.machine.bytes() / DATA_SHARE);
-    replica.group.limit_spool(if knows_needs { wanted.min(room) } else { 0 });
+    let room = if knows_needs { room } else { 0 };
+    let factor = if replica.throttle.is_slowing() { SLOWED_FACTOR } else { 1 };
+    replica.group.limit_spool(wanted.saturating_mul(factor).min(room));
+    wanted.min(room)
 }
 
 impl Engine {

@@ -15,7 +15,7 @@ const TRANSACTION_HOLD_MAX: Duration = Duration::from_millis(40);
 
 impl Replica {
     /// Adjusts the backpressure on writers; to be called at each tick.
-    pub fn pace_writers(&mut self, now: Moment) {
+    pub fn pace_writers(&mut self, spool_limit_bytes: u64, now: Moment) {
         if planted::is(Bug::WritersNotSlowed) {
             return;
         }
@@ -23,7 +23,7 @@ impl Replica {
         let sizes = ShardSizes {
             data_bytes: self.machine.bytes(),
             window_bytes: group.window_bytes() as u64,
-            spool_limit_bytes: group.spool_usage().limit_bytes,
+            spool_limit_bytes,
         };
         self.throttle.update(group.lags(), |after, last| group.log_bytes(after, last), sizes, now);
         match (was_slowing, self.throttle.is_slowing()) {

@@ -209,7 +209,9 @@ impl Frontend<RaftShards> {
             let pause = pause_after(refusal.reason, queue.pace.refusals, write);
             queue.not_before = queue.not_before.max(self.now + pause);
         }
-        if let Some(waited_for) = delay::of_refusal(refusal.reason) {
+        // A leader that is still in office has only been too slow to commit.
+        let is_slow = refusal.reason == RefusalReason::Unknown && self.backend.routing.leader_node(shard) == Some(node);
+        if let Some(waited_for) = if is_slow { Some(WaitedFor::BusyShard) } else { delay::of_refusal(refusal.reason) } {
             queue.note_delay(waited_for, self.requests[key].born, queue.not_before.max(self.now));
         }
         let is_late = refusal.reason.is_timeout() && !self.has_time_left(key);

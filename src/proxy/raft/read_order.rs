@@ -65,8 +65,9 @@ impl SentReads {
         }
         // The end of a wait has no command, and its blocking command has passed here.
         let write = &requests[write];
+        // A plain read that is retried would show a newer state than a logged one behind it, whatever their keys are.
         self.is_blocking = !write.body().is_empty()
-            && self.keys.overlaps(write.parsed_body())
+            && (write.backend.read.logging == Logging::Yes || self.keys.overlaps(write.parsed_body()))
             && !planted::is(Bug::WritePassesSentRead);
         self.is_blocking
     }
@@ -81,7 +82,7 @@ pub fn decide_logging(requests: &mut Requests, (first, last): (RequestKey, Reque
         let request = &mut requests[key];
         if !request.write && request.backend.read.logging == Logging::Undecided {
             let is_logged = depth >= LOGGED_DEPTH_MIN
-                && written.overlaps(request.parsed_body())
+                && (logged > 0 || written.overlaps(request.parsed_body()))
                 && can_be_logged(request, &mut spans);
             request.backend.read.logging = if is_logged { Logging::Yes } else { Logging::No };
             request.write = is_logged && !planted::is(Bug::ReadBeforeWriteUnlogged);
@@ -90,8 +91,8 @@ pub fn decide_logging(requests: &mut Requests, (first, last): (RequestKey, Reque
         if key == first {
             return logged;
         }
-        // A logged read counts too: an earlier read that is retried must not show a newer state than it does.
-        if request.write {
+        // All reads before a logged one are logged too, or it would have to wait for them.
+        if request.write && logged == 0 {
             written.add(request.parsed_body());
         }
         key = request.backend.previous_in_queue;
