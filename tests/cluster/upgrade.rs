@@ -98,7 +98,7 @@ fn releases_work_side_by_side_until_the_level_is_raised() {
     node.wait();
     first.clone_into(&mut cluster.program);
     let refusal = cluster.try_start_node("n3").err().expect("the directory is of a later format");
-    assert!(refusal.contains("format version 3, this release reads version 1"), "{refusal}");
+    assert!(refusal.contains("format version 2, this release reads version 1"), "{refusal}");
     let (told, text) = run(&cluster, &["status"]);
     assert!(!told && text.contains("run 0.3.0 or newer"), "{text}");
     PONTOON.clone_into(&mut cluster.program);

@@ -309,8 +309,10 @@ impl Replica {
         let (clock, mut ends) = (self.clock(turn), Vec::with_capacity(reads.len()));
         let mut replies = Vec::new();
         for read in reads {
-            let is_here =
-                !read.after_writes && !self.must_wait(&read.request) && !read.at.is_some_and(|at| self.is_behind(at));
+            let is_here = !read.after_writes
+                && !self.must_wait(&read.request)
+                && !read.at.is_some_and(|at| self.is_behind(at))
+                && turn.answers.takes_read(read.ticket);
             let (spans, at) = (&mut *turn.spans, ReadAt { clock, resp3: read.resp3, selection: read.selection });
             if !is_here || self.execute(&read.request, read.covers, at, spans, &mut replies) != Some(Read::Answered) {
                 break;
