@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use redis::Commands;
 
@@ -122,5 +122,23 @@ fn transactions_that_queue_for_a_key_do_not_blame_a_leader() {
     let errors: Vec<String> = connections.iter_mut().map(line).filter(|reply| reply.starts_with('-')).collect();
     assert!(!errors.iter().any(|error| error.contains("leader")), "{errors:?}");
     assert!(errors.iter().any(|error| error.starts_with("-UNAVAILABLE ") && error.contains("locks")), "{errors:?}");
+    cluster.end();
+}
+
+#[test]
+fn a_pipeline_of_expensive_reads_does_not_silence_its_node() {
+    let cluster = Cluster::start(1, &[&[1]], &[]);
+    let mut connection = cluster.connect();
+    connection.mset::<_, _, ()>(&[("a", "ab".repeat(300)), ("b", "ba".repeat(300))]).unwrap();
+    // Together they take longer than a proxy waits for a silent node, in any build.
+    let began = Instant::now();
+    let lcs = redis::cmd("LCS").arg("a").arg("b").arg("LEN").clone();
+    (0..10).for_each(|_| assert_eq!(lcs.query::<u64>(&mut connection).unwrap(), 599));
+    let count = (30.0 / began.elapsed().as_secs_f64()) as usize + 1;
+    let mut pipeline = redis::pipe();
+    (0..count).for_each(|_| _ = pipeline.add_command(lcs.clone()));
+    assert_eq!(pipeline.query::<Vec<u64>>(&mut connection).unwrap(), vec![599; count]);
+    let log = std::fs::read_to_string(cluster.dir.path().join("proxy0.log")).unwrap();
+    assert!(!log.contains("no sign of life"), "{log}");
     cluster.end();
 }

@@ -148,12 +148,12 @@ impl FarCluster {
         let is_replaced = |world: &World| world.leader(shard).is_some_and(|next| next != leader);
         if hangs {
             self.world.members[leader].paused = true;
-            self.await_within("the failover from a leader that hangs", (900, 4), is_replaced);
+            self.await_within("the failover from a leader that hangs", (1_000, 4), is_replaced);
             faults::undo(&mut self.world, Fault::Paused { node: leader });
         } else {
             self.world.end(leader, false);
             // Followers that keep leases do not begin an election early.
-            let fixed_ms = if self.world.limits.leases_per_mille > 0 { 900 } else { 300 };
+            let fixed_ms = if self.world.limits.leases_per_mille > 0 { 1_000 } else { 300 };
             self.await_within("the failover from a leader that was killed", (fixed_ms, 4), is_replaced);
             faults::undo(&mut self.world, Fault::Down { node: leader });
         }

@@ -24,7 +24,7 @@ use crate::protocol::reply::ReplyWriter;
 use crate::protocol::request_kind::Named;
 use crate::topology::{Epoch, LogTime};
 
-/// A node answers by the deadline itself; past this much more the proxy answers in its place.
+/// A node answers by the deadline itself; past this much more, and a round trip, the proxy answers in its place.
 const ANSWER_GRACE: Duration = Duration::from_millis(250);
 /// So many nodes may be lost with a read that takes long.
 pub const NODES_LOST_MAX: u8 = 2;
@@ -436,10 +436,10 @@ impl Frontend<RaftShards> {
 
     /// Answers what is overdue.
     pub(super) fn expire_requests(&mut self) {
-        let now = self.now;
+        let (now, grace) = (self.now, ANSWER_GRACE + self.backend.round_trip());
         let overdue = self.requests.select(|f| match f.state {
             State::Waiting | State::Refused => now >= f.deadline,
-            State::Handed => now >= f.deadline + ANSWER_GRACE,
+            State::Handed => now >= f.deadline + grace,
             State::Free | State::Scattered | State::Ready => false,
         });
         let overdue: Vec<u64> = overdue.into_iter().map(|key| self.requests.id(key)).collect();

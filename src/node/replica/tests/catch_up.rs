@@ -70,6 +70,7 @@ fn blocks_that_are_lost_on_their_way_are_sent_again_and_only_so_many_are_in_flig
     story.trio.cut.clear();
     while story.trio.replica(AWAY).applied() == before {
         story.ticks(1);
+        assert_eq!(story.snapshots, 0);
     }
     story.trio.separate(0, AWAY);
     story.ticks(12);
