@@ -134,9 +134,10 @@ fn status_keys(config: &Path) -> BTreeSet<String> {
     found
 }
 
-/// Waits until everything of a list is there.
-fn still_there(list: &str, mut look: impl FnMut() -> BTreeSet<String>) {
-    let wanted = listed(list);
+/// Waits until everything of a list is there, except names that begin with one of `absent`.
+fn still_there(list: &str, absent: &[&str], mut look: impl FnMut() -> BTreeSet<String>) {
+    let mut wanted = listed(list);
+    wanted.retain(|name| !absent.iter().any(|start| name.starts_with(start)));
     until(list, || {
         let found = look();
         let missing: Vec<_> = wanted.iter().filter(|name| !found.contains(*name)).collect();
@@ -200,8 +201,11 @@ fn opens_and_answers(sample: &Path, expected: &[Json]) {
     let first = Revived::start(dir.path());
     let mut connection = first.connect();
     answers_are_as_written(&mut connection, expected);
-    still_there("metrics.txt", || first.admin.iter().flat_map(|address| metrics(address)).collect());
-    still_there("status-keys.txt", || status_keys(&config));
+    still_there("metrics.txt", &[], || first.admin.iter().flat_map(|address| metrics(address)).collect());
+    // The list is that of the sample `2-plain`. In 0.2.0 too, these keys depend on the feature level and on the configuration.
+    let absent: &[&str] =
+        if sample.ends_with("2-plain") { &[] } else { &[".proxies[].users", ".tls.processes[].links"] };
+    still_there("status-keys.txt", absent, || status_keys(&config));
     // Written in turn by the old release and this one.
     let names: Vec<String> = (0..100).map(|number| format!("now:{number}")).collect();
     let pairs: Vec<(&String, &str)> = names.iter().map(|name| (name, "new")).collect();
