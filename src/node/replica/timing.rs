@@ -37,6 +37,10 @@ impl Replica {
             }
             Some(leading) if leading.is_elapsed() && self.machine.keyspace().is_some() => {
                 self.propose_tick(self.clock(turn));
+                // Its first slot may come at once and set log time forward. A distance that was never logged would then be off by as much.
+                if !self.has_time() {
+                    self.log_distance(self.clock(turn), turn);
+                }
             }
             _ => self.log_clock(turn),
         }
