@@ -242,6 +242,8 @@ fn length_while_held(world: &World, key: &str, mark: &str) -> Option<usize> {
     let running = world.members.iter().filter_map(|member| member.running.as_ref());
     running.flat_map(|running| running.engine.replicas()).find_map(|replica| {
         let keyspace = replica.machine.keyspace().filter(|it| it.is_awaited(at.selection.database, mark.as_bytes()))?;
+        // The stream grows past a waiter that is detached.
+        let keyspace = Some(keyspace).filter(|it| it.detached_count() == 0)?;
         let mut out = Vec::new();
         let is_answered = keyspace.read(Args::new(&request, &spans), at, &mut out) == Read::Answered;
         pontoon::protocol::reply_scan::integer(&out).filter(|_| is_answered).map(|length| length as usize)
