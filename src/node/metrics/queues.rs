@@ -31,7 +31,7 @@ impl CountedQueues {
 
     pub fn gauges(&self) -> Vec<(Metric, Labels)> {
         let of_queue = |queue: &QueueReport| {
-            let labels: Labels = vec![("queue", label_of(&queue.name)), ("database", queue.database.to_string())];
+            let labels: Labels = vec![("queue", queue.name.clone()), ("database", queue.database.to_string())];
             let QueueCounts { waiting, overdue, later, taken, failed, oldest_ms } = queue.counts;
             let metrics = [
                 ("tasks_waiting", "Tasks that are due, and that nobody has", waiting),
@@ -44,24 +44,5 @@ impl CountedQueues {
             metrics.map(|metric| (metric, labels.clone()))
         };
         summed(self.queues.iter()).iter().flat_map(of_queue).collect()
-    }
-}
-
-/// The encoder writes label values as they are, and the text format knows only the escapes `\\`, `\"` and `\n`. One `\x00` would fail the
-/// whole scrape. The name is printable ASCII already.
-fn label_of(name: &str) -> String {
-    name.replace('\\', r"\\").replace('"', r#"\""#)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_name_with_escapes_is_a_valid_label() {
-        let name = b"it's \"x\"\x1b".escape_ascii().to_string();
-        let queues = [QueueReport { name, database: 0, counts: QueueCounts::default() }].into();
-        let gauges = CountedQueues { at: Moment::default(), queues }.gauges();
-        assert_eq!(gauges[0].1[0].1, r#"it\\'s \\\"x\\\"\\x1b"#);
     }
 }
