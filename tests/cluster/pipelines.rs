@@ -90,7 +90,8 @@ fn a_long_pipeline_of_large_values_is_answered_in_bounded_memory() {
 
 #[test]
 fn a_client_may_send_all_of_a_large_pipeline_before_it_reads() {
-    const PAIRS: usize = 1500;
+    // 44 MiB of replies: a node's own port holds 64 MiB for a client.
+    const PAIRS: usize = 700;
     let cluster = Cluster::start(1, &[&[1]], &[]);
     let mut value = vec![b'x'; 64 << 10];
     let pair = redis::pipe().set("blob", &value).get("blob").get_packed_pipeline();

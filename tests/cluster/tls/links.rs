@@ -26,7 +26,8 @@ fn hello(address: &str, role: &str, secret: Option<&str>) -> Result<TcpStream, S
     let mut socket = TcpStream::connect(address).unwrap();
     socket.set_read_timeout(Some(PATIENCE)).unwrap();
     let (mut out, mut answer) = (PREAMBLE.to_vec(), [0; 4096]);
-    put_message(&mut out, Kind::Hello, |out| write!(out, r#"{{"role":"{role}","name":"n2","level":1}}"#).unwrap());
+    let hello = serde_json::json!({"role": role, "name": "n2", "level": pontoon::topology::Level::NEWEST});
+    put_message(&mut out, Kind::Hello, |out| write!(out, "{hello}").unwrap());
     let count = match secret {
         None => socket.write_all(&out).and_then(|()| socket.read(&mut answer)),
         Some(secret) => {
