@@ -153,8 +153,8 @@ impl Drop for StopAtEnd<'_> {
 }
 
 fn story(plan: &Plan, cluster: &mut Cluster, report: &mut Report) -> Result<(), String> {
-    let shared =
-        Shared::new((0..PROXIES).map(|proxy| cluster.proxy_address(proxy)).collect(), plan.settings.staleness_max);
+    let proxies = (0..PROXIES).map(|proxy| cluster.proxy_address(proxy)).collect();
+    let shared = Shared::new(proxies, plan.settings.staleness_max, !plan.is_upgrade);
     let takers = Takers::new();
     let ended = std::thread::scope(|scope| {
         let _stop = StopAtEnd(&shared, &takers);

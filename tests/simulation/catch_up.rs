@@ -28,7 +28,6 @@ pub struct SpoolRule {
     logs: BTreeMap<ShardId, Log>,
     /// By node and replica, for the life of the process.
     keepers: BTreeMap<(usize, ReplicaId), Keeper>,
-    followers: BTreeMap<ReplicaId, Follower>,
 }
 
 #[derive(Default)]
@@ -37,6 +36,7 @@ struct Log {
     largest: u64,
     applied: u64,
     term: Term,
+    followers: BTreeMap<ReplicaId, Follower>,
 }
 
 struct Keeper {
@@ -99,12 +99,14 @@ impl SpoolRule {
             return;
         }
         log.term = log.term.max(group.term());
+        // Nothing is kept for a replica that was removed, although an edit may bring it back.
+        log.followers.retain(|id, _| matched.iter().any(|(member, ..)| member == id));
         for (id, matched, _) in matched {
-            let follower = self.followers.entry(id).or_default();
+            let follower = log.followers.entry(id).or_default();
             follower.has = follower.has.max(matched.min(group.committed()).0);
         }
         for lag in group.lags().filter(|lag| matches!(lag.stage, LagStage::NeedsSnapshot | LagStage::Snapshot)) {
-            let follower = self.followers.entry(lag.replica).or_default();
+            let mut follower = log.followers.remove(&lag.replica).unwrap_or_default();
             let is_owed = follower.has >= keeper.origin.max(follower.given_up).max(1) && group.term() == log.term;
             assert!(
                 !(is_owed && log.fits_after(follower.has, limits)),
@@ -115,6 +117,7 @@ impl SpoolRule {
             );
             let is_kept = lag.stage == LagStage::Snapshot && lag.position.0 >= keeper.origin;
             follower.given_up = follower.given_up.max(if is_kept { lag.position.0 } else { applied });
+            log.followers.insert(lag.replica, follower);
         }
     }
 }

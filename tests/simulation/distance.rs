@@ -189,11 +189,11 @@ fn moves_failovers_and_a_replacement(round_trip_us: u64, first_seed: u64, layout
 }
 
 #[test]
-fn a_cluster_works_with_round_trips_of_40_ms() {
+fn all_works_with_round_trips_of_40_ms() {
     moves_failovers_and_a_replacement(40_000, 0, &[Layout::Sites, Layout::AllApart]);
 }
 
 #[test]
-fn a_cluster_works_with_round_trips_of_200_ms() {
+fn all_works_with_round_trips_of_200_ms() {
     moves_failovers_and_a_replacement(200_000, 4, &LAYOUTS);
 }
