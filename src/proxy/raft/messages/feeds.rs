@@ -41,6 +41,8 @@ struct ShardFeed {
     position: FeedPosition,
     /// The node, the number of the connection, and the term in which it was asked for.
     followed: Option<(NodeIndex, u64, Term)>,
+    /// While it was never followed: a node of the shard that could not be reached, and may have led it.
+    unreached: Option<NodeIndex>,
 }
 
 /// Where a worker stands in all feeds.
@@ -126,17 +128,28 @@ impl Frontend<RaftShards> {
             let is_open = |node: NodeIndex| links[node.at()].stage == Stage::Open;
             if shard.standing == Standing::Retired {
                 // What it had to tell in the end has gone with it, unless it was followed until then.
-                let Some((node, number, _)) = feeds.get_mut(&shard.id).and_then(|it| it.followed.take()) else {
-                    continue;
-                };
-                if !is_open(node) && routing.node(node).listed || links[node.at()].hub.number != number {
+                let Some(own) = feeds.get_mut(&shard.id) else { continue };
+                let broken = own.followed.take().filter(|(node, number, _)| {
+                    !is_open(*node) && routing.node(*node).listed || links[node.at()].hub.number != *number
+                });
+                if let Some(node) = own.unreached.take().or(broken.map(|(node, ..)| node)) {
                     NoticeKind::ALL.into_iter().for_each(|kind| self.take_gap(node, kind, Duration::ZERO));
                 }
                 continue;
             }
-            let leader = shard.leader.and_then(|leader| shard.replica(leader)).map(|replica| replica.node);
-            let Some(node) = leader.filter(|node| is_open(*node) && shard.id != RELAY) else { continue };
+            if shard.id == RELAY {
+                continue;
+            }
             let (feed, own) = (shard.id, feeds.entry(shard.id).or_default());
+            let leader = shard.leader.and_then(|leader| shard.replica(leader)).map(|replica| replica.node);
+            let Some(node) = leader.filter(|node| is_open(*node)) else {
+                if own.followed.is_none() {
+                    let mut nodes = shard.replicas.iter().map(|replica| replica.node);
+                    own.unreached = own.unreached.or_else(|| nodes.find(|node| !is_open(*node)));
+                }
+                continue;
+            };
+            own.unreached = None;
             let before = own.followed.replace((node, links[node.at()].hub.number, shard.term));
             if before != own.followed {
                 let after = (!is_first).then_some(own.position);
