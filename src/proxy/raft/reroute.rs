@@ -19,6 +19,7 @@ use crate::cluster_view::routing::{Heard, NodeIndex, ShardIndex, Standing};
 use crate::frontend::metrics::Outcome;
 use crate::frontend::request::{Answer, RequestKey, State};
 use crate::frontend::{Backend, Frontend};
+use crate::net::Moment;
 use crate::protocol::command::{Route, resolve};
 use crate::protocol::errors;
 use crate::protocol::frame::Refusal;
@@ -292,7 +293,12 @@ impl Frontend<RaftShards> {
         let at = client.backend.queue_at(from);
         client.backend.queues[at].remove(&mut self.requests, key);
         let at = client.backend.queue_at(to);
-        client.backend.queues[at].put(&mut self.requests, key);
+        let queue = &mut client.backend.queues[at];
+        if queue.first().is_none() {
+            // The request did not wait for the replies that this queue got, so they do not extend its deadline.
+            queue.pace.progress = Moment::default();
+        }
+        queue.put(&mut self.requests, key);
         queues.push(to);
         self.stats.reroutes.add(1);
     }
