@@ -141,6 +141,18 @@ impl<B: Backend> Client<B> {
         }
     }
 
+    /// The output, ready for a reply: it takes a buffer from the pool if it has none.
+    #[inline]
+    pub fn ready_output(&mut self, now: Moment, pool: &mut Vec<Vec<u8>>) -> &mut Outbox {
+        if self.output.is_empty() {
+            self.progress = now;
+            if !self.output.has_buffer() {
+                self.output.reuse(pool.pop().unwrap_or_default());
+            }
+        }
+        &mut self.output
+    }
+
     /// Whether nothing is left to answer.
     #[inline]
     pub const fn is_answered(&self) -> bool {

@@ -173,9 +173,10 @@ impl<B: Backend> Frontend<B> {
             return request.keep_reply(body, large);
         }
         if !request.delivery.muted {
-            put_reply(self.output(client_key), body, large);
+            put_reply(client.ready_output(self.now, &mut self.buffers), body, large);
         }
-        self.dismiss_first(client_key);
+        client.dismiss_first(&self.requests);
+        self.requests.free(key);
         self.pass_ready(client_key);
     }
 
@@ -308,15 +309,7 @@ impl<B: Backend> Frontend<B> {
     /// The client's output, with a buffer.
     #[inline]
     pub(super) fn output(&mut self, client_key: u32) -> &mut Outbox {
-        let client = &mut self.clients[client_key as usize];
-        if client.output.is_empty() {
-            client.progress = self.now;
-            if !client.output.has_buffer() {
-                let buffer = self.buffers.pop().unwrap_or_default();
-                client.output.reuse(buffer);
-            }
-        }
-        &mut client.output
+        self.clients[client_key as usize].ready_output(self.now, &mut self.buffers)
     }
 
     /// Notes that a client has replies to send, or is to be closed.

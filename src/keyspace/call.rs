@@ -145,6 +145,7 @@ impl WriteCall<'_> {
     }
 
     /// Changes the collection that a key holds (see [`Keyspace::edit_collection`]); another type is an error.
+    #[inline]
     pub fn edit<C: Collection, R>(
         &mut self,
         key: &[u8],

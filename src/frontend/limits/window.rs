@@ -51,7 +51,8 @@ impl Window {
         }
     }
 
-    #[cold]
+    // Inline although it is rare: a call would make every reply save registers.
+    #[inline]
     fn adjust(&mut self) {
         if self.reply_bytes >= WINDOW_BYTES {
             self.depth = self.replies;

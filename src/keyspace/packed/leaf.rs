@@ -96,7 +96,7 @@ impl<'a, const PREFIX: usize> PackedItem<'a, PREFIX> {
         Arc::clone(self.large[place].as_ref().expect("an item's places are filled"))
     }
 
-    #[inline]
+    #[inline(always)]
     fn part_at(&self, at: usize) -> (&'a [u8], usize) {
         let (head, at) = read_varint(self.bytes, at);
         if head & 1 == 0 {
@@ -172,6 +172,7 @@ impl Leaf {
     }
 
     /// The place of the wanted item among items of any order.
+    #[inline]
     pub fn scan<const PREFIX: usize>(&self, prefix: u64, part: &[u8]) -> Option<usize> {
         let (wanted, mut start) = (prefix.to_be_bytes(), 0);
         for (at, &end) in self.ends.iter().enumerate() {

@@ -46,19 +46,20 @@ impl Frontend<RaftShards> {
     }
 
     fn hand_over(&mut self, client_key: u32, at: usize) {
-        loop {
-            let client = &mut self.clients[client_key as usize];
-            let queue = &client.backend.queues[at];
-            let Some(key) = queue.waiting().filter(|_| !queue.closed) else { return };
+        let mut client = &mut self.clients[client_key as usize];
+        let mut queue = &mut client.backend.queues[at];
+        while let Some(key) = queue.waiting().filter(|_| !queue.closed) {
             if client.backend.held > 0 && !self.requests[key].backend.holds {
                 return;
             }
-            if client.window.is_overfull() && self.waits_for_window(client_key, at, key) {
-                return;
+            if client.window.is_overfull() {
+                if self.waits_for_window(client_key, at, key) {
+                    return;
+                }
+                client = &mut self.clients[client_key as usize];
+                queue = &mut client.backend.queues[at];
             }
-            let client = &mut self.clients[client_key as usize];
-            let queue = &mut client.backend.queues[at];
-            let request = &self.requests[key];
+            let mut request = &self.requests[key];
             if !request.write && queue.follows_writes() && request.backend.read.logging == Logging::Undecided {
                 if client.backend.intake != Intake::Idle {
                     client.backend.intake = Intake::ReadWaits;
@@ -66,8 +67,8 @@ impl Frontend<RaftShards> {
                 }
                 let logged = queue.decide_logging(&mut self.requests, client.window.depth());
                 self.stats.logged_reads.add(logged);
+                request = &self.requests[key];
             }
-            let request = &self.requests[key];
             let level = level_of(&self.backend.routing, queue, request);
             let target = if queue.not_before > self.now {
                 None
