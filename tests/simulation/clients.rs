@@ -271,7 +271,8 @@ impl Clients {
             // Until then a proxy asks again: its writes have names. A log whose time jumps forgets them early.
             let is_early = workload::says_unknown(&answer)
                 && world.now_us < operation.start_us + world.deadline_us
-                && world.clocks.true_until_us == NEVER;
+                && world.clocks.true_until_us == NEVER
+                && !world.clocks.set_during_start;
             assert!(!is_early, "at {} us: an unknown outcome before the deadline: {operation:?}", world.now_us);
             let (action, key) = (&operation.action, &self.keys.all[operation.keys[0]]);
             let outcome =

@@ -22,6 +22,8 @@ pub struct Clocks {
     pub true_until_us: u64,
     /// How exactly the log counts elapsed time.
     pub inexact_us: u64,
+    /// Whether all were set while a replica was starting. It has only its wall clock to go by, so log time may jump when it leads.
+    pub set_during_start: bool,
 }
 
 impl Clocks {

@@ -36,7 +36,7 @@ const LAYOUTS: [Layout; 4] = [Layout::Sites, Layout::AllApart, Layout::ProxiesAp
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Distance {
     layout: Layout,
-    round_trip_us: u64,
+    pub round_trip_us: u64,
 }
 
 impl Distance {

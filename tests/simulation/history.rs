@@ -142,7 +142,7 @@ fn as_fleeting(operation: &Operation, clocks: Clocks) -> (Fleeting, Outcome) {
         let from = if expires { operation.start_us } else { NEVER };
         return (Fleeting::Set { value, from, until: NEVER }, known(operation));
     }
-    let Clocks { true_until_us, inexact_us } = clocks;
+    let Clocks { true_until_us, inexact_us, .. } = clocks;
     let Action::Fleeting { action, ttl_ms } = operation.action else { unreachable!("on a key that expires") };
     let Fleeting::Set { value, .. } = action else { return (action, known(operation)) };
     let first = (operation.start_us + (ttl_ms - 1) * 1000).saturating_sub(inexact_us).max(operation.start_us);

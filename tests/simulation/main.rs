@@ -63,6 +63,8 @@ use self::world::{Due, World};
 /// How long things go wrong, in seconds, and how long a healed cluster may take until every key takes writes again.
 const FAULTS_S: u64 = 10;
 const HEALED_WITHIN_US: u64 = 10_000_000;
+/// Where hosts are far apart, the transactions that queued up for a key meanwhile take this many round trips more.
+const HEALED_WITHIN_ROUND_TRIPS: u64 = 50;
 /// How long the replicas may take to be at one index when nobody writes any more.
 const AGREE_WITHIN_US: u64 = 30_000_000;
 const SEEDS: u64 = 120;
@@ -140,7 +142,7 @@ fn judge(world: &mut World, clients: &mut Clients) -> Report {
     while !clients.still_wanted().is_empty() {
         let wanted = clients.still_wanted();
         assert!(
-            world.now_us < healed_us + HEALED_WITHIN_US,
+            world.now_us < healed_us + HEALED_WITHIN_US + HEALED_WITHIN_ROUND_TRIPS * world.distance.round_trip_us,
             "no write to {wanted:?} succeeds though all is healed: {:#?}",
             standing(world)
         );

@@ -150,7 +150,7 @@ impl World {
             weather: FAIR,
             distance: Distance::default(),
             invariants: Invariants::default(),
-            clocks: Clocks { true_until_us: u64::MAX, inexact_us: 0 },
+            clocks: Clocks { true_until_us: u64::MAX, inexact_us: 0, set_during_start: false },
             faults: BTreeMap::new(),
             trace: 0,
             transfers: 0,
