@@ -100,7 +100,9 @@ impl SpoolRule {
         }
         log.term = log.term.max(group.term());
         // Nothing is kept for a replica that was removed, although an edit may bring it back.
-        log.followers.retain(|id, _| matched.iter().any(|(member, ..)| member == id));
+        for (_, removed) in log.followers.iter_mut().filter(|(id, _)| matched.iter().all(|(it, ..)| it != *id)) {
+            removed.given_up = removed.given_up.max(applied);
+        }
         for (id, matched, _) in matched {
             let follower = log.followers.entry(id).or_default();
             follower.has = follower.has.max(matched.min(group.committed()).0);
