@@ -1,8 +1,10 @@
 //! Delays a change of subscriptions until the messages that the client caused before it have arrived.
 //!
 //! A subscription changes at once, but `PUBLISH`, scripts and keyspace events travel through nodes. So the change first waits for the client's
-//! earlier replies. A script's messages follow its reply, so a subscriber then also waits for a `Sync` with all nodes. In RESP2 a subscriber
-//! cannot send such requests, and needs no `Sync`.
+//! earlier replies. A script's messages follow its reply, so before it unsubscribes a client also waits for a `Sync` with all nodes. In RESP2
+//! a subscriber cannot send such requests, and needs no `Sync`.
+//!
+//! Nothing else may delay a change: many clients subscribe, do not wait for the confirmation, and publish on another connection at once.
 
 use std::collections::BTreeMap;
 
@@ -12,14 +14,10 @@ use crate::frontend::{Backend, Frontend, Taken};
 use crate::protocol::command::{CommandId, CommandSpec};
 use crate::proxy::raft::RaftShards;
 
-const CHANGES: [CommandId; 6] = [
-    CommandId::named("subscribe"),
-    CommandId::named("psubscribe"),
-    CommandId::named("ssubscribe"),
-    CommandId::named("unsubscribe"),
-    CommandId::named("punsubscribe"),
-    CommandId::named("sunsubscribe"),
-];
+const SUBSCRIBES: [CommandId; 3] =
+    [CommandId::named("subscribe"), CommandId::named("psubscribe"), CommandId::named("ssubscribe")];
+const UNSUBSCRIBES: [CommandId; 3] =
+    [CommandId::named("unsubscribe"), CommandId::named("punsubscribe"), CommandId::named("sunsubscribe")];
 
 /// The clients that have sent a `Sync`, by their places: the client's ID, and whether all nodes have answered.
 #[derive(Debug, Default)]
@@ -47,20 +45,24 @@ impl Frontend<RaftShards> {
     /// None: this command of the connection can be carried out now.
     pub(in crate::proxy::raft) fn await_earlier_messages(&mut self, key: u32, spec: &CommandSpec) -> Option<Taken> {
         let ends_all = matches!(spec.id, CommandId::Reset | CommandId::Quit) && self.can_hear_itself(key);
-        if !ends_all && !CHANGES.contains(&spec.id) {
+        let unsubscribes = ends_all || UNSUBSCRIBES.contains(&spec.id);
+        if !unsubscribes && !SUBSCRIBES.contains(&spec.id) {
             return None;
         }
-        let (id, last) = (self.clients[key as usize].id, self.clients[key as usize].last.some());
+        let client = &self.clients[key as usize];
+        let id = client.id;
+        // A client without queues has never sent a request to a shard.
+        let needs_sync = unsubscribes && self.can_hear_itself(key) && !client.backend.queues.is_empty();
         // The change before this one has waited for all that came earlier.
-        let last = last.map(|last| &self.requests[last]);
-        let follows_change = last.is_some_and(|it| it.state == State::Scattered && CHANGES.contains(&it.command.id()));
-        if follows_change && !ends_all {
+        let pending = client.last.some().map(|last| &self.requests[last]).filter(|it| it.state == State::Scattered);
+        let follows = |changes: [CommandId; 3]| pending.is_some_and(|it| changes.contains(&it.command.id()));
+        if !ends_all && (follows(UNSUBSCRIBES) || follows(SUBSCRIBES) && !needs_sync) {
             return None;
         }
         if self.must_drain(key) {
             return Some(Taken::Later);
         }
-        if !self.can_hear_itself(key) {
+        if !needs_sync {
             return None;
         }
         let barriers = &mut self.backend.messages.barriers;
