@@ -451,6 +451,7 @@ impl Keyspace {
 
     /// Changes the collection that a key holds, in one look-up, and removes the key if nothing is left; none: no such
     /// key.
+    #[inline]
     pub(super) fn edit_present<C: Collection, R>(
         &mut self,
         key: &[u8],

@@ -268,11 +268,13 @@ impl Node {
             Self::Leaf(leaf) => leaf.scan::<PREFIX>(prefix, part).map(|at| (at, leaf.item(at))),
             Self::Inner(children) => {
                 let mut before = 0;
-                children.iter().find_map(|child| {
-                    let found = child.node.scan(prefix, part).map(|(at, item)| (before + at, item));
+                for child in children.iter() {
+                    if let Some((at, item)) = child.node.scan(prefix, part) {
+                        return Some((before + at, item));
+                    }
                     before += child.count;
-                    found
-                })
+                }
+                None
             }
         }
     }

@@ -94,6 +94,8 @@ pub struct RedisShards {
     databases: Slab<UsedDatabase>,
     /// Whether requests of any client ever went aside: most proxies need not look.
     had_asides: bool,
+    /// Whether a read was ever meant for a replica. Until then no write has to wait for one.
+    had_replica_reads: bool,
     next_sequence: u64,
     no_output: Outbox,
     dirty_links: Vec<NodeIndex>,
@@ -122,6 +124,7 @@ impl Backend for RedisShards {
             subscriptions: Subscriptions::default(),
             databases: Slab::new(),
             had_asides: false,
+            had_replica_reads: false,
             next_sequence: 0,
             no_output: Outbox::default(),
             dirty_links: Vec::new(),
@@ -168,8 +171,9 @@ impl Backend for RedisShards {
     /// A replica could get a write from its leader before it answers an earlier read.
     #[inline]
     fn could_overtake(side: &RedisFrontend, client: u32, spec: &CommandSpec) -> bool {
-        let read = side.clients[client as usize].backend.last_replica_read;
-        read != 0 && (spec.is_write() || spec.id == CommandId::Exec) && side.requests.find(read).is_some()
+        side.backend.had_replica_reads
+            && (spec.is_write() || spec.id == CommandId::Exec)
+            && side.requests.find(side.clients[client as usize].backend.last_replica_read).is_some()
     }
 
     fn take_unresolved(
@@ -221,7 +225,10 @@ impl Backend for RedisShards {
             _ => {}
         }
         let client = request.client;
-        side.keep_read_order(key);
+        let is_ordered = if request.write { side.backend.had_replica_reads } else { request.level == ReadLevel::Any };
+        if is_ordered {
+            side.keep_read_order(key);
+        }
         if side.backend.had_asides && side.clients[client as usize].backend.is_aside {
             return side.launch_aside(key);
         }

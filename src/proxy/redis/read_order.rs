@@ -15,12 +15,10 @@ use crate::protocol::request_body::RequestBody;
 impl Frontend<RedisShards> {
     /// A write waits for its client's reads at replicas. Reads behind an unanswered write follow it to the leader, so that a pipeline
     /// waits once and not for every read.
-    #[inline]
+    #[inline(never)]
     pub(super) fn keep_read_order(&mut self, key: RequestKey) {
         let request = &self.requests[key];
-        if !request.write && request.level != ReadLevel::Any {
-            return;
-        }
+        self.backend.had_replica_reads = true;
         let id = self.requests.id(if let Answer::Part(whole) = request.answer { whole } else { key });
         let client = &mut self.clients[request.client as usize].backend;
         if request.write {
