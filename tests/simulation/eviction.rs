@@ -27,10 +27,11 @@ pub fn choose_policy(seed: u64, setting: &mut Setting) {
     }
 }
 
-/// Keys that were evicted by the nodes that run.
+/// Keys that all nodes have evicted, also before they were restarted.
 pub fn evicted_keys(world: &World) -> u64 {
     let running = world.members.iter().filter_map(|member| member.running.as_ref());
-    running.map(|running| running.engine.memory().report().evicted_keys).sum()
+    let before: u64 = world.members.iter().map(|member| member.evicted_before).sum();
+    before + running.map(|running| running.engine.memory().report().evicted_keys).sum::<u64>()
 }
 
 /// Takes all memory from one node: its shards have to lose all keys on all replicas, whoever leads them.

@@ -30,6 +30,8 @@ pub struct Member {
     pub clock: MachineClock,
     /// Raised by each end of the process: what was meant for an earlier life is dropped.
     pub life: u64,
+    /// Keys that its earlier processes evicted.
+    pub evicted_before: u64,
     pub running: Option<Running>,
     /// Whether the machine is off, and not its process alone.
     pub off: bool,
@@ -84,6 +86,7 @@ impl Member {
             disk: SimulatedDisk::new(seed),
             clock: MachineClock::new(),
             life: 0,
+            evicted_before: 0,
             running: None,
             off: true,
             paused: false,
@@ -147,7 +150,7 @@ impl Member {
 
     /// Ends the process. What its disk keeps is decided by the caller.
     pub fn end(&mut self) {
-        self.running = None;
+        self.evicted_before += self.running.take().map_or(0, |running| running.engine.memory().report().evicted_keys);
         self.life += 1;
         self.paused = false;
         self.backlog.clear();
