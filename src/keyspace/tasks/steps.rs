@@ -31,7 +31,7 @@ wire_enum! {
         Plan { database: Database, key: &'a [u8], name: &'a [u8], since: u64, next_ms: Option<u64> } = 2,
         /// What a worker has made of a task while its replica had no leader.
         Merge { database: Database, key: &'a [u8], id: &'a [u8], number: u64, deadline_ms: u64, data: &'a [u8] } = 3,
-        /// One batch of a [backlog](super::backlog) of due tasks is moved. From feature level 2 on.
+        /// One batch of a backlog of due tasks is moved. From feature level 2 on.
         Advance { database: Database, key: &'a [u8] } = 4,
     }
 }
@@ -56,7 +56,7 @@ impl QueueNews {
 pub struct QueueAttention {
     /// In how many milliseconds those who wait are to be tried, or a member is gone.
     pub wake_in_ms: Option<u64>,
-    /// In how many milliseconds the queue has a [backlog](super::backlog).
+    /// In how many milliseconds the queue has a backlog.
     pub backlog_in_ms: Option<u64>,
     /// Tasks whose next times it has to say.
     pub unplanned: Vec<Task>,
