@@ -33,7 +33,7 @@ const CONFIRM_MAX: Duration = Duration::from_millis(300);
 const CHANGED_KEYS_MAX: usize = 100_000;
 /// Pieces without data that are read in one go.
 const EMPTY_PIECES_MAX: usize = 64;
-/// A copy of which nothing was confirmed for so long, plus three round trips, stands still.
+/// A copy is stalled if nothing of it was confirmed for this long, plus three round trips.
 const STANDSTILL: Duration = Duration::from_secs(1);
 
 /// An export of this shard, and how far its target has it.
