@@ -27,6 +27,8 @@ const AGREEING_MS: u64 = 1000;
 const STATE_AGE_MAX_MS: u64 = 25_000;
 /// How exactly the distance is known while there is one.
 const DISTANCE_STEP_MS: u64 = 500;
+/// How old the time of a shard's first slot may be when it is applied. A wall clock that is further ahead disagrees with the slot's source.
+const TRANSIT_MAX_MS: u64 = 500;
 
 /// Whether log time counts elapsed time at this level.
 pub fn counts_elapsed(level: Level) -> bool {
@@ -39,17 +41,35 @@ pub struct LeaderTime {
     since: Moment,
     anchor: Duration,
     is_elapsed: bool,
+    is_provisional: bool,
 }
 
 impl LeaderTime {
     /// Starts to lead at `now`, by the clock of the first release.
     pub fn of_wall_clock(now: Moment, wall: LogTime, last: LogTime) -> Self {
-        Self { since: now, anchor: Duration::from_millis(wall.max(last).0), is_elapsed: false }
+        Self { since: now, anchor: Duration::from_millis(wall.max(last).0), is_elapsed: false, is_provisional: false }
     }
 
     /// Starts to lead at `now`, when log time is `time`.
     pub const fn of_elapsed_time(now: Moment, time: LogTime) -> Self {
-        Self { since: now, anchor: Duration::from_millis(time.0), is_elapsed: true }
+        Self { since: now, anchor: Duration::from_millis(time.0), is_elapsed: true, is_provisional: false }
+    }
+
+    /// The same for a shard that never had a slot. Its first slot sets log time; see [`settle`](Self::settle).
+    pub const fn until_first_slot(now: Moment, time: LogTime) -> Self {
+        Self { is_provisional: true, ..Self::of_elapsed_time(now, time) }
+    }
+
+    /// Whether the shard's first slot is still to come.
+    pub const fn is_provisional(&self) -> bool {
+        self.is_provisional
+    }
+
+    /// The first slot has set log time to `last`, the time at which its source sent it. The wall clock adds the time in transit and in the
+    /// log, by which every key would expire late otherwise.
+    pub fn settle(&mut self, now: Moment, wall: LogTime, last: LogTime) {
+        let agrees = (last.0..last.0 + TRANSIT_MAX_MS).contains(&wall.0);
+        *self = Self::of_elapsed_time(now, self.at(now, wall, if agrees { wall } else { last }));
     }
 
     /// Whether it counts elapsed time.

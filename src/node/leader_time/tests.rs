@@ -154,3 +154,14 @@ fn story(seed: u64) {
 fn r8_whatever_clocks_and_leaders_do_log_time_counts_elapsed_time() {
     (0..300).for_each(story);
 }
+
+#[test]
+fn r8_a_new_shard_counts_the_time_that_its_first_slot_was_in_transit() {
+    // The source sent the slot at 10,000. Only a wall clock that agrees with the source can tell how long ago that was.
+    for (wall, expected) in [(10_030, 10_030), (10_499, 10_499), (10_500, 10_000), (9_000, 10_000)] {
+        let mut time = LeaderTime::until_first_slot(at(0), LogTime(0));
+        time.settle(at(700), LogTime(wall), LogTime(10_000));
+        assert_eq!(time.at(at(700), LogTime(wall), LogTime(10_000)), LogTime(expected), "{wall}");
+        assert!(!time.is_provisional());
+    }
+}

@@ -19,7 +19,7 @@ impl Replica {
         let last = self.machine.log_time();
         match counts_elapsed(self.entry_level()) {
             true if self.has_time() => LeaderTime::of_elapsed_time(turn.now, self.heard_time(turn.now, turn.wall)),
-            true => LeaderTime::of_elapsed_time(turn.now, last),
+            true => LeaderTime::until_first_slot(turn.now, last),
             false => LeaderTime::of_wall_clock(turn.now, turn.wall, last),
         }
     }
@@ -56,6 +56,10 @@ impl Replica {
     pub(super) fn hear_time(&mut self, turn: &Turn<'_>) {
         if counts_elapsed(self.machine.level()) && !self.starts() {
             self.heard.hear(self.machine.log_time(), turn.now);
+        }
+        if let Some(mut leading) = self.leading.filter(|leading| leading.is_provisional() && self.has_time()) {
+            leading.settle(turn.now, turn.wall, self.machine.log_time());
+            self.leading = Some(leading);
         }
     }
 
