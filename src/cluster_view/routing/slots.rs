@@ -12,8 +12,8 @@ use crate::topology::{Epoch, SLOT_COUNT, Slot};
 /// The owner and the epoch of each slot.
 #[derive(Debug)]
 pub struct Slots {
-    owners: Box<[ShardIndex]>,
-    epochs: Box<[Epoch]>,
+    /// Every request needs both, so they share a cache line.
+    owners: Box<[(ShardIndex, Epoch)]>,
     changed_at: Box<[u64]>,
     changes: u64,
 }
@@ -22,8 +22,7 @@ impl Slots {
     /// Nothing is known of any slot.
     pub fn new() -> Self {
         Self {
-            owners: vec![ShardIndex::NONE; SLOT_COUNT].into_boxed_slice(),
-            epochs: vec![Epoch(0); SLOT_COUNT].into_boxed_slice(),
+            owners: vec![(ShardIndex::NONE, Epoch(0)); SLOT_COUNT].into_boxed_slice(),
             changed_at: vec![0; SLOT_COUNT].into_boxed_slice(),
             changes: 0,
         }
@@ -31,12 +30,12 @@ impl Slots {
 
     /// The owner of a slot as far as known.
     pub fn owner(&self, slot: Slot) -> Option<ShardIndex> {
-        Some(self.owners[slot.index()]).filter(|owner| *owner != ShardIndex::NONE)
+        Some(self.owners[slot.index()].0).filter(|owner| *owner != ShardIndex::NONE)
     }
 
     /// The epoch of its ownership.
     pub fn epoch(&self, slot: Slot) -> Epoch {
-        self.epochs[slot.index()]
+        self.owners[slot.index()].1
     }
 
     /// How many changes there were. What a slot had first is none: nobody asked for it before.
@@ -58,10 +57,10 @@ impl Slots {
     pub fn merge(&mut self, slot: Slot, owner: ShardIndex, epoch: Epoch) -> Option<Option<ShardIndex>> {
         let at = slot.index();
         let before = self.owner(slot);
-        if before.is_some() && epoch <= self.epochs[at] {
+        if before.is_some() && epoch <= self.epoch(slot) {
             return None;
         }
-        (self.owners[at], self.epochs[at]) = (owner, epoch);
+        self.owners[at] = (owner, epoch);
         if before.is_some() {
             self.changes += 1;
             self.changed_at[at] = self.changes;

@@ -7,12 +7,14 @@ use std::hash::{BuildHasherDefault, Hasher};
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::protocol::command::{CommandGroup, CommandId, CommandSpec, Route, resolve};
-use crate::protocol::request::Span;
+use crate::protocol::command::{CommandGroup, CommandId, CommandSpec, KeyPlace, Route, lookup, resolve};
+use crate::protocol::request::{Span, name_and_second_argument};
 use crate::protocol::request_body::RequestBody;
 
 /// A set that would grow beyond this stands for all keys.
 const KEYS_MAX: usize = 16_384;
+/// The capacity that a set starts with, so that a typical pipeline does not rehash it.
+const KEYS_EXPECTED: usize = 100;
 
 /// Their patterns name further keys.
 const SORT: CommandId = CommandId::named("sort");
@@ -30,6 +32,9 @@ impl KeySet {
     /// Adds the keys of a request.
     pub fn add(&mut self, body: RequestBody<'_>) {
         let hashes = &mut self.hashes;
+        if hashes.is_empty() {
+            hashes.reserve(KEYS_EXPECTED);
+        }
         self.has_all = self.has_all
             || any_key(body, &mut self.spans, |hash| {
                 hashes.insert(hash);
@@ -45,6 +50,9 @@ impl KeySet {
 
 /// Whether `matches` holds for the hash of one of a request's keys, or its keys cannot be told.
 fn any_key(body: RequestBody<'_>, spans: &mut Vec<Span>, mut matches: impl FnMut(u64) -> bool) -> bool {
+    if let Some(key) = only_key(body) {
+        return matches(xxh3_64(key));
+    }
     let mut is_parsed = false;
     let is_found = body.any_command(spans, |args| {
         is_parsed = true;
@@ -53,6 +61,14 @@ fn any_key(body: RequestBody<'_>, spans: &mut Vec<Span>, mut matches: impl FnMut
         positions.peek().is_none() || positions.any(|position| matches(xxh3_64(args.get(position))))
     });
     is_found || !is_parsed
+}
+
+/// The key of a command that has just one, behind its name. Most have, and need not be parsed any further.
+fn only_key(body: RequestBody<'_>) -> Option<&[u8]> {
+    let RequestBody::Command(bytes) = body else { return None };
+    let (name, key) = name_and_second_argument(bytes)?;
+    let spec = lookup(name).filter(|spec| names_its_keys(spec))?;
+    matches!(spec.keys, [only] if matches!(only.place, KeyPlace::Run { first: 1, last: 0, .. })).then_some(key)
 }
 
 fn names_its_keys(spec: &CommandSpec) -> bool {

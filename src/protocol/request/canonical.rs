@@ -46,10 +46,18 @@ pub fn parse_first(bytes: &[u8], spans: &mut Vec<Span>) -> Result<usize, Malform
 
 /// The second argument of what may be a canonical request, which is not read to its end: nearly always its key.
 pub fn second_argument(bytes: &[u8]) -> Option<&[u8]> {
+    name_and_second_argument(bytes).map(|(_, second)| second)
+}
+
+/// The same, with the command's name.
+#[inline]
+pub fn name_and_second_argument(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (_, at) = length_line(bytes, 0, b'*').ok()?;
     let (length, start) = length_line(bytes, at, b'$').ok()?;
-    let (length, start) = length_line(bytes, start.checked_add(length)?.checked_add(2)?, b'$').ok()?;
-    bytes.get(start..)?.get(..length)
+    let end = start.checked_add(length)?;
+    let name = bytes.get(start..end)?;
+    let (length, start) = length_line(bytes, end + 2, b'$').ok()?;
+    Some((name, bytes.get(start..)?.get(..length)?))
 }
 
 /// Appends the canonical form of a request to `out`.
