@@ -350,6 +350,7 @@ impl Keyspace {
     }
 
     /// Changes a value in place; none: no such key.
+    #[inline]
     pub(super) fn edit<R>(&mut self, key: &[u8], change: impl FnOnce(&mut Value) -> (Changed, R)) -> Option<R> {
         let key = self.selected(key);
         let (slot, position, now_ms) = (key.slot(), self.position(key.bytes), self.log_time.get());

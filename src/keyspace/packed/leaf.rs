@@ -72,12 +72,11 @@ impl<'a, const PREFIX: usize> PackedItem<'a, PREFIX> {
     /// All parts.
     #[inline]
     pub fn parts<const PARTS: usize>(&self) -> [&'a [u8]; PARTS] {
-        let mut at = PREFIX;
-        std::array::from_fn(|_| {
-            let (part, next) = self.part_at(at);
-            at = next;
-            part
-        })
+        let (mut parts, mut at) = ([&[][..]; PARTS], PREFIX);
+        for part in &mut parts {
+            (*part, at) = self.part_at(at);
+        }
+        parts
     }
 
     /// The part with this number, to be put into another tree without a copy of a large one.
