@@ -134,7 +134,7 @@ impl SimulatedDisk {
     }
 
     /// Takes back every fault that is still to come.
-    pub fn mend(&self) {
+    pub fn repair(&self) {
         let mut state = self.state();
         if !state.faults.stopped {
             state.faults = Faults::default();

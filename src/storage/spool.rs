@@ -113,7 +113,7 @@ mod tests {
         disk.fail_write(2);
         spool.write("a", &[0; 50], 0).unwrap_err();
         assert_eq!(disk.used_bytes(), 0);
-        disk.mend();
+        disk.repair();
         spool.write("a", &[0; 50], 0).unwrap();
         spool.clear().unwrap();
         assert_eq!(disk.used_bytes(), 0);

@@ -287,7 +287,7 @@ pub fn heal(world: &mut World) {
     world.join_all();
     undo(world, Fault::BadWeather);
     for node in 0..world.members.len() {
-        world.members[node].disk.mend();
+        world.members[node].disk.repair();
         // A shard whose one wanted replica is on a node with a wrong clock would not follow the file until this.
         world.members[node].clock.wall_offset_ms = 0;
         undo(world, Fault::SlowDisk { node });

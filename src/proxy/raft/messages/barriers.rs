@@ -16,7 +16,7 @@ use crate::proxy::raft::RaftShards;
 
 const SUBSCRIBES: [CommandId; 3] =
     [CommandId::named("subscribe"), CommandId::named("psubscribe"), CommandId::named("ssubscribe")];
-const UNSUBSCRIBES: [CommandId; 3] =
+pub(super) const UNSUBSCRIBES: [CommandId; 3] =
     [CommandId::named("unsubscribe"), CommandId::named("punsubscribe"), CommandId::named("sunsubscribe")];
 
 /// The clients that have sent a `Sync`, by their places: the client's ID, and whether all nodes have answered.

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::barriers::UNSUBSCRIBES;
 use crate::cluster_view::routing::NodeIndex;
 use crate::frontend::Frontend;
 use crate::frontend::listening::write_change;
@@ -46,7 +47,7 @@ impl Frontend<RaftShards> {
             "psubscribe" | "punsubscribe" => TopicKind::Pattern,
             _ => TopicKind::Sharded,
         };
-        let (listens, messages) = (!spec.name.contains("unsub"), &self.backend.messages);
+        let (listens, messages) = (!UNSUBSCRIBES.contains(&spec.id), &self.backend.messages);
         let new = args.from(1).filter(|name| listens && !messages.topics.has(kind, name, key)).map(|name| {
             let is_shared = messages.topics.listeners(kind, name).is_some();
             Subscription { name, is_pattern: kind == TopicKind::Pattern, is_shared }
