@@ -73,7 +73,6 @@ const IMPOSSIBLE_ERRORS: [&str; 3] = [
 const SHARED_TYPE_NAMES: &[&str] = &[
     // One for Linux and one for other systems, of which one is compiled.
     "Bell",
-    "FileEvents",
     "Readiness",
     // The two backends of the proxy have types with the same part in each.
     "Link",

@@ -187,11 +187,11 @@ fn watch(path: &Path, mut judge: Judge, mut file: FileEvents, events: &mpsc::Sen
                 if is_long {
                     tracing::info!(file = %path.display(), "it is open for writing, and counts once it is closed");
                 }
-                file.wait(POLL, &clock);
+                file.wait(POLL);
             }
             Judgement::Nothing => {
                 file.rest();
-                file.wait(POLL, &clock);
+                file.wait(POLL);
             }
         }
     }

@@ -1,26 +1,166 @@
 //! Events of one file, wherever its path leads: that something happened to it, and whether its writer is done.
 //!
-//! Only Linux reports both. On other systems there are no events: the file is looked at from time to time, and an edit counts when the
-//! file has not changed for a while.
+//! `notify` watches three things: the directory that names the file, the directory that holds it behind symlinks, and the file itself, which
+//! is all that works for a file that is mounted alone. A file is complete when its writer has closed it, or when it arrived by a rename or
+//! a changed symlink. Only Linux reports a close, and only for local writers. Elsewhere the writer's state is [`Writer::Unknown`].
 
-#[cfg(not(target_os = "linux"))]
-mod elsewhere;
-#[cfg(target_os = "linux")]
-mod linux;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-#[cfg(not(target_os = "linux"))]
-pub use elsewhere::FileEvents;
-#[cfg(target_os = "linux")]
-pub use linux::FileEvents;
+use notify::event::{AccessKind, AccessMode, ModifyKind, RenameMode};
+use notify::{Config, Event, EventKind, EventKindMask, RecommendedWatcher, RecursiveMode, Watcher};
 
-/// How far the file's writer is.
+/// The state of the file's writer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Writer {
-    /// Not known.
+    /// No event tells.
     #[default]
     Unknown,
-    /// At work: the file is still open.
+    /// It has modified the file and still has it open.
     Writing,
-    /// Done.
+    /// The file is complete.
     Done,
+}
+
+/// The events of one file.
+pub struct FileEvents {
+    path: PathBuf,
+    /// None if the system provides no events.
+    watcher: Option<RecommendedWatcher>,
+    watched: BTreeSet<PathBuf>,
+    /// Shared with the watcher's thread.
+    seen: Arc<(Mutex<Seen>, Condvar)>,
+}
+
+/// What the events so far amount to.
+#[derive(Default)]
+struct Seen {
+    /// The path with its directory's symlinks resolved.
+    named: Option<PathBuf>,
+    /// Where the path leads, or led last.
+    real: Option<PathBuf>,
+    writer: Writer,
+    /// Whether the file may have changed since the last call of [`FileEvents::writer`].
+    has_news: bool,
+}
+
+impl FileEvents {
+    /// Starts watching.
+    pub fn new(path: &Path) -> Self {
+        let seen = Arc::<(Mutex<Seen>, Condvar)>::default();
+        let shared = Arc::clone(&seen);
+        let handler = move |event: notify::Result<Event>| {
+            let mut seen = lock(&shared.0);
+            if seen.note(event.ok().as_ref()) {
+                seen.has_news = true;
+                shared.1.notify_one();
+            }
+        };
+        // Without opens and reads, of which each look at the file makes some.
+        let config = Config::default().with_event_kinds(EventKindMask::CORE | EventKindMask::ACCESS_CLOSE);
+        let watcher = RecommendedWatcher::new(handler, config).inspect_err(|error| {
+            tracing::info!(file = %path.display(), "file events are unavailable, so the file is polled: {error}");
+        });
+        let mut events = Self { path: path.to_owned(), watcher: watcher.ok(), watched: BTreeSet::new(), seen };
+        events.writer();
+        events
+    }
+
+    /// Moves the watches to where the path leads now, and returns the state of the file's writer.
+    pub fn writer(&mut self) -> Writer {
+        let directory = self.path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let named = directory.canonicalize().ok().zip(self.path.file_name()).map(|(parent, name)| parent.join(name));
+        let real = self.path.canonicalize().ok();
+        let directories = named.iter().chain(&real).filter_map(|path| path.parent());
+        self.watch(directories.chain(real.as_deref()).map(Path::to_owned).collect());
+
+        let mut seen = lock(&self.seen.0);
+        // A symlink has a new target. If a file took the symlink's place instead, its own events tell whether it is complete.
+        if real.is_some() && real != named && seen.real.is_some() && seen.real != real {
+            seen.writer = Writer::Done;
+        }
+        seen.real = real.or(seen.real.take());
+        (seen.named, seen.has_news) = (named, false);
+        seen.writer
+    }
+
+    /// Forgets a writer that is done, once its content is known.
+    pub fn rest(&mut self) {
+        let mut seen = lock(&self.seen.0);
+        if seen.writer == Writer::Done && !seen.has_news {
+            seen.writer = Writer::Unknown;
+        }
+    }
+
+    /// Waits until the file may have changed, or for `at_most`.
+    pub fn wait(&self, at_most: Duration) {
+        drop(self.seen.1.wait_timeout_while(lock(&self.seen.0), at_most, |seen| !seen.has_news));
+    }
+
+    /// Each path is added again, because it may name another inode by now. With inotify that also delivers all pending events.
+    fn watch(&mut self, wanted: BTreeSet<PathBuf>) {
+        let Some(watcher) = &mut self.watcher else { return };
+        // A path can vanish at any time. Polling covers what is not watched.
+        for path in &wanted {
+            let _ = watcher.watch(path, RecursiveMode::NonRecursive);
+        }
+        for path in self.watched.difference(&wanted) {
+            let _ = watcher.unwatch(path);
+        }
+        self.watched = wanted;
+    }
+}
+
+impl Seen {
+    /// Takes an event, or none if some were lost. Returns whether the file may have changed.
+    fn note(&mut self, event: Option<&Event>) -> bool {
+        let Some(event) = event.filter(|event| !event.need_rescan()) else {
+            self.writer = Writer::Unknown;
+            return true;
+        };
+        let Some(path) = event.paths.last() else { return false };
+        let is_write = matches!(event.kind, EventKind::Modify(ModifyKind::Data(_)) | EventKind::Access(_));
+        if self.named.as_ref() != Some(path) && self.real.as_ref() != Some(path) {
+            // Other files matter only if they are symlinks that may lead to this one.
+            return !is_write && path.is_symlink();
+        }
+        self.writer = match event.kind {
+            EventKind::Access(AccessKind::Close(AccessMode::Write))
+            | EventKind::Modify(ModifyKind::Name(RenameMode::To)) => Writer::Done,
+            EventKind::Modify(ModifyKind::Data(_)) if reports_closes(path) => Writer::Writing,
+            // A symlink is complete as soon as it exists.
+            EventKind::Create(_) if path.is_symlink() => Writer::Done,
+            EventKind::Create(_) | EventKind::Modify(ModifyKind::Data(_)) => Writer::Unknown,
+            // A removal may be that of the inode which a rename has just replaced.
+            _ => self.writer,
+        };
+        true
+    }
+}
+
+fn lock(seen: &Mutex<Seen>) -> MutexGuard<'_, Seen> {
+    seen.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Whether every writer of this file goes through this kernel, which then reports its close.
+#[cfg(target_os = "linux")]
+fn reports_closes(path: &Path) -> bool {
+    use std::os::unix::ffi::OsStrExt;
+    /// From statfs(2): ext2 to ext4, XFS, Btrfs, F2FS, ZFS, tmpfs, ramfs, overlayfs.
+    const LOCAL: [i64; 8] =
+        [0xef53, 0x5846_5342, 0x9123_683e, 0xf2f5_2010, 0x2fc1_2fc1, 0x0102_1994, 0x8584_58f6, 0x794c_7630];
+    let Ok(path) = std::ffi::CString::new(path.as_os_str().as_bytes()) else { return false };
+    let mut system = std::mem::MaybeUninit::<libc::statfs>::zeroed();
+    // SAFETY: the path ends with a zero, and the call only writes the struct that it is given; zeroes are a valid one.
+    let (result, system) = unsafe { (libc::statfs(path.as_ptr(), system.as_mut_ptr()), system.assume_init()) };
+    #[allow(clippy::unnecessary_cast, reason = "the field's type depends on the architecture")]
+    let kind = system.f_type as i64 & 0xffff_ffff;
+    result == 0 && LOCAL.contains(&kind)
+}
+
+#[cfg(not(target_os = "linux"))]
+const fn reports_closes(_: &Path) -> bool {
+    false
 }
