@@ -13,8 +13,8 @@ use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpListener;
-use tokio::task::AbortHandle;
 use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
 
 /// The longest head of a request. Browsers send all cookies of a host, whatever its port.
 const HEAD_BYTES_MAX: usize = 64 * 1024;
@@ -53,17 +53,15 @@ where
     let mut http = http1::Builder::new();
     // As `nc` and health checks need it: they shut their half before the answer, and read to the end.
     http.keep_alive(false).half_close(true).title_case_headers(true).max_buf_size(HEAD_BYTES_MAX);
-    let mut open: VecDeque<AbortHandle> = VecDeque::new();
+    let mut open: VecDeque<AbortOnDropHandle<_>> = VecDeque::new();
     loop {
         let Ok((stream, _)) = listener.accept().await else {
             tokio::time::sleep(ACCEPT_PAUSE).await;
             continue;
         };
         open.retain(|exchange| !exchange.is_finished());
-        if open.len() >= limits.connections_max
-            && let Some(oldest) = open.pop_front()
-        {
-            oldest.abort();
+        if open.len() >= limits.connections_max {
+            open.pop_front();
         }
         let answer = answer.clone();
         let service = service_fn(move |request| {
@@ -72,6 +70,6 @@ where
         });
         // Whether the other end waited for the answer is its own affair.
         let exchange = timeout(limits.exchange_max, http.serve_connection(TokioIo::new(stream), service));
-        open.push_back(tokio::spawn(exchange).abort_handle());
+        open.push_back(AbortOnDropHandle::new(tokio::spawn(exchange)));
     }
 }

@@ -12,7 +12,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use tokio::sync::Notify;
-use tokio::task::{JoinHandle, spawn_local};
+use tokio::task::spawn_local;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::connections::Outlet;
 use super::engine::Engine;
@@ -53,19 +54,14 @@ struct Link {
     /// What the other end understands.
     level: Level,
     outlet: Option<Outlet>,
-    task: JoinHandle<()>,
+    /// Keeps the link connected.
+    _task: AbortOnDropHandle<()>,
 }
 
 impl Links {
     /// Makes the links fit the peers and their addresses. What is sent to a node that has none any more is dropped.
     pub fn fit(&mut self, wanted: Vec<Target>, shared: &SharedNode) {
-        self.links.retain(|node, link| {
-            let stays = wanted.iter().any(|target| target.node == *node);
-            if !stays {
-                link.task.abort();
-            }
-            stays
-        });
+        self.links.retain(|node, _| wanted.iter().any(|target| target.node == *node));
         for Target { node, addr, .. } in wanted {
             if let Some(link) = self.links.get_mut(&node) {
                 if link.addr != addr {
@@ -75,8 +71,8 @@ impl Links {
                 continue;
             }
             let moved = Rc::new(Notify::new());
-            let task = spawn_local(keep(Rc::clone(shared), node.clone(), Rc::clone(&moved)));
-            self.links.insert(node, Link { addr, moved, level: Level::FIRST, outlet: None, task });
+            let _task = AbortOnDropHandle::new(spawn_local(keep(Rc::clone(shared), node.clone(), Rc::clone(&moved))));
+            self.links.insert(node, Link { addr, moved, level: Level::FIRST, outlet: None, _task });
         }
     }
 

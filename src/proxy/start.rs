@@ -10,7 +10,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use tokio::sync::oneshot;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::links::{BackendLinks, Upstreams};
 use super::metrics::ProxyMetrics;
@@ -196,7 +196,7 @@ pub struct Proxy {
     mail: Vec<Postbox>,
     workers: Vec<JoinHandle<()>>,
     /// Ends the thread beside the workers when it is dropped.
-    _supervised: oneshot::Sender<()>,
+    _supervised: DropGuard,
 }
 
 impl Proxy {
@@ -443,8 +443,9 @@ fn supervise(
     process: Arc<Process>,
     follower: Follower,
     reports: impl Future<Output = ()> + Send + 'static,
-) -> Result<oneshot::Sender<()>, ProxyError> {
-    let (end, ended) = oneshot::channel();
+) -> Result<DropGuard, ProxyError> {
+    let ended = CancellationToken::new();
+    let end = ended.clone().drop_guard();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let admin = {
         let _entered = runtime.enter();
@@ -457,8 +458,7 @@ fn supervise(
             }
             tokio::spawn(follower);
             tokio::spawn(reports);
-            // Ends with the proxy, whether it says so or is dropped.
-            let _ = ended.await;
+            ended.cancelled().await;
         });
     })?;
     Ok(end)

@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 
 use self::recording::{SpanEnd, SpanRecording};
 use super::link::{PATIENCE, ReadCluster};
@@ -71,7 +72,7 @@ struct Recorder {
     found: Vec<String>,
     /// What nodes are to hear.
     progress: watch::Sender<Option<BackupProgress>>,
-    stop: watch::Receiver<bool>,
+    stop: CancellationToken,
 }
 
 /// Makes a backup of the cluster of this catalog, or goes on with the one that is there, until it is done or told to stop.
@@ -83,7 +84,7 @@ pub async fn record(
     operator: Operator,
     (file, catalog): (ShardsConfig, Catalog),
     options: BackupOptions,
-    stop: watch::Receiver<bool>,
+    stop: CancellationToken,
 ) -> Result<Recorded, BackupError> {
     if catalog.level < BACKUPS_FROM {
         return Err(BackupError::Refused(format!(
@@ -135,9 +136,9 @@ impl Recorder {
 
     /// Waits until the store can be written again.
     async fn outlast(&mut self, mut trouble: String) -> Result<Manifest, BackupError> {
-        while !*self.stop.borrow() {
+        while !self.stop.is_cancelled() {
             tracing::error!("the backup stands still, and tries again: {trouble}");
-            sleep(TROUBLE_PAUSE).await;
+            self.stop.run_until_cancelled(sleep(TROUBLE_PAUSE)).await;
             match self.take_over().await {
                 Err(BackupError::Unavailable(again)) => trouble = again,
                 taken => return taken,

@@ -126,7 +126,7 @@ impl<'a> SpanRecording<'a> {
             }
             self.seal(now);
             self.look_for_trouble(now)?;
-            if *self.recorder.stop.borrow() {
+            if self.recorder.stop.is_cancelled() {
                 let stopped = *stopped.get_or_insert(now);
                 let has_all = self.sealed.as_ref().is_some_and(|sealed| sealed.complete >= stopped);
                 if !follows || has_all || now.since(stopped) > LAST_WRITES {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use serde::Serialize;
-use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 use self::args::BackupArgs;
 use super::gather::{Gathered, gather};
@@ -62,10 +62,11 @@ pub async fn run(args: &BackupArgs) -> anyhow::Result<()> {
     if args.follow {
         signals::live_on();
     }
-    let (stopper, stop) = watch::channel(false);
+    let stop = CancellationToken::new();
+    let stopper = stop.clone();
     tokio::spawn(async move {
         signals::stop().await;
-        stopper.send_replace(true);
+        stopper.cancel();
     });
     let recorded = backup::record(store, operator, (config, catalog), options, stop).await;
     let recorded = recorded.with_context(|| args.url.clone())?;

@@ -9,7 +9,9 @@ mod inline;
 mod limits;
 mod parser;
 
-pub use canonical::{MalformedRequest, parse_array, parse_first, request_of, name_and_second_argument, second_argument, write_array};
+pub use canonical::{
+    MalformedRequest, name_and_second_argument, parse_array, parse_first, request_of, second_argument, write_array,
+};
 pub use limits::Limits;
 pub use parser::{Form, Parsed, ProtocolError, RequestParser};
 

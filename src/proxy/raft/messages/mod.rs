@@ -82,7 +82,8 @@ impl Frontend<RaftShards> {
     /// Whether a change of subscriptions in a transaction has to wait for the messages of the commands before it.
     fn must_defer_change(&self, key: u32, spec: &CommandSpec, reply: &[u8]) -> bool {
         // Only the reply to `EXEC` has begun before the command.
-        let may_lose_messages = !reply.is_empty() && barriers::UNSUBSCRIBES.contains(&spec.id) && self.can_hear_itself(key);
+        let may_lose_messages =
+            !reply.is_empty() && barriers::UNSUBSCRIBES.contains(&spec.id) && self.can_hear_itself(key);
         may_lose_messages || self.backend.messages.blanks.have_pending_effects()
     }
 
