@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
 use clap::builder::Resettable;
+use clap::parser::ValueSource;
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 
 use super::backup::args::{BackupArgs, RestoreArgs};
@@ -41,6 +42,9 @@ pub struct CommandLine {
     /// How to log.
     #[command(flatten)]
     pub logging: LoggingArgs,
+    /// Whether the subcommand has a `--config` that neither the command line nor the environment sets.
+    #[arg(skip)]
+    pub has_default_config: bool,
 }
 
 impl CommandLine {
@@ -52,7 +56,11 @@ impl CommandLine {
     pub fn read(line: impl IntoIterator<Item = OsString>) -> Result<Self, clap::Error> {
         let mut command = without_empty_variables(Self::command());
         let mut matches = command.try_get_matches_from_mut(line)?;
-        Self::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command))
+        let has_default_config = matches.subcommand().is_some_and(|(_, flags)| {
+            flags.ids().any(|id| id == "config") && flags.value_source("config") == Some(ValueSource::DefaultValue)
+        });
+        let parsed = Self::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command))?;
+        Ok(Self { has_default_config, ..parsed })
     }
 }
 
@@ -178,7 +186,7 @@ pub struct DevArgs {
     #[command(flatten)]
     pub beanstalk: super::beanstalk::BeanstalkFlags,
     /// Where everything is kept
-    #[arg(long, env = "PONTOON_DATA", default_value = "./pontoon-data")]
+    #[arg(long, env = "PONTOON_DATA", default_value = super::dev::DATA_DEFAULT)]
     pub data: PathBuf,
     /// The level of reads, unless a connection asks for another: strong, session or any
     #[arg(long, env = "PONTOON_READS", default_value = ReadLevel::default().name(), value_parser = read_level)]

@@ -27,7 +27,9 @@ use crate::topology::ShardsConfig;
 
 /// The file that a running process holds.
 const LOCK_FILE: &str = "LOCK";
-const CONFIG_FILE: &str = "shards.toml";
+pub const CONFIG_FILE: &str = "shards.toml";
+/// The data directory, unless `--data` names another.
+pub const DATA_DEFAULT: &str = "./pontoon-data";
 /// Where free ports for the nodes are looked for: below those that the system gives to outgoing connections.
 const PORTS: std::ops::Range<u16> = 17_000..32_000;
 
@@ -227,5 +229,8 @@ fn summary(config: &ShardsConfig, path: &Path, proxy: &proxy::Proxy, args: &DevA
     });
     let tls = tls.unwrap_or_default();
     writeln!(text, "Try:  redis-cli{tls} -p {} set hello world", address.port())?;
+    let flag =
+        if args.data == Path::new(DATA_DEFAULT) { String::new() } else { format!(" --config {}", path.display()) };
+    writeln!(text, "      pontoon status{flag}")?;
     Ok(text)
 }

@@ -17,6 +17,7 @@ mod check;
 mod cluster_clients;
 mod databases;
 mod dev;
+mod dev_fallback;
 mod evict;
 mod export;
 mod gather;
@@ -65,7 +66,7 @@ use logging::Log;
 
 /// Runs the command line that the process was started with.
 pub fn run(command_line: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let parsed = match CommandLine::read(command_line) {
+    let mut parsed = match CommandLine::read(command_line) {
         Ok(parsed) => parsed,
         Err(error) => {
             // Help and version come this way too, with code 0.
@@ -83,6 +84,11 @@ pub fn run(command_line: impl IntoIterator<Item = OsString>) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+    if parsed.has_default_config
+        && let Some(notice) = dev_fallback::apply(&mut parsed.command)
+    {
+        let _ = writeln!(std::io::stderr(), "{notice}");
+    }
     let code = dispatch(parsed.command, &log).unwrap_or_else(|error| {
         log.say(&format!("{error:#}"));
         ExitCode::FAILURE

@@ -73,3 +73,41 @@ fn what_stands_in_its_way_is_one_clear_error() {
     assert_eq!(output.status.code(), Some(1));
     assert!(String::from_utf8_lossy(&output.stderr).contains("/proc/nowhere"));
 }
+
+#[test]
+fn commands_that_only_look_find_it_from_the_same_directory() {
+    let dir = tempfile::tempdir().unwrap();
+    let run = |args: &[&str]| {
+        let output = pontoon().args(args).current_dir(&dir).output().unwrap();
+        (output.status.success(), printed(&output))
+    };
+    let mut command = pontoon();
+    command.args(["dev", "--replicas", "1", "--listen", "127.0.0.1:0"]).current_dir(&dir);
+    let mut dev = Process::start_command(&mut command, &dir.path().join("log")).unwrap();
+    let notice = "showing the cluster of `pontoon dev` (--config ./pontoon-data/shards.toml)";
+    let (is_shown, text) = run(&["status"]);
+    assert!(is_shown && text.contains(&format!("there is no shards.toml: {notice}")), "{text}");
+
+    let own = dir.path().join("shards.toml");
+    std::fs::write(&own, config_text(1, &free_ports(1), &[&[1]])).unwrap();
+    for args in [&["status"][..], &["status", "--watch", "--until-settled"], &["where", "key"], &["verify"]] {
+        let (is_shown, text) = run(args);
+        assert!(is_shown && text.contains(&format!("no node of shards.toml answers: {notice}")), "{args:?}: {text}");
+    }
+    let json = pontoon().args(["status", "--json"]).current_dir(&dir).output().unwrap().stdout;
+    assert_eq!(serde_json::from_slice::<serde_json::Value>(&json).unwrap()["shards"][1]["name"], "b");
+    // Not for a file that was named, and not for a command that changes something.
+    for args in [&["status", "--config", "shards.toml"][..], &["evict-leaders", "n1", "--timeout-ms", "100"]] {
+        let (is_done, text) = run(args);
+        assert!(!is_done && !text.contains(notice), "{args:?}: {text}");
+    }
+
+    let other = Cluster::start(1, &[&[1]], &[]);
+    std::fs::copy(other.config(), &own).unwrap();
+    let (is_shown, text) = run(&["status"]);
+    assert!(is_shown && !text.contains(notice), "the directory's own cluster comes first: {text}");
+    other.end();
+    dev.kill();
+    let (is_shown, text) = run(&["status"]);
+    assert!(!is_shown && !text.contains(notice), "{text}");
+}
