@@ -1,5 +1,5 @@
-//! Bugs that can be planted, to see that the suite catches them. Without the feature `planted`, which nothing but
-//! `tests/planted/run` asks for, [`is`] is the constant `false`, and no release has anything of them.
+//! Bugs that can be planted, to show that the test suite catches them (`tests/planted-bugs`). Only debug builds have them: in a release
+//! build, [`is`] is the constant `false`.
 //!
 //! Each is one condition at the place where the rule that it breaks is kept. The environment variable `PONTOON_PLANTED`
 //! names the one that a process has; one at a time, for as long as it lives.
@@ -155,7 +155,7 @@ pub enum Bug {
 }
 
 /// All of them, with their names.
-#[cfg(feature = "planted")]
+#[cfg(debug_assertions)]
 pub const ALL: &[(Bug, &str)] = &[
     (Bug::LeasesByLogTime, "leases-by-log-time"),
     (Bug::TokenGivenAgain, "token-given-again"),
@@ -232,7 +232,7 @@ pub const ALL: &[(Bug, &str)] = &[
 ];
 
 /// Whether this one is planted.
-#[cfg(not(feature = "planted"))]
+#[cfg(not(debug_assertions))]
 #[inline(always)]
 pub const fn is(_: Bug) -> bool {
     false
@@ -242,7 +242,7 @@ pub const fn is(_: Bug) -> bool {
 ///
 /// # Panics
 /// The variable names none: a check that passed would mean nothing.
-#[cfg(feature = "planted")]
+#[cfg(debug_assertions)]
 pub fn is(bug: Bug) -> bool {
     use std::sync::LazyLock;
     static CHOSEN: LazyLock<Option<Bug>> = LazyLock::new(|| {

@@ -1,9 +1,11 @@
-//! Named points of a handoff of slots, at which tests let things go wrong. Without the feature `failpoints`, which nothing but
-//! tests asks for, [`reached`] does nothing, and no release has anything of them.
+//! Named points in a slot move at which the simulation injects faults. They are recorded only on threads that call [`arm`], and release
+//! builds do not contain them.
 //!
 //! A point is passed where it is decided, on the thread that decides, before anything of that turn has left the process: what is told
 //! to others or handed to the disk leaves after the turn. So a test that ends the process when it hears of a point, before or after it
 //! let the turn's output go, has all that a crash at that point can leave behind.
+
+use std::cell::RefCell;
 
 use super::machine::EntryOutcome;
 use super::moves::MoveAction;
@@ -60,31 +62,38 @@ pub enum Point {
     RetireReported,
 }
 
-/// A point is passed.
-#[cfg(not(feature = "failpoints"))]
-#[inline(always)]
-pub const fn reached(_: Point) {}
-
-#[cfg(feature = "failpoints")]
 thread_local! {
-    static REACHED: std::cell::RefCell<Vec<Point>> = const { std::cell::RefCell::new(Vec::new()) };
+    /// None until the thread is armed.
+    static REACHED: RefCell<Option<Vec<Point>>> = const { RefCell::new(None) };
+}
+
+/// Starts recording the points that this thread passes. Without effect in a release build.
+pub fn arm() {
+    REACHED.set(Some(Vec::new()));
+}
+
+/// Whether this thread records points.
+#[inline(always)]
+pub fn is_armed() -> bool {
+    cfg!(debug_assertions) && REACHED.with_borrow(Option::is_some)
 }
 
 /// A point is passed.
-#[cfg(feature = "failpoints")]
+#[inline(always)]
 pub fn reached(point: Point) {
-    REACHED.with_borrow_mut(|reached| reached.push(point));
+    if is_armed() {
+        REACHED.with_borrow_mut(|reached| reached.get_or_insert_default().push(point));
+    }
 }
 
-/// The points that this thread has passed since it was asked last.
-#[cfg(feature = "failpoints")]
+/// The points that this thread has passed since the last call.
 pub fn take() -> Vec<Point> {
-    REACHED.take()
+    REACHED.with_borrow_mut(|reached| reached.as_mut().map(std::mem::take).unwrap_or_default())
 }
 
 /// Something of a move is about to be proposed or sent.
 pub fn decided(action: &MoveAction) {
-    if !cfg!(feature = "failpoints") {
+    if !is_armed() {
         return;
     }
     match action {
@@ -114,7 +123,7 @@ pub fn heard(message: &MoveMessage<'_>) {
 
 /// A replica has applied an entry.
 pub fn applied(replica: &Replica, entry: &[u8], outcome: EntryOutcome) {
-    if !cfg!(feature = "failpoints") || outcome != EntryOutcome::Moved || !replica.group.leads() {
+    if !is_armed() || outcome != EntryOutcome::Moved || !replica.group.leads() {
         return;
     }
     let Ok(Entry::Move { step, .. }) = Entry::decode(entry) else { return };

@@ -79,7 +79,6 @@ impl Draft {
     }
 
     /// Without a shard.
-    #[cfg(feature = "failpoints")]
     pub fn remove(&mut self, name: &str) {
         self.shards.retain(|shard| shard.name != name);
         self.shards.iter_mut().for_each(|shard| shard.weight = shard.weight.max(1));

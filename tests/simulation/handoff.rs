@@ -260,6 +260,7 @@ fn at_point(point: Point, story: Story) -> u64 {
 
 /// `PONTOON_POINT=FreezeLogged`: that one alone.
 #[test]
+#[cfg_attr(not(debug_assertions), ignore = "only debug builds have failpoints")]
 fn handoff_survives_every_blow_at_every_point() {
     let only = std::env::var("PONTOON_POINT").ok();
     let points: Vec<_> = POINTS
@@ -269,6 +270,7 @@ fn handoff_survives_every_blow_at_every_point() {
     assert!(!points.is_empty(), "no such point");
     let next = std::sync::atomic::AtomicUsize::new(0);
     let work = || {
+        failpoints::arm();
         while let Some((point, story)) = points.get(next.fetch_add(1, std::sync::atomic::Ordering::Relaxed)) {
             let seeds = at_point(*point, *story);
             println!("{point:?}: all blows in {seeds} runs");

@@ -21,7 +21,6 @@ mod distance;
 mod edits;
 mod eviction;
 mod faults;
-#[cfg(feature = "failpoints")]
 mod handoff;
 mod history;
 mod invariants;

@@ -423,7 +423,6 @@ impl World {
         let Some(running) = self.members[node].running.as_mut() else { return };
         running.engine.turn(now, wall, &mut running.connections);
         running.connections.with_hub(|hub, out| hub.turn(now, wall, out));
-        #[cfg(feature = "failpoints")]
         if !self.pass_points(node, false) {
             return;
         }
@@ -445,7 +444,6 @@ impl World {
             running.engine.read_ahead(now, wall, &mut running.connections);
         }
         self.flush_connections(node);
-        #[cfg(feature = "failpoints")]
         if !self.pass_points(node, true) {
             return;
         }

@@ -78,7 +78,6 @@ impl Setting {
 
 impl Setting {
     /// Two shards on three nodes each, led from different ones, and some clients: for runs that are about one thing.
-    #[cfg(feature = "failpoints")]
     pub fn of_two_shards(nodes: usize) -> Self {
         Self::of_two_shards_at(nodes, Level::FIRST)
     }

@@ -117,7 +117,6 @@ pub struct World {
     /// What was told of each replica last.
     pub told: BTreeMap<(usize, ShardId), String>,
     /// What is to go wrong at which point of a handoff.
-    #[cfg(feature = "failpoints")]
     pub trap: Option<super::handoff::Trap>,
     queue: BTreeMap<(u64, u64), Due>,
     scheduled: u64,
@@ -156,7 +155,6 @@ impl World {
             transfers: 0,
             tells: std::env::var_os("PONTOON_TELL").is_some(),
             told: BTreeMap::new(),
-            #[cfg(feature = "failpoints")]
             trap: None,
             queue: BTreeMap::new(),
             scheduled: 0,

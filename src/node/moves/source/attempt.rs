@@ -14,11 +14,14 @@ use super::contact::Contact;
 use super::{LOG_AGAIN, SourceContext, size_of};
 use crate::keyspace::{DataSize, Export, ExportEndHow, ExportReader, Next, Piece, Step};
 use crate::net::Moment;
+use crate::node::failpoints;
 use crate::protocol::moves::{ImportState, MoveBody};
 use crate::topology::{MoveId, ReplicaId, ShardId, Slot, SlotEpoch, SlotLocation};
 
 /// What may have changed so that the rest is sent while requests wait.
-const FREEZE_BYTES_MAX: u64 = if cfg!(feature = "failpoints") { 16 } else { 64 * 1024 };
+const FREEZE_BYTES_MAX: u64 = 64 * 1024;
+/// The same while failpoints are armed, so that the few writes of a simulation cause further rounds.
+const FREEZE_BYTES_ARMED: u64 = 16;
 /// The same for each millisecond of a round trip, in addition. More changes during a round over a long link, and writers would be slowed
 /// for bytes that take no longer to send than the round trip itself.
 const FREEZE_BYTES_PER_MS: u64 = 2 * 1024;
@@ -485,7 +488,8 @@ impl Attempt {
             return freezes;
         }
         let changed = context.keyspace.changed(number, CHANGED_KEYS_MAX);
-        if changed.bytes > FREEZE_BYTES_MAX + FREEZE_BYTES_PER_MS * contact.round_trip.as_millis() as u64 {
+        let bytes_max = if failpoints::is_armed() { FREEZE_BYTES_ARMED } else { FREEZE_BYTES_MAX };
+        if changed.bytes > bytes_max + FREEZE_BYTES_PER_MS * contact.round_trip.as_millis() as u64 {
             if self.log(Step::ExportRound { number, round }, context.now, actions) {
                 self.rounds.ended(changed.bytes, changed.keys, context.now);
             }
