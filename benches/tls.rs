@@ -4,8 +4,8 @@
 
 #![allow(clippy::disallowed_methods, reason = "a measurement lives in real time and on a real disk")]
 
-#[path = "../tests/cluster/tls/authority.rs"]
-mod authority;
+#[path = "../tests/support/certificates.rs"]
+mod certificates;
 mod rig;
 
 use std::process::Command;
@@ -17,7 +17,7 @@ use rig::processes::{Running, free_port, listens, wait};
 const CONNECTIONS: u32 = 50;
 
 fn main() {
-    let (authority, dir) = (authority::Authority::new(), tempfile::tempdir().expect("a directory"));
+    let (authority, dir) = (certificates::Authority::new(), tempfile::tempdir().expect("a directory"));
     let keys = authority.issue("server", 90).display().to_string();
     let start = |name: &str, program: &str, line: String, port: u16| {
         let args: Vec<&str> = line.split(' ').collect();

@@ -1,9 +1,14 @@
-//! Pontoon: many Raft groups that look like one Redis. `docs/internals/architecture.md` is the guided tour.
+//! Pontoon: many Raft groups that look like one Redis.
+//!
+//! **The `pontoon` program is the interface**: its commands, flags, protocols and files. The Rust modules of this crate are internal. They
+//! are public only for the project's own tests and benchmarks, and may change in any release.
+//!
+//! `docs/internals/architecture.md` is the guided tour.
 //!
 //! Comments cite rules by name and number, as in "in order, R1": `docs/internals/consistency.md` says what each one prevents.
 //!
 //! Folders are layers, and import only from those below them: `cli`, `proxy` and `backup`, `node`, `frontend`, `cluster_view`, `net` and `storage`,
-//! `consensus`, `keyspace`, `protocol`, `topology`, then `lua` and `planted` (held by `tests/layers.rs`).
+//! `consensus`, `keyspace`, `protocol`, `topology`, then `lua` and `planted` (held by `tests/architecture.rs`).
 
 pub mod backup;
 pub mod cli;

@@ -1,4 +1,4 @@
-//! Backups of made-up logs whose clocks disagree, on a disk that crashes. Real clusters are in `tests/backup/`.
+//! Backups of made-up logs whose clocks disagree, on a disk that crashes. Real clusters are in `tests/cluster/backup/`.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,51 +1,12 @@
-//! Real processes, real clients, real faults.
+//! Clusters of real processes with real clients, kills and resharding. They need no root and no other program.
 
 #![allow(clippy::disallowed_methods, reason = "black-box tests live in real time and on a real disk")]
 
-#[path = "../released/first.rs"]
-mod first;
-mod harness;
-mod transactions;
+#[path = "../support/mod.rs"]
+mod support;
 
-mod across;
-mod addresses;
-mod alerts;
-mod balance;
-mod beanstalk;
-mod blocking;
-mod catch_up;
-mod cluster_clients;
-mod commands;
-mod cores;
-mod databases;
-mod dev;
-mod disk;
-mod distance;
-mod eviction;
-mod examples;
-mod export;
-mod failover;
-mod files;
-mod install;
-mod load;
-mod members;
-mod memory;
-mod messages;
-mod once;
-mod page;
-mod pipelines;
-mod plain;
-mod reads;
-mod rebuild;
-mod redis_cluster;
+mod backup;
+mod clients;
+mod failures;
+mod operations;
 mod reshard;
-mod restarts;
-mod scripts;
-mod streams;
-mod surroundings;
-mod tasks;
-mod tls;
-mod upgrade;
-mod users;
-mod values;
-mod verify;

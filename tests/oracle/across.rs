@@ -7,8 +7,8 @@ use pontoon::protocol::wire::Wire;
 use pontoon::topology::{LogTime, ShardId, Slot, Term};
 
 use crate::generate::{self, Mix};
-use crate::redis_server::RedisServer;
 use crate::replay::{Replay, wall_ms};
+use crate::support::RedisServer;
 use crate::{run_beside, setting, transactions};
 
 const MIXES: [&Mix; 9] = {
@@ -19,7 +19,7 @@ const MIXES: [&Mix; 9] = {
 #[test]
 fn commands_over_three_shards() {
     for mix in MIXES {
-        run_beside(&RedisServer::start(), Replay::over_shards(), mix, 8_000);
+        run_beside(&RedisServer::start(crate::SERVER_FLAGS), Replay::over_shards(), mix, 8_000);
     }
 }
 

@@ -6,9 +6,9 @@ use pontoon::protocol::numbers::{format_double, parse_double};
 use pontoon::protocol::reply_scan::{array_elements, integer, is_error, is_null};
 
 use super::generate::{DISTANCES, is_set};
-use super::redis_server::Connection;
 use super::replay::Replay;
 use super::streams;
+use crate::support::resp::Client;
 
 /// How far two clocks and the time between two commands may part.
 pub const SECONDS_TOLERANCE: i64 = 60;
@@ -136,6 +136,15 @@ pub fn leaves_other_data(command: &[Vec<u8>], ours: &[u8], theirs: &[u8]) -> boo
     is_stale_errno(command, ours, theirs) && command.iter().any(|arg| arg.eq_ignore_ascii_case(b"store"))
         || is_damaged_hyperloglog(command, ours)
         || streams::is_refused_since_7_2(ours, theirs)
+        || lacks_fields_keyword(command, ours) && !is_error(theirs)
+}
+
+/// Valkey 9.1.0 accepts any word in place of `FIELDS` in these commands. We refuse it, as Valkey does since its pull requests 4049 and 4300.
+fn lacks_fields_keyword(command: &[Vec<u8>], ours: &[u8]) -> bool {
+    let names = ["hgetdel", "hpersist", "httl", "hpttl", "hexpiretime", "hpexpiretime"];
+    ours == b"-ERR syntax error\r\n"
+        && names.iter().any(|name| command[0].eq_ignore_ascii_case(name.as_bytes()))
+        && command.get(2).is_some_and(|word| !word.eq_ignore_ascii_case(b"fields"))
 }
 
 /// Whether a SORT replies with the texts that it compared, by `strcoll`.
@@ -158,13 +167,15 @@ fn texts(reply: &[u8]) -> Vec<Vec<u8>> {
 pub struct Comparison {
     /// Redis 7.0, which Debian has; ours are the replies of 7.2.
     pub is_7_0: bool,
+    is_valkey_9_1_0: bool,
 }
 
 impl Comparison {
     /// For the server of this connection.
-    pub fn with(connection: &mut Connection) -> Self {
+    pub fn with(connection: &mut Client) -> Self {
         let replies = connection.exchange(&[vec![b"INFO".to_vec(), b"server".to_vec()]]);
-        Self { is_7_0: replies[0].windows(17).any(|line| line == b"redis_version:7.0") }
+        let has = |line: &str| String::from_utf8_lossy(&replies[0]).contains(line);
+        Self { is_7_0: has("redis_version:7.0"), is_valkey_9_1_0: has("valkey_version:9.1.0") }
     }
 
     pub fn same(&self, command: &[Vec<u8>], ours: &[u8], theirs: &[u8]) -> bool {
@@ -182,6 +193,9 @@ impl Comparison {
                 && ours[..ours.len() - HELP_7_2.len()] == theirs[..theirs.len() - HELP_7_0.len()];
         }
         if self.is_7_0 && rule(command) == Rule::RankWithScore {
+            return true;
+        }
+        if self.is_valkey_9_1_0 && lacks_fields_keyword(command, ours) {
             return true;
         }
         if is_stale_errno(command, ours, theirs) || is_damaged_hyperloglog(command, ours) {

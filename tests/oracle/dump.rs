@@ -7,9 +7,10 @@ use pontoon::protocol::reply_scan::{array_elements, is_error};
 use rand::prelude::*;
 use rand::rngs::StdRng;
 
-use crate::redis_server::{Connection, RedisServer};
 use crate::replay::Replay;
 use crate::setting;
+use crate::support::RedisServer;
+use crate::support::resp::Client;
 
 type Command = Vec<Vec<u8>>;
 
@@ -34,7 +35,7 @@ pub fn bulk(reply: &[u8]) -> &[u8] {
     &reply[start..reply.len() - 2]
 }
 
-pub fn one(connection: &mut Connection, command: Command) -> Vec<u8> {
+pub fn one(connection: &mut Client, command: Command) -> Vec<u8> {
     connection.exchange(&[command]).remove(0)
 }
 
@@ -98,8 +99,8 @@ fn content(reader: &Command, reply: &[u8]) -> BTreeSet<(usize, Vec<u8>)> {
 #[test]
 fn values_move_to_and_from_a_real_server() {
     let mut random = seeded();
-    let server = RedisServer::start();
-    let mut theirs = server.connect(2);
+    let server = RedisServer::start(crate::SERVER_FLAGS);
+    let mut theirs = server.client_of(2);
     let mut ours = Replay::new();
     for _ in 0..VALUES {
         let (maker, reader) = value(&mut random);
@@ -132,8 +133,8 @@ fn values_move_to_and_from_a_real_server() {
 #[test]
 fn what_a_real_server_refuses_is_refused() {
     let mut random = seeded();
-    let server = RedisServer::start();
-    let mut theirs = server.connect(2);
+    let server = RedisServer::start(crate::SERVER_FLAGS);
+    let mut theirs = server.client_of(2);
     let mut ours = Replay::new();
     let makers: [&[&[u8]]; 5] = [
         &[b"SET", KEY, b"value"],

@@ -2,8 +2,9 @@
 
 use crate::compare::{Comparison, elements, leaves_other_data};
 use crate::generate::{self, Command, Generator, Mix};
-use crate::redis_server::{Connection, RedisServer};
 use crate::replay::{Replay, wall_ms};
+use crate::support::RedisServer;
+use crate::support::resp::Client;
 use crate::{BATCH_COMMANDS, describe, setting};
 
 /// The channel on which the end of each command's events is published.
@@ -14,7 +15,7 @@ type Messages = Vec<[Vec<u8>; 2]>;
 #[test]
 fn commands_raise_the_events_of_redis() {
     use generate::{DATABASES, GEO, HASHES, LISTS, MIXED, SETS, SORT, SORTED_SETS, STREAMS, STRINGS};
-    let server = RedisServer::start();
+    let server = RedisServer::start(crate::SERVER_FLAGS);
     for mix in [&STRINGS, &LISTS, &SETS, &HASHES, &SORTED_SETS, &SORT, &GEO, &STREAMS, &DATABASES, &MIXED] {
         compare(&server, mix, "KEAn", |_| true);
     }
@@ -22,10 +23,7 @@ fn commands_raise_the_events_of_redis() {
 
 #[test]
 fn fields_that_expire_raise_the_events_of_valkey() {
-    let Some(server) = RedisServer::start_valkey() else {
-        println!("no valkey-server in the PATH, and none in PONTOON_VALKEY_SERVER: nothing is compared");
-        return;
-    };
+    let server = RedisServer::valkey(crate::SERVER_FLAGS);
     // Of other commands we raise the events of Redis 7.2, which are not always Valkey's.
     compare(&server, &generate::FIELD_EXPIRIES, "KEA", |command| command[0].to_ascii_uppercase().starts_with(b"H"));
 }
@@ -41,7 +39,7 @@ fn commands_that_are_not_drawn_do_so_too() {
         RESTORE k 99000 _ REPLACE, RESTORE k 1 _ REPLACE ABSTTL, RESTORE k 1 _ ABSTTL";
     let filled = |word: Vec<u8>| if word == b"_" { payload.clone() } else { word };
     let commands: Vec<Command> = lines.split(", ").map(|line| words(line).into_iter().map(filled).collect()).collect();
-    let server = RedisServer::start();
+    let server = RedisServer::start(crate::SERVER_FLAGS);
     let mut sides = Sides::new(&server, "KEAn");
     sides.run(&commands, |_| true, 0);
     assert_eq!(sides.history.len(), commands.len(), "all replies are the same");
@@ -57,8 +55,8 @@ fn compare(server: &RedisServer, mix: &'static Mix, classes: &'static str, is_co
 }
 
 struct Sides {
-    client: Connection,
-    subscriber: Connection,
+    client: Client,
+    subscriber: Client,
     comparison: Comparison,
     replay: Replay,
     classes: &'static str,
@@ -68,7 +66,7 @@ struct Sides {
 
 impl Sides {
     fn new(server: &RedisServer, classes: &'static str) -> Self {
-        let (mut client, mut subscriber, mut replay) = (server.connect(2), server.connect(2), Replay::new());
+        let (mut client, mut subscriber, mut replay) = (server.client_of(2), server.client_of(2), Replay::new());
         client.exchange(&[words("FLUSHALL"), words(&format!("CONFIG SET notify-keyspace-events {classes}"))]);
         subscriber.exchange(&[words("PSUBSCRIBE *")]);
         replay.record_events();
@@ -114,7 +112,7 @@ impl Sides {
     /// The messages of the next command.
     fn hear(&mut self) -> Messages {
         let next = || {
-            let parts = elements(&self.subscriber.reply());
+            let parts = elements(&self.subscriber.read().unwrap());
             Some([text(&parts[2]), text(&parts[3])]).filter(|[channel, _]| channel != END.as_bytes())
         };
         std::iter::from_fn(next).collect()

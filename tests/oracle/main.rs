@@ -1,18 +1,31 @@
-//! The differential oracle: the same random commands go to a real `redis-server` and to the keyspace, and every reply
-//! is compared byte for byte.
+//! Second tier: tests against real Redis, Valkey, memcached and beanstalkd servers. `tests/second-tier` installs them.
 //!
-//! A run for each type, on a server of its own. The seed is printed; `PONTOON_SEED` sets it, `PONTOON_COMMANDS` how many
-//! commands a run takes, `PONTOON_REDIS_SERVER` which server it is, and `PONTOON_VALKEY_SERVER` where a valkey-server 9.1
-//! is, which the fields that expire are compared with if there is one. Every difference that is allowed is a
-//! [`compare::Rule`]. After a difference both sides are emptied, so that one mistake does not hide the next.
+//! This file is the differential oracle. The same random commands go to a server and to the keyspace, and every reply is compared byte for
+//! byte. Each allowed difference is a [`compare::Rule`]. After a difference both sides are emptied, so that one does not hide the next.
+//!
+//! The seed is printed. `PONTOON_SEED` sets it, and `PONTOON_COMMANDS` the length of a run. `PONTOON_REDIS_SERVER` and
+//! `PONTOON_VALKEY_SERVER` name the programs. Hash fields that expire are compared with Valkey 9.1.
+
+#![allow(clippy::disallowed_methods, reason = "black-box tests live in real time and on a real disk")]
+
+#[path = "../model/memcached_requests.rs"]
+mod memcached_requests;
+#[path = "../support/mod.rs"]
+mod support;
 
 mod across;
+mod beanstalk;
 mod compare;
 mod dump;
 mod events;
+mod export;
 mod generate;
+mod import;
+mod memcached;
 mod order;
-mod redis_server;
+mod redis_cli;
+mod redis_cluster;
+mod redis_shards;
 mod replay;
 mod scripts;
 mod streams;
@@ -20,11 +33,13 @@ mod transactions;
 
 use std::collections::BTreeMap;
 
+use crate::support::{RedisServer, setting};
 use compare::{Comparison, has_order, leaves_other_data};
 use generate::{Generator, Mix};
-use redis_server::RedisServer;
 use replay::Replay;
 
+/// The flags of a server to compare with. The limit on values is ours. Its own expiry cycle would make `DBSIZE` depend on timing.
+const SERVER_FLAGS: &[&str] = &["--proto-max-bulk-len", "67108864", "--hz", "1"];
 const BATCH_COMMANDS: usize = 400;
 /// How many differences are shown.
 const SHOWN_MAX: usize = 40;
@@ -46,10 +61,7 @@ fn hashes() {
 
 #[test]
 fn fields_that_expire() {
-    let Some(server) = RedisServer::start_valkey() else {
-        println!("no valkey-server in the PATH, and none in PONTOON_VALKEY_SERVER: nothing is compared");
-        return;
-    };
+    let server = RedisServer::valkey(SERVER_FLAGS);
     run_beside(&server, Replay::new(), &generate::FIELD_EXPIRIES, 60_000);
 }
 
@@ -99,14 +111,9 @@ fn hyperloglogs() {
     run(&generate::HYPERLOGLOGS, 4_000);
 }
 
-/// A number that the environment sets.
-fn setting<T: std::str::FromStr<Err: std::fmt::Debug>>(name: &str) -> Option<T> {
-    std::env::var(name).ok().map(|text| text.parse().expect("a number"))
-}
-
 /// Compares the replies to this many commands with those of Redis.
 fn run(mix: &'static Mix, commands: usize) {
-    run_beside(&RedisServer::start(), Replay::new(), mix, commands);
+    run_beside(&RedisServer::start(SERVER_FLAGS), Replay::new(), mix, commands);
 }
 
 /// Compares the replies to this many commands with those of a server.
@@ -114,7 +121,7 @@ fn run_beside(server: &RedisServer, mut replay: Replay, mix: &'static Mix, comma
     let commands = setting("PONTOON_COMMANDS").unwrap_or(commands);
     let seed = setting("PONTOON_SEED").unwrap_or_else(rand::random);
     println!("PONTOON_SEED={seed}");
-    let mut connections = [server.connect(2), server.connect(3)];
+    let mut connections = [server.client_of(2), server.client_of(3)];
     let comparison = Comparison::with(&mut connections[0]);
     let mut generator = Generator::new(mix, seed, replay::wall_ms());
     let (mut done, mut differences) = (0, BTreeMap::<String, Vec<String>>::new());

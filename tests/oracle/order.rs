@@ -6,8 +6,8 @@ use rand::prelude::*;
 use rand::rngs::StdRng;
 
 use crate::compare::Comparison;
-use crate::redis_server::RedisServer;
 use crate::replay::Replay;
+use crate::support::RedisServer;
 use crate::{BATCH_COMMANDS, describe, setting};
 
 /// `h`, `s` and `z` stand for a key of each type, `f` for a field, `m` for a member of a set, `n` for a number; `+`: one or several.
@@ -39,8 +39,8 @@ fn command(pattern: &str, numbers_only: bool, random: &mut StdRng) -> Vec<Vec<u8
 fn small_collections_answer_in_the_order_of_redis() {
     let seed = setting("PONTOON_SEED").unwrap_or_else(rand::random);
     let (mut random, patterns) = (StdRng::seed_from_u64(seed), COMMANDS.split(", ").collect::<Vec<_>>());
-    let server = RedisServer::start();
-    let (mut connection, mut replay, mut history) = (server.connect(2), Replay::new(), Vec::new());
+    let server = RedisServer::start(crate::SERVER_FLAGS);
+    let (mut connection, mut replay, mut history) = (server.client_of(2), Replay::new(), Vec::new());
     let numbers_only = Comparison::with(&mut connection).is_7_0;
     while history.len() < setting("PONTOON_COMMANDS").unwrap_or(20_000) {
         let next = |_| command(patterns.choose(&mut random).expect("there are commands"), numbers_only, &mut random);

@@ -5,9 +5,9 @@ use pontoon::protocol::reply_scan::{integer, is_error};
 use crate::compare::{Comparison, SECONDS_TOLERANCE};
 use crate::dump::{bulk, command, one};
 use crate::generate::{Generator, ONE_STREAM};
-use crate::redis_server::RedisServer;
 use crate::replay::{Replay, wall_ms};
 use crate::setting;
+use crate::support::RedisServer;
 
 /// Fields whose numbers are each one's own.
 const OWN: [&str; 2] = ["radix-tree-keys", "radix-tree-nodes"];
@@ -52,8 +52,8 @@ pub fn same(command: &[Vec<u8>], ours: &[u8], theirs: &[u8], is_7_0: bool) -> bo
 fn streams_move_to_and_from_a_real_server() {
     let seed = setting("PONTOON_SEED").unwrap_or_else(rand::random);
     println!("PONTOON_SEED={seed}");
-    let server = RedisServer::start();
-    let (mut theirs, mut ours) = (server.connect(2), Replay::new());
+    let server = RedisServer::start(crate::SERVER_FLAGS);
+    let (mut theirs, mut ours) = (server.client_of(2), Replay::new());
     let (comparison, mut generator) = (Comparison::with(&mut theirs), Generator::new(&ONE_STREAM, seed, wall_ms()));
     let whole = |key: &[u8]| command(&[b"XINFO", b"STREAM", key, b"FULL", b"COUNT", b"0"]);
     for round in 0..40 {

@@ -10,8 +10,9 @@ use pontoon::protocol::request::{Args, parse_array, write_array};
 
 use super::compare::Comparison;
 use super::generate::{Command, Generator, Mix};
-use super::redis_server::{Connection, RedisServer};
 use super::replay::{self, Replay};
+use crate::support::RedisServer;
+use crate::support::resp::Client;
 
 const QUEUED: usize = 6;
 const WATCHED: usize = 3;
@@ -19,9 +20,9 @@ const WATCHED: usize = 3;
 /// Compares the replies to this many transactions.
 pub fn run(mut replay: Replay, mix: &'static Mix, seed: u64, transactions: usize) {
     println!("PONTOON_SEED={seed}");
-    let server = RedisServer::start();
-    let mut connections = [server.connect(2), server.connect(3)];
-    let mut other = server.connect(2);
+    let server = RedisServer::start(crate::SERVER_FLAGS);
+    let mut connections = [server.client_of(2), server.client_of(3)];
+    let mut other = server.client_of(2);
     let comparison = Comparison::with(&mut other);
     let mut generator = Generator::new(mix, seed, replay::wall_ms());
     let (mut done, mut aborted, mut aborted_by_us_alone) = (0, 0, 0);
@@ -79,7 +80,7 @@ fn can_be_queued(command: &Command) -> bool {
     parse_array(&request, &mut spans).is_ok() && resolve(Args::new(&request, &spans)).is_ok()
 }
 
-fn exec(connection: &mut Connection, commands: &[Command]) -> Vec<u8> {
+fn exec(connection: &mut Client, commands: &[Command]) -> Vec<u8> {
     let mut lines = vec![vec![b"MULTI".to_vec()]];
     lines.extend_from_slice(commands);
     lines.push(vec![b"EXEC".to_vec()]);

@@ -12,7 +12,7 @@
 
 mod across;
 mod catch_up;
-#[path = "../checkers/mod.rs"]
+#[path = "../model/checkers/mod.rs"]
 mod checkers;
 mod clients;
 mod clock;
@@ -36,7 +36,7 @@ mod streams;
 mod takers;
 mod telling;
 mod voter;
-#[path = "../workers/mod.rs"]
+#[path = "../model/workers.rs"]
 mod workers;
 mod workload;
 mod world;

@@ -1,4 +1,4 @@
-//! Tests of what is made of the reports of nodes. That each trouble shows in a real cluster is in `tests/cluster/page`.
+//! Tests of what is made of the reports of nodes. That each trouble shows in a real cluster is in `tests/cluster/operations/problems.rs`.
 
 use super::text::TextSheet;
 use super::*;

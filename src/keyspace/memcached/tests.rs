@@ -1,4 +1,4 @@
-//! Flags, marks and tokens beside the commands of Redis. What memcached itself answers is compared in `tests/memcached/`.
+//! Flags, marks and tokens beside the commands of Redis. What memcached itself answers is compared in `tests/oracle/memcached.rs`.
 
 use super::super::Keyspace;
 use super::super::tests::{apply, read, whole};

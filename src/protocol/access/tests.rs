@@ -1,4 +1,4 @@
-//! Where verdicts are not Redis's. Those that are, `tests/redis_shards/acl_oracle.rs` compares with a server's.
+//! Where verdicts are not Redis's. Those that are, `tests/oracle/redis_shards/acl_oracle.rs` compares with a server's.
 
 use super::*;
 use crate::protocol::command::{KeyPlace, Route, resolve_with_foreign};

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use redis::{Connection, cmd};
 
 use super::{Shape, balanced, put, settle};
-use crate::harness::{Cluster, Stop, connect};
+use crate::support::{Cluster, Stop, connect};
 
 const KILL_EVERY: Duration = Duration::from_secs(5);
 

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use redis::{Connection, cmd, pipe};
 
-use crate::harness::{Cluster, Stop, connect, until};
+use crate::support::{Cluster, Stop, connect, until};
 
 /// Keys that the scanning client must always find.
 const STABLE_KEYS: u32 = 1_500;

@@ -7,11 +7,11 @@ use std::fmt::Write as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use load::{fill, is_filled, under_load};
 use redis::cmd;
 use serde_json::Value;
 
-use crate::harness::{Cluster, NO_BALANCE, Process, connect, free_ports, until, verify};
+use crate::support::{Cluster, NO_BALANCE, Process, connect, free_ports, pontoon, until, verify};
+use load::{fill, is_filled, under_load};
 
 const ALL: &[usize] = &[1, 2, 3];
 /// How long a rebalancing may take under load, on a machine that does other things, too.
@@ -278,16 +278,13 @@ fn a_development_cluster_follows_its_file() {
         &file,
         &(text.replace("version = 1", "version = 2") + &format!("\n[[shard]]\nname = \"extra\"\n{}\n", nodes[0])),
     );
-    let settled = std::process::Command::new(env!("CARGO_BIN_EXE_pontoon"))
+    let settled = pontoon()
         .args(["status", "--watch", "--until-settled", "--interval-ms", "100", "--config", file.to_str().unwrap()])
         .output()
         .unwrap();
     assert!(settled.status.success(), "{settled:?}");
     until("the new shard's slots", || {
-        let output = std::process::Command::new(env!("CARGO_BIN_EXE_pontoon"))
-            .args(["status", "--json", "--config", file.to_str().unwrap()])
-            .output()
-            .unwrap();
+        let output = pontoon().args(["status", "--json", "--config", file.to_str().unwrap()]).output().unwrap();
         let status: Value = serde_json::from_slice(&output.stdout).map_err(|error| error.to_string())?;
         let slots: Vec<&Value> = status["shards"].as_array().unwrap().iter().map(|shard| &shard["slots"]).collect();
         if slots.len() == 3 && slots.iter().all(|slots| slots.as_u64().unwrap().abs_diff(5461) <= 1) {

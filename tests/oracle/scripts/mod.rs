@@ -8,8 +8,8 @@ use pontoon::protocol::script::{CallHead, Sha};
 use pontoon::topology::{Epoch, Level, LogTime, Selection, Slot};
 use rand::prelude::*;
 
-use crate::redis_server::RedisServer;
 use crate::setting;
+use crate::support::RedisServer;
 use grammar::Grammar;
 
 const BATCH_SCRIPTS: usize = 200;
@@ -89,8 +89,8 @@ fn on_one_line(mut reply: Vec<u8>) -> Vec<u8> {
 
 #[test]
 fn scripts_answer_as_in_redis() {
-    let server = RedisServer::start();
-    let (mut connections, mut replica) = ([server.connect(2), server.connect(3)], Replica::new());
+    let server = RedisServer::start(crate::SERVER_FLAGS);
+    let (mut connections, mut replica) = ([server.client_of(2), server.client_of(3)], Replica::new());
     let (mut differences, mut done, mut errors) = (Vec::new(), 0, 0);
     for (number, batch) in batches("script", "redis.call('del', unpack(KEYS))").enumerate() {
         let mut commands: Vec<_> = batch.iter().map(|source| eval(source)).collect();

@@ -1,0 +1,407 @@
+//! Keeps the code in order: imports go down only; a public type has a name of its own; structs and files stay small enough to
+//! understand; files say why they exist; and paths that the documentation names are there. The layers are described in
+//! `docs/internals/architecture.md`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// The folders of `src/` from the top to the ground. Those in one row do not import each other.
+const LAYERS: &[&[&str]] = &[
+    &["cli"],
+    &["proxy", "backup"],
+    &["node"],
+    &["frontend"],
+    &["cluster_view"],
+    &["net", "storage"],
+    &["consensus"],
+    &["keyspace"],
+    &["protocol"],
+    &["topology"],
+    &["lua", "planted"],
+];
+const FORBIDDEN_NAMES: [&str; 11] =
+    ["common", "util", "utils", "helper", "helpers", "manager", "managers", "service", "services", "misc", "types"];
+/// Of code; the tests at its end do not count.
+const FILE_LINES_MAX: usize = 700;
+/// A struct with more fields than this wants to be several.
+const FIELDS_MAX: usize = 20;
+/// Structs that have more, and how many at most. Lower a number when fields go; do not raise one.
+const FIELDS_MAX_OF: &[(&str, usize)] = &[
+    // Lists of numbers, each of which is a metric or a field of `INFO`.
+    ("ServerStats", 36),
+    ("WorkerStats", 28),
+    // State machines that are still to be divided.
+    ("Attempt", 24),
+    ("Client", 23),
+    ("Engine", 36),
+    ("Frontend", 29),
+    ("Node", 27),
+    ("Replica", 45),
+    ("Worker", 30),
+];
+/// How an error for clients begins.
+const ERROR_CODES: [&str; 18] = [
+    "BUSYGROUP",
+    "BUSYKEY",
+    "CROSSSLOT",
+    "ERR",
+    "EXECABORT",
+    "FULL",
+    "MISCONF",
+    "MOVED",
+    "NOAUTH",
+    "NOGROUP",
+    "NOPERM",
+    "NOPROTO",
+    "OOM",
+    "TIMEOUT",
+    "UNAVAILABLE",
+    "UNBLOCKED",
+    "WRONGPASS",
+    "WRONGTYPE",
+];
+/// Of an error so much must be in the documentation.
+const ERROR_START_CHARS: usize = 24;
+/// Errors that no client gets: a test finds the mistake that would cause them.
+const IMPOSSIBLE_ERRORS: [&str; 3] = [
+    "ERR this command needs a shard",
+    "ERR this command is not one of a shard",
+    "ERR this subcommand is not about keys",
+];
+/// Names that several public types share on purpose.
+const SHARED_TYPE_NAMES: &[&str] = &[
+    // One for Linux and one for other systems, of which one is compiled.
+    "Bell",
+    "Readiness",
+    // The two backends of the proxy have types with the same part in each.
+    "Link",
+    "Stage",
+    // A socket, and the type of Redis.
+    "Stream",
+];
+const LEFT_OVERS: [&str; 5] = ["TODO", "FIXME", "todo!(", "unimplemented!(", "dbg!("];
+
+fn layer(folder: &str) -> Option<usize> {
+    LAYERS.iter().position(|row| row.contains(&folder))
+}
+
+/// All Rust files under a folder of the repository, with their text.
+fn sources(folder: &str) -> Vec<(PathBuf, String)> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let (mut waiting, mut found) = (vec![root.join(folder)], Vec::new());
+    while let Some(directory) = waiting.pop() {
+        let Ok(entries) = fs::read_dir(&directory) else { continue };
+        for path in entries.map(|entry| entry.unwrap().path()) {
+            if path.is_dir() {
+                waiting.push(path);
+            } else if path.extension().is_some_and(|ext| ext == "rs") {
+                let text = fs::read_to_string(&path).unwrap();
+                found.push((path.strip_prefix(root).unwrap().to_owned(), text));
+            }
+        }
+    }
+    found
+}
+
+/// The folder of `src/` that a file belongs to; none for `main.rs` and `lib.rs`.
+fn folder_of(path: &Path) -> Option<&str> {
+    let mut parts = path.iter().skip(1);
+    let folder = parts.next()?.to_str()?;
+    (parts.next().is_some() || layer(folder).is_some()).then_some(folder)
+}
+
+/// The top-level folders that a text names through `crate::`, with the lines.
+fn imports(text: &str) -> Vec<(usize, String)> {
+    let mut found = Vec::new();
+    for (start, _) in text.match_indices("crate::") {
+        let is_path = !text[..start].ends_with(|c: char| c.is_alphanumeric() || c == '_' || c == '$');
+        let line = text[..start].matches('\n').count() + 1;
+        let in_comment = text.lines().nth(line - 1).is_some_and(|text| text.trim_start().starts_with("//"));
+        if is_path && !in_comment {
+            let rest = &text[start + "crate::".len()..];
+            found.extend(first_names(rest).into_iter().map(|name| (line, name)));
+        }
+    }
+    found
+}
+
+/// `a::b` gives `a`; `{a::{b, c}, d}` gives `a` and `d`.
+fn first_names(path: &str) -> Vec<String> {
+    let word = |text: &str| text.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect::<String>();
+    let Some(group) = path.strip_prefix('{') else { return vec![word(path)] };
+    let (mut depth, mut names, mut at_start) = (0, Vec::new(), true);
+    for (i, c) in group.char_indices() {
+        match c {
+            '{' => depth += 1,
+            '}' if depth == 0 => break,
+            '}' => depth -= 1,
+            ',' if depth == 0 => at_start = true,
+            c if at_start && c.is_alphabetic() => {
+                names.push(word(&group[i..]));
+                at_start = false;
+            }
+            _ => {}
+        }
+    }
+    names
+}
+
+/// The code of a file without the tests at its end.
+fn without_tests(text: &str) -> &str {
+    let starts_tests = |at: &usize| text[*at..].lines().nth(2).is_some_and(|line| line.ends_with('{'));
+    let end = text.match_indices("\n#[cfg(test)]\nmod ").map(|(at, _)| at).find(starts_tests);
+    &text[..end.unwrap_or(text.len())]
+}
+
+/// Whether a file has nothing but tests.
+fn is_test(path: &Path) -> bool {
+    path.iter().any(|part| ["tests", "tests.rs", "golden"].contains(&part.to_str().unwrap_or_default()))
+}
+
+/// The name of the type that a line defines, if it is public in its folder at least.
+fn public_type(line: &str) -> Option<&str> {
+    let rest = line.strip_prefix("pub")?;
+    let rest = if rest.starts_with('(') { rest.split_once(')')?.1 } else { rest };
+    let (keyword, name) = rest.trim_start().split_once(' ')?;
+    let name = name.split(|c: char| !c.is_alphanumeric() && c != '_').next()?;
+    ["struct", "enum", "trait", "type", "union"].contains(&keyword).then_some(name)
+}
+
+/// The structs of a text that have named fields: the line, the name, how many fields.
+fn structs(text: &str) -> Vec<(usize, &str, usize)> {
+    let (mut found, mut open) = (Vec::new(), None::<(usize, &str, usize, usize)>);
+    for (i, line) in text.lines().enumerate() {
+        let (code, indent) = (line.trim_start(), line.len() - line.trim_start().len());
+        match &mut open {
+            Some((start, name, own, fields)) if indent == *own && code.starts_with('}') => {
+                found.push((*start, *name, *fields));
+                open = None;
+            }
+            Some((_, _, own, fields)) => {
+                let is_field = indent == *own + 4 && !code.starts_with("//") && !code.starts_with('#');
+                *fields += usize::from(is_field && code.contains(": "));
+            }
+            None => {
+                let name =
+                    code.split_once("struct ").filter(|(before, _)| before.is_empty() || before.starts_with("pub"));
+                if let Some((_, name)) = name.filter(|_| code.ends_with('{')) {
+                    let end = name.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(name.len());
+                    open = Some((i + 1, &name[..end], indent, 0));
+                }
+            }
+        }
+    }
+    found
+}
+
+/// The paths of source files that a text names, and of folders where they stand in backticks.
+fn named_paths(text: &str) -> Vec<&str> {
+    let is_of_path = |c: char| c.is_alphanumeric() || "_-./".contains(c);
+    let words = text.split(|c: char| !is_of_path(c)).map(|word| word.trim_end_matches('.'));
+    let files = words.filter(|word| word.ends_with(".rs") && word.len() > 3);
+    let folders = text.split('`').skip(1).step_by(2);
+    let folders =
+        folders.filter(|span| span.ends_with('/') && !span.starts_with(['/', '.']) && span.chars().all(is_of_path));
+    files.chain(folders).collect()
+}
+
+/// The pages of the documentation, with their text.
+fn pages() -> Vec<(PathBuf, String)> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut paths = vec![root.join("README.md")];
+    for folder in ["docs", "docs/alerts", "docs/internals"] {
+        let entries = fs::read_dir(root.join(folder)).unwrap().map(|entry| entry.unwrap().path());
+        paths.extend(entries.filter(|path| path.extension().is_some_and(|ext| ext == "md")));
+    }
+    let read = |path: PathBuf| (path.strip_prefix(root).unwrap().to_owned(), fs::read_to_string(&path).unwrap());
+    paths.into_iter().map(read).collect()
+}
+
+/// How the errors for clients begin that a text of code has: the line, and as much as is fixed.
+fn errors(text: &str) -> Vec<(usize, &str)> {
+    let mut found = Vec::new();
+    for code in ERROR_CODES {
+        for (at, _) in text.match_indices(&format!("\"{code} ")) {
+            let error = &text[at + 1..];
+            let fixed = &error[..error.find(['"', '{', '\\', '\'']).unwrap_or(error.len())];
+            if fixed.len() > code.len() + 4 {
+                found.push((text[..at].matches('\n').count() + 1, fixed));
+            }
+        }
+    }
+    found
+}
+
+fn complain(what: &[String]) {
+    assert!(what.is_empty(), "\n{}\n", what.join("\n"));
+}
+
+#[test]
+fn imports_go_down_only() {
+    let mut wrong = Vec::new();
+    for (path, text) in sources("src") {
+        let Some(folder) = folder_of(&path) else { continue };
+        let Some(own) = layer(folder) else {
+            wrong.push(format!("{}: the folder `{folder}` has no layer in tests/architecture.rs", path.display()));
+            continue;
+        };
+        for (line, name) in imports(&text) {
+            if name != folder && layer(&name).is_none_or(|other| other <= own) {
+                wrong.push(format!("{}:{line}: `{folder}` may not import `{name}`", path.display()));
+            }
+        }
+    }
+    complain(&wrong);
+}
+
+#[test]
+fn imports_are_found_in_all_their_forms() {
+    let text = "use crate::net::Clock;\nuse crate::{proxy::{a, b}, cli};\n// crate::none\nlet x = crate::node::run($crate::x);\n";
+    let found: Vec<_> = imports(text).into_iter().map(|(line, name)| format!("{line} {name}")).collect();
+    assert_eq!(found, ["1 net", "2 proxy", "2 cli", "4 node"]);
+    assert_eq!(folder_of(Path::new("src/net/clock.rs")), Some("net"));
+    assert_eq!(folder_of(Path::new("src/main.rs")), None);
+}
+
+#[test]
+fn only_net_and_disk_ask_which_system_it_is() {
+    let signs = ["target_os", "\"/proc/", "os::linux", "epoll_", "inotify"];
+    let mut wrong = Vec::new();
+    for (path, text) in sources("src") {
+        let is_seam =
+            path.starts_with("src/net") || path.starts_with("src/storage/disk") || path.ends_with("storage/disk.rs");
+        for (i, line) in text.lines().enumerate().filter(|(_, line)| !is_seam && !line.trim_start().starts_with("//")) {
+            if let Some(sign) = signs.iter().find(|sign| line.contains(*sign)) {
+                wrong.push(format!("{}:{}: `{sign}` belongs into `net` or `storage/disk`", path.display(), i + 1));
+            }
+        }
+    }
+    complain(&wrong);
+}
+
+#[test]
+fn names_say_something() {
+    let mut wrong = Vec::new();
+    for (path, _) in sources("src").into_iter().chain(sources("tests")) {
+        let named = |part: &std::ffi::OsStr| {
+            let part = part.to_str().unwrap_or_default();
+            FORBIDDEN_NAMES.contains(&part.trim_end_matches(".rs"))
+        };
+        if path.iter().any(named) {
+            wrong.push(format!("{}: a name that says nothing", path.display()));
+        }
+    }
+    complain(&wrong);
+}
+
+#[test]
+fn files_say_why_they_exist_and_can_be_read_at_once() {
+    let mut wrong = Vec::new();
+    for (path, text) in sources("src") {
+        let path = path.display();
+        if !text.starts_with("//!") {
+            wrong.push(format!("{path}:1: the file does not open with `//!`"));
+        }
+        let code = without_tests(&text).lines().count();
+        if code > FILE_LINES_MAX {
+            wrong.push(format!("{path}: {code} lines of code; {FILE_LINES_MAX} are the most"));
+        }
+        for (i, line) in text.lines().enumerate() {
+            if let Some(left) = LEFT_OVERS.iter().find(|left| line.contains(*left)) {
+                wrong.push(format!("{path}:{}: `{left}` is left over", i + 1));
+            }
+        }
+    }
+    complain(&wrong);
+}
+
+#[test]
+fn a_public_type_has_a_name_of_its_own() {
+    let mut places: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for (path, text) in sources("src").into_iter().filter(|(path, _)| !is_test(path)) {
+        for (i, line) in without_tests(&text).lines().enumerate() {
+            if let Some(name) = public_type(line) {
+                places.entry(name.to_owned()).or_default().push(format!("{}:{}", path.display(), i + 1));
+            }
+        }
+    }
+    let is_known = |name: &str| SHARED_TYPE_NAMES.contains(&name);
+    let shared = places.iter().filter(|(name, places)| places.len() > 1 && !is_known(name));
+    complain(&shared.map(|(name, places)| format!("{}: types called `{name}`", places.join(", "))).collect::<Vec<_>>());
+}
+
+#[test]
+fn structs_have_few_fields() {
+    let mut wrong = Vec::new();
+    for (path, text) in sources("src") {
+        for (line, name, fields) in structs(without_tests(&text)) {
+            let most = FIELDS_MAX_OF.iter().find(|(known, _)| *known == name).map_or(FIELDS_MAX, |(_, most)| *most);
+            if fields > most {
+                wrong.push(format!("{}:{line}: `{name}` has {fields} fields; {most} are the most", path.display()));
+            }
+        }
+    }
+    complain(&wrong);
+}
+
+#[test]
+fn types_and_fields_are_found_in_all_their_forms() {
+    let lines = [
+        "pub struct A<T> {",
+        "pub(super) enum B {",
+        "pub type C = u8;",
+        "struct D;",
+        "pub fn e() {}",
+        "    pub struct F;",
+    ];
+    assert_eq!(lines.map(public_type), [Some("A"), Some("B"), Some("C"), None, None, None]);
+    let text = "struct A {\n    a: u8,\n    // b: no\n    pub c: Vec<[u8; 2]>,\n}\nstruct B;\npub struct C<T> {\n    d: T,\n}\n";
+    assert_eq!(structs(text), [(1, "A", 2), (7, "C", 1)]);
+    let text = "a\n#[cfg(test)]\nmod tests;\nb\n#[cfg(test)]\nmod more {\nc\n}\n";
+    assert_eq!(without_tests(text), "a\n#[cfg(test)]\nmod tests;\nb");
+}
+
+#[test]
+fn paths_that_are_named_exist() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let code = ["src", "tests", "benches"].map(sources).concat();
+    let mut known = BTreeSet::new();
+    for (path, _) in &code {
+        known.extend(path.ancestors().map(|path| format!("/{}", path.display())));
+    }
+    let mut texts = pages();
+    let comments = |text: &str| {
+        text.lines().map(|line| line.split_once("//").map_or("", |line| line.1)).collect::<Vec<_>>().join("\n")
+    };
+    texts.extend(code.iter().map(|(path, text)| (path.clone(), comments(text))));
+    let mut wrong = Vec::new();
+    for (page, text) in &texts {
+        for (i, line) in text.lines().enumerate() {
+            for path in named_paths(line) {
+                let end = format!("/{}", path.trim_start_matches("../").trim_end_matches('/'));
+                if !known.iter().any(|known| known.ends_with(&end)) && !root.join(path).exists() {
+                    wrong.push(format!("{}:{}: there is no `{path}`", page.display(), i + 1));
+                }
+            }
+        }
+    }
+    complain(&wrong);
+}
+
+#[test]
+fn every_error_for_clients_has_its_line() {
+    let documented: String = pages().into_iter().map(|(_, text)| text).collect();
+    let mut missing = Vec::new();
+    for (path, text) in sources("src").into_iter().filter(|(path, _)| !is_test(path)) {
+        for (line, error) in errors(without_tests(&text)) {
+            let start: String = error.chars().take(ERROR_START_CHARS).collect();
+            if !documented.contains(start.trim_end())
+                && !IMPOSSIBLE_ERRORS.iter().any(|known| known.starts_with(&start))
+            {
+                missing.push(format!("{}:{line}: `{error}...` is not in docs/errors.md", path.display()));
+            }
+        }
+    }
+    complain(&missing);
+}

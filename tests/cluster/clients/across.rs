@@ -1,0 +1,105 @@
+//! Commands, transactions, scripts and waits over keys of two shards that share no node, and locks of a shard that is gone.
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use redis::{Connection, FromRedisValue, RedisResult, cmd};
+use serde_json::Value;
+
+use crate::support::{Cluster, Stop, until};
+
+fn ask<T: FromRedisValue>(connection: &mut Connection, line: &str) -> T {
+    let words: Vec<&str> = line.split(' ').collect();
+    cmd(words[0]).arg(&words[1..]).query(connection).unwrap_or_else(|error| panic!("{line}: {error}"))
+}
+
+fn key_of(cluster: &Cluster, shard: &str) -> String {
+    let place = |key: &str| serde_json::from_slice::<Value>(&cluster.run(&["where", key, "--json"]).stdout).unwrap();
+    (0..).map(|number| format!("k{number}")).find(|key| place(key)["shard"] == shard).unwrap()
+}
+
+fn transfer(connection: &mut Connection, from: &str, to: &str) -> RedisResult<Option<(i64, i64)>> {
+    redis::pipe().atomic().decr(from, 1).incr(to, 1).query(connection)
+}
+
+#[test]
+fn two_shards_are_one_server() {
+    let cluster = Cluster::start(2, &[&[1], &[2]], &[]);
+    let (a, b) = (key_of(&cluster, "a"), key_of(&cluster, "b"));
+    let (client, other) = (&mut cluster.connect(), &mut cluster.connect());
+    assert_eq!(transfer(client, &a, &b).unwrap(), Some((-1, 1)));
+    ask::<()>(client, &format!("WATCH {a} {b}"));
+    assert_eq!(ask::<i64>(other, &format!("INCR {b}")), 2);
+    assert_eq!(transfer(client, &a, &b).unwrap(), None);
+    let script = "return redis.call('incr', KEYS[1]) + redis.call('incr', ARGV[1])";
+    assert_eq!(cmd("EVAL").arg(script).arg(1).arg(&a).arg(&b).query::<i64>(client).unwrap(), 3);
+    ask::<()>(client, &format!("EXPIRE {b} 900"));
+    ask::<()>(client, &format!("RENAME {b} {a}"));
+    assert_eq!(ask::<(Option<i64>, Option<i64>)>(other, &format!("MGET {a} {b}")), (Some(3), None));
+    assert!((800..=900).contains(&ask::<i64>(other, &format!("TTL {a}"))));
+    ask::<()>(client, &format!("DEL {a}"));
+
+    assert_eq!(ask::<Option<(String, String)>>(client, &format!("BLPOP {a} {b} 0.01")), None);
+    let waits = [
+        (format!("BLPOP {a} {b} 0"), format!("RPUSH {b} job")),
+        (format!("BLMOVE {a} {b} LEFT LEFT 0"), format!("RPUSH {a} job")),
+        (format!("XREAD BLOCK 0 STREAMS {{{a}}}s {{{b}}}s $ $"), format!("XADD {{{b}}}s * job 1")),
+    ];
+    for (wait, push) in waits {
+        std::thread::scope(|scope| {
+            let blocked = scope.spawn(|| ask::<redis::Value>(client, &wait));
+            until("it listens", || {
+                let listeners = |shard| cluster.shard(shard)["clients_blocked"].as_u64();
+                (listeners("a") == Some(1)).then_some(()).ok_or_else(String::new)
+            });
+            ask::<()>(other, &push);
+            assert!(format!("{:?}", blocked.join().unwrap()).contains("job"), "{wait}");
+        });
+        until("nobody listens", || (cluster.shard("a")["clients_blocked"] == 0).then_some(()).ok_or_else(String::new));
+    }
+    assert_eq!(ask::<Vec<String>>(other, &format!("LRANGE {b} 0 -1")), ["job"]);
+    cluster.end();
+}
+
+#[test]
+fn the_locks_of_a_lost_shard_are_shown_and_ended() {
+    let mut cluster = Cluster::start(4, &[&[4], &[1, 2, 3]], &[]);
+    let (a, b) = (key_of(&cluster, "a"), key_of(&cluster, "b"));
+    let said = |cluster: &Cluster, args: &[&str]| {
+        let output = cluster.run(args);
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    };
+    assert!(said(&cluster, &["release-locks", "a"]).contains("refused: node n4 leads shard a"));
+    assert!(said(&cluster, &["release-locks", "z"]).contains("there is no shard `z`"));
+    ask::<()>(&mut cluster.connect(), &format!("SET {b} 0"));
+    let stopped = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        let _stop = Stop(&stopped);
+        for mut client in [cluster.connect(), cluster.connect()] {
+            let (a, b, stopped) = (&a, &b, &stopped);
+            scope.spawn(move || while !stopped.load(Relaxed) && transfer(&mut client, a, b).is_ok() {});
+        }
+        until("the coordinator stands still with a lock", || {
+            cluster.nodes["n4"].signal("STOP");
+            // Its silence takes a second to be found.
+            cluster.status();
+            let status = said(&cluster, &["status"]);
+            if status.contains("shard b: 1 slot locked for") {
+                assert!(status.contains("by transactions of shard a, which has no leader"), "{status}");
+                return Ok(());
+            }
+            cluster.nodes["n4"].signal("CONT");
+            Err(status)
+        });
+        cluster.nodes.get_mut("n4").unwrap().kill();
+        let released = said(&cluster, &["release-locks", "a"]);
+        assert!(released.contains("shard b: 1 slot released") && released.contains(&b), "{released}");
+        assert!(ask::<i64>(&mut cluster.connect(), &format!("INCR {b}")) > 0);
+        cluster.proxies[0].kill();
+    });
+    ["n1", "n2"].iter().for_each(|node| cluster.nodes.get_mut(*node).unwrap().kill());
+    until("a shard that cannot be asked is named", || {
+        let released = said(&cluster, &["release-locks", "a"]);
+        released.contains("may still have locks: b").then_some(()).ok_or(released)
+    });
+    cluster.abandon();
+}

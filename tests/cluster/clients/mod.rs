@@ -1,0 +1,21 @@
+//! What clients see: commands, protocols, users and limits.
+
+mod across;
+mod beanstalk;
+mod blocking;
+mod commands;
+mod databases;
+mod eviction;
+mod memcached;
+mod memcached_access;
+mod memory;
+mod messages;
+mod monitor;
+mod pipelines;
+mod plain;
+mod scripts;
+mod streams;
+mod tasks;
+mod transactions;
+mod users;
+mod values;

@@ -1,0 +1,102 @@
+//! A cluster whose nodes, proxy and operator are all 200 ms of round trip apart.
+
+use std::io::{Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::mpsc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use redis::{Connection, FromRedisValue, Value, cmd};
+
+use crate::support::{Cluster, config_text, free_ports, program, until};
+
+const ROUND_TRIP: Duration = Duration::from_millis(200);
+
+/// Passes connections from one port to another, with half a round trip of delay in each direction.
+fn relay(from: u16, to: u16) {
+    let listener = TcpListener::bind(("127.0.0.1", from)).unwrap();
+    thread::spawn(move || {
+        for caller in listener.incoming().flatten() {
+            let Ok(node) = TcpStream::connect(("127.0.0.1", to)) else { continue };
+            // The first bytes also wait for the round trip that TCP's handshake would take.
+            delay(caller.try_clone().unwrap(), node.try_clone().unwrap(), Instant::now() + ROUND_TRIP);
+            delay(node, caller, Instant::now());
+        }
+    });
+}
+
+fn delay(mut from: TcpStream, mut to: TcpStream, open_at: Instant) {
+    let (sender, on_way) = mpsc::channel();
+    to.set_nodelay(true).unwrap();
+    thread::spawn(move || {
+        let mut buffer = vec![0; 64 << 10];
+        while let Ok(count @ 1..) = from.read(&mut buffer) {
+            if sender.send((Instant::now().max(open_at) + ROUND_TRIP / 2, buffer[..count].to_vec())).is_err() {
+                return;
+            }
+        }
+    });
+    thread::spawn(move || {
+        for (arrival, bytes) in on_way {
+            thread::sleep(arrival.saturating_duration_since(Instant::now()));
+            if to.write_all(&bytes).is_err() {
+                break;
+            }
+        }
+        let _ = to.shutdown(Shutdown::Both);
+    });
+}
+
+fn ask<T: FromRedisValue>(connection: &mut Connection, line: &str) -> T {
+    let words: Vec<&str> = line.split(' ').collect();
+    cmd(words[0]).arg(&words[1..]).query(connection).unwrap_or_else(|error| panic!("{line}: {error}"))
+}
+
+/// Shards `a` and `b` on three nodes, each of which is reached through a relay.
+fn start_far() -> Cluster {
+    let (public, own) = (free_ports(3), free_ports(3));
+    let mut cluster = Cluster::before_init(program(), 0, &config_text(1, &public, &[&[1, 2, 3], &[2, 3, 1]]), &[]);
+    for (number, (public, own)) in (1..).zip(public.into_iter().zip(own)) {
+        cluster.start_node_with(&format!("n{number}"), &format!("--listen=127.0.0.1:{own}"));
+        relay(public, own);
+    }
+    cluster.init();
+    cluster.start_proxy(&[]);
+    cluster
+}
+
+#[test]
+fn clients_and_operators_are_served_over_long_links() {
+    let cluster = start_far();
+    let client = &mut cluster.connect();
+    let keys = "k1 k2 k3 k4 k5 k6";
+    until("a leader of each shard", || cmd("DBSIZE").exec(client).map_err(|error| error.to_string()));
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            let popped: (String, String) = ask(&mut cluster.connect(), "BLPOP l1 l2 l3 l4 l5 l6 15");
+            assert_eq!(popped, ("l4".to_owned(), "job".to_owned()));
+        });
+        scope.spawn(|| {
+            let (listener, publisher) = (&mut cluster.connect(), &mut cluster.connect());
+            let mut subscription = listener.as_pubsub();
+            subscription.subscribe("news").unwrap();
+            assert_eq!(ask::<u64>(publisher, "PUBLISH news far"), 1);
+            assert_eq!(subscription.get_message().unwrap().get_payload_bytes(), b"far");
+            ask::<Value>(publisher, "RPUSH l4 job");
+        });
+        assert_eq!(ask::<u64>(client, "MSETNX k1 1 k2 1 k3 1 k4 1 k5 1 k6 1"), 1);
+        let script = "return(redis.call('incr',KEYS[1])+redis.call('incr',KEYS[6]))";
+        assert_eq!(ask::<u64>(client, &format!("EVAL {script} 6 {keys}")), 4);
+        assert_eq!(ask::<Vec<u64>>(client, &format!("MGET {keys}")), [2, 1, 1, 1, 1, 2]);
+    });
+    let file = cluster.dir.path().join("far.rdb");
+    thread::scope(|scope| {
+        scope.spawn(|| cluster.await_health());
+        let output = cluster.run(&["export", file.to_str().unwrap(), "--json"]);
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        assert_eq!(serde_json::from_slice::<serde_json::Value>(&output.stdout).unwrap()["keys"], 6);
+        let info: String = ask(client, "INFO keyspace");
+        assert!(info.contains("db0:keys=6,"), "{info}");
+    });
+    cluster.end();
+}

@@ -1,0 +1,11 @@
+//! Processes that die, hang, lose their disks or are far apart.
+
+mod catch_up;
+mod damage;
+mod distance;
+mod failover;
+mod once;
+mod reads;
+mod rebuild;
+mod restarts;
+mod surroundings;

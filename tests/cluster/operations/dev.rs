@@ -1,0 +1,114 @@
+//! `pontoon dev`, as a new user runs it.
+
+use std::path::Path;
+
+use crate::support::{Cluster, Process, config_text, free_ports, pontoon, printed, until, verify};
+
+fn start(dir: &Path, port: u16) -> Result<Process, String> {
+    let (data, listen) = (dir.join("data"), format!("127.0.0.1:{port}"));
+    let log = dir.join(format!("log-{port}-{}", std::fs::read_dir(dir).unwrap().count()));
+    Process::start(&["dev", "--data", data.to_str().unwrap(), "--listen", &listen], &log)
+}
+
+fn connect(process: &Process) -> redis::Connection {
+    let client = redis::Client::open(format!("redis://{}/", process.address)).unwrap();
+    until("a connection", || client.get_connection().map_err(|e| e.to_string()))
+}
+
+#[test]
+fn it_keeps_its_data_over_a_polite_end_and_over_a_rude_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let port = free_ports(1)[0];
+    for round in 0..3 {
+        let mut process = start(dir.path(), port).unwrap();
+        let mut connection = connect(&process);
+        for old in 0..round {
+            let found: i64 = redis::cmd("GET").arg(format!("round{old}")).query(&mut connection).unwrap();
+            assert_eq!(found, old);
+        }
+        redis::cmd("SET").arg(format!("round{round}")).arg(round).query::<String>(&mut connection).unwrap();
+        verify(&dir.path().join("data/shards.toml"));
+        if round == 0 {
+            process.signal("INT");
+            assert_eq!(process.wait(), Some(0));
+        } else {
+            process.kill();
+        }
+    }
+}
+
+#[test]
+fn nothing_comes_before_or_after_its_summary() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = dir.path().join("log");
+    let (data, listen) = (dir.path().join("data"), format!("127.0.0.1:{}", free_ports(1)[0]));
+    let mut process = Process::start(&["dev", "--data", data.to_str().unwrap(), "--listen", &listen], &log).unwrap();
+    redis::cmd("SET").arg("hello").arg("world").exec(&mut connect(&process)).unwrap();
+    process.signal("TERM");
+    assert_eq!(process.wait(), Some(0));
+    assert_eq!(std::fs::read_to_string(&log).unwrap(), "");
+}
+
+#[test]
+fn what_stands_in_its_way_is_one_clear_error() {
+    let dir = tempfile::tempdir().unwrap();
+    let ports = free_ports(2);
+    let running = start(dir.path(), ports[0]).unwrap();
+    let error = start(dir.path(), ports[0]).err().expect("the port is taken");
+    assert!(error.contains("exit status: 1") && error.contains(&format!("127.0.0.1:{}", ports[0])), "{error}");
+    let error = start(dir.path(), ports[1]).err().expect("the directory is taken");
+    assert!(error.contains("exit status: 1") && error.contains("data"), "{error}");
+    drop(running);
+    let foreign = tempfile::tempdir().unwrap();
+    std::fs::create_dir(foreign.path().join("data")).unwrap();
+    std::fs::write(foreign.path().join("data/thesis.txt"), "precious").unwrap();
+    let error = start(foreign.path(), ports[1]).err().expect("the directory is somebody else's");
+    assert!(error.contains("exit status: 1"), "{error}");
+    let left: Vec<_> = std::fs::read_dir(foreign.path().join("data")).unwrap().collect();
+    assert_eq!(left.len(), 1, "nothing was added");
+    let mut unwritable = pontoon();
+    unwritable.args(["dev", "--data", "/proc/nowhere", "--listen"]).arg(format!("127.0.0.1:{}", ports[1]));
+    let output = unwritable.output().unwrap();
+    assert_eq!(output.status.code(), Some(1));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("/proc/nowhere"));
+}
+
+#[test]
+fn commands_that_only_look_find_it_from_the_same_directory() {
+    let dir = tempfile::tempdir().unwrap();
+    let run = |args: &[&str]| {
+        let output = pontoon().args(args).current_dir(&dir).output().unwrap();
+        (output.status.success(), printed(&output))
+    };
+    let mut command = pontoon();
+    command.args(["dev", "--replicas", "1", "--listen", "127.0.0.1:0"]).current_dir(&dir);
+    let mut dev = Process::start_command(&mut command, &dir.path().join("log")).unwrap();
+    let notice = "showing the cluster of `pontoon dev` (--config ./pontoon-data/shards.toml)";
+    let (is_shown, text) = run(&["status"]);
+    assert!(is_shown && text.contains(&format!("there is no shards.toml: {notice}")), "{text}");
+
+    let own = dir.path().join("shards.toml");
+    std::fs::write(&own, config_text(1, &free_ports(1), &[&[1]])).unwrap();
+    for args in [&["status"][..], &["status", "--watch", "--until-settled"], &["where", "key"]] {
+        let (is_shown, text) = run(args);
+        assert!(is_shown && text.contains(&format!("no node of shards.toml answers: {notice}")), "{args:?}: {text}");
+    }
+    let json = pontoon().args(["status", "--json"]).current_dir(&dir).output().unwrap().stdout;
+    assert_eq!(serde_json::from_slice::<serde_json::Value>(&json).unwrap()["shards"][1]["name"], "b");
+    // Not for a file that was named, and not for a command that checks or changes something.
+    for args in
+        [&["status", "--config", "shards.toml"][..], &["verify"], &["evict-leaders", "n1", "--timeout-ms", "100"]]
+    {
+        let (is_done, text) = run(args);
+        assert!(!is_done && !text.contains(notice), "{args:?}: {text}");
+    }
+
+    let other = Cluster::start(1, &[&[1]], &[]);
+    std::fs::copy(other.config(), &own).unwrap();
+    let (is_shown, text) = run(&["status"]);
+    assert!(is_shown && !text.contains(notice), "the directory's own cluster comes first: {text}");
+    other.end();
+    dev.kill();
+    let (is_shown, text) = run(&["status"]);
+    assert!(!is_shown && !text.contains(notice), "{text}");
+}

@@ -1,0 +1,17 @@
+//! What operators do: commands, edits of `shards.toml`, the dashboard.
+
+mod addresses;
+mod balance;
+mod cli;
+mod cores;
+mod dashboard;
+mod dev;
+mod files;
+mod load;
+mod members;
+mod problems;
+mod reload;
+mod secret;
+mod startup;
+mod verify;
+mod watcher;

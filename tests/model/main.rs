@@ -1,0 +1,13 @@
+//! Tests of pure logic against models and known answers: the catalog, `shards.toml`, parsers, and the history checkers themselves.
+//!
+//! The simulation and the campaign include `checkers/` and `workers.rs` from here.
+
+mod catalog;
+mod catalog_edits;
+mod checkers;
+mod known_bad;
+mod known_bad_random;
+mod memcached_parser;
+mod memcached_requests;
+mod shards_toml;
+mod spread;

@@ -1,0 +1,133 @@
+//! Imports under a random load, in which processes are killed. In the end both sides are equal, so no `INCR` or `RPUSH` was executed twice.
+//!
+//! `PONTOON_IMPORT_RUNS=20` makes more runs than one, from the seed `PONTOON_IMPORT_SEED` on. The seed chooses the load and the victims; the
+//! moments are the machine's.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use rand::rngs::StdRng;
+use rand::seq::SliceRandom;
+use rand::{Rng, SeedableRng};
+
+use super::fixture::{Importer, assert_equal, await_answer, command, contents, say};
+use crate::support::{Cluster, Process, RedisServer, Stop, free_ports, until};
+
+#[derive(Clone, Copy, Debug)]
+enum Victim {
+    Node,
+    Proxy,
+    Importer,
+    RedisServer,
+    /// Only the source's connection to the importer.
+    Link,
+}
+
+#[test]
+fn whoever_is_killed_both_sides_end_equal() {
+    let number = |name, default| std::env::var(name).map_or(default, |text| text.parse::<u64>().unwrap());
+    let first = number("PONTOON_IMPORT_SEED", 1);
+    (first..first + number("PONTOON_IMPORT_RUNS", 1)).for_each(run);
+}
+
+fn run(seed: u64) {
+    let mut random = StdRng::seed_from_u64(seed);
+    let mut victims =
+        [Victim::Node, Victim::Proxy, Victim::Importer, Victim::Importer, Victim::RedisServer, Victim::Link];
+    victims.shuffle(&mut random);
+    println!("PONTOON_IMPORT_SEED={seed}: {victims:?}");
+    let mut cluster = Cluster::start(3, &[&[1, 2, 3], &[1, 2, 3]], &[]);
+    let diskless = if random.random() { "yes" } else { "no" };
+    let mut source = RedisServer::configured(&format!("appendonly yes\nrepl-diskless-sync {diskless}"));
+    let mut theirs = source.connect();
+    (0..1000).for_each(|number| say(&mut theirs, &format!("SET old{number} {number}")));
+    let (address, config, log) =
+        (format!("127.0.0.1:{}", free_ports(1)[0]), cluster.config(), cluster.dir.path().join("to.log"));
+    let proxy_args =
+        ["proxy", "--config", config.to_str().unwrap(), "--listen", &address, "--deadline-ms", "700", "--workers", "1"];
+    let mut proxy = Process::start(&proxy_args, &log).unwrap();
+    let (url, line) = (source.url(), format!("{} --to {address} --settle-ms 1500 --json", source.url()));
+    let (mut importer, mut ours) = (Importer::start(&cluster, &line), cluster.connect());
+    let (stop, rounds) = (AtomicBool::new(false), AtomicU64::new(0));
+    std::thread::scope(|scope| {
+        let _stop = Stop(&stop);
+        scope.spawn(|| load(&url, seed, &rounds, &stop));
+        for (number, victim) in victims.into_iter().enumerate() {
+            // Mostly the import has recovered, so that a blow finds commands on their way.
+            if random.random_ratio(2, 3) {
+                say(&mut source.connect(), &format!("SELECT 2; SET mark {number}"));
+                say(&mut ours, "SELECT 2");
+                await_answer(&mut ours, "GET mark", &number.to_string(), &importer);
+            }
+            let enough = rounds.load(Relaxed) + random.random_range(1..20);
+            until("some load", || if rounds.load(Relaxed) >= enough { Ok(()) } else { Err(String::new()) });
+            assert!(importer.is_running(), "{}", importer.said());
+            match victim {
+                Victim::Node => {
+                    let name = cluster.leader(["a", "b"][random.random_range(0..2)]);
+                    cluster.nodes.remove(&name).unwrap().kill();
+                    cluster.start_node(&name);
+                }
+                Victim::Proxy => {
+                    proxy.kill();
+                    proxy = Process::start(&proxy_args, &log).unwrap();
+                }
+                Victim::Importer => {
+                    importer.kill();
+                    importer = Importer::start(&cluster, &line);
+                }
+                Victim::RedisServer => source.restart(),
+                Victim::Link => say(&mut source.connect(), "CLIENT KILL TYPE slave"),
+            }
+        }
+        importer.kill();
+        Importer::start(&cluster, &format!("{line} --switch --compare")).ends(0, "\"switched\"");
+    });
+    // `SORT` counts as a write.
+    say(&mut source.connect(), "CONFIG SET min-slaves-to-write 0");
+    assert_equal(&contents(&mut source.connect(), 0..3), &contents(&mut ours, 0..3));
+    cluster.end();
+}
+
+/// Writes until it is told to stop, whether the source is there or not.
+fn load(url: &str, seed: u64, rounds: &AtomicU64, stop: &AtomicBool) {
+    let (mut random, client, mut connection) = (StdRng::seed_from_u64(!seed), redis::Client::open(url).unwrap(), None);
+    while !stop.load(Relaxed) {
+        let mut pipe = redis::pipe();
+        for _ in 0..10 {
+            for line in write(&mut random).split("; ") {
+                pipe.add_command(command(line));
+            }
+        }
+        connection = connection.or_else(|| client.get_connection().ok());
+        if connection.as_mut().is_some_and(|it| pipe.exec(it).is_err_and(|error| error.is_io_error())) {
+            connection = None;
+        }
+        rounds.fetch_add(1, Relaxed);
+        // The pace that a debug build follows on a busy machine.
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+fn write(random: &mut StdRng) -> String {
+    let (a, b, value) = (random.random_range(0..20), random.random_range(0..20), random.random_range(0..1000));
+    match random.random_range(0..100) {
+        0..30 => format!("INCR count{a}"),
+        30..45 => format!("RPUSH list{a} {value}"),
+        45..50 => format!("RPOPLPUSH list{a} list{b}"),
+        50..55 => format!("RPUSH {{t}}{a} {value}; RPOPLPUSH {{t}}{a} {{t}}{b}"),
+        55..60 => format!("SADD set{a} {value}; SPOP set{b}; SADD set{a} {b}"),
+        60..62 => format!("SUNIONSTORE union{a} set{a} set{b}"),
+        62..68 => format!("HINCRBY hash{a} f{} 1", b % 3),
+        68..74 => format!("ZINCRBY zset{a} 1 {b}"),
+        74..78 => format!("XADD stream{a} * f {value}"),
+        78..82 => format!("MULTI; APPEND text{a} {b}; INCR count{b}; EXEC"),
+        82..86 => format!("MULTI; SET session{a} 1 PX 200; INCR session{a}; EXPIRE session{a} 100000; EXEC"),
+        86..89 => format!("MSET old{value} {a} old{b} {a}; DEL old{a} text{b}"),
+        89..91 => format!("RENAME old{value} new{a}"),
+        91..93 => format!("MOVE old{value} 1"),
+        93..99 => format!("SELECT 1; INCR count{a}; RPUSH list{a} {b}; RPOPLPUSH list{a} list{b}; SELECT 0"),
+        _ if a < 4 => "SELECT 1; FLUSHDB; SELECT 0".to_owned(),
+        _ => format!("EVAL return(redis.call('incr',KEYS[1])) 1 count{a}"),
+    }
+}

@@ -1,0 +1,37 @@
+//! The harness of all tests that run real processes. Each test program includes it as a module.
+//!
+//! `certificates` and [`RedisServer`] need other programs, so only the second tier uses them.
+
+#![allow(dead_code, unused_imports, reason = "no test program needs all of it")]
+
+pub mod access;
+mod admin;
+pub mod beanstalk;
+pub mod certificates;
+pub mod cli;
+mod cluster;
+mod config;
+pub mod dashboard;
+pub mod fake_cluster;
+mod load;
+mod machine;
+pub mod memcached;
+mod process;
+mod redis_server;
+pub mod resp;
+mod wait;
+
+pub use admin::{await_unready, metric, metrics, probe};
+pub use cluster::{Cluster, await_rebuilt, connect, newest, replica, verify, wipe};
+pub use config::{ConfigFile, NO_BALANCE, config_text, free_ports};
+pub use load::{check_all, under_load, while_counting, write_during};
+pub use machine::Alone;
+pub use process::{Process, pontoon, printed, program};
+pub use redis_server::RedisServer;
+pub use wait::{PATIENCE, Stop, await_text, until, until_true, until_within};
+
+/// A setting from the environment, such as `PONTOON_SEED`.
+pub fn setting<T: std::str::FromStr>(name: &str) -> Option<T> {
+    let text = std::env::var(name).ok()?;
+    Some(text.parse().unwrap_or_else(|_| panic!("{name}={text} is not a number")))
+}

@@ -1,0 +1,58 @@
+//! Waiting for conditions. No test sleeps and hopes: it polls, and fails with what it saw last.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+/// How long a cluster may take for what it promises to do by itself.
+pub const PATIENCE: Duration = Duration::from_secs(30);
+
+/// Polls until `look` succeeds.
+#[track_caller]
+pub fn until<T>(what: &str, look: impl FnMut() -> Result<T, String>) -> T {
+    match until_within(PATIENCE, what, look) {
+        Ok(found) => found,
+        Err(error) => panic!("{error}"),
+    }
+}
+
+/// Polls until a condition holds.
+#[track_caller]
+pub fn until_true(what: &str, mut condition: impl FnMut() -> bool) {
+    until(what, || condition().then_some(()).ok_or_else(|| "false".to_owned()));
+}
+
+/// Polls until a text contains all of these parts, and returns it.
+#[track_caller]
+pub fn await_text(wanted: &[&str], mut text: impl FnMut() -> String) -> String {
+    until(&format!("{wanted:?}"), || {
+        let text = text();
+        if wanted.iter().all(|part| text.contains(part)) { Ok(text) } else { Err(text) }
+    })
+}
+
+/// Polls until `look` succeeds, or returns an error after `patience`.
+pub fn until_within<T>(
+    patience: Duration,
+    what: &str,
+    mut look: impl FnMut() -> Result<T, String>,
+) -> Result<T, String> {
+    let began = Instant::now();
+    loop {
+        match look() {
+            Ok(found) => return Ok(found),
+            Err(seen) if began.elapsed() > patience => {
+                return Err(format!("{what}: not after {patience:?}; last: {seen}"));
+            }
+            Err(_) => std::thread::sleep(Duration::from_millis(20)),
+        }
+    }
+}
+
+/// Tells threads to stop when it goes, also by a panic: the scope that they are in waits for them.
+pub struct Stop<'a>(pub &'a AtomicBool);
+
+impl Drop for Stop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,136 @@
+//! The Debian package, from its installation to its purge, with the steps of `docs/install.md`.
+
+use std::fs;
+use std::os::unix::net::UnixDatagram;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use super::{Running, log_in, on_own_machine, package, sh};
+use crate::support::{PATIENCE, await_unready, probe, until};
+
+/// A unit that runs, and what it tells systemd.
+struct Unit {
+    process: Running,
+    told: UnixDatagram,
+}
+
+impl Unit {
+    /// As `systemctl start`: returns when the process says so.
+    fn start(name: &str) -> Self {
+        let (file, instance) =
+            name.split_once('@').map_or((name.to_owned(), ""), |(file, it)| (format!("{file}@"), it));
+        let text = fs::read_to_string(format!("/lib/systemd/system/{file}.service")).unwrap();
+        let text = text.replace("%i", instance).replace("%H", "machine");
+        let all = |key: &'static str| text.lines().filter_map(move |line| line.strip_prefix(key)?.strip_prefix('='));
+        let one = |key| all(key).next_back().unwrap_or_else(|| panic!("{name} has no {key}"));
+        assert_eq!(one("Type"), "notify");
+        let (user, socket) = (one("User"), format!("/run/{name}"));
+        let _ = fs::remove_file(&socket);
+        let told = UnixDatagram::bind(&socket).unwrap();
+        told.set_read_timeout(Some(PATIENCE)).unwrap();
+        sh(&format!("chown {user} {socket}; install -d -o {user} /var/lib/{}", one("StateDirectory")));
+        let files = all("EnvironmentFile").filter_map(|path| fs::read_to_string(path.trim_start_matches('-')).ok());
+        let files: String = files.collect();
+        let variables = all("Environment").chain(files.lines()).map(|line| line.split_once('=').unwrap());
+        let mut words = one("ExecStart").split(' ');
+        let mut command = Command::new(words.next().unwrap());
+        command.args(words).env_clear().envs(variables).env("NOTIFY_SOCKET", socket).current_dir("/");
+        let id = |flag| sh(&format!("id {flag} {user}")).parse().unwrap();
+        let unit = Self { process: Running::start(command.uid(id("-u")).gid(id("-g")).stdout(Stdio::null())), told };
+        unit.await_word("READY=1");
+        unit
+    }
+
+    fn await_word(&self, word: &str) {
+        let mut news = [0; 512];
+        loop {
+            let length = self.told.recv(&mut news).unwrap_or_else(|error| panic!("{word}: {error}"));
+            if String::from_utf8_lossy(&news[..length]).lines().any(|line| line == word) {
+                return;
+            }
+        }
+    }
+
+    fn stop(mut self) {
+        self.process.terminate();
+        self.await_word("STOPPING=1");
+    }
+}
+
+fn pontoon(line: &str) -> String {
+    sh(&format!("cd /etc/pontoon; /usr/bin/pontoon {line}"))
+}
+
+/// Every command has its page, and is known to three shells.
+fn check_manuals() {
+    let help = pontoon("--help");
+    let commands = help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
+    let commands: Vec<&str> = commands.filter_map(|line| line.split_whitespace().next()).collect();
+    assert!(commands.contains(&"node"));
+    let files =
+        "bash-completion/completions/pontoon zsh/vendor-completions/_pontoon fish/vendor_completions.d/pontoon.fish";
+    let scripts = files.split(' ').map(|file| fs::read_to_string(format!("/usr/share/{file}")).unwrap());
+    let pages = sh("zcat /usr/share/man/man1/pontoon*.1.gz");
+    for text in scripts.chain([pages.replace("\\-", "-")]) {
+        assert!(commands.iter().all(|command| text.contains(command)) && text.contains("drain-delay-ms"));
+        assert!(!text.contains("leaked"));
+    }
+    for command in commands.iter().filter(|command| **command != "help").chain(&["reshard-add-node"]) {
+        assert!(pages.contains(&format!("\n.TH pontoon-{command} 1 ")), "{command}");
+    }
+    assert!(pages.contains("PONTOON_DATA"));
+    let complete = "COMP_WORDS=(pontoon node --disk); COMP_CWORD=2; _pontoon pontoon --disk node; echo $COMPREPLY";
+    assert_eq!(sh(&format!("bash -c '. /usr/share/bash-completion/completions/pontoon; {complete}'")), "--disk-lost");
+}
+
+#[test]
+fn the_package_runs_a_closed_cluster_and_never_takes_its_data() {
+    on_own_machine(|_| {
+        let install = format!("dpkg --install '{}'", package().display());
+        sh(&install);
+        check_manuals();
+        let units = "pontoon-node@n1.service pontoon-proxy.service pontoon-page.service";
+        let remarks = sh(&format!("systemd-analyze verify --man=no {units} 2>&1"));
+        assert!(!remarks.contains("pontoon"), "{remarks}");
+
+        pontoon("secret");
+        assert_eq!(sh("stat -c '%a %U %G' /etc/pontoon/*"), "640 root pontoon\n640 root pontoon");
+        let mut nodes = ["n1", "n2", "n3"].map(|name| Unit::start(&format!("pontoon-node@{name}"))).map(Some);
+        let proxy = Unit::start("pontoon-proxy");
+        await_unready("127.0.0.1:9001", "/readyz", "no cluster yet");
+        pontoon("init");
+        let mut client = log_in("127.0.0.1:6379", "shop", &pontoon("user add shop '~shop:*'"));
+        redis::cmd("SET").arg("shop:1").arg("kept").exec(&mut client).unwrap();
+        assert!(pontoon("status").contains("plain links are refused"));
+
+        let _page = Unit::start("pontoon-page");
+        let key = fs::read_to_string("/var/lib/pontoon-page/key").unwrap();
+        let answer = |key: &str| probe("127.0.0.1:7379", &format!("/?key={key}")).err().unwrap_or_default();
+        assert!(answer("none").contains(" 403 ") && !answer(key.trim()).contains(" 403 "));
+
+        // What the command says to type next is enough.
+        let said = pontoon("reshard add-node big 127.0.0.1:7101 --cores 2 --yes");
+        let units = said.lines().find_map(|line| line.trim().strip_prefix("systemctl enable --now ")).unwrap();
+        let _cores: Vec<Unit> = units.split(' ').map(Unit::start).collect();
+        for admin in ["127.0.0.1:9101", "127.0.0.1:9102", "127.0.0.1:9379"] {
+            until("it is ready", || probe(admin, "/readyz"));
+        }
+
+        let file = fs::read("/etc/pontoon/shards.toml").unwrap();
+        assert!(sh(&install).contains("nothing was restarted"));
+        // A restart is over when the next node may go.
+        nodes[0].take().unwrap().stop();
+        fs::write("/etc/pontoon/node-n1.env", "PONTOON_ADMIN_LISTEN=127.0.0.1:9999\n").unwrap();
+        nodes[0] = Some(Unit::start("pontoon-node@n1"));
+        let answer = probe("127.0.0.1:9999", "/readyz");
+        // An election may have begun since.
+        assert!(answer.as_ref().err().is_none_or(|answer| answer.contains("has no leader")), "{answer:?}");
+        assert_eq!(redis::cmd("GET").arg("shop:1").query::<String>(&mut client).unwrap(), "kept");
+        proxy.stop();
+
+        sh("dpkg --purge pontoon");
+        assert!(!Path::new("/usr/bin/pontoon").exists() && Path::new("/var/lib/pontoon/n1/identity").exists());
+        assert_eq!(fs::read("/etc/pontoon/shards.toml").unwrap(), file);
+    });
+}

@@ -1,0 +1,88 @@
+//! What `packaging/` has, installed and run: the test takes the place of systemd, of a container engine and of Kubernetes.
+//!
+//! Each story has a network of its own, and its own copies of `/etc`, `/usr` and `/var`, which vanish with it.
+
+mod debian;
+mod kubernetes;
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::OnceLock;
+
+use crate::network;
+use crate::support::{Process, program, until};
+
+const PACKAGING: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/packaging");
+
+/// Runs a script that must succeed; returns what it prints.
+fn sh(script: &str) -> String {
+    let output = Command::new("sh").args(["-ec", script]).output().unwrap();
+    let (text, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success(), "{script}\n{text}\n{errors}");
+    text.trim_end().to_owned()
+}
+
+/// The package of the program that was built with the tests, by somebody with a password in the environment.
+fn package() -> &'static Path {
+    static BUILT: OnceLock<PathBuf> = OnceLock::new();
+    BUILT.get_or_init(|| {
+        let to = concat!(env!("CARGO_TARGET_TMPDIR"), "/debian");
+        let variables =
+            "DPKG_DEB_COMPRESSOR_TYPE=none PONTOON_REDIS_PASSWORD=leaked PONTOON_CONFIG=leaked PONTOON_DATA=";
+        sh(&format!("rm -rf '{to}'; {variables} '{PACKAGING}/debian/build' '{}' '{to}'", program())).into()
+    })
+}
+
+/// Tells a story on a machine of its own. It gets an empty directory.
+fn on_own_machine(story: impl FnOnce(&Path) + Send) {
+    let dir = tempfile::tempdir().unwrap();
+    package();
+    let tell = || {
+        network::enter();
+        network::mount_memory(dir.path(), 4 << 30);
+        // Without /run the package's scripts find no systemd to talk to.
+        sh(&format!(
+            "cd '{}'
+             for top in etc usr var; do
+               mkdir $top $top.work
+               mount -t overlay -o lowerdir=/$top,upperdir=$PWD/$top,workdir=$PWD/$top.work overlay /$top
+             done
+             mount -t tmpfs tmpfs /run
+             rm -f /etc/resolv.conf /etc/dpkg/dpkg.cfg.d/*
+             echo no-triggers > /etc/dpkg/dpkg.cfg.d/quick",
+            dir.path().display()
+        ));
+        story(dir.path());
+    };
+    std::thread::scope(|scope| scope.spawn(tell).join().unwrap());
+}
+
+/// A process that ends with the test. What it logs goes where the test's output does.
+struct Running(Process);
+
+impl Running {
+    fn start(command: &mut Command) -> Self {
+        // As in all stories: a machine that runs them at once stands still for seconds at times.
+        Self(Process::spawn(command.env("PONTOON_DEADLINE_MS", "10000").env("PONTOON_LOG_LEVEL", "error")))
+    }
+
+    /// It has to end well.
+    fn wait(&mut self) {
+        let status = until("its end", || self.0.child.try_wait().unwrap().ok_or_else(String::new));
+        assert!(status.success(), "{status}");
+    }
+
+    fn terminate(&mut self) {
+        self.0.signal("TERM");
+        self.wait();
+    }
+}
+
+/// Logs in at a proxy, which lets nobody in who does not.
+fn log_in(address: &str, user: &str, password: &str) -> redis::Connection {
+    let client = redis::Client::open(format!("redis://{user}:{password}@{address}/")).unwrap();
+    let connection = until("a login", || client.get_connection().map_err(|error| error.to_string()));
+    let stranger = sh(&format!("redis-cli -u redis://{address} GET k"));
+    assert!(stranger.starts_with("NOAUTH"), "{stranger}");
+    connection
+}

@@ -1,0 +1,26 @@
+//! Second tier: tests that need root, system tools, a browser or an earlier release. `tests/second-tier` installs those.
+
+#![allow(clippy::disallowed_methods, reason = "black-box tests live in real time and on a real disk")]
+
+#[path = "../model/checkers/mod.rs"]
+mod checkers;
+#[path = "../support/mod.rs"]
+mod support;
+#[path = "../model/workers.rs"]
+mod workers;
+
+mod alerts;
+mod answers;
+mod browser;
+mod campaign;
+mod commands;
+mod disk;
+mod examples;
+mod install;
+mod network;
+mod power;
+mod problems;
+mod releases;
+mod tls;
+mod tls_memcached;
+mod upgrade;

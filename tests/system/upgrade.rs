@@ -1,0 +1,166 @@
+//! Processes of earlier releases and of today's side by side.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use crate::releases;
+use crate::support::{Cluster, Stop, config_text, connect, free_ports, printed, program, until, verify};
+
+/// What an operator's command prints, and whether it succeeded.
+fn run(cluster: &Cluster, args: &[&str]) -> (bool, String) {
+    let output = cluster.run(args);
+    (output.status.success(), printed(&output))
+}
+
+/// Stops a node of one release when all can do without it, as an operator does, and starts it by another.
+fn replace(cluster: &mut Cluster, name: &str, from: &str, to: &str) {
+    let hands_over = from != releases::first();
+    until("a node that may be stopped", || {
+        let (may_stop, text) = run(cluster, &["upgrade", "--may-stop", name]);
+        if may_stop { Ok(()) } else { Err(text) }
+    });
+    if !hands_over {
+        assert!(run(cluster, &["evict-leaders", name]).0);
+    }
+    let node = cluster.nodes.get_mut(name).expect("it runs");
+    node.signal("TERM");
+    node.wait();
+    to.clone_into(&mut cluster.program);
+    cluster.start_node(name);
+    program().clone_into(&mut cluster.program);
+    if !hands_over {
+        until("the eviction undone", || {
+            let (undone, text) = run(cluster, &["evict-leaders", name, "--undo"]);
+            if undone { Ok(()) } else { Err(text) }
+        });
+    }
+}
+
+#[test]
+fn releases_work_side_by_side_until_the_level_is_raised() {
+    let first = releases::first();
+    let text = config_text(1, &free_ports(3), &[&[1, 2, 3], &[2, 3, 1]]);
+    let mut cluster = Cluster::start_by(&first, 3, &text, &[]);
+    program().clone_into(&mut cluster.program);
+    cluster.start_proxy(&[]);
+    let stop = AtomicBool::new(false);
+    let proxies: Vec<String> = cluster.proxies.iter().map(|proxy| proxy.address.clone()).collect();
+    std::thread::scope(|scope| {
+        let _stop = Stop(&stop);
+        for (number, address) in proxies.iter().enumerate() {
+            let stop = &stop;
+            scope.spawn(move || {
+                let mut client = connect(address);
+                for count in 1_u64.. {
+                    // On both shards, and once each.
+                    for tag in ["a", "b"] {
+                        let key = format!("{{{tag}}}{number}");
+                        let got: u64 = redis::cmd("INCR").arg(&key).query(&mut client).unwrap();
+                        assert_eq!(got, count, "{key}");
+                    }
+                    if stop.load(Ordering::Relaxed) {
+                        return;
+                    }
+                }
+            });
+        }
+        for name in ["n1", "n2", "n3"] {
+            replace(&mut cluster, name, &first, program());
+        }
+        let (is_done, reason) = run(&cluster, &["backup", cluster.data("backup").to_str().unwrap()]);
+        assert!(!is_done && reason.contains("backups need level 1"), "{reason}");
+        // And back: nothing of today's is on its disk yet.
+        replace(&mut cluster, "n2", program(), &first);
+        verify(&cluster.dir.path().join("operators.toml"));
+        let (finished, reason) = run(&cluster, &["upgrade", "--finish"]);
+        assert!(!finished && reason.contains("node `n2` runs release 0.1.0"), "{reason}");
+        replace(&mut cluster, "n2", &first, program());
+    });
+    let mut client = cluster.connect_to(1);
+    let mut unlock = |value: &str| redis::cmd("DELIFEQ").arg("lock").arg(value).query::<u64>(&mut client);
+    assert!(unlock("me").unwrap_err().to_string().contains("unknown command"), "not before all have it");
+    let (finished, reason) = run(&cluster, &["upgrade", "--finish"]);
+    assert!(!finished && reason.contains("port") && !reason.contains("node"), "the first proxy: {reason}");
+    drop(cluster.proxies.remove(0));
+    until("the end of the upgrade", || {
+        let (finished, text) = run(&cluster, &["upgrade", "--finish"]);
+        if finished { Ok(()) } else { Err(text) }
+    });
+    assert_eq!(unlock("me"), Ok(0), "new commands are known as soon as the command has returned");
+    for node in cluster.nodes.values() {
+        redis::cmd("SELECT").arg(1).exec(&mut connect(&node.address)).unwrap();
+    }
+    assert!(run(&cluster, &["upgrade"]).1.contains("next: nothing"));
+    redis::cmd("SET").arg("lock").arg("me").exec(&mut cluster.connect()).unwrap();
+    assert_eq!([unlock("you"), unlock("me"), unlock("me")].map(Result::unwrap), [0, 1, 0]);
+    // From here on the first release keeps its hands off.
+    let mut node = cluster.nodes.remove("n3").expect("it runs");
+    node.signal("TERM");
+    node.wait();
+    first.clone_into(&mut cluster.program);
+    let refusal = cluster.try_start_node("n3").err().expect("the directory is of a later format");
+    assert!(refusal.contains("format version 2, this release reads version 1"), "{refusal}");
+    let (told, text) = run(&cluster, &["status"]);
+    assert!(!told && text.contains("run 0.3.0 or newer"), "{text}");
+    program().clone_into(&mut cluster.program);
+    cluster.start_node("n3");
+    cluster.end();
+}
+
+#[test]
+fn a_cluster_of_0_2_0_is_upgraded_under_load_without_a_client_error() {
+    let old = releases::program_of("e7a16d7");
+    let text = config_text(1, &free_ports(3), &[&[1, 2, 3], &[2, 3, 1]]);
+    let mut cluster = Cluster::start_by(&old, 3, &text, &[]);
+    program().clone_into(&mut cluster.program);
+    cluster.start_proxy(&[]);
+    let proxies: Vec<String> = cluster.proxies.iter().map(|proxy| proxy.address.clone()).collect();
+    let work = |proxy: usize, stop: &AtomicBool| {
+        let (mut client, list) = (connect(&proxies[proxy]), format!("list{proxy}"));
+        let (counter, script) = (format!("count{proxy}"), "return redis.call('incr', KEYS[1])");
+        for round in (1_u64..).take_while(|_| !stop.load(Ordering::Relaxed)) {
+            let mut pipe = redis::pipe();
+            pipe.cmd("EVAL").arg(script).arg(1).arg(&counter).rpush(&list, round).blpop(&list, 0.0);
+            assert_eq!(pipe.query(&mut client), Ok((round, 1, (list.clone(), round))));
+        }
+    };
+    let (stop_old, stop_new) = (AtomicBool::new(false), AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        let _stop = [Stop(&stop_old), Stop(&stop_new)];
+        let at_old_proxy = scope.spawn(|| work(0, &stop_old));
+        scope.spawn(|| work(1, &stop_new));
+        let waiter = scope.spawn(|| redis::cmd("BLPOP").arg("late").arg(0).query(&mut connect(&proxies[1])));
+        for name in ["n1", "n2", "n3"] {
+            replace(&mut cluster, name, &old, program());
+        }
+        // And back: nothing of today's is on its disk yet.
+        replace(&mut cluster, "n2", program(), &old);
+        verify(&cluster.dir.path().join("operators.toml"));
+        replace(&mut cluster, "n2", &old, program());
+        stop_old.store(true, Ordering::Relaxed);
+        at_old_proxy.join().unwrap();
+        drop(cluster.proxies.remove(0));
+        until("the end of the upgrade", || {
+            let (finished, text) = run(&cluster, &["upgrade", "--finish"]);
+            if finished { Ok(()) } else { Err(text) }
+        });
+        redis::cmd("RPUSH").arg("late").arg("job").exec(&mut cluster.connect()).unwrap();
+        assert_eq!(waiter.join().unwrap(), Ok(("late".to_owned(), "job".to_owned())));
+    });
+    cluster.end();
+}
+
+#[test]
+fn a_cluster_that_is_founded_beside_an_older_proxy_has_its_level() {
+    let mut cluster = Cluster::before_init(program(), 1, &config_text(1, &free_ports(1), &[&[1]]), &[]);
+    cluster.program = releases::first();
+    cluster.start_proxy(&[]);
+    program().clone_into(&mut cluster.program);
+    until("the proxy at its node", || {
+        let status = cluster.status();
+        if status["proxies"][0].is_object() { Ok(()) } else { Err(status.to_string()) }
+    });
+    let (is_created, text) = run(&cluster, &["init"]);
+    assert!(is_created && text.contains("stays at level 0") && text.contains("runs release 0.1.0"), "{text}");
+    redis::cmd("SET").arg("k").arg("v").exec(&mut cluster.connect()).unwrap();
+    cluster.end();
+}
