@@ -103,7 +103,8 @@ fn note(format: LogFormat, lines: u64) -> Vec<u8> {
 fn filter(level: &str) -> anyhow::Result<EnvFilter> {
     let directives = match level.parse::<tracing::Level>() {
         Ok(level) => format!("warn,pontoon={level}"),
-        Err(_) => level.to_owned(),
+        // notify traces each file event, and writing that line to a file in a watched directory would cause the next.
+        Err(_) => format!("{level},notify=warn"),
     };
     EnvFilter::try_new(directives).with_context(|| format!("--log-level `{level}` is neither a level nor a filter"))
 }

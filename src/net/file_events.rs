@@ -133,7 +133,12 @@ impl Seen {
             // A symlink is complete as soon as it exists.
             EventKind::Create(_) if path.is_symlink() => Writer::Done,
             EventKind::Create(_) | EventKind::Modify(ModifyKind::Data(_)) => Writer::Unknown,
-            // A removal may be that of the inode which a rename has just replaced.
+            // If a complete file is still there, the event is about the inode that it has just replaced.
+            EventKind::Remove(_) | EventKind::Modify(ModifyKind::Name(RenameMode::From))
+                if self.writer == Writer::Writing || !path.exists() =>
+            {
+                Writer::Unknown
+            }
             _ => self.writer,
         };
         true
