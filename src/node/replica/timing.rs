@@ -57,9 +57,10 @@ impl Replica {
         if counts_elapsed(self.machine.level()) && !self.starts() {
             self.heard.hear(self.machine.log_time(), turn.now);
         }
-        if let Some(mut leading) = self.leading.filter(|leading| leading.is_provisional() && self.has_time()) {
-            leading.settle(turn.now, turn.wall, self.machine.log_time());
-            self.leading = Some(leading);
+        if let Some(leading) = self.leading.as_mut().filter(|leading| leading.is_provisional())
+            && let Some(keyspace) = self.machine.keyspace().filter(|keyspace| keyspace.ownership() > 0)
+        {
+            leading.settle(turn.now, turn.wall, keyspace.log_time());
         }
     }
 
