@@ -166,6 +166,7 @@ impl Frontend<RedisShards> {
             let (shard, clients) = (&self.backend.shards[shard].config.name, listeners.len());
             tracing::warn!(%shard, clients, "messages may have been missed: who listened is disconnected, to subscribe again");
         }
+        self.stats.listeners_dismissed.add(listeners.len() as u64);
         listeners.into_iter().for_each(|client| self.close_client(client));
     }
 
@@ -204,6 +205,7 @@ impl Frontend<RedisShards> {
                 client = self.clients[client as usize].id,
                 "client disconnected: it does not read its messages"
             );
+            self.stats.listeners_dismissed.add(1);
             self.close_client(client);
         }
         Ok(())
