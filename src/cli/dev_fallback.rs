@@ -1,6 +1,6 @@
 //! Lets commands that only look at a cluster find the one that `pontoon dev` keeps in the current directory.
 //!
-//! Commands that change a cluster never fall back: they must not reach a cluster that the operator did not name.
+//! Commands that change a cluster never fall back, nor does `verify`: they must not succeed on a cluster that the operator did not name.
 
 use std::path::{Path, PathBuf};
 
@@ -36,7 +36,6 @@ fn inspected_cluster(command: &mut Command) -> Option<(&mut PathBuf, &SecretFlag
         Command::Top(args) => Some((&mut args.config, &args.secret)),
         Command::Page(args) => Some((&mut args.config, &args.secret)),
         Command::Where(args) => Some((&mut args.config, &args.secret)),
-        Command::Verify(args) => Some((&mut args.config, &args.secret)),
         _ => None,
     }
 }
