@@ -15,8 +15,7 @@
 //! From the ground up: `chunk_map` (ordered copy-on-write map), `packed` (counted copy-on-write tree) < `value`, `record` < `table` < `slot_data` < `store`
 //! ([`Keyspace`] and its primitives) < `strings`, `bits`, `keys`, `blocking` (commands) < `dispatch` < `apply`; `snapshot` and `digest` beside.
 //!
-//! Deliberately absent: clocks, files, sockets; duplicates and sessions (named writes, R9), which are judged around this machine;
-//! memory limits, which are judged before anything is proposed.
+//! Deliberately absent: clocks, files and sockets, and memory limits, which are judged before anything is proposed.
 
 mod across;
 mod apply;

@@ -3,7 +3,7 @@
 //!
 //! Written are the plain forms alone (strings, lists, sets, hashes, sorted sets with binary scores), which every server
 //! since Redis 4.0 reads; a hash with field expiries has no form but Valkey's, and a stream has that of Redis 7.0.
-//! Read is all that Redis 2.2 to 7.2 and
+//! Read is all that Redis 2.2 to 8.8 and
 //! Valkey 9.1 write for these types, the packed forms included (`listpack`, `ziplist`, `zipmap`, `intset`), and strings
 //! compressed by LZF.
 //!
