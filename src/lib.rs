@@ -7,14 +7,16 @@
 //!
 //! Comments cite rules by name and number, as in "in order, R1": `docs/internals/consistency.md` says what each one prevents.
 //!
-//! Folders are layers, and import only from those below them: `cli`, `proxy` and `backup`, `node`, `frontend`, `cluster_view`, `net` and `storage`,
-//! `consensus`, `keyspace`, `protocol`, `topology`, then `lua` and `planted` (held by `tests/architecture.rs`).
+//! Folders are layers, and import only from those below them: `cli`, `dashboard`, `status` and `import`, `proxy` and `backup`, `node`,
+//! `frontend`, `cluster_view`, `net` and `storage`, `consensus`, `keyspace`, `protocol`, `topology`, then `lua` and `planted` (held by `tests/architecture.rs`).
 
 pub mod backup;
 pub mod cli;
 pub mod cluster_view;
 pub mod consensus;
+mod dashboard;
 pub mod frontend;
+mod import;
 pub mod keyspace;
 pub mod lua;
 pub mod net;
@@ -22,6 +24,7 @@ pub mod node;
 pub mod planted;
 pub mod protocol;
 pub mod proxy;
+mod status;
 pub mod storage;
 pub mod topology;
 

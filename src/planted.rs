@@ -28,7 +28,7 @@ pub enum Bug {
     /// A `strong` read is answered at once by whoever believes that it leads.
     StrongReadUnasked,
     /// A `strong` read joins a question that has left already.
-    QuestionJoinedLate,
+    ReadIndexJoinedLate,
     /// A lease that was given once is held, whatever the clock says and whoever leads.
     LeaseForEver,
     /// A `session` read is answered by a replica that is behind the client's floor.
@@ -98,7 +98,7 @@ pub enum Bug {
     /// A request overtakes one of its client that waits for a lock.
     HeldLineOvertaken,
     /// A proxy sends a transaction over shards before its client's earlier requests are answered.
-    AcrossOvertakes,
+    TxnOvertakes,
     /// After a transaction over shards, `session` reads go by the floors from before.
     FirstReadsWeak,
     /// A wait over shards ends while its pop is on its way.
@@ -167,7 +167,7 @@ pub const ALL: &[(Bug, &str)] = &[
     (Bug::VoteNotSynced, "vote-not-synced"),
     (Bug::AnsweredBeforeMajority, "answered-before-majority"),
     (Bug::StrongReadUnasked, "strong-read-unasked"),
-    (Bug::QuestionJoinedLate, "question-joined-late"),
+    (Bug::ReadIndexJoinedLate, "question-joined-late"),
     (Bug::LeaseForEver, "lease-for-ever"),
     (Bug::SessionBelowFloor, "session-below-floor"),
     (Bug::AnyHoweverOld, "any-however-old"),
@@ -202,7 +202,7 @@ pub const ALL: &[(Bug, &str)] = &[
     (Bug::RetiredWithDecisions, "retired-with-decisions"),
     (Bug::UnknownShardRetired, "unknown-shard-retired"),
     (Bug::HeldLineOvertaken, "held-line-overtaken"),
-    (Bug::AcrossOvertakes, "across-overtakes"),
+    (Bug::TxnOvertakes, "across-overtakes"),
     (Bug::FirstReadsWeak, "first-reads-weak"),
     (Bug::PopTimedOutEarly, "pop-timed-out-early"),
     (Bug::DebtsUntold, "debts-untold"),

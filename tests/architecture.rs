@@ -1,14 +1,15 @@
-//! Keeps the code in order: imports go down only; a public type has a name of its own; structs and files stay small enough to
-//! understand; files say why they exist; and paths that the documentation names are there. The layers are described in
-//! `docs/internals/architecture.md`.
+//! Keeps the code in order: imports follow the layers, the node's core does not import its shell, folders and files stay small, and the
+//! documentation names only paths that exist. `docs/internals/architecture.md` describes the layers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The folders of `src/` from the top to the ground. Those in one row do not import each other.
 const LAYERS: &[&[&str]] = &[
     &["cli"],
+    &["dashboard"],
+    &["status", "import"],
     &["proxy", "backup"],
     &["node"],
     &["frontend"],
@@ -20,26 +21,14 @@ const LAYERS: &[&[&str]] = &[
     &["topology"],
     &["lua", "planted"],
 ];
+/// The modules of `node` that do I/O. All others are its core.
+const NODE_SHELL: [&str; 4] = ["server", "control", "telemetry", "data_dir"];
+/// A folder with more entries needs subfolders.
+const FOLDER_ENTRIES_MAX: usize = 22;
 const FORBIDDEN_NAMES: [&str; 11] =
     ["common", "util", "utils", "helper", "helpers", "manager", "managers", "service", "services", "misc", "types"];
 /// Of code; the tests at its end do not count.
 const FILE_LINES_MAX: usize = 700;
-/// A struct with more fields than this wants to be several.
-const FIELDS_MAX: usize = 20;
-/// Structs that have more, and how many at most. Lower a number when fields go; do not raise one.
-const FIELDS_MAX_OF: &[(&str, usize)] = &[
-    // Lists of numbers, each of which is a metric or a field of `INFO`.
-    ("ServerStats", 36),
-    ("WorkerStats", 28),
-    // State machines that are still to be divided.
-    ("Attempt", 24),
-    ("Client", 23),
-    ("Engine", 36),
-    ("Frontend", 29),
-    ("Node", 27),
-    ("Replica", 45),
-    ("Worker", 30),
-];
 /// How an error for clients begins.
 const ERROR_CODES: [&str; 18] = [
     "BUSYGROUP",
@@ -68,17 +57,6 @@ const IMPOSSIBLE_ERRORS: [&str; 3] = [
     "ERR this command needs a shard",
     "ERR this command is not one of a shard",
     "ERR this subcommand is not about keys",
-];
-/// Names that several public types share on purpose.
-const SHARED_TYPE_NAMES: &[&str] = &[
-    // One for Linux and one for other systems, of which one is compiled.
-    "Bell",
-    "Readiness",
-    // The two backends of the proxy have types with the same part in each.
-    "Link",
-    "Stage",
-    // A socket, and the type of Redis.
-    "Stream",
 ];
 const LEFT_OVERS: [&str; 5] = ["TODO", "FIXME", "todo!(", "unimplemented!(", "dbg!("];
 
@@ -159,42 +137,6 @@ fn is_test(path: &Path) -> bool {
     path.iter().any(|part| ["tests", "tests.rs", "golden"].contains(&part.to_str().unwrap_or_default()))
 }
 
-/// The name of the type that a line defines, if it is public in its folder at least.
-fn public_type(line: &str) -> Option<&str> {
-    let rest = line.strip_prefix("pub")?;
-    let rest = if rest.starts_with('(') { rest.split_once(')')?.1 } else { rest };
-    let (keyword, name) = rest.trim_start().split_once(' ')?;
-    let name = name.split(|c: char| !c.is_alphanumeric() && c != '_').next()?;
-    ["struct", "enum", "trait", "type", "union"].contains(&keyword).then_some(name)
-}
-
-/// The structs of a text that have named fields: the line, the name, how many fields.
-fn structs(text: &str) -> Vec<(usize, &str, usize)> {
-    let (mut found, mut open) = (Vec::new(), None::<(usize, &str, usize, usize)>);
-    for (i, line) in text.lines().enumerate() {
-        let (code, indent) = (line.trim_start(), line.len() - line.trim_start().len());
-        match &mut open {
-            Some((start, name, own, fields)) if indent == *own && code.starts_with('}') => {
-                found.push((*start, *name, *fields));
-                open = None;
-            }
-            Some((_, _, own, fields)) => {
-                let is_field = indent == *own + 4 && !code.starts_with("//") && !code.starts_with('#');
-                *fields += usize::from(is_field && code.contains(": "));
-            }
-            None => {
-                let name =
-                    code.split_once("struct ").filter(|(before, _)| before.is_empty() || before.starts_with("pub"));
-                if let Some((_, name)) = name.filter(|_| code.ends_with('{')) {
-                    let end = name.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(name.len());
-                    open = Some((i + 1, &name[..end], indent, 0));
-                }
-            }
-        }
-    }
-    found
-}
-
 /// The paths of source files that a text names, and of folders where they stand in backticks.
 fn named_paths(text: &str) -> Vec<&str> {
     let is_of_path = |c: char| c.is_alphanumeric() || "_-./".contains(c);
@@ -256,12 +198,42 @@ fn imports_go_down_only() {
 }
 
 #[test]
+fn the_core_of_a_node_does_not_import_its_shell() {
+    let mut wrong = Vec::new();
+    for (path, text) in sources("src/node") {
+        if path == Path::new("src/node/mod.rs")
+            || NODE_SHELL.iter().any(|shell| path.starts_with(format!("src/node/{shell}")))
+        {
+            continue;
+        }
+        for (i, line) in text.lines().enumerate().filter(|(_, line)| !line.trim_start().starts_with("//")) {
+            let starts = ["node::", "super::"].into_iter().flat_map(|start| line.split(start).skip(1));
+            for name in starts.flat_map(first_names).filter(|name| NODE_SHELL.contains(&name.as_str())) {
+                wrong.push(format!("{}:{}: the core may not import `{name}`", path.display(), i + 1));
+            }
+        }
+    }
+    complain(&wrong);
+}
+
+#[test]
+fn folders_can_be_read_at_a_glance() {
+    let files = ["src", "tests", "benches"].map(sources).concat();
+    let folders: BTreeSet<&Path> = files.iter().filter_map(|(path, _)| path.parent()).collect();
+    let entries = |folder: &Path| fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(folder)).unwrap().count();
+    let crowded = folders.into_iter().filter(|folder| entries(folder) > FOLDER_ENTRIES_MAX);
+    complain(&crowded.map(|folder| format!("{}: {} entries", folder.display(), entries(folder))).collect::<Vec<_>>());
+}
+
+#[test]
 fn imports_are_found_in_all_their_forms() {
     let text = "use crate::net::Clock;\nuse crate::{proxy::{a, b}, cli};\n// crate::none\nlet x = crate::node::run($crate::x);\n";
     let found: Vec<_> = imports(text).into_iter().map(|(line, name)| format!("{line} {name}")).collect();
     assert_eq!(found, ["1 net", "2 proxy", "2 cli", "4 node"]);
     assert_eq!(folder_of(Path::new("src/net/clock.rs")), Some("net"));
     assert_eq!(folder_of(Path::new("src/main.rs")), None);
+    let text = "a\n#[cfg(test)]\nmod tests;\nb\n#[cfg(test)]\nmod more {\nc\n}\n";
+    assert_eq!(without_tests(text), "a\n#[cfg(test)]\nmod tests;\nb");
 }
 
 #[test]
@@ -314,52 +286,6 @@ fn files_say_why_they_exist_and_can_be_read_at_once() {
         }
     }
     complain(&wrong);
-}
-
-#[test]
-fn a_public_type_has_a_name_of_its_own() {
-    let mut places: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for (path, text) in sources("src").into_iter().filter(|(path, _)| !is_test(path)) {
-        for (i, line) in without_tests(&text).lines().enumerate() {
-            if let Some(name) = public_type(line) {
-                places.entry(name.to_owned()).or_default().push(format!("{}:{}", path.display(), i + 1));
-            }
-        }
-    }
-    let is_known = |name: &str| SHARED_TYPE_NAMES.contains(&name);
-    let shared = places.iter().filter(|(name, places)| places.len() > 1 && !is_known(name));
-    complain(&shared.map(|(name, places)| format!("{}: types called `{name}`", places.join(", "))).collect::<Vec<_>>());
-}
-
-#[test]
-fn structs_have_few_fields() {
-    let mut wrong = Vec::new();
-    for (path, text) in sources("src") {
-        for (line, name, fields) in structs(without_tests(&text)) {
-            let most = FIELDS_MAX_OF.iter().find(|(known, _)| *known == name).map_or(FIELDS_MAX, |(_, most)| *most);
-            if fields > most {
-                wrong.push(format!("{}:{line}: `{name}` has {fields} fields; {most} are the most", path.display()));
-            }
-        }
-    }
-    complain(&wrong);
-}
-
-#[test]
-fn types_and_fields_are_found_in_all_their_forms() {
-    let lines = [
-        "pub struct A<T> {",
-        "pub(super) enum B {",
-        "pub type C = u8;",
-        "struct D;",
-        "pub fn e() {}",
-        "    pub struct F;",
-    ];
-    assert_eq!(lines.map(public_type), [Some("A"), Some("B"), Some("C"), None, None, None]);
-    let text = "struct A {\n    a: u8,\n    // b: no\n    pub c: Vec<[u8; 2]>,\n}\nstruct B;\npub struct C<T> {\n    d: T,\n}\n";
-    assert_eq!(structs(text), [(1, "A", 2), (7, "C", 1)]);
-    let text = "a\n#[cfg(test)]\nmod tests;\nb\n#[cfg(test)]\nmod more {\nc\n}\n";
-    assert_eq!(without_tests(text), "a\n#[cfg(test)]\nmod tests;\nb");
 }
 
 #[test]

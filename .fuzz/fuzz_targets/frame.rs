@@ -3,9 +3,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use pontoon::protocol::frame::{
-    Assembler, Heartbeat, Kind, Message, NodeStatus, Refusal, ReplyHead, RequestHead, split_frame, split_numbered,
-};
+use pontoon::protocol::internal::frame::{Assembler, Heartbeat, Kind, Message, NodeStatus, Refusal, ReplyHead, RequestHead, split_frame, split_numbered};
 
 const MESSAGE_BYTES_MAX: usize = 10_000;
 

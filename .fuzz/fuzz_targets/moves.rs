@@ -11,9 +11,9 @@ use std::sync::OnceLock;
 
 use libfuzzer_sys::fuzz_target;
 use pontoon::keyspace::{Entry, ExportReader, Keyspace, Loader, Next, Step};
-use pontoon::protocol::identity::Identity;
-use pontoon::protocol::moves::{MoveMessage, SlotSeal};
-use pontoon::protocol::request::write_array;
+use pontoon::protocol::internal::identity::Identity;
+use pontoon::protocol::internal::migration::{MoveMessage, SlotSeal};
+use pontoon::protocol::resp::request::write_array;
 use pontoon::topology::{Epoch, Level, LogIndex, LogTime, MoveId, Revision, SessionId, ShardId, Slot, SlotEpoch, WriteId, Selection};
 
 const SEED: u64 = 7;

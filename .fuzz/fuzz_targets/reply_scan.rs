@@ -3,7 +3,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use pontoon::protocol::reply_scan::{array_elements, integer, reply_end};
+use pontoon::protocol::resp::reply_scan::{array_elements, integer, reply_end};
 
 fuzz_target!(|bytes: &[u8]| {
     if let Ok(Some(end)) = reply_end(bytes) {

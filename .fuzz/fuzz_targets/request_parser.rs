@@ -3,7 +3,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use pontoon::protocol::request::{Form, Limits, Parsed, ProtocolError, RequestParser, parse_array};
+use pontoon::protocol::resp::request::{Form, Limits, Parsed, ProtocolError, RequestParser, parse_array};
 
 fuzz_target!(|input: (Vec<u8>, Vec<u16>)| {
     let (bytes, cuts) = input;

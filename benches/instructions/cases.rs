@@ -6,8 +6,8 @@ use std::hint::black_box;
 use pontoon::cluster_view::routing::RoutingTable;
 use pontoon::keyspace::{Entry, Keyspace, ReadAt};
 use pontoon::protocol::command::resolve;
-use pontoon::protocol::reply_scan::{array_elements, reply_end};
-use pontoon::protocol::request::{Args, Limits, Parsed, RequestParser, parse_array, write_array};
+use pontoon::protocol::resp::reply_scan::{array_elements, reply_end};
+use pontoon::protocol::resp::request::{Args, Limits, Parsed, RequestParser, parse_array, write_array};
 use pontoon::topology::{Catalog, ClusterId, Epoch, Level, LogTime, Selection, ShardsConfig, Slot};
 
 use crate::{Meter, raft, redis};

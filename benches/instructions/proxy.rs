@@ -4,14 +4,14 @@ use std::io::IoSlice;
 use std::sync::Arc;
 
 use pontoon::cluster_view::health::HealthTimes;
+use pontoon::frontend::connection::outbox::{Outbox, SLICES_MAX};
 use pontoon::frontend::limits::WorkerLimits;
-use pontoon::frontend::metrics::WorkerStats;
-use pontoon::frontend::outbox::{Outbox, SLICES_MAX};
-use pontoon::frontend::process::Process;
+use pontoon::frontend::stats::metrics::WorkerStats;
+use pontoon::frontend::stats::process::Process;
 use pontoon::frontend::{ServerState, ServerStats, Session, Settings, Shared};
 use pontoon::net::{Clock, Moment};
-use pontoon::protocol::frame::ReadLevel;
-use pontoon::protocol::request::{Limits, parse_first};
+use pontoon::protocol::internal::frame::ReadLevel;
+use pontoon::protocol::resp::request::{Limits, parse_first};
 use pontoon::topology::SessionId;
 
 use crate::cases::OPERATIONS;

@@ -7,8 +7,8 @@ use std::time::Duration;
 use pontoon::cluster_view::routing::NodeIndex;
 use pontoon::frontend::Action;
 use pontoon::net::Moment;
-use pontoon::protocol::control::Welcome;
-use pontoon::protocol::frame::{
+use pontoon::protocol::internal::control::Welcome;
+use pontoon::protocol::internal::frame::{
     Assembler, Kind, NodeStatus, PREAMBLE, ReplicaStatus, ReplyHead, RequestHead, Role, put_message, split_frame,
 };
 use pontoon::proxy::raft::RaftFrontend;

@@ -4,7 +4,7 @@ use super::BackupError;
 use super::link::{BackupLink, UNEXPECTED};
 use crate::cluster_view::operator::{Operator, Target};
 use crate::keyspace::Frozen;
-use crate::protocol::backup::{BackupAnswer, BackupQuestion, SENT_BYTES_MAX};
+use crate::protocol::internal::backup::{BackupAnswer, BackupRequest, SENT_BYTES_MAX};
 use crate::topology::{ClusterId, ShardId};
 
 /// Returns when it is on the node's disk.
@@ -18,18 +18,18 @@ pub async fn send_state(
     state: Frozen,
 ) -> Result<(), BackupError> {
     let mut link = BackupLink::open(&operator, &target).await.map_err(BackupError::Unavailable)?;
-    tell(&mut link, BackupQuestion::Birth { cluster, shard }).await?;
+    tell(&mut link, BackupRequest::Birth { cluster, shard }).await?;
     let mut hasher = crc32fast::Hasher::new();
     for piece in state.pieces(SENT_BYTES_MAX * 2 / 3) {
         hasher.update(&piece);
         for bytes in piece.chunks(SENT_BYTES_MAX) {
-            tell(&mut link, BackupQuestion::Put { bytes }).await?;
+            tell(&mut link, BackupRequest::Put { bytes }).await?;
         }
     }
-    tell(&mut link, BackupQuestion::End { checksum: hasher.finalize() }).await
+    tell(&mut link, BackupRequest::End { checksum: hasher.finalize() }).await
 }
 
-async fn tell(link: &mut BackupLink, question: BackupQuestion<'_>) -> Result<(), BackupError> {
+async fn tell(link: &mut BackupLink, question: BackupRequest<'_>) -> Result<(), BackupError> {
     match link.ask(question).await.map_err(BackupError::Unavailable)? {
         BackupAnswer::Done => Ok(()),
         _ => Err(BackupError::Unavailable(UNEXPECTED.to_owned())),

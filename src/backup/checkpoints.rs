@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::manifest::LogEnds;
 use crate::net::Moment;
-use crate::protocol::backup::LogPositions;
+use crate::protocol::internal::backup::LogPositions;
 use crate::topology::{LogIndex, LogTime, ShardId};
 
 /// A position in each log. Its times are milliseconds since 1970, by the clock of the backup.

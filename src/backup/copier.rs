@@ -10,7 +10,7 @@ use super::manifest::StoredState;
 use super::{BackupError, Store, objects};
 use crate::cluster_view::operator::Target;
 use crate::net::Entropy;
-use crate::protocol::backup::{BackupAnswer, BackupQuestion, LogPositions};
+use crate::protocol::internal::backup::{BackupAnswer, BackupRequest, LogPositions};
 use crate::topology::{LogIndex, ShardId};
 
 /// A part of a state is stored when it has so many bytes.
@@ -86,7 +86,7 @@ impl Copier {
         at_least: LogIndex,
     ) -> Result<(StoredState, ShardId), NotTaken> {
         let mut link = BackupLink::open(&self.cluster.operator, target).await?;
-        let BackupAnswer::Frozen { index, newest_target } = link.ask(BackupQuestion::State { shard, at_least }).await?
+        let BackupAnswer::Frozen { index, newest_target } = link.ask(BackupRequest::State { shard, at_least }).await?
         else {
             return Err(UNEXPECTED.to_owned().into());
         };
@@ -94,7 +94,7 @@ impl Copier {
         let mut part = Vec::new();
         loop {
             let asked = self.cluster.clock.now();
-            let BackupAnswer::Piece { bytes } = link.ask(BackupQuestion::Next).await? else {
+            let BackupAnswer::Piece { bytes } = link.ask(BackupRequest::Next).await? else {
                 return Err(UNEXPECTED.to_owned().into());
             };
             part.extend_from_slice(bytes);

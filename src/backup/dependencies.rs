@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::keyspace::{Entry, ExportEndHow, Keyspace, Step};
-use crate::protocol::across::{AcrossStep, LockDecision};
-use crate::protocol::moves::ImportState;
+use crate::protocol::internal::migration::ImportState;
+use crate::protocol::internal::txn::{LockDecision, TxnStep};
 use crate::protocol::wire::Wire;
 use crate::topology::{MoveId, ShardId, SlotEpoch};
 
@@ -43,7 +43,7 @@ impl Dependencies {
 
     /// Looks at an entry that is about to be applied. `is_settled`: it is so early that a state may have forgotten its decision.
     pub fn before(&mut self, shard: ShardId, keyspace: &Keyspace, entry: &[u8], is_settled: bool) {
-        if let Some(AcrossStep::Finish { lock, work }) = Entry::across_step(entry).and_then(AcrossStep::decoded)
+        if let Some(TxnStep::Finish { lock, work }) = Entry::cross_shard_step(entry).and_then(TxnStep::decoded)
             && let Some(held) = keyspace.ledger().locks().get(&lock)
             && self.decided.remove(&(shard, lock)).is_none()
             && !(work.is_empty() || is_settled || held.name.coordinator == shard)
@@ -63,8 +63,8 @@ impl Dependencies {
 
     /// Looks at an entry that was just applied.
     pub fn after(&mut self, keyspace: &Keyspace, entry: &[u8]) {
-        let step = Entry::across_step(entry).and_then(AcrossStep::decoded);
-        let Some(AcrossStep::Decide { decisions, .. }) = step else { return };
+        let step = Entry::cross_shard_step(entry).and_then(TxnStep::decoded);
+        let Some(TxnStep::Decide { decisions, .. }) = step else { return };
         for decision in LockDecision::all_in(decisions) {
             // One that came twice is not kept.
             if let LockDecision::There { shard, lock, .. } = decision

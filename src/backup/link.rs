@@ -7,9 +7,9 @@ use tokio::sync::watch;
 
 use crate::cluster_view::operator::{Operator, OperatorConnection, Target};
 use crate::net::Clock;
-use crate::protocol::backup::{BackupAnswer, BackupQuestion};
-use crate::protocol::control::{ControlReply, ControlRequest};
-use crate::protocol::frame::{Kind, Role};
+use crate::protocol::internal::backup::{BackupAnswer, BackupRequest};
+use crate::protocol::internal::control::{ControlReply, ControlRequest};
+use crate::protocol::internal::frame::{Kind, Role};
 use crate::protocol::wire::Wire;
 use crate::topology::{Catalog, NodeName, ShardId, ShardsConfig};
 
@@ -97,7 +97,7 @@ impl BackupLink {
     }
 
     /// A refusal is an error.
-    pub async fn ask(&mut self, question: BackupQuestion<'_>) -> Result<BackupAnswer<'_>, String> {
+    pub async fn ask(&mut self, question: BackupRequest<'_>) -> Result<BackupAnswer<'_>, String> {
         let answer = self.connection.exchange(Kind::Backup, &question.encoded()).await;
         self.answer = answer.map_err(|error| error.to_string())?;
         match BackupAnswer::decoded(&self.answer) {

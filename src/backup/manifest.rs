@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::checkpoints::Checkpoint;
 use super::objects::{self, MANIFESTS};
 use super::{BackupError, Store};
-use crate::protocol::backup::EntryId;
+use crate::protocol::internal::backup::EntryId;
 use crate::topology::{ClusterId, LogIndex, ShardId, Spread};
 
 /// What a backup has.

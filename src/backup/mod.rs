@@ -14,7 +14,7 @@
 //! Deliberately absent: compression and encryption, which stores and file systems do; any knowledge of types or commands.
 
 mod births;
-mod check;
+pub mod check;
 mod checkpoints;
 mod copier;
 mod dependencies;
@@ -28,6 +28,7 @@ mod store;
 mod tail;
 #[cfg(test)]
 mod tests;
+pub mod times;
 
 pub use births::send_state;
 pub use check::{BackupCheck, check};

@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use super::link::{BackupLink, RETRY, ReadCluster, UNEXPECTED};
 use crate::cluster_view::operator::Target;
 use crate::net::Moment;
-use crate::protocol::backup::{ANSWERED_BYTES, BackupAnswer, BackupQuestion, EntryId};
+use crate::protocol::internal::backup::{ANSWERED_BYTES, BackupAnswer, BackupRequest, EntryId};
 use crate::topology::ShardId;
 
 /// Between two questions, when there was little to read.
@@ -85,7 +85,7 @@ impl LogTail {
         loop {
             let asked = self.cluster.clock.now();
             let (backup, shard, after, skip) = (self.backup, self.shard, self.last, read.len() as u64);
-            match link.ask(BackupQuestion::Log { backup, shard, after, skip }).await? {
+            match link.ask(BackupRequest::Log { backup, shard, after, skip }).await? {
                 BackupAnswer::Forgotten => return Ok(Left::Forgotten),
                 BackupAnswer::Unfinished { bytes } => read.extend_from_slice(bytes),
                 BackupAnswer::Entries { last, age, is_drained, bytes } => {

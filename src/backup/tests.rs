@@ -9,9 +9,9 @@ use super::segment::{self, EntryRun, SegmentHead};
 use super::*;
 use crate::consensus::BIRTH_INDEX;
 use crate::keyspace::{Entry, ExportEndHow, ExportReader, Keyspace, Next, ReadAt, Step, VERSIONS_SKIPPED};
-use crate::protocol::across::{AcrossStep, LockDecision, LockName, Operation, SlotList};
-use crate::protocol::identity::Identity;
-use crate::protocol::request::{Args, parse_array, write_array};
+use crate::protocol::internal::identity::Identity;
+use crate::protocol::internal::txn::{LockDecision, LockName, Operation, SlotList, TxnStep};
+use crate::protocol::resp::request::{Args, parse_array, write_array};
 use crate::protocol::wire::Wire;
 use crate::storage::SimulatedDisk;
 use crate::topology::{
@@ -93,9 +93,9 @@ impl World {
         self.log(shard, |time| Entry::Write { time, seed: 0, resp3, identity, seen, selection, request });
     }
 
-    fn across(&mut self, shard: ShardId, step: AcrossStep<'_>) {
+    fn txn(&mut self, shard: ShardId, step: TxnStep<'_>) {
         let step = &step.encoded();
-        self.log(shard, |time| Entry::Across { time, step });
+        self.log(shard, |time| Entry::CrossShard { time, step });
     }
 
     /// Takes one from a key of the coordinator, and adds it to a key of a participant.
@@ -105,7 +105,7 @@ impl World {
             let lock = self.shards[&shard].keyspace.ledger().last_lock() + 1;
             let mut room = Vec::new();
             let slots = SlotList::new(&[Slot::of_key(key.as_bytes())], &mut room);
-            self.across(shard, AcrossStep::Lock { lock, name, slots });
+            self.txn(shard, TxnStep::Lock { lock, name, slots });
             lock
         });
         let [take, work] = &[format!("DECR {from}"), format!("INCR {to}")].map(|line| {
@@ -116,9 +116,9 @@ impl World {
         let id = WriteId { session: SessionId(1), sequence: self.now_ms };
         let (identity, slot) = (Identity { id, low: 0, born: LogTime(self.now_ms) }, Slot::of_key(from.as_bytes()));
         let decisions = &[here.encoded(), there.encoded()].concat();
-        self.across(coordinator, AcrossStep::Decide { attempt: 0, identity, slot, reply: b"+OK\r\n", decisions });
-        self.across(shard, AcrossStep::Finish { lock, work });
-        self.across(coordinator, AcrossStep::Forget { decisions: &there.encoded() });
+        self.txn(coordinator, TxnStep::Decide { attempt: 0, identity, slot, reply: b"+OK\r\n", decisions });
+        self.txn(shard, TxnStep::Finish { lock, work });
+        self.txn(coordinator, TxnStep::Forget { decisions: &there.encoded() });
     }
 
     /// Moves the slot of a key. `meanwhile` happens before the freeze.

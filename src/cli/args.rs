@@ -9,23 +9,25 @@ use clap::builder::Resettable;
 use clap::parser::ValueSource;
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 
-use super::backup::args::{BackupArgs, RestoreArgs};
-use super::cluster_clients::ClusterClientFlags;
-use super::import::args::ImportArgs;
-use super::keys::{KeyFlags, SecretFlag};
-use super::node_admin::AdminAddress;
-use super::reshard::args::ReshardArgs;
-use super::secret::SecretArgs;
-use super::user::args::UserArgs;
-use crate::protocol::frame::ReadLevel;
-use crate::protocol::patience;
+use super::commands::backup::args::{BackupArgs, RestoreArgs};
+use super::commands::reshard::args::ReshardArgs;
+use super::commands::secret::SecretArgs;
+use super::commands::serve::dashboard::DashboardArgs;
+use super::commands::user::args::UserArgs;
+use super::flags::cluster_clients::ClusterClientFlags;
+use super::flags::keys::KeyFlags;
+use super::flags::node_admin::AdminAddress;
+use crate::import::args::ImportArgs;
+use crate::protocol::deadlines;
+use crate::protocol::internal::frame::ReadLevel;
+use crate::status::secret::SecretFlag;
 use crate::topology::balance::Weigh;
-use crate::topology::config::check_name;
-use crate::topology::config::{EvictionPolicy, parse_bytes};
+use crate::topology::config::EvictionPolicy;
+use crate::topology::flag_values::{bytes, host_port, node_name, rate, shard_name};
 use crate::topology::{HostPort, NodeName, ShardName};
 
-const SHORT_MS: u64 = patience::SHORT.as_millis() as u64;
-const LONGEST_MS: u64 = patience::LONGEST.as_millis() as u64;
+const SHORT_MS: u64 = deadlines::SHORT.as_millis() as u64;
+const LONGEST_MS: u64 = deadlines::LONGEST.as_millis() as u64;
 
 const EXIT_CODES: &str = "Exit codes: 0 done; 1 refused, invalid or not possible now (the reason is on standard error); 2 wrong command line";
 
@@ -86,10 +88,13 @@ pub enum Command {
     Proxy(ProxyArgs),
     /// Show the nodes and shards of a cluster
     Status(StatusArgs),
-    /// Serve a live page of the whole cluster: troubles, slots, shards, load
-    Page(super::page::PageArgs),
+    /// Serve the dashboard: problems, slots, shards and load of the whole cluster
+    Dashboard(DashboardArgs),
+    /// Another name for `dashboard`
+    #[command(hide = true)]
+    Page(DashboardArgs),
     /// Show the same in a terminal, anew each second
-    Top(super::top::TopArgs),
+    Top(super::commands::top::TopArgs),
     /// Validate a shards.toml
     Check(CheckArgs),
     /// Show where a key lives
@@ -97,7 +102,7 @@ pub enum Command {
     /// Compare the replicas of every shard
     Verify(VerifyArgs),
     /// Write all data as an RDB file that Redis loads
-    Export(super::export::ExportArgs),
+    Export(super::commands::export::ExportArgs),
     /// Copy a cluster to a directory or an object store, keep the copy up to date, or check it
     Backup(BackupArgs),
     /// Create the cluster of a shards.toml with the data of a backup
@@ -121,15 +126,15 @@ pub enum Command {
     /// Show which process runs which release, and what to do next to replace an older one
     Upgrade(UpgradeArgs),
     /// Print the completions for a shell
-    Completions(super::manual::CompletionsArgs),
+    Completions(super::commands::manual::CompletionsArgs),
     /// Write the man pages of all commands
-    Man(super::manual::ManArgs),
+    Man(super::commands::manual::ManArgs),
 }
 
 impl Command {
     /// Whether it runs a process that serves until it is told to stop.
     pub const fn serves(&self) -> bool {
-        matches!(self, Self::Dev(_) | Self::Node(_) | Self::Proxy(_) | Self::Page(_))
+        matches!(self, Self::Dev(_) | Self::Node(_) | Self::Proxy(_) | Self::Dashboard(_) | Self::Page(_))
     }
 
     /// What is logged where nobody says: who tries Pontoon is to see what to type next, not how a cluster comes about.
@@ -182,11 +187,11 @@ pub struct DevArgs {
     #[command(flatten)]
     pub cluster: ClusterClientFlags,
     #[command(flatten)]
-    pub memcached: super::memcached::MemcachedFlags,
+    pub memcached: super::flags::memcached::MemcachedFlags,
     #[command(flatten)]
-    pub beanstalk: super::beanstalk::BeanstalkFlags,
+    pub beanstalk: super::flags::beanstalk::BeanstalkFlags,
     /// Where everything is kept
-    #[arg(long, env = "PONTOON_DATA", default_value = super::dev::DATA_DEFAULT)]
+    #[arg(long, env = "PONTOON_DATA", default_value = super::commands::serve::dev::DATA_DEFAULT)]
     pub data: PathBuf,
     /// The level of reads, unless a connection asks for another: strong, session or any
     #[arg(long, env = "PONTOON_READS", default_value = ReadLevel::default().name(), value_parser = read_level)]
@@ -268,9 +273,9 @@ pub struct MoveArgs {
 
 impl MoveArgs {
     /// What was asked for, or the defaults.
-    pub fn options(self) -> crate::node::moves::MoveOptions {
-        let defaults = crate::node::moves::MoveOptions::default();
-        crate::node::moves::MoveOptions {
+    pub fn options(self) -> crate::node::migration::MoveOptions {
+        let defaults = crate::node::migration::MoveOptions::default();
+        crate::node::migration::MoveOptions {
             bytes_per_second: self.move_bytes_per_second.unwrap_or(defaults.bytes_per_second),
             parallel: self.move_parallel.map_or(defaults.parallel, usize::from),
         }
@@ -322,9 +327,9 @@ pub struct ProxyArgs {
     #[command(flatten)]
     pub cluster: ClusterClientFlags,
     #[command(flatten)]
-    pub memcached: super::memcached::MemcachedFlags,
+    pub memcached: super::flags::memcached::MemcachedFlags,
     #[command(flatten)]
-    pub beanstalk: super::beanstalk::BeanstalkFlags,
+    pub beanstalk: super::flags::beanstalk::BeanstalkFlags,
     /// The zone whose replicas are read first
     #[arg(long, env = "PONTOON_ZONE")]
     pub zone: Option<String>,
@@ -544,38 +549,8 @@ pub(super) fn listen_address(text: &str) -> Result<SocketAddr, String> {
     text.to_socket_addrs().ok().and_then(|mut found| found.next()).ok_or_else(form)
 }
 
-/// As in `maxmemory` of a redis.conf.
-pub(super) fn bytes(text: &str) -> Result<u64, String> {
-    parse_bytes(text).ok_or_else(|| "a number of bytes is like 1000000, 512mb or 4gb".to_owned())
-}
-
 fn bytes_within(range: RangeInclusive<u64>) -> impl Fn(&str) -> Result<u64, String> + Clone {
     move |text| Some(bytes(text)?).filter(|it| range.contains(it)).ok_or_else(|| format!("{text} is not in {range:?}"))
-}
-
-/// A number of bytes above zero.
-pub fn rate(text: &str) -> Result<u64, String> {
-    bytes(text).and_then(|rate| if rate > 0 { Ok(rate) } else { Err("nothing would ever move".to_owned()) })
-}
-
-/// A name of the kind that nodes and shards have.
-pub fn name(text: &str) -> Result<&str, String> {
-    check_name(text).map(|()| text).map_err(str::to_owned)
-}
-
-/// The name of a node.
-pub fn node_name(text: &str) -> Result<NodeName, String> {
-    name(text).map(NodeName::new)
-}
-
-/// The name of a shard.
-pub fn shard_name(text: &str) -> Result<ShardName, String> {
-    name(text).map(ShardName::new)
-}
-
-/// The address of a node.
-pub fn host_port(text: &str) -> Result<HostPort, String> {
-    text.parse().map_err(|error: crate::topology::address::InvalidAddress| error.to_string())
 }
 
 fn weigh(text: &str) -> Result<Weigh, String> {

@@ -5,10 +5,10 @@
 use std::path::{Path, PathBuf};
 
 use super::args::Command;
-use super::dev::{CONFIG_FILE, DATA_DEFAULT};
-use super::gather::gather;
-use super::keys::SecretFlag;
+use super::commands::serve::dev::{CONFIG_FILE, DATA_DEFAULT};
 use crate::cluster_view::config_file::{self, Sight};
+use crate::status::gather::gather;
+use crate::status::secret::SecretFlag;
 
 /// Points a command without `--config` at the dev cluster if its default file is missing, or if only the dev cluster answers. Returns the
 /// notice for the user then.
@@ -34,7 +34,7 @@ fn inspected_cluster(command: &mut Command) -> Option<(&mut PathBuf, &SecretFlag
     match command {
         Command::Status(args) => Some((&mut args.config, &args.secret)),
         Command::Top(args) => Some((&mut args.config, &args.secret)),
-        Command::Page(args) => Some((&mut args.config, &args.secret)),
+        Command::Dashboard(args) | Command::Page(args) => Some((&mut args.config, &args.secret)),
         Command::Where(args) => Some((&mut args.config, &args.secret)),
         _ => None,
     }

@@ -8,53 +8,11 @@
 //!
 //! `verify` and `import` have codes of their own.
 
-mod access_plan;
 pub mod args;
-mod backup;
-mod balance;
-mod beanstalk;
-mod check;
-mod cluster_clients;
-mod databases;
-mod dev;
+mod commands;
 mod dev_fallback;
-mod evict;
-mod export;
-mod gather;
-mod import;
-mod init;
-mod keys;
-mod listeners;
-mod locate;
-mod locks;
-mod log_output;
-mod logging;
-mod manual;
-mod membership;
-mod memcached;
-mod memory;
-mod node;
-mod node_admin;
-mod outlook;
-mod overview;
-mod page;
-mod plan;
-mod progress;
-mod proxy;
-mod queues;
-mod redis;
-mod report;
-mod reshard;
-mod secret;
-mod signals;
-mod status;
-mod systemd;
-mod terminal;
-mod top;
-mod upgrade;
-mod user;
-mod verify;
-mod watch;
+mod flags;
+mod process;
 
 use std::ffi::OsString;
 use std::future::Future;
@@ -62,7 +20,7 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use args::{Command, CommandLine};
-use logging::Log;
+use process::logging::Log;
 
 /// Runs the command line that the process was started with.
 pub fn run(command_line: impl IntoIterator<Item = OsString>) -> ExitCode {
@@ -75,7 +33,7 @@ pub fn run(command_line: impl IntoIterator<Item = OsString>) -> ExitCode {
         }
     };
     if parsed.command.serves() {
-        signals::live_on();
+        process::signals::live_on();
     }
     let log = match Log::start(&parsed.logging, parsed.command.log_level()) {
         Ok(log) => log,
@@ -99,30 +57,31 @@ pub fn run(command_line: impl IntoIterator<Item = OsString>) -> ExitCode {
 
 fn dispatch(command: Command, log: &Log) -> anyhow::Result<ExitCode> {
     let done = match command {
-        Command::Dev(args) => block_on(dev::run(&args, log)),
-        Command::Node(args) => block_on(node::run(&args, log)),
-        Command::Init(args) => block_on(init::run(&args, log)),
-        Command::Proxy(args) => block_on(proxy::run(args, log)),
-        Command::Status(args) => block_on(status::run(&args)),
-        Command::Page(args) => block_on(page::run(&args)),
-        Command::Top(args) => block_on(top::run(&args)),
-        Command::Check(args) => check::run(&args),
-        Command::Where(args) => block_on(locate::run(&args)),
-        Command::Plan(args) => block_on(plan::run(&args)),
-        Command::Reshard(args) => block_on(reshard::run(&args, log)),
-        Command::Secret(args) => block_on(secret::run(&args)),
-        Command::User(args) => block_on(user::run(&args, log)),
-        Command::Balance(args) => block_on(balance::run(&args)),
-        Command::ReleaseLocks(args) => block_on(locks::release(&args)),
-        Command::EvictLeaders(args) => block_on(evict::run(&args)),
-        Command::Upgrade(args) => block_on(upgrade::run(&args)),
-        Command::Completions(args) => manual::completions(&args),
-        Command::Man(args) => manual::man(&args),
-        Command::Import(args) => return block_on(import::run(*args)),
-        Command::Export(args) => block_on(export::run(&args)),
-        Command::Backup(args) => block_on(backup::run(&args)),
-        Command::Restore(args) => block_on(backup::restore::run(&args, log)),
-        Command::Verify(args) => return block_on(async { Ok(verify::run(&args).await) }),
+        Command::Dev(args) => block_on(commands::serve::dev::run(&args, log)),
+        Command::Node(args) => block_on(commands::serve::node::run(&args, log)),
+        Command::Init(args) => block_on(commands::init::run(&args, log)),
+        Command::Proxy(args) => block_on(commands::serve::proxy::run(args, log)),
+        Command::Status(args) => block_on(commands::status::run(&args)),
+        Command::Dashboard(args) => block_on(commands::serve::dashboard::run("dashboard", &args)),
+        Command::Page(args) => block_on(commands::serve::dashboard::run("page", &args)),
+        Command::Top(args) => block_on(commands::top::run(&args)),
+        Command::Check(args) => commands::check::run(&args),
+        Command::Where(args) => block_on(commands::locate::run(&args)),
+        Command::Plan(args) => block_on(commands::plan::run(&args)),
+        Command::Reshard(args) => block_on(commands::reshard::run(&args, log)),
+        Command::Secret(args) => block_on(commands::secret::run(&args)),
+        Command::User(args) => block_on(commands::user::run(&args, log)),
+        Command::Balance(args) => block_on(commands::balance::run(&args)),
+        Command::ReleaseLocks(args) => block_on(commands::release_locks::release(&args)),
+        Command::EvictLeaders(args) => block_on(commands::evict::run(&args)),
+        Command::Upgrade(args) => block_on(commands::upgrade::run(&args)),
+        Command::Completions(args) => commands::manual::completions(&args),
+        Command::Man(args) => commands::manual::man(&args),
+        Command::Import(args) => return block_on(commands::import::run(*args)),
+        Command::Export(args) => block_on(commands::export::run(&args)),
+        Command::Backup(args) => block_on(commands::backup::run(&args)),
+        Command::Restore(args) => block_on(commands::backup::restore::run(&args, log)),
+        Command::Verify(args) => return block_on(async { Ok(commands::verify::run(&args).await) }),
     };
     done.map(|()| ExitCode::SUCCESS)
 }

@@ -6,11 +6,10 @@
 //!
 //! Invariants: what is kept is whole, and was followed. Where nothing can be kept or read, a proxy takes the file as it is, and says so.
 
-use std::fmt;
 use std::fs::{File, Permissions};
-use std::io;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::{fmt, io};
 
 use super::config_file::{Sight, all_may_read, load_known, look};
 use super::os_reason;

@@ -1,7 +1,8 @@
 //! Reading an operator's `shards.toml`: one bounded read that no kind of file can blow up, and none that is watched can hang.
 
-use std::io::Read;
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::fs::File;
+use std::io::{Read, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
 use super::os_reason;
@@ -162,6 +163,18 @@ fn read_bounded(path: &Path, kinds: Kinds) -> std::io::Result<Sight> {
     let mut bytes = Vec::new();
     file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
     Ok(Sight::Bytes(bytes))
+}
+
+/// Never over another file, and for its owner alone. For its group too in a directory that is that group's own, as the package's is: root makes
+/// the file there, and Pontoon's user reads it.
+pub fn create(path: &Path, line: &str) -> std::io::Result<()> {
+    let is_of_group = std::fs::metadata(path.with_file_name(".")).is_ok_and(|it| it.mode() & 0o2007 == 0o2000);
+    let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
+    if is_of_group {
+        file.set_permissions(PermissionsExt::from_mode(0o640))?;
+    }
+    let written = file.write_all(format!("{line}\n").as_bytes()).and_then(|()| file.sync_all());
+    written.inspect_err(|_| drop(std::fs::remove_file(path)))
 }
 
 #[cfg(test)]

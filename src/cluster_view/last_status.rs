@@ -1,11 +1,11 @@
 //! The last status of a node's replicas, as one proxy connection has it. The node sends only what has changed
-//! (`node/status_deltas.rs`).
+//! (`node/server/status_deltas.rs`).
 //!
 //! Invariant: this is what the node had at one version, except for leaders' clocks; or the version is zero, and the proxy asks for everything.
 
 use std::collections::BTreeMap;
 
-use crate::protocol::frame::{NodeStatus, ReplicaStatus};
+use crate::protocol::internal::frame::{NodeStatus, ReplicaStatus};
 use crate::topology::ShardId;
 
 /// The status of a node's replicas.
@@ -63,7 +63,7 @@ impl LastStatus {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::frame::Progress;
+    use crate::protocol::internal::frame::Progress;
     use crate::topology::{LogIndex, LogTime};
 
     #[test]

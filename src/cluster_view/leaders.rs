@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::protocol::control::{LeaderReport, LeadersReport};
+use crate::protocol::internal::control::{LeaderReport, LeadersReport};
 use crate::topology::balance::{Candidate, LedShard, Situation, Unfit};
 use crate::topology::{Catalog, NodeName, NodeRecord, ReplicaId, ShardId, ShardRecord};
 

@@ -20,8 +20,8 @@ use super::os_reason;
 use super::security::dial;
 use crate::net::tls::{Keyring, LinkKey, Stream};
 use crate::net::{Resolver, connect};
-use crate::protocol::control::{ControlReply, ControlRequest, Hello, Hindrance, PeerRole, Welcome};
-use crate::protocol::frame::{
+use crate::protocol::internal::control::{ControlReply, ControlRequest, Hello, Hindrance, PeerRole, Welcome};
+use crate::protocol::internal::frame::{
     Assembler, FrameError, Kind, PREAMBLE, put_message, put_numbered, split_frame, split_numbered,
 };
 use crate::topology::{Catalog, CatalogOutcome, ClusterId, Incarnation, NodeName, Release, ShardsConfig};

@@ -7,7 +7,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-use crate::protocol::control::{NodeReport, ProxyReport};
+use crate::protocol::internal::control::{NodeReport, ProxyReport};
 use crate::topology::{Level, NodeName, Release};
 
 /// Adds the release of this process.

@@ -7,19 +7,19 @@ use std::fmt::Debug;
 
 use bytes::Bytes;
 
-use super::listening::Redirected;
-use super::load::slow::WaitedFor;
-use super::metrics::WorkerStats;
-use super::request::{Request, RequestKey};
-use super::scatter::Cut;
+use super::connection::subscriptions::Redirected;
+use super::routing::request::{Request, RequestKey};
+use super::routing::scatter::Cut;
+use super::stats::load::slow::WaitedFor;
+use super::stats::metrics::WorkerStats;
 use super::{Frontend, ServerStats, Settings};
 use crate::cluster_view::routing::ShardIndex;
 use crate::net::Moment;
 use crate::protocol::access::Rights;
 use crate::protocol::command::{CommandError, CommandSpec, Merge};
-use crate::protocol::identity::CancelHow;
-use crate::protocol::request::Args;
-use crate::protocol::roster::RosterEntry;
+use crate::protocol::internal::identity::CancelHow;
+use crate::protocol::internal::roster::RosterEntry;
+use crate::protocol::resp::request::Args;
 use crate::topology::{Level, ShardName, Slot, Spread};
 
 /// Whether a request was taken.
@@ -150,14 +150,14 @@ pub trait Backend: Sized + Debug + 'static {
         unreachable!("nothing is cut: `CUTS_REQUESTS`");
     }
 
-    /// Fills the request for a [transaction](crate::protocol::transaction).
+    /// Fills the request for a [transaction](crate::protocol::internal::transaction).
     fn fill_transaction(request: &mut Request<Self>, transaction: Vec<u8>);
 
     /// Sends a request on its way to its shard. `many`: it has keys of several slots.
     fn launch(side: &mut Frontend<Self>, request: RequestKey, many: bool);
 
     /// Sends a command or a transaction on its way to the shard that coordinates it.
-    fn launch_across(_side: &mut Frontend<Self>, _request: RequestKey) {
+    fn launch_cross_shard(_side: &mut Frontend<Self>, _request: RequestKey) {
         unreachable!("no shard does: `coordinates`");
     }
 
@@ -172,7 +172,7 @@ pub trait Backend: Sized + Debug + 'static {
         side.answer_with(whole, merged.bytes);
     }
 
-    /// A request has an answer that [it has to look at first](super::request::Answer::Backend).
+    /// A request has an answer that [it has to look at first](super::routing::request::Answer::Backend).
     fn answered(_side: &mut Frontend<Self>, _request: RequestKey, _body: &[u8], _large: Option<Bytes>) {
         unreachable!("the backend gave no request such an answer");
     }

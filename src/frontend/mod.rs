@@ -12,40 +12,16 @@
 //! Invariants: replies leave in the order of the requests; a request is answered exactly once; an idle client owns no buffers.
 
 pub mod access;
-pub mod across;
 pub mod backend;
-pub mod beanstalk;
-pub mod client;
-pub mod command_stats;
 pub mod commands;
-pub mod inbox;
-mod intake;
+pub mod connection;
 pub mod limits;
-pub mod listening;
-pub mod load;
-mod local;
-pub mod masters;
-pub mod memcached;
-pub mod metrics;
-mod monitor;
-mod multi;
-pub mod outbox;
-mod parting;
-mod pause;
-pub mod process;
-pub mod pushes;
-mod queues;
-pub mod replies;
-pub mod request;
-pub mod route;
-pub mod scatter;
+pub mod protocols;
+pub mod routing;
 #[cfg(test)]
 pub mod scripted;
 pub mod scripts;
-pub mod server_stats;
-mod session;
-pub mod subscription_quota;
-pub mod sync;
+pub mod stats;
 #[cfg(test)]
 mod tests;
 pub mod transaction;
@@ -60,27 +36,27 @@ pub use commands::{
     Behind, ConnectionAction, Context, MemoryRequest, Parameters, ProcessInfo, ServerState, SlowRequest, answer,
     needs_views,
 };
-pub use server_stats::{ClientView, ConnectionInfo, ServerStats};
-pub use session::{ClientProtocol, Session};
+pub use connection::session::{ClientProtocol, Session};
+pub use stats::server_stats::{ClientView, ConnectionInfo, ServerStats};
 pub use transaction::Transaction;
 
 use self::access::guard::Guard;
-use self::client::Client;
-use self::intake::Parsing;
+use self::connection::client::Client;
+use self::connection::intake::Parsing;
+use self::connection::outbox::KEPT_BYTES_MAX;
+use self::connection::pause::ClientPause;
 use self::limits::WorkerLimits;
-use self::load::sampling::RequestSampler;
-use self::metrics::WorkerStats;
-use self::outbox::KEPT_BYTES_MAX;
-use self::pause::ClientPause;
-use self::process::Process;
-use self::request::Requests;
+use self::routing::request::Requests;
+use self::stats::load::sampling::RequestSampler;
+use self::stats::metrics::WorkerStats;
+use self::stats::process::Process;
 use crate::cluster_view::health::HealthTimes;
 use crate::cluster_view::operator::Target;
 use crate::cluster_view::routing::NodeIndex;
 use crate::net::Moment;
-use crate::protocol::frame::ReadLevel;
-use crate::protocol::identity::CancelHow;
-use crate::protocol::request::Limits;
+use crate::protocol::internal::frame::ReadLevel;
+use crate::protocol::internal::identity::CancelHow;
+use crate::protocol::resp::request::Limits;
 use crate::topology::{Catalog, ClusterId, LogTime, SessionId};
 
 /// How many empty buffers are kept for the next client.
@@ -149,11 +125,11 @@ pub enum Action {
     /// The worker of this client is to end its wait.
     Unblock(u64, CancelHow),
     /// The worker of the client that this is for is to take it: [`Backend::take_redirected`].
-    Redirect(listening::Redirected),
+    Redirect(connection::subscriptions::Redirected),
     /// All workers are to give these lines to their monitors: [`Frontend::show_monitors`].
     ShowMonitors(Vec<u8>),
     /// A client (place and id) is to get an RDB file of all data: [`Frontend::take_sync_news`].
-    Export(u32, u64, sync::SyncWish),
+    Export(u32, u64, connection::sync::SyncWish),
 }
 
 /// One worker's clients, and the backend that serves them.

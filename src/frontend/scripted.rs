@@ -1,15 +1,15 @@
 //! A backend for tests of what is in front of it: two shards that answer when the test does.
 
 use super::backend::{Backend, Taken};
-use super::metrics::WorkerStats;
-use super::request::{Request, RequestKey, State};
-use super::scatter::Cut;
+use super::routing::request::{Request, RequestKey, State};
+use super::routing::scatter::Cut;
+use super::stats::metrics::WorkerStats;
 use super::{Frontend, Settings};
 use crate::cluster_view::routing::ShardIndex;
 use crate::net::Moment;
 use crate::protocol::command::{CommandError, CommandSpec, Merge, resolve};
-use crate::protocol::identity::CancelHow;
-use crate::protocol::request::Args;
+use crate::protocol::internal::identity::CancelHow;
+use crate::protocol::resp::request::Args;
 use crate::topology::{SLOT_COUNT, ShardName, Slot};
 
 /// Each has half of the slots.
@@ -105,10 +105,10 @@ impl<L: Default + std::fmt::Debug + 'static> Backend for Scripted<L> {
 pub fn parts(limits: super::limits::WorkerLimits) -> (Settings, super::Shared) {
     let stats = std::sync::Arc::new(WorkerStats::default());
     let clock = crate::net::Clock::system();
-    let process = super::process::Process::new(vec![stats.clone()], super::ServerStats::default(), clock);
+    let process = super::stats::process::Process::new(vec![stats.clone()], super::ServerStats::default(), clock);
     let settings = Settings {
         limits,
-        request_limits: crate::protocol::request::Limits::default(),
+        request_limits: crate::protocol::resp::request::Limits::default(),
         health: crate::cluster_view::health::HealthTimes::default(),
         zone: None,
         name: "test".to_owned(),

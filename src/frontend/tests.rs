@@ -33,7 +33,7 @@ impl Side {
 
     /// What the client can read now.
     fn heard(&mut self) -> String {
-        let output = self.frontend.client_output(self.client).and_then(outbox::Outbox::contiguous);
+        let output = self.frontend.client_output(self.client).and_then(connection::outbox::Outbox::contiguous);
         let text = String::from_utf8(output.unwrap_or_default().to_vec()).unwrap();
         self.frontend.client_sent(self.client, text.len());
         text

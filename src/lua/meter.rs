@@ -7,7 +7,7 @@ use std::cell::Cell;
 
 use super::{LuaResult, Raised};
 
-/// Steps. An instruction costs 1, and no step should take more than 20 ns: `benches/lua/main.rs` measures that.
+/// Steps. An instruction costs 1, and no step should take more than 20 ns: `benches/micro/lua/main.rs` measures that.
 pub mod price {
     pub const CALL: usize = 2;
     /// On top of `CALL`, if native code calls: `pcall`, a metamethod, the order of a sort.

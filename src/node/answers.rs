@@ -1,9 +1,9 @@
 //! Where an answer goes: the engine knows tickets, the shell knows sockets.
 
-use super::hub::Hub;
+use super::pubsub::Hub;
 use crate::net::Moment;
-use crate::protocol::frame::RefusalReason;
-use crate::protocol::messages::FeedPosition;
+use crate::protocol::internal::frame::RefusalReason;
+use crate::protocol::internal::pubsub::FeedPosition;
 use crate::topology::{LogIndex, ReplicaId, ShardId, SlotLocation};
 
 /// Names one request of one connection until it is answered. Opaque to the engine.

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use crate::cluster_view::AUDIT;
 use crate::keyspace::{Applied, Entry, Frozen, Garbage, Keyspace, Loader, Read, ReadAt, Served, Usage, level_of};
-use crate::protocol::control::{ControlReply, DatabaseReport};
-use crate::protocol::coverage::SlotRuns;
-use crate::protocol::frame::RefusalReason;
-use crate::protocol::request::Args;
-use crate::protocol::verification::MarkId;
-use crate::topology::{Catalog, CatalogCommand, CatalogOutcome, Level, LogTime, ShardId, Slot, WriteId};
+use crate::protocol::internal::control::{ControlReply, DatabaseReport};
+use crate::protocol::internal::coverage::SlotRuns;
+use crate::protocol::internal::frame::RefusalReason;
+use crate::protocol::reports::verification::MarkId;
+use crate::protocol::resp::request::Args;
+use crate::topology::{Catalog, CatalogCommand, CatalogOutcome, Level, LogIndex, LogTime, ShardId, Slot, WriteId};
 
 /// Bytes of one piece of a snapshot.
 const PIECE_BYTES: usize = 128 * 1024;
@@ -277,4 +277,15 @@ impl MachineLoader {
             }
         }
     }
+}
+
+/// A state as it was just after a mark.
+#[derive(Debug)]
+pub struct Marked {
+    /// The mark.
+    pub id: MarkId,
+    /// Where it stands.
+    pub index: LogIndex,
+    /// The state.
+    pub state: Frozen,
 }

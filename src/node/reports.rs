@@ -4,40 +4,9 @@
 //! It is told again until the catalog shows it, at most every `PERIOD`; so nothing need be remembered of what was told, and a report
 //! that is lost, doubled or late does no harm.
 
-use std::time::Duration;
-
-use super::failpoints::{Point, reached};
+use super::migration::failpoints::{Point, reached};
 use super::replica::Replica;
-use super::server::SharedNode;
-use crate::protocol::control::ControlRequest;
 use crate::topology::{Catalog, CatalogCommand, ReplicaId};
-
-/// The least time between two reports of a shard.
-const PERIOD: Duration = Duration::from_millis(250);
-/// Commands in one report; what is more comes with the next.
-pub const COMMANDS_MAX: usize = 256;
-
-/// Reports for ever.
-pub async fn report(shared: SharedNode) {
-    loop {
-        let idle_sleep = shared.borrow().idle_sleep.clone();
-        idle_sleep.pause(PERIOD).await;
-        let (operator, targets, commands) = {
-            let node = shared.borrow();
-            let Some(catalog) = node.engine.catalog().cloned() else { continue };
-            let due = node.engine.replicas().flat_map(|replica| due(replica, &catalog));
-            let commands: Vec<CatalogCommand> = due.take(COMMANDS_MAX).collect();
-            (node.operator(), node.targets(), commands)
-        };
-        if commands.is_empty() {
-            continue;
-        }
-        let request = ControlRequest::Report { commands };
-        if let Err(error) = operator.ask_leader(&targets, &request).await {
-            tracing::debug!("the catalog did not take a report: {error}");
-        }
-    }
-}
 
 /// What a replica has to say that this catalog does not know.
 pub fn due(replica: &Replica, catalog: &Catalog) -> Vec<CatalogCommand> {

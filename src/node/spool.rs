@@ -3,13 +3,10 @@
 //! The content of a block is its entries, each as `u64 term | u32 kind | u32 length | data`. Its name has the shard, the replica and the
 //! first index. Only the process that wrote a block reads it, so the format may change with any release.
 
-use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
-use tokio::task::{spawn_blocking, spawn_local};
 
-use super::server::{Node, SharedNode};
 use crate::consensus::{LogEntry, SpoolBlock, SpoolOutcome, SpoolTask};
 use crate::storage::{SpoolDir, StorageError};
 use crate::topology::{LogIndex, ReplicaId, ShardId, Term};
@@ -63,21 +60,6 @@ impl SpoolJob {
         };
         SpoolJobDone { shard, replica, outcome, error }
     }
-}
-
-/// Runs a job on another thread, and gives its result to the engine.
-pub(super) fn start(node: &Node, shared: &SharedNode, job: SpoolJob) {
-    let (dir, shared) = (node.data.spools(), Rc::clone(shared));
-    spawn_local(async move {
-        // Not a thread of low priority: on a busy machine the spool would fall behind the writers.
-        let done = spawn_blocking(move || job.run(&dir)).await;
-        let node = &mut *shared.borrow_mut();
-        match done {
-            Ok(done) => node.engine.spool_job_done(done),
-            Err(error) => node.fail(format!("the thread that works on a spool ended: {error}")),
-        }
-        node.wake.notify_one();
-    });
 }
 
 fn encode(entries: &[LogEntry]) -> Vec<u8> {

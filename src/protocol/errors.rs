@@ -3,10 +3,10 @@
 //! A text is an error code and a sentence, without the leading `-` and the line's end ([`ReplyWriter::error`] adds
 //! them). Where a text quotes what the client sent, the bytes are the client's own, so those are written whole.
 //!
-//! [`ReplyWriter::error`]: super::reply::ReplyWriter::error
+//! [`ReplyWriter::error`]: super::resp::reply::ReplyWriter::error
 
-use super::frame::RefusalReason;
-use super::request::Args;
+use super::internal::frame::RefusalReason;
+use super::resp::request::Args;
 
 /// A value that is not a string where a string is needed.
 pub const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
@@ -384,7 +384,7 @@ pub fn every_shard_in_multi(command: &str) -> String {
 
 /// More would have to go from shard to shard than may.
 pub fn too_long_to_travel(bytes: u64) -> String {
-    let (mebibytes, most) = (bytes.div_ceil(1 << 20), super::across::TRAVEL_BYTES_MAX >> 20);
+    let (mebibytes, most) = (bytes.div_ceil(1 << 20), super::internal::txn::TRAVEL_BYTES_MAX >> 20);
     format!(
         "CROSSSLOT {mebibytes} MiB would have to go from shard to shard, and {most} MiB may; give the keys one {{hash tag}}"
     )
@@ -458,7 +458,7 @@ pub fn c_string(bytes: &[u8], bytes_max: usize) -> &[u8] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::request::{parse_array, write_array};
+    use crate::protocol::resp::request::{parse_array, write_array};
 
     fn with_request(words: &[&[u8]], write: fn(&mut Vec<u8>, Args<'_>)) -> String {
         let (mut bytes, mut spans, mut out) = (Vec::new(), Vec::new(), Vec::new());

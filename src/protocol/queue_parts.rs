@@ -6,7 +6,7 @@
 use super::command::{Merge, TakeRequest};
 use super::errors;
 use super::numbers::parse_i64;
-use super::request::{Args, request_of};
+use super::resp::request::{Args, request_of};
 
 /// The most parts.
 pub const PARTS_MAX: u32 = 1024;
@@ -196,8 +196,8 @@ fn request<'a>(args: Args<'a>, key: &'a [u8], rest: impl Iterator<Item = &'a [u8
 
 #[cfg(test)]
 mod tests {
-    use super::super::request::parse_array;
     use super::*;
+    use crate::protocol::resp::request::parse_array;
 
     fn rewritten(line: &str) -> String {
         let (bytes, mut spans) = (request_of(&Vec::from_iter(line.split(' ').map(str::as_bytes))), Vec::new());

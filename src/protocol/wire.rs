@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::identity::{IDENTITY_BYTES, Identity};
+use super::internal::identity::{IDENTITY_BYTES, Identity};
 use super::script::Shortage;
 use crate::topology::{
     ClusterId, Database, Epoch, LogIndex, LogTime, ReplicaId, Selection, SessionId, ShardId, Slot, SlotLocation, Term,

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use super::raft::{LinkError, RaftShards};
 use super::redis::RedisShards;
 use crate::cluster_view::routing::NodeIndex;
-use crate::frontend::outbox::Outbox;
+use crate::frontend::connection::outbox::Outbox;
 use crate::frontend::{Backend, Frontend};
 use crate::topology::{Catalog, NodeName, RedisConfig, ShardsConfig};
 

@@ -3,7 +3,7 @@
 use tokio::time::sleep;
 
 use super::worker::{Mail, Postbox};
-use crate::frontend::load::{LOOK_EVERY, LoadMeter};
+use crate::frontend::stats::load::{LOOK_EVERY, LoadMeter};
 use crate::net::Clock;
 
 /// Runs for as long as the proxy does.

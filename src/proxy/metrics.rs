@@ -13,12 +13,12 @@ use prometheus_client::registry::Registry;
 
 use crate::cluster_view::admin::MetricsSource;
 use crate::cluster_view::{security, upgrade};
-use crate::frontend::metrics::{
+use crate::frontend::stats::metrics::{
     BUCKETS_US, BucketCounts, CommandClass, Outcome, PROCESS_COUNTERS, PROCESS_GAUGES, WORKER_COUNTERS, WORKER_GAUGES,
 };
-use crate::frontend::process::Process;
-use crate::protocol::frame::RefusalReason;
-use crate::protocol::users_report::UserUsage;
+use crate::frontend::stats::process::Process;
+use crate::protocol::internal::frame::RefusalReason;
+use crate::protocol::reports::users::UserUsage;
 
 /// A process as machines see it; shared with the collector that is made for each look.
 #[derive(Debug)]
@@ -220,7 +220,7 @@ mod tests {
 
     use super::*;
     use crate::frontend::ServerStats;
-    use crate::frontend::metrics::WorkerStats;
+    use crate::frontend::stats::metrics::WorkerStats;
     use crate::net::Clock;
     use crate::protocol::command::CommandId;
     use crate::topology::ShardName;

@@ -9,7 +9,7 @@ mod load_reports;
 mod metrics;
 pub mod raft;
 pub mod redis;
-mod start;
+pub mod start;
 mod worker;
 
 pub use start::{BeanstalkOptions, MemcachedOptions, OtherPorts, Proxy, ProxyError, ProxyOptions, start};

@@ -23,19 +23,19 @@ use crate::cluster_view::health::HealthTimes;
 use crate::cluster_view::os_reason;
 use crate::cluster_view::reload::Reload;
 use crate::frontend::access::AccessControl;
-use crate::frontend::beanstalk::BeanstalkPort;
 use crate::frontend::limits::WorkerLimits;
-use crate::frontend::load::LoadMeter;
-use crate::frontend::masters::{ClusterClients, ClusterPresence};
-use crate::frontend::metrics::WorkerStats;
-use crate::frontend::process::Process;
+use crate::frontend::protocols::beanstalk::BeanstalkPort;
+use crate::frontend::routing::masters::{ClusterClients, ClusterPresence};
+use crate::frontend::stats::load::LoadMeter;
+use crate::frontend::stats::metrics::WorkerStats;
+use crate::frontend::stats::process::Process;
 use crate::frontend::{Parameters, ServerState, ServerStats, Settings, Shared};
 use crate::net::listen::listen;
 use crate::net::tls::{Keyring, TlsCredentials};
 use crate::net::{Clock, Entropy, descriptors};
-use crate::protocol::frame::ReadLevel;
-use crate::protocol::request::Limits;
-use crate::protocol::roster::ProxyEndpoint;
+use crate::protocol::internal::frame::ReadLevel;
+use crate::protocol::internal::roster::ProxyEndpoint;
+use crate::protocol::resp::request::Limits;
 use crate::topology::{Catalog, HostPort, SessionId, ShardsFile};
 
 /// How long clients get for what they asked, once the proxy is told to end.

@@ -12,13 +12,11 @@ mod linux;
 #[allow(clippy::disallowed_methods, reason = "this is the seam")]
 mod system;
 
-use std::fmt;
-use std::io;
 use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
+use std::{fmt, io, thread};
 
 use super::error::StorageError;
 #[cfg(not(target_os = "linux"))]

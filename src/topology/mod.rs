@@ -1,41 +1,36 @@
 //! What a cluster is made of, as validated types: ids, slots, `shards.toml`, the catalog. Pure: no IO, no clock.
 
-mod acceptance;
 pub mod address;
 pub mod assignment;
 pub mod balance;
 pub mod catalog;
 pub mod config;
 mod database;
-pub mod decision;
-mod founding;
+pub mod flag_values;
 pub mod ids;
 pub mod level;
-mod memory;
 mod moving;
 pub mod password;
 pub mod plan;
-mod registration;
-mod reports;
 pub mod rules;
 pub mod slot;
 pub mod slot_table;
 
 pub use address::HostPort;
 pub use assignment::{TargetRange, assign};
+pub use catalog::decision::{CatalogCommand, CatalogOutcome};
+pub use catalog::memory::{MemoryChange, MemoryRecord};
 pub use catalog::{Catalog, CatalogError, NodeRecord, ReplicaRecord, ShardRecord, SlotRange};
 pub use config::{
     ConfigError, EvictionPolicy, NodeConfig, RedisConfig, RedisShard, ShardConfig, ShardSettings, ShardsConfig,
     ShardsFile,
 };
 pub use database::{DATABASE_NUMBERS, DATABASES_FROM, Database, Selection, Spread};
-pub use decision::{CatalogCommand, CatalogOutcome};
 pub use ids::{
     ClusterId, Epoch, Incarnation, LogIndex, LogTime, NodeName, ReplicaId, Revision, SessionId, ShardId, ShardName,
     Term, WriteId,
 };
 pub use level::{Level, Release};
-pub use memory::{MemoryChange, MemoryRecord};
 pub use moving::{MoveId, SlotEpoch, SlotLocation};
 pub use slot::{SLOT_COUNT, Slot, hash_tag};
 pub use slot_table::SlotTable;

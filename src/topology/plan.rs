@@ -7,8 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-use super::config::CATALOG_NAME;
-use super::config::MemoryConfig;
+use super::config::{CATALOG_NAME, MemoryConfig};
 use super::{
     Catalog, CatalogCommand, CatalogOutcome, NodeName, NodeRecord, ReplicaRecord, ShardId, ShardName, ShardRecord,
     ShardsConfig,

@@ -3,7 +3,7 @@
 use pontoon::keyspace::{Entry, Keyspace, Random};
 use pontoon::protocol::command::{CommandId, resolve, resolve_at};
 use pontoon::protocol::memcached::{Demand, MemcachedParser, Permissions, base64, lines, translate};
-use pontoon::protocol::request::{Args, parse_array, write_array};
+use pontoon::protocol::resp::request::{Args, parse_array, write_array};
 use pontoon::topology::{Epoch, Level, LogTime, Selection, Slot};
 
 use crate::memcached_requests::{Generator, OLD_TOKEN, TOKEN};

@@ -2,7 +2,7 @@
 //! replicas on 30 nodes, and 100 proxies of one worker, by their real engines in virtual time over links that take 5 ms.
 //!
 //! `cargo test --release --test model -- spread --ignored --nocapture` prints a table. Deliberately absent: the catalog's
-//! own group; three nodes know the edit at once, and the others ask them as `node::cluster` does, four times a second.
+//! own group; three nodes know the edit at once, and the others ask them as `node::control::catalog` does, four times a second.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -13,21 +13,23 @@ use std::time::Duration;
 use pontoon::cluster_view::health::HealthTimes;
 use pontoon::cluster_view::routing::NodeIndex;
 use pontoon::consensus::{Group, GroupOptions, HardState, Restored, SnapshotPoint};
+use pontoon::frontend::connection::outbox::SLICES_MAX;
 use pontoon::frontend::limits::WorkerLimits;
-use pontoon::frontend::metrics::WorkerStats;
-use pontoon::frontend::outbox::SLICES_MAX;
-use pontoon::frontend::process::Process;
+use pontoon::frontend::stats::metrics::WorkerStats;
+use pontoon::frontend::stats::process::Process;
 use pontoon::frontend::{Action, ServerState, ServerStats, Settings, Shared};
 use pontoon::keyspace::Keyspace;
 use pontoon::net::{Clock, Moment};
-use pontoon::node::connections::{Connections, Dialect};
 use pontoon::node::engine::{Engine, EngineOptions};
 use pontoon::node::machine::Machine;
-use pontoon::node::proxy_link;
 use pontoon::node::replica::Replica;
-use pontoon::protocol::control::{Hello, PeerRole, Welcome};
-use pontoon::protocol::frame::{Assembler, Heartbeat, Kind, PREAMBLE, put_message, split_frame, split_numbered};
-use pontoon::protocol::request::Limits;
+use pontoon::node::server::connections::{Connections, Dialect};
+use pontoon::node::server::proxy_link;
+use pontoon::protocol::internal::control::{Hello, PeerRole, Welcome};
+use pontoon::protocol::internal::frame::{
+    Assembler, Heartbeat, Kind, PREAMBLE, put_message, split_frame, split_numbered,
+};
+use pontoon::protocol::resp::request::Limits;
 use pontoon::proxy::raft::RaftFrontend as Proxy;
 use pontoon::topology::{
     Catalog, ClusterId, Incarnation, LogTime, NodeName, Release, ReplicaId, Revision, SessionId, ShardId, ShardsConfig,

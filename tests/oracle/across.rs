@@ -1,8 +1,8 @@
 //! Requests over several shards. Our side has three, by the numbers of the slots: each tries its operations on its own slots alone, and does
 //! only the work that it is sent.
 
-use pontoon::keyspace::{Entry, Execution, ExecutionStart, Keyspace, Workbench};
-use pontoon::protocol::across::{AcrossStep, LockName, SlotList};
+use pontoon::keyspace::{Entry, Execution, ExecutionStart, Keyspace, ScratchKeyspace};
+use pontoon::protocol::internal::txn::{LockName, SlotList, TxnStep};
 use pontoon::protocol::wire::Wire;
 use pontoon::topology::{LogTime, ShardId, Slot, Term};
 
@@ -34,11 +34,11 @@ pub fn owner(slot: Slot) -> ShardId {
 }
 
 /// Does what the leaders do, and returns the reply.
-pub fn carry_out(keyspace: &mut Keyspace, bench: &mut Workbench, start: ExecutionStart) -> Vec<u8> {
+pub fn carry_out(keyspace: &mut Keyspace, bench: &mut ScratchKeyspace, start: ExecutionStart) -> Vec<u8> {
     let (time, mut execution, mut trials) = (LogTime(wall_ms()), Execution::new(start, &owner), Vec::new());
-    let log = |keyspace: &mut Keyspace, step: AcrossStep<'_>| {
+    let log = |keyspace: &mut Keyspace, step: TxnStep<'_>| {
         keyspace
-            .apply(&Entry::Across { time, step: &step.encoded() }, &mut Vec::new())
+            .apply(&Entry::CrossShard { time, step: &step.encoded() }, &mut Vec::new())
             .expect("a step of our own making");
     };
     loop {
@@ -46,12 +46,12 @@ pub fn carry_out(keyspace: &mut Keyspace, bench: &mut Workbench, start: Executio
         for of in &execution.parts()[trials.len()..] {
             let lock = keyspace.ledger().last_lock() + 1;
             let name = LockName { coordinator: ShardId(1), term: Term(1), attempt: lock, part: 0 };
-            log(keyspace, AcrossStep::Lock { lock, name, slots: SlotList::new(&of.slots, &mut Vec::new()) });
+            log(keyspace, TxnStep::Lock { lock, name, slots: SlotList::new(&of.slots, &mut Vec::new()) });
             trials.push((lock, keyspace.trial(lock, u64::MAX).expect("no slot is in two parts")));
         }
         if let Some(reply) = reply {
             for (part, (lock, _)) in trials.into_iter().enumerate() {
-                log(keyspace, AcrossStep::Finish { lock, work: &execution.work(part) });
+                log(keyspace, TxnStep::Finish { lock, work: &execution.work(part) });
             }
             return reply;
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use pontoon::protocol::numbers::{format_double, parse_double};
-use pontoon::protocol::reply_scan::{array_elements, integer, is_error, is_null};
+use pontoon::protocol::resp::reply_scan::{array_elements, integer, is_error, is_null};
 
 use super::generate::{DISTANCES, is_set};
 use super::replay::Replay;
@@ -89,7 +89,7 @@ fn rule(command: &[Vec<u8>]) -> Rule {
 }
 
 /// Whether a reply has to be the same byte for byte though its rule allows any order: that of a small hash or an `intset`. Other small sets
-/// may have been made of large ones, in their order; `order.rs` compares those that were not.
+/// may have been made of large ones, in their order; `keyspace/value/order/mod.rs` compares those that were not.
 pub fn has_order(command: &[Vec<u8>], replay: &mut Replay) -> bool {
     let small: &[u8] = match command[0].to_ascii_uppercase().as_slice() {
         b"HGETALL" | b"HKEYS" | b"HVALS" | b"HSCAN" => b"listpack\r\n",

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use pontoon::protocol::reply_scan::{array_elements, is_error};
+use pontoon::protocol::resp::reply_scan::{array_elements, is_error};
 use rand::prelude::*;
 use rand::rngs::StdRng;
 

@@ -2,12 +2,12 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use pontoon::keyspace::{Applied, Entry, ExecutionStart, Keyspace, Read, ReadAt, Recording, Workbench};
+use pontoon::keyspace::{Applied, Entry, ExecutionStart, Keyspace, Read, ReadAt, Recording, ScratchKeyspace};
 use pontoon::protocol::command::resolve;
-use pontoon::protocol::messages::{Notice, event_messages, notices};
-use pontoon::protocol::request::{Args, parse_array, write_array};
-use pontoon::protocol::request_body::RequestBody;
-use pontoon::protocol::transaction::{next_request, put, selected};
+use pontoon::protocol::internal::pubsub::{Notice, event_messages, notices};
+use pontoon::protocol::internal::request_body::RequestBody;
+use pontoon::protocol::internal::transaction::{next_request, put, selected};
+use pontoon::protocol::resp::request::{Args, parse_array, write_array};
 use pontoon::topology::{Epoch, Level, LogTime, Selection, Slot, Spread};
 
 use crate::across::{carry_out, owner};
@@ -16,7 +16,7 @@ pub struct Replay {
     keyspace: Keyspace,
     selection: Selection,
     /// Where requests over several shards are tried; none: there is one shard.
-    bench: Option<Workbench>,
+    bench: Option<ScratchKeyspace>,
 }
 
 /// The wall clock that Redis has too.
@@ -35,7 +35,7 @@ impl Replay {
     }
 
     pub fn over_shards() -> Self {
-        Self { bench: Some(Workbench::default()), ..Self::new() }
+        Self { bench: Some(ScratchKeyspace::default()), ..Self::new() }
     }
 
     /// The reply to a request whose keys are in several shards; none: they are not, or it needs all keys.

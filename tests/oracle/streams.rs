@@ -1,6 +1,6 @@
 //! What is the same reply about a stream, and streams that move to a real server and back.
 
-use pontoon::protocol::reply_scan::{integer, is_error};
+use pontoon::protocol::resp::reply_scan::{integer, is_error};
 
 use crate::compare::{Comparison, SECONDS_TOLERANCE};
 use crate::dump::{bulk, command, one};

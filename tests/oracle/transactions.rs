@@ -5,8 +5,8 @@
 //! watched key that is absent shares its version with its slot, and bits that are set to what they are count as a change.
 
 use pontoon::protocol::command::resolve;
-use pontoon::protocol::reply_scan::{array_elements, is_null};
-use pontoon::protocol::request::{Args, parse_array, write_array};
+use pontoon::protocol::resp::reply_scan::{array_elements, is_null};
+use pontoon::protocol::resp::request::{Args, parse_array, write_array};
 
 use super::compare::Comparison;
 use super::generate::{Command, Generator, Mix};

@@ -7,16 +7,16 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use super::across;
 use super::checkers::history::{Level, NEVER, Outcome};
-use super::consumers::{self, Consumers};
-use super::listeners::{self, Listeners};
 use super::random::Random;
 use super::replies;
-use super::staff::{self, Staff};
 use super::streams::{Host, Parcel, StreamId};
-use super::takers::{self, Takers};
 use super::workload::{self, Action, Key, Keys, Mood, Wish, command};
+use super::workloads::consumers::{self, Consumers};
+use super::workloads::cross_shard;
+use super::workloads::subscribers::{self, Listeners};
+use super::workloads::takers::{self, Takers};
+use super::workloads::workers::{self, Staff};
 use super::world::{Due, World};
 
 /// How much later than its deadline a request may be answered: the node's own deadline, the way back, ticks.
@@ -114,10 +114,10 @@ impl Clients {
         if client >= takers::FIRST {
             return self.takers.act(world, client, self.stopped);
         }
-        if client >= staff::FIRST {
+        if client >= workers::FIRST {
             return self.staff.act(world, client);
         }
-        if client >= listeners::FIRST {
+        if client >= subscribers::FIRST {
             return if self.stopped {
             } else if client >= consumers::FIRST {
                 self.consumers.act(world, client)
@@ -200,7 +200,7 @@ impl Clients {
         let script = is_script.then(|| workload::script(&mut world.random));
         let key @ &Key { database, is_apart, .. } = &self.keys.all[keys[0]];
         let (request, replies) = if is_apart {
-            across::requests(&action, key, (connection.level, session), &mut world.random)
+            cross_shard::requests(&action, key, (connection.level, session), &mut world.random)
         } else {
             action.requests(&names, script.as_deref())
         };
@@ -233,13 +233,13 @@ impl Clients {
         if client >= takers::FIRST {
             return self.takers.hear(world, client, stream, parcel);
         }
-        if client >= staff::FIRST {
+        if client >= workers::FIRST {
             return self.staff.hear(world, client, stream, parcel);
         }
         if client >= consumers::FIRST {
             return self.consumers.hear(world, client, stream, parcel);
         }
-        if client >= listeners::FIRST {
+        if client >= subscribers::FIRST {
             return self.listeners.hear(world, client, stream, parcel);
         }
         let Some(connection) = self.clients[client].as_mut().filter(|c| c.stream == stream) else { return };
@@ -275,8 +275,11 @@ impl Clients {
                 && !world.clocks.set_during_start;
             assert!(!is_early, "at {} us: an unknown outcome before the deadline: {operation:?}", world.now_us);
             let (action, key) = (&operation.action, &self.keys.all[operation.keys[0]]);
-            let outcome =
-                if key.is_apart { across::outcome(action, key, answer) } else { workload::outcome(action, answer) };
+            let outcome = if key.is_apart {
+                cross_shard::outcome(action, key, answer)
+            } else {
+                workload::outcome(action, answer)
+            };
             self.end(world, id, outcome);
         }
         if done {

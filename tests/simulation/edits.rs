@@ -1,11 +1,11 @@
 //! The cluster is edited while it runs: shards come, go and weigh otherwise, their members change. Slots, replicas and leaders follow.
 //!
 //! The catalog is one value here, which never fails: commands reach it from every node that hears some other one, and its revisions
-//! spread with delays. What a node does with a revision, and what it reports, is what the shell does (`node::cluster`).
+//! spread with delays. What a node does with a revision, and what it reports, is what the shell does (`node::control::catalog`).
 
 use std::sync::Arc;
 
-use pontoon::node::node_data::NodeDataError;
+use pontoon::node::data_dir::NodeDataError;
 use pontoon::node::reports;
 use pontoon::topology::{
     Catalog, CatalogCommand, CatalogOutcome, Epoch, Level, LogIndex, ReplicaId, ShardId, Slot, SlotRange,
@@ -332,7 +332,7 @@ impl World {
 pub fn used_slots() -> Vec<Slot> {
     let mut slots: Vec<Slot> = workload::tags().map(|(_, tag)| Slot::of_key(tag.as_bytes())).collect();
     slots.extend(workload::SPREAD.selection(1).database.home());
-    slots.push(super::across::script_slot());
+    slots.push(super::workloads::cross_shard::script_slot());
     slots.sort_unstable();
     slots.dedup();
     slots

@@ -494,7 +494,7 @@ pub fn transfer(world: &mut World) {
     }
 }
 
-/// Leaders are asked to give way until they are spread over the hosts, as the node that leads the catalog plans it (`node::balance`); not
+/// Leaders are asked to give way until they are spread over the hosts, as the node that leads the catalog plans it (`node::control::balance`); not
 /// as patiently. What is planned is old when it arrives: meanwhile others may lead, or be in step no more.
 fn spread(world: &mut World) {
     let told = world.members.iter().filter(|member| !member.paused);

@@ -8,8 +8,8 @@ use pontoon::node::machine::{Machine, MachineLoader};
 use pontoon::node::replica::Replica;
 use pontoon::topology::{Epoch, LogIndex, ReplicaId, ShardId, Slot, Term};
 
-use super::catch_up::SpoolRule;
 use super::random::mixed;
+use super::scenarios::catch_up::SpoolRule;
 
 /// States are compared at one in so many indexes, the same for all replicas: reading all of a state takes its time.
 const COMPARED_ONE_IN: u64 = 4;

@@ -10,35 +10,28 @@
 //! Deliberately absent: sockets and threads around the engines, the catalog's own
 //! group, wiped disks.
 
-mod across;
-mod catch_up;
 #[path = "../model/checkers/mod.rs"]
 mod checkers;
 mod clients;
 mod clock;
-mod consumers;
-mod distance;
 mod edits;
-mod eviction;
 mod faults;
-mod handoff;
 mod history;
 mod invariants;
-mod listeners;
 mod member;
 mod node;
 mod proxy;
 mod random;
 mod replies;
+mod scenarios;
 mod setting;
-mod staff;
 mod streams;
-mod takers;
 mod telling;
 mod voter;
 #[path = "../model/workers.rs"]
 mod workers;
 mod workload;
+mod workloads;
 mod world;
 
 use std::collections::BTreeMap;
@@ -48,7 +41,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use pontoon::keyspace::{DETACHING_FROM, Read, ReadAt};
-use pontoon::protocol::request::{Args, parse_array};
+use pontoon::protocol::resp::request::{Args, parse_array};
 
 use self::checkers::history::{Outcome, Reply};
 use self::clients::Clients;
@@ -102,10 +95,10 @@ struct Report {
 fn run(seed: u64, seconds: u64) -> Report {
     let mut random = Random::new(seed);
     let mut setting = Setting::of(&mut random);
-    eviction::choose_policy(seed, &mut setting);
+    workloads::eviction::choose_policy(seed, &mut setting);
     let plan = Plan::of(&mut random, &setting);
     let mut world = World::new(random, &setting);
-    world.distance = distance::Distance::of_seed(seed);
+    world.distance = scenarios::distance::Distance::of_seed(seed);
     (0..setting.nodes).for_each(|node| world.start(node));
     (0..setting.proxies).for_each(|proxy| world.start_proxy(proxy));
     let has_workers = seed % 6 == 3 || env::var_os("PONTOON_WORKERS").is_some();
@@ -160,7 +153,7 @@ fn judge(world: &mut World, clients: &mut Clients) -> Report {
         (0..500).for_each(|_| step(world, clients, None));
     }
     clients.staff.stopped = true;
-    while !(clients.idle() && world.unsettled().is_empty() && across::is_over(world) && agreed(world)) {
+    while !(clients.idle() && world.unsettled().is_empty() && workloads::cross_shard::is_over(world) && agreed(world)) {
         assert!(
             world.now_us < healed_us + HEALED_WITHIN_US + AGREE_WITHIN_US,
             "the replicas do not come together, or a client waits for ever: {:#?}, {:#?}",
@@ -176,7 +169,7 @@ fn judge(world: &mut World, clients: &mut Clients) -> Report {
     clients.staff.check(world, |words| ask_in(world, 0, words));
     let report = report(world, clients);
     if world.catalog.memory.config.policy.evicts() {
-        eviction::squeeze(world, clients);
+        workloads::eviction::squeeze(world, clients);
     }
     report
 }
@@ -261,7 +254,7 @@ fn look(world: &World, key: &Key) -> Reply {
     let name = key.name.as_str();
     let list = |name: &str| ask(world, key, &["LRANGE", name, "0", "-1"]);
     match key.kind {
-        _ if key.is_apart => across::look(key, &|words| ask(world, key, words)),
+        _ if key.is_apart => workloads::cross_shard::look(key, &|words| ask(world, key, words)),
         Kind::Register | Kind::Counter | Kind::Split | Kind::Fleeting => ask(world, key, &["GET", name]),
         Kind::List | Kind::Queue => list(name),
         Kind::Set => ask(world, key, &["SMEMBERS", name]),
@@ -315,8 +308,8 @@ fn report(world: &World, clients: &Clients) -> Report {
         states_installed: world.invariants.states_installed,
         compared: world.invariants.compared,
         slots_moved: world.invariants.ownerships - edits::used_slots().len(),
-        coordinated: across::decided(world),
-        evicted: eviction::evicted_keys(world),
+        coordinated: workloads::cross_shard::decided(world),
+        evicted: workloads::eviction::evicted_keys(world),
         delivered: clients.listeners.delivered,
         consumed: clients.consumers.received(),
         worked: clients.staff.done(),

@@ -6,12 +6,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use pontoon::net::Entropy;
-use pontoon::node::connections::Connections;
+use pontoon::node::data_dir::{NodeData, NodeDataError};
 use pontoon::node::engine::{Engine, EngineOptions};
 use pontoon::node::machine::MachineLoader;
-use pontoon::node::node_data::{NodeData, NodeDataError};
 use pontoon::node::replica::ReadOptions;
-use pontoon::protocol::frame::Assembler;
+use pontoon::node::server::connections::Connections;
+use pontoon::protocol::internal::frame::Assembler;
 use pontoon::storage::{LogOptions, SegmentLog, SimulatedDisk, SnapshotWriter, WriteBatch};
 use pontoon::topology::{Catalog, NodeName, ShardId};
 

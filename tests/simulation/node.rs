@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, VecDeque};
 
 use pontoon::consensus::{Message, SnapshotPoint, snapshot_point};
 use pontoon::net::Moment;
+use pontoon::node::data_dir::NodeDataError;
 use pontoon::node::engine::{NodeAction, TICK};
 use pontoon::node::machine::{FrozenMachine, MachineLoader};
-use pontoon::node::node_data::NodeDataError;
-use pontoon::node::proxy_link;
+use pontoon::node::server::proxy_link;
 use pontoon::node::spool::SpoolJob;
-use pontoon::protocol::control::Hello;
-use pontoon::protocol::frame::{Assembler, Heartbeat, Kind, put_message, split_frame};
+use pontoon::protocol::internal::control::Hello;
+use pontoon::protocol::internal::frame::{Assembler, Heartbeat, Kind, put_message, split_frame};
 use pontoon::topology::{Level, LogTime, ReplicaId, ShardId, Term};
 
 use super::faults::Fault;
@@ -297,8 +297,8 @@ impl World {
                     Ok(Some(message)) if message.kind == Kind::Move => {
                         engine.peer_move(message.payload, now, wall, &mut running.connections);
                     }
-                    Ok(Some(message)) if message.kind == Kind::Across => {
-                        engine.peer_across(message.payload, now, wall, &mut running.connections);
+                    Ok(Some(message)) if message.kind == Kind::CrossShard => {
+                        engine.peer_cross_shard(message.payload, now, wall, &mut running.connections);
                     }
                     _ => {}
                 }

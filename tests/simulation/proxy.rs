@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use pontoon::cluster_view::health::HealthTimes;
 use pontoon::cluster_view::routing::NodeIndex;
+use pontoon::frontend::connection::outbox::{Outbox, SLICES_MAX};
 use pontoon::frontend::limits::WorkerLimits;
-use pontoon::frontend::metrics::WorkerStats;
-use pontoon::frontend::outbox::{Outbox, SLICES_MAX};
-use pontoon::frontend::process::Process;
+use pontoon::frontend::stats::metrics::WorkerStats;
+use pontoon::frontend::stats::process::Process;
 use pontoon::frontend::{Action, ServerState, ServerStats, Session, Settings, Shared};
 use pontoon::net::Moment;
-use pontoon::protocol::frame::ReadLevel;
-use pontoon::protocol::request::Limits;
+use pontoon::protocol::internal::frame::ReadLevel;
+use pontoon::protocol::resp::request::Limits;
 use pontoon::proxy::raft::{LinkError, RaftFrontend};
 use pontoon::topology::{LogTime, SessionId};
 

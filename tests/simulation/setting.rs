@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use pontoon::topology::{Catalog, ClusterId, Incarnation, Level, ShardsConfig, SlotRange};
 
-use super::across;
 use super::edits::{Draft, used_slots};
 use super::random::Random;
+use super::workloads::cross_shard;
 
 /// That of every data directory, for the catalog and for whoever asks a node who it is: none is ever replaced here.
 pub const INCARNATION: Incarnation = Incarnation(1);
@@ -49,8 +49,11 @@ impl Setting {
         let shards = if random.per_mille(300) { 3 } else { 2 };
         let replicas = if nodes == 5 && random.per_mille(300) { 5 } else { 3 };
         // As clusters are that this release founds; the others are raised on their way, or not.
-        let level =
-            if random.per_mille(600) || across::is_everywhere() { Level::NEWEST } else { Level(random.below(2) as u8) };
+        let level = if random.per_mille(600) || cross_shard::is_everywhere() {
+            Level::NEWEST
+        } else {
+            Level(random.below(2) as u8)
+        };
         let counts_elapsed = level > Level::FIRST && random.per_mille(350);
         let shards: Vec<Vec<usize>> =
             (0..shards).map(|shard| (0..replicas).map(|i| (shard + i) % nodes).collect()).collect();

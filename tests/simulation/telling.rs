@@ -1,7 +1,7 @@
 //! Frames in words, for whoever follows a run with `PONTOON_TELL`.
 
-use pontoon::protocol::frame::{Kind, PREAMBLE, Refusal, ReplyHead, RequestHead, split_frame};
-use pontoon::protocol::messages::{FromHub, ToHub};
+use pontoon::protocol::internal::frame::{Kind, PREAMBLE, Refusal, ReplyHead, RequestHead, split_frame};
+use pontoon::protocol::internal::pubsub::{FromHub, ToHub};
 
 /// The requests, replies and refusals in what is sent, in words.
 pub fn frames(bytes: &[u8]) -> Vec<String> {

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use pontoon::consensus::decode_message;
-use pontoon::protocol::frame::{Kind, split_frame};
+use pontoon::protocol::internal::frame::{Kind, split_frame};
 use pontoon::topology::ShardId;
 
 use super::faults::Fault;

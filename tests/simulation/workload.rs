@@ -5,7 +5,6 @@
 
 use pontoon::topology::{Catalog, Spread};
 
-use super::across;
 use super::checkers::append::Append;
 use super::checkers::bank::Bank;
 use super::checkers::counter::Counter;
@@ -16,6 +15,7 @@ use super::checkers::register::Register;
 use super::checkers::set::Set;
 use super::random::Random;
 use super::replies::Answer;
+use super::workloads::cross_shard;
 
 /// How many operations one key gets; fewer where the order of all must be searched for.
 const OPERATIONS_PER_KEY: usize = 150;
@@ -93,7 +93,7 @@ pub struct Key {
     pub place: usize,
     pub name: String,
     pub database: u8,
-    /// Whether it has [parts in several slots](super::across).
+    /// Whether it has [parts in several slots](super::workloads::cross_shard).
     pub is_apart: bool,
 }
 
@@ -127,7 +127,7 @@ pub struct Wish {
 impl Keys {
     pub fn new(random: &mut Random, catalog: &Catalog) -> Self {
         let (has_databases, is_cache) = (catalog.spread == SPREAD, catalog.memory.config.policy.evicts());
-        let apart_per_mille = if has_databases { across::share_per_mille(random) } else { 0 };
+        let apart_per_mille = if has_databases { cross_shard::share_per_mille(random) } else { 0 };
         let key = |(place, (kind, tag))| {
             // Keys that are written together are of one database.
             let database = if !has_databases {

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use pontoon::topology::{Catalog, ShardId};
 
 use super::clock::Clocks;
-use super::distance::Distance;
 use super::edits::Draft;
 use super::faults::Fault;
 use super::invariants::Invariants;
@@ -14,6 +13,7 @@ use super::member::Member;
 use super::node::Happening;
 use super::proxy::{Proxy, ProxyHappening};
 use super::random::{Random, mixed};
+use super::scenarios::distance::Distance;
 use super::setting::{Limits, Setting};
 use super::streams::{Host, Parcel, Stream, StreamId};
 use super::voter::Voter;
@@ -117,7 +117,7 @@ pub struct World {
     /// What was told of each replica last.
     pub told: BTreeMap<(usize, ShardId), String>,
     /// What is to go wrong at which point of a handoff.
-    pub trap: Option<super::handoff::Trap>,
+    pub trap: Option<super::scenarios::handoff::Trap>,
     queue: BTreeMap<(u64, u64), Due>,
     scheduled: u64,
 }

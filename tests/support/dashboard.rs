@@ -21,8 +21,15 @@ impl Page {
 
     pub fn of_file(config: &Path) -> Self {
         let key = config.with_file_name("page.key");
-        let args =
-            ["page", "--config", config.to_str().unwrap(), "--listen", "127.0.0.1:0", "--key", key.to_str().unwrap()];
+        let args = [
+            "dashboard",
+            "--config",
+            config.to_str().unwrap(),
+            "--listen",
+            "127.0.0.1:0",
+            "--key",
+            key.to_str().unwrap(),
+        ];
         let process = Process::start(&args, &config.with_file_name("page.log")).unwrap();
         Self { process, key: std::fs::read_to_string(key).unwrap().trim().to_owned() }
     }

@@ -5,8 +5,8 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 
-use pontoon::protocol::control::{ControlReply, ControlRequest, Hello, NodeReport, ReplicaReport, Welcome};
-use pontoon::protocol::frame::{
+use pontoon::protocol::internal::control::{ControlReply, ControlRequest, Hello, NodeReport, ReplicaReport, Welcome};
+use pontoon::protocol::internal::frame::{
     Assembler, Kind, PREAMBLE, Role, put_message, put_numbered, split_frame, split_numbered,
 };
 use pontoon::topology::{Catalog, CatalogCommand, Incarnation, LogIndex, NodeName, Release, Term};
@@ -165,7 +165,7 @@ fn report(name: &NodeName, catalog: Option<&Catalog>) -> NodeReport {
         };
     NodeReport {
         tls: Default::default(),
-        users: pontoon::protocol::users_report::UsersReport::default(),
+        users: pontoon::protocol::reports::users::UsersReport::default(),
         node: name.clone(),
         cluster: catalog.map(|catalog| catalog.cluster),
         incarnation: None,

@@ -4,8 +4,8 @@ use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use pontoon::protocol::reply_scan::reply_end;
-use pontoon::protocol::request::write_array;
+use pontoon::protocol::resp::reply_scan::reply_end;
+use pontoon::protocol::resp::request::write_array;
 
 /// How long [`Client::connect`] lets a reply take.
 const REPLY_MAX: Duration = Duration::from_secs(60);

@@ -18,8 +18,8 @@ use super::manifest::{Manifest, TimeSpan};
 use super::{BackupError, Store};
 use crate::cluster_view::operator::Operator;
 use crate::net::{Clock, Entropy};
-use crate::protocol::backup::{BACKUPS_FROM, BackupProgress};
-use crate::protocol::control::{ControlReply, ControlRequest};
+use crate::protocol::internal::backup::{BACKUPS_FROM, BackupProgress};
+use crate::protocol::internal::control::{ControlReply, ControlRequest};
 use crate::topology::{Catalog, ClusterId, ShardId, ShardsConfig};
 
 /// Between two questions for the catalog.

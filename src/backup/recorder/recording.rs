@@ -18,7 +18,7 @@ use crate::backup::{BackupError, Store};
 use crate::consensus::{BIRTH_INDEX, BIRTH_TERM};
 use crate::keyspace::{Entry, Step, unpack};
 use crate::net::Moment;
-use crate::protocol::backup::{BackupProgress, EntryId};
+use crate::protocol::internal::backup::{BackupProgress, EntryId};
 use crate::protocol::wire::Wire;
 use crate::topology::ShardId;
 

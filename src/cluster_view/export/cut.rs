@@ -14,9 +14,9 @@ use tokio::time::sleep;
 
 use super::super::operator::{Operator, OperatorConnection, OperatorError, Target};
 use super::{ASK_INTERVAL, Exporter};
-use crate::protocol::control::{ControlReply, ControlRequest};
-use crate::protocol::export::{ExportAnswer, ExportContents, ExportPlan, ExportQuestion};
-use crate::protocol::verification::MarkId;
+use crate::protocol::internal::control::{ControlReply, ControlRequest};
+use crate::protocol::internal::export::{ExportAnswer, ExportContents, ExportPlan, ExportRequest};
+use crate::protocol::reports::verification::MarkId;
 use crate::topology::{Catalog, SLOT_COUNT, ShardId, Term};
 
 /// How long a node may take to say what it leads, or to hear what it is to keep.
@@ -93,7 +93,7 @@ impl MarkCut {
     pub async fn ask(
         &self,
         connection: &mut OperatorConnection,
-        question: ExportQuestion,
+        question: ExportRequest,
     ) -> Result<(ExportAnswer, Vec<u8>), OperatorError> {
         ask(connection, self.id, question).await
     }
@@ -108,7 +108,7 @@ impl MarkCut {
         for node in self.nodes.iter().cloned() {
             let shards = kept.iter().filter(|it| it.leader.node == node.node).map(|it| it.shard).collect();
             let (operator, request) =
-                (self.operator.clone(), ControlRequest::Export { id, question: ExportQuestion::Keep(shards) });
+                (self.operator.clone(), ControlRequest::Export { id, question: ExportRequest::Keep(shards) });
             told.spawn(async move { operator.ask_all_within(&[node], &request, NODE_PATIENCE).await });
         }
         // Who does not hear it lets go by itself, and says so if it is read.
@@ -153,9 +153,9 @@ impl Leader {
                     _ => Err(self.target.refused("it does not lead the shard any more")),
                 };
             }
-            CutStep::StandStill => ExportQuestion::StandStill(shard),
-            CutStep::GoOn => ExportQuestion::GoOn(shard),
-            CutStep::Begin(plan) => ExportQuestion::Begin(shard, plan),
+            CutStep::StandStill => ExportRequest::StandStill(shard),
+            CutStep::GoOn => ExportRequest::GoOn(shard),
+            CutStep::Begin(plan) => ExportRequest::Begin(shard, plan),
         };
         loop {
             match ask(connection, id, question.clone()).await?.0 {
@@ -174,7 +174,7 @@ impl Leader {
 async fn ask(
     connection: &mut OperatorConnection,
     id: MarkId,
-    question: ExportQuestion,
+    question: ExportRequest,
 ) -> Result<(ExportAnswer, Vec<u8>), OperatorError> {
     match connection.ask_for_bytes(&ControlRequest::Export { id, question }).await? {
         (ControlReply::Export(answer), bytes) => Ok((answer, bytes)),

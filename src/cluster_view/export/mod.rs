@@ -16,7 +16,7 @@ use self::cut::{CutShard, MarkCut};
 use super::operator::{Operator, OperatorError, Target};
 use crate::keyspace::rdb::RdbFrame;
 use crate::net::{Clock, Entropy, Moment};
-use crate::protocol::export::{ExportAnswer, ExportCounts, ExportDialect, ExportPlan, ExportQuestion};
+use crate::protocol::internal::export::{ExportAnswer, ExportCounts, ExportDialect, ExportPlan, ExportRequest};
 
 /// Between two questions for the same piece.
 const ASK_INTERVAL: Duration = Duration::from_millis(1);
@@ -120,9 +120,9 @@ impl FrozenCluster {
             let CutShard { shard, leader, .. } = self.cut.shards[at].clone();
             let mut connection = self.cut.operator.connect(&leader).await?;
             let plan: ExportPlan = self.cut.plan;
-            self.cut.ask(&mut connection, ExportQuestion::Begin(shard, plan)).await?;
+            self.cut.ask(&mut connection, ExportRequest::Begin(shard, plan)).await?;
             loop {
-                match self.cut.ask(&mut connection, ExportQuestion::Next(shard)).await? {
+                match self.cut.ask(&mut connection, ExportRequest::Next(shard)).await? {
                     (ExportAnswer::Piece, piece) => {
                         frame.note(&piece);
                         output(piece).await?;

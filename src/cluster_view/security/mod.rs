@@ -1,7 +1,7 @@
 //! Secrets and certificates in a running cluster: the `files` that a process reads them from, its `metrics` of them, how it opens links
 //! (`dial`), and the `survey` of all processes by which `[access]` is turned on and a secret is replaced.
 
-mod dial;
+pub mod dial;
 mod files;
 mod metrics;
 mod survey;

@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-use crate::protocol::control::NodeReport;
+use crate::protocol::internal::control::NodeReport;
 use crate::protocol::prose::named;
-use crate::protocol::tls_report::{LinkReport, TlsReport};
-use crate::protocol::users_report::LastSeen;
+use crate::protocol::reports::tls::{LinkReport, TlsReport};
+use crate::protocol::reports::users::LastSeen;
 use crate::topology::NodeName;
 use crate::topology::config::{AccessConfig, ClientPolicy, LinkPolicy};
 

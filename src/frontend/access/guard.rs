@@ -8,14 +8,14 @@ use super::audit::{Incident, tell_incident};
 use super::rate::RateLimiter;
 use super::{Seat, User, Users, UsersSource};
 use crate::cluster_view::AUDIT;
-use crate::frontend::client::Client;
-use crate::frontend::local::connection_info;
+use crate::frontend::commands::local::connection_info;
+use crate::frontend::connection::client::Client;
 use crate::frontend::{Backend, Frontend, Taken};
 use crate::net::Moment;
 use crate::protocol::access::{Denial, denial_in_script};
 use crate::protocol::command::{Category, CommandId, CommandSpec, Flag, Route};
 use crate::protocol::errors;
-use crate::protocol::request::{Args, parse_array};
+use crate::protocol::resp::request::{Args, parse_array};
 use crate::topology::config::{DEFAULT_USER, UserList};
 
 /// Beyond so many, a connection whose login failed waits for its turn. Other connections do not.

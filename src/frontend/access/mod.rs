@@ -24,7 +24,7 @@ pub use users::{Seat, User, Users, UsersSource};
 use self::audit::AclLog;
 use self::visitors::Visitors;
 use crate::net::{Entropy, Moment};
-use crate::protocol::users_report::UsersReport;
+use crate::protocol::reports::users::UsersReport;
 use crate::topology::config::UserList;
 
 /// What the workers of a process share about users. By default there are none.

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use super::*;
+use crate::frontend::connection::outbox::Outbox;
 use crate::frontend::limits::WorkerLimits;
-use crate::frontend::outbox::Outbox;
 use crate::frontend::scripted::{Scripted, parts};
 use crate::frontend::{Frontend, Session};
-use crate::protocol::frame::ReadLevel;
+use crate::protocol::internal::frame::ReadLevel;
 use crate::topology::password::PasswordHash;
 use crate::topology::{LogTime, ShardsFile};
 

@@ -6,10 +6,10 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::rate::RateLimiter;
-use crate::frontend::metrics::UserStats;
+use crate::frontend::stats::metrics::UserStats;
 use crate::net::Moment;
 use crate::protocol::access::Rights;
-use crate::protocol::users_report::UserUsage;
+use crate::protocol::reports::users::UserUsage;
 use crate::topology::config::{DEFAULT_USER, UserConfig, UserList};
 use crate::topology::password::PasswordHash;
 

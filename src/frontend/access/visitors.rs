@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::locked;
 use crate::net::Moment;
-use crate::protocol::users_report::LastSeen;
+use crate::protocol::reports::users::LastSeen;
 
 const REMEMBERED: Duration = Duration::from_secs(3600);
 /// Of more addresses, those are kept that were seen last.

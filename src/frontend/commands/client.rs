@@ -5,10 +5,10 @@ use std::time::Duration;
 use super::client_filter::ClientFilter;
 use super::connection::is_label;
 use super::{Call, ClientView, ConnectionAction, help};
-use crate::frontend::session::Replies;
+use crate::frontend::connection::session::Replies;
 use crate::protocol::errors;
-use crate::protocol::frame::ReadLevel;
-use crate::protocol::identity::CancelHow;
+use crate::protocol::internal::frame::ReadLevel;
+use crate::protocol::internal::identity::CancelHow;
 
 impl Call<'_, '_> {
     pub(super) fn client(&mut self) -> ConnectionAction {

@@ -4,7 +4,7 @@ use super::ClientView;
 use crate::frontend::access::Users;
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
-use crate::protocol::request::Args;
+use crate::protocol::resp::request::Args;
 
 /// A choice of connections: those that fit all that is given.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,12 +1,12 @@
-//! `CLUSTER`: the [proxies as masters](crate::frontend::masters), in the words of Redis Cluster.
+//! `CLUSTER`: the [proxies as masters](crate::frontend::routing::masters), in the words of Redis Cluster.
 
 use std::fmt::Write;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use super::{Call, help};
-use crate::frontend::masters::{ClusterClients, Master, client_slot};
+use crate::frontend::routing::masters::{ClusterClients, Master, client_slot};
 use crate::protocol::errors;
-use crate::protocol::roster::RosterEntry;
+use crate::protocol::internal::roster::RosterEntry;
 use crate::topology::SLOT_COUNT;
 
 const NOT_CHANGED: &str = "ERR the cluster is not changed by CLUSTER commands: edit shards.toml";

@@ -2,9 +2,8 @@
 
 use super::{Call, help};
 use crate::protocol::command::{Category, CommandSpec, Flag, KeyPlace, KeySpec, all, lookup_full};
-use crate::protocol::errors;
-use crate::protocol::glob;
-use crate::protocol::reply::ReplyWriter;
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::{errors, glob};
 
 impl Call<'_, '_> {
     pub(super) fn command(&mut self) {

@@ -5,9 +5,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::parameter_kind::{BadValue, ParameterKind};
 use super::parameters::{EVICTION_POLICY, MEMORY_LIMIT, OF_THE_CLUSTER, find, is_hidden};
 use super::{Call, ConnectionAction, help};
-use crate::protocol::errors;
-use crate::protocol::glob;
-use crate::protocol::memory::lower_limit;
+use crate::protocol::reports::memory::lower_limit;
+use crate::protocol::{errors, glob};
 
 impl Call<'_, '_> {
     pub(super) fn config(&mut self) -> ConnectionAction {

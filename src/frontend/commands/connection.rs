@@ -2,7 +2,7 @@
 
 use super::{Behind, Call, ConnectionAction};
 use crate::protocol::errors;
-use crate::protocol::frame::ReadLevel;
+use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::numbers::parse_i64;
 
 impl<'a> Call<'a, '_> {

@@ -8,10 +8,10 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::{Behind, Call, ServerStats};
 use crate::frontend::access::audit::REASONS;
-use crate::frontend::listening::LISTENER_FIELDS;
-use crate::frontend::masters::ClusterPresence;
+use crate::frontend::connection::subscriptions::LISTENER_FIELDS;
+use crate::frontend::routing::masters::ClusterPresence;
 use crate::protocol::command::lookup;
-use crate::protocol::measures::HotKey;
+use crate::protocol::reports::measures::HotKey;
 
 /// A section: its name, its heading, whether it is shown unasked, what writes it.
 struct Section {

@@ -4,7 +4,7 @@ use super::parameter_kind::ParameterKind;
 use super::parameters::{EVICTION_POLICY, MEMORY_LIMIT, Parameters, find};
 use crate::protocol::command::CommandSpec;
 use crate::protocol::glob;
-use crate::protocol::request::Args;
+use crate::protocol::resp::request::Args;
 use crate::topology::EvictionPolicy;
 
 /// The sections of `INFO` that tell of memory or evictions.

@@ -20,6 +20,7 @@ mod config;
 mod connection;
 mod help;
 mod info;
+pub(super) mod local;
 mod memory_request;
 mod parameter_kind;
 mod parameters;
@@ -37,16 +38,15 @@ use arc_swap::ArcSwapOption;
 
 use super::access::audit::Incident;
 use super::access::{AccessControl, Users};
-use super::masters::ClusterPresence;
+use super::routing::masters::ClusterPresence;
 use super::{ClientView, ConnectionInfo, ServerStats, Session};
 use crate::net::clock::Moment;
-use crate::protocol::REDIS_VERSION;
 use crate::protocol::command::{CommandGroup, CommandId, CommandSpec};
-use crate::protocol::errors;
-use crate::protocol::identity::CancelHow;
-use crate::protocol::reply::ReplyWriter;
-use crate::protocol::request::Args;
-use crate::protocol::roster::RosterEntry;
+use crate::protocol::internal::identity::CancelHow;
+use crate::protocol::internal::roster::RosterEntry;
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::request::Args;
+use crate::protocol::{REDIS_VERSION, errors};
 use crate::topology::LogTime;
 
 pub use behind::Behind;
@@ -73,7 +73,7 @@ pub struct ServerState {
     /// What `SLOWLOG` reads.
     pub slow_log: SlowLog,
     /// What `INFO hotkeys` reads.
-    pub hot_keys: arc_swap::ArcSwap<Vec<crate::protocol::measures::HotKey>>,
+    pub hot_keys: arc_swap::ArcSwap<Vec<crate::protocol::reports::measures::HotKey>>,
     /// What `EVALSHA` finds without asking a shard.
     pub scripts: super::scripts::ScriptCache,
     /// The servers behind, where those are not Pontoon's own.

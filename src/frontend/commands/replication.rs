@@ -1,7 +1,7 @@
 //! Commands by which a Redis server saves its data and passes it on.
 //!
 //! A write is on the disks of a majority before it is answered, so whoever asks for that has it already. Nobody follows a proxy, and it
-//! follows nobody. Who wants just a file gets one by [`SYNC`](super::super::sync).
+//! follows nobody. Who wants just a file gets one by [`SYNC`](crate::frontend::connection::sync).
 
 use std::sync::atomic::Ordering::Relaxed;
 

@@ -4,10 +4,10 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard};
 
 use super::Call;
-use crate::frontend::load::slow::WaitedFor;
-use crate::frontend::route::command_of;
-use crate::protocol::measures::{SlowReport, key_text};
-use crate::protocol::request::{Args, write_array};
+use crate::frontend::routing::route::command_of;
+use crate::frontend::stats::load::slow::WaitedFor;
+use crate::protocol::reports::measures::{SlowReport, key_text};
+use crate::protocol::resp::request::{Args, write_array};
 use crate::topology::{LogTime, ShardName};
 
 /// Arguments of a slow request that are kept; the last says how many more there were.

@@ -1,10 +1,10 @@
 //! `CLIENT TRACKING` and its relatives: the options. The backend keeps the keys, and sends invalidations.
 
 use super::{Call, ConnectionAction};
-use crate::frontend::listening::{Tracking, TrackingMode};
+use crate::frontend::connection::subscriptions::{Tracking, TrackingMode};
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
-use crate::protocol::request::Args;
+use crate::protocol::resp::request::Args;
 
 /// Prefixes of one client. Each is compared with every other, and with every key that changes.
 const PREFIXES_MAX: usize = 1_000;

@@ -7,16 +7,16 @@
 use std::sync::Arc;
 
 use super::super::Frontend;
-use super::super::across::Destination;
 use super::super::backend::{Backend, Taken};
-use super::super::listening::TrackingMode;
-use super::super::request::{Answer, Request, RequestKey, State};
-use super::super::route::Place;
 use super::{Callee, NotSent, ScriptAnswer};
+use crate::frontend::connection::subscriptions::TrackingMode;
+use crate::frontend::routing::cross_shard::Destination;
+use crate::frontend::routing::request::{Answer, Request, RequestKey, State};
+use crate::frontend::routing::route::Place;
 use crate::protocol::command::{CommandId, CommandSpec, Flag};
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
-use crate::protocol::request::{Args, parse_array, write_array};
+use crate::protocol::resp::request::{Args, parse_array, write_array};
 use crate::protocol::script::{
     CallHead, KEYS_READ_FROM, NO_FUNCTION, NO_SCRIPT, SHORT_SOURCE_BYTES_MAX, ScriptFlags, Sha,
 };

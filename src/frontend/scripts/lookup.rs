@@ -8,16 +8,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::super::backend::Backend;
-use super::super::request::Answer;
-use super::super::route::Place;
 use super::super::{Frontend, NOBODY};
 use super::cache::{CacheIndex, Callee};
 use super::sharing::ShareQueue;
 use super::{NotSent, ScriptAnswer};
+use crate::frontend::routing::request::Answer;
+use crate::frontend::routing::route::Place;
 use crate::net::{Moment, RoundTrip};
 use crate::protocol::command::lookup;
 use crate::protocol::errors;
-use crate::protocol::frame::ReadLevel;
+use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::script::{
     LibraryRecord, LookupReply, ScriptError, ScriptFlags, Sha, ShareOutcome, registry_slot, write_lookup,
 };

@@ -16,14 +16,14 @@ pub(super) use lookup::RegistryView;
 
 use super::Frontend;
 use super::backend::{Backend, Taken};
-use super::metrics::CommandClass;
-use super::request::{Answer, RequestKey};
-use super::route::Place;
+use super::routing::request::{Answer, RequestKey};
+use super::routing::route::Place;
+use super::stats::metrics::CommandClass;
 use crate::keyspace::SourceKind;
 use crate::protocol::command::CommandSpec;
-use crate::protocol::reply::ReplyWriter;
-use crate::protocol::reply_scan::is_error;
-use crate::protocol::request::Args;
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::reply_scan::is_error;
+use crate::protocol::resp::request::Args;
 use crate::protocol::script::{ScriptError, ScriptFlags, Sha, TOO_MANY_SCRIPTS, read_elsewhere, registry_slot};
 
 /// What is done with a shard's answer.

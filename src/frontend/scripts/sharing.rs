@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::super::backend::Backend;
-use super::super::request::{Answer, RequestKey, State};
-use super::super::route::Place;
 use super::super::{Frontend, NOBODY};
 use super::{Callee, ScriptAnswer};
+use crate::frontend::routing::request::{Answer, RequestKey, State};
+use crate::frontend::routing::route::Place;
 use crate::net::{Moment, RoundTrip};
 use crate::protocol::command::{CommandId, CommandSpec, lookup};
 use crate::protocol::script::{SHARING_FROM, ScriptOffer, Sha, ShareOutcome, registry_slot};
@@ -232,7 +232,7 @@ impl<B: Backend> Frontend<B> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::request::{Args, parse_array};
+    use crate::protocol::resp::request::{Args, parse_array};
     use crate::protocol::script::ScriptFlags;
 
     fn script(source: &str) -> Arc<Callee> {

@@ -6,15 +6,15 @@
 
 use std::sync::Arc;
 
-use super::super::entry::Entry;
-use super::super::full_key::FullKey;
 use super::super::store::Keyspace;
 use super::super::value::ValueType;
 use super::commands::offered;
 use super::waiting::{AwaitedType, Waiter};
+use crate::keyspace::apply::entry::Entry;
+use crate::keyspace::store::full_key::FullKey;
 use crate::planted::{self, Bug};
-use crate::protocol::identity::Identity;
-use crate::protocol::request::Span;
+use crate::protocol::internal::identity::Identity;
+use crate::protocol::resp::request::Span;
 use crate::topology::{Level, Selection, WriteId};
 
 /// The feature level from which waiters are detached.

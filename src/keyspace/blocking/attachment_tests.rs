@@ -1,10 +1,10 @@
 //! Stories of waiters whose proxies die and come back, and of results that must not depend on a batch size.
 
-use super::super::tasks::tests::{T, keyspace, served, step, words};
 use super::super::tests::{apply, read};
 use super::super::{Entry, Loader, QueueStep};
 use super::*;
-use crate::protocol::request::request_of;
+use crate::keyspace::commands::tasks::tests::{T, keyspace, served, step, words};
+use crate::protocol::resp::request::request_of;
 use crate::topology::{Level, Selection, SessionId};
 
 const DEAD: WaiterLink = WaiterLink(7);
@@ -124,7 +124,7 @@ fn tasks_that_a_transaction_took_for_a_closed_client_are_given_back() {
     let k = &mut keyspace();
     apply(k, T, "TASK.PUT k job");
     let mut body = Vec::new();
-    crate::protocol::transaction::put(&mut body, std::iter::empty(), &request_of(&[b"TASK.TAKE", b"k"]));
+    crate::protocol::internal::transaction::put(&mut body, std::iter::empty(), &request_of(&[b"TASK.TAKE", b"k"]));
     let (time, selection, identity) = (LogTime(T), Selection::DEFAULT, identity(1));
     log(k, &Entry::Exec { time, seed: 0, resp3: false, identity: Some(identity), seen: 0, selection, body: &body });
     assert_eq!(read(k, T, "TASK.READY k"), ":0\r\n");
@@ -167,7 +167,7 @@ fn all_takers_are_served_before_a_newcomer() {
 #[test]
 fn the_urgent_task_comes_first_however_many_are_due() {
     let k = &mut keyspace();
-    let bulk = super::super::tasks::ADVANCED_MAX + 100;
+    let bulk = crate::keyspace::commands::tasks::ADVANCED_MAX + 100;
     (0..bulk).for_each(|number| drop(apply(k, T, &format!("TASK.PUT k bulk DELAY 10 PRI {}", 5000 + number % 100))));
     apply(k, T, "TASK.PUT k urgent DELAY 20 PRI 0");
     let (key, due) = (FullKey::first(b"k"), LogTime(T + 20));

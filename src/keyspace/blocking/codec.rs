@@ -1,6 +1,6 @@
 //! Blocked clients, and what is remembered of them and of all writes, as one stream of bytes, for snapshots.
 //!
-//! [Items](super::super::item_stream), each `u8 what | fields`:
+//! [Items](crate::keyspace::snapshot::item_stream), each `u8 what | fields`:
 //!
 //! | what | fields |
 //! | --- | --- |
@@ -15,10 +15,10 @@
 
 use std::sync::Arc;
 
-use super::super::item_stream::{Fields, ItemPieces, ItemReader, ItemSource};
-use super::super::reply_cache::{CacheItem, CachedAnswer, Cursor, FrozenReplyCache, Kept, Reply, ReplyCache};
 use super::waiting::{WaitQueues, Waiter};
 use super::{BlockedClients, WaiterLink};
+use crate::keyspace::apply::reply_cache::{CacheItem, CachedAnswer, Cursor, FrozenReplyCache, Kept, Reply, ReplyCache};
+use crate::keyspace::snapshot::item_stream::{Fields, ItemPieces, ItemReader, ItemSource};
 use crate::planted::{self, Bug};
 use crate::topology::{LogTime, SessionId, Slot, WriteId};
 

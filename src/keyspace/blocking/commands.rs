@@ -2,17 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use super::super::call::{Block, BlockingCommand, CommandResult, Commands, ErrorReply, WriteCall};
-use super::super::dispatch;
-use super::super::lists::end_of;
-use super::super::lists::pop::{MultiPop, pop_many, pop_one};
-use super::super::lists::relocate::move_one;
-use super::super::sorted_sets::{PopForm, PopFrom, pop, pop_members};
 use super::super::value::{End, SortedSet, Value};
 use super::AwaitedType;
+use crate::keyspace::apply::call::{Block, BlockingCommand, CommandResult, Commands, ErrorReply, WriteCall};
+use crate::keyspace::apply::dispatch;
+use crate::keyspace::commands::lists::end_of;
+use crate::keyspace::commands::lists::pop::{MultiPop, pop_many, pop_one};
+use crate::keyspace::commands::lists::relocate::move_one;
+use crate::keyspace::commands::sorted_sets::{PopForm, PopFrom, pop, pop_members};
 use crate::protocol::command::{CommandSpec, blocking_timeout};
-use crate::protocol::reply::ReplyWriter;
-use crate::protocol::request::Args;
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::request::Args;
 
 /// The commands here.
 pub const COMMANDS: Commands = &[

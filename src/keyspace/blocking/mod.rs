@@ -9,7 +9,7 @@
 //! Readers of streams are served group by group. Those of a group are also tried when the key is removed, and get their error then. An XREAD
 //! waits with the ids that its `$` stood for when it came, and a proxy that has to ask anew is told these.
 //!
-//! Each answer is kept under its name in the [`reply_cache`](super::reply_cache). So a proxy that lost a connection or a leader can ask
+//! Each answer is kept under its name in the [`reply_cache`](super::apply::reply_cache). So a proxy that lost a connection or a leader can ask
 //! again, and nothing is popped twice. Time is the proxy's: it logs the end of the wait ([`Entry::Cancel`](super::Entry::Cancel)),
 //! and the answer is what this state says, the nil or what was popped before.
 //!
@@ -31,22 +31,22 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::apply::Applied;
-use super::call::WriteCall;
+use super::apply::call::WriteCall;
+use super::apply::reply_cache::{CacheLookup, CachedAnswer, Reply, ReplyCacheUsage};
+use super::commands::streams::with_fixed_ids;
+use super::commands::tasks::QueueNews;
 use super::error::EntryError;
-use super::full_key::{FullKey, OwnedKey};
 use super::random::Random;
-use super::reply_cache::{CacheLookup, CachedAnswer, Reply, ReplyCacheUsage};
 use super::store::Keyspace;
-use super::streams::with_fixed_ids;
-use super::tasks::QueueNews;
+use super::store::full_key::{FullKey, OwnedKey};
 use super::value::ValueType;
 use crate::planted::{self, Bug};
-use crate::protocol::across::ACROSS_FROM;
 use crate::protocol::command::{CommandId, CommandSpec, resolve, resolve_at};
 use crate::protocol::errors;
-use crate::protocol::identity::{CancelHow, Identity};
-use crate::protocol::reply::ReplyWriter;
-use crate::protocol::request::{Args, Span, parse_array};
+use crate::protocol::internal::identity::{CancelHow, Identity};
+use crate::protocol::internal::txn::ACROSS_FROM;
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::topology::{Database, LogTime, Slot, WriteId};
 
 pub use attachment::{DETACHING_FROM, WaiterLink};

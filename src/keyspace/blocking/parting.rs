@@ -1,15 +1,15 @@
-//! Blocked clients whose slots go elsewhere (the rules are in [`moves`](super::super::moves)).
+//! Blocked clients whose slots go elsewhere (the rules are in [`moves`](crate::keyspace::migration)).
 
 use std::sync::Arc;
 
-use super::super::groups::members_max;
-use super::super::reply_cache::{CachedAnswer, Reply};
 use super::super::store::Keyspace;
 use super::waiting::{AwaitedType, Waiter};
 use super::{BlockedClients, DETACHING_FROM, WaiterLink, commands};
+use crate::keyspace::apply::reply_cache::{CachedAnswer, Reply};
+use crate::keyspace::commands::groups::members_max;
 use crate::planted::{self, Bug};
 use crate::protocol::command::{ASK_AGAIN, CommandId, CommandSpec, StreamRead, resolve};
-use crate::protocol::request::{Args, parse_array};
+use crate::protocol::resp::request::{Args, parse_array};
 use crate::topology::{Database, Level, Slot, WriteId};
 
 impl Waiter {

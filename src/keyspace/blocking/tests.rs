@@ -8,7 +8,7 @@ use super::super::tests::{read, try_apply, whole};
 use super::super::value::{Collection, List};
 use super::super::{Applied, Entry, Keyspace, Loader};
 use super::*;
-use crate::protocol::request::write_array;
+use crate::protocol::resp::request::write_array;
 use crate::topology::{Epoch, LogTime, Selection, SessionId};
 
 fn request(line: &str) -> Vec<u8> {
@@ -250,7 +250,7 @@ fn every_blocking_command_pops_as_its_plain_relative() {
 
 #[test]
 fn a_transaction_is_over_before_anybody_is_served() {
-    use crate::protocol::transaction::put;
+    use crate::protocol::internal::transaction::put;
     let mut k = whole();
     waits(&mut k, 1, "BLPOP a 0");
     let exec = |k: &mut Keyspace, lines: &[&str]| {

@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use super::super::full_key::FullKey;
 use super::WaiterLink;
+use crate::keyspace::store::full_key::FullKey;
 use crate::topology::{Database, Slot, WriteId};
 
 /// Clients that may wait in one shard.

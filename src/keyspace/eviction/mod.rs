@@ -14,11 +14,11 @@ mod tests;
 
 use std::cell::RefCell;
 
-use super::events::EventClass;
-use super::holdings::Holding;
-use super::record::{HashPosition, Record};
+use super::apply::events::EventClass;
 use super::store::Keyspace;
-use super::table::at_or_after;
+use super::store::holdings::Holding;
+use super::store::record::{HashPosition, Record};
+use super::store::table::at_or_after;
 use crate::planted::{self, Bug};
 use crate::topology::{Database, EvictionPolicy, Slot};
 

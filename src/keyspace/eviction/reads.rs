@@ -2,9 +2,9 @@
 //!
 //! A read is told as an address and `u8 counter`, and only if it is news: so a hot key costs a few bytes a second.
 
-use super::super::record::Record;
 use super::super::store::Keyspace;
 use super::{ADDRESS_BYTES, Address, Stamp};
+use crate::keyspace::store::record::Record;
 use crate::topology::{Database, LogTime};
 
 const READ_BYTES: usize = ADDRESS_BYTES + 1;

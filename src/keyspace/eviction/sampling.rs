@@ -4,11 +4,11 @@
 //! stride that spreads it evenly and comes to each once: so no key is in a sample twice, and none is overlooked for long.
 
 use super::super::random::Random;
-use super::super::record::{HashPosition, Record};
-use super::super::slot_data::SlotData;
 use super::super::store::Keyspace;
-use super::super::table::{Table, at_or_after};
 use super::{Address, Victim};
+use crate::keyspace::store::record::{HashPosition, Record};
+use crate::keyspace::store::slot_data::SlotData;
+use crate::keyspace::store::table::{Table, at_or_after};
 use crate::planted::{self, Bug};
 use crate::topology::{Database, EvictionPolicy, LogTime, Slot};
 

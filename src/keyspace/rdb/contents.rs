@@ -2,11 +2,11 @@
 
 use xxhash_rust::xxh3::Xxh3;
 
-use super::super::limits::ValueLimits;
-use super::super::slot_time::SlotTime;
 use super::super::value::{Collection, Stream, StreamHead, StreamId, Value};
 use super::input::Input;
 use super::{RdbError, dump, read, unseal};
+use crate::keyspace::store::limits::ValueLimits;
+use crate::keyspace::store::slot_time::SlotTime;
 use crate::topology::Level;
 
 /// The bytes of a HyperLogLog in which Redis keeps its last count.

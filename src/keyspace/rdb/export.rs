@@ -2,17 +2,17 @@
 //!
 //! Invariant: the same state and plan give the same bytes, so a file can be measured before it is sent.
 
-use super::super::record::{HashPosition, Record};
 use super::super::scripts::library_sources;
-use super::super::slot_time::SlotTime;
 use super::super::snapshot::Frozen;
-use super::super::table::at_or_after;
 use super::super::value::{Hash, Value, ValueType};
 use super::crc64::crc64_from;
 use super::file::opcode;
 use super::write::{write_length, write_object, write_plain_hash, write_string};
 use super::{VERSION_OF_REDIS_4_0, VERSION_OF_REDIS_7_0, form, functions};
-use crate::protocol::export::{ExportContents, ExportCounts, ExportDialect, ExportPlan};
+use crate::keyspace::store::record::{HashPosition, Record};
+use crate::keyspace::store::slot_time::SlotTime;
+use crate::keyspace::store::table::at_or_after;
+use crate::protocol::internal::export::{ExportContents, ExportCounts, ExportDialect, ExportPlan};
 use crate::topology::{Database, Slot};
 
 /// The beginning and the end of a file.

@@ -1,6 +1,5 @@
 //! Objects into values.
 
-use super::super::record::ExpireAt;
 use super::super::value::{Collection, End, Hash, ItemOrder, List, Set, SetEncoding, SortedSet, Text, Value};
 use super::element::{Element, score_of_text};
 use super::input::Input;
@@ -9,6 +8,7 @@ use super::listpack::Listpack;
 use super::ziplist::Ziplist;
 use super::zipmap::Zipmap;
 use super::{EXPANDED_BYTES_MAX, NO_EXPIRY, RdbError, SCORE_HIGHEST, SCORE_LOWEST, SCORE_NONE, form, stream};
+use crate::keyspace::store::record::ExpireAt;
 use crate::protocol::command::STREAMS_FROM;
 use crate::topology::Level;
 

@@ -6,13 +6,13 @@
 
 use std::collections::BTreeMap;
 
-use super::super::streams::entries_up_to;
 use super::super::value::{ConsumerGroup, LastDelivery, Stream, StreamEntry, StreamHead, StreamId};
 use super::element::Element;
 use super::input::Input;
 use super::listpack::{Listpack, ListpackWriter};
 use super::write::{write_length, write_raw, write_string};
 use super::{EXPANDED_BYTES_MAX, RdbError, form};
+use crate::keyspace::commands::streams::entries_up_to;
 
 const WRONG: RdbError = RdbError::Malformed("a stream that contradicts itself");
 const DELETED: i64 = 1;

@@ -2,11 +2,11 @@
 
 use proptest::prelude::*;
 
-use super::super::record::ExpireAt;
-use super::super::slot_time::SlotTime;
 use super::super::value::{Collection, End, Hash, List, Set, SortedSet, StreamPlace, Text, Value};
 use super::samples::SAMPLES;
 use super::*;
+use crate::keyspace::store::record::ExpireAt;
+use crate::keyspace::store::slot_time::SlotTime;
 use crate::topology::Level;
 
 const STRING_BYTES_MAX: usize = 1024 * 1024;

@@ -1,8 +1,8 @@
 //! Values into objects with their footers.
 
-use super::super::slot_time::SlotTime;
 use super::super::value::{Hash, SortedSet, Value};
 use super::{NO_EXPIRY, VERSION_OF_REDIS_4_0, VERSION_OF_REDIS_7_0, VERSION_OF_VALKEY_9, form, length, seal, stream};
+use crate::keyspace::store::slot_time::SlotTime;
 use crate::protocol::numbers::parse_i64;
 
 /// What DUMP returns of a value; fields that are expired are left out.

@@ -2,8 +2,8 @@
 
 use crate::lua::{Lua, LuaResult, LuaTable, LuaValue};
 use crate::protocol::numbers::{format_double, parse_double, parse_i64};
-use crate::protocol::reply::ReplyWriter;
-use crate::protocol::request::Span;
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::request::Span;
 use crate::protocol::script::{ScriptError, c_text, write_line};
 
 use super::prices::{self, ITEM_STEPS};

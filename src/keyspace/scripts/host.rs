@@ -15,10 +15,10 @@ use super::prices::{self, CALL_STEPS, KEPT_KEY_STEPS, MATCHED_BYTES, MEMORY_BYTE
 use crate::lua::{Lua, LuaHost, LuaResult, LuaValue, Raised};
 use crate::protocol::access::{Denial, Rights};
 use crate::protocol::command::{CommandError, CommandGroup, CommandId, CommandSpec, Flag, Route, lookup, resolve_at};
-use crate::protocol::messages::{Notice, check_channel};
+use crate::protocol::internal::pubsub::{Notice, check_channel};
 use crate::protocol::numbers::parse_i64;
-use crate::protocol::reply::ReplyWriter;
-use crate::protocol::request::{Args, Span};
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::request::{Args, Span};
 use crate::protocol::script::{CallHead, ScriptError, ScriptFlags, ScriptTrace};
 use crate::protocol::{REDIS_VERSION, errors, glob};
 use crate::topology::Level;
@@ -188,14 +188,14 @@ impl<'a> ScriptHost<'a> {
     }
 
     /// Lets a command about a queue with parts be about its part, if that is one. Else the command says what is wrong.
-    fn choose_part(&mut self, request: &mut Vec<u8>, spans: &mut Vec<crate::protocol::request::Span>) {
+    fn choose_part(&mut self, request: &mut Vec<u8>, spans: &mut Vec<crate::protocol::resp::request::Span>) {
         let args = Args::new(request, spans);
         if args.name().get(..5).is_some_and(|start| start.eq_ignore_ascii_case(b"task."))
             && let Ok(Some(parts)) = crate::protocol::queue_parts::to_parts(args, || self.seeds.next())
             && let Ok([only]) = <[Vec<u8>; 1]>::try_from(parts.requests)
         {
             *request = only;
-            crate::protocol::request::parse_array(request, spans).expect("it was written as a request");
+            crate::protocol::resp::request::parse_array(request, spans).expect("it was written as a request");
         }
     }
 

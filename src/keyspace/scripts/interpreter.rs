@@ -14,7 +14,7 @@ use super::library::run_body;
 use super::prices::MEMORY_BYTES_MAX;
 use crate::lua::{Bytecode, Lua, LuaFailure, LuaLimits, LuaResult, LuaValue};
 use crate::protocol::numbers::parse_i64;
-use crate::protocol::request::Args;
+use crate::protocol::resp::request::Args;
 use crate::protocol::script::{CallHead, FunctionRecord, NO_FUNCTION, ScriptError};
 
 thread_local! {

@@ -40,11 +40,11 @@ use self::sources::CompiledCache;
 use super::apply::{Read, ReadAt};
 use super::store::Keyspace;
 use crate::lua::Bytecode;
-use crate::protocol::across::NEEDS_LOCKS;
 use crate::protocol::command::CommandSpec;
 use crate::protocol::errors;
-use crate::protocol::reply::ReplyWriter;
-use crate::protocol::request::Args;
+use crate::protocol::internal::txn::NEEDS_LOCKS;
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::request::Args;
 use crate::protocol::script::{CallHead, KeysRead, NO_SCRIPT, ScriptError, ScriptFlags, Sha, write_elsewhere};
 use crate::topology::{Database, Slot};
 
@@ -126,7 +126,7 @@ pub struct RemoteRun<'a> {
 pub struct Scripts {
     pub(super) state: ScriptState,
     /// What the entry that is being applied has changed, if that may have to be taken back.
-    pub(super) journal: super::undo::Journal,
+    pub(super) journal: super::apply::undo::Journal,
     budget: Budget,
     is_running: Cell<bool>,
     /// Whether a call has run that gave no command which only reads.

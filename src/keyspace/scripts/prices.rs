@@ -6,14 +6,14 @@
 //! Every command pays for its arguments, for its reply, and for what it adds. One whose work is more than that pays for it before it
 //! begins. A command that is not `fast` and not listed here pays for all that its keys hold.
 
-use super::super::full_key::FullKey;
 use super::super::store::Keyspace;
 use super::super::value::{Collection, Stream, Value};
-use super::super::{geo, hyperloglog, streams};
+use crate::keyspace::commands::{geo, hyperloglog, streams};
+use crate::keyspace::store::full_key::FullKey;
 use crate::protocol::command::{CommandId, CommandSpec, Flag};
 use crate::protocol::numbers::parse_i64;
-use crate::protocol::reply_scan::integer;
-use crate::protocol::request::Args;
+use crate::protocol::resp::reply_scan::integer;
+use crate::protocol::resp::request::Args;
 use crate::topology::{Database, SLOT_COUNT};
 
 /// Of one entry, or one read.

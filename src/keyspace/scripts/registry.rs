@@ -3,20 +3,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::super::full_key::FullKey;
 use super::super::rdb::{self, RdbError};
-use super::super::record::{HashPosition, Record};
-use super::super::slot_data::Changed;
 use super::super::store::Keyspace;
-use super::super::table::Table;
 use super::super::value::{Collection, Hash, Text, Value};
 use super::interpreter::functions_of;
 use super::prices;
 use super::shared::SHARED;
 use super::sources::SourceKind;
+use crate::keyspace::store::full_key::FullKey;
+use crate::keyspace::store::record::{HashPosition, Record};
+use crate::keyspace::store::slot_data::Changed;
+use crate::keyspace::store::table::Table;
 use crate::protocol::command::CommandSpec;
-use crate::protocol::reply::ReplyWriter;
-use crate::protocol::request::Args;
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::request::Args;
 use crate::protocol::script::{
     LibraryRecord, LookupReply, SHARING_FROM, ScriptError, ScriptOffer, ScriptsReport, Sha, ShareOutcome,
     TOO_MANY_SCRIPTS, library_name,

@@ -1,9 +1,9 @@
 //! The part of the registry with the scripts that proxies got by `EVAL`: an LRU cache, since some programs put their data into their scripts.
 
-use super::super::slot_data::Changed;
 use super::super::store::Keyspace;
 use super::super::value::{Collection, Hash, SortedSet};
 use super::registry::SCRIPTS;
+use crate::keyspace::store::slot_data::Changed;
 use crate::protocol::script::{ScriptOffer, ShareOutcome};
 
 /// A hash from SHA to source.

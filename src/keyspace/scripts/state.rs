@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::super::item_stream::{Fields, ItemPieces, ItemReader, ItemSource, put_numbers};
+use crate::keyspace::snapshot::item_stream::{Fields, ItemPieces, ItemReader, ItemSource, put_numbers};
 use crate::protocol::script::Sha;
 
 /// See the module.

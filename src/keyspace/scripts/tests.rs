@@ -2,15 +2,15 @@
 
 use proptest::prelude::*;
 
-use super::super::moves::tests as moves;
 use super::super::tests::{SEED, apply, read, whole};
 use super::super::{Applied, Entry, Loader};
 use super::*;
-use crate::protocol::request::{parse_array, write_array};
+use crate::keyspace::migration::tests as moves;
+use crate::protocol::internal::transaction;
+use crate::protocol::resp::request::{parse_array, write_array};
 use crate::protocol::script::{
     LookupReply, ScriptOffer, Shortage, listed_keys, read_elsewhere, split_keys_read, write_lookup,
 };
-use crate::protocol::transaction;
 use crate::topology::{Epoch, Level, LogIndex, LogTime, Selection};
 
 const NOW: u64 = 1_000_000;
@@ -355,7 +355,7 @@ fn loaded_scripts_have_limits_from_level_2_on() {
     keyspace.within(Database::HIDDEN, |keyspace| {
         keyspace.edit_collection(registry::SCRIPTS, |all: &mut super::super::value::Hash| {
             (1..registry::LOADED_SCRIPTS_MAX).for_each(|n| _ = all.put(&n.to_le_bytes(), b"", None));
-            (super::super::slot_data::Changed::Yes, ())
+            (crate::keyspace::store::slot_data::Changed::Yes, ())
         });
     });
     ["return 1", "return 2"].iter().for_each(|source| begins(&load(&mut keyspace, source), "$40"));

@@ -4,21 +4,21 @@ use std::collections::VecDeque;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::super::across::LedgerLoader;
 use super::super::blocking::BlockedLoader;
 use super::super::error::SnapshotError;
-use super::super::full_key::{FullKey, OwnedKey};
-use super::super::moves::{Aside, MovesLoader};
-use super::super::record::{ExpireAt, HashPosition, Record};
-use super::super::removals::LastRemovals;
 use super::super::scripts::ScriptStateLoader;
-use super::super::slot_data::SlotData;
 use super::super::store::Keyspace;
 use super::super::value::{Value, ValueBuilder};
 use super::{
     CHECKSUM_BYTES, FORMAT_FIRST, FORMAT_LEVELS, KIND_BLOCKED, KIND_END, KIND_HEADER, KIND_KEYS, KIND_LEDGER,
     KIND_MOVES, KIND_SCRIPTS, KIND_SLOT, KIND_VALUE, MAGIC, PAYLOAD_BYTES_MAX, RECORD_HEAD_BYTES,
 };
+use crate::keyspace::migration::{Aside, MovesLoader};
+use crate::keyspace::store::full_key::{FullKey, OwnedKey};
+use crate::keyspace::store::record::{ExpireAt, HashPosition, Record};
+use crate::keyspace::store::removals::LastRemovals;
+use crate::keyspace::store::slot_data::SlotData;
+use crate::keyspace::txn::LedgerLoader;
 use crate::topology::{Database, Epoch, Level, LogTime, Slot};
 
 /// Takes the bytes of a snapshot in order, cut anywhere, and gives the keyspace.
@@ -242,7 +242,7 @@ impl Loading {
         let mut data = SlotData::with_versions(epoch, version, last_removal);
         if !self.keyspace.level.is_first() {
             data.shift_ms = i64::from_le_bytes(payload.array()?);
-            data.holds = super::super::keys::SlotHolds::from_le_bytes(payload.array()?);
+            data.holds = crate::keyspace::commands::keys::SlotHolds::from_le_bytes(payload.array()?);
         }
         if lags {
             data.lease_lag_ms = i64::from_le_bytes(payload.array()?);

@@ -21,23 +21,25 @@
 //!
 //! Invariant: memory follows the bytes received, never a claimed length; damaged bytes are an error, never a panic.
 
+pub(super) mod item_stream;
 mod loader;
+pub(super) mod restore;
 mod writer;
 
 use std::sync::Arc;
 
-use super::across::LedgerItems;
+use super::apply::reply_cache::ReplyCache;
 use super::blocking::BlockedPieces;
-use super::item_stream::ItemPieces;
-use super::limits::ValueLimits;
-use super::moves::{Aside, MovesPieces};
-use super::reply_cache::ReplyCache;
+use super::migration::{Aside, MovesPieces};
 use super::scripts::ScriptItems;
-use super::slot_data::SlotData;
 use super::store::Keyspace;
-use super::totals::Usage;
+use super::store::limits::ValueLimits;
+use super::store::slot_data::SlotData;
+use super::store::totals::Usage;
+use super::txn::LedgerItems;
 use crate::planted::{self, Bug};
 use crate::topology::{Level, LogTime, SLOT_COUNT, Slot};
+use item_stream::ItemPieces;
 
 pub use loader::Loader;
 pub use writer::Pieces;

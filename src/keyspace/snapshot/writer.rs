@@ -2,15 +2,15 @@
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::super::chunk_map::ChunkMap;
-use super::super::full_key::FullKey;
-use super::super::record::Record;
-use super::super::slot_data::SlotData;
 use super::super::value::StreamPlace;
 use super::{
     FORMAT_FIRST, FORMAT_LEVELS, Frozen, KIND_BLOCKED, KIND_END, KIND_HEADER, KIND_KEYS, KIND_LEDGER, KIND_MOVES,
     KIND_SCRIPTS, KIND_SLOT, KIND_VALUE, MAGIC, RECORD_HEAD_BYTES,
 };
+use crate::keyspace::collections::chunk_map::ChunkMap;
+use crate::keyspace::store::full_key::FullKey;
+use crate::keyspace::store::record::Record;
+use crate::keyspace::store::slot_data::SlotData;
 use crate::topology::{Database, SLOT_COUNT, Slot};
 
 /// The pieces of a snapshot. Each is one or more whole records of the stream.

@@ -13,7 +13,7 @@ use super::{
     Collection, Encoding, Hash, HashEncoding, ItemOrder, List, ListEncoding, Queue, Set, SetEncoding, SortedSet,
     SortedSetEncoding, Stream, Text, Value,
 };
-use crate::keyspace::record::ExpireAt;
+use crate::keyspace::store::record::ExpireAt;
 
 const FORM_INTEGER: u8 = 0;
 const FORM_PLAIN: u8 = 1;
@@ -494,7 +494,7 @@ mod tests {
             hash.into_value(),
             sorted.into_value(),
             Stream::default().into_value(),
-            crate::keyspace::streams::example(300).into_value(),
+            crate::keyspace::commands::streams::example(300).into_value(),
         ]
     }
 

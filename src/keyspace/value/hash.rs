@@ -6,10 +6,10 @@
 //! Invariants: `expiries` has exactly one item for each field that has an expiry; only a `listpack` is in insertion order, and none of
 //! its fields expires.
 
-use super::super::packed::{Packed, PackedItem, PackedPart};
-use super::super::record::ExpireAt;
-use super::super::slot_time::shifted;
 use super::{ItemOrder, element_position};
+use crate::keyspace::collections::packed::{Packed, PackedItem, PackedPart};
+use crate::keyspace::store::record::ExpireAt;
+use crate::keyspace::store::slot_time::shifted;
 
 /// Larger hashes are not a `listpack` (Redis's `hash-max-listpack-entries`).
 const LISTPACK_ENTRIES_MAX: usize = 512;

@@ -8,7 +8,7 @@
 
 use std::ops::Range;
 
-use super::super::packed::Packed;
+use crate::keyspace::collections::packed::Packed;
 use crate::protocol::numbers::parse_i64;
 
 /// Past this many bytes a list is a `quicklist`.

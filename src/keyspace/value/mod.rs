@@ -38,7 +38,7 @@ pub use sorted_set::{LexBound, LexRange, ScoreRange, SortedSet, SortedSetEncodin
 pub use stream::{Consumer, ConsumerGroup, LastDelivery, Stream, StreamEntry, StreamHead, StreamId};
 pub use text::{Encoding, INTEGER_TEXT_BYTES_MAX, Notes, Text};
 
-use super::record::ExpireAt;
+use super::store::record::ExpireAt;
 
 /// What a key holds.
 #[derive(Clone, Debug)]

@@ -2,8 +2,8 @@
 //!
 //! Invariant: only a `listpack` is in insertion order.
 
-use super::super::packed::Packed;
 use super::{ItemOrder, element_position};
+use crate::keyspace::collections::packed::Packed;
 use crate::protocol::numbers::parse_i64;
 
 /// Larger sets of integers are not an `intset` (Redis's `set-max-intset-entries`).

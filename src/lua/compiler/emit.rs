@@ -3,11 +3,12 @@
 //! The code for an expression is finished as late as possible: only its use tells whether it is wanted in a register, as an
 //! operand, or as a jump. Temporary registers are a stack above the locals.
 
+use ExpressionKind as Kind;
+
 use super::{Compiler, SyntaxResult};
 use crate::lua::bytecode::{FIRST_CONSTANT, Instruction, Opcode};
 use crate::lua::strings::hash_bytes;
 use crate::lua::{LuaString, LuaValue};
-use ExpressionKind as Kind;
 
 /// The first constants of every chunk.
 pub const FIXED_CONSTANTS: [LuaValue; 3] = [LuaValue::Nil, LuaValue::Boolean(false), LuaValue::Boolean(true)];

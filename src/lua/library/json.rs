@@ -2,12 +2,13 @@
 
 use std::ops::RangeInclusive;
 
+use Setting::{Integer, Switch};
+
 use super::arguments::{NATIVE_VALUES_MAX, StringBuilder};
 use super::{Functions, json_decode};
 use crate::lua::machine::NativeCode::Leaf;
 use crate::lua::meter::{price, size};
 use crate::lua::{Lua, LuaResult, LuaTable, LuaValue, Raised, numbers};
-use Setting::{Integer, Switch};
 
 const INT_MAX: usize = i32::MAX as usize;
 const OFF_ON: &[&str] = &["off", "on"];

@@ -16,7 +16,7 @@ use rustls::{RootCertStore, ServerConfig};
 use x509_cert::certificate::{CertificateInner, Raw};
 use x509_cert::der::{Decode, Encode};
 
-use crate::protocol::tls_report::CertificateReport;
+use crate::protocol::reports::tls::CertificateReport;
 use crate::topology::config::ClientPolicy;
 
 const CHAIN: &str = "tls.crt";

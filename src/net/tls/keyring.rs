@@ -12,7 +12,7 @@ use rustls::ServerConfig;
 use tokio::sync::watch;
 
 use super::{Certificate, Fingerprint, LinkKey, NO_CERTIFICATE};
-use crate::protocol::tls_report::TlsReport;
+use crate::protocol::reports::tls::TlsReport;
 use crate::topology::config::{AccessConfig, LinkPolicy};
 use crate::topology::{Catalog, Level};
 

@@ -20,9 +20,9 @@ use super::machine::EntryOutcome;
 use super::replica::{Replica, Turn};
 use crate::keyspace::{CachedAnswer, DETACHING_FROM, Entry, Keyspace, Served};
 use crate::net::Moment;
-use crate::protocol::frame::{RefusalReason, RequestHead};
-use crate::protocol::identity::{CancelHow, Identity};
-use crate::protocol::request_kind::WriteKind;
+use crate::protocol::internal::frame::{RefusalReason, RequestHead};
+use crate::protocol::internal::identity::{CancelHow, Identity};
+use crate::protocol::internal::request_kind::WriteKind;
 use crate::topology::{LogIndex, LogTime, WriteId};
 
 /// How long a waiter that is not detached may be without a connection before it is cancelled.

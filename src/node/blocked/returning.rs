@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::net::Moment;
 use crate::node::answers::Ticket;
-use crate::protocol::frame::RequestHead;
+use crate::protocol::internal::frame::RequestHead;
 use crate::topology::WriteId;
 
 /// How long the first request waits for those of the other detached waiters, whose proxies may be dead.

@@ -1,4 +1,4 @@
-//! Whether a node has anything to do, for one that sleeps while it has not (`node::idle_sleep`), and what it makes up for when it wakes.
+//! Whether a node has anything to do, for one that sleeps while it has not (`node::server::idle_sleep`), and what it makes up for when it wakes.
 
 use std::collections::BTreeSet;
 
@@ -59,7 +59,7 @@ impl Engine {
                 || replica.group.changes_members()
                 // So followers are awake while clients write.
                 || replica.pulse.is_written()
-                || replica.across.is_busy()
+                || replica.txn.is_busy()
                 || replica.has_near_alarm()
         };
         let is_away = self.peers.values().any(|peer| !peer.connected);

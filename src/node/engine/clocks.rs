@@ -18,7 +18,7 @@ use std::time::Duration;
 use super::{Engine, HandOver};
 use crate::net::{Moment, RoundTrip};
 use crate::node::replica::Replica;
-use crate::protocol::frame::{Kind, put_message};
+use crate::protocol::internal::frame::{Kind, put_message};
 use crate::topology::{Level, LogTime, NodeName, ReplicaId, ShardId};
 
 /// Ticks between two tellings.

@@ -11,7 +11,7 @@ use crate::keyspace::{Holding, SAMPLES_MIN, SAMPLES_PER_VICTIM, SampledKey};
 use crate::net::Moment;
 use crate::node::replica::{Debt, Replica};
 use crate::planted::{self, Bug};
-use crate::protocol::frame::{Kind, put_numbered, split_numbered};
+use crate::protocol::internal::frame::{Kind, put_numbered, split_numbered};
 use crate::topology::{LogIndex, LogTime, MemoryRecord, ReplicaId, ShardId};
 
 /// Keys for each shard that are looked at to divide an excess, at most.

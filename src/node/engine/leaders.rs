@@ -1,5 +1,5 @@
 //! Where leaders are not wanted: on a node whose clock is wrong (`clocks`), on one whose disk hangs or is fuller than others (`room`), on one that is about to end, and on one
-//! that an operator is about to work on (`pontoon evict-leaders`). And how one is asked to give way, so that leaders are spread evenly (`node::balance`).
+//! that an operator is about to work on (`pontoon evict-leaders`). And how one is asked to give way, so that leaders are spread evenly (`node::control::balance`).
 //!
 //! Where it is not wanted a replica hands over what it leads, and does not stand for election, as long as its shard has a leader: after
 //! [`LEADERLESS_MAX`] without one, one in the wrong place will do. A leader that nobody could follow stays. Who is asked to give way
@@ -8,11 +8,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::pulse::Reigning;
 use super::{Engine, Room};
 use crate::net::Moment;
-use crate::node::pulse::Reigning;
 use crate::node::replica::Replica;
-use crate::protocol::control::{LeaderReport, LeadersReport};
+use crate::protocol::internal::control::{LeaderReport, LeadersReport};
 use crate::topology::{Catalog, NodeName, ReplicaId, ShardId, Term};
 
 /// How long a shard may be without a leader before one in the wrong place will do.

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use crate::consensus::{Message, appends, encode_in_parts};
-use crate::protocol::frame::{FrameError, Kind, PIECE_BYTES_MAX, append_piece, put_message};
+use crate::protocol::internal::frame::{FrameError, Kind, PIECE_BYTES_MAX, append_piece, put_message};
 use crate::topology::ShardId;
 
 /// A message with more entries' bytes than this is long: it takes as long to copy as a heartbeat to arrive.
@@ -104,7 +104,7 @@ pub fn join_piece(kept: &mut Vec<u8>, payload: &[u8], bytes_max: usize) -> Resul
 mod tests {
     use super::*;
     use crate::consensus::{append_message, decode_message};
-    use crate::protocol::frame::{Assembler, HEADER_BYTES, split_frame};
+    use crate::protocol::internal::frame::{Assembler, HEADER_BYTES, split_frame};
 
     #[test]
     fn a_long_message_comes_in_pieces_and_whole() {

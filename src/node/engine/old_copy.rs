@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{Engine, NodeAction};
-use crate::protocol::frame::{Kind, put_message};
+use crate::protocol::internal::frame::{Kind, put_message};
 use crate::topology::{Level, LogIndex, NodeName, ReplicaId, ShardId, Term};
 
 const RECORD_BYTES: usize = 24;

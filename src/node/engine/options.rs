@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::TICK;
-use crate::node::moves::MoveOptions;
+use crate::node::migration::MoveOptions;
 use crate::node::replica::ReadOptions;
 
 /// The most ticks between two questions for freshness.
@@ -24,7 +24,7 @@ pub struct EngineOptions {
     pub snapshot_bytes: u64,
     /// Entries after which it is written in any case.
     pub snapshot_entries: u64,
-    /// Bytes above which writes that add are refused; zero: no limit. See [`Memory`](crate::node::memory::Memory).
+    /// Bytes above which writes that add are refused; zero: no limit. See [`Memory`](super::memory::Memory).
     pub memory_bytes_max: u64,
     /// Bytes gathered for the log while a batch is written above which no more are taken: a disk may be slower than what comes.
     pub gathered_bytes_max: usize,

@@ -12,10 +12,10 @@ use std::cell::Cell;
 use super::{Part, Replica, Turn};
 use crate::consensus::{Committed, SnapshotPoint};
 use crate::keyspace::{Entry, PREFETCHED_ENTRIES};
-use crate::node::script_pace::ScriptPace;
+use crate::node::engine::script_pace::ScriptPace;
 use crate::protocol::command::{Route, resolve};
-use crate::protocol::request::Span;
-use crate::protocol::request_body::RequestBody;
+use crate::protocol::internal::request_body::RequestBody;
+use crate::protocol::resp::request::Span;
 use crate::topology::{LogIndex, Term};
 
 /// A follower whose backlog is larger accepts no more entries.

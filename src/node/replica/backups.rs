@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::Replica;
 use crate::keyspace::Keyspace;
 use crate::net::Moment;
-use crate::protocol::backup::BackupProgress;
+use crate::protocol::internal::backup::BackupProgress;
 use crate::topology::LogIndex;
 
 /// How long entries are kept for a backup that is not heard of: it may be starting again.

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use super::Replica;
+use super::backpressure::{HOLD_MAX, ShardSizes};
 use crate::consensus::LagStage;
 use crate::net::Moment;
-use crate::node::throttle::{HOLD_MAX, ShardSizes};
 use crate::planted::{self, Bug};
-use crate::protocol::catch_up::{CatchUpReport, CatchUpSource, LaggingReplica};
+use crate::protocol::reports::catch_up::{CatchUpReport, CatchUpSource, LaggingReplica};
 use crate::topology::ShardRecord;
 
 /// The longest hold during a cross-shard transaction, which needs several entries in a row and keeps its locks meanwhile.
@@ -40,7 +40,7 @@ impl Replica {
             self.throttle.end_hold();
             return false;
         }
-        let longest = if self.across.is_busy() { TRANSACTION_HOLD_MAX } else { HOLD_MAX };
+        let longest = if self.txn.is_busy() { TRANSACTION_HOLD_MAX } else { HOLD_MAX };
         let was_holding = self.throttle.is_holding();
         let holds = self.throttle.holds(self.proposals.bytes(), self.proposals.deadlines(), longest, now);
         if was_holding && !holds {

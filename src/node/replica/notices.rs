@@ -1,10 +1,10 @@
-//! What a replica tells its node's [hub](crate::node::hub): how far the log is applied, and what each entry has for listeners.
+//! What a replica tells its node's [hub](crate::node::pubsub): how far the log is applied, and what each entry has for listeners.
 
 use super::{Part, Replica, Turn};
 use crate::keyspace::Keyspace;
 use crate::node::answers::Ticket;
-use crate::node::hub::LogProgress;
-use crate::protocol::messages::FeedPosition;
+use crate::node::pubsub::LogProgress;
+use crate::protocol::internal::pubsub::FeedPosition;
 use crate::topology::{LogIndex, LogTime};
 
 impl Replica {

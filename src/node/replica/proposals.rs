@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::keyspace::{Entry, Pack};
 use crate::net::Moment;
 use crate::node::answers::Ticket;
-use crate::node::memory::InFlight;
+use crate::node::engine::memory::InFlight;
 use crate::topology::Level;
 
 /// A longer request goes alone, which saves a copy of it.

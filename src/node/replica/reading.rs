@@ -16,10 +16,10 @@ use crate::net::Moment;
 use crate::node::answers::Ticket;
 use crate::node::reads::{Ahead, WaitingRead};
 use crate::planted::{self, Bug};
-use crate::protocol::coverage;
-use crate::protocol::frame::{ReadLevel, RefusalReason, RequestHead};
-use crate::protocol::request::{Args, Span, parse_array};
-use crate::protocol::request_kind::ReadKind;
+use crate::protocol::internal::coverage;
+use crate::protocol::internal::frame::{ReadLevel, RefusalReason, RequestHead};
+use crate::protocol::internal::request_kind::ReadKind;
+use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::protocol::script::may_have_calls;
 use crate::topology::{LogIndex, LogTime, Selection, SlotEpoch};
 
@@ -39,7 +39,7 @@ const AHEAD_BYTES_MAX: usize = 64 << 10;
 pub struct ReadOptions {
     /// How far `any` reads may be behind.
     pub max_staleness: Duration,
-    /// Whether leaders answer `strong` reads by a lease (`node/lease.rs`), where all nodes of the shard keep it.
+    /// Whether leaders answer `strong` reads by a lease (`node/reads/lease.rs`), where all nodes of the shard keep it.
     pub lease: bool,
     /// Whether they go on, however old the state, where no leader is left to ask.
     pub orphan_reads: bool,

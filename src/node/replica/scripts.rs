@@ -8,11 +8,11 @@ use std::collections::BTreeSet;
 use super::Replica;
 use crate::keyspace::Entry;
 use crate::node::engine::Room;
-use crate::protocol::frame::RefusalReason;
-use crate::protocol::request::{Args, Span};
-use crate::protocol::request_kind::WriteKind;
+use crate::protocol::internal::frame::RefusalReason;
+use crate::protocol::internal::request_kind::WriteKind;
+use crate::protocol::internal::transaction::{self, next_request};
+use crate::protocol::resp::request::{Args, Span};
 use crate::protocol::script::{CallHead, SHORT_SOURCE_BYTES_MAX, Sha, Shortage, is_call, may_have_calls};
-use crate::protocol::transaction::{self, next_request};
 use crate::topology::{LogTime, Term};
 
 /// When the sources in a shard's state are more than this, it begins anew with the next one.

@@ -1,9 +1,9 @@
 //! A replica's share in log time: which time it is here, and what the log has to hear of it.
 
+use super::leader_time::{LeaderTime, counts_elapsed, distance_to_log};
 use super::{Replica, Turn};
 use crate::keyspace::{Entry, Keyspace, NEWS_AHEAD_MS, QueueStep};
 use crate::net::Moment;
-use crate::node::leader_time::{LeaderTime, counts_elapsed, distance_to_log};
 use crate::node::machine::Machine;
 use crate::protocol::wire::Wire;
 use crate::topology::LogTime;

@@ -11,9 +11,9 @@ use crate::net::Moment;
 use crate::net::time_zones::time_zone;
 use crate::protocol::command::resolve;
 use crate::protocol::cron::Cron;
-use crate::protocol::orphan::OrphanResult;
-use crate::protocol::queue_report::QueueReport;
-use crate::protocol::request_body::RequestBody;
+use crate::protocol::internal::orphan::OrphanResult;
+use crate::protocol::internal::request_body::RequestBody;
+use crate::protocol::reports::queues::QueueReport;
 use crate::protocol::wire::Wire;
 use crate::topology::{LogTime, Selection};
 

@@ -4,20 +4,19 @@
 //! here is only what apply must not look at: memory, the pace of a copy; and that the requests for slots which are decided about elsewhere
 //! wait.
 
+use super::leader_time::LeaderTime;
 use super::proposals::{EntryWaiter, PACKED_BYTES_MAX};
 use super::{Replica, Turn};
 use crate::keyspace::{Entry, Keyspace};
 use crate::net::Moment;
 use crate::node::answers::Ticket;
-use crate::node::engine::{Room, ShardRoom};
-use crate::node::leader_time::LeaderTime;
-use crate::node::memory;
+use crate::node::engine::{Room, ShardRoom, memory};
 use crate::planted::{self, Bug};
 use crate::protocol::errors;
-use crate::protocol::frame::{RefusalReason, RequestHead};
-use crate::protocol::reply::ReplyWriter;
-use crate::protocol::request::Span;
-use crate::protocol::request_kind::{Named, WriteKind};
+use crate::protocol::internal::frame::{RefusalReason, RequestHead};
+use crate::protocol::internal::request_kind::{Named, WriteKind};
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::request::Span;
 use crate::topology::{Selection, Slot};
 
 impl Replica {

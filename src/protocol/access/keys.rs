@@ -7,7 +7,7 @@ use super::Denial;
 use crate::protocol::command::flags::KeyFlags;
 use crate::protocol::command::{Category, CommandId, CommandSpec, KeyFlag, KeyPlace, KeySpec};
 use crate::protocol::glob;
-use crate::protocol::request::Args;
+use crate::protocol::resp::request::Args;
 use crate::topology::rules::KeyRule;
 
 const READ: KeyFlags = KeyFlags::of(&[KeyFlag::Access]);

@@ -15,7 +15,7 @@ pub use names::check_names;
 use self::keys::KeyRights;
 use super::command::{self, Category, CommandId, CommandSpec, Flag};
 use super::glob;
-use super::request::Args;
+use super::resp::request::Args;
 use crate::topology::rules::{Selector, UserRules, is_or_is_under};
 
 /// How the error begins that a script gets.

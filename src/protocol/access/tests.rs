@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::protocol::command::{KeyPlace, Route, resolve_with_foreign};
-use crate::protocol::request::{parse_array, write_array};
+use crate::protocol::resp::request::{parse_array, write_array};
 
 /// The verdict of a proxy, which must be that inside a script too.
 fn verdict_on(spec: Option<&CommandSpec>, rules: &str, line: &str) -> Result<(), Denial> {

@@ -2,8 +2,8 @@
 
 use std::fmt::{Display, Write};
 
-use crate::protocol::reply::ReplyWriter;
-use crate::protocol::reply_scan::{bulk, elements, integer};
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::reply_scan::{bulk, elements, integer};
 
 /// A line that is not as its command wants it.
 pub const BAD_FORMAT: &str = "BAD_FORMAT";

@@ -6,7 +6,7 @@ use super::stream_read::stream_options;
 use super::{CommandGroup, CommandId, CommandSpec, Flag, StreamRead, TakeRequest, task_take};
 use crate::protocol::errors;
 use crate::protocol::numbers::{parse_float, parse_i64};
-use crate::protocol::request::Args;
+use crate::protocol::resp::request::Args;
 
 /// Time-outs must leave room for the present time in milliseconds, as in Redis.
 const MILLISECONDS_MAX: i64 = i64::MAX - (1 << 42);
@@ -84,7 +84,7 @@ pub fn timeout_position(spec: &CommandSpec, args: Args<'_>) -> usize {
 mod tests {
     use super::*;
     use crate::protocol::command::resolve;
-    use crate::protocol::request::{parse_array, write_array};
+    use crate::protocol::resp::request::{parse_array, write_array};
 
     fn timeout_of(line: &str) -> Result<Option<Duration>, &'static str> {
         let (mut bytes, mut spans) = (Vec::new(), Vec::new());

@@ -4,7 +4,7 @@ use super::flags::{KeyFlag, KeyFlags};
 use super::stream_read::stream_options;
 use super::{CommandId, CommandSpec};
 use crate::protocol::numbers::parse_i64;
-use crate::protocol::request::Args;
+use crate::protocol::resp::request::Args;
 
 /// Some keys of a command: where they are, what is done to them.
 #[derive(Clone, Copy, Debug)]
@@ -190,7 +190,7 @@ impl Iterator for KeyPositions<'_> {
 #[cfg(test)]
 mod tests {
     use super::super::lookup;
-    use crate::protocol::request::{Args, parse_array, write_array};
+    use crate::protocol::resp::request::{Args, parse_array, write_array};
 
     /// The keys that the table finds in a request.
     fn keys(line: &str) -> Vec<String> {

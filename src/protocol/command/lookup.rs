@@ -5,8 +5,8 @@ use super::table::foreign::FOREIGN;
 use super::table::scripting::FLUSH_WITHOUT_FUNCTIONS;
 use super::{CommandGroup, CommandId, CommandSpec};
 use crate::protocol::errors;
-use crate::protocol::reply::ReplyWriter;
-use crate::protocol::request::Args;
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::request::Args;
 use crate::topology::Level;
 
 /// Why a request is not one that the table knows.
@@ -214,7 +214,7 @@ const fn place_of(folded: u128) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::request::Span;
+    use crate::protocol::resp::request::Span;
 
     #[test]
     fn every_command_is_found_in_any_case() {

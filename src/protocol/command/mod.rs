@@ -6,7 +6,7 @@ mod blocking;
 pub mod flags;
 mod id;
 mod keys;
-mod lookup;
+pub mod lookup;
 mod slots;
 mod stream_read;
 mod table;
@@ -21,7 +21,7 @@ pub use slots::KeySlots;
 pub use stream_read::StreamRead;
 pub use task_take::TakeRequest;
 
-use crate::protocol::request::Args;
+use super::resp::request::Args;
 use crate::topology::Level;
 
 /// The level from which on a cluster has streams.

@@ -3,7 +3,7 @@
 use super::flags::KeyFlags;
 use super::{CommandId, CommandSpec, KeyFlag, KeyPlace, KeyPositions, KeySpec, Route};
 use crate::protocol::numbers::parse_i64;
-use crate::protocol::request::Args;
+use crate::protocol::resp::request::Args;
 use crate::protocol::script::home_slot;
 use crate::topology::{Database, Selection, Slot};
 

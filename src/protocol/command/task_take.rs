@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::blocking::timeout_of;
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
-use crate::protocol::request::Args;
+use crate::protocol::resp::request::Args;
 
 /// Tasks in one answer.
 const COUNT_MAX: i64 = 1000;

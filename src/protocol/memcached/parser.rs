@@ -5,8 +5,8 @@
 
 use super::meta::MetaFlags;
 use super::{KEY_BYTES_MAX, base64, decimal, lines, stats, words};
-use crate::protocol::reply::ReplyWriter;
-use crate::protocol::request::Span;
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::request::Span;
 
 /// The longest line, and the most data of a login.
 const LINE_BYTES_MAX: usize = 16 * 1024;

@@ -5,8 +5,8 @@
 
 use super::{ScriptFlags, Sha};
 use crate::protocol::errors;
-use crate::protocol::reply::ReplyWriter;
-use crate::protocol::request::Args;
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::request::Args;
 use crate::topology::Slot;
 
 /// A source up to this length is in every call, also in the log. That costs less than keeping track of it.
@@ -60,7 +60,7 @@ pub struct CallHead<'a> {
     pub is_traced: bool,
     /// Whether its sender wants to know [which keys it read](super::KeysRead).
     pub reports_reads: bool,
-    /// Whether its sender wants to hear if it [needs locks](crate::protocol::across::NEEDS_LOCKS).
+    /// Whether its sender wants to hear if it [needs locks](crate::protocol::internal::txn::NEEDS_LOCKS).
     pub may_lock: bool,
     /// The leader's verdict.
     pub shortage: Option<Shortage>,

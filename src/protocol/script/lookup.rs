@@ -3,8 +3,8 @@
 //! The question is `SCRIPT EXISTS version sha...`: the version of the libraries that the proxy has, and the scripts that it lacks.
 
 use super::{ScriptFlags, Sha};
-use crate::protocol::reply::ReplyWriter;
-use crate::protocol::request::{Span, parse_array};
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::request::{Span, parse_array};
 
 /// Appends the question.
 pub fn write_lookup(version: Option<u64>, wanted: &[Sha], out: &mut Vec<u8>) {

@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 
 use super::command::CommandSpec;
-use super::request::Args;
+use super::resp::request::Args;
 use crate::topology::{Database, Slot};
 
 /// Nobody has the source of a script.
@@ -150,7 +150,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::protocol::request::{parse_array, write_array};
+    use crate::protocol::resp::request::{parse_array, write_array};
 
     #[test]
     fn a_sha_is_read_in_either_case() {

@@ -4,8 +4,8 @@
 //! `SHA | u64 date | source`, or only the SHA. The reply is a status line with one letter for each offer.
 
 use super::Sha;
-use crate::protocol::reply::ReplyWriter;
-use crate::protocol::request::Args;
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::request::Args;
 use crate::topology::Level;
 
 /// The feature level from which scripts are shared.

@@ -1,7 +1,7 @@
 //! The first line of a source, `#!lua flags=no-writes` or `#!lua name=library`, with Redis's rules and errors.
 
 use super::{ScriptError, c_text};
-use crate::protocol::request::split_words;
+use crate::protocol::resp::request::split_words;
 
 /// The name of a library or of a function is none.
 pub const BAD_NAME: &str =

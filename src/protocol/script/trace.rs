@@ -3,7 +3,7 @@
 //! Little endian: `'&' | u32 length`, then for each command `u8 database | u32 length | request`.
 
 use super::call::split_sized;
-use crate::protocol::request::{Args, write_array};
+use crate::protocol::resp::request::{Args, write_array};
 
 /// No reply begins so.
 const TRACED: u8 = b'&';
@@ -59,7 +59,7 @@ pub fn traced_commands(mut trace: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::request::Span;
+    use crate::protocol::resp::request::Span;
 
     #[test]
     fn what_fits_goes_before_the_reply() {

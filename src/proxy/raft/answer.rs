@@ -9,16 +9,15 @@ use super::request::PendingKind;
 use super::{RaftShards, Request};
 use crate::cluster_view::routing::NodeIndex;
 use crate::frontend::Frontend;
-use crate::frontend::metrics::{CommandClass, Outcome};
-use crate::frontend::request::{RequestKey, State};
+use crate::frontend::routing::request::{RequestKey, State};
+use crate::frontend::stats::metrics::{CommandClass, Outcome};
 use crate::planted::{self, Bug};
 use crate::protocol::command::{ASK_AGAIN, Merge};
-use crate::protocol::coverage;
 use crate::protocol::errors::{self, Cause};
-use crate::protocol::frame::{ReadLevel, ReplyHead};
-use crate::protocol::reply::ReplyWriter;
-use crate::protocol::reply_scan::is_error;
-use crate::protocol::split;
+use crate::protocol::internal::frame::{ReadLevel, ReplyHead};
+use crate::protocol::internal::{coverage, split};
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::reply_scan::is_error;
 
 impl Frontend<RaftShards> {
     /// A node answered a request.
@@ -85,8 +84,9 @@ impl Frontend<RaftShards> {
     pub(super) fn finish(&mut self, key: RequestKey, body: &[u8], large: Option<Bytes>) {
         let request = &self.requests[key];
         let (client, is_wait) = (request.client, matches!(request.backend.kind, PendingKind::Block));
-        let (holds, is_across) = (request.backend.holds, matches!(request.backend.kind, PendingKind::Across { .. }));
-        if is_wait || is_across {
+        let (holds, is_cross_shard) =
+            (request.backend.holds, matches!(request.backend.kind, PendingKind::CrossShard { .. }));
+        if is_wait || is_cross_shard {
             self.doubt_floors(client);
         }
         if holds {

@@ -16,18 +16,18 @@ use super::dispatch::REFUSAL_PAUSE_MIN;
 use super::request::PendingKind;
 use super::{RaftShards, Request};
 use crate::cluster_view::routing::{NodeIndex, ShardIndex};
-use crate::frontend::metrics::{CommandClass, Outcome};
-use crate::frontend::request::{Answer, RequestKey, State};
-use crate::frontend::route::Place;
+use crate::frontend::routing::request::{Answer, RequestKey, State};
+use crate::frontend::routing::route::Place;
+use crate::frontend::stats::metrics::{CommandClass, Outcome};
 use crate::frontend::{Frontend, NOBODY};
 use crate::keyspace::DETACHING_FROM;
 use crate::net::Moment;
-use crate::protocol::across::is_nothing;
 use crate::protocol::command::CommandId;
 use crate::protocol::errors;
-use crate::protocol::frame::{Refusal, RefusalReason};
-use crate::protocol::identity::{CancelHow, Identity};
-use crate::protocol::reply::ReplyWriter;
+use crate::protocol::internal::frame::{Refusal, RefusalReason};
+use crate::protocol::internal::identity::{CancelHow, Identity};
+use crate::protocol::internal::txn::is_nothing;
+use crate::protocol::resp::reply::ReplyWriter;
 use crate::topology::{LogTime, Selection, SessionId, Slot, WriteId};
 
 /// A deadline that no blocked client lives to see.
@@ -161,7 +161,7 @@ impl Frontend<RaftShards> {
     /// Asks the shard to end a client's wait; what it says then is the client's answer.
     pub(super) fn cancel_wait(&mut self, key: u32, how: CancelHow) {
         let Some(wait) = self.clients[key as usize].backend.wait.as_deref().copied() else {
-            return self.cancel_wait_across(key, how);
+            return self.cancel_wait_cross_shard(key, how);
         };
         if wait.cancel.is_some() {
             return;
@@ -296,10 +296,10 @@ impl Frontend<RaftShards> {
             _ => false,
         };
         // A client that waits for several shards takes its tasks by a transaction.
-        let is_take_across =
+        let is_take_cross_shard =
             request.backend.kind == PendingKind::Transaction && request.class == CommandClass::Blocking;
         let waits = (request.backend.kind == PendingKind::Block
-            || takes && is_take_across && self.backend.offered >= DETACHING_FROM)
+            || takes && is_take_cross_shard && self.backend.offered >= DETACHING_FROM)
             && request.backend.hands > 0;
         let how = if takes { CancelHow::Unread } else { CancelHow::Gone };
         Some((request.shard, request.slot?, request.backend.identity.filter(|_| waits)?, how))

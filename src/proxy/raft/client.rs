@@ -1,10 +1,10 @@
 //! What is kept of a client: its requests by shard, and what it has seen.
 
 use super::blocked::{Abandoned, Wait};
-use super::memory::MemoryQuestion;
+use super::cross_shard_waits::CrossShardWait;
+use super::nodes::memory::MemoryPoll;
 use super::queue::RequestQueue;
 use super::read_order::Intake;
-use super::waits_across::WaitAcross;
 use crate::cluster_view::routing::ShardIndex;
 use crate::topology::Slot;
 
@@ -28,7 +28,7 @@ pub struct RaftClient {
     /// What it waits for, while it is blocked.
     pub wait: Option<Box<Wait>>,
     /// The same, where its keys are of several shards.
-    pub wait_across: Option<Box<WaitAcross>>,
+    pub wait_cross_shard: Option<Box<CrossShardWait>>,
     /// Whether it may know of something at a shard that it has never asked.
     pub doubts_floors: bool,
     /// Requests on their way that end a wait; one may outlive the wait.
@@ -38,7 +38,7 @@ pub struct RaftClient {
     /// Where the tasks that it waited for last end in its output, and what gives them back.
     pub last_take: Option<Box<(u64, Abandoned)>>,
     /// What nodes were asked for its next request.
-    pub memory_question: Option<Box<MemoryQuestion>>,
+    pub memory_question: Option<Box<MemoryPoll>>,
 }
 
 impl RaftClient {
@@ -53,7 +53,7 @@ impl RaftClient {
             misplaced: Vec::new(),
             held: 0,
             wait: None,
-            wait_across: None,
+            wait_cross_shard: None,
             doubts_floors: false,
             cancels: 0,
             sequence: 0,

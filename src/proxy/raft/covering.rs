@@ -17,19 +17,19 @@ use std::time::Duration;
 use super::RaftShards;
 use super::request::PendingKind;
 use crate::cluster_view::routing::ShardIndex;
-use crate::frontend::replies::Merged;
-use crate::frontend::request::{Answer, RequestKey};
-use crate::frontend::route::Place;
-use crate::frontend::scatter::Scatter;
+use crate::frontend::connection::replies::Merged;
+use crate::frontend::routing::request::{Answer, RequestKey};
+use crate::frontend::routing::route::Place;
+use crate::frontend::routing::scatter::Scatter;
 use crate::frontend::{Frontend, Taken};
 use crate::net::Moment;
 use crate::protocol::command::{CommandSpec, Merge, lookup};
-use crate::protocol::coverage::{self, SlotRuns};
 use crate::protocol::errors;
-use crate::protocol::frame::ReadLevel;
-use crate::protocol::reply::ReplyWriter;
-use crate::protocol::reply_scan::{is_error, is_null};
-use crate::protocol::request::{Args, write_array};
+use crate::protocol::internal::coverage::{self, SlotRuns};
+use crate::protocol::internal::frame::ReadLevel;
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::reply_scan::{is_error, is_null};
+use crate::protocol::resp::request::{Args, write_array};
 use crate::topology::{SLOT_COUNT, Selection, Slot};
 
 /// Slots of which it is asked at one time where they are.

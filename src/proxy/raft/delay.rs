@@ -8,11 +8,11 @@ use super::dispatch::NODES_LOST_MAX;
 use super::request::PendingKind;
 use super::{RaftShards, Request};
 use crate::frontend::Frontend;
-use crate::frontend::load::slow::WaitedFor;
-use crate::frontend::request::State;
+use crate::frontend::routing::request::State;
+use crate::frontend::stats::load::slow::WaitedFor;
 use crate::net::Moment;
 use crate::protocol::errors::Cause;
-use crate::protocol::frame::RefusalReason;
+use crate::protocol::internal::frame::RefusalReason;
 
 /// The last time that a queue was held up, by one thing after another.
 #[derive(Clone, Copy, Debug, Default)]
@@ -94,7 +94,7 @@ impl Frontend<RaftShards> {
             None if request.backend.has_moved || request.backend.refused == Some(RefusalReason::SlotMoving) => {
                 WaitedFor::MovingSlot
             }
-            None if matches!(request.backend.kind, PendingKind::Across { .. }) => WaitedFor::Locks,
+            None if matches!(request.backend.kind, PendingKind::CrossShard { .. }) => WaitedFor::Locks,
             None => match WaitedFor::by_kind(request, reply_bytes) {
                 WaitedFor::Node if request.backend.read.after_writes => WaitedFor::EarlierRequests,
                 other => other,

@@ -5,23 +5,22 @@ use std::time::Duration;
 
 use super::answer::{as_it_came, failure_text};
 use super::blocked::sender_of_abandoned;
-use super::delay;
 use super::queue::RequestQueue;
 use super::read_order::{Intake, Logging};
 use super::request::{PendingKind, SplitParts};
-use super::{RaftShards, Request};
+use super::{RaftShards, Request, delay};
 use crate::cluster_view::routing::{NodeIndex, RoutingTable, ShardIndex};
-use crate::frontend::load::slow::WaitedFor;
-use crate::frontend::metrics::Outcome;
-use crate::frontend::request::{RequestKey, State};
+use crate::frontend::routing::request::{RequestKey, State};
+use crate::frontend::stats::load::slow::WaitedFor;
+use crate::frontend::stats::metrics::Outcome;
 use crate::frontend::{Frontend, NOBODY};
 use crate::keyspace::Random;
 use crate::net::Moment;
 use crate::planted::{self, Bug};
-use crate::protocol::frame::{ReadLevel, Refusal, RefusalReason, RequestHead};
-use crate::protocol::patience;
-use crate::protocol::reply::ReplyWriter;
-use crate::protocol::request_kind::Named;
+use crate::protocol::deadlines;
+use crate::protocol::internal::frame::{ReadLevel, Refusal, RefusalReason, RequestHead};
+use crate::protocol::internal::request_kind::Named;
+use crate::protocol::resp::reply::ReplyWriter;
 use crate::topology::{Epoch, LogTime};
 
 /// A node answers by the deadline itself; past this much more, and a round trip, the proxy answers in its place.
@@ -473,7 +472,7 @@ impl Frontend<RaftShards> {
             return false;
         }
         let (link, due) = (&self.backend.links[request.backend.node.at()], request.deadline + ANSWER_GRACE);
-        let is_arriving = |(id, bytes)| id == self.requests.id(key) && self.now < due + patience::for_bytes(bytes);
+        let is_arriving = |(id, bytes)| id == self.requests.id(key) && self.now < due + deadlines::for_bytes(bytes);
         link.flow.may_bring(due, self.now) || link.coming().is_some_and(is_arriving)
     }
 

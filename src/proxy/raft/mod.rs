@@ -9,29 +9,23 @@
 
 mod answer;
 mod blocked;
-mod catalog_sync;
 mod client;
 mod covering;
+mod cross_shard_waits;
 mod delay;
 mod dispatch;
-mod link;
-mod memory;
-mod messages;
-mod node_addresses;
 mod nodes;
 mod orphans;
 mod pacing;
-mod proxy_report;
+mod pubsub;
 mod queue;
 mod read_order;
 mod recut;
 mod request;
 mod reroute;
-mod roster;
 mod take;
 #[cfg(test)]
 mod tests;
-mod waits_across;
 mod write_ids;
 
 use std::sync::Arc;
@@ -41,26 +35,26 @@ use bytes::Bytes;
 
 use crate::cluster_view::health::Health;
 use crate::cluster_view::routing::{NodeIndex, RoutingTable, ShardIndex};
-use crate::frontend::listening::Redirected;
-use crate::frontend::load::slow::WaitedFor;
-use crate::frontend::metrics::{NodeStats, ReadStats, ShardStats, WorkerStats};
-use crate::frontend::request::RequestKey;
-use crate::frontend::scatter::Cut;
+use crate::frontend::connection::subscriptions::Redirected;
+use crate::frontend::routing::request::RequestKey;
+use crate::frontend::routing::scatter::Cut;
+use crate::frontend::stats::load::slow::WaitedFor;
+use crate::frontend::stats::metrics::{NodeStats, ReadStats, ShardStats, WorkerStats};
 use crate::frontend::{Backend, Frontend, ServerStats, Settings, Taken};
 use crate::keyspace::Random;
 use crate::net::Moment;
 use crate::protocol::access::Rights;
-use crate::protocol::across::ACROSS_FROM;
 use crate::protocol::command::{CommandError, CommandId, CommandSpec, Merge, Route, resolve, resolve_at};
 use crate::protocol::errors;
-use crate::protocol::identity::CancelHow;
-use crate::protocol::messages::MESSAGES_FROM;
-use crate::protocol::request::Args;
-use crate::protocol::roster::RosterEntry;
+use crate::protocol::internal::identity::CancelHow;
+use crate::protocol::internal::pubsub::MESSAGES_FROM;
+use crate::protocol::internal::roster::RosterEntry;
+use crate::protocol::internal::txn::ACROSS_FROM;
+use crate::protocol::resp::request::Args;
 use crate::topology::{Catalog, DATABASES_FROM, Level, ShardName, Slot, Spread};
 use client::RaftClient;
-use link::Link;
 pub use nodes::LinkError;
+use nodes::link::Link;
 use request::{PendingKind, RaftRequest, SplitParts};
 use write_ids::WriteIds;
 
@@ -71,8 +65,8 @@ const SOON: Duration = Duration::from_millis(20);
 
 /// One worker's clients before Pontoon's own nodes.
 pub type RaftFrontend = Frontend<RaftShards>;
-type Request = crate::frontend::request::Request<RaftShards>;
-type Requests = crate::frontend::request::Requests<RaftShards>;
+type Request = crate::frontend::routing::request::Request<RaftShards>;
+type Requests = crate::frontend::routing::request::Requests<RaftShards>;
 
 /// What one worker knows of shards and nodes, and its connections to them.
 #[derive(Debug)]
@@ -82,25 +76,25 @@ pub struct RaftShards {
     catalog: Option<(Arc<Catalog>, Vec<u8>)>,
     /// The level whose commands clients may use.
     offered: Level,
-    catalog_sync: catalog_sync::CatalogSync,
-    told: proxy_report::LastReport,
+    catalog_sync: nodes::catalog_sync::CatalogSync,
+    told: nodes::report::LastReport,
     links: Vec<Link>,
     /// Where the proxy's own file has the nodes.
-    filed: node_addresses::Filed,
+    filed: nodes::addresses::Filed,
     node_stats: Vec<Arc<NodeStats>>,
     shard_stats: Vec<Arc<ShardStats>>,
     /// Whether a shard is in the metrics: only if more than its id is known.
     shown: Vec<bool>,
     read_stats: Vec<Vec<(NodeIndex, Arc<ReadStats>)>>,
     names: WriteIds,
-    messages: Box<messages::Messages>,
+    messages: Box<pubsub::Messages>,
     /// The node of each shard's leader as last seen.
     leaders: Vec<Option<NodeIndex>>,
     dirty_nodes: Vec<NodeIndex>,
     /// Queues that wait for a node or a moment: the client's place and id, the shard.
     listed: Vec<(u32, u64, ShardIndex)>,
     wait_ends: blocked::WaitEnds,
-    orphan_questions: orphans::OrphanQuestions,
+    orphan_questions: orphans::OrphanRequests,
     /// How many requests there had been when that was looked at, and when there was one last.
     asked: (u64, Moment),
 }
@@ -119,21 +113,21 @@ impl Backend for RaftShards {
             routing: RoutingTable::new(settings.zone.clone()),
             catalog: None,
             offered: Level::FIRST,
-            catalog_sync: catalog_sync::CatalogSync::default(),
-            told: proxy_report::LastReport::default(),
+            catalog_sync: nodes::catalog_sync::CatalogSync::default(),
+            told: nodes::report::LastReport::default(),
             links: Vec::new(),
-            filed: node_addresses::Filed::new(),
+            filed: nodes::addresses::Filed::new(),
             node_stats: Vec::new(),
             shard_stats: Vec::new(),
             shown: Vec::new(),
             read_stats: Vec::new(),
             names: WriteIds::new(),
-            messages: Box::new(messages::Messages::new(now)),
+            messages: Box::new(pubsub::Messages::new(now)),
             leaders: Vec::new(),
             dirty_nodes: Vec::new(),
             listed: Vec::new(),
             wait_ends: blocked::WaitEnds::default(),
-            orphan_questions: orphans::OrphanQuestions::new(),
+            orphan_questions: orphans::OrphanRequests::new(),
             asked: (0, now),
         }
     }
@@ -280,8 +274,8 @@ impl Backend for RaftShards {
         side.enter_queue(request);
     }
 
-    fn launch_across(side: &mut RaftFrontend, request: RequestKey) {
-        side.requests[request].make_across();
+    fn launch_cross_shard(side: &mut RaftFrontend, request: RequestKey) {
+        side.requests[request].make_cross_shard();
         Self::launch(side, request, false);
     }
 
@@ -352,7 +346,7 @@ impl Backend for RaftShards {
     }
 
     fn client_leaves(side: &mut RaftFrontend, client: u32) {
-        side.forget_wait_across(client);
+        side.forget_wait_cross_shard(client);
         side.abandon_wait(client);
         side.stop_listening(client);
     }

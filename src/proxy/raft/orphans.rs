@@ -8,14 +8,14 @@ use std::time::Duration;
 use super::RaftShards;
 use super::request::PendingKind;
 use crate::cluster_view::routing::NodeIndex;
-use crate::frontend::metrics::Outcome;
-use crate::frontend::request::{RequestKey, State};
+use crate::frontend::routing::request::{RequestKey, State};
+use crate::frontend::stats::metrics::Outcome;
 use crate::frontend::{Backend, Frontend};
 use crate::net::Moment;
 use crate::protocol::command::{CommandId, resolve};
-use crate::protocol::frame::{FrameError, Kind, put_numbered, split_numbered};
-use crate::protocol::orphan::OrphanQuestion;
-use crate::protocol::request::{Args, parse_array};
+use crate::protocol::internal::frame::{FrameError, Kind, put_numbered, split_numbered};
+use crate::protocol::internal::orphan::OrphanRequest;
+use crate::protocol::resp::request::{Args, parse_array};
 use crate::protocol::wire::Wire;
 
 /// After an answer that says nothing, and after none.
@@ -25,7 +25,7 @@ const ASK_ANEW: Duration = Duration::from_secs(1);
 const REQUEST_BYTES_MAX: usize = 192 << 10;
 
 /// When each request that was asked about may be again, by its id.
-pub type OrphanQuestions = BTreeMap<u64, Moment>;
+pub type OrphanRequests = BTreeMap<u64, Moment>;
 
 impl Frontend<RaftShards> {
     /// Asks about all that wait.
@@ -47,7 +47,7 @@ impl Frontend<RaftShards> {
         };
         let request = &self.requests[key];
         let question =
-            OrphanQuestion { database: request.selection.database, resp3: request.resp3, request: request.body() }
+            OrphanRequest { database: request.selection.database, resp3: request.resp3, request: request.body() }
                 .encoded();
         self.backend.links[node.at()].outbox.put_with(|out| put_numbered(out, Kind::Orphan, id, &question));
         self.backend.orphan_questions.insert(id, self.now + ASK_ANEW);
@@ -73,7 +73,7 @@ impl Frontend<RaftShards> {
 
     fn waits_for_leader(&self, key: RequestKey) -> bool {
         let request = &self.requests[key];
-        match &self.clients[request.client as usize].backend.wait_across {
+        match &self.clients[request.client as usize].backend.wait_cross_shard {
             Some(wait) => wait.may_be_answered(key),
             None => {
                 // A leader that has lost its majority keeps what it has proposed until it learns what became of it.
@@ -93,8 +93,8 @@ impl Frontend<RaftShards> {
             return Ok(());
         };
         let (client, shard) = (self.requests[key].client, self.requests[key].shard);
-        if self.clients[client as usize].backend.wait_across.is_some() {
-            self.end_wait_across(client, reply);
+        if self.clients[client as usize].backend.wait_cross_shard.is_some() {
+            self.end_wait_cross_shard(client, reply);
             return Ok(());
         }
         if self.requests[key].state == State::Handed {

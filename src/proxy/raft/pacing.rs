@@ -9,9 +9,9 @@ use super::{RaftShards, Request, Requests};
 use crate::cluster_view::routing::ShardIndex;
 use crate::frontend::Frontend;
 use crate::frontend::limits::window::SlowStart;
-use crate::frontend::request::{Answer, RequestKey, State};
+use crate::frontend::routing::request::{Answer, RequestKey, State};
 use crate::net::Moment;
-use crate::protocol::patience;
+use crate::protocol::deadlines;
 
 /// A connection that has moved no bulk data for this long is not the reason for a delay.
 const STALLED_AFTER: Duration = Duration::from_secs(1);
@@ -30,7 +30,7 @@ pub struct QueuePace {
 impl QueuePace {
     /// Its first request, which came at `born`, waits for the data of other clients. That is no excuse for ever.
     pub fn note_congestion(&mut self, born: Moment, now: Moment) {
-        if now < born + patience::LONGEST {
+        if now < born + deadlines::LONGEST {
             self.progress = now;
         }
     }
@@ -80,7 +80,7 @@ impl Flow {
     /// Whether an answer that the node gave by `due` may still be behind data that is arriving.
     pub fn may_bring(&self, due: Moment, now: Moment) -> bool {
         self.caught_up < due
-            && now < due + patience::LONGEST
+            && now < due + deadlines::LONGEST
             && self.received.is_some_and(|received| now.since(received) < STALLED_AFTER)
     }
 }

@@ -27,11 +27,11 @@ use super::pacing::QueuePace;
 use super::read_order::{SentReads, decide_logging};
 use super::{Request, Requests};
 use crate::cluster_view::routing::{NodeIndex, ShardIndex};
-use crate::frontend::load::slow::WaitedFor;
-use crate::frontend::request::{RequestKey, State};
+use crate::frontend::routing::request::{RequestKey, State};
+use crate::frontend::stats::load::slow::WaitedFor;
 use crate::net::Moment;
 use crate::planted::{self, Bug};
-use crate::protocol::frame::ReadLevel;
+use crate::protocol::internal::frame::ReadLevel;
 use crate::topology::{Level, LogIndex};
 
 /// The requests of one client to one shard.

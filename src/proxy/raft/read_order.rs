@@ -7,12 +7,12 @@
 use super::request::PendingKind;
 use super::{RaftShards, Request, Requests};
 use crate::frontend::Frontend;
-use crate::frontend::request::key_set::KeySet;
-use crate::frontend::request::{Answer, RequestKey};
+use crate::frontend::routing::request::key_set::KeySet;
+use crate::frontend::routing::request::{Answer, RequestKey};
 use crate::frontend::scripts::ScriptAnswer;
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandId, resolve};
-use crate::protocol::request::{Args, Span, parse_array};
+use crate::protocol::resp::request::{Args, Span, parse_array};
 
 /// Reads are not logged for a client whose window is smaller. Its replies are so large that a commit costs little in comparison, and every
 /// replica would have to keep them.

@@ -9,12 +9,12 @@ use super::request::{PendingKind, SplitParts};
 use super::{RaftShards, Request};
 use crate::cluster_view::routing::ShardIndex;
 use crate::frontend::Frontend;
-use crate::frontend::metrics::CommandClass;
-use crate::frontend::request::{Answer, RequestKey, State};
-use crate::frontend::scatter::{Cut, Scatter};
+use crate::frontend::routing::request::{Answer, RequestKey, State};
+use crate::frontend::routing::scatter::{Cut, Scatter};
+use crate::frontend::stats::metrics::CommandClass;
 use crate::protocol::command::{Merge, Route, resolve};
-use crate::protocol::request::{Args, parse_array};
-use crate::protocol::split::{next_part, put_ordinal};
+use crate::protocol::internal::split::{next_part, put_ordinal};
+use crate::protocol::resp::request::{Args, parse_array};
 use crate::topology::Slot;
 
 /// What one shard gets of a request.

@@ -7,14 +7,14 @@ use super::covering::Cover;
 use super::read_order::Logging;
 use super::write_ids::WriteIds;
 use crate::cluster_view::routing::NodeIndex;
-use crate::frontend::request::{Answer, RequestKey};
+use crate::frontend::routing::request::{Answer, RequestKey};
 use crate::protocol::command::{Flag, Merge, resolve};
-use crate::protocol::frame::RefusalReason;
-use crate::protocol::identity::{CancelHow, Identity};
-use crate::protocol::request::{Args, Span, parse_array};
-use crate::protocol::request_body::RequestBody;
-use crate::protocol::request_kind::{AcrossKind, Named, ReadKind, RequestKind, WriteKind};
-use crate::protocol::split::{next_part, put_ordinal};
+use crate::protocol::internal::frame::RefusalReason;
+use crate::protocol::internal::identity::{CancelHow, Identity};
+use crate::protocol::internal::request_body::RequestBody;
+use crate::protocol::internal::request_kind::{Named, ReadKind, RequestKind, TxnKind, WriteKind};
+use crate::protocol::internal::split::{next_part, put_ordinal};
+use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::topology::{LogTime, SessionId, Slot, WriteId};
 
 /// A longer read of many keys takes its time, though each of them is found at once.
@@ -28,12 +28,12 @@ pub enum PendingKind {
     Command,
     /// A command over all keys: its bytes begin with the slots that they are about.
     Cover,
-    /// A [split command](crate::protocol::split).
+    /// A [split command](crate::protocol::internal::split).
     Split(SplitParts),
-    /// A [transaction](crate::protocol::transaction).
+    /// A [transaction](crate::protocol::internal::transaction).
     Transaction,
     /// A command or a transaction over keys of any shards. It follows the slot of its record alone.
-    Across {
+    CrossShard {
         /// Which of the two.
         is_transaction: bool,
     },
@@ -70,7 +70,7 @@ impl PendingKind {
     /// How many of the worker's names it takes, if it writes.
     pub const fn names(self) -> usize {
         match self {
-            Self::Command | Self::Cover | Self::Transaction | Self::Across { .. } => 1,
+            Self::Command | Self::Cover | Self::Transaction | Self::CrossShard { .. } => 1,
             Self::Split(parts) => parts.count as usize,
             Self::Block | Self::Cancel { .. } | Self::Listen => 0,
         }
@@ -197,7 +197,9 @@ impl Request {
             return RequestKind::Read(ReadKind { after_writes: it.read.after_writes, covers });
         };
         RequestKind::Write(match it.kind {
-            PendingKind::Across { is_transaction } => return RequestKind::Across(AcrossKind { named, is_transaction }),
+            PendingKind::CrossShard { is_transaction } => {
+                return RequestKind::CrossShard(TxnKind { named, is_transaction });
+            }
             PendingKind::Command | PendingKind::Listen => WriteKind::Command(Some(named)),
             PendingKind::Cover => WriteKind::Cover(Some(named)),
             PendingKind::Split(_) => WriteKind::Split(named),
@@ -249,13 +251,13 @@ impl Request {
 
     /// Whether its bytes are a transaction.
     pub const fn is_transaction(&self) -> bool {
-        matches!(self.backend.kind, PendingKind::Transaction | PendingKind::Across { is_transaction: true })
+        matches!(self.backend.kind, PendingKind::Transaction | PendingKind::CrossShard { is_transaction: true })
     }
 
     /// Makes it one that its shard coordinates. It has no name.
-    pub const fn make_across(&mut self) {
+    pub const fn make_cross_shard(&mut self) {
         let is_transaction = matches!(self.answer, Answer::Exec(_));
-        (self.write, self.backend.many, self.backend.kind) = (true, false, PendingKind::Across { is_transaction });
+        (self.write, self.backend.many, self.backend.kind) = (true, false, PendingKind::CrossShard { is_transaction });
     }
 
     /// Whether its node has no work with it: a blocked client may wait there for days, and is asked for again.

@@ -16,15 +16,15 @@ use super::read_order::Logging;
 use super::request::{PendingKind, RaftRequest};
 use super::{RaftShards, Request};
 use crate::cluster_view::routing::{Heard, NodeIndex, ShardIndex, Standing};
-use crate::frontend::metrics::Outcome;
-use crate::frontend::request::{Answer, RequestKey, State};
+use crate::frontend::routing::request::{Answer, RequestKey, State};
+use crate::frontend::stats::metrics::Outcome;
 use crate::frontend::{Backend, Frontend};
 use crate::net::Moment;
 use crate::protocol::command::{Route, resolve};
 use crate::protocol::errors;
-use crate::protocol::frame::Refusal;
-use crate::protocol::reply::ReplyWriter;
-use crate::protocol::request::{Args, parse_array};
+use crate::protocol::internal::frame::Refusal;
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::request::{Args, parse_array};
 use crate::topology::{Slot, SlotLocation};
 
 /// Where a request belongs that waits.
@@ -36,7 +36,7 @@ enum Place {
     /// They are, and it cannot. Since it may have been executed before, the shard that has its record is asked for that.
     Record(ShardIndex),
     /// They are, and it cannot. This shard coordinates them.
-    Across(ShardIndex),
+    CrossShard(ShardIndex),
     /// They are, and nobody does.
     Parted,
 }
@@ -183,13 +183,13 @@ impl Frontend<RaftShards> {
                     self.unlog(key);
                     self.cut_again(key, &mut queues);
                 }
-                Place::Across(_) if self.requests[key].backend.kind == PendingKind::Block => {
+                Place::CrossShard(_) if self.requests[key].backend.kind == PendingKind::Block => {
                     waits.push(self.requests.id(key))
                 }
-                Place::Across(to) => {
+                Place::CrossShard(to) => {
                     self.unlog(key);
                     self.give_back_name(key);
-                    self.requests[key].make_across();
+                    self.requests[key].make_cross_shard();
                     self.requests[key].attach_source();
                     self.move_to(key, to, &mut queues);
                 }
@@ -221,8 +221,8 @@ impl Frontend<RaftShards> {
         let (mut next, mut is_unsure) = (Some(first), false);
         while let Some(key) = next {
             next = self.requests[key].backend.next_in_queue.some();
-            is_unsure |=
-                self.requests[key].backend.many && matches!(self.place_of(key), Place::Record(_) | Place::Across(_));
+            is_unsure |= self.requests[key].backend.many
+                && matches!(self.place_of(key), Place::Record(_) | Place::CrossShard(_));
         }
         if is_unsure {
             self.hold(first);
@@ -269,7 +269,7 @@ impl Frontend<RaftShards> {
         } else if request.write && request.backend.maybe_taken {
             Place::Record(first)
         } else if self.backend.coordinates() == Some(true) && !matches!(request.answer, Answer::Watch(_)) {
-            Place::Across(first)
+            Place::CrossShard(first)
         } else {
             Place::Parted
         }
@@ -314,7 +314,7 @@ impl Frontend<RaftShards> {
         }
         self.requests[key].backend = RaftRequest::default();
         gone.into_iter().for_each(|gone| self.tell_gone(gone));
-        self.wait_across(key, wait.and_then(|wait| wait.until), wait.and_then(|wait| wait.ending));
+        self.wait_cross_shard(key, wait.and_then(|wait| wait.until), wait.and_then(|wait| wait.ending));
     }
 
     /// Answers a request whose keys are of several shards by now.

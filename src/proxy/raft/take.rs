@@ -1,14 +1,14 @@
 //! Requests on their way into the queues of their shards: those that are simply for a shard, and those that are taken in their own way.
 
 use super::RaftShards;
-use crate::frontend::across::Destination;
-use crate::frontend::request::{Answer, RequestKey, State};
-use crate::frontend::route::Place;
+use crate::frontend::routing::cross_shard::Destination;
+use crate::frontend::routing::request::{Answer, RequestKey, State};
+use crate::frontend::routing::route::Place;
 use crate::frontend::{Frontend, Taken};
 use crate::protocol::command::{CommandSpec, blocking_timeout};
 use crate::protocol::errors;
-use crate::protocol::identity::CancelHow;
-use crate::protocol::request::Args;
+use crate::protocol::internal::identity::CancelHow;
+use crate::protocol::resp::request::Args;
 use crate::topology::Slot;
 
 impl Frontend<RaftShards> {
@@ -27,7 +27,7 @@ impl Frontend<RaftShards> {
                 let request = self.prepare(key, spec, args.bytes(), None);
                 self.requests[request].shard = place.shard;
                 self.block(request);
-                self.wait_across(
+                self.wait_cross_shard(
                     request,
                     timeout.map(|timeout| self.now + timeout),
                     (!spec.may_wait(args)).then_some(CancelHow::Timeout),

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use super::RedisShards;
 use crate::cluster_view::routing::ShardIndex;
-use crate::frontend::request::RequestKey;
+use crate::frontend::routing::request::RequestKey;
 use crate::frontend::{Frontend, Taken};
 use crate::net::Moment;
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
-use crate::protocol::reply::ReplyWriter;
-use crate::protocol::request::Args;
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::request::Args;
 
 /// Databases that may be in use at a time, each with connections of its own.
 const DATABASES_MAX: usize = 64;

@@ -17,11 +17,11 @@ use super::group::first_line;
 use super::link::Use;
 use super::subscriptions::SubscriptionKind;
 use crate::frontend::Frontend;
-use crate::frontend::pushes::UNREAD_BYTES_MAX;
+use crate::frontend::connection::pushes::UNREAD_BYTES_MAX;
 use crate::net::Moment;
 use crate::protocol::numbers::parse_i64;
-use crate::protocol::reply_scan::is_error;
-use crate::protocol::request::write_array;
+use crate::protocol::resp::reply_scan::is_error;
+use crate::protocol::resp::request::write_array;
 use crate::proxy::raft::LinkError;
 
 /// A feed that is quiet for so long is asked for a sign of life, and given up when none comes in as long again.

@@ -5,8 +5,8 @@
 
 use crate::protocol::command::{Category, Flag, KeyPlace};
 use crate::protocol::numbers::parse_i64;
-use crate::protocol::reply_scan::{array_elements, integer, is_null};
-use crate::protocol::request::Span;
+use crate::protocol::resp::reply_scan::{array_elements, integer, is_null};
+use crate::protocol::resp::request::Span;
 
 /// A command as a server describes it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -15,7 +15,7 @@ use crate::frontend::{Frontend, Taken};
 use crate::net::Moment;
 use crate::protocol::command::{CommandError, CommandSpec, Flag, KeyPlace, resolve_with_foreign};
 use crate::protocol::errors;
-use crate::protocol::request::{Args, write_array};
+use crate::protocol::resp::request::{Args, write_array};
 
 /// No command has a longer name.
 const NAME_BYTES_MAX: usize = 64;

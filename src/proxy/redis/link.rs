@@ -4,10 +4,10 @@
 
 use std::collections::VecDeque;
 
-use crate::frontend::outbox::Outbox;
-use crate::frontend::request::RequestKey;
+use crate::frontend::connection::outbox::Outbox;
+use crate::frontend::routing::request::RequestKey;
 use crate::net::Moment;
-use crate::protocol::reply_scan::ReplyScan;
+use crate::protocol::resp::reply_scan::ReplyScan;
 
 /// How far a connection has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -15,23 +15,18 @@
 
 mod databases;
 mod feeds;
-mod group;
+pub mod group;
 mod layout;
 mod learned;
 mod link;
 mod moved;
 mod own;
-mod pause;
-mod probe;
 mod promises;
 mod read_order;
 pub mod refusal;
 mod replies;
 mod request;
-pub mod roles;
 mod route;
-mod scout;
-mod sentinels;
 mod subscriptions;
 mod take;
 #[cfg(test)]
@@ -43,18 +38,18 @@ use bytes::Bytes;
 use slab::Slab;
 
 use crate::cluster_view::routing::{NodeIndex, ShardIndex};
-use crate::frontend::metrics::WorkerStats;
-use crate::frontend::outbox::Outbox;
-use crate::frontend::request::{Answer, RequestKey};
-use crate::frontend::scatter::Cut;
+use crate::frontend::connection::outbox::Outbox;
+use crate::frontend::routing::request::{Answer, RequestKey};
+use crate::frontend::routing::scatter::Cut;
+use crate::frontend::stats::metrics::WorkerStats;
 use crate::frontend::{Backend, Frontend, Settings, Taken};
 use crate::keyspace::Random;
 use crate::net::Moment;
 use crate::protocol::access::Rights;
 use crate::protocol::command::{CommandError, CommandId, CommandSpec, Flag, Merge, resolve_with_foreign};
-use crate::protocol::frame::ReadLevel;
-use crate::protocol::identity::CancelHow;
-use crate::protocol::request::Args;
+use crate::protocol::internal::frame::ReadLevel;
+use crate::protocol::internal::identity::CancelHow;
+use crate::protocol::resp::request::Args;
 use crate::topology::{SLOT_COUNT, ShardName, Slot};
 use databases::UsedDatabase;
 use group::{Server, Shard};
@@ -70,7 +65,7 @@ const NO_OWNER: u16 = u16::MAX;
 
 /// One worker's clients before groups of Redis servers.
 pub type RedisFrontend = Frontend<RedisShards>;
-type Request = crate::frontend::request::Request<RedisShards>;
+type Request = crate::frontend::routing::request::Request<RedisShards>;
 
 /// What one worker knows of groups and servers, and its connections to them.
 #[derive(Debug)]

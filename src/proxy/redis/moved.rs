@@ -4,13 +4,13 @@
 
 use super::RedisShards;
 use crate::cluster_view::routing::ShardIndex;
-use crate::frontend::metrics::Outcome;
-use crate::frontend::request::RequestKey;
-use crate::frontend::route::Place;
+use crate::frontend::routing::request::RequestKey;
+use crate::frontend::routing::route::Place;
+use crate::frontend::stats::metrics::Outcome;
 use crate::frontend::transaction::Misplaced;
 use crate::frontend::{Backend, Frontend};
-use crate::protocol::request::Args;
-use crate::protocol::transaction::next_request;
+use crate::protocol::internal::transaction::next_request;
+use crate::protocol::resp::request::Args;
 use crate::proxy::raft::LinkError;
 
 impl Frontend<RedisShards> {

@@ -15,7 +15,7 @@ use super::{NO_LINK, RedisShards};
 use crate::frontend::{Behind, Frontend, Taken};
 use crate::net::Moment;
 use crate::protocol::errors;
-use crate::protocol::request::{Args, write_array};
+use crate::protocol::resp::request::{Args, write_array};
 
 /// How long is believed what a server says of itself.
 const BELIEVED: Duration = Duration::from_secs(60);

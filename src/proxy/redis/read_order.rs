@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use super::RedisShards;
 use super::link::{AnswerTo, Expected};
 use crate::frontend::Frontend;
-use crate::frontend::metrics::Outcome;
-use crate::frontend::request::key_set::KeySet;
-use crate::frontend::request::{Answer, RequestKey};
+use crate::frontend::routing::request::key_set::KeySet;
+use crate::frontend::routing::request::{Answer, RequestKey};
+use crate::frontend::stats::metrics::Outcome;
 use crate::protocol::errors;
-use crate::protocol::frame::ReadLevel;
-use crate::protocol::request_body::RequestBody;
+use crate::protocol::internal::frame::ReadLevel;
+use crate::protocol::internal::request_body::RequestBody;
 
 impl Frontend<RedisShards> {
     /// A write waits for its client's reads at replicas. Reads behind an unanswered write follow it to the leader, so that a pipeline

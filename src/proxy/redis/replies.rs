@@ -3,20 +3,20 @@
 use bytes::Bytes;
 
 use super::group::first_line;
+use super::group::roles::{ServerRole, run_of_info};
 use super::link::{AnswerTo, Link, Stage, Use};
 use super::promises::Resp3;
 use super::refusal::{ServerRefusal, refuses_connection};
-use super::roles::{ServerRole, run_of_info};
 use super::{RedisFrontend, RedisShards};
 use crate::cluster_view::routing::NodeIndex;
 use crate::frontend::Frontend;
-use crate::frontend::inbox::room_behind;
-use crate::frontend::metrics::Outcome;
-use crate::frontend::outbox::{COPY_BYTES_MAX, KEPT_BYTES_MAX, Outbox};
-use crate::frontend::request::RequestKey;
+use crate::frontend::connection::inbox::room_behind;
+use crate::frontend::connection::outbox::{COPY_BYTES_MAX, KEPT_BYTES_MAX, Outbox};
+use crate::frontend::routing::request::RequestKey;
+use crate::frontend::stats::metrics::Outcome;
 use crate::protocol::errors;
-use crate::protocol::frame::{ReadLevel, RefusalReason};
-use crate::protocol::reply_scan::{integer, is_error};
+use crate::protocol::internal::frame::{ReadLevel, RefusalReason};
+use crate::protocol::resp::reply_scan::{integer, is_error};
 use crate::proxy::raft::LinkError;
 
 impl Frontend<RedisShards> {

@@ -2,8 +2,8 @@
 
 use super::Request;
 use super::subscriptions::OwnTopics;
-use crate::frontend::request::Answer;
-use crate::protocol::frame::ReadLevel;
+use crate::frontend::routing::request::Answer;
+use crate::protocol::internal::frame::ReadLevel;
 
 /// How many queues a shard has: by version of the protocol, and for requests that go on connections of clients' own.
 pub const QUEUES: usize = 3;

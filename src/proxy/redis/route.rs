@@ -10,11 +10,11 @@ use super::request::{OWN, QUEUES};
 use super::{NO_LINK, RedisShards};
 use crate::cluster_view::routing::NodeIndex;
 use crate::frontend::Frontend;
-use crate::frontend::metrics::Outcome;
-use crate::frontend::request::{Answer, RequestKey, State};
+use crate::frontend::routing::request::{Answer, RequestKey, State};
+use crate::frontend::stats::metrics::Outcome;
+use crate::protocol::deadlines;
 use crate::protocol::errors::{self, Cause};
-use crate::protocol::frame::ReadLevel;
-use crate::protocol::patience;
+use crate::protocol::internal::frame::ReadLevel;
 use crate::proxy::raft::LinkError;
 
 /// Idle connections of clients' own that a server keeps, by version of the protocol.
@@ -289,7 +289,7 @@ impl Frontend<RedisShards> {
             let is_next = link.due.front().is_some_and(|next| next.due == AnswerTo::Request(request.id(key)));
             let restarted = link.heard + self.settings.limits.patience(request.body().len());
             link.heard > request.born && self.now < restarted
-                || is_next && self.now < request.deadline + patience::for_bytes(link.input.len())
+                || is_next && self.now < request.deadline + deadlines::for_bytes(link.input.len())
         })
     }
 

@@ -14,15 +14,15 @@ use slab::Slab;
 use super::RedisShards;
 use super::feeds::Feed;
 use crate::cluster_view::routing::ShardIndex;
-use crate::frontend::listening::write_change;
-use crate::frontend::request::{RequestKey, State};
-use crate::frontend::subscription_quota::{Subscription, SubscriptionQuota};
+use crate::frontend::connection::subscription_quota::{Subscription, SubscriptionQuota};
+use crate::frontend::connection::subscriptions::write_change;
+use crate::frontend::routing::request::{RequestKey, State};
 use crate::frontend::{Backend, Frontend, Taken};
 use crate::protocol::command::CommandSpec;
 use crate::protocol::errors;
-use crate::protocol::reply::ReplyWriter;
-use crate::protocol::request::Args;
-use crate::protocol::transaction::next_request;
+use crate::protocol::internal::transaction::next_request;
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::request::Args;
 use crate::topology::Slot;
 
 /// Kinds of subscriptions. Each has names of its own.

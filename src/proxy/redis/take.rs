@@ -4,15 +4,15 @@
 use super::link::AnswerTo;
 use super::{RedisShards, Request};
 use crate::cluster_view::routing::ShardIndex;
-use crate::frontend::request::{Answer, RequestKey};
-use crate::frontend::route::Place;
-use crate::frontend::scatter::Scatter;
+use crate::frontend::routing::request::{Answer, RequestKey};
+use crate::frontend::routing::route::Place;
+use crate::frontend::routing::scatter::Scatter;
 use crate::frontend::{Frontend, Taken};
 use crate::protocol::command::{CommandId, CommandSpec, Merge, Route};
 use crate::protocol::errors;
-use crate::protocol::frame::ReadLevel;
-use crate::protocol::request::{Args, write_array};
-use crate::protocol::transaction::split;
+use crate::protocol::internal::frame::ReadLevel;
+use crate::protocol::internal::transaction::split;
+use crate::protocol::resp::request::{Args, write_array};
 
 /// Of a cursor, the bits that are the server's; above them is the shard. Below 2^53 with all shards that there may be: some clients
 /// read cursors as floating point numbers.

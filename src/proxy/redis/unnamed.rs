@@ -8,7 +8,7 @@ use crate::frontend::Backend;
 use crate::protocol::command::{CommandError, CommandId, CommandSpec, KeyPlace, KeySpec};
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
-use crate::protocol::request::Args;
+use crate::protocol::resp::request::Args;
 use crate::topology::{Slot, hash_tag};
 
 impl RedisShards {

@@ -6,10 +6,10 @@ use std::time::Duration;
 use super::RedisShards;
 use super::own::unblocked_reply;
 use crate::frontend::Frontend;
-use crate::frontend::request::RequestKey;
+use crate::frontend::routing::request::RequestKey;
 use crate::protocol::command::{CommandGroup, CommandSpec, blocking_timeout, timeout_position};
-use crate::protocol::identity::CancelHow;
-use crate::protocol::request::{Args, parse_array, write_array};
+use crate::protocol::internal::identity::CancelHow;
+use crate::protocol::resp::request::{Args, parse_array, write_array};
 
 /// What becomes of a wait.
 #[derive(Debug, PartialEq, Eq)]

@@ -12,10 +12,9 @@ use super::{Port, Socket, Worker};
 use crate::frontend::Session;
 use crate::net::descriptors;
 use crate::net::readiness::Ready;
-use crate::protocol::beanstalk;
-use crate::protocol::errors;
 use crate::protocol::memcached::translate_error;
-use crate::protocol::reply::ReplyWriter;
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::{beanstalk, errors};
 use crate::proxy::links::BackendLinks;
 use crate::topology::config::ClientPolicy;
 

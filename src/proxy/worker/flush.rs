@@ -10,7 +10,7 @@ use super::Worker;
 use super::client_tls::Transport;
 use crate::cluster_view::os_reason;
 use crate::cluster_view::routing::NodeIndex;
-use crate::frontend::outbox::{Outbox, SLICES_MAX};
+use crate::frontend::connection::outbox::{Outbox, SLICES_MAX};
 use crate::net::readiness::send;
 use crate::proxy::links::BackendLinks;
 use crate::proxy::raft::LinkError;

@@ -15,7 +15,7 @@ use crate::cluster_view::routing::NodeIndex;
 use crate::net::readiness::Ready;
 use crate::net::tls::TlsSession;
 use crate::net::{Moment, connect};
-use crate::protocol::control::{ControlReply, ControlRequest};
+use crate::protocol::internal::control::{ControlReply, ControlRequest};
 use crate::proxy::links::BackendLinks;
 use crate::proxy::raft::LinkError;
 use crate::topology::ClusterId;

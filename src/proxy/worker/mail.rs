@@ -4,10 +4,10 @@ use std::sync::{Arc, mpsc};
 
 use crate::cluster_view::routing::NodeIndex;
 use crate::frontend::ClientView;
-use crate::frontend::listening::Redirected;
+use crate::frontend::connection::subscriptions::Redirected;
 use crate::net::Moment;
 use crate::net::readiness::Bell;
-use crate::protocol::identity::CancelHow;
+use crate::protocol::internal::identity::CancelHow;
 use crate::proxy::links::Upstreams;
 
 /// What a worker is told.
@@ -36,7 +36,7 @@ pub enum Mail {
     /// Give these lines to the clients that said `MONITOR`.
     ShowMonitors(bytes::Bytes),
     /// Pass this on to a client that said `SYNC`.
-    Sync(super::sync::SyncRoute, crate::frontend::sync::SyncNews),
+    Sync(super::sync::SyncRoute, crate::frontend::connection::sync::SyncNews),
     /// Tell nodes of the load of the process, by this frame.
     Load(Vec<u8>),
     /// Stop accepting, answer what was asked, close.

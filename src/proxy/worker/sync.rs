@@ -14,9 +14,9 @@ use tokio::time::timeout;
 use super::{Mail, Postbox, Worker};
 use crate::cluster_view::export::{ExportError, Exporter, FrozenCluster};
 use crate::cluster_view::operator::{Operator, Target};
-use crate::frontend::sync::{SyncNews, SyncWish};
+use crate::frontend::connection::sync::{SyncNews, SyncWish};
 use crate::net::Entropy;
-use crate::protocol::export::{ExportCounts, ExportDialect};
+use crate::protocol::internal::export::{ExportCounts, ExportDialect};
 use crate::proxy::links::BackendLinks;
 
 const PIECES_MAX: usize = 4;

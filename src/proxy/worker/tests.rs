@@ -4,8 +4,8 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
 use super::*;
+use crate::frontend::connection::outbox::Outbox;
 use crate::frontend::limits::WorkerLimits;
-use crate::frontend::outbox::Outbox;
 use crate::frontend::scripted::{Scripted, parts};
 use crate::net::connect;
 use crate::proxy::links::Upstreams;

@@ -8,8 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::flow;
-use super::{Hosts, Situation, Transfer};
+use super::{Hosts, Situation, Transfer, flow};
 
 /// Where leaders lie, by number.
 pub(super) type Bin = usize;

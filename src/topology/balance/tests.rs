@@ -199,7 +199,7 @@ fn a_large_cluster_takes_no_time() {
     let placement = Placement::of(&halves, Weigh::Leaders);
     assert!(nodes_after(&halves, &placement).iter().all(|leads| *leads <= 10));
     let took = took.max(began.elapsed() - took);
-    // Without optimization; `benches/balance.rs` has the real figure.
+    // Without optimization; `benches/micro/balance.rs` has the real figure.
     assert!(took < std::time::Duration::from_secs(2), "{took:?}");
 }
 

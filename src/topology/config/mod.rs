@@ -12,7 +12,7 @@ pub mod edit_users;
 mod error;
 mod hosts;
 mod memory;
-mod nearest;
+pub mod nearest;
 mod parse;
 mod redis;
 mod room;

@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use pontoon::cluster_view::operator::{Operator, Target};
-use pontoon::protocol::control::{ControlReply, ControlRequest};
-use pontoon::protocol::measures::{LoadReport, MeasuresReport};
+use pontoon::protocol::internal::control::{ControlReply, ControlRequest};
+use pontoon::protocol::reports::measures::{LoadReport, MeasuresReport};
 use pontoon::topology::NodeName;
 use redis::{Commands, cmd};
 

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use pontoon::net::Entropy;
 use pontoon::net::tls::{FIRST_BYTE, SECRET_PREFIX, TlsSession, new_secret, read_secrets};
-use pontoon::protocol::frame::{Kind, PREAMBLE, put_message, split_frame};
+use pontoon::protocol::internal::frame::{Kind, PREAMBLE, put_message, split_frame};
 use redis::Commands;
 
 use crate::support::access::{await_status, demand, save, says};

@@ -3,7 +3,7 @@
 mod grammar;
 
 use pontoon::keyspace::{Applied, Entry, Keyspace, Loader, PIECE_BYTES_MIN};
-use pontoon::protocol::request::{Args, parse_array, write_array};
+use pontoon::protocol::resp::request::{Args, parse_array, write_array};
 use pontoon::protocol::script::{CallHead, Sha};
 use pontoon::topology::{Epoch, Level, LogTime, Selection, Slot};
 use rand::prelude::*;

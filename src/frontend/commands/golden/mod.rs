@@ -5,11 +5,11 @@ mod rows;
 mod server;
 
 use super::*;
-use crate::frontend::server_stats::CommandCount;
+use crate::frontend::stats::server_stats::CommandCount;
 use crate::protocol::command::resolve;
-use crate::protocol::frame::ReadLevel;
-use crate::protocol::key_counts::KeyCounts;
-use crate::protocol::request::{Limits, Parsed, RequestParser};
+use crate::protocol::internal::frame::ReadLevel;
+use crate::protocol::reports::key_counts::KeyCounts;
+use crate::protocol::resp::request::{Limits, Parsed, RequestParser};
 
 struct Process;
 

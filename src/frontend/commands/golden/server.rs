@@ -177,8 +177,8 @@ fn slow_requests_are_kept_in_a_ring() {
     let (mut bytes, mut spans) = (Vec::new(), Vec::new());
     let long = [b'x'; 130];
     let words: Vec<&[u8]> = std::iter::once(&b"MSET"[..]).chain(std::iter::repeat_n(&long[..], 40)).collect();
-    crate::protocol::request::write_array(&mut bytes, words.into_iter());
-    crate::protocol::request::parse_array(&bytes, &mut spans).unwrap();
+    crate::protocol::resp::request::write_array(&mut bytes, words.into_iter());
+    crate::protocol::resp::request::parse_array(&bytes, &mut spans).unwrap();
     for microseconds in [10, 20, 30] {
         let args = Args::new(&bytes, &spans[..if microseconds == 30 { 41 } else { 1 }]);
         let wall = LogTime(5_000);
@@ -490,10 +490,10 @@ fn the_command_table_is_shown() {
         assert!(client.hears(all).starts_with(&count.replace(':', "*")), "{all}");
     }
     let docs = client.hears("COMMAND DOCS");
-    let whole = crate::protocol::reply_scan::reply_end(docs.as_bytes());
+    let whole = crate::protocol::resp::reply_scan::reply_end(docs.as_bytes());
     assert_eq!(whole, Ok(Some(docs.len())));
     client.hears("HELLO 3");
     let docs = client.hears("COMMAND DOCS");
     assert!(docs.starts_with(&count.replace(':', "%")));
-    assert_eq!(crate::protocol::reply_scan::reply_end(docs.as_bytes()), Ok(Some(docs.len())));
+    assert_eq!(crate::protocol::resp::reply_scan::reply_end(docs.as_bytes()), Ok(Some(docs.len())));
 }

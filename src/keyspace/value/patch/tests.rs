@@ -1,10 +1,12 @@
 //! Patches of random values: whatever was done to a copy, what is made of the original is the copy.
 
-use super::super::{Collection, End, LastDelivery, Notes, Queue, Stream, StreamHead, StreamId, Task, TaskId, Text};
-use super::super::{FieldExpiry, Hash, List, Patcher, Patching, Set, SortedSet, StreamPlace, ValueBuilder};
+use super::super::{
+    Collection, End, FieldExpiry, Hash, LastDelivery, List, Notes, Patcher, Patching, Queue, Set, SortedSet, Stream,
+    StreamHead, StreamId, StreamPlace, Task, TaskId, Text, ValueBuilder,
+};
 use super::*;
 use crate::keyspace::random::Random;
-use crate::keyspace::record::ExpireAt;
+use crate::keyspace::store::record::ExpireAt;
 
 fn stream(value: &Value) -> Vec<u8> {
     let mut out = Vec::new();

@@ -17,7 +17,7 @@ use order::TaskOrder;
 pub use order::{TaskLine, TaskSpot};
 pub use task::{DATE_MAX_MS, DEFAULT_PRIORITY, NAME_BYTES_MAX, Task, TaskId, TaskState};
 
-use super::super::packed::{Packed, PackedItem, PackedPart};
+use crate::keyspace::collections::packed::{Packed, PackedItem, PackedPart};
 
 /// What stands in the place of an id in the item of the head, at position 0. No task has it.
 const HEAD_ID: &[u8] = b":";

@@ -7,8 +7,8 @@
 
 use std::ops::Range;
 
-use super::super::super::packed::Packed;
 use super::task::SORTED_BITS;
+use crate::keyspace::collections::packed::Packed;
 
 const BUCKET_BYTES_MAX: usize = 240;
 const POSITION_BYTES: usize = 4;

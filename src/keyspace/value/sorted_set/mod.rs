@@ -9,8 +9,8 @@ mod tests;
 
 use std::ops::Range;
 
-use super::super::packed::{Packed, PackedItem, PackedPart};
 use super::element_position;
+use crate::keyspace::collections::packed::{Packed, PackedItem, PackedPart};
 pub use bounds::{LexBound, LexRange, ScoreRange};
 
 /// Larger sorted sets are not a `listpack` (Redis's `zset-max-listpack-entries`).

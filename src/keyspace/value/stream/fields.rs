@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::super::super::packed::PackedPart;
+use crate::keyspace::collections::packed::PackedPart;
 
 /// So many bytes are put together on the stack. A leaf holds no longer part itself.
 const SHORT_BYTES_MAX: usize = 256;

@@ -5,9 +5,9 @@
 
 use std::ops::{Range, RangeInclusive};
 
-use super::super::super::packed::Iter;
 use super::rows::{CONSUMER, GROUP, GROUPS_MAX, IdKey, NAME, OWNED, PENDING, id_of};
 use super::{Consumer, ConsumerGroup, LastDelivery, Stream, StreamId};
+use crate::keyspace::collections::packed::Iter;
 
 /// The prefixes that are about one group, of each kind.
 const GROUP_PREFIXES: u64 = 1 << u32::BITS;

@@ -18,7 +18,7 @@ pub use id::StreamId;
 pub use rows::{Consumer, ConsumerGroup, LastDelivery, StreamHead};
 use rows::{ENTRY, HEAD, IdKey, StreamRow, id_of};
 
-use super::super::packed::{Packed, PackedPart};
+use crate::keyspace::collections::packed::{Packed, PackedPart};
 
 /// A stream (see the module).
 #[derive(Clone, Debug)]

@@ -13,8 +13,8 @@
 //! Groups and consumers are numbered from 1, so that a long name is stored twice, not with all that is pending. The numbers of groups have
 //! rows of the kind `name` too, as if they were the consumers of a group 0.
 
-use super::super::super::packed::PackedItem;
 use super::{EntryFields, StreamId};
+use crate::keyspace::collections::packed::PackedItem;
 
 pub(super) type StreamRow<'a> = PackedItem<'a, 8>;
 

@@ -1,8 +1,8 @@
 //! The memory limit: what adds is refused above it, and what is on its way to the state counts as far as it will go.
 
 use super::*;
-use crate::protocol::split::put_ordinal;
-use crate::protocol::transaction;
+use crate::protocol::internal::split::put_ordinal;
+use crate::protocol::internal::transaction;
 
 const REACH_BYTES: u64 = 1_000_000;
 

@@ -6,7 +6,7 @@ use super::scripts::LONG;
 use super::*;
 use crate::net::clock::{Clock, TimeSource};
 use crate::node::machine::MachineLoader;
-use crate::protocol::request::{Args, parse_array};
+use crate::protocol::resp::request::{Args, parse_array};
 
 /// Each reading is 300 ms after the last.
 #[derive(Default)]

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::node::machine::MachineLoader;
-use crate::protocol::request::{Args, parse_array};
+use crate::protocol::resp::request::{Args, parse_array};
 use crate::protocol::script::{CallHead, Sha};
 
 /// Has more steps than a tick, and takes no time: each call pays for 250,000 draws.

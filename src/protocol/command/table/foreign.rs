@@ -105,12 +105,12 @@ mod tests {
 
     /// The positions of the keys in a request.
     fn positions(line: &str) -> Vec<usize> {
-        use crate::protocol::request::{parse_array, write_array};
+        use crate::protocol::resp::request::{parse_array, write_array};
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         let (mut bytes, mut spans) = (Vec::new(), Vec::new());
         write_array(&mut bytes, words.into_iter());
         parse_array(&bytes, &mut spans).unwrap();
-        let args = crate::protocol::request::Args::new(&bytes, &spans);
+        let args = crate::protocol::resp::request::Args::new(&bytes, &spans);
         crate::protocol::command::resolve_with_foreign(args).unwrap().key_positions(args).collect()
     }
 

@@ -1,7 +1,7 @@
 //! Publishing and subscribing. Before Redis servers the rows of `foreign` route them.
 
 use super::*;
-use crate::protocol::messages::MESSAGES_FROM;
+use crate::protocol::internal::pubsub::MESSAGES_FROM;
 
 /// Clients of a cluster route by these.
 const CHANNEL: &[KeySpec] = &[key(1, &[NotKey])];

@@ -3,18 +3,16 @@
 //! What a row says of a command is what Redis 7.2's `COMMAND INFO` says, or Valkey 9.1's where only that has it: clients
 //! and proxies read it to route.
 
-mod beanstalk;
 mod blocking;
 mod cluster;
 mod connection;
+mod extensions;
 pub(super) mod foreign;
 mod geo;
-mod groups;
 mod hashes;
 mod hyperloglog;
 mod keys;
 mod lists;
-mod memcached;
 mod messages;
 mod numbered;
 mod replication;
@@ -24,7 +22,6 @@ mod sets;
 mod sorted_sets;
 mod streams;
 mod strings;
-mod tasks;
 mod transactions;
 
 pub(super) use numbered::{COMMANDS, SUBCOMMAND_COUNT};
@@ -40,8 +37,8 @@ use crate::topology::Level;
 
 const TABLES: &[&[CommandSpec]] = &[
     strings::STRINGS,
-    memcached::MEMCACHED,
-    beanstalk::BEANSTALK,
+    extensions::memcached::MEMCACHED,
+    extensions::beanstalk::BEANSTALK,
     lists::LISTS,
     sets::SETS,
     hashes::HASHES,
@@ -49,8 +46,8 @@ const TABLES: &[&[CommandSpec]] = &[
     geo::GEO,
     hyperloglog::HYPERLOGLOG,
     streams::STREAMS,
-    tasks::TASKS,
-    groups::GROUPS,
+    extensions::tasks::TASKS,
+    extensions::groups::GROUPS,
     blocking::BLOCKING,
     keys::KEYS,
     connection::CONNECTION,
@@ -193,9 +190,9 @@ mod tests {
     use super::*;
 
     /// What redis-server 7.2.6 says in `COMMAND INFO`: name, arity, flags, range of keys, categories, tips, runs of keys.
-    const REDIS: &str = include_str!("redis_7_2.txt");
+    const REDIS: &str = include_str!("samples/redis_7_2.txt");
     /// What valkey-server 9.1.2 says of the commands on expiring fields, which Redis 7.2 does not have.
-    const VALKEY: &str = include_str!("valkey_9_1.txt");
+    const VALKEY: &str = include_str!("samples/valkey_9_1.txt");
     /// Pontoon's own, besides those for memcached.
     const NOT_REDIS: [&str; 5] = ["client|reads", "import.held", "import.hold", "import.holder", "import.release"];
 

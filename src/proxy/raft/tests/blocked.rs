@@ -1,7 +1,7 @@
 //! Clients whose blocking commands wait, whatever becomes of nodes and of themselves.
 
 use super::*;
-use crate::protocol::identity::CancelHow;
+use crate::protocol::internal::identity::CancelHow;
 
 const POPPED: &str = "*2\r\n$1\r\nk\r\n$1\r\nx\r\n";
 

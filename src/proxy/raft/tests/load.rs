@@ -2,7 +2,7 @@
 
 use super::deadlines::pass;
 use super::*;
-use crate::protocol::measures::LoadReport;
+use crate::protocol::reports::measures::LoadReport;
 use crate::topology::{CatalogCommand, Level};
 
 /// What the slow log says of a write that is on its way to node 0 when `story` begins.

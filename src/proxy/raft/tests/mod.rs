@@ -1,8 +1,8 @@
 //! The engine among nodes that do as the story says: no socket, no clock, every byte through the real frames.
 
-mod across;
 mod blocked;
 mod catalog_sync;
+mod cross_shard;
 mod deadlines;
 mod load;
 mod moves;
@@ -24,20 +24,20 @@ use super::{LinkError, RaftFrontend};
 use crate::cluster_view::health::HealthTimes;
 use crate::cluster_view::routing::NodeIndex;
 use crate::cluster_view::routing::tests::FILE;
+use crate::frontend::connection::outbox::{Outbox, SLICES_MAX};
 use crate::frontend::limits::WorkerLimits;
-use crate::frontend::metrics::WorkerStats;
-use crate::frontend::outbox::{Outbox, SLICES_MAX};
-use crate::frontend::process::Process;
+use crate::frontend::stats::metrics::WorkerStats;
+use crate::frontend::stats::process::Process;
 use crate::frontend::{Action, ServerState, ServerStats, Session, Settings, Shared};
 use crate::net::{Clock, Moment};
-use crate::protocol::control::Welcome;
-use crate::protocol::frame::{
+use crate::protocol::internal::control::Welcome;
+use crate::protocol::internal::frame::{
     Assembler, Heartbeat, Kind, NodeStatus, PREAMBLE, ReadLevel, Refusal, RefusalReason, ReplicaStatus, ReplyHead,
     RequestHead, Role, put_message, split_frame, split_numbered,
 };
-use crate::protocol::identity::{CancelHow, Identity};
-use crate::protocol::request::Limits;
-use crate::protocol::request_kind::{ReadKind, RequestKind, WriteKind};
+use crate::protocol::internal::identity::{CancelHow, Identity};
+use crate::protocol::internal::request_kind::{ReadKind, RequestKind, WriteKind};
+use crate::protocol::resp::request::Limits;
 use crate::topology::{
     Catalog, ClusterId, Incarnation, LogIndex, LogTime, NodeName, Release, ReplicaId, Revision, SessionId, ShardId,
     ShardsConfig, Slot, Term,
@@ -107,7 +107,7 @@ struct FakeNode {
     /// Those of the catalogs that it was given.
     given: Vec<Revision>,
     /// What the proxy said last of itself.
-    report: Option<crate::protocol::control::ProxyReport>,
+    report: Option<crate::protocol::internal::control::ProxyReport>,
     /// How many reports of the load it has got.
     loads: usize,
 }
@@ -351,7 +351,7 @@ impl World {
 
     fn send(&mut self, client: u32, words: &[&str]) {
         let mut bytes = Vec::new();
-        crate::protocol::request::write_array(&mut bytes, words.iter().map(|w| w.as_bytes()));
+        crate::protocol::resp::request::write_array(&mut bytes, words.iter().map(|w| w.as_bytes()));
         self.send_raw(client, &bytes);
     }
 

@@ -1,10 +1,10 @@
 //! Slots that move while requests for them are on their way: each rule with the interleaving that it closes.
 
 use super::*;
-use crate::protocol::coverage::{self, SlotRuns};
 use crate::protocol::errors;
-use crate::protocol::identity::CancelHow;
-use crate::protocol::split::{count, next_part};
+use crate::protocol::internal::coverage::{self, SlotRuns};
+use crate::protocol::internal::identity::CancelHow;
+use crate::protocol::internal::split::{count, next_part};
 use crate::topology::{Epoch, SlotLocation, WriteId};
 
 pub fn slot_of(key: &str) -> Slot {

@@ -136,7 +136,7 @@ fn a_command_over_several_slots_has_a_name_for_each() {
     let one = w.take(1);
     assert!(del.is_split() && mset.is_split() && !one.is_split());
     let mut spans = Vec::new();
-    assert_eq!(crate::protocol::split::count(&del.body, &mut spans), 3);
+    assert_eq!(crate::protocol::internal::split::count(&del.body, &mut spans), 3);
     assert_eq!(name(&mset).sequence, name(&one).sequence + 1, "three, one, and then this");
     assert_eq!(name(&one).sequence, name(&del).sequence + 3);
     let plain = w.take(tagged);

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::cluster_view::reload::FileTrouble;
-use crate::protocol::control::ProxyReport;
+use crate::protocol::internal::control::ProxyReport;
 
 #[test]
 fn a_client_sees_the_request_that_it_is_seen_by() {

@@ -1,8 +1,8 @@
 //! Transactions: what a shard gets of them, and what a client reads whatever happens to it.
 
 use super::*;
-use crate::protocol::request::{Span, write_array};
-use crate::protocol::transaction::{next_request, split};
+use crate::protocol::internal::transaction::{next_request, split};
+use crate::protocol::resp::request::{Span, write_array};
 
 /// What a node got as a transaction: watched keys with their versions, and the requests.
 fn transaction(got: &Got) -> (Vec<(String, u64)>, Vec<String>) {

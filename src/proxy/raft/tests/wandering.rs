@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 
 use super::moves::slot_of;
 use super::*;
-use crate::protocol::request::{Span, parse_array};
-use crate::protocol::split::next_part;
+use crate::protocol::internal::split::next_part;
+use crate::protocol::resp::request::{Span, parse_array};
 use crate::topology::{Epoch, SlotLocation, SlotRange};
 
 struct Dice(u64);

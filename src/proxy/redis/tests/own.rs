@@ -1,7 +1,7 @@
 //! Transactions, keys that are watched, clients that wait.
 
 use super::*;
-use crate::protocol::identity::CancelHow;
+use crate::protocol::internal::identity::CancelHow;
 
 #[test]
 fn a_transaction_that_a_demoted_leader_refuses_waits_too() {

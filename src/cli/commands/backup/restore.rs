@@ -1,0 +1,135 @@
+//! `pontoon restore`: `pontoon init` with data. The backup is replayed here, each node is sent the states of its shards, and then the cluster
+//! is created by the same one act. So there is no cluster before all its data is on all its disks, and a restore that failed is just run again.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Context, bail, ensure};
+use serde::Serialize;
+use tokio::task::JoinSet;
+
+use super::args::RestoreArgs;
+use crate::backup::{self, BackupError, Manifest, Store, times};
+use crate::cli::commands::init;
+use crate::cli::process::logging::Log;
+use crate::cli::{print, print_json};
+use crate::cluster_view::config_file;
+use crate::cluster_view::operator::{Operator, Target};
+use crate::keyspace::{Keyspace, RestoredSlot};
+use crate::net::{Clock, Entropy};
+use crate::protocol::prose::size;
+use crate::status::gather::{Gathered, gather};
+use crate::topology::{Catalog, ClusterId, Database, Level, ShardId, ShardsConfig, Spread};
+
+/// For each so many bytes of data the nodes get half a minute more to load them.
+const LOADED_BYTES: u64 = 256 << 20;
+
+/// What `--json` prints.
+#[derive(Serialize)]
+struct Restored {
+    cluster: ClusterId,
+    restored_from: ClusterId,
+    at_ms: u64,
+    keys: u64,
+    shards: usize,
+}
+
+pub async fn run(args: &RestoreArgs, log: &Log) -> anyhow::Result<()> {
+    let config = config_file::load_edit(&args.config)?.cluster(&args.config.display().to_string())?;
+    let store = Store::open(&args.url)?;
+    let manifest = Manifest::read(&store).with_context(|| args.url.clone())?;
+    let operator = &args.secret.operator("restore", &args.config)?;
+    let incarnations = init::identify(operator, &config).await?;
+    let gathered = gather(operator, &config).await;
+    if let Some(reason) = crate::status::upgrade::lagging(&gathered, Level::NEWEST) {
+        bail!("a cluster is restored at level {}: {reason}", Level::NEWEST);
+    }
+    let restored = backup::restore(&store, &manifest, args.at).map_err(|error| match error {
+        BackupError::Refused(_) => anyhow::anyhow!("{}: {error}\n{}", args.url, times::span_lines(&manifest.times())),
+        BackupError::Damaged { .. } => {
+            anyhow::anyhow!("{}: {error}; `pontoon backup --check` says what is left", args.url)
+        }
+        BackupError::Unavailable(_) => anyhow::anyhow!("{}: {error}", args.url),
+    })?;
+    check_databases(&restored.slots, manifest.spread, config.spread)?;
+    let mut catalog = Catalog::found(ClusterId(Entropy::system().next_u128()), manifest.seed, &config, &incarnations);
+    (catalog.level, catalog.restored_from) = (Level::NEWEST, Some(manifest.cluster));
+    let (at_ms, states) = (restored.at_ms, states(&catalog, restored.slots));
+    check_memory(&catalog, &states, &gathered)?;
+    let [keys, bytes] = states.values().fold([0, 0], |sum, it| [sum[0] + it.usage().keys, sum[1] + it.usage().bytes]);
+    send(operator, &config, &catalog, states).await?;
+    init::create(operator, &config, &catalog).await?;
+    let leaders = || init::await_leaders(operator, &config, catalog.cluster, true, std::time::Duration::ZERO, log);
+    for _ in 0..bytes / LOADED_BYTES {
+        drop(leaders().await);
+    }
+    leaders().await?;
+    let (cluster, shards) = (catalog.cluster, config.shards.len());
+    if args.json {
+        return print_json(&Restored { cluster, restored_from: manifest.cluster, at_ms, keys, shards });
+    }
+    let at = times::date(at_ms);
+    print(&format!("created cluster {cluster} with the data of {at}: {keys} keys, {}, {shards} shards", size(bytes)))
+}
+
+/// A number that changes sides means another database, and nobody would see the keys that it had.
+fn check_databases(slots: &[RestoredSlot], old: Spread, new: Spread) -> anyhow::Result<()> {
+    let used: BTreeSet<Database> = slots.iter().flat_map(RestoredSlot::databases).collect();
+    let is_seen = |it: &Database| *it == Database::HIDDEN || new.shows(*it);
+    // Keys that nobody saw in the old cluster, beside others of the same number, may stay so.
+    let is_replaced = |it: &Database| !old.shows(*it) && used.contains(&old.selection(it.number()).database);
+    match used.iter().find(|it| !is_seen(it) && !is_replaced(it)) {
+        Some(it) if it.is_whole() => {
+            bail!("{it} has keys and was not spread: take it out of `spread` under [databases]")
+        }
+        Some(it) => bail!("{it} has keys and was spread: add it to `spread` under [databases]"),
+        None => Ok(()),
+    }
+}
+
+/// The state of each shard that is born with slots.
+fn states(catalog: &Catalog, slots: Vec<RestoredSlot>) -> BTreeMap<ShardId, Keyspace> {
+    let mut of_shards: BTreeMap<ShardId, Vec<_>> = BTreeMap::new();
+    for restored in slots {
+        let range = catalog.range_of(restored.slot);
+        of_shards.entry(range.owner).or_default().push((restored, range.epoch));
+    }
+    let wall = Clock::system().wall();
+    of_shards.into_iter().map(|(shard, slots)| (shard, Keyspace::of_slots(catalog.seed, slots, wall))).collect()
+}
+
+/// A node over its limit would evict what was just restored, or refuse writes.
+fn check_memory(catalog: &Catalog, states: &BTreeMap<ShardId, Keyspace>, gathered: &Gathered) -> anyhow::Result<()> {
+    for report in gathered.answers.iter().flat_map(|answer| &answer.report) {
+        let own = catalog.replicas_on(&report.node).filter_map(|(shard, _)| states.get(&shard.id));
+        let (bytes, limit) = (own.map(|state| state.usage().bytes).sum(), report.memory_limit_bytes);
+        ensure!(
+            limit == 0 || bytes <= limit,
+            "node `{}` would have {} of data, and its --max-memory is {}",
+            report.node,
+            size(bytes),
+            size(limit)
+        );
+    }
+    Ok(())
+}
+
+/// One shard after the other, to all its nodes at once.
+async fn send(
+    operator: &Operator,
+    config: &ShardsConfig,
+    catalog: &Catalog,
+    states: BTreeMap<ShardId, Keyspace>,
+) -> anyhow::Result<()> {
+    for (id, state) in states {
+        let shard = catalog.shard(id).context("states are of the catalog's shards")?;
+        let mut sends = JoinSet::new();
+        for target in shard.birth.iter().filter_map(|replica| Target::of_node(catalog, config, &replica.node)) {
+            sends.spawn(backup::send_state(operator.clone(), target, (catalog.cluster, id), state.freeze()));
+        }
+        while let Some(sent) = sends.join_next().await {
+            sent?
+                .with_context(|| format!("no cluster was created: the state of shard `{}` was not sent", shard.name))?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,181 @@
+//! `pontoon balance`: spreads leaders evenly over hosts, with the fewest transfers (`topology::balance`).
+//!
+//! After each transfer the nodes are asked again, and a new plan is made for what is left. So changes by others are taken into account. The
+//! rest of an optimal plan is optimal, too, so this needs no more transfers.
+
+mod redis_cluster;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::bail;
+
+use crate::cli::args::BalanceArgs;
+use crate::cli::{print, print_json};
+use crate::cluster_view::config_file;
+use crate::cluster_view::leaders::Leaders;
+use crate::cluster_view::operator::{Operator, Target};
+use crate::net::{Clock, Moment};
+use crate::protocol::internal::control::{ControlReply, ControlRequest, LeadersReport};
+use crate::status::balance::{BalanceView, TransferOutcome, TransferView};
+use crate::status::gather::{catalog_of, gather};
+use crate::topology::balance::{Placement, Transfer, Weigh};
+use crate::topology::{Catalog, NodeName};
+
+/// How often the nodes are asked whether a transfer took effect.
+const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+/// Before a look that may show more: a leader that has just been elected does not know yet who could take over.
+const NEWS_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a node may take to answer.
+const NODE_PATIENCE: Duration = Duration::from_secs(1);
+/// Refusals in a row after which something is wrong that does not pass.
+const REFUSALS_MAX: u32 = 5;
+
+pub async fn run(args: &BalanceArgs) -> anyhow::Result<()> {
+    if let Some(seed) = &args.redis_cluster {
+        return redis_cluster::run(args, seed).await;
+    }
+    let config = config_file::load_cluster(&args.config)?;
+    let operator = args.secret.operator("balance", &args.config)?;
+    let gathered = gather(&operator, &config).await;
+    let catalog = catalog_of(&gathered)?.clone();
+    let weigh = args.weigh.unwrap_or(catalog.balance.weigh);
+    let (targets, timeout) = (gathered.targets(), Duration::from_millis(args.timeout_ms));
+    let hands = Transfers { operator, catalog, targets, weigh, timeout, clock: Clock::system() };
+    let (leaders, placement) = hands.look_known().await;
+    let mut view = BalanceView::of(&leaders.situation, &placement, weigh);
+    if !args.json {
+        print(&view.text())?;
+    }
+    let failed = if args.dry_run || placement.transfers.is_empty() {
+        None
+    } else {
+        view.transfers.clear();
+        hands.carry_out((leaders, placement), &mut view.transfers, args.json).await?
+    };
+    conclude(args, &view, failed, "leaders")
+}
+
+/// Says what came of it. `what` was spread, unless it stopped for a reason.
+fn conclude(args: &BalanceArgs, view: &BalanceView, stopped: Option<String>, what: &str) -> anyhow::Result<()> {
+    if args.json {
+        print_json(view)?;
+    }
+    match stopped {
+        Some(reason) => bail!("stopped: {reason}"),
+        None if args.dry_run || args.json || view.transfers.is_empty() => Ok(()),
+        None => print(&format!("{} done: {what} are spread", view.transfers.len())),
+    }
+}
+
+/// What it takes to look and to act.
+struct Transfers {
+    operator: Operator,
+    catalog: Catalog,
+    targets: Vec<Target>,
+    weigh: Weigh,
+    timeout: Duration,
+    clock: Clock,
+}
+
+impl Transfers {
+    async fn look(&self) -> (Leaders, Placement) {
+        let answers = self.operator.ask_all_within(&self.targets, &ControlRequest::Leaders, NODE_PATIENCE).await;
+        let reports = self.targets.iter().zip(answers).filter_map(|(target, answer)| match answer {
+            Ok(ControlReply::Leaders(report)) => Some((target.node.clone(), report)),
+            _ => None,
+        });
+        let reports: BTreeMap<NodeName, LeadersReport> = reports.collect();
+        let leaders = Leaders::of(&self.catalog, &reports);
+        let placement = Placement::of(&leaders.situation, self.weigh);
+        (leaders, placement)
+    }
+
+    /// The same, and where there is nothing to do although not all is known yet, again.
+    async fn look_known(&self) -> (Leaders, Placement) {
+        let began = self.clock.now();
+        loop {
+            let (leaders, placement) = self.look().await;
+            if !placement.transfers.is_empty() || !leaders.has_new() || self.is_over(began) {
+                return (leaders, placement);
+            }
+            tokio::time::sleep(NEWS_INTERVAL).await;
+        }
+    }
+
+    fn is_over(&self, began: Moment) -> bool {
+        self.clock.now().since(began) >= self.timeout
+    }
+
+    /// One transfer after the other. Returns why it stopped before the end, if it did.
+    async fn carry_out(
+        &self,
+        (mut leaders, mut placement): (Leaders, Placement),
+        done: &mut Vec<TransferView>,
+        is_quiet: bool,
+    ) -> anyhow::Result<Option<String>> {
+        let mut refusals = 0;
+        while let Some(transfer) = placement.transfers.first() {
+            let began = self.clock.now();
+            let mut shown = TransferView::planned(&leaders.situation, *transfer);
+            let failed = match self.ask(&leaders, *transfer, &placement).await {
+                Ok(()) => self.wait(transfer.shard, transfer.to).await.err(),
+                Err(refused) if refusals < REFUSALS_MAX => {
+                    // Something has changed since the look: another one shows what is left.
+                    tracing::debug!("{}: {refused}", shown.text());
+                    refusals += 1;
+                    tokio::time::sleep(NEWS_INTERVAL).await;
+                    (leaders, placement) = self.look_known().await;
+                    continue;
+                }
+                Err(refused) => Some(refused),
+            };
+            refusals = 0;
+            shown.took_ms = Some(self.clock.now().since(began).as_millis() as u64);
+            shown.outcome = failed.clone().map_or(TransferOutcome::Done, TransferOutcome::Failed);
+            if !is_quiet {
+                print(&shown.text())?;
+            }
+            done.push(shown.clone());
+            if let Some(reason) = failed {
+                return Ok(Some(format!("shard {}: {reason}", shown.shard)));
+            }
+            (leaders, placement) = self.look_known().await;
+        }
+        Ok(None)
+    }
+
+    /// Asks the leader to give way.
+    async fn ask(&self, leaders: &Leaders, transfer: Transfer, placement: &Placement) -> Result<(), String> {
+        let (from, shard) = (&leaders.nodes[transfer.from], leaders.shards[transfer.shard]);
+        let (to, leader) =
+            leaders.place(&self.catalog, transfer.shard, transfer.to).ok_or("the node has no replica of it")?;
+        let target = self.targets.iter().find(|target| target.node == *from).ok_or("its leader's node is not known")?;
+        let reason = placement.reason(&leaders.situation, transfer);
+        let request = ControlRequest::GiveLeadership { shard, to, term: leader.term, reason };
+        match self.operator.ask(target, &request).await {
+            Ok(ControlReply::Done) => Ok(()),
+            Ok(other) => Err(format!("an answer to another question: {other:?}")),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    /// Waits until the candidate leads.
+    async fn wait(&self, shard: usize, to: usize) -> Result<(), String> {
+        let began = self.clock.now();
+        loop {
+            let (leaders, _) = self.look().await;
+            if leaders.situation.shards[shard].leader == Some(to) {
+                return Ok(());
+            }
+            if self.is_over(began) {
+                return Err(format!(
+                    "node {} does not lead it after {} ms",
+                    leaders.nodes[to],
+                    self.timeout.as_millis()
+                ));
+            }
+            tokio::time::sleep(LOOK_INTERVAL).await;
+        }
+    }
+}

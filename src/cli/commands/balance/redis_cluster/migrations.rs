@@ -1,0 +1,83 @@
+//! Slots that a cluster moves by itself: `CLUSTER MIGRATESLOTS` of Valkey 9, `CLUSTER MIGRATION` of Redis 8. `CLUSTER NODES` does not show them.
+//! Pure.
+//!
+//! An older instance does not know the questions, and has no such moves. One that may not tell is taken to have some.
+
+use crate::protocol::resp::reply_scan::array_elements;
+use crate::protocol::resp::request::Span;
+
+/// How moves end. All else that a move may be is on its way.
+const ENDS: [&str; 5] = ["success", "completed", "failed", "cancelled", "canceled"];
+/// What Redis says of them in `CLUSTER INFO`, those included that failed and are tried again.
+const TASKS: &str = "cluster_slot_migration_active_tasks:";
+
+/// Why masters are to stay where they are, from what an instance says to `CLUSTER INFO` and to both questions for such moves.
+pub fn moving(info: &[u8], lists: &[&[u8]]) -> Option<String> {
+    let info = String::from_utf8_lossy(info);
+    let tasks = info.lines().find_map(|line| line.trim_end().strip_prefix(TASKS));
+    if tasks.is_some_and(|tasks| tasks != "0") || lists.iter().any(|list| is_any_on_its_way(list)) {
+        return Some("slots are moving".to_owned());
+    }
+    let refused = lists.iter().find(|list| list.starts_with(b"-NOPERM")).filter(|_| tasks.is_none())?;
+    let reason = String::from_utf8_lossy(&refused[1..]);
+    Some(format!("whether slots are moving cannot be told: {}", reason.trim_end()))
+}
+
+/// Whether one of the moves of a list has not ended.
+fn is_any_on_its_way(list: &[u8]) -> bool {
+    let moves = elements(list).unwrap_or_default();
+    moves.into_iter().filter_map(elements).any(|fields| {
+        let state = fields.chunks_exact(2).find(|pair| text(pair[0]) == Some("state"));
+        state.is_none_or(|state| !text(state[1]).is_some_and(|state| ENDS.contains(&state)))
+    })
+}
+
+fn elements(reply: &[u8]) -> Option<Vec<&[u8]>> {
+    let mut spans = Vec::new();
+    array_elements(reply, &mut spans).ok()??;
+    Some(spans.iter().map(|span: &Span| &reply[span.start as usize..span.end as usize]).collect())
+}
+
+/// The text of a string, which has no line's end in it.
+fn text(reply: &[u8]) -> Option<&str> {
+    let text = std::str::from_utf8(reply).ok()?;
+    match text.as_bytes().first()? {
+        b'+' => text[1..].strip_suffix("\r\n"),
+        b'$' => text.split("\r\n").nth(1),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const UNKNOWN: &[u8] = b"-ERR unknown subcommand 'GETSLOTMIGRATIONS'. Try CLUSTER HELP.\r\n";
+
+    fn list(states: &[&str]) -> Vec<u8> {
+        let job = |state: &&str| format!("*4\r\n+name\r\n+x\r\n$5\r\nstate\r\n${}\r\n{state}\r\n", state.len());
+        format!("*{}\r\n{}", states.len(), states.iter().map(job).collect::<String>()).into_bytes()
+    }
+
+    #[test]
+    fn moves_are_seen_until_they_end() {
+        let info = |tasks: u8| format!("$99\r\ncluster_state:ok\r\n{TASKS}{tasks}\r\n\r\n").into_bytes();
+        for (info, valkey, redis, expected) in [
+            (b"$16\r\ncluster_state:ok\r\n".to_vec(), UNKNOWN.to_vec(), UNKNOWN.to_vec(), None),
+            (UNKNOWN.to_vec(), list(&["success", "cancelled", "failed"]), UNKNOWN.to_vec(), None),
+            (UNKNOWN.to_vec(), list(&["success", "occurring-on-primary"]), UNKNOWN.to_vec(), Some("slots are moving")),
+            (info(0), UNKNOWN.to_vec(), list(&["completed", "failed"]), None),
+            (info(1), UNKNOWN.to_vec(), list(&["failed"]), Some("slots are moving")),
+            (info(0), UNKNOWN.to_vec(), list(&["streaming-buffer"]), Some("slots are moving")),
+            (info(0), UNKNOWN.to_vec(), b"-NOPERM no\r\n".to_vec(), None),
+            (
+                UNKNOWN.to_vec(),
+                b"-NOPERM no\r\n".to_vec(),
+                UNKNOWN.to_vec(),
+                Some("whether slots are moving cannot be told: NOPERM no"),
+            ),
+        ] {
+            assert_eq!(moving(&info, &[&valkey, &redis]).as_deref(), expected);
+        }
+    }
+}

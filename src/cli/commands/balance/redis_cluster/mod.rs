@@ -1,0 +1,233 @@
+//! `pontoon balance --redis-cluster HOST:PORT`: the masters of a real Redis Cluster are spread over its hosts.
+//!
+//! A master can only swap with one of its replicas, by `CLUSTER FAILOVER` at the replica: the master stops its clients, the replica
+//! catches up and is elected, and the master follows it. There is one failover at a time. The next one begins when all instances know of the
+//! last one, by a new plan. If a failover does not succeed, the command ends.
+//!
+//! While slots are on their way, masters stay where they are: a failover would end a move.
+
+mod connection;
+mod migrations;
+mod view;
+
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+
+use super::conclude;
+use crate::cli::args::BalanceArgs;
+use crate::cli::print;
+use crate::net::Clock;
+use crate::status::balance::{BalanceView, TransferOutcome, TransferView};
+use crate::topology::HostPort;
+use crate::topology::balance::{Placement, Situation, Transfer, Weigh};
+use connection::{Credentials, InstanceConnection};
+use view::{ClusterView, InstanceReport, parse_nodes, parse_replication};
+
+/// Between two looks at how a failover goes on.
+const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// After that a replica has given a failover up that did not come about.
+const ASK_AGAIN: Duration = Duration::from_secs(6);
+
+/// Spreads masters.
+pub async fn run(args: &BalanceArgs, seed: &HostPort) -> anyhow::Result<()> {
+    let login = Credentials { username: args.username.clone(), password: args.password.clone() };
+    let timeout = Duration::from_millis(args.timeout_ms);
+    let failover = Failovers { seed: seed.to_string(), login, timeout, clock: Clock::system() };
+    let plan = failover.look().await.map_err(anyhow::Error::msg)?;
+    let mut shown = BalanceView::of(&plan.situation, &plan.placement, Weigh::Leaders);
+    if !args.json {
+        print(&shown.text())?;
+    }
+    let stopped = if args.dry_run || plan.placement.transfers.is_empty() {
+        None
+    } else {
+        shown.transfers.clear();
+        failover.carry_out(plan, &mut shown.transfers, args.json).await?
+    };
+    conclude(args, &shown, stopped, "masters")
+}
+
+/// A look, and what follows from it.
+struct Plan {
+    situation: Situation,
+    ids: Vec<String>,
+    placement: Placement,
+}
+
+struct Failovers {
+    seed: String,
+    login: Credentials,
+    timeout: Duration,
+    clock: Clock,
+}
+
+impl Failovers {
+    async fn look(&self) -> Result<Plan, String> {
+        let view = self.view().await?;
+        let (situation, ids) = view.situation();
+        let placement = Placement::of(&situation, Weigh::Leaders);
+        Ok(Plan { situation, ids, placement })
+    }
+
+    /// Asks the instance that the operator named for all others, and then all of them.
+    async fn view(&self) -> Result<ClusterView, String> {
+        let first = ask(&self.seed, &self.login).await.map_err(|error| format!("{}: {error}", self.seed))?;
+        let mut tasks = JoinSet::new();
+        for instance in &first.nodes {
+            let (addr, login) = (instance.addr(), self.login.clone());
+            tasks.spawn(async move { ask(&addr, &login).await });
+        }
+        let mut reports = vec![first];
+        while let Some(joined) = tasks.join_next().await {
+            // An instance that does not answer is shown as silent.
+            reports.extend(joined.ok().and_then(Result::ok));
+        }
+        Ok(ClusterView::of(reports))
+    }
+
+    /// One failover after the other. Returns why it stopped before the end, if it did.
+    async fn carry_out(
+        &self,
+        mut plan: Plan,
+        done: &mut Vec<TransferView>,
+        is_quiet: bool,
+    ) -> anyhow::Result<Option<String>> {
+        let planned = plan.placement.transfers.len();
+        while let Some(transfer) = plan.placement.transfers.first().copied() {
+            // If it takes more transfers than were planned, something else undoes them.
+            if done.len() >= planned {
+                return Ok(Some("masters change hands that nobody asked for: is somebody else at it?".to_owned()));
+            }
+            let began = self.clock.now();
+            let mut shown = TransferView::planned(&plan.situation, transfer);
+            let failed = self.fail_over(&plan, transfer).await.err();
+            shown.took_ms = Some(self.clock.now().since(began).as_millis() as u64);
+            shown.outcome = failed.clone().map_or(TransferOutcome::Done, TransferOutcome::Failed);
+            if !is_quiet {
+                print(&shown.text())?;
+            }
+            done.push(shown.clone());
+            if let Some(reason) = failed {
+                return Ok(Some(format!("the failover of {} to {}: {reason}", shown.from, shown.to)));
+            }
+            plan = self.look().await.map_err(anyhow::Error::msg)?;
+        }
+        Ok(None)
+    }
+
+    /// Swaps a master with its replica, and waits until that is over for everybody.
+    async fn fail_over(&self, plan: &Plan, transfer: Transfer) -> Result<(), String> {
+        let (old, new) = (&plan.ids[transfer.from], &plan.ids[transfer.to]);
+        let mut line = InstanceConnection::open(&plan.situation.candidates[transfer.to].name, &self.login).await?;
+        line.ask(&["CLUSTER", "FAILOVER"]).await?;
+        let began = self.clock.now();
+        let mut asked = began;
+        loop {
+            tokio::time::sleep(LOOK_INTERVAL).await;
+            if self.clock.now().since(asked) >= ASK_AGAIN {
+                // Voters that had a vote to give just now refuse the next one, and the replica gives up. One that is master says so.
+                asked = self.clock.now();
+                let again = InstanceConnection::open(&plan.situation.candidates[transfer.to].name, &self.login).await;
+                if let Ok(mut line) = again {
+                    let _ = line.ask(&["CLUSTER", "FAILOVER"]).await;
+                }
+            }
+            let missing = match self.view().await {
+                Ok(view) => view.missing(old, new),
+                Err(error) => Some(error),
+            };
+            match missing {
+                None => return Ok(()),
+                Some(reason) if self.clock.now().since(began) >= self.timeout => {
+                    return Err(format!("{reason} after {} ms", self.timeout.as_millis()));
+                }
+                Some(_) => {}
+            }
+        }
+    }
+}
+
+/// What one instance has to say.
+async fn ask(addr: &str, login: &Credentials) -> Result<InstanceReport, String> {
+    let mut line = InstanceConnection::open(addr, login).await?;
+    let nodes = parse_nodes(&line.ask(&["CLUSTER", "NODES"]).await?, addr)?;
+    let replication = parse_replication(&line.ask(&["INFO", "replication"]).await?);
+    let info = line.reply(&["CLUSTER", "INFO"]).await?;
+    let valkey = line.reply(&["CLUSTER", "GETSLOTMIGRATIONS"]).await?;
+    let redis = line.reply(&["CLUSTER", "MIGRATION", "STATUS", "ALL"]).await?;
+    Ok(InstanceReport { nodes, replication, moves: migrations::moving(&info, &[&valkey, &redis]) })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead, BufReader, Write};
+    use std::net::TcpListener;
+
+    use super::*;
+
+    /// Two instances are on each.
+    fn host(at: usize) -> std::net::Ipv4Addr {
+        std::net::Ipv4Addr::new(127, 0, 0, (at / 2) as u8)
+    }
+
+    /// Instances of a cluster, whose answers to other questions than for nodes and replication are these.
+    fn cluster(answers: Vec<(&'static str, &'static str)>) -> Failovers {
+        let listeners: Vec<TcpListener> = (2..6).map(|at| TcpListener::bind((host(at), 0)).unwrap()).collect();
+        let ports: Vec<u16> = listeners.iter().map(|listener| listener.local_addr().unwrap().port()).collect();
+        for (me, listener) in listeners.into_iter().enumerate() {
+            let (ports, answers) = (ports.clone(), answers.clone());
+            std::thread::spawn(move || {
+                for stream in listener.incoming().map_while(Result::ok) {
+                    let mut lines = BufReader::new(stream.try_clone().unwrap()).lines().map_while(Result::ok);
+                    while let Some(count) = lines.next() {
+                        let count: usize = count[1..].parse().unwrap();
+                        let words: Vec<String> = (0..count).filter_map(|_| lines.nth(1)).collect();
+                        let reply = answer(&words.join(" "), me, &ports, &answers);
+                        (&stream).write_all(reply.as_bytes()).unwrap();
+                    }
+                }
+            });
+        }
+        let (seed, timeout) = (format!("127.0.0.1:{}", ports[0]), Duration::from_secs(5));
+        Failovers { seed, login: Credentials::default(), timeout, clock: Clock::system() }
+    }
+
+    /// Both masters are on the first host, and their replicas on the second.
+    fn answer(line: &str, me: usize, ports: &[u16], answers: &[(&str, &str)]) -> String {
+        let bulk = |text: &str| format!("${}\r\n{text}\r\n", text.len());
+        let nodes = [("a", 1, "-", " 0-8191"), ("b", 1, "-", " 8192-16383"), ("c", 2, "a", ""), ("d", 2, "b", "")];
+        let node = |(at, (id, host, master, slots)): (usize, &(&str, u8, &str, &str))| {
+            let (myself, role) =
+                (if at == me { "myself," } else { "" }, if *master == "-" { "master" } else { "slave" });
+            let port = ports[at];
+            format!("{id} 127.0.0.{host}:{port}@1 {myself}{role} {master} 0 0 1 connected{slots}\n")
+        };
+        match line {
+            "CLUSTER NODES" => bulk(&nodes.iter().enumerate().map(node).collect::<String>()),
+            "INFO replication" if me < 2 => bulk("role:master\r\nmaster_repl_offset:7\r\n"),
+            "INFO replication" => {
+                bulk("role:slave\r\nmaster_link_status:up\r\nmaster_sync_in_progress:0\r\nslave_repl_offset:7\r\n")
+            }
+            _ => match answers.iter().find(|(asked, _)| *asked == line) {
+                Some((_, reply)) => (*reply).to_owned(),
+                None => "-ERR unknown subcommand. Try CLUSTER HELP.\r\n".to_owned(),
+            },
+        }
+    }
+
+    #[tokio::test]
+    async fn masters_stay_while_slots_move_in_the_ways_of_newer_clusters() {
+        let planned = async |answers| {
+            let plan = cluster(answers).look().await.unwrap();
+            (plan.placement.transfers.len(), plan.situation.shards[1].held.clone().unwrap_or_default())
+        };
+        assert_eq!(planned(vec![]).await, (1, String::new()));
+        let idle = "$37\r\ncluster_slot_migration_active_tasks:0\r\n";
+        let done = "*1\r\n*4\r\n$5\r\nstate\r\n$7\r\nsuccess\r\n$8\r\ncow_size\r\n:0\r\n";
+        assert_eq!(planned(vec![("CLUSTER GETSLOTMIGRATIONS", done), ("CLUSTER INFO", idle)]).await.0, 1);
+        let valkey = "*1\r\n*4\r\n$8\r\ncow_size\r\n:0\r\n$5\r\nstate\r\n$12\r\nsnapshotting\r\n";
+        assert_eq!(planned(vec![("CLUSTER GETSLOTMIGRATIONS", valkey)]).await, (0, "slots are moving".to_owned()));
+    }
+}

@@ -1,0 +1,117 @@
+//! `pontoon evict-leaders NODE`: leaders leave a node that somebody is about to work on, and stay away until that is undone.
+
+use std::time::Duration;
+
+use anyhow::bail;
+use serde::Serialize;
+
+use crate::cli::args::EvictArgs;
+use crate::cli::{print, print_json};
+use crate::cluster_view::config_file;
+use crate::cluster_view::operator::Operator;
+use crate::net::Clock;
+use crate::protocol::internal::control::{ControlReply, ControlRequest};
+use crate::status::gather::{Gathered, catalog_of, gather};
+use crate::topology::{Catalog, CatalogOutcome, NodeName, ShardName, ShardRecord};
+
+/// How often the nodes are asked who leads.
+const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// What `--json` prints.
+#[derive(Debug, Serialize)]
+struct Evicted {
+    node: NodeName,
+    evicted: bool,
+    /// The shards that it leads still, or may lead for all that is known, and what hinders each.
+    left: Vec<Hindrance>,
+}
+
+/// Why a leader does not leave.
+#[derive(Debug, PartialEq, Eq, Serialize)]
+struct Hindrance {
+    shard: ShardName,
+    reason: String,
+    /// Whether the node is known to lead it.
+    #[serde(skip)]
+    is_known: bool,
+}
+
+pub async fn run(args: &EvictArgs) -> anyhow::Result<()> {
+    let config = config_file::load_cluster(&args.config)?;
+    let operator = args.secret.operator("evict-leaders", &args.config)?;
+    let gathered = gather(&operator, &config).await;
+    let catalog = catalog_of(&gathered)?;
+    let (node, evicted) = (args.node.clone(), !args.undo);
+    let request = ControlRequest::EvictLeaders { node: node.clone(), evicted };
+    match operator.ask_leader(&gathered.targets(), &request).await? {
+        ControlReply::Decided(CatalogOutcome::Accepted { .. } | CatalogOutcome::Same { .. }) => {}
+        ControlReply::Decided(CatalogOutcome::Refused { reason, .. } | CatalogOutcome::Unready { reason, .. }) => {
+            bail!("refused: {reason}")
+        }
+        other => bail!("an answer to another question: {other:?}"),
+    }
+    let left = if evicted { wait(args, &operator, catalog.clone(), gathered).await } else { Vec::new() };
+    let result = Evicted { node: node.clone(), evicted, left };
+    if args.json {
+        print_json(&result)?;
+    }
+    if let Some(first) = result.left.first() {
+        let others =
+            if result.left.len() > 1 { format!(", and {} more", result.left.len() - 1) } else { String::new() };
+        let leads = if first.is_known { "leads" } else { "may lead" };
+        bail!("node {node} {leads} shard {} still: {}{others}", first.shard, first.reason);
+    }
+    let done = if evicted { "leads no shard, and will not until `--undo`" } else { "may lead again" };
+    if args.json { Ok(()) } else { print(&format!("node {node} {done}")) }
+}
+
+/// Waits until others are known to lead all that the node could lead; returns what is left of that when the time is over.
+async fn wait(args: &EvictArgs, operator: &Operator, mut catalog: Catalog, first: Gathered) -> Vec<Hindrance> {
+    let clock = Clock::system();
+    let began = clock.now();
+    let patience = Duration::from_millis(args.timeout_ms);
+    let mut gathered = first;
+    loop {
+        let left = hindrances(&catalog, &gathered, &args.node);
+        if left.is_empty() || clock.now().since(began) >= patience {
+            return left;
+        }
+        tokio::time::sleep(LOOK_INTERVAL).await;
+        let Ok(config) = config_file::load_cluster(&args.config) else { return left };
+        gathered = gather(operator, &config).await;
+        // A look that reaches nobody does not make the shards go away.
+        catalog = gathered.catalog.take().unwrap_or(catalog);
+    }
+}
+
+fn hindrances(catalog: &Catalog, gathered: &Gathered, node: &NodeName) -> Vec<Hindrance> {
+    let left = catalog.shards.iter().filter(|shard| gathered.may_lead(shard, node));
+    left.map(|shard| Hindrance {
+        shard: shard.name.clone(),
+        reason: reason(catalog, gathered, shard, node),
+        is_known: gathered.leader(shard.id).is_some(),
+    })
+    .collect()
+}
+
+fn reason(catalog: &Catalog, gathered: &Gathered, shard: &ShardRecord, node: &NodeName) -> String {
+    let evicted = |name: &NodeName| catalog.nodes.get(name).is_some_and(|record| record.evicted);
+    let others: Vec<_> = shard.replicas.iter().filter(|replica| replica.node != *node).collect();
+    if others.is_empty() {
+        return "it has no other replica".to_owned();
+    }
+    if others.iter().all(|replica| evicted(&replica.node)) {
+        return "leaders are to leave all nodes of its replicas".to_owned();
+    }
+    if gathered.leader(shard.id).is_none() {
+        return "no leader of it answers".to_owned();
+    }
+    let committed = gathered.replicas(shard.id).map(|(_, replica)| replica.committed).max().unwrap_or_default();
+    let report_of = |id| gathered.replicas(shard.id).find(|(_, report)| report.replica == id).map(|(_, report)| report);
+    let able = others.iter().filter(|replica| !evicted(&replica.node)).filter_map(|replica| report_of(replica.id));
+    match able.map(|replica| committed.get() - replica.applied.get().min(committed.get())).min() {
+        None => "no other replica of it is alive".to_owned(),
+        Some(0) => "its leader has not handed over yet".to_owned(),
+        Some(lag) => format!("its other replicas are {lag} entries behind, or more"),
+    }
+}

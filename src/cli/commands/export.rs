@@ -1,0 +1,127 @@
+//! `pontoon export FILE`: all data of a cluster as an RDB file that Redis and Valkey load.
+//!
+//! The file is written beside its place and renamed when it is whole, so an earlier one survives an export that fails.
+
+use std::fs::File;
+use std::io::{IsTerminal, Write};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use clap::{Args, ValueEnum};
+use serde::Serialize;
+
+use crate::cli::{print, print_json};
+use crate::cluster_view::config_file;
+use crate::cluster_view::export::{ExportError, Exporter, FrozenCluster};
+use crate::net::{Clock, Entropy};
+use crate::protocol::internal::export::{ExportCounts, ExportDialect};
+use crate::protocol::prose::size;
+use crate::status::gather::{catalog_of, gather};
+use crate::status::secret::SecretFlag;
+use crate::storage::WholeFile;
+
+/// `pontoon export`.
+#[derive(Clone, Debug, Args)]
+pub struct ExportArgs {
+    /// Where to write it; `-` is standard output
+    file: PathBuf,
+    /// Which servers are to load it
+    #[arg(long = "for", value_enum, default_value_t = Loaders::Any)]
+    loaders: Loaders,
+    /// The cluster's file
+    #[arg(long, env = "PONTOON_CONFIG", default_value = "shards.toml")]
+    config: PathBuf,
+    #[command(flatten)]
+    secret: SecretFlag,
+    /// Print the result as JSON
+    #[arg(long)]
+    json: bool,
+    /// How long shards without a leader are waited for, in milliseconds
+    #[arg(long, env = "PONTOON_TIMEOUT_MS", default_value_t = 30_000, value_parser = clap::value_parser!(u64).range(1..))]
+    timeout_ms: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Loaders {
+    /// Redis 4.0 and later, and Valkey; with streams or functions, Redis 7.0 and later. Fields of hashes lose their expiry
+    Any,
+    /// Redis 7.4 and later
+    #[value(name = "redis-7.4")]
+    Redis74,
+    /// Valkey 9 and later
+    #[value(name = "valkey-9")]
+    Valkey9,
+}
+
+/// What `--json` prints.
+#[derive(Debug, Serialize)]
+struct Exported {
+    bytes: u64,
+    loaded_by: &'static str,
+    #[serde(flatten)]
+    counts: ExportCounts,
+}
+
+pub async fn run(args: &ExportArgs) -> anyhow::Result<()> {
+    let (to_stdout, name) = (args.file == Path::new("-"), args.file.display());
+    if to_stdout && std::io::stdout().is_terminal() {
+        bail!("an RDB file is not for a terminal: name a file, or a pipe");
+    }
+    let config = config_file::load_cluster(&args.config)?;
+    let operator = args.secret.operator("export", &args.config)?;
+    let gathered = gather(&operator, &config).await;
+    if catalog_of(&gathered)?.level.is_first() {
+        bail!("exports come with level 1: `pontoon upgrade` says how to get there");
+    }
+    let whole = (!to_stdout).then(|| WholeFile::create(&args.file)).transpose();
+    let whole = whole.map_err(ExportError::from).with_context(|| format!("cannot write {name}"))?;
+    let (dialect, loaded_by) = match args.loaders {
+        Loaders::Any => (ExportDialect::Plain, "Redis 4.0 and later, and Valkey"),
+        Loaders::Redis74 => (ExportDialect::Redis74, "Redis 7.4 and later"),
+        Loaders::Valkey9 => (ExportDialect::Valkey9, "Valkey 9 and later"),
+    };
+    let (targets, clock, entropy) = (gathered.targets(), Clock::system(), Entropy::system());
+    let exporter = Exporter { operator, targets, dialect, functions_only: false, clock, entropy };
+    let mut frozen = exporter.freeze(Duration::from_millis(args.timeout_ms)).await?;
+    let needs_redis_7 = dialect == ExportDialect::Plain && frozen.needs_redis_7();
+    let written = write(&mut frozen, whole).await;
+    frozen.end().await;
+    let (bytes, counts) = written.with_context(|| format!("{name} was not written"))?;
+    let loaded_by = if needs_redis_7 { "Redis 7.0 and later, and Valkey" } else { loaded_by };
+    let exported = Exported { bytes, loaded_by, counts };
+    match (to_stdout, args.json) {
+        (false, true) => print_json(&exported),
+        (false, false) => print(&exported.text()),
+        (true, true) => Ok(writeln!(std::io::stderr(), "{}", serde_json::to_string(&exported)?)?),
+        (true, false) => Ok(writeln!(std::io::stderr(), "{}", exported.text())?),
+    }
+}
+
+/// Without a file it goes to standard output.
+async fn write(frozen: &mut FrozenCluster, whole: Option<WholeFile>) -> Result<(u64, ExportCounts), ExportError> {
+    let (mut bytes, mut file): (u64, Option<&File>) = (0, whole.as_ref().map(WholeFile::file));
+    let output = async |piece: Vec<u8>| {
+        bytes += piece.len() as u64;
+        file.as_mut().map_or_else(|| std::io::stdout().write_all(&piece), |file| file.write_all(&piece))
+    };
+    let counts = frozen.write(false, output).await?;
+    whole.map_or_else(|| std::io::stdout().flush(), WholeFile::finish)?;
+    Ok((bytes, counts))
+}
+
+impl Exported {
+    fn text(&self) -> String {
+        let ExportCounts { keys, libraries, without_field_expiries, without_flags, queues_left_out } = self.counts;
+        let mut lines = vec![format!("keys: {keys}, in {}; for {}", size(self.bytes), self.loaded_by)];
+        let others = [
+            (libraries, "libraries of functions", ""),
+            (without_field_expiries, "hashes whose fields lost their expiry", "; --for redis-7.4 or valkey-9 keeps it"),
+            (without_flags, "strings that lost memcached's flags", "; RDB has no place for them"),
+            (queues_left_out, "queues and groups that were left out", "; RDB has no form for them, a backup has"),
+        ];
+        let others = others.into_iter().filter(|(count, ..)| *count > 0);
+        lines.extend(others.map(|(count, what, advice)| format!("{what}: {count}{advice}")));
+        lines.join("\n")
+    }
+}

@@ -1,0 +1,137 @@
+//! `pontoon import`: runs the [importer](crate::import) on its own threads, shows its progress, and handles signals.
+
+use std::io::{IsTerminal, Write};
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use serde::Serialize;
+
+use crate::cli::process::signals;
+use crate::cli::{print, print_json};
+use crate::import::account::{ACCOUNT_FILE, LeftOutGroup};
+use crate::import::args::ImportArgs;
+use crate::import::compare::ImportComparison;
+use crate::import::job::{ImportJob, StopAsked};
+use crate::import::meter::{ImportPhase, MeterReading};
+use crate::import::{Ending, lock, work};
+use crate::protocol::prose::duration;
+
+const SHOW_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Where lines stay, as in a log, one of so many is shown.
+const LOGGED_ONE_IN: u64 = 10;
+
+const EXIT_LEFT_OUT: u8 = 3;
+
+/// The result of a run. Counts are those of this run, the account is that of the whole import.
+#[derive(Serialize)]
+struct Outcome {
+    result: Ending,
+    elapsed_ms: u64,
+    keys: u64,
+    kept: u64,
+    commands: u64,
+    libraries: u64,
+    left_out: Vec<LeftOutGroup>,
+    comparison: Option<ImportComparison>,
+    /// After a switch: how each server of the source is opened again.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    way_back: Vec<String>,
+}
+
+pub async fn run(args: ImportArgs) -> Result<ExitCode> {
+    let writes = !args.release && (args.switch || args.compare.is_none());
+    let job = Arc::new(ImportJob::new(args, writes)?);
+    let (began, (tell, mut told)) = (job.clock.now(), tokio::sync::oneshot::channel());
+    let worker = job.clone();
+    std::thread::Builder::new().name("pontoon-import".to_owned()).spawn(move || tell.send(work(&worker)))?;
+    let mut ticks = tokio::time::interval(SHOW_INTERVAL);
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    ticks.tick().await;
+    let (mut reading, mut count, mut signal) = (MeterReading::default(), 0, Box::pin(signals::stop()));
+    let mut is_stopping = false;
+    let ended = loop {
+        tokio::select! {
+            ended = &mut told => break ended?,
+            () = &mut signal => {
+                ensure!(!std::mem::replace(&mut is_stopping, true), "stopped at once. Said again, the import goes on");
+                job.stop();
+                signal = Box::pin(signals::stop());
+            }
+            _ = ticks.tick() => {
+                let before = reading;
+                reading = job.meter.read(&before, job.clock.now().since(began), lock(&job.account).total());
+                show(&reading, job.args.json, count % LOGGED_ONE_IN == 0 || before.phase != reading.phase)?;
+                count += 1;
+            }
+        }
+    };
+    if count > 0 && !job.args.json && std::io::stderr().is_terminal() {
+        let _ = write!(std::io::stderr(), "\r\x1b[K");
+    }
+    let (result, comparison) = match ended {
+        Err(error) if error.is::<StopAsked>() => (Ending::Stopped, None),
+        ended => ended?,
+    };
+    let meter = &job.meter;
+    let [keys, kept, commands, libraries] =
+        [&meter.keys, &meter.kept, &meter.commands, &meter.libraries].map(|it| it.load(Relaxed));
+    let (elapsed_ms, left_out) = (job.clock.now().since(began).as_millis() as u64, lock(&job.account).groups());
+    let way_back = if result == Ending::Switched { crate::import::redis::way_back(&job)? } else { Vec::new() };
+    let outcome = Outcome { result, elapsed_ms, keys, kept, commands, libraries, left_out, comparison, way_back };
+    if job.args.json {
+        print_json(&outcome)?
+    } else {
+        print(&outcome.text(&job, writes))?
+    }
+    Ok(match result {
+        Ending::Stopped if meter.phase() == ImportPhase::Following && !job.args.switch => ExitCode::SUCCESS,
+        Ending::Stopped => ExitCode::FAILURE,
+        _ if outcome.comparison.is_some_and(|found| found.different > 0) => ExitCode::FAILURE,
+        _ if !outcome.left_out.is_empty() => ExitCode::from(EXIT_LEFT_OUT),
+        _ => ExitCode::SUCCESS,
+    })
+}
+
+fn show(reading: &MeterReading, json: bool, is_logged: bool) -> Result<()> {
+    let mut out = std::io::stderr();
+    if json {
+        print_json(reading)?;
+    } else if out.is_terminal() {
+        // Without wrapping, so that the line can be written over.
+        let _ = write!(out, "\x1b[?7l\r\x1b[K{}\x1b[?7h\r", reading.line());
+    } else if is_logged {
+        let _ = writeln!(out, "{}", reading.line());
+    }
+    Ok(())
+}
+
+impl Outcome {
+    fn text(&self, job: &ImportJob, writes: bool) -> String {
+        let mut lines = self.comparison.as_ref().map(ImportComparison::lines).unwrap_or_default();
+        lines.extend(self.left_out.iter().map(LeftOutGroup::line));
+        if writes && !self.left_out.is_empty() {
+            lines.push(format!("{} names them all", job.args.state.join(ACCOUNT_FILE).display()));
+        }
+        lines.extend(self.way_back.iter().map(|line| format!("to go back: {line}")));
+        let others =
+            [(self.commands, "commands"), (self.libraries, "libraries"), (self.kept, "keys were there already")];
+        let others: String =
+            others.iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!(", {count} {what}")).collect();
+        let (written, to) = (format!("{} keys{others}, in {}", self.keys, duration(self.elapsed_ms)), &job.args.to);
+        lines.extend(match self.result {
+            Ending::Compared => None,
+            Ending::Imported => Some(format!("imported {written}")),
+            Ending::Switched => Some(format!("the source refuses writes, and all of them have arrived: point clients at {to} now")),
+            Ending::Released => Some("keys expire again".to_owned()),
+            Ending::Stopped if job.claimed().is_empty() => Some("stopped".to_owned()),
+            Ending::Stopped => Some(format!(
+                "stopped after {written}. Said again, the import goes on; until it ends nothing expires in its databases"
+            )),
+        });
+        lines.join("\n")
+    }
+}

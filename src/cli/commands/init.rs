@@ -1,0 +1,219 @@
+//! `pontoon init`: creates the cluster of a `shards.toml`, once.
+//!
+//! All nodes are asked first, so that a node of another cluster or under another name is found before anything
+//! exists. Then one node makes the catalog durable: that is the act. All that follows is ordinary reconciliation, which
+//! this command only watches.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use serde::Serialize;
+use tokio::time::timeout;
+
+use crate::cli::args::InitArgs;
+use crate::cli::process::logging::Log;
+use crate::cli::{print, print_json};
+use crate::cluster_view::config_file;
+use crate::cluster_view::operator::{Operator, OperatorError, Target};
+use crate::net::{Clock, Entropy};
+use crate::protocol::internal::control::{ControlReply, ControlRequest, Welcome};
+use crate::status::gather::gather;
+use crate::status::membership::MemberInTransit;
+use crate::status::report::StatusReport;
+use crate::topology::{Catalog, ClusterId, Incarnation, Level, NodeName, ShardsConfig};
+
+/// How long the shards may take to elect their leaders, and the catalog to have all its replicas.
+const LEADERS_TIMEOUT: Duration = Duration::from_secs(30);
+const ASK_INTERVAL: Duration = Duration::from_millis(100);
+/// Between two looks for nodes that do not run yet.
+const NODES_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a whole cluster in one process may take without a word.
+const QUIET: Duration = Duration::from_secs(3);
+
+/// What `--json` prints.
+#[derive(Serialize)]
+struct Created {
+    cluster: ClusterId,
+    version: u64,
+    nodes: usize,
+    shards: usize,
+    /// Whether `--if-new` found it there.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    existed: bool,
+}
+
+pub async fn run(args: &InitArgs, log: &Log) -> anyhow::Result<()> {
+    let (operator, config, existing) = &await_nodes(args, log).await?;
+    let cluster = complete(operator, config, *existing, Duration::ZERO, log).await?;
+    let (version, nodes, shards, existed) =
+        (config.version, config.nodes.len(), config.shards.len(), existing.is_some());
+    if args.json {
+        return print_json(&Created { cluster, version, nodes, shards, existed });
+    }
+    print(&if existed {
+        format!("cluster {cluster} is there already, and all its shards have a leader")
+    } else {
+        format!("created cluster {cluster}: version {version}, {nodes} nodes, {shards} shards, all with a leader")
+    })
+}
+
+/// Reads the files. With `--if-new` again and again, since they may be what is wrong, until it is known whether there is a cluster.
+async fn await_nodes(args: &InitArgs, log: &Log) -> anyhow::Result<(Operator, ShardsConfig, Option<ClusterId>)> {
+    let mut told = String::new();
+    loop {
+        let config = config_file::load_edit(&args.config)?.cluster(&args.config.display().to_string())?;
+        let operator = args.secret.operator("init", &args.config)?;
+        match if args.if_new { existing(&operator, &config).await } else { Ok(None) } {
+            Ok(cluster) => return Ok((operator, config, cluster)),
+            Err(error) if error.to_string() == told => {}
+            Err(error) => {
+                told = error.to_string();
+                log.say(&format!("waiting for {told}"));
+            }
+        }
+        tokio::time::sleep(NODES_INTERVAL).await;
+    }
+}
+
+/// The cluster that any of the nodes belongs to. That there is none takes the word of all: a silent one may have the data.
+async fn existing(operator: &Operator, config: &ShardsConfig) -> Result<Option<ClusterId>, OperatorError> {
+    let mut found = Ok(None);
+    for answer in operator.ask_all(&Target::of_config(config), &ControlRequest::Identify).await {
+        match answer {
+            Ok(ControlReply::Identity(Welcome { cluster: Some(cluster), .. })) => return Ok(Some(cluster)),
+            Ok(_) => {}
+            Err(error) => found = found.and(Err(error)),
+        }
+    }
+    found
+}
+
+/// Creates the cluster of these nodes, unless one of them belongs to one already; then only waits for its leaders.
+pub async fn found_if_new(operator: &Operator, config: &ShardsConfig, log: &Log) -> anyhow::Result<()> {
+    complete(operator, config, existing(operator, config).await?, QUIET, log).await.map(drop)
+}
+
+async fn complete(
+    operator: &Operator,
+    config: &ShardsConfig,
+    existing: Option<ClusterId>,
+    quiet: Duration,
+    log: &Log,
+) -> anyhow::Result<ClusterId> {
+    match existing {
+        Some(cluster) => await_leaders(operator, config, cluster, false, quiet, log).await.map(|()| cluster),
+        None => found(operator, config, &identify(operator, config).await?, quiet, log).await,
+    }
+}
+
+async fn found(
+    operator: &Operator,
+    config: &ShardsConfig,
+    incarnations: &BTreeMap<NodeName, Incarnation>,
+    quiet: Duration,
+    log: &Log,
+) -> anyhow::Result<ClusterId> {
+    let entropy = Entropy::system();
+    let mut catalog = Catalog::found(ClusterId(entropy.next_u128()), entropy.next(), config, incarnations);
+    // From its first moment on: at a level that is about to be raised, proxies would turn the first clients away.
+    match crate::status::upgrade::lagging(&gather(operator, config).await, Level::NEWEST)
+        .filter(|_| catalog.level < Level::NEWEST)
+    {
+        None => catalog.level = Level::NEWEST,
+        Some(reason) => log.say(&format!("the cluster stays at level {}: {reason}", catalog.level)),
+    }
+    create(operator, config, &catalog).await?;
+    await_leaders(operator, config, catalog.cluster, true, quiet, log).await?;
+    Ok(catalog.cluster)
+}
+
+/// The incarnations of all nodes, none of which belongs to a cluster.
+pub async fn identify(operator: &Operator, config: &ShardsConfig) -> anyhow::Result<BTreeMap<NodeName, Incarnation>> {
+    let targets = Target::of_config(config);
+    let mut incarnations = BTreeMap::new();
+    for answer in operator.ask_all(&targets, &ControlRequest::Identify).await {
+        let ControlReply::Identity(identity) = answer.context("all nodes must run before the cluster is created")?
+        else {
+            bail!("a node answered another question");
+        };
+        if let Some(cluster) = identity.cluster {
+            bail!("node `{}` belongs to cluster {cluster} already: a cluster is created only once", identity.node);
+        }
+        if identity.release.level < config.level {
+            let (node, needed) = (identity.node, config.level.came_with());
+            bail!(
+                "node `{node}` runs release {}, which does not know all keys of the file: run {needed} or newer",
+                identity.release.version
+            );
+        }
+        incarnations.insert(identity.node, identity.incarnation);
+    }
+    Ok(incarnations)
+}
+
+/// The one act: the first node of the catalog forms it.
+pub async fn create(operator: &Operator, config: &ShardsConfig, catalog: &Catalog) -> anyhow::Result<()> {
+    let first = &catalog.catalog_shard().birth[0].node;
+    let targets = Target::of_config(config);
+    let target =
+        targets.iter().find(|target| target.node == *first).context("the catalog's first node is in the file")?;
+    let request = ControlRequest::Init { catalog: Box::new(catalog.clone()) };
+    match operator.ask(target, &request).await? {
+        ControlReply::Initialized => Ok(()),
+        other => bail!("node `{first}` answered another question: {other:?}"),
+    }
+}
+
+/// Waits until all shards have a leader, for half a minute.
+pub async fn await_leaders(
+    operator: &Operator,
+    config: &ShardsConfig,
+    cluster: ClusterId,
+    and_voters: bool,
+    quiet: Duration,
+    log: &Log,
+) -> anyhow::Result<()> {
+    let mut missing = Vec::new();
+    match timeout(LEADERS_TIMEOUT, watch_leaders(operator, config, and_voters, &mut missing, quiet, log)).await {
+        Ok(()) => Ok(()),
+        Err(_) => bail!(
+            "cluster {cluster} is there, but after {} s it lacks: {}; `pontoon status` shows more",
+            LEADERS_TIMEOUT.as_secs(),
+            missing.join(", ")
+        ),
+    }
+}
+
+/// Waits until all shards have a leader, a new cluster's also all their voters. After a quiet while tells what is missing, whenever that changes.
+async fn watch_leaders(
+    operator: &Operator,
+    config: &ShardsConfig,
+    and_voters: bool,
+    missing: &mut Vec<String>,
+    quiet: Duration,
+    log: &Log,
+) {
+    // Without a cluster: some nodes have not heard of it yet.
+    let clock = Clock::system();
+    let (began, mut last) = (clock.now(), Vec::new());
+    loop {
+        let report = StatusReport::of(&gather(operator, config).await);
+        let leaderless = report.leaderless();
+        let mut now: Vec<String> = leaderless.iter().map(|name| format!("a leader of {name}")).collect();
+        if report.cluster.is_none() {
+            now.push("the catalog".to_owned());
+        }
+        // It is born on one node: until the others vote too, all that the cluster knows is on one disk.
+        now.extend(report.changes.iter().filter(|_| and_voters).map(MemberInTransit::text));
+        if now.is_empty() {
+            return;
+        }
+        if now != last && clock.now().since(began) >= quiet {
+            log.say(&format!("waiting for: {}", now.join(", ")));
+            last.clone_from(&now);
+        }
+        *missing = now;
+        tokio::time::sleep(ASK_INTERVAL).await;
+    }
+}

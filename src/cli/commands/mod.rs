@@ -1,0 +1,22 @@
+//! One module for each subcommand: its flags, what it does, and what it prints.
+
+pub mod backup;
+pub mod balance;
+pub mod check;
+pub mod evict;
+pub mod export;
+pub mod import;
+pub mod init;
+pub mod locate;
+pub mod manual;
+pub mod plan;
+pub mod redis_shards;
+pub mod release_locks;
+pub mod reshard;
+pub mod secret;
+pub mod serve;
+pub mod status;
+pub mod top;
+pub mod upgrade;
+pub mod user;
+pub mod verify;

@@ -1,0 +1,46 @@
+//! `pontoon plan FILE`: what would happen if that file were accepted now.
+
+use anyhow::bail;
+
+use crate::cli::args::PlanArgs;
+use crate::cli::{print, print_json};
+use crate::cluster_view::accepted::AcceptedFile;
+use crate::cluster_view::config_file;
+use crate::status::gather::{catalog_of, gather};
+use crate::status::plan::look_ahead;
+use crate::topology::ShardsFile;
+
+pub async fn run(args: &PlanArgs) -> anyhow::Result<()> {
+    let file = match config_file::load_edit(&args.file)? {
+        ShardsFile::Cluster(config) => config,
+        ShardsFile::Redis(file) => {
+            let current =
+                args.config.as_ref().map(|path| AcceptedFile::beside(path).judge(config_file::load_edit(path)));
+            let current = match current.transpose()? {
+                Some((ShardsFile::Redis(current), _)) => Some(current),
+                Some((ShardsFile::Cluster(_), _)) => bail!("the file to compare with is one of a cluster of nodes"),
+                None => None,
+            };
+            return super::redis_shards::plan(&file, current.as_ref(), args.json);
+        }
+    };
+    let operator = args.secret.operator("plan", args.config.as_ref().unwrap_or(&args.file))?;
+    let gathered = match &args.config {
+        Some(path) => {
+            let current = config_file::load_edit(path)?.cluster(&path.display().to_string())?;
+            gather(&operator, &current).await
+        }
+        None => gather(&operator, &file).await,
+    };
+    let catalog = catalog_of(&gathered)?;
+    let estimate = look_ahead(&operator, &gathered, catalog, &file).await;
+    match (estimate.refusal(), args.json) {
+        (_, true) => print_json(&estimate)?,
+        (None, false) => print(&estimate.text())?,
+        (Some(_), false) => {}
+    }
+    match estimate.refusal() {
+        Some(reason) => bail!("version {} would be refused: {reason}", file.version),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,59 @@
+//! What `status`, `where` and `plan` print for a file whose shards are groups of Redis servers.
+
+use anyhow::bail;
+use serde::Serialize;
+
+use crate::cli::{print, print_json};
+use crate::status::redis::{RedisPlan, RedisStatus, look};
+use crate::topology::{RedisConfig, RedisShard, ShardName, Slot};
+
+/// `pontoon where --json`.
+#[derive(Serialize)]
+struct KeyPlace<'a> {
+    key: &'a str,
+    slot: Slot,
+    shard: &'a ShardName,
+    leader: Option<String>,
+    servers: Vec<String>,
+}
+
+/// `pontoon status`. `refused` is why the operator's file is another one than `config`, which proxies follow.
+pub async fn status(config: &RedisConfig, refused: Option<String>, json: bool) -> anyhow::Result<()> {
+    let status = RedisStatus { refused, ..look(config).await };
+    let text = || format!("{}\n{}", status.table().trim_end(), status.logins.lines().join("\n"));
+    super::status::show(&status, text, &status.troubles(), json)?;
+    if status.shards.iter().all(|shard| shard.servers_seen.iter().all(|server| server.problem.is_some())) {
+        bail!("no server answered");
+    }
+    Ok(())
+}
+
+/// `pontoon where`.
+pub async fn locate(config: &RedisConfig, key: &str, bytes: &[u8], json: bool) -> anyhow::Result<()> {
+    let slot = Slot::of_key(bytes);
+    let run = config.slots().into_iter().find(|run| (run.first..=run.last).contains(&slot.number()));
+    let shard = &config.shards[run.expect("all slots have an owner").shard];
+    let one = RedisConfig { shards: vec![RedisShard { weight: 1, ..shard.clone() }], ..config.clone() };
+    let status = look(&one).await;
+    let leader = status.shards[0].leader.clone();
+    let servers = shard.servers.iter().map(ToString::to_string).collect();
+    let place = KeyPlace { key, slot, shard: &shard.name, leader, servers };
+    if json {
+        return print_json(&place);
+    }
+    let leader = place.leader.as_deref().unwrap_or("nobody now");
+    print(&format!("slot {slot}, shard {}, led by {leader}; servers: {}", shard.name, place.servers.join(", ")))
+}
+
+/// `pontoon plan`: what a proxy that follows `current` would make of this file.
+pub fn plan(file: &RedisConfig, current: Option<&RedisConfig>, json: bool) -> anyhow::Result<()> {
+    let plan = RedisPlan::of(file, current);
+    if json {
+        print_json(&plan)?;
+    }
+    match plan.refused {
+        Some(reason) => bail!("version {} would be refused: {reason}", file.version),
+        None if json => Ok(()),
+        None => print(&plan.text),
+    }
+}

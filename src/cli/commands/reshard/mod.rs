@@ -1,0 +1,227 @@
+//! `pontoon reshard`: an edit of `shards.toml`, shown before it is made.
+//!
+//! First the command makes sure that it can write the file. Then it proposes the edited text to the catalog, and replaces the file only when the
+//! catalog has accepted that. So a refused file is never left behind, and processes that watch the file find what is accepted already.
+
+pub mod args;
+mod cores;
+pub mod handout;
+
+use std::io::{BufRead, IsTerminal, Write};
+use std::path::Path;
+
+use anyhow::{Context, bail, ensure};
+use serde::Serialize;
+
+use super::status::watch;
+use crate::cli::process::logging::Log;
+use crate::cli::{print, print_json};
+use crate::cluster_view::config_file;
+use crate::cluster_view::operator::Operator;
+use crate::cluster_view::reload::{FileStanding, standing};
+use crate::cluster_view::replacement::Replacement;
+use crate::status::gather::{Gathered, catalog_of, gather};
+use crate::status::plan::edit::{ReshardAction, changed_lines, with_catalog};
+use crate::status::plan::{PlanEstimate, look_ahead};
+use crate::storage::Disk;
+use crate::topology::config::edit::{Edit, edited};
+use crate::topology::password::masked;
+use crate::topology::{Catalog, CatalogOutcome, ShardsConfig};
+use args::{ReshardArgs, ReshardOptions};
+use handout::Handout;
+
+/// What `--json` prints.
+#[derive(Serialize)]
+struct Result<'a> {
+    file: String,
+    version: u64,
+    /// Whether the file was changed.
+    written: bool,
+    /// What the catalog said; none where it was not asked.
+    outcome: Option<CatalogOutcome>,
+    /// What changes; none without a cluster.
+    plan: Option<&'a PlanEstimate>,
+    /// The edited file, where it is printed instead of written.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    text: Option<&'a str>,
+}
+
+pub async fn run(args: &ReshardArgs, log: &Log) -> anyhow::Result<()> {
+    let options = &args.options;
+    let operator = options.secret.operator("reshard", &options.config)?;
+    let file = config_file::load(&options.config)?;
+    let gathered =
+        if options.offline { Gathered { catalog: None, answers: Vec::new() } } else { gather(&operator, &file).await };
+    match (&args.action, args.action.edit()?) {
+        (_, Some(edit)) => make(options, &operator, &file, &edit, &gathered, log).await,
+        (ReshardAction::Show { output: Some(path) }, _) => save(&catalog_of(&gathered)?.config_text, path),
+        _ => show(catalog_of(&gathered)?),
+    }
+}
+
+fn show(catalog: &Catalog) -> anyhow::Result<()> {
+    let (text, shown) = (&catalog.config_text, masked(&catalog.config_text));
+    if shown == *text || catalog.users().is_some_and(|users| users.is_empty()) {
+        return print(text);
+    }
+    tracing::warn!("hashes of passwords are cut short: `--output FILE` writes a file that can be used");
+    print(&shown)
+}
+
+/// Writes the accepted file whole, and not for everybody to read.
+fn save(text: &str, path: &Path) -> anyhow::Result<()> {
+    let unwritable = || format!("{} cannot be written", path.display());
+    if !path.exists() {
+        Disk::system().create(path)?;
+    }
+    ensure!(path.is_file(), "{}: it is no regular file", unwritable());
+    config_file::hide(path).with_context(unwritable)?;
+    Ok(Replacement::prepare(path, &config_file::read_whole(path)?, text)?.finish()?)
+}
+
+async fn make(
+    options: &ReshardOptions,
+    operator: &Operator,
+    file: &ShardsConfig,
+    edit: &Edit,
+    gathered: &Gathered,
+    log: &Log,
+) -> anyhow::Result<()> {
+    let handout = if options.dry_run { None } else { Handout::of(options.print, &options.config, &file.text) };
+    let tell = |text: &str| match handout {
+        _ if options.json => Ok(()),
+        Some(_) => {
+            log.say(text.trim_end());
+            Ok(())
+        }
+        None => print(text),
+    };
+    let accepted = base(gathered, file, options.offline)?;
+    let version = file.version.max(accepted) + 1;
+    let text = edited(&with_catalog(file, gathered.catalog.as_ref()), edit, version, accepted)?;
+    let wanted = ShardsConfig::parse(&text, "the edited file")?;
+    let estimate = match &gathered.catalog {
+        Some(catalog) => Some(look_ahead(operator, gathered, catalog, &wanted).await),
+        None => None,
+    };
+    if let Some(reason) = estimate.as_ref().and_then(PlanEstimate::refusal) {
+        bail!("this would be refused: {reason}");
+    }
+    tell(&masked(&changed_lines(&file.text, &text)))?;
+    tell(&estimate.as_ref().map_or_else(|| without_cluster(&wanted), PlanEstimate::text))?;
+    if let Some(hindrance) = estimate.as_ref().and_then(|estimate| estimate.waits().first())
+        && !options.dry_run
+    {
+        bail!("it cannot be done as things are now, and nothing is changed: {hindrance}");
+    }
+    let mut outcome = None;
+    let go_on = !options.dry_run && handout.is_none() && agreed(options)?;
+    if go_on {
+        // First, so that the cluster does not take what the file cannot.
+        let replacement = Replacement::prepare(&options.config, &file.text, &text).context("nothing is changed")?;
+        outcome = commit(operator, gathered, replacement, &text, "reshard").await?;
+    }
+    if options.json {
+        let file = options.config.display().to_string();
+        let (plan, text) = (estimate.as_ref(), handout.map(|_| text.as_str()));
+        print_json(&Result { file, version, written: go_on, outcome: outcome.clone(), plan, text })?;
+    } else if handout.is_some() {
+        print(&text)?;
+    } else if go_on {
+        print(&match outcome {
+            Some(_) => format!("accepted as version {version}; `pontoon status --watch` shows how far it is"),
+            None => format!("{} has version {version}", options.config.display()),
+        })?;
+    }
+    if let (Edit::AddNodes(nodes), true) = (edit, go_on) {
+        tell(&cores::next_steps(nodes))?;
+    }
+    if go_on && outcome.is_some() && options.watch {
+        watch::until_settled(operator, &wanted, options.json).await?;
+    }
+    handout.map_or(Ok(()), |handout| handout.end(&options.config))
+}
+
+fn without_cluster(file: &ShardsConfig) -> String {
+    let warnings = file.crowded_hosts(&file.first_catalog_members());
+    warnings.iter().fold("there is no cluster to ask".to_owned(), |text, warning| text + "\nwarning: " + warning)
+}
+
+/// The version that the edit is made from. A file that is not what the cluster accepted is not the one to edit.
+pub fn base(gathered: &Gathered, file: &ShardsConfig, offline: bool) -> anyhow::Result<u64> {
+    if !offline && gathered.is_silent() {
+        let problem = gathered.first_problem().unwrap_or("the file has no node");
+        bail!("no node answered: {problem}; `--offline` edits the file all the same");
+    }
+    let Some(catalog) = &gathered.catalog else { return Ok(file.version) };
+    let version = file.version;
+    match standing(catalog, file) {
+        FileStanding::Propose => bail!(
+            "the file has version {version}, and the cluster has accepted {} so far: look with `pontoon plan` why, first",
+            catalog.version
+        ),
+        FileStanding::Decided(CatalogOutcome::Stale { version: accepted }) => bail!(
+            "the file has version {version}, and the cluster has accepted {accepted}: get that by `pontoon reshard show`"
+        ),
+        FileStanding::Decided(CatalogOutcome::Conflict { reason, .. }) => bail!(
+            "the file and the accepted one both have version {version}, and differ: {reason}; get that by `pontoon reshard show`"
+        ),
+        FileStanding::Decided(_) => Ok(catalog.version),
+    }
+}
+
+/// Proposes a text where there is a cluster, then puts it into the file.
+pub async fn commit(
+    operator: &Operator,
+    gathered: &Gathered,
+    replacement: Replacement,
+    text: &str,
+    origin: &str,
+) -> anyhow::Result<Option<CatalogOutcome>> {
+    let outcome = propose(operator, gathered, text, origin).await?;
+    replacement.finish().with_context(|| match &outcome {
+        Some(outcome) => {
+            format!("the cluster accepted version {}, which `pontoon reshard show` prints", outcome.version())
+        }
+        None => "nothing is changed".to_owned(),
+    })?;
+    Ok(outcome)
+}
+
+async fn propose(
+    operator: &Operator,
+    gathered: &Gathered,
+    text: &str,
+    origin: &str,
+) -> anyhow::Result<Option<CatalogOutcome>> {
+    if gathered.catalog.is_none() {
+        return Ok(None);
+    }
+    let outcome = operator.propose(&gathered.targets(), text, origin).await?;
+    match &outcome {
+        CatalogOutcome::Accepted { .. } | CatalogOutcome::Same { .. } => Ok(Some(outcome)),
+        CatalogOutcome::Refused { reason, .. } | CatalogOutcome::Unready { reason, .. } => bail!("refused: {reason}"),
+        CatalogOutcome::Stale { version } | CatalogOutcome::Conflict { version, .. } => {
+            bail!("somebody else was faster: version {version} is accepted by now")
+        }
+    }
+}
+
+/// Asks, unless told not to.
+fn agreed(options: &ReshardOptions) -> anyhow::Result<bool> {
+    if options.yes {
+        return Ok(true);
+    }
+    if !std::io::stdin().is_terminal() {
+        bail!("nobody is there to ask: `--yes` makes the edit, `--dry-run` only shows it");
+    }
+    let mut out = std::io::stdout();
+    write!(out, "Go on? [y/N] ")?;
+    out.flush()?;
+    let mut answer = String::new();
+    std::io::stdin().lock().read_line(&mut answer)?;
+    if matches!(answer.trim(), "y" | "Y" | "yes") {
+        return Ok(true);
+    }
+    bail!("nothing is changed")
+}

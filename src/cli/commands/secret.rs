@@ -1,0 +1,119 @@
+//! `pontoon secret`: makes the cluster's secret, and replaces it in three steps. It prints fingerprints, never a secret.
+//!
+//! It edits one copy of the file, and the operator brings that to all machines. A step that would cut links asks the cluster first whether
+//! the step before has arrived everywhere.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, anyhow, bail};
+use clap::{Args, Subcommand};
+
+use crate::cli::{print, print_json};
+use crate::cluster_view::config_file::{self, Sight, create, look};
+use crate::cluster_view::replacement::Replacement;
+use crate::cluster_view::security::{KeyFiles, TlsSurvey};
+use crate::net::Entropy;
+use crate::net::tls::{new_secret, secret_lines};
+use crate::status::gather::gather;
+use crate::status::secret::SecretFlag;
+use crate::topology::config::LinkPolicy;
+
+/// `pontoon secret`.
+#[derive(Clone, Debug, Args)]
+pub struct SecretArgs {
+    /// Without one: make the file if there is none, and show its fingerprints
+    #[command(subcommand)]
+    step: Option<Step>,
+    /// The cluster's file
+    #[arg(long, global = true, env = "PONTOON_CONFIG", default_value = "shards.toml")]
+    config: PathBuf,
+    #[command(flatten)]
+    secret: SecretFlag,
+    /// Take a step without asking the cluster whether all have taken the one before
+    #[arg(long, global = true)]
+    force: bool,
+    /// Print the result as JSON
+    #[arg(long, global = true)]
+    json: bool,
+}
+
+#[derive(Clone, Copy, Debug, Subcommand)]
+enum Step {
+    /// First step to a new secret: add one, which is accepted and not used yet
+    Add,
+    /// Second step: use the added secret; the old one is still accepted
+    Promote,
+    /// Last step: accept only the secret that is used
+    DropOld,
+}
+
+pub async fn run(args: &SecretArgs) -> Result<()> {
+    let path = args.secret.path(&args.config)?;
+    let next = match args.step {
+        None if look(&path) == Sight::Missing => {
+            create(&path, &new_secret(&Entropy::system()))
+                .with_context(|| format!("{} cannot be written", path.display()))?;
+            let is_demanded = config_file::load(&args.config).is_ok_and(|it| it.access.links == LinkPolicy::Secret);
+            Some(if is_demanded { "" } else { ", then set `links = \"secret\"` under [access]" })
+        }
+        None => None,
+        Some(step) => Some(take(step, args, &path).await?),
+    };
+    let (file, secrets) = (path.display().to_string(), fingerprints(&path, &look(&path))?);
+    if args.json {
+        return print_json(&serde_json::json!({ "file": file, "changed": next.is_some(), "secrets": secrets }));
+    }
+    let others: String = secrets[1..].iter().map(|other| format!(", {other} is accepted too")).collect();
+    let next = next.map_or_else(
+        || "nothing changed; `pontoon secret add` begins to replace a secret".to_owned(),
+        |then| format!("copy it to every node, proxy and operator{then}"),
+    );
+    print(&format!("{file}: secret {} is used{others}\n{next}", secrets[0]))
+}
+
+/// Edits the file, and keeps its comments. Returns what follows once it is copied.
+async fn take(step: Step, args: &SecretArgs, path: &Path) -> Result<&'static str> {
+    let found = look(path);
+    let secrets = fingerprints(path, &found)?;
+    let Sight::Bytes(bytes) = found else { unreachable!("secrets were read from it") };
+    let known = String::from_utf8(bytes).map_err(|_| anyhow!("{}: the file is not UTF-8 text", path.display()))?;
+    let places: Vec<usize> = secret_lines(&known).map(|(number, _)| number - 1).collect();
+    let mut lines: Vec<String> = known.trim_start_matches('\u{feff}').lines().map(str::to_owned).collect();
+    let next = match (step, secrets.as_slice()) {
+        (Step::Add, [_]) => {
+            lines.push(new_secret(&Entropy::system()));
+            ", then run `pontoon secret promote`"
+        }
+        (Step::Add, _) => bail!("{} has a second secret already: `promote` or `drop-old` comes first", path.display()),
+        (Step::Promote, [_, second, ..]) => {
+            check(args, |survey| survey.not_accepted(second)).await?;
+            lines.swap(places[0], places[1]);
+            ", then run `pontoon secret drop-old`"
+        }
+        (Step::DropOld, [first, _, ..]) => {
+            check(args, |survey| survey.not_used(first)).await?;
+            places[1..].iter().rev().for_each(|place| drop(lines.remove(*place)));
+            ""
+        }
+        _ => bail!("{} has only one secret: `pontoon secret add` comes first", path.display()),
+    };
+    Replacement::prepare(path, &known, &(lines.join("\n") + "\n"))?.finish()?;
+    Ok(next)
+}
+
+async fn check(args: &SecretArgs, hindrance: impl FnOnce(&TlsSurvey) -> Option<String>) -> Result<()> {
+    if args.force {
+        return Ok(());
+    }
+    let config = config_file::load_cluster(&args.config)?;
+    let gathered = gather(&args.secret.operator("secret", &args.config)?, &config).await;
+    match hindrance(&gathered.tls_survey()) {
+        Some(reason) => bail!("not yet: {reason}. Copy the file and try again; --force goes on without them"),
+        None => Ok(()),
+    }
+}
+
+fn fingerprints(path: &Path, found: &Sight) -> Result<Vec<String>> {
+    let keys = KeyFiles::secrets(path, found).map_err(anyhow::Error::msg)?;
+    Ok(keys.iter().map(|key| key.fingerprint.to_string()).collect())
+}

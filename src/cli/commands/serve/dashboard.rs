@@ -1,0 +1,68 @@
+//! `pontoon dashboard`: serves the [dashboard](crate::dashboard) over HTTP.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::anyhow;
+use clap::Args;
+use tokio::net::TcpListener;
+
+use crate::cli::announce;
+use crate::cli::args::listen_address;
+use crate::cli::process::{signals, systemd};
+use crate::cluster_view::os_reason;
+use crate::dashboard::overview::poller::ClusterPoller;
+use crate::dashboard::web::gate::PageGate;
+use crate::dashboard::web::routes::Site;
+use crate::net::Entropy;
+use crate::net::http::{self, HttpLimits};
+use crate::status::secret::SecretFlag;
+
+/// A plan waits for nodes that do not answer.
+const LIMITS: HttpLimits = HttpLimits { connections_max: 256, exchange_max: Duration::from_secs(60) };
+
+/// `pontoon dashboard`.
+#[derive(Clone, Debug, Args)]
+pub struct DashboardArgs {
+    /// The cluster's file
+    #[arg(long, env = "PONTOON_CONFIG", default_value = "shards.toml")]
+    pub config: PathBuf,
+    #[command(flatten)]
+    pub secret: SecretFlag,
+    /// Where browsers connect
+    #[arg(long, env = "PONTOON_LISTEN", default_value = "127.0.0.1:7379", value_parser = listen_address)]
+    pub listen: SocketAddr,
+    /// The file of the key that lets browsers in; it is made if it is not there [default: a new key at each start]
+    #[arg(long, env = "PONTOON_KEY", hide_env_values = true, value_name = "FILE")]
+    pub key: Option<PathBuf>,
+}
+
+/// `name`: the subcommand as it was typed, which scripts find in the first line of output.
+pub async fn run(name: &str, args: &DashboardArgs) -> anyhow::Result<()> {
+    let poller = ClusterPoller::new(name, args.config.clone(), args.secret.clone())?;
+    let listening = TcpListener::bind(args.listen).await;
+    let listener = listening.map_err(|error| anyhow!("cannot listen on {}: {}", args.listen, os_reason(&error)))?;
+    let address = listener.local_addr()?;
+    let (key, shown) = match &args.key {
+        // What is printed may end in a log that more people read.
+        Some(path) => (crate::dashboard::web::gate::key_of(path)?, format!("KEY, with the key in {}", path.display())),
+        None => {
+            let key = crate::dashboard::web::gate::new_key(&Entropy::system());
+            (key.clone(), key)
+        }
+    };
+    if !address.ip().is_loopback() {
+        tracing::warn!(%address, "the page and its key travel in plain text: put a proxy with TLS in front of it");
+    }
+    let local = if address.ip().is_unspecified() { (Ipv4Addr::LOCALHOST, address.port()).into() } else { address };
+    announce(format!("{name} listens on {address}\nopen http://{local}/?key={shown}"));
+    systemd::ready();
+    let site = Arc::new(Site::new(PageGate::new(&key, address.port()), poller));
+    tokio::select! {
+        () = http::serve(listener, LIMITS, move |request| Arc::clone(&site).answer(request)) => {}
+        () = signals::stop() => {}
+    }
+    Ok(())
+}

@@ -1,0 +1,6 @@
+//! The subcommands that run until a signal ends them.
+
+pub mod dashboard;
+pub mod dev;
+pub mod node;
+pub mod proxy;

@@ -1,0 +1,99 @@
+//! `pontoon node`: one node, until it is told to stop or cannot keep its promises.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+
+use crate::cli::announce;
+use crate::cli::args::NodeArgs;
+use crate::cli::process::logging::Log;
+use crate::cli::process::{signals, systemd};
+use crate::cluster_view::config_file;
+use crate::node::engine::EngineOptions;
+use crate::node::replica::ReadOptions;
+use crate::node::telemetry::metrics::NodeMetrics;
+use crate::node::{self, NodeOptions};
+use crate::storage::LogOptions;
+use crate::storage::disk::BLOCK_BYTES;
+
+/// Between two looks whether the node has caught up.
+const START_LOOK: Duration = Duration::from_millis(50);
+
+pub async fn run(args: &NodeArgs, log: &Log) -> Result<()> {
+    let config = config_file::load_cluster(&args.config)?;
+    // A node that the file lacks does not start.
+    let port = args.listen.map(|it| it.port()).or_else(|| Some(config.node(&args.name)?.addr.port())).unwrap_or(0);
+    let defaults = EngineOptions::default();
+    let engine = EngineOptions {
+        snapshot_entries: args.snapshot_entries.unwrap_or(defaults.snapshot_entries),
+        snapshot_bytes: args.snapshot_bytes.unwrap_or(defaults.snapshot_bytes),
+        window_bytes_max: args.log_window_bytes.map_or(defaults.window_bytes_max, |bytes| bytes as usize),
+        spool_bytes: args.spool_bytes.unwrap_or(defaults.spool_bytes),
+        memory_bytes_max: args.max_memory,
+        clock_off_max: Duration::from_millis(args.clock_off_max_ms),
+        moves: args.moves.options(),
+        reads: ReadOptions {
+            max_staleness: Duration::from_millis(args.reads.max_staleness_ms),
+            lease: args.reads.read_lease,
+            orphan_reads: args.reads.orphan_reads,
+        },
+        ..defaults
+    };
+    let mut handle = node::start(NodeOptions {
+        idle_sleep: node::IdleSleep::alone(engine.reads),
+        name: args.name.clone(),
+        data: args.data.clone(),
+        listen: args.listen,
+        admin_listen: args.admin_listen.map(|it| it.beside(port)).transpose()?,
+        disk_lost: args.disk_lost,
+        keyring: args.keys.watch(&args.config, &config.clone().into())?,
+        config,
+        config_path: Some(args.config.clone()),
+        engine,
+        lost_lines: log.lost(),
+        log: LogOptions {
+            // Whole blocks, or it could not be written past the cache.
+            segment_bytes: args
+                .log_segment_bytes
+                .unwrap_or(LogOptions::default().segment_bytes)
+                .next_multiple_of(BLOCK_BYTES as u64),
+            ..LogOptions::default()
+        },
+    })?;
+    let mut text = format!("node {} listens on {}\n", handle.name, handle.address);
+    if let Some(address) = handle.admin_address {
+        text += &format!("metrics on http://{address}/metrics\n");
+    }
+    announce(text);
+    let start = tokio::spawn(await_start(Arc::clone(&handle.metrics)));
+    tokio::select! {
+        () = signals::stop() => {
+            start.abort();
+            systemd::stopping();
+            // Who asks again does not want to wait.
+            tokio::select! {
+                () = handle.hand_over_and_stop() => {}
+                () = signals::stop() => {}
+            }
+        }
+        ended = handle.ended() => ended?,
+    }
+    Ok(())
+}
+
+/// Lets `systemctl restart` return when the next node may be restarted.
+async fn await_start(metrics: Arc<NodeMetrics>) {
+    let mut told = None;
+    loop {
+        let readiness = metrics.readiness();
+        if readiness.has_started() {
+            return systemd::ready();
+        }
+        if told.as_ref() != Some(&readiness) {
+            systemd::starting(readiness.reason().unwrap_or_default());
+            told = Some(readiness);
+        }
+        tokio::time::sleep(START_LOOK).await;
+    }
+}

@@ -1,0 +1,66 @@
+//! `pontoon proxy`: options from the command line, then one proxy until a signal ends it.
+
+use std::time::Duration;
+
+use crate::cli::announce;
+use crate::cli::args::ProxyArgs;
+use crate::cli::process::logging::Log;
+use crate::cli::process::{signals, systemd};
+use crate::cluster_view::accepted::AcceptedFile;
+use crate::cluster_view::config_file;
+use crate::proxy::{self, ProxyOptions};
+
+pub async fn run(args: ProxyArgs, log: &Log) -> anyhow::Result<()> {
+    let accepted = args.accepted.map_or_else(|| AcceptedFile::beside(&args.config), AcceptedFile::at);
+    let (file, refused) = accepted.load(&args.config)?;
+    config_file::warn_if_exposed(&file, &args.config);
+    if let Some(reason) = refused {
+        tracing::warn!(
+            "{} is not followed, but {accepted}, which was accepted before: {reason}. To begin anew, delete that",
+            args.config.display()
+        );
+    }
+    let keyring = args.keys.watch(&args.config, &file)?;
+    let mut options = ProxyOptions::new(args.config, file, args.listen);
+    options.keyring = keyring;
+    options.accepted = accepted;
+    options.name = args.name.unwrap_or_else(|| format!("proxy-{}", std::process::id()));
+    options.admin_listen = args.admin_listen;
+    options.workers = args.workers.map_or(options.workers, usize::from);
+    options.reads = args.reads;
+    args.cluster.apply(&mut options)?;
+    args.memcached.apply(&mut options);
+    args.beanstalk.apply(&mut options);
+    options.zone = args.zone;
+    options.limits.request_deadline = Duration::from_millis(args.deadline_ms);
+    options.health.silence_max = Duration::from_millis(args.silence_ms);
+    options.lost_lines = log.lost();
+    let proxy = proxy::start(options)?;
+    crate::cli::flags::beanstalk::drain_on_signal(&proxy)?;
+    let mut text = format!("proxy listens on {}\n", proxy.address());
+    if let Some(address) = proxy.memcached_address() {
+        text += &format!("memcached on {address}\n");
+    }
+    if let Some(address) = proxy.beanstalk_address() {
+        text += &format!("beanstalk on {address}\n");
+    }
+    if let Some(address) = proxy.admin_address() {
+        text += &format!("metrics on http://{address}/metrics\n");
+    }
+    announce(text);
+    systemd::ready();
+    let ended = tokio::select! {
+        () = signals::stop() => Ok(()),
+        error = proxy.shut_out() => Err(error.into()),
+    };
+    systemd::stopping();
+    proxy.announce_end();
+    if ended.is_ok() && args.drain_delay_ms > 0 {
+        tracing::info!("stopping in {} ms: /readyz answers 503", args.drain_delay_ms);
+        // Who asks again does not want to wait.
+        let _ = tokio::time::timeout(Duration::from_millis(args.drain_delay_ms), signals::stop()).await;
+    }
+    tracing::info!("stopping: no new connections, open requests are answered");
+    proxy.drain().await;
+    ended
+}

@@ -1,0 +1,51 @@
+//! `pontoon status`: what the cluster looks like now.
+
+pub mod watch;
+
+use anyhow::bail;
+
+use crate::cli::args::StatusArgs;
+use crate::cli::{print, print_json};
+use crate::cluster_view::accepted::AcceptedFile;
+use crate::dashboard::overview::text::TextSheet;
+use crate::dashboard::overview::troubles::Trouble;
+use crate::dashboard::overview::{ClusterFacts, StatusWithTroubles};
+use crate::net::Clock;
+use crate::status::gather::Inquiry;
+use crate::status::report::StatusReport;
+use crate::topology::ShardsFile;
+
+pub async fn run(args: &StatusArgs) -> anyhow::Result<()> {
+    if args.watch {
+        return watch::run(args).await;
+    }
+    let config = match AcceptedFile::beside(&args.config).load(&args.config)? {
+        (ShardsFile::Cluster(config), _) => config,
+        (ShardsFile::Redis(config), refused) => return super::redis_shards::status(&config, refused, args.json).await,
+    };
+    let operator = args.secret.operator("status", &args.config)?;
+    let (gathered, insights) = Inquiry { operator: &operator, known: None, events: Some(0) }.gather(&config).await;
+    let (report, now_ms) = (StatusReport::of(&gathered).beside(&gathered, &config), Clock::system().wall().get());
+    let troubles = ClusterFacts::of(&gathered, &insights, &report, now_ms).troubles();
+    let text = || format!("{}\n{}", report.table(), report.tls.lines(now_ms / 1000).join("\n"));
+    show(&report, text, &troubles, args.json)?;
+    if gathered.is_silent() {
+        bail!("no node answered");
+    }
+    Ok(())
+}
+
+/// Prints a status of either kind. The troubles come last, where the eye is when it has scrolled by.
+pub fn show(
+    status: &impl serde::Serialize,
+    text: impl Fn() -> String,
+    troubles: &[Trouble],
+    json: bool,
+) -> anyhow::Result<()> {
+    if json {
+        return print_json(&StatusWithTroubles { status, troubles });
+    }
+    let width = crate::cli::process::terminal::size().map_or(usize::MAX, |(_, columns)| columns);
+    let troubles = TextSheet::new(width).troubles(troubles, Clock::system().wall().get()).text();
+    print(&format!("{}\n\n{troubles}", text().trim_end()))
+}

@@ -1,0 +1,121 @@
+//! `pontoon status --watch`: what is on its way, again and again. On a terminal one picture that is drawn anew, elsewhere a line
+//! whenever something has changed; with `--json` the whole status, a line each time.
+
+use std::fmt::Write as _;
+use std::io::{IsTerminal, Write};
+use std::time::Duration;
+
+use crate::cli::args::StatusArgs;
+use crate::cli::{print, print_json};
+use crate::cluster_view::config_file;
+use crate::cluster_view::operator::Operator;
+use crate::status::gather::{Gathered, gather};
+use crate::status::progress::ClusterProgress;
+use crate::status::report::StatusReport;
+use crate::topology::ShardsConfig;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+const BAR_CELLS: usize = 40;
+/// The width of a terminal that does not tell.
+const COLUMNS_DEFAULT: usize = 80;
+
+pub async fn run(args: &StatusArgs) -> anyhow::Result<()> {
+    let config = config_file::load_cluster(&args.config)?;
+    let operator = args.secret.operator("status", &args.config)?;
+    let interval = Duration::from_millis(args.interval_ms);
+    // Whether the file that the operator has will ever be accepted is not what is waited for.
+    watch(&operator, &config, interval, args.json, args.until_settled.then_some(0)).await
+}
+
+/// Shows the progress until the file is accepted and nothing is on its way any more.
+pub async fn until_settled(operator: &Operator, config: &ShardsConfig, json: bool) -> anyhow::Result<()> {
+    watch(operator, config, INTERVAL, json, Some(config.version)).await
+}
+
+/// `settled_at`: the version to wait for, until nothing is on its way; none: it never ends.
+async fn watch(
+    operator: &Operator,
+    config: &ShardsConfig,
+    interval: Duration,
+    json: bool,
+    settled_at: Option<u64>,
+) -> anyhow::Result<()> {
+    let mut screen = Screen { drawn_lines: 0, is_terminal: std::io::stdout().is_terminal(), last: String::new() };
+    loop {
+        let gathered = gather(operator, config).await;
+        let report = StatusReport::of(&gathered).beside(&gathered, config);
+        if json {
+            print_json(&report)?;
+        } else {
+            screen.show(&picture(&gathered, &report, screen.is_terminal))?;
+        }
+        if settled_at.is_some_and(|version| report.is_settled(version)) {
+            return Ok(());
+        }
+        tokio::time::sleep(interval).await;
+    }
+}
+
+/// The lines of one look.
+fn picture(gathered: &Gathered, report: &StatusReport, with_bar: bool) -> Vec<String> {
+    let mut lines = Vec::new();
+    if gathered.is_silent() {
+        lines.push(format!("no node answered: {}", gathered.first_problem().unwrap_or("there is none")));
+        return lines;
+    }
+    let progress = &report.progress;
+    if let Some(summary) = progress.summary() {
+        if with_bar {
+            lines.push(bar(progress));
+        }
+        lines.push(summary);
+    }
+    lines.extend(report.remarks());
+    lines.extend(report.leaderless().iter().map(|shard| format!("shard {shard} has no leader that answers")));
+    if lines.is_empty() {
+        lines.push(format!("version {}: nothing is on its way", report.version));
+    }
+    lines
+}
+
+fn bar(progress: &ClusterProgress) -> String {
+    let part = progress.part_done();
+    let full = ((part * BAR_CELLS as f64) as usize).min(BAR_CELLS);
+    // Rounded down: it is not all done before it is.
+    format!("[{}{}] {}%", "#".repeat(full), ".".repeat(BAR_CELLS - full), (part * 100.0) as u32)
+}
+
+struct Screen {
+    is_terminal: bool,
+    /// How many lines the last picture has on the terminal.
+    drawn_lines: usize,
+    last: String,
+}
+
+impl Screen {
+    fn show(&mut self, lines: &[String]) -> anyhow::Result<()> {
+        if !self.is_terminal {
+            let line = lines.join("; ");
+            if line != self.last {
+                print(&line)?;
+                self.last = line;
+            }
+            return Ok(());
+        }
+        let columns = crate::cli::process::terminal::size().map_or(COLUMNS_DEFAULT, |(_, columns)| columns).max(20);
+        let mut out = String::new();
+        if self.drawn_lines > 0 {
+            // To the start of the first line of the last picture, and nothing below it.
+            write!(out, "\x1b[{}F\x1b[J", self.drawn_lines)?;
+        }
+        for line in lines {
+            // A line that wraps would be two when the cursor goes back.
+            let shown: String = line.chars().take(columns - 1).collect();
+            writeln!(out, "{shown}")?;
+        }
+        self.drawn_lines = lines.len();
+        let mut stdout = std::io::stdout();
+        stdout.write_all(out.as_bytes())?;
+        Ok(stdout.flush()?)
+    }
+}

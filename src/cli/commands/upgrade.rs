@@ -1,0 +1,182 @@
+//! `pontoon upgrade`: which process runs which release, what to do next, and the end of it, from which on there is no way back.
+
+use std::collections::BTreeSet;
+use std::fmt::Write;
+use std::time::Duration;
+
+use anyhow::bail;
+use serde::Serialize;
+
+use crate::cli::args::UpgradeArgs;
+use crate::cli::{print, print_json};
+use crate::cluster_view::config_file;
+use crate::cluster_view::operator::{Operator, Target};
+use crate::cluster_view::upgrade::name_of;
+use crate::protocol::internal::control::{ControlReply, ControlRequest};
+use crate::status::gather::{Gathered, catalog_of, gather};
+use crate::status::report::StatusReport;
+use crate::status::upgrade::{Needed, lagging, needed, next_step};
+use crate::topology::{Catalog, CatalogOutcome, Level, NodeName, Release, ShardsConfig};
+
+/// How long `--finish` waits until all processes use the new level, and how often it looks.
+const SPREAD_MAX: Duration = Duration::from_secs(30);
+const SPREAD_POLL: Duration = Duration::from_millis(50);
+
+/// What `--json` prints.
+#[derive(Debug, Serialize)]
+struct Upgrade {
+    /// What the cluster uses.
+    level: Level,
+    /// What this release understands.
+    newest: Level,
+    nodes: Vec<Process>,
+    proxies: Vec<Process>,
+    /// What to do next, for people.
+    next: String,
+    /// Whether there is nothing left to do.
+    finished: bool,
+}
+
+/// Which process runs which release.
+#[derive(Debug, Serialize)]
+struct Process {
+    name: String,
+    /// Unknown while it does not answer.
+    #[serde(flatten)]
+    release: Option<Release>,
+    /// Why it does not.
+    problem: Option<String>,
+    /// Why it should not be stopped now, if it is a node and there is a reason.
+    needed: Option<String>,
+}
+
+pub async fn run(args: &UpgradeArgs) -> anyhow::Result<()> {
+    let config = config_file::load_cluster(&args.config)?;
+    let operator = args.secret.operator("upgrade", &args.config)?;
+    let gathered = gather(&operator, &config).await;
+    let catalog = catalog_of(&gathered)?;
+    if let Some(node) = &args.may_stop {
+        return may_stop(&gathered, catalog, node, args.json);
+    }
+    if args.finish {
+        if let Some(reason) = lagging(&gathered, Level::NEWEST) {
+            bail!("nothing was changed: {reason}");
+        }
+        finish(&operator, &gathered.targets()).await?;
+        let gathered = await_new_level(&operator, &config).await?;
+        return if args.json {
+            print_json(&Upgrade::of(&gathered, catalog_of(&gathered)?))
+        } else {
+            print(&format!("the cluster is at level {}: earlier releases cannot take part any more", Level::NEWEST))
+        };
+    }
+    let upgrade = Upgrade::of(&gathered, catalog);
+    if args.json { print_json(&upgrade) } else { print(&upgrade.text()) }
+}
+
+/// Has the cluster use all that this release understands.
+///
+/// # Errors
+/// A process does not understand it, or there is no leader to decide.
+async fn finish(operator: &Operator, targets: &[Target]) -> anyhow::Result<()> {
+    match operator.ask_leader(targets, &ControlRequest::Raise { level: Level::NEWEST }).await? {
+        ControlReply::Decided(CatalogOutcome::Accepted { .. } | CatalogOutcome::Same { .. }) => Ok(()),
+        ControlReply::Decided(CatalogOutcome::Unready { reason, .. } | CatalogOutcome::Refused { reason, .. }) => {
+            bail!("nothing was changed: {reason}")
+        }
+        other => bail!("an answer to another question: {other:?}"),
+    }
+}
+
+/// Waits until every node and every connected proxy accepts the commands of the new level.
+async fn await_new_level(operator: &Operator, config: &ShardsConfig) -> anyhow::Result<Gathered> {
+    let mut behind = Vec::new();
+    let looking = async {
+        loop {
+            let gathered = gather(operator, config).await;
+            behind = not_yet_using(&gathered, Level::NEWEST).into_iter().collect();
+            if behind.is_empty() {
+                return gathered;
+            }
+            tokio::time::sleep(SPREAD_POLL).await;
+        }
+    };
+    let Ok(gathered) = tokio::time::timeout(SPREAD_MAX, looking).await else {
+        bail!(
+            "the cluster is at level {} now, but these have not confirmed that they use it: {}. Check them with `pontoon status`, \
+             then run `pontoon upgrade --finish` again",
+            Level::NEWEST,
+            behind.join("; ")
+        );
+    };
+    Ok(gathered)
+}
+
+/// The processes that have not reported that they use a level.
+fn not_yet_using(gathered: &Gathered, level: Level) -> BTreeSet<String> {
+    let raised = gathered.catalog.as_ref().filter(|catalog| catalog.level >= level).map(|catalog| catalog.raised);
+    let mut behind = BTreeSet::new();
+    for answer in &gathered.answers {
+        match answer.report.as_ref().ok().filter(|report| raised.is_some_and(|raised| report.revision >= raised)) {
+            Some(report) => {
+                behind.extend(report.proxies.iter().filter(|it| it.offered_level < Some(level)).map(name_of))
+            }
+            None => _ = behind.insert(format!("node `{}`", answer.target.node)),
+        }
+    }
+    behind
+}
+
+fn may_stop(gathered: &Gathered, catalog: &Catalog, node: &NodeName, json: bool) -> anyhow::Result<()> {
+    if !catalog.nodes.contains_key(node) {
+        bail!("the cluster has no node `{node}`");
+    }
+    let needed = needed(gathered, catalog, node).map(Needed::into_text);
+    if json {
+        print_json(&serde_json::json!({ "node": node, "may_stop": needed.is_none(), "reason": needed }))?;
+    }
+    match needed {
+        Some(reason) => bail!("node {node} is needed now: {reason}"),
+        None if json => Ok(()),
+        None => print(&format!("node {node} may be stopped: all shards are in step without it")),
+    }
+}
+
+impl Upgrade {
+    fn of(gathered: &Gathered, catalog: &Catalog) -> Self {
+        let nodes = gathered.answers.iter().map(|answer| {
+            let report = answer.report.as_ref();
+            Process {
+                name: answer.target.node.to_string(),
+                release: report.ok().map(|report| report.release.clone()),
+                problem: report.err().cloned(),
+                needed: needed(gathered, catalog, &answer.target.node).map(Needed::into_text),
+            }
+        });
+        let proxies = StatusReport::of(gathered).proxies.into_iter().map(|proxy| Process {
+            name: name_of(&proxy),
+            release: Some(proxy.release),
+            problem: None,
+            needed: None,
+        });
+        let next = next_step(gathered, catalog);
+        Self {
+            level: catalog.level,
+            newest: Level::NEWEST,
+            nodes: nodes.collect(),
+            proxies: proxies.collect(),
+            finished: next.is_none(),
+            next: next.unwrap_or_else(|| "nothing: the cluster uses all that this release has".to_owned()),
+        }
+    }
+
+    fn text(&self) -> String {
+        let mut out = format!("the cluster is at level {}, this release understands {}\n\n", self.level, self.newest);
+        for Process { name, release, problem, .. } in self.nodes.iter().chain(&self.proxies) {
+            let runs = release.as_ref().map_or_else(|| "does not answer".to_owned(), |r| format!("runs {}", r.version));
+            let why = problem.as_ref().map_or_else(String::new, |problem| format!(": {problem}"));
+            writeln!(out, "{name}   {runs}{why}").expect("a String takes all text");
+        }
+        out + "\nnext: " + &self.next
+    }
+}

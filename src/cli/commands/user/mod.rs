@@ -1,0 +1,106 @@
+//! `pontoon user`: edits of the users in `shards.toml`, made as those of `pontoon reshard` are: first the cluster, then the file.
+//!
+//! A password that was made is all that goes to standard output, so that a script can take it. It is kept nowhere.
+
+pub mod args;
+mod change;
+
+use anyhow::Context;
+use serde::Serialize;
+
+use super::reshard;
+use super::reshard::handout::Handout;
+use crate::cli::process::logging::Log;
+use crate::cli::{print, print_json};
+use crate::cluster_view::accepted::AcceptedFile;
+use crate::cluster_view::config_file;
+use crate::cluster_view::replacement::Replacement;
+use crate::protocol::access::check_names;
+use crate::status::gather::{Gathered, gather};
+use crate::status::users::{UsersOverview, UsersPlan, usage};
+use crate::topology::ShardsFile;
+use crate::topology::config::edit_users::with_users;
+use args::{UserAction, UserArgs};
+use change::ChangedUsers;
+
+const EDITED: &str = "the edited file";
+
+/// What `--json` prints of an edit.
+#[derive(Serialize)]
+struct Edited {
+    version: u64,
+    /// Whether the file was changed.
+    written: bool,
+    password: Option<String>,
+    plan: UsersPlan,
+    /// The edited file, where it is printed instead of written.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    text: Option<String>,
+}
+
+pub async fn run(args: &UserArgs, log: &Log) -> anyhow::Result<()> {
+    let operator = args.secret.operator("user", &args.config)?;
+    let file = config_file::load_edit(&args.config)?;
+    let gathered = match &file {
+        ShardsFile::Cluster(config) if !args.offline => gather(&operator, config).await,
+        _ => Gathered { catalog: None, answers: Vec::new() },
+    };
+    if matches!(args.action, UserAction::List) {
+        let overview = UsersOverview::accepted(&gathered).unwrap_or_else(|| UsersOverview::of(file.users(), None));
+        return if args.json { print_json(&overview) } else { print(&overview.lines().join("\n")) };
+    }
+    let ChangedUsers { users, password } = ChangedUsers::of(file.users(), &args.action)?;
+    let accepted = base(args, &file, &gathered)?;
+    let wanted = ShardsFile::parse(&with_users(&file, &users, accepted + 1, accepted)?, EDITED)?;
+    check_names(&wanted, EDITED).map_err(|error| anyhow::anyhow!(error.rule))?;
+    let plan = UsersPlan::of(file.users(), wanted.users(), usage(&gathered));
+    let changes = !args.dry_run && !plan.is_empty();
+    let handout = if changes || args.print { Handout::of(args.print, &args.config, file.text()) } else { None };
+    let written = changes && handout.is_none();
+    if written {
+        hide(args, log);
+        let replacement =
+            Replacement::prepare(&args.config, file.text(), wanted.text()).context("nothing is changed")?;
+        reshard::commit(&operator, &gathered, replacement, wanted.text(), "user").await?;
+    }
+    let (version, password) = (accepted + u64::from(changes), password.filter(|_| changes));
+    let text = if changes { wanted.text() } else { file.text() };
+    if args.json {
+        print_json(&Edited { version, written, password, plan, text: handout.map(|_| text.to_owned()) })?;
+        return handout.map_or(Ok(()), |handout| handout.end(&args.config));
+    }
+    plan.lines().into_iter().chain(UsersOverview::of(wanted.users(), None).notice()).for_each(|line| log.say(&line));
+    if let Some(handout) = handout {
+        print(text)?;
+        password.iter().for_each(|password| log.say(&format!("the password, shown only this once: {password}")));
+        return handout.end(&args.config);
+    }
+    let once = if password.is_some() { "; the password is shown only this once" } else { "" };
+    log.say(&if written {
+        format!("{} has version {version}{once}", args.config.display())
+    } else {
+        "nothing is changed".to_owned()
+    });
+    password.map_or(Ok(()), |password| print(&password))
+}
+
+/// The version that the edit is made from. It must be the one in use, or a user that seems removed would live on.
+fn base(args: &UserArgs, file: &ShardsFile, gathered: &Gathered) -> anyhow::Result<u64> {
+    match file {
+        ShardsFile::Cluster(config) => reshard::base(gathered, config, args.offline),
+        ShardsFile::Redis(_) => match AcceptedFile::beside(&args.config).judge(Ok(file.clone()))? {
+            (_, Some(reason)) => anyhow::bail!("proxies do not follow the file as it is: {reason}"),
+            (_, None) => Ok(file.version()),
+        },
+    }
+}
+
+/// Before the file gets a hash.
+fn hide(args: &UserArgs, log: &Log) {
+    let file = args.config.display();
+    match config_file::hide(&args.config) {
+        Ok(false) => {}
+        Ok(true) => log.say(&format!("only the owner and the group of {file} can read it from now on")),
+        Err(error) => log.say(&format!("warning: everybody can read {file}, and that cannot be changed: {error}")),
+    }
+}

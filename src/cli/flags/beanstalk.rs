@@ -1,0 +1,57 @@
+//! The flags of a proxy for clients of beanstalkd, and the signal that it shares with that.
+
+use std::net::SocketAddr;
+
+use clap::Args;
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::cli::args::listen_address;
+use crate::protocol::beanstalk::{JOB_BYTES_MAX, tube_name};
+use crate::proxy::{BeanstalkOptions, Proxy, ProxyOptions};
+use crate::topology::flag_values::bytes;
+
+/// Whether a proxy serves them, and how.
+#[derive(Clone, Debug, Args)]
+pub struct BeanstalkFlags {
+    /// Where clients of beanstalkd connect; nowhere when not given
+    #[arg(long, env = "PONTOON_BEANSTALK_LISTEN", value_parser = listen_address)]
+    pub beanstalk_listen: Option<SocketAddr>,
+    /// Their tube t is the queue {NAME}t; proxies with the same name are one beanstalkd
+    #[arg(long, env = "PONTOON_BEANSTALK_SPACE", value_name = "NAME", default_value = "beanstalk", value_parser = space)]
+    pub beanstalk_space: String,
+    /// The longest job that they may put, like beanstalkd's -z: up to 64mb
+    #[arg(long, env = "PONTOON_BEANSTALK_JOB_BYTES_MAX", value_name = "BYTES", default_value = "65535", value_parser = job_bytes)]
+    pub beanstalk_job_bytes_max: usize,
+}
+
+impl BeanstalkFlags {
+    /// Puts them into a proxy's options.
+    pub fn apply(&self, options: &mut ProxyOptions) {
+        let (space, job_bytes_max) = (self.beanstalk_space.clone(), self.beanstalk_job_bytes_max);
+        options.ports.beanstalk = self.beanstalk_listen.map(|listen| BeanstalkOptions { listen, space, job_bytes_max });
+    }
+}
+
+/// From `SIGUSR1` on a proxy with that port takes no jobs, as beanstalkd does.
+pub fn drain_on_signal(proxy: &Proxy) -> std::io::Result<()> {
+    if proxy.beanstalk_address().is_some() {
+        let (mut signals, drain) = (signal(SignalKind::user_defined1())?, proxy.job_drain());
+        tokio::spawn(async move {
+            if signals.recv().await.is_some() {
+                tracing::info!("draining: clients of beanstalkd can put no more jobs");
+                drain();
+            }
+        });
+    }
+    Ok(())
+}
+
+fn space(text: &str) -> Result<String, String> {
+    let name = tube_name(text.as_bytes()).map(str::to_owned);
+    name.ok_or_else(|| "it is named as a tube is: up to 200 letters, digits and -+/;.$_()".to_owned())
+}
+
+fn job_bytes(text: &str) -> Result<usize, String> {
+    let bytes = usize::try_from(bytes(text)?).ok().filter(|bytes| *bytes <= JOB_BYTES_MAX);
+    bytes.ok_or_else(|| "it is 64mb at most".to_owned())
+}

@@ -1,0 +1,130 @@
+//! Log lines on standard error: quiet when all is well, and never in the way of what is logged (`log_output`).
+
+use std::fs::File;
+use std::io::{IsTerminal, Write};
+use std::os::fd::AsFd;
+use std::time::Duration;
+
+use anyhow::Context;
+use tracing_subscriber::EnvFilter;
+use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
+
+use super::log_output::LogOutput;
+use crate::cli::args::{LogFormat, LoggingArgs};
+use crate::cluster_view::admin::LostLines;
+
+/// How long a process that ends waits for whoever reads its last lines.
+const FAREWELL_MAX: Duration = Duration::from_secs(1);
+
+/// The log of this process.
+#[derive(Clone, Debug)]
+pub struct Log(LogOutput);
+
+impl Log {
+    /// Starts logging, panics included, for the rest of the process.
+    pub fn start(args: &LoggingArgs, default_level: &str) -> anyhow::Result<Self> {
+        let filter = filter(args.log_level.as_deref().unwrap_or(default_level))?;
+        let stderr = std::io::stderr();
+        // Past the lock of the standard library: nobody else waits while this stream hangs.
+        let stream: Box<dyn Write + Send> = match stderr.as_fd().try_clone_to_owned() {
+            Ok(own) => Box::new(File::from(own)),
+            Err(_) => Box::new(std::io::sink()),
+        };
+        let format = args.log_format;
+        let output = LogOutput::start(stream, move |lines| note(format, lines)).context("logging cannot be started")?;
+        let writer = output.clone();
+        let builder = tracing_subscriber::fmt()
+            .with_env_filter(filter)
+            .with_writer(move || writer.clone())
+            // It would tell of them on standard error, and panic where that cannot be written.
+            .log_internal_errors(false);
+        let started = match format {
+            LogFormat::Text => builder.with_ansi(stderr.is_terminal()).try_init(),
+            LogFormat::Json => builder.json().flatten_event(true).try_init(),
+        };
+        started.map_err(|error| anyhow::anyhow!("logging cannot be started: {error}"))?;
+        let log = Self(output);
+        log.clone().tell_panics();
+        Ok(log)
+    }
+
+    /// How many lines were lost so far.
+    pub fn lost(&self) -> LostLines {
+        self.0.lost()
+    }
+
+    /// Says something to whoever started the process, as it is.
+    pub fn say(&self, text: &str) {
+        self.0.take(format!("{text}\n").as_bytes());
+    }
+
+    /// Lets what was logged get out before the process ends.
+    pub fn finish(&self) {
+        self.0.finish(FAREWELL_MAX);
+    }
+
+    fn tell_panics(self) {
+        std::panic::set_hook(Box::new(move |panic| {
+            let thread = std::thread::current();
+            self.say(&format!("thread '{}' {panic}", thread.name().unwrap_or("without a name")));
+            let trace = std::backtrace::Backtrace::capture();
+            if trace.status() == std::backtrace::BacktraceStatus::Captured {
+                self.say(&trace.to_string());
+            }
+            if !crate::keyspace::is_panic_caught() {
+                // No thread may go on without another.
+                self.finish();
+                std::process::abort();
+            }
+        }));
+    }
+}
+
+/// The line that stands where others are missing.
+fn note(format: LogFormat, lines: u64) -> Vec<u8> {
+    let mut time = String::new();
+    // Only a writer that fails makes an error, and a String does not.
+    let _ = SystemTime.format_time(&mut Writer::new(&mut time));
+    let (target, message) = (module_path!(), "log lines are missing here: they could not be written");
+    let line = match format {
+        LogFormat::Text => format!("{time}  WARN {target}: {message} lines={lines}"),
+        LogFormat::Json => {
+            let fields = serde_json::json!({
+                "timestamp": time, "level": "WARN", "message": message, "lines": lines, "target": target
+            });
+            fields.to_string()
+        }
+    };
+    (line + "\n").into_bytes()
+}
+
+/// A bare level is Pontoon's own; libraries speak from `warn` on.
+fn filter(level: &str) -> anyhow::Result<EnvFilter> {
+    let directives = match level.parse::<tracing::Level>() {
+        Ok(level) => format!("warn,pontoon={level}"),
+        // notify traces each file event, and writing that line to a file in a watched directory would cause the next.
+        Err(_) => format!("{level},notify=warn"),
+    };
+    EnvFilter::try_new(directives).with_context(|| format!("--log-level `{level}` is neither a level nor a filter"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn levels_and_filters_are_told_from_mistakes() {
+        assert_eq!(filter("debug").unwrap().to_string(), "pontoon=debug,warn");
+        assert!(filter("pontoon::proxy=trace,info").is_ok());
+        assert!(filter("pontoon=loud").is_err());
+    }
+
+    #[test]
+    fn missing_lines_are_told_of_in_the_form_of_the_log() {
+        let said = String::from_utf8(note(LogFormat::Text, 7)).unwrap();
+        assert!(said.contains("  WARN pontoon::cli::process::logging: ") && said.ends_with(" lines=7\n"), "{said}");
+        let fields: serde_json::Value = serde_json::from_slice(&note(LogFormat::Json, 7)).unwrap();
+        assert_eq!((&fields["level"], &fields["lines"]), (&"WARN".into(), &7.into()));
+    }
+}

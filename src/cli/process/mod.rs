@@ -1,0 +1,7 @@
+//! The process's surroundings: logging, signals, systemd and the terminal.
+
+mod log_output;
+pub mod logging;
+pub mod signals;
+pub mod systemd;
+pub mod terminal;

@@ -1,0 +1,430 @@
+//! One replica's membership in one Raft group. See the [module](super) for how it is driven.
+
+mod acknowledgment;
+mod catch_up;
+mod durable_term;
+mod elections;
+mod member_changes;
+mod read_index;
+mod ready;
+mod succession;
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use raft::eraftpb::{Entry, MessageType};
+use raft::{RawNode, StateRole};
+
+use super::log_window::{LogEntry, LogWindow};
+use super::{HardState, LeaderView, MemberProgress, Members, Message, SnapshotPoint};
+use crate::topology::{LogIndex, ReplicaId, Term};
+use acknowledgment::LastAcknowledgment;
+use durable_term::DurableTerm;
+use elections::Elections;
+use read_index::ReadIndexRequests;
+use succession::Succession;
+
+pub use catch_up::{FollowerLag, LagStage};
+pub use read_index::ReadAnswer;
+pub use ready::{Committed, GroupActions, PendingMessages};
+
+/// How a group behaves. All times are in ticks.
+#[derive(Clone, Copy, Debug)]
+pub struct GroupOptions {
+    /// Between two heartbeats of a leader.
+    pub heartbeat_ticks: usize,
+    /// The shortest time without a leader's heartbeat after which it votes for others.
+    pub lease_ticks: usize,
+    /// The time after which it stands for election itself. Different on each replica of a group. At least `lease_ticks`.
+    pub election_ticks: usize,
+    /// The most bytes of one append message.
+    pub append_bytes_max: u64,
+    /// The most append messages on their way to one follower.
+    pub appends_in_flight_max: usize,
+    /// The most bytes of proposed, uncommitted entries; more are refused as [`ProposeError::Full`].
+    pub uncommitted_bytes_max: u64,
+    /// The most bytes of committed entries handed out at once.
+    pub committed_bytes_max: u64,
+    /// How long after its start this replica votes for nobody: it may have confirmed a leader just before.
+    pub quiet_ticks: usize,
+    /// Whether leaders may rely on leases: this replica helps nobody else to be elected before its leader was silent for
+    /// `lease_ticks`.
+    pub keeps_leases: bool,
+    /// Random for each start of the process: with it, no context of a read comes twice in the cluster's life.
+    pub boot_nonce: u64,
+}
+
+/// What a replica finds on its disk when it starts.
+#[derive(Clone, Debug, Default)]
+pub struct Restored {
+    /// Where its snapshot stands.
+    pub start: SnapshotPoint,
+    /// Its last hard state.
+    pub hard_state: HardState,
+    /// The entries after `start`, without a gap.
+    pub entries: Vec<LogEntry>,
+}
+
+/// Why a proposal was not taken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ProposeError {
+    /// This replica does not lead, or gives its leadership away.
+    #[error("not the leader")]
+    NotLeader,
+    /// As much as may be is uncommitted.
+    #[error("too many uncommitted bytes")]
+    Full,
+}
+
+/// An undisturbed leadership. If it is the same at a question and at its answer, there was no other leader in between.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Reign {
+    /// The term.
+    pub term: Term,
+    /// Where the members last changed.
+    pub members_at: LogIndex,
+}
+
+/// One replica of one Raft group.
+pub struct Group {
+    raw: RawNode<LogWindow>,
+    lease_ticks: usize,
+    quiet_ticks: usize,
+    keeps_leases: bool,
+    boot_nonce: u64,
+    unpersisted: VecDeque<u64>,
+    /// A snapshot that was accepted, and the part that must be on disk before the library counts it as applied.
+    installing: Option<(u64, LogIndex)>,
+    /// Where the members last changed since the start.
+    members_at: LogIndex,
+    /// The end of the log at that moment. A follower that has a later entry knows the members, too.
+    members_told_after: LogIndex,
+    /// The last term in which this leader began to give its leadership away.
+    transferred_in: Option<Term>,
+    /// Whether it does not stand for election.
+    stands_back: bool,
+    /// Whether it does not take the leadership when it is given to it.
+    declines: bool,
+    elections: Elections,
+    questions: ReadIndexRequests,
+    succession: Succession,
+    acknowledged: LastAcknowledgment,
+    terms: DurableTerm,
+    /// The last entry that no member needs, as the leader's last heartbeat said.
+    told_unneeded: LogIndex,
+    /// Entries after this one are wanted by somebody who is no member.
+    kept_after: Option<LogIndex>,
+    /// The same of somebody who is reading them now, and for whom more are kept.
+    read_after: Option<LogIndex>,
+}
+
+impl Group {
+    /// Continues from what is on disk; for a new group that is [`SnapshotPoint::birth`], for a newcomer nothing at all.
+    ///
+    /// # Errors
+    /// What is on disk contradicts itself.
+    pub fn restore(id: ReplicaId, options: GroupOptions, restored: Restored) -> Result<Self, RestoreError> {
+        let Restored { start, mut hard_state, entries } = restored;
+        let applied = start.index;
+        let contiguous = entries.iter().zip(applied.0 + 1..).all(|(entry, index)| entry.index.0 == index);
+        if !contiguous {
+            return Err(RestoreError::Gap);
+        }
+        let last = entries.last().map_or(applied, |e| e.index);
+        hard_state.commit = hard_state.commit.max(applied);
+        if hard_state.commit > last {
+            return Err(RestoreError::CommitBeyondLog { commit: hard_state.commit, last });
+        }
+        if hard_state.term < start.term {
+            hard_state = HardState { term: start.term, vote: ReplicaId(0), ..hard_state };
+        }
+        let mut window = LogWindow::new(start, hard_state);
+        window.append(&entries.into_iter().map(to_entry).collect::<Result<Vec<_>, _>>()?);
+        let config = raft::Config {
+            id: id.0,
+            election_tick: options.lease_ticks,
+            heartbeat_tick: options.heartbeat_ticks,
+            applied: applied.0,
+            max_size_per_msg: options.append_bytes_max,
+            max_inflight_msgs: options.appends_in_flight_max,
+            check_quorum: true,
+            pre_vote: true,
+            min_election_tick: options.election_ticks,
+            max_election_tick: options.election_ticks + 1,
+            read_only_option: raft::ReadOnlyOption::Safe,
+            batch_append: true,
+            max_uncommitted_size: options.uncommitted_bytes_max,
+            max_committed_size_per_ready: options.committed_bytes_max,
+            ..raft::Config::default()
+        };
+        let logger = slog::Logger::root(slog::Discard, slog::o!());
+        let raw = RawNode::new(&config, window, &logger).map_err(|e| RestoreError::Rejected(e.to_string()))?;
+        let GroupOptions { lease_ticks, quiet_ticks, keeps_leases, boot_nonce, .. } = options;
+        Ok(Self {
+            raw,
+            lease_ticks,
+            quiet_ticks,
+            keeps_leases,
+            boot_nonce,
+            unpersisted: VecDeque::new(),
+            installing: None,
+            members_at: LogIndex(0),
+            members_told_after: LogIndex(0),
+            transferred_in: None,
+            stands_back: false,
+            declines: false,
+            elections: Elections::default(),
+            questions: ReadIndexRequests::default(),
+            succession: Succession::default(),
+            acknowledged: LastAcknowledgment::default(),
+            terms: DurableTerm::of(hard_state.term),
+            told_unneeded: LogIndex(0),
+            kept_after: None,
+            read_after: None,
+        })
+    }
+
+    /// Takes a message of another replica. A message that makes no sense is dropped, as a lost one would be.
+    pub fn step(&mut self, message: Message) {
+        let refused = match message.get_msg_type() {
+            // Leaders of the first release send such appends.
+            MessageType::MsgAppend => ready::is_misnumbered(&message),
+            MessageType::MsgSnapshot => !self.accepts(&message),
+            // To be elected at once: as in `tick`.
+            MessageType::MsgTimeoutNow => self.installing.is_some() || self.declines,
+            MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => self.quiet_ticks > 0,
+            MessageType::MsgRequestVoteResponse
+            | MessageType::MsgRequestPreVoteResponse
+            | MessageType::MsgAppendResponse
+            | MessageType::MsgHeartbeatResponse => self.keeps_leases && self.is_shaken_by(&message),
+            _ => false,
+        };
+        if refused {
+            return;
+        }
+        if message.get_msg_type() == MessageType::MsgHeartbeat {
+            self.told_unneeded = LogIndex(message.index);
+        }
+        match message.get_msg_type() {
+            MessageType::MsgReadIndex if self.is_confirmed_by_sender(&message) => return self.answer_at_once(message),
+            MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => self.note_candidate(&message),
+            _ => {}
+        }
+        let from = ReplicaId(message.from);
+        let is_mine = message.context.starts_with(&self.boot_nonce.to_le_bytes());
+        let unanswered = self.raw.raft.pending_read_count();
+        if message.get_msg_type() == MessageType::MsgHeartbeatResponse {
+            self.step_heartbeat_response(message);
+        } else {
+            let _ = self.raw.step(message);
+        }
+        if is_mine && self.raw.raft.pending_read_count() < unanswered {
+            self.questions.quickest.get_or_insert(from);
+        }
+        self.note_transfer();
+    }
+
+    /// Whether a message that is not from a leader would make this follower forget the leader that it still hears. Such a message
+    /// answers something older, and a leader of its term would say so itself.
+    fn is_shaken_by(&self, message: &Message) -> bool {
+        let raft = &self.raw.raft;
+        let hears = raft.state == StateRole::Follower && raft.leader_id != 0;
+        hears && raft.election_elapsed < self.lease_ticks && message.term > raft.term
+    }
+
+    /// Proposes entries in one piece. Returns the index of the first and the term of all.
+    ///
+    /// # Errors
+    /// Nothing was proposed.
+    pub fn propose(&mut self, entries: impl IntoIterator<Item = Bytes>) -> Result<(LogIndex, Term), ProposeError> {
+        if !self.leads() {
+            return Err(ProposeError::NotLeader);
+        }
+        let first = self.last_index().next();
+        let mut message = Message::default();
+        message.set_msg_type(MessageType::MsgPropose);
+        message.from = self.raw.raft.id;
+        message.set_entries(entries.into_iter().map(|data| Entry { data, ..Entry::default() }).collect());
+        match self.raw.step(message) {
+            Ok(()) => Ok((first, self.term())),
+            Err(_) if self.raw.raft.lead_transferee.is_some() => Err(ProposeError::NotLeader),
+            Err(_) => Err(ProposeError::Full),
+        }
+    }
+
+    /// Gives the leadership to `replica`, or not: watch who leads.
+    pub fn transfer(&mut self, replica: ReplicaId) {
+        self.raw.transfer_leader(replica.0);
+        self.note_transfer();
+    }
+
+    /// Gives the leadership, if it has it, to the one of these voters that lives and has most, if it is in step: nothing is taken until it
+    /// has all.
+    pub fn hand_over(&mut self, among: &[ReplicaId]) -> Option<ReplicaId> {
+        if !self.leads() || !self.leads_surely() {
+            return None;
+        }
+        let progress = self.progress();
+        let (me, members, committed) = (ReplicaId(self.raw.raft.id), self.members(), self.earlier_commit());
+        let in_step = progress.iter().filter(|p| p.is_in_step(committed) && among.contains(&p.id));
+        let among: Vec<ReplicaId> = in_step.map(|p| p.id).collect();
+        let to = LeaderView { me, members, progress: &progress, committed }.successor(&among)?;
+        self.transfer(to);
+        Some(to)
+    }
+
+    /// The message that makes the other stand may arrive long after the library gave the transfer up.
+    fn note_transfer(&mut self) {
+        if self.raw.raft.lead_transferee.is_some() {
+            self.transferred_in = Some(self.term());
+        }
+    }
+
+    /// The connection to `replica` is gone.
+    pub fn report_unreachable(&mut self, replica: ReplicaId) {
+        self.raw.report_unreachable(replica.0);
+        self.acknowledged = LastAcknowledgment::default();
+        if self.questions.quickest == Some(replica) {
+            self.ask_the_others();
+        }
+    }
+
+    /// The snapshot that was sent to `replica` arrived, or did not.
+    pub fn report_snapshot(&mut self, replica: ReplicaId, arrived: bool) {
+        let status = if arrived { raft::SnapshotStatus::Finish } else { raft::SnapshotStatus::Failure };
+        self.raw.report_snapshot(replica.0, status);
+    }
+
+    /// Whether this replica leads, as far as it knows.
+    pub fn leads(&self) -> bool {
+        self.raw.raft.state == StateRole::Leader && self.raw.raft.lead_transferee.is_none()
+    }
+
+    /// Whether this replica leads and has committed an entry of its term: only then does it know what is committed.
+    pub fn leads_surely(&self) -> bool {
+        self.raw.raft.state == StateRole::Leader && self.raw.raft.commit_to_current_term()
+    }
+
+    /// The leadership of this replica, if another one can only be elected after the election time: this one has not begun to give
+    /// its leadership away, and no change of members is under way.
+    pub fn reign(&self) -> Option<Reign> {
+        let steady = self.leads_surely() && self.transferred_in != Some(self.term()) && !self.changes_members();
+        steady.then(|| Reign { term: self.term(), members_at: self.members_at })
+    }
+
+    /// The leader as this replica knows it.
+    pub fn leader(&self) -> Option<ReplicaId> {
+        Some(ReplicaId(self.raw.raft.leader_id)).filter(|id| id.0 != 0)
+    }
+
+    /// The shortest time without a leader after which others may be voted for, in ticks.
+    pub const fn lease_ticks(&self) -> usize {
+        self.lease_ticks
+    }
+
+    /// Its term.
+    pub fn term(&self) -> Term {
+        Term(self.raw.raft.term)
+    }
+
+    /// The highest index of its log.
+    pub fn last_index(&self) -> LogIndex {
+        LogIndex(self.raw.raft.raft_log.last_index())
+    }
+
+    /// The highest index it knows to be committed.
+    pub fn committed(&self) -> LogIndex {
+        LogIndex(self.raw.raft.raft_log.committed)
+    }
+
+    /// The point up to which committed entries were handed out: what a snapshot of the state stands for.
+    pub fn applied(&self) -> &SnapshotPoint {
+        self.raw.store().applied()
+    }
+
+    /// The members at the applied point.
+    pub fn members(&self) -> &Members {
+        &self.applied().members
+    }
+
+    /// Where the members last changed since the start.
+    pub const fn members_changed_at(&self) -> LogIndex {
+        self.members_at
+    }
+
+    /// Whether this replica is one of the voters at the applied point. A newcomer without a state is not.
+    pub fn votes(&self) -> bool {
+        let me = ReplicaId(self.raw.raft.id);
+        self.members().voters.contains(&me) || self.members().voters_outgoing.contains(&me)
+    }
+
+    /// The entry at `index`, as long as it is in memory.
+    pub fn entry(&self, index: LogIndex) -> Option<(Term, Bytes)> {
+        self.raw.store().entry(index)
+    }
+
+    /// The entries of its log that are not applied.
+    pub fn unapplied(&self) -> impl Iterator<Item = LogEntry> {
+        self.raw.store().unapplied()
+    }
+
+    /// Bytes of entries in memory.
+    pub fn window_bytes(&self) -> usize {
+        self.raw.store().bytes()
+    }
+
+    /// How far each follower's log is known to match this leader's; empty on others.
+    pub fn matched(&self) -> Vec<(ReplicaId, LogIndex, bool)> {
+        if self.raw.raft.state != StateRole::Leader {
+            return Vec::new();
+        }
+        self.progress().into_iter().map(|p| (p.id, p.matched, p.active)).collect()
+    }
+
+    fn progress(&self) -> Vec<MemberProgress> {
+        let progress = self.raw.raft.prs().iter();
+        progress
+            .map(|(id, p)| MemberProgress { id: ReplicaId(*id), matched: LogIndex(p.matched), active: p.recent_active })
+            .collect()
+    }
+
+    fn votes_alone(&self) -> bool {
+        let members = self.members();
+        members.voters_outgoing.is_empty() && members.voters == [ReplicaId(self.raw.raft.id)]
+    }
+}
+
+/// What is on disk contradicts itself.
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    /// The log has a gap.
+    #[error("the log has a gap after the snapshot")]
+    Gap,
+    /// The commit index lies beyond the log.
+    #[error("index {commit} is known to be committed, but the log ends at {last}")]
+    CommitBeyondLog {
+        /// The commit index.
+        commit: LogIndex,
+        /// The end of the log.
+        last: LogIndex,
+    },
+    /// An entry of a kind that this version does not know.
+    #[error("entry {index} is of the unknown kind {kind}")]
+    EntryKind {
+        /// Its position.
+        index: LogIndex,
+        /// Its kind.
+        kind: u8,
+    },
+    /// The library refused it.
+    #[error("{0}")]
+    Rejected(String),
+}
+
+fn to_entry(entry: LogEntry) -> Result<Entry, RestoreError> {
+    let LogEntry { index, kind, .. } = entry;
+    entry.into_raft().ok_or(RestoreError::EntryKind { index, kind })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,5 @@
+//! The dashboard: `overview` judges a cluster from its status, and `web` serves the result to browsers. `pontoon top` prints the same
+//! overview as text.
+
+pub mod overview;
+pub mod web;

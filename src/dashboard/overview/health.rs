@@ -1,0 +1,126 @@
+//! How near each shard is to losing its majority, by what its replicas told.
+
+use std::collections::BTreeMap;
+
+use super::connectivity::Connectivity;
+use crate::protocol::internal::control::ReplicaReport;
+use crate::protocol::internal::frame::Role;
+use crate::status::gather::Gathered;
+use crate::status::report::{ShardStatus, StatusReport};
+use crate::topology::{NodeName, ReplicaId, ReplicaRecord, ShardId, ShardRecord};
+
+/// One Raft group.
+pub struct ShardHealth<'a> {
+    pub record: &'a ShardRecord,
+    pub status: &'a ShardStatus,
+    /// The node that says it leads; or one that does not answer here, and that the others follow.
+    pub leader: Option<&'a NodeName>,
+    pub voters: usize,
+    /// The voters that could vote: they answered, or other nodes hear them.
+    pub living: usize,
+    /// Those of them that have the leader's state, hear it, and have room for what it sends.
+    pub working: usize,
+    /// The nodes of the voters that nobody hears, or that have come back without their disks.
+    pub away: Vec<&'a NodeName>,
+    /// The nodes of the voters whose disks are nearly full.
+    pub full: Vec<&'a NodeName>,
+    /// The nodes of the other replicas that count for nothing: they stopped, hear no leader, or are not made yet.
+    pub idle: Vec<&'a NodeName>,
+    /// Whether so many of its voters' disks were given up that the rest is no majority.
+    pub is_beyond_cure: bool,
+}
+
+impl<'a> ShardHealth<'a> {
+    /// Of all groups, the catalog's first.
+    pub fn all(gathered: &'a Gathered, status: &'a StatusReport, connectivity: &Connectivity<'a>) -> Vec<Self> {
+        let Some(catalog) = &gathered.catalog else { return Vec::new() };
+        let replicas: BTreeMap<ReplicaId, &ReplicaReport> = connectivity
+            .members
+            .values()
+            .flat_map(|node| &node.replicas)
+            .map(|replica| (replica.replica, replica))
+            .collect();
+        let statuses = status.catalog.iter().chain(&status.shards);
+        catalog
+            .shards
+            .iter()
+            .zip(statuses)
+            .map(|(record, status)| Self::of(record, status, &replicas, connectivity))
+            .collect()
+    }
+
+    fn of(
+        record: &'a ShardRecord,
+        status: &'a ShardStatus,
+        replicas: &BTreeMap<ReplicaId, &ReplicaReport>,
+        connectivity: &Connectivity<'_>,
+    ) -> Self {
+        let told = || record.all_replicas().filter_map(|replica| replicas.get(&replica.id));
+        let best =
+            told().filter(|it| !it.voters.is_empty()).max_by_key(|it| (it.term, it.role == Role::Leader, it.applied));
+        let voters = best.map_or_else(|| record.replicas.iter().map(|it| it.id).collect(), |it| it.voters.clone());
+        let leads_unseen = |replica: &&ReplicaRecord| {
+            let needed = if connectivity.unseen.contains_key(&replica.node) { 1 } else { voters.len() / 2 + 1 };
+            !connectivity.members.contains_key(&replica.node)
+                && told().filter(|it| it.leader == Some(replica.id)).count() >= needed
+        };
+        let leader = status.leader.as_ref().or(record.all_replicas().find(leads_unseen).map(|replica| &replica.node));
+        // One that has not answered may know of newer voters.
+        let all_told = record.all_replicas().all(|replica| replicas.contains_key(&replica.id));
+        let left = record.all_replicas().filter(|replica| voters.contains(&replica.id)).count();
+        let is_beyond_cure = status.lost || leader.is_none() && all_told && left <= voters.len() / 2;
+        let (living, working, away, full, idle) = Default::default();
+        let mut health =
+            Self { record, status, leader, voters: voters.len(), living, working, away, full, idle, is_beyond_cure };
+        for replica in record.all_replicas() {
+            health.count(&replica.node, voters.contains(&replica.id), replicas.get(&replica.id).copied(), connectivity);
+        }
+        health
+    }
+
+    fn count(
+        &mut self,
+        node: &'a NodeName,
+        votes: bool,
+        report: Option<&ReplicaReport>,
+        connectivity: &Connectivity<'_>,
+    ) {
+        let member = connectivity.members.get(node);
+        if member.is_none() && !connectivity.unseen.contains_key(node) {
+            return self.away.extend(votes.then_some(node));
+        }
+        // One that its node has not formed yet will vote in a moment.
+        let lives = votes && report.is_none_or(|it| it.failed.is_none());
+        self.living += usize::from(lives);
+        if lives && member.is_some_and(|member| member.disk.is_full) {
+            self.full.push(node);
+        } else if lives && report.is_none_or(|it| it.leader.is_some() && it.applied.get() > 0) {
+            self.working += 1;
+        } else {
+            self.idle.push(node);
+        }
+    }
+
+    pub fn is_catalog(&self) -> bool {
+        self.record.id == ShardId::CATALOG
+    }
+
+    const fn majority(&self) -> usize {
+        self.voters / 2 + 1
+    }
+
+    /// How many more voters it needs to elect a leader.
+    pub const fn lacking(&self) -> usize {
+        self.majority().saturating_sub(self.living)
+    }
+
+    /// Whether it could elect one, and no majority has room for writes.
+    pub const fn is_full(&self) -> bool {
+        self.lacking() == 0 && self.living - self.full.len() < self.majority()
+    }
+
+    /// Whether it serves, and has used up the failures that it was made for.
+    pub const fn has_no_spare(&self) -> bool {
+        self.leader.is_some() && !self.is_full() && self.working < self.voters && self.working <= self.majority()
+    }
+}

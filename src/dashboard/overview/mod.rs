@@ -1,0 +1,327 @@
+//! A cluster at one moment, as `pontoon page` and `pontoon top` show it. It answers five questions: can clients work, is data in danger,
+//! what is to be done, since when, and who makes the load.
+//!
+//! `poller` asks; all else here is pure. The page and the terminal draw the same `tables`, so that they cannot differ.
+
+mod connectivity;
+pub mod events;
+pub mod figures;
+mod findings;
+mod health;
+pub mod load;
+mod onsets;
+pub mod poller;
+mod redis;
+pub mod slots;
+pub mod tables;
+pub mod text;
+pub mod troubles;
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use serde_json::value::RawValue;
+
+use crate::protocol::prose::{count_of, named, size};
+use crate::protocol::reports::vitals::ProxyState;
+use crate::status::gather::{Gathered, Insights};
+use crate::status::progress::MoveStatus;
+use crate::status::report::{ReplicaView, StatusReport};
+use crate::topology::ShardName;
+use connectivity::Connectivity;
+use events::ClusterEvent;
+use figures::{age, grouped};
+use health::ShardHealth;
+use load::{ClusterLoad, Rates};
+use onsets::Onsets;
+use slots::SlotMap;
+use troubles::Trouble;
+
+/// So many entries a replica may lack before its shard is among those that are worse off.
+const LAG_NOTABLE: u64 = 1000;
+
+/// See the module.
+#[derive(Debug)]
+pub struct Overview {
+    /// What the cluster is, in a line.
+    pub heading: String,
+    /// When it was like this, in milliseconds since 1970.
+    pub at_ms: u64,
+    /// Whether clients can work.
+    pub clients: Finding,
+    /// Whether data is in danger.
+    pub data: Finding,
+    /// The worst first.
+    pub troubles: Vec<Trouble>,
+    /// The newest first.
+    pub events: Vec<ClusterEvent>,
+    /// Who has which slots.
+    pub slots: SlotMap,
+    /// Those that are worst off first.
+    pub shards: Vec<ShardLine>,
+    /// Nodes and proxies; those that are worst off first.
+    pub processes: Vec<ProcessLine>,
+    /// None in front of Redis servers, where proxies tell nobody.
+    pub load: Option<ClusterLoad>,
+    /// What else `status` has to say.
+    pub remarks: Vec<String>,
+    /// What `status --json` prints.
+    pub status: Box<RawValue>,
+}
+
+/// How bad something is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    /// Not at all.
+    #[default]
+    Fine,
+    /// It can wait for the morning.
+    Warning,
+    /// It cannot.
+    Critical,
+}
+
+/// The answer to one of the first two questions.
+#[derive(Clone, Debug, Serialize)]
+pub struct Finding {
+    /// How bad it is.
+    pub severity: Severity,
+    /// The answer in a word.
+    pub word: &'static str,
+    /// And in a sentence.
+    pub says: String,
+}
+
+/// A shard.
+#[derive(Debug, Default)]
+pub struct ShardLine {
+    name: String,
+    severity: Severity,
+    slots: String,
+    moves: String,
+    leader: Option<String>,
+    replicas: String,
+    lag: u64,
+    rates: Option<Rates>,
+    /// Keys and bytes.
+    holds: Option<(u64, u64)>,
+}
+
+/// A node, a proxy or a Redis server.
+#[derive(Debug, Default)]
+pub struct ProcessLine {
+    name: String,
+    part: &'static str,
+    severity: Severity,
+    address: String,
+    state: String,
+    work: String,
+    memory: String,
+    disk_free: String,
+    release: String,
+}
+
+/// What was gathered, and what follows from it for all who judge.
+pub struct ClusterFacts<'a> {
+    gathered: &'a Gathered,
+    insights: &'a Insights,
+    status: &'a StatusReport,
+    connectivity: Connectivity<'a>,
+    /// The catalog's group first.
+    shards: Vec<ShardHealth<'a>>,
+    load: ClusterLoad,
+    /// Since when nodes know of a trouble, by its kind and what it is about.
+    onsets: BTreeMap<(&'a str, &'a str), u64>,
+    now_ms: u64,
+}
+
+/// `pontoon status --json`.
+#[derive(Serialize)]
+pub struct StatusWithTroubles<'a, S> {
+    /// All else.
+    #[serde(flatten)]
+    pub status: &'a S,
+    /// The worst first.
+    pub troubles: &'a [Trouble],
+}
+
+impl<'a> ClusterFacts<'a> {
+    /// Puts them together.
+    pub fn of(gathered: &'a Gathered, insights: &'a Insights, status: &'a StatusReport, now_ms: u64) -> Self {
+        let connectivity = Connectivity::of(gathered, insights);
+        let (shards, load) =
+            (ShardHealth::all(gathered, status, &connectivity), ClusterLoad::of(insights, gathered.catalog.as_ref()));
+        Self {
+            gathered,
+            insights,
+            status,
+            onsets: onsets::of_nodes(insights, &connectivity),
+            connectivity,
+            shards,
+            load,
+            now_ms,
+        }
+    }
+}
+
+impl Overview {
+    /// Of a cluster of nodes. `troubles`: those of the facts, and what the caller knows besides.
+    fn of(facts: ClusterFacts<'_>, mut troubles: Vec<Trouble>, onsets: &mut Onsets) -> Self {
+        onsets.carry(&mut troubles, facts.now_ms);
+        let status = facts.status;
+        let waiting: Vec<&ShardHealth<'_>> = facts.shards.iter().filter(|shard| facts.is_leaderless(shard)).collect();
+        let mut remarks: Vec<String> = status.progress.summary().into_iter().chain(status.remarks()).collect();
+        remarks.extend(status.logins.as_ref().and_then(|logins| logins.notice()));
+        remarks.extend(status.tls.lines(facts.now_ms / 1000));
+        let counts = format!("{}, {}", count_of(status.nodes.len(), "node"), count_of(status.proxies.len(), "proxy"));
+        Self {
+            heading: match status.cluster {
+                Some(_) => format!("{}, {counts}, version {}", count_of(status.shards.len(), "shard"), status.version),
+                None => counts,
+            },
+            at_ms: facts.now_ms,
+            clients: findings::clients(&facts, &troubles),
+            data: findings::data(&facts, &troubles),
+            events: events::merged(facts.insights),
+            slots: facts.gathered.catalog.as_ref().map_or_else(SlotMap::default, |catalog| {
+                SlotMap::of(catalog, &waiting.iter().map(|shard| shard.record.id).collect())
+            }),
+            shards: shard_lines(&facts),
+            processes: process_lines(&facts),
+            remarks,
+            status: raw(&StatusWithTroubles { status, troubles: &troubles }),
+            troubles,
+            load: Some(facts.load),
+        }
+    }
+
+    /// The worst of its troubles.
+    pub fn severity(&self) -> Severity {
+        self.troubles.iter().map(|trouble| trouble.severity).max().unwrap_or_default()
+    }
+
+    /// What `/api/cluster` answers, and `top --json` prints.
+    pub fn json(&self) -> impl Serialize {
+        #[derive(Serialize)]
+        struct Json<'a> {
+            at_ms: u64,
+            clients: &'a Finding,
+            data: &'a Finding,
+            troubles: &'a [Trouble],
+            events: &'a [ClusterEvent],
+            load: &'a Option<ClusterLoad>,
+            slots: &'a SlotMap,
+            status: &'a RawValue,
+        }
+        let Self { at_ms, clients, data, troubles, events, load, slots, status, .. } = self;
+        Json { at_ms: *at_ms, clients, data, troubles, events, load, slots, status }
+    }
+}
+
+fn raw(value: &impl Serialize) -> Box<RawValue> {
+    serde_json::value::to_raw_value(value).expect("a status is plain data")
+}
+
+fn shard_lines(facts: &ClusterFacts<'_>) -> Vec<ShardLine> {
+    let mut moves: BTreeMap<&ShardName, Vec<String>> = BTreeMap::new();
+    for MoveStatus { from, to, slots_left, eta_ms, .. } in
+        facts.status.progress.moves.iter().filter(|it| it.slots_left > 0)
+    {
+        let eta = eta_ms.map_or_else(String::new, |eta| format!(" in {}", age(eta)));
+        moves.entry(from).or_default().push(format!("{slots_left} to {to}{eta}"));
+        moves.entry(to).or_default().push(format!("{slots_left} from {from}"));
+    }
+    let line = |shard: &ShardHealth<'_>| {
+        let (status, is_catalog) = (shard.status, shard.is_catalog());
+        let rates = (!is_catalog).then(|| facts.load.of_shard(&status.name)).flatten();
+        let is_failing = rates.is_some_and(|rates| rates.errors_per_second > 0);
+        ShardLine {
+            name: status.name.to_string(),
+            severity: match () {
+                () if facts.is_leaderless(shard) || is_failing => Severity::Critical,
+                () if shard.working < shard.voters => Severity::Warning,
+                () => Severity::Fine,
+            },
+            slots: if is_catalog { String::new() } else { grouped(status.slots.into()) },
+            moves: moves.get(&status.name).and_then(named).unwrap_or_default(),
+            leader: shard
+                .leader
+                .map(ToString::to_string)
+                .or_else(|| facts.gathered.is_silent().then(|| "?".to_owned())),
+            replicas: status.replicas.iter().map(replica_text).collect::<Vec<_>>().join(", "),
+            lag: status.replicas.iter().filter_map(|replica| replica.lag).max().unwrap_or(0),
+            rates,
+            holds: (!is_catalog && status.replicas.iter().any(|replica| replica.alive))
+                .then_some((status.keys, status.bytes)),
+        }
+    };
+    let mut lines: Vec<ShardLine> = facts.shards.iter().map(line).collect();
+    // Rates differ from look to look. Only where not all are shown is it worth that rows change places for them.
+    let are_many = lines.len() > tables::SHARDS_SHOWN;
+    lines.sort_by_key(|line| {
+        let is_slow = line.rates.is_some_and(|rates| rates.is_slow());
+        let load = line.rates.filter(|_| are_many).map_or(0, |rates| rates.requests_per_second);
+        let is_notable = (is_slow, are_many && line.lag > LAG_NOTABLE, are_many && !line.moves.is_empty());
+        std::cmp::Reverse((line.severity, is_notable, load, !line.slots.is_empty()))
+    });
+    lines
+}
+
+fn replica_text(replica: &ReplicaView) -> String {
+    let leaving = if replica.leaving { " leaving" } else { "" };
+    match replica.lag {
+        Some(lag) => format!("{} ({}){leaving}", replica.node, grouped(lag)),
+        None => format!("{} away{leaving}", replica.node),
+    }
+}
+
+fn process_lines(facts: &ClusterFacts<'_>) -> Vec<ProcessLine> {
+    let nodes = facts.gathered.answers.iter().zip(&facts.status.nodes).map(|(answer, summary)| {
+        let (name, address) = (answer.target.node.to_string(), answer.target.addr.clone());
+        let line = ProcessLine { name, part: "node", address, ..ProcessLine::default() };
+        let Ok(report) = &answer.report else {
+            return ProcessLine {
+                severity: Severity::Critical,
+                state: summary.problem.clone().unwrap_or_default(),
+                ..line
+            };
+        };
+        let limit = Some(report.memory_limit_bytes).filter(|limit| *limit > 0);
+        let shards = report.replicas.iter().filter(|it| it.shard != crate::topology::ShardId::CATALOG).count();
+        ProcessLine {
+            severity: if summary.problem.is_some() { Severity::Warning } else { Severity::Fine },
+            state: summary.problem.clone().unwrap_or_else(|| format!("up for {}", age(report.up_ms))),
+            work: format!("leads {} of {}", report.leaders.leading.len(), count_of(shards, "shard")),
+            memory: size(report.memory_bytes) + &limit.map_or_else(String::new, |limit| format!(" of {}", size(limit))),
+            disk_free: report.disk.free_bytes.map(size).unwrap_or_default(),
+            release: report.release.version.clone(),
+            ..line
+        }
+    });
+    let connected = facts.status.proxies.iter().filter(|proxy| !facts.connectivity.misses(&proxy.run_id));
+    let connected = connected.map(|proxy| ProcessLine {
+        name: proxy.name.clone(),
+        part: "proxy",
+        address: format!("{}:{}", proxy.from.as_deref().unwrap_or_default(), proxy.port),
+        state: if proxy.is_ending { "ends" } else { "up" }.to_owned(),
+        work: facts.load.processes.get(&proxy.run_id).map_or_else(String::new, |(clients, rates)| {
+            format!("{}, {} requests/s", count_of(*clients as usize, "client"), grouped(rates.requests_per_second))
+        }),
+        release: proxy.release.version.clone(),
+        ..ProcessLine::default()
+    });
+    let missed = facts.connectivity.missed_proxies.iter().map(|(sign, _)| ProcessLine {
+        name: sign.name.clone(),
+        part: "proxy",
+        severity: Severity::Critical,
+        state: if sign.state == ProxyState::Silent { "silent" } else { "gone" }.to_owned(),
+        ..ProcessLine::default()
+    });
+    let mut lines: Vec<ProcessLine> = nodes.chain(connected).chain(missed).collect();
+    lines.sort_by_key(|line| std::cmp::Reverse(line.severity));
+    lines
+}
+
+#[cfg(test)]
+mod tests;

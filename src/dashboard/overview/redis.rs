@@ -1,0 +1,131 @@
+//! The overview of groups of Redis servers. Only the servers can be asked: their proxies tell nobody of themselves or of the load.
+
+use super::figures::{grouped, share};
+use super::onsets::Onsets;
+use super::slots::SlotMap;
+use super::troubles::Trouble;
+use super::{Finding, Overview, ProcessLine, Severity, ShardLine, StatusWithTroubles, raw};
+use crate::protocol::prose::{count_of, named};
+use crate::protocol::reports::vitals::TroubleKind;
+use crate::proxy::redis::group::roles::ServerRole;
+use crate::status::redis::{GroupStatus, PROMISE, RedisStatus, ServerStatus};
+use crate::topology::{RedisConfig, SLOT_COUNT};
+
+impl RedisStatus {
+    /// All troubles, the worst first.
+    pub fn troubles(&self) -> Vec<Trouble> {
+        let mut all: Vec<Trouble> = self.shards.iter().flat_map(troubles_of).collect();
+        all.extend(self.refused.iter().map(|reason| {
+            let says = format!("the file is refused, and version {} is followed: {reason}", self.version);
+            Trouble::new(TroubleKind::FileRefused, "this file", says, "clients notice nothing. Correct the file")
+        }));
+        all.sort_by_key(Trouble::rank);
+        all
+    }
+}
+
+fn troubles_of(group: &GroupStatus) -> Vec<Trouble> {
+    let name = &group.share.name;
+    let servers = group.servers_seen.iter().map(|it| ("server", &it.addr, &it.problem));
+    let sentinels = group.sentinels.iter().map(|it| ("sentinel", &it.addr, &it.problem));
+    let gone = servers.chain(sentinels).filter_map(|(part, addr, problem)| {
+        let says = format!("{part} {addr} of shard {name} cannot be asked: {}", problem.as_ref()?);
+        let advice = "start it again; a server that led comes back as a replica of who leads now";
+        Some(Trouble::new(TroubleKind::ProcessGone, addr, says, advice))
+    });
+    let leaderless = group.problem.as_ref().map(|problem| {
+        let advice =
+            "wait for the sentinels, if there are any; else see to it that just one server leads, by REPLICAOF";
+        Trouble::new(TroubleKind::ShardWithoutLeader, name, format!("shard {name}: {problem}"), advice)
+    });
+    let alone = is_alone(group).then(|| {
+        let says = format!("one more failure stops shard {name}: no replica follows its leader");
+        Trouble::new(
+            TroubleKind::OneFailureLeft,
+            name,
+            says,
+            "start its replicas, and leave its leader alone until then",
+        )
+    });
+    gone.chain(leaderless).chain(alone).collect()
+}
+
+/// Whether it was given replicas, and has none.
+fn is_alone(group: &GroupStatus) -> bool {
+    let follows = |server: &ServerStatus| server.seen == Some(ServerRole::Replica { connected: true });
+    group.leader.is_some() && group.servers_seen.len() > 1 && !group.servers_seen.iter().any(follows)
+}
+
+fn slot_count(group: &GroupStatus) -> u64 {
+    group.share.first_slot.zip(group.share.last_slot).map_or(0, |(first, last)| u64::from(last - first) + 1)
+}
+
+impl Overview {
+    pub(super) fn of_redis(config: &RedisConfig, status: &RedisStatus, onsets: &mut Onsets, now_ms: u64) -> Self {
+        let (mut troubles, groups) = (status.troubles(), &status.shards);
+        onsets.carry(&mut troubles, now_ms);
+        let names = |is: fn(&GroupStatus) -> bool| named(groups.iter().filter(|it| is(it)).map(|it| &it.share.name));
+        let waiting = groups.iter().filter(|group| group.leader.is_none()).map(slot_count).sum();
+        let mut shards: Vec<ShardLine> = groups.iter().map(shard_line).collect();
+        shards.sort_by_key(|line| std::cmp::Reverse(line.severity));
+        let mut processes: Vec<ProcessLine> = groups.iter().flat_map(process_lines).collect();
+        processes.sort_by_key(|line| std::cmp::Reverse(line.severity));
+        Self {
+            heading: format!("{} of Redis servers, version {}", count_of(groups.len(), "shard"), status.version),
+            at_ms: now_ms,
+            clients: match names(|group| group.leader.is_none()) {
+                Some(names) => {
+                    let says =
+                        format!("no leader of shard {names}, {} of all slots", share(waiting, SLOT_COUNT as u64));
+                    Finding::new(Severity::Critical, "WAIT", says)
+                }
+                None => Finding::new(Severity::Fine, "OK", "each shard has a leader"),
+            },
+            data: match names(|group| group.leader.is_none() || is_alone(group)) {
+                Some(names) => {
+                    Finding::new(Severity::Warning, "IN DANGER", format!("nothing is replicated in shard {names}"))
+                }
+                None => {
+                    Finding::new(Severity::Fine, "AS USUAL", "a leader that fails may take its last writes with it")
+                }
+            },
+            events: Vec::new(),
+            slots: SlotMap::of_redis(config, |shard| groups[shard].leader.is_none()),
+            shards,
+            processes,
+            load: None,
+            remarks: status.logins.notice().into_iter().chain([PROMISE.to_owned()]).collect(),
+            status: raw(&StatusWithTroubles { status, troubles: &troubles }),
+            troubles,
+        }
+    }
+}
+
+fn shard_line(group: &GroupStatus) -> ShardLine {
+    let newest = group.servers_seen.iter().filter_map(|server| server.offset).max().unwrap_or(0);
+    let replica = |server: &ServerStatus| match server.offset.filter(|offset| *offset >= 0) {
+        Some(offset) => format!("{} ({} bytes)", server.addr, grouped(newest.abs_diff(offset))),
+        None => format!("{} away", server.addr),
+    };
+    ShardLine {
+        name: group.share.name.to_string(),
+        severity: troubles_of(group).iter().map(|trouble| trouble.severity).max().unwrap_or_default(),
+        slots: grouped(slot_count(group)),
+        leader: group.leader.clone(),
+        replicas: group.servers_seen.iter().map(replica).collect::<Vec<_>>().join(", "),
+        ..ShardLine::default()
+    }
+}
+
+fn process_lines(group: &GroupStatus) -> impl Iterator<Item = ProcessLine> {
+    let servers = group.servers_seen.iter().map(|it| ("server", &it.addr, &it.problem, it.role.unwrap_or_default()));
+    let sentinels = group.sentinels.iter().map(|it| ("sentinel", &it.addr, &it.problem, "up"));
+    servers.chain(sentinels).map(|(part, addr, problem, state)| ProcessLine {
+        name: addr.clone(),
+        part,
+        severity: if problem.is_some() { Severity::Critical } else { Severity::Fine },
+        state: problem.clone().unwrap_or_else(|| state.to_owned()),
+        work: format!("shard {}", group.share.name),
+        ..ProcessLine::default()
+    })
+}

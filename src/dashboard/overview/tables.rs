@@ -1,0 +1,282 @@
+//! The tables of an overview, as text in cells. The page and the terminal draw them.
+
+use std::cmp::Reverse;
+
+use super::events::ClusterEvent;
+use super::figures::{age, grouped, latency, share, time};
+use super::load::{ClusterLoad, PlacedHotKey, ProxiedSlow, Rates};
+use super::{Overview, ProcessLine, Severity, ShardLine};
+use crate::protocol::prose::{count_of, size};
+
+/// So many shards or processes are shown; the others are found by name.
+pub const SHARDS_SHOWN: usize = 50;
+/// So many rows have the other tables.
+const ROWS_SHOWN: usize = 10;
+/// Before the title of a column of numbers.
+const NUMBERS: char = '#';
+
+/// A table.
+#[derive(Debug)]
+pub struct TextTable {
+    /// A word to find it by.
+    pub id: &'static str,
+    /// What it shows.
+    pub title: &'static str,
+    /// Their titles, and whether they have numbers. Those in which no row has anything are left out.
+    pub columns: Vec<(&'static str, bool)>,
+    /// The cells of each row, and how bad it is.
+    pub rows: Vec<(Severity, Vec<String>)>,
+    /// What is not shown, or why nothing is.
+    pub note: Option<String>,
+}
+
+impl TextTable {
+    fn new<const N: usize>(
+        (id, title): (&'static str, &'static str),
+        columns: [&'static str; N],
+        rows: impl Iterator<Item = (Severity, [String; N])>,
+    ) -> Self {
+        let rows: Vec<_> = rows.collect();
+        let used: Vec<usize> = (0..N).filter(|at| rows.iter().any(|(_, cells)| !cells[*at].is_empty())).collect();
+        let column = |at: &usize| (columns[*at].trim_start_matches(NUMBERS), columns[*at].starts_with(NUMBERS));
+        let row = |(severity, mut cells): (Severity, [String; N])| {
+            (severity, used.iter().map(|at| std::mem::take(&mut cells[*at])).collect())
+        };
+        Self {
+            id,
+            title,
+            columns: used.iter().map(column).collect(),
+            rows: rows.into_iter().map(row).collect(),
+            note: None,
+        }
+    }
+
+    fn or_else(self, note: &str) -> Self {
+        Self { note: self.rows.is_empty().then(|| note.to_owned()), ..self }
+    }
+
+    /// With a word on those that are not shown, of so many that were found.
+    fn of_all(self, found: usize, find: &str) -> Self {
+        let note = match (found, find) {
+            (0, "") => "none".to_owned(),
+            (0, find) => format!("none has \"{find}\" in its name"),
+            (found, _) if found > self.rows.len() => {
+                format!(
+                    "the {} that are worst off, of {}; the others are found by name",
+                    self.rows.len(),
+                    grouped(found as u64)
+                )
+            }
+            _ => return self,
+        };
+        Self { note: Some(note), ..self }
+    }
+}
+
+impl Overview {
+    /// All tables. Of shards and processes those that have `find` in their names, or in those of their nodes.
+    pub fn tables(&self, find: &str) -> Vec<TextTable> {
+        let mut tables = vec![shards(&self.shards, find), processes(&self.processes, find)];
+        if let Some(load) = &self.load {
+            tables.extend([hot_keys(load), big_keys(load), commands(load)]);
+            tables.extend((!load.users.is_empty()).then(|| users(load)));
+            tables.extend([
+                slow(load, self.at_ms),
+                history(&self.events[..self.events.len().min(ROWS_SHOWN)], self.at_ms),
+            ]);
+        }
+        tables
+    }
+
+    /// Who makes the load, in a few words each.
+    pub fn load_makers(&self) -> Vec<String> {
+        let Some(load) = &self.load else {
+            return vec!["proxies in front of Redis servers tell it in their metrics and in INFO".to_owned()];
+        };
+        let part = |rate| share(rate, load.all.requests_per_second);
+        let key = load.hot_keys.first().map(|it| {
+            format!("key {} {}", key_name(&it.key.key), part(it.key.reads_per_second + it.key.writes_per_second))
+        });
+        let user =
+            load.users.iter().max_by_key(|(_, rate)| **rate).map(|(name, rate)| format!("user {name} {}", part(*rate)));
+        let command = busiest(load.commands.iter()).into_iter().next();
+        let command =
+            command.map(|(name, rates)| format!("{} {}", command_name(name), part(rates.requests_per_second)));
+        let shard = busiest(load.shards.iter()).into_iter().next().filter(|_| self.shards.len() > 2);
+        // A request over several shards counts for each.
+        let parts = load.shards.values().map(|rates| rates.requests_per_second).sum();
+        let shard = shard.map(|(name, rates)| format!("shard {name} {}", share(rates.requests_per_second, parts)));
+        let busy = [key, user, command, shard].into_iter().flatten().filter(|_| load.all.requests_per_second > 0);
+        let mut all: Vec<String> = busy.collect();
+        if all.is_empty() {
+            all.push("no requests".to_owned());
+        }
+        all.extend(
+            load.big_keys.first().map(|it| format!("big: {}, a {} of {}", key_name(&it.key), it.kind, size(it.bytes))),
+        );
+        all
+    }
+}
+
+fn busiest<'a, K>(all: impl Iterator<Item = (K, &'a Rates)>) -> Vec<(K, &'a Rates)> {
+    let mut all: Vec<_> = all.collect();
+    all.sort_by_key(|(_, rates)| Reverse(rates.requests_per_second));
+    all
+}
+
+/// The empty key is one, too.
+fn key_name(text: &str) -> String {
+    if text.is_empty() { "\"\"" } else { text }.to_owned()
+}
+
+/// As clients write it.
+fn command_name(name: &str) -> String {
+    name.replace('|', " ").to_uppercase()
+}
+
+/// Requests, p50, p99 and errors.
+fn rate_cells(rates: Option<Rates>) -> [String; 4] {
+    let time = |us: Option<u64>| us.map_or_else(|| "-".to_owned(), latency);
+    rates.map_or_else(Default::default, |it| {
+        [grouped(it.requests_per_second), time(it.p50_us), time(it.p99_us), grouped(it.errors_per_second)]
+    })
+}
+
+fn shards(lines: &[ShardLine], find: &str) -> TextTable {
+    let is_on = |line: &ShardLine| line.replicas.split(", ").any(|replica| replica.split(' ').next() == Some(find));
+    let mut found: Vec<&ShardLine> = lines.iter().filter(|line| line.name.contains(find) || is_on(line)).collect();
+    found.sort_by_key(|line| line.name != find);
+    let row = |line: &&ShardLine| {
+        let [requests, p50, p99, errors] = rate_cells(line.rates);
+        let (keys, bytes) = line.holds.map(|(keys, bytes)| (grouped(keys), size(bytes))).unwrap_or_default();
+        let leader = line.leader.clone().unwrap_or_else(|| "none".to_owned());
+        let ShardLine { name, slots, moves, replicas, .. } = line;
+        (
+            line.severity,
+            [
+                name.clone(),
+                slots.clone(),
+                moves.clone(),
+                leader,
+                replicas.clone(),
+                requests,
+                p50,
+                p99,
+                errors,
+                keys,
+                bytes,
+            ],
+        )
+    };
+    let columns = [
+        "shard",
+        "#slots",
+        "moves",
+        "leader",
+        "replicas (behind)",
+        "#requests/s",
+        "#p50",
+        "#p99",
+        "#errors/s",
+        "#keys",
+        "#memory",
+    ];
+    TextTable::new(("shards", "Shards"), columns, found.iter().take(SHARDS_SHOWN).map(row)).of_all(found.len(), find)
+}
+
+fn processes(lines: &[ProcessLine], find: &str) -> TextTable {
+    let found: Vec<&ProcessLine> = lines.iter().filter(|line| line.name.contains(find)).collect();
+    let row = |line: &&ProcessLine| {
+        let ProcessLine { name, part, severity, address, state, work, memory, disk_free, release } = line;
+        (*severity, [name, *part, address, state, work, memory, disk_free, release].map(str::to_owned))
+    };
+    let columns = ["process", "is a", "address", "state", "work", "#memory", "#disk free", "release"];
+    TextTable::new(("processes", "Processes"), columns, found.iter().take(SHARDS_SHOWN).map(row))
+        .of_all(found.len(), find)
+}
+
+/// The first rows of a table in which none is bad.
+fn first<const N: usize>(rows: impl Iterator<Item = [String; N]>) -> impl Iterator<Item = (Severity, [String; N])> {
+    rows.take(ROWS_SHOWN).map(|cells| (Severity::Fine, cells))
+}
+
+fn or_empty(value: Option<impl ToString>) -> String {
+    value.map(|value| value.to_string()).unwrap_or_default()
+}
+
+/// Nothing for the one that most use alone.
+fn database(number: u8) -> String {
+    or_empty(Some(number).filter(|number| *number > 0))
+}
+
+fn hot_keys(load: &ClusterLoad) -> TextTable {
+    let row = |PlacedHotKey { key, shard }: &PlacedHotKey| {
+        let (reads, writes) = (key.reads_per_second, key.writes_per_second);
+        let part = share(reads + writes, load.all.requests_per_second);
+        [key_name(&key.key), database(key.database), or_empty(shard.as_ref()), grouped(reads), grouped(writes), part]
+    };
+    let columns = ["key", "#database", "shard", "#reads/s", "#writes/s", "#share"];
+    TextTable::new(("hot", "Hot keys"), columns, first(load.hot_keys.iter().map(row))).or_else("none stands out")
+}
+
+fn big_keys(load: &ClusterLoad) -> TextTable {
+    let rows = load.big_keys.iter();
+    let rows = rows.map(|it| {
+        [key_name(&it.key), database(it.database), or_empty(it.shard.as_ref()), it.kind.clone(), size(it.bytes)]
+    });
+    let columns = ["key", "#database", "shard", "type", "#size"];
+    TextTable::new(("big", "Big keys"), columns, first(rows)).or_else("none has 1 MiB")
+}
+
+fn commands(load: &ClusterLoad) -> TextTable {
+    let row = |(name, rates): (&String, &Rates)| {
+        let [requests, p50, p99, errors] = rate_cells(Some(*rates));
+        [command_name(name), requests, p50, p99, errors]
+    };
+    let columns = ["command", "#requests/s", "#p50", "#p99", "#errors/s"];
+    let rows = busiest(load.commands.iter()).into_iter().map(row);
+    TextTable::new(("commands", "Commands"), columns, first(rows)).or_else("no requests")
+}
+
+fn users(load: &ClusterLoad) -> TextTable {
+    let mut users: Vec<_> = load.users.iter().collect();
+    users.sort_by_key(|(_, rate)| Reverse(**rate));
+    let rows = users
+        .into_iter()
+        .map(|(name, rate)| [name.clone(), grouped(*rate), share(*rate, load.all.requests_per_second)]);
+    TextTable::new(("users", "Users"), ["user", "#requests/s", "#share"], first(rows))
+}
+
+fn slow(load: &ClusterLoad, now_ms: u64) -> TextTable {
+    // One pipeline that was held up would fill the table.
+    let are_alike = |one: &ProxiedSlow, other: &ProxiedSlow| {
+        let [one, other] = [one, other]
+            .map(|ProxiedSlow { request: it, .. }| (it.at_ms / 1000, &it.command, &it.shard, &it.waited_for));
+        one == other
+    };
+    let row = |alike: &[ProxiedSlow]| {
+        let ProxiedSlow { request, proxy } = alike.iter().max_by_key(|it| it.request.took_us).unwrap_or(&alike[0]);
+        let (at, took, more) =
+            (time(request.at_ms, now_ms), latency(request.took_us), Some(alike.len() - 1).filter(|more| *more > 0));
+        let (key, shard) = (or_empty(request.key.as_deref().map(key_name)), or_empty(request.shard.as_ref()));
+        let (command, waited_for) = (command_name(&request.command), request.waited_for.clone());
+        [at, took, command, key, shard, waited_for, request.client.clone(), proxy.clone(), or_empty(more)]
+    };
+    let columns = ["at", "#took", "command", "key", "shard", "waited for", "client", "proxy", "#more like it"];
+    TextTable::new(("slow", "Slow requests"), columns, first(load.slow.chunk_by(are_alike).map(row))).or_else("none")
+}
+
+/// These events.
+pub fn history(events: &[ClusterEvent], now_ms: u64) -> TextTable {
+    let row = |event: &ClusterEvent| {
+        let ago = age(now_ms.saturating_sub(event.at_ms));
+        (Severity::Fine, [time(event.at_ms, now_ms), ago, event.says.clone(), event.node.to_string()])
+    };
+    TextTable::new(("events", "Events"), ["at", "#age", "event", "seen by"], events.iter().map(row))
+        .or_else("no node tells of any")
+}
+
+/// What is said when there are more troubles than are shown.
+pub fn more_troubles(count: usize) -> String {
+    format!("and {}", count_of(count, "more trouble"))
+}

@@ -1,0 +1,156 @@
+//! Troubles of nodes and proxies, and of their machines: gone, full, slow, with a wrong clock.
+
+use super::Trouble;
+use crate::dashboard::overview::figures::{age, latency};
+use crate::dashboard::overview::{ClusterFacts, Severity};
+use crate::protocol::internal::control::NodeReport;
+use crate::protocol::prose::{named, size};
+use crate::protocol::reports::vitals::{CLOCK_OFF_MS, ProxySign, ProxyState, TroubleKind};
+use crate::status::gather::Insight;
+use crate::status::membership::is_stranger;
+use crate::topology::{Catalog, NodeName};
+
+pub fn all(facts: &ClusterFacts<'_>) -> Vec<Trouble> {
+    let mut all: Vec<Trouble> =
+        facts.connectivity.missed_proxies.iter().copied().map(proxy_gone).chain(links(facts)).collect();
+    let median_ms = median_clock(facts);
+    for answer in &facts.gathered.answers {
+        let node = &answer.target.node;
+        match &answer.report {
+            Err(reason) => all.push(node_gone(facts, node, &answer.target.addr, reason)),
+            Ok(report) => {
+                let insight = facts.insights.get(node);
+                let found = [
+                    stranger(facts, report),
+                    disk(report, insight),
+                    memory(facts, report, insight),
+                    insight.and_then(|insight| slow_disk(node, insight)),
+                    clock(report, insight.zip(median_ms)),
+                ];
+                all.extend(found.into_iter().flatten());
+            }
+        }
+    }
+    all
+}
+
+fn links(facts: &ClusterFacts<'_>) -> impl Iterator<Item = Trouble> {
+    let nodes = facts.connectivity.cut_off.iter().map(|(node, peers)| ("node", node.as_str(), peers));
+    let proxies = facts.connectivity.cut_proxies.iter().map(|(proxy, nodes)| ("proxy", *proxy, nodes));
+    nodes.chain(proxies).map(|(part, name, others)| {
+        let others = named(others).unwrap_or_default();
+        let (says, advice) = (
+            format!("{part} {name} runs, and is cut off from {others}"),
+            format!("check the network between {name} and {others}"),
+        );
+        Trouble::new(TroubleKind::ProcessGone, name, says, advice + "; it needs no restart")
+    })
+}
+
+fn proxy_gone((sign, heard_ms): (&ProxySign, u64)) -> Trouble {
+    let name = &sign.name;
+    let (says, advice) = match sign.state {
+        ProxyState::Silent => ("says nothing to any node", "see whether it hangs or its network is down; restart it"),
+        _ => {
+            ("went without being stopped", "start it again, or another: it has no data. If it runs, check its network")
+        }
+    };
+    Trouble::new(TroubleKind::ProcessGone, name, format!("proxy {name} {says}"), advice).since(Some(heard_ms))
+}
+
+fn node_gone(facts: &ClusterFacts<'_>, node: &NodeName, addr: &str, reason: &str) -> Trouble {
+    let says = format!("node {node} at {addr} does not answer: {reason}");
+    let trouble = |says, advice: String| Trouble::new(TroubleKind::ProcessGone, node, says, advice);
+    let warning = |says, advice| Trouble { severity: Severity::Warning, ..trouble(says, advice) };
+    let is_unused = |catalog: &Catalog| {
+        catalog.nodes.get(node).is_some_and(|it| it.incarnation.is_none()) && catalog.replicas_on(node).next().is_none()
+    };
+    if let Some(hearers) = facts.connectivity.unseen.get(node).and_then(named) {
+        let advice = format!("{node} runs: check the way there from this machine, and the file and the secret here");
+        warning(format!("{says}. But it is heard by {hearers}"), advice)
+    } else if facts.gathered.is_silent() {
+        trouble(
+            says,
+            format!("start {node}. If it runs, this machine has a wrong file or secret, or no way to the nodes"),
+        )
+    } else if facts.gathered.catalog.as_ref().is_some_and(is_unused) {
+        warning(says, format!("start {node}: it is new, and no shard needs it yet"))
+    } else {
+        trouble(
+            says,
+            format!("start {node}, with its disk mounted: it catches up by itself. If it ends again, its log says why"),
+        )
+    }
+}
+
+fn stranger(facts: &ClusterFacts<'_>, report: &NodeReport) -> Option<Trouble> {
+    let node = &report.node;
+    is_stranger(facts.gathered.catalog.as_ref()?, report).then(|| {
+        let says =
+            format!("node {node} answers from another data directory than the cluster knows, and asks for its place");
+        let advice =
+            format!("if its disk is not mounted, stop {node} now. If the disk is lost, wait, and read its log");
+        Trouble::new(TroubleKind::ProcessGone, node, says, advice)
+    })
+}
+
+fn disk(report: &NodeReport, insight: Option<&Insight>) -> Option<Trouble> {
+    let (node, free) = (&report.node, size(report.disk.free_bytes?));
+    let says = if report.disk.is_full {
+        format!("the disk of {node} is nearly full: {free} are free, {} are needed", size(report.disk.wanted_bytes))
+    } else {
+        format!("the disk of {node} will be full in {}: {free} are free", age(insight?.vitals.disk_full_in_ms?))
+    };
+    let advice =
+        "make room on the disk or enlarge it, but delete nothing in the data directory; it heals by itself then";
+    Some(Trouble::new(TroubleKind::DiskFills, node, says, advice))
+}
+
+fn memory(facts: &ClusterFacts<'_>, report: &NodeReport, insight: Option<&Insight>) -> Option<Trouble> {
+    let (node, limit) = (&report.node, Some(report.memory_limit_bytes).filter(|limit| *limit > 0)?);
+    let used = format!("{} of {}", size(report.memory_bytes), size(limit));
+    // A large write is refused before the limit is reached.
+    let refuses = facts.load.errors.contains_key("OOM") && report.memory_bytes >= limit - limit / 10;
+    let says = if refuses || insight.map_or(report.memory_bytes > limit, |it| it.vitals.is_memory_full) {
+        format!("the memory of {node} is full, {used}: writes that add are refused")
+    } else {
+        format!("the memory of {node} will be full in {}: {used}", age(insight?.vitals.memory_full_in_ms?))
+    };
+    let advice = "delete keys, raise `maxmemory` if the machine has room, or add nodes; it heals by itself then";
+    Some(Trouble::new(TroubleKind::MemoryFills, node, says, advice))
+}
+
+fn slow_disk(node: &NodeName, insight: &Insight) -> Option<Trouble> {
+    let says =
+        format!("the disk of {node} takes {} to sync", latency(insight.vitals.slow_sync_ms?.saturating_mul(1000)));
+    let advice =
+        format!("see what else uses that disk; `pontoon evict-leaders {node}` keeps clients from waiting for it");
+    Some(Trouble::new(TroubleKind::SlowDisk, node, says, advice))
+}
+
+/// How far the clock in the middle is ahead of the one here, which decides between two.
+fn median_clock(facts: &ClusterFacts<'_>) -> Option<i64> {
+    let mut ahead: Vec<i64> = facts.insights.values().map(Insight::clock_ahead_ms).collect();
+    ahead.sort_unstable();
+    let (low, high) = (ahead.get(ahead.len().checked_sub(1)? / 2)?, ahead[ahead.len() / 2]);
+    Some(0.clamp(*low, high))
+}
+
+/// Nodes take seconds to agree that a clock has jumped. Who asks them all sees it at once.
+fn clock(report: &NodeReport, seen: Option<(&Insight, i64)>) -> Option<Trouble> {
+    let seen_ms = seen.and_then(|(insight, median_ms)| {
+        let off_ms = insight.clock_ahead_ms().saturating_sub(median_ms);
+        (off_ms.unsigned_abs() > CLOCK_OFF_MS + insight.took_ms).then_some(off_ms)
+    });
+    let (node, off_ms) = (&report.node, seen_ms.or(report.clock.is_far.then_some(report.clock.off_ms))?);
+    let way = if off_ms > 0 { "ahead of" } else { "behind" };
+    let effect = if report.clock.is_far { "it leads no shard" } else { "keys with a date may expire wrongly" };
+    let says =
+        format!("the clock of {node} is {} {way} the others: {effect}", age(off_ms.unsigned_abs().saturating_add(500)));
+    Some(Trouble::new(
+        TroubleKind::ClockOff,
+        node,
+        says,
+        format!("run NTP on the machine of {node}; it needs no restart"),
+    ))
+}

@@ -1,0 +1,99 @@
+//! Who gets in: who has the key. Being local counts for nothing, so neither another user of the machine gets in, nor a web page that
+//! rebinds a name, nor a stranger whom a sidecar makes look local.
+//!
+//! The key comes once in the address, and becomes a cookie. Programs send it as a bearer token.
+
+use std::io::ErrorKind;
+use std::path::Path;
+
+use anyhow::{anyhow, bail, ensure};
+use hyper::HeaderMap;
+use hyper::header::{AUTHORIZATION, COOKIE, HeaderValue};
+
+use crate::cluster_view::config_file::{Sight, all_may_read, create, look};
+use crate::cluster_view::os_reason;
+use crate::net::Entropy;
+use crate::topology::password::PasswordHash;
+
+const KEY_BITS: usize = 128;
+/// Nothing slows down who guesses, so a key is long.
+const KEY_CHARS: std::ops::RangeInclusive<usize> = 20..=512;
+
+/// See the module. Hashes are compared in constant time.
+pub struct PageGate {
+    key: PasswordHash,
+    /// Browsers keep cookies by host, so each port has a name of its own.
+    cookie_name: String,
+    /// It is made of the key, and is not the key.
+    cookie: PasswordHash,
+}
+
+impl PageGate {
+    /// For the page on this port.
+    pub fn new(key: &str, port: u16) -> Self {
+        let cookie = PasswordHash::of(format!("cookie {key}").as_bytes());
+        Self { key: PasswordHash::of(key.as_bytes()), cookie_name: format!("pontoon-{port}"), cookie }
+    }
+
+    /// Whether this is the key. A plus that was pasted into an address arrives as a blank.
+    pub fn is_key(&self, text: &str) -> bool {
+        PasswordHash::of(text.replace(' ', "+").as_bytes()) == self.key
+    }
+
+    /// Whether a request has the cookie, or the key as its token.
+    pub fn admits(&self, headers: &HeaderMap) -> bool {
+        // Cookies of others may be anything.
+        let texts =
+            |name| headers.get_all(name).iter().map(|value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()));
+        let is_ours = |pair: &str| {
+            let value = pair.trim().strip_prefix(&self.cookie_name).and_then(|rest| rest.strip_prefix('='));
+            value.and_then(PasswordHash::parse) == Some(self.cookie)
+        };
+        let is_token = |text: &str| {
+            text.split_once(' ')
+                .is_some_and(|(scheme, key)| scheme.eq_ignore_ascii_case("bearer") && self.is_key(key.trim()))
+        };
+        texts(COOKIE).any(|cookies| cookies.split(';').any(is_ours)) || texts(AUTHORIZATION).any(|text| is_token(&text))
+    }
+
+    /// What gives a browser the cookie. Behind a proxy with TLS it is sent by TLS only.
+    pub fn cookie_for(&self, headers: &HeaderMap) -> HeaderValue {
+        let secure = if headers.get("x-forwarded-proto").is_some_and(|it| it == "https") { "; Secure" } else { "" };
+        let text = format!("{}={}; Path=/; HttpOnly; SameSite=Strict{secure}", self.cookie_name, self.cookie.reveal());
+        HeaderValue::try_from(text).expect("it has letters and digits only")
+    }
+}
+
+/// A key that nobody can guess.
+pub fn new_key(entropy: &Entropy) -> String {
+    entropy.hex(KEY_BITS)
+}
+
+/// The key in a file, which is made if there is none. No error quotes it.
+pub fn key_of(path: &Path) -> anyhow::Result<String> {
+    let file = path.display();
+    if look(path) == Sight::Missing
+        && let Err(error) = create(path, &new_key(&Entropy::system()))
+        && error.kind() != ErrorKind::AlreadyExists
+    {
+        bail!("{file}: there is no key, and none can be written: {}", os_reason(&error));
+    }
+    let bytes = match look(path) {
+        Sight::Bytes(bytes) => bytes,
+        Sight::Missing => bail!("{file}: it is a link to no file"),
+        Sight::Unreadable(reason) => return Err(anyhow!("{file}: {reason}")),
+    };
+    let text = String::from_utf8_lossy(&bytes);
+    let key = text.trim_start_matches('\u{feff}').trim();
+    let is_plain = key.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.~+/=".contains(&byte));
+    ensure!(
+        is_plain && KEY_CHARS.contains(&key.len()),
+        "{file}: a key is one line of {} to {} letters, digits and -_.~+/=; name a file that is not there, and one is made",
+        KEY_CHARS.start(),
+        KEY_CHARS.end()
+    );
+    if all_may_read(path) == Some(true) {
+        tracing::warn!("everybody can read {file}, which has the key of the page: chmod o= {file}");
+    }
+    Ok(key.to_owned())
+}

@@ -1,0 +1,192 @@
+//! What is answered at which path.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http_body_util::{BodyExt, LengthLimitError, Limited};
+use hyper::body::{Body, Incoming};
+use hyper::header::{self, HeaderName, HeaderValue};
+use hyper::{HeaderMap, Method, Request, StatusCode};
+use maud::Markup;
+use serde::Serialize;
+use serde_json::json;
+use tokio::sync::Mutex;
+
+use super::gate::PageGate;
+use super::preview::{self, TriedEdit};
+use super::{html, runbooks};
+use crate::dashboard::overview::poller::{ClusterPoller, ClusterSnapshot};
+use crate::dashboard::overview::tables;
+use crate::dashboard::overview::text::{TextSheet, WIDTH_DEFAULT};
+use crate::net::Clock;
+use crate::net::http::{HttpAnswer, TEXT, answer};
+use crate::topology::config::{FILE_BYTES_MAX, text_of};
+
+/// In a form a byte may take six: a line's end is sent as two, and each is escaped.
+const FORM_BYTES_MAX: usize = 6 * FILE_BYTES_MAX;
+
+/// Of every answer. Should something that a client wrote ever pass for markup, it could still run and load nothing.
+const HEADERS: [(HeaderName, &str); 5] = [
+    (
+        header::CONTENT_SECURITY_POLICY,
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; form-action 'self'; \
+         base-uri 'none'; frame-ancestors 'none'",
+    ),
+    (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+    (HeaderName::from_static("cross-origin-resource-policy"), "same-origin"),
+    // The first address has the key in it.
+    (header::REFERRER_POLICY, "no-referrer"),
+    (header::CACHE_CONTROL, "no-store"),
+];
+
+/// What does not change: path, type and content.
+const ASSETS: [(&str, &str, &str); 3] = [
+    ("/page.css", "text/css; charset=utf-8", include_str!("page.css")),
+    ("/page.js", "text/javascript; charset=utf-8", include_str!("page.js")),
+    ("/icon.svg", "image/svg+xml", include_str!("icon.svg")),
+];
+
+/// All that is served.
+pub struct Site {
+    gate: PageGate,
+    /// Who comes during a look waits for that one.
+    poller: Mutex<ClusterPoller>,
+}
+
+impl Site {
+    pub fn new(gate: PageGate, poller: ClusterPoller) -> Self {
+        Self { gate, poller: Mutex::new(poller) }
+    }
+
+    /// Answers anybody.
+    pub async fn answer(self: Arc<Self>, request: Request<Incoming>) -> HttpAnswer {
+        let (head, body) = request.into_parts();
+        let query = head.uri.query().unwrap_or_default().as_bytes();
+        let has_key = field(query, "key").is_some_and(|key| self.gate.is_key(&key));
+        let mut answer = match head.method {
+            _ if !has_key && !self.gate.admits(&head.headers) => answer(StatusCode::FORBIDDEN, TEXT, "403\n"),
+            Method::GET | Method::HEAD => self.get(head.uri.path(), query, is_browser(&head.headers)).await,
+            Method::POST if matches!(head.uri.path(), "/edit" | "/api/plan") => self.post(head.uri.path(), body).await,
+            _ => {
+                let mut refusal = answer(StatusCode::METHOD_NOT_ALLOWED, TEXT, "nothing can be changed here\n");
+                refusal.headers_mut().insert(header::ALLOW, HeaderValue::from_static("GET, HEAD"));
+                refusal
+            }
+        };
+        answer.headers_mut().extend(HEADERS.map(|(name, value)| (name, HeaderValue::from_static(value))));
+        answer.headers_mut().extend(has_key.then(|| (header::SET_COOKIE, self.gate.cookie_for(&head.headers))));
+        answer
+    }
+
+    async fn look(&self) -> Arc<ClusterSnapshot> {
+        self.poller.lock().await.look().await
+    }
+
+    async fn get(&self, path: &str, query: &[u8], is_browser: bool) -> HttpAnswer {
+        let find = field(query, "find").unwrap_or_default();
+        let sheet = TextSheet::new(WIDTH_DEFAULT);
+        match path {
+            "/" if is_browser => {
+                page(html::now(&self.look().await.overview, find.trim(), field(query, "still").is_some()))
+            }
+            "/" => answer(StatusCode::OK, TEXT, sheet.overview(&self.look().await.overview, find.trim()).text()),
+            "/history" => {
+                let events = self.poller.lock().await.history().await;
+                let table = tables::history(&events, Clock::system().wall().get());
+                if is_browser {
+                    page(html::history(&table))
+                } else {
+                    answer(StatusCode::OK, TEXT, sheet.table(&table).text())
+                }
+            }
+            "/edit" => {
+                self.edit(field(query, "command").filter(|it| !it.trim().is_empty()).map(TriedEdit::Command)).await
+            }
+            "/api/cluster" => data(StatusCode::OK, &self.look().await.overview.json()),
+            "/api/keys" => {
+                let snapshot = self.look().await;
+                let load = snapshot.overview.load.as_ref();
+                let (hot, big) = load.map_or((&[][..], &[][..]), |load| (&load.hot_keys, &load.big_keys));
+                data(StatusCode::OK, &json!({ "hot": hot, "big": big }))
+            }
+            "/api/slow" => {
+                let snapshot = self.look().await;
+                data(
+                    StatusCode::OK,
+                    &json!({ "slow": snapshot.overview.load.as_ref().map_or(&[][..], |load| &load.slow) }),
+                )
+            }
+            "/api/file" => match preview::shown_file(&self.look().await.ground) {
+                Ok(text) => answer(StatusCode::OK, TEXT, text),
+                Err(error) => answer(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{error:#}\n")),
+            },
+            _ => match (ASSETS.iter().find(|(known, ..)| *known == path), runbooks::find(path)) {
+                (Some((_, kind, content)), _) => answer(StatusCode::OK, kind, *content),
+                (_, Some(found)) if is_browser => page(html::manual(found)),
+                (_, Some(found)) => answer(StatusCode::OK, TEXT, found.text),
+                (None, None) => answer(StatusCode::NOT_FOUND, TEXT, "try / or /api/cluster\n"),
+            },
+        }
+    }
+
+    async fn post(&self, path: &str, body: Incoming) -> HttpAnswer {
+        let is_form = path == "/edit";
+        let body = match read(body, if is_form { FORM_BYTES_MAX } else { FILE_BYTES_MAX }).await {
+            Ok(body) => body,
+            Err((status, reason)) => return data(status, &json!({ "error": reason })),
+        };
+        if is_form {
+            // Browsers send all ends of lines in this way.
+            return self
+                .edit(Some(TriedEdit::Text(field(&body, "file").unwrap_or_default().replace("\r\n", "\n"))))
+                .await;
+        }
+        let tried = match text_of(&body, preview::TRIED_FILE) {
+            Ok(text) => preview::try_out(&self.look().await.ground, &TriedEdit::Text(text.to_owned())).await,
+            Err(error) => Err(error.into()),
+        };
+        match tried {
+            Ok(trial) => data(StatusCode::OK, &trial),
+            Err(error) => data(StatusCode::BAD_REQUEST, &json!({ "error": format!("{error:#}") })),
+        }
+    }
+
+    async fn edit(&self, edit: Option<TriedEdit>) -> HttpAnswer {
+        let snapshot = self.look().await;
+        let tried = match &edit {
+            Some(edit) => Some(preview::try_out(&snapshot.ground, edit).await),
+            None => None,
+        };
+        page(html::edit(&snapshot.ground, edit.as_ref(), tried.as_ref()))
+    }
+}
+
+/// A whole body. One that says that it is too long is not waited for.
+async fn read(body: Incoming, bytes_max: usize) -> Result<Bytes, (StatusCode, &'static str)> {
+    const TOO_LARGE: (StatusCode, &str) = (StatusCode::PAYLOAD_TOO_LARGE, "a shards.toml has 1 MiB at most");
+    if body.size_hint().lower() > bytes_max as u64 {
+        return Err(TOO_LARGE);
+    }
+    match Limited::new(body, bytes_max).collect().await {
+        Ok(whole) => Ok(whole.to_bytes()),
+        Err(error) if error.is::<LengthLimitError>() => Err(TOO_LARGE),
+        Err(_) => Err((StatusCode::BAD_REQUEST, "the body did not arrive whole")),
+    }
+}
+
+/// Of a query or a form.
+fn field(encoded: &[u8], name: &str) -> Option<String> {
+    form_urlencoded::parse(encoded).find(|(found, _)| found == name).map(|(_, value)| value.into_owned())
+}
+
+fn is_browser(headers: &HeaderMap) -> bool {
+    headers.get(header::ACCEPT).and_then(|value| value.to_str().ok()).is_some_and(|types| types.contains("text/html"))
+}
+
+fn page(markup: Markup) -> HttpAnswer {
+    answer(StatusCode::OK, "text/html; charset=utf-8", markup.into_string())
+}
+
+fn data(status: StatusCode, value: &impl Serialize) -> HttpAnswer {
+    answer(status, "application/json", serde_json::to_string(value).expect("all that is shown is plain data") + "\n")
+}

@@ -1,0 +1,113 @@
+//! The pages of the alerts, and those of the manual that they link to. They are in the binary: the cluster may be far from the internet.
+
+use maud::{Markup, PreEscaped};
+use pulldown_cmark::{CowStr, Event, Options, Parser, Tag, TagEnd};
+
+/// A page of `docs/`.
+pub struct ManualPage {
+    /// Its path there, without `.md`.
+    pub name: &'static str,
+    /// Its Markdown.
+    pub text: &'static str,
+}
+
+macro_rules! pages {
+    ($($name:literal)*) => {
+        &[$(ManualPage { name: $name, text: include_str!(concat!("../../../docs/", $name, ".md")) }),*]
+    };
+}
+
+const PAGES: &[ManualPage] = pages! {
+    "alerts/README" "alerts/shard-lost" "alerts/shard-without-leader" "alerts/replicas-differ" "alerts/process-gone"
+    "alerts/requests-fail" "alerts/one-failure-left" "alerts/disk-fills" "alerts/memory-fills" "alerts/slow-disk"
+    "alerts/slow-answers" "alerts/clock-off" "alerts/file-refused" "alerts/moves-stand" "alerts/certificate-ends"
+    "alerts/upgrade-open" "alerts/open-to-all"
+    "backup" "errors" "eviction" "guarantees" "load" "page" "recovery" "redis-shards" "resharding" "security" "transactions"
+    "upgrade" "users"
+};
+
+/// The page at a path, with or without `.md`.
+pub fn find(path: &str) -> Option<&'static ManualPage> {
+    let name = path.strip_prefix('/')?.trim_end_matches(".md");
+    PAGES.iter().find(|page| page.name == name)
+}
+
+impl ManualPage {
+    /// The way from here to the top.
+    pub fn top(&self) -> &'static str {
+        if self.name.contains('/') { "../" } else { "./" }
+    }
+
+    /// Its first line.
+    pub fn title(&self) -> &'static str {
+        self.text.lines().next().unwrap_or_default().trim_start_matches("# ")
+    }
+
+    /// As HTML. Links to what is not here are text.
+    pub fn markup(&self) -> Markup {
+        let mut events: Vec<Event<'_>> = Parser::new_ext(self.text, Options::ENABLE_TABLES).collect();
+        for at in 0..events.len() {
+            let (event, rest) = events[at..].split_first_mut().expect("it is one of them");
+            if let Event::Start(Tag::Heading { id, .. }) = event {
+                *id = Some(anchor(rest));
+            }
+        }
+        let mut is_kept = true;
+        events.retain(|event| match event {
+            Event::Start(Tag::Link { dest_url, .. }) => {
+                is_kept = self.leads_to_page(dest_url);
+                is_kept
+            }
+            Event::End(TagEnd::Link) => is_kept,
+            _ => true,
+        });
+        let mut html = String::new();
+        pulldown_cmark::html::push_html(&mut html, events.into_iter());
+        PreEscaped(html)
+    }
+
+    fn leads_to_page(&self, link: &str) -> bool {
+        let path = link.split('#').next().unwrap_or_default();
+        let folder = self.name.rsplit_once('/').map_or("", |(folder, _)| folder);
+        let whole = match path.strip_prefix("../") {
+            Some(above) if !folder.is_empty() => format!("/{above}"),
+            _ => format!("/{folder}/{path}").replace("//", "/"),
+        };
+        path.is_empty() || find(&whole).is_some()
+    }
+}
+
+/// What links call the heading whose content comes first in these events: as GitHub makes it.
+fn anchor(events: &[Event<'_>]) -> CowStr<'static> {
+    let heading = events.iter().take_while(|event| !matches!(event, Event::End(TagEnd::Heading(_))));
+    let texts = heading
+        .filter_map(|event| if let Event::Text(text) | Event::Code(text) = event { Some(&**text) } else { None });
+    let kept = texts.flat_map(str::chars).filter(|c| c.is_alphanumeric() || " -_".contains(*c));
+    kept.collect::<String>().to_lowercase().replace(' ', "-").into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::reports::vitals::TroubleKind;
+
+    #[test]
+    fn each_trouble_has_its_page_and_its_alert_and_the_links_there_lead_somewhere() {
+        let rules = include_str!("../../../packaging/prometheus/alerts.yml");
+        assert_eq!(rules.matches("- alert: ").count(), TroubleKind::ALL.len());
+        for (kind, name) in TroubleKind::ALL {
+            let (_, rule) =
+                rules.split_once(&format!("- alert: {name}\n")).unwrap_or_else(|| panic!("no alert {name}"));
+            let severity = rule.split("severity: ").nth(1).expect("it has one");
+            assert_eq!(severity.starts_with("critical"), kind.is_critical(), "{name}");
+            let page = find(&format!("/alerts/{name}")).unwrap_or_else(|| panic!("no page of {name}"));
+            for event in Parser::new(page.text) {
+                let Event::Start(Tag::Link { dest_url, .. }) = event else { continue };
+                assert!(page.leads_to_page(&dest_url), "{name}: {dest_url}");
+            }
+        }
+        assert!(
+            find("/recovery.md").expect("it is linked to").markup().0.contains(r#"<h2 id="a-disk-that-fills-up">"#)
+        );
+    }
+}

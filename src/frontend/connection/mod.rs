@@ -1,0 +1,15 @@
+//! One client connection without its socket: input, session state, the order of replies, and output.
+
+pub mod client;
+mod drain;
+pub mod inbox;
+pub(super) mod intake;
+mod monitor;
+pub mod outbox;
+pub(super) mod pause;
+pub mod pushes;
+pub mod replies;
+pub(super) mod session;
+pub mod subscription_quota;
+pub mod subscriptions;
+pub mod sync;

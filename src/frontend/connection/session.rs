@@ -1,0 +1,435 @@
+//! What a connection remembers between two requests. Small while nobody gave it a name.
+
+use std::fmt::Write;
+
+use super::subscriptions::{Listening, Tracking, TrackingMode};
+use super::sync::SyncWish;
+use crate::frontend::access::Seat;
+use crate::frontend::stats::server_stats::{ClientView, ConnectionInfo};
+use crate::frontend::transaction::Transaction;
+use crate::net::clock::Moment;
+use crate::protocol::command::{CommandId, CommandSpec};
+use crate::protocol::internal::frame::ReadLevel;
+use crate::topology::config::DEFAULT_USER;
+
+/// What a client speaks. Each has a port of its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ClientProtocol {
+    /// RESP.
+    Redis,
+    /// [memcached's](crate::frontend::protocols::memcached).
+    Memcached,
+    /// [beanstalkd's](crate::frontend::protocols::beanstalk).
+    Beanstalk,
+}
+
+impl ClientProtocol {
+    /// Each at the place of its number.
+    pub const ALL: [Self; 3] = [Self::Redis, Self::Memcached, Self::Beanstalk];
+}
+
+/// One client connection's state.
+#[derive(Debug)]
+pub struct Session {
+    id: u64,
+    created: Moment,
+    last_request: Moment,
+    last_command: Option<&'static CommandSpec>,
+    resp3: bool,
+    database: u8,
+    replies: Replies,
+    reads: ReadLevel,
+    reads_at_start: ReadLevel,
+    no_evict: bool,
+    no_touch: bool,
+    is_monitor: bool,
+    protocol: ClientProtocol,
+    /// Whether its requests need a look: it is nobody yet, its user has restrictions, or it listens.
+    is_checked: bool,
+    seat: Option<Box<Seat>>,
+    labels: Option<Box<Labels>>,
+    listening: Option<Box<Listening>>,
+    transaction: Option<Box<Transaction>>,
+}
+
+/// What a client calls itself.
+#[derive(Debug, Default)]
+pub(in crate::frontend) struct Labels {
+    pub(in crate::frontend) name: Vec<u8>,
+    pub(in crate::frontend) library_name: Vec<u8>,
+    pub(in crate::frontend) library_version: Vec<u8>,
+    pub(in crate::frontend) sync_wish: SyncWish,
+}
+
+/// Which replies a client gets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::frontend) enum Replies {
+    /// All.
+    On,
+    /// None.
+    Off,
+    /// All but the next.
+    SkipNext,
+}
+
+impl Session {
+    /// A connection that was opened at `now`, and reads at `reads` until it chooses.
+    pub const fn new(id: u64, reads: ReadLevel, now: Moment) -> Self {
+        Self {
+            id,
+            created: now,
+            last_request: now,
+            last_command: None,
+            resp3: false,
+            database: 0,
+            replies: Replies::On,
+            reads,
+            reads_at_start: reads,
+            no_evict: false,
+            no_touch: false,
+            is_monitor: false,
+            protocol: ClientProtocol::Redis,
+            is_checked: true,
+            seat: None,
+            labels: None,
+            listening: None,
+            transaction: None,
+        }
+    }
+
+    /// One of a client that cannot choose how it reads. Its reads are strong: locks that are built on memcached's `add` and `get` break
+    /// on a stale one.
+    pub fn speaking(protocol: ClientProtocol, id: u64, now: Moment) -> Self {
+        Self { protocol, ..Self::new(id, ReadLevel::Strong, now) }
+    }
+
+    /// What the client speaks.
+    #[inline]
+    pub const fn protocol(&self) -> ClientProtocol {
+        self.protocol
+    }
+
+    /// Says whether the client wants a reply to its next request.
+    pub(in crate::frontend) const fn skip_next_reply(&mut self, skips: bool) {
+        self.replies = if skips { Replies::SkipNext } else { Replies::On };
+    }
+
+    /// The command of the request that was taken last.
+    pub(super) fn last_command(&self) -> CommandId {
+        self.last_command.map_or(CommandId::Foreign, |spec| spec.id)
+    }
+
+    /// The connection's id, as `CLIENT ID` tells it.
+    pub const fn id(&self) -> u64 {
+        self.id
+    }
+
+    /// What it has said by `REPLCONF`.
+    pub fn sync_wish(&self) -> SyncWish {
+        self.labels.as_ref().map(|labels| labels.sync_wish).unwrap_or_default()
+    }
+
+    pub(in crate::frontend) fn sync_wish_mut(&mut self) -> &mut SyncWish {
+        &mut self.labels.get_or_insert_default().sync_wish
+    }
+
+    /// Whether the client speaks RESP3.
+    pub const fn resp3(&self) -> bool {
+        self.resp3
+    }
+
+    /// The number of the database that the client selected.
+    pub const fn database(&self) -> u8 {
+        self.database
+    }
+
+    /// What the client's reads promise.
+    pub const fn reads(&self) -> ReadLevel {
+        self.reads
+    }
+
+    /// The level of a read that comes now: what the client watches lets it see nothing older (docs/internals/consistency.md: floors, R3).
+    pub fn reads_now(&self) -> ReadLevel {
+        match self.reads {
+            ReadLevel::Any if self.transaction().is_some_and(Transaction::is_watching) => ReadLevel::Session,
+            reads => reads,
+        }
+    }
+
+    /// Whether the client said `MULTI` and neither `EXEC` nor `DISCARD`.
+    pub fn in_multi(&self) -> bool {
+        self.transaction().is_some_and(Transaction::is_open)
+    }
+
+    /// What the client watches and queued, if anything.
+    pub fn transaction(&self) -> Option<&Transaction> {
+        self.transaction.as_deref()
+    }
+
+    /// The same, to change it.
+    pub fn transaction_mut(&mut self) -> &mut Transaction {
+        self.transaction.get_or_insert_default()
+    }
+
+    /// Takes the transaction out, to be sent; nothing is watched any more.
+    pub fn take_transaction(&mut self) -> Transaction {
+        self.transaction.take().map_or_else(Transaction::default, |transaction| *transaction)
+    }
+
+    /// Forgets what is watched and queued.
+    pub fn drop_transaction(&mut self) {
+        self.transaction = None;
+    }
+
+    /// A request could not be queued: if there is a transaction, its `EXEC` does nothing.
+    pub fn break_transaction(&mut self) {
+        self.transaction.iter_mut().for_each(|transaction| transaction.make_broken());
+    }
+
+    /// Whether its requests need a look before they are taken.
+    #[inline]
+    pub(in crate::frontend) const fn is_checked(&self) -> bool {
+        self.is_checked
+    }
+
+    /// Whose connection it is, if anybody's yet.
+    #[inline]
+    pub fn seat(&self) -> Option<&Seat> {
+        self.seat.as_deref()
+    }
+
+    #[inline]
+    pub(in crate::frontend) fn seat_mut(&mut self) -> Option<&mut Seat> {
+        self.seat.as_deref_mut()
+    }
+
+    pub(in crate::frontend) fn set_seat(&mut self, seat: Option<Seat>) {
+        self.seat = seat.map(Box::new);
+        self.review_checks();
+    }
+
+    fn review_checks(&mut self) {
+        self.is_checked = self.listens() || self.seat().is_none_or(|seat| seat.user.is_checked());
+    }
+
+    /// Whether it subscribes or tracks keys.
+    #[inline]
+    pub const fn listens(&self) -> bool {
+        self.listening.is_some()
+    }
+
+    /// Changes what it listens to.
+    pub fn listen(&mut self, change: impl FnOnce(&mut Listening)) {
+        change(self.listening.get_or_insert_default());
+        self.listening.take_if(|listening| listening.counts == [0; 3] && listening.tracking.is_none());
+        self.review_checks();
+    }
+
+    #[inline]
+    pub(in crate::frontend) fn is_subscriber(&self) -> bool {
+        self.listening.as_ref().is_some_and(|listening| listening.counts != [0; 3])
+    }
+
+    /// Whether it reads messages, and no replies but to what is about those.
+    #[inline]
+    pub fn only_listens(&self) -> bool {
+        self.is_subscriber() && !self.resp3
+    }
+
+    /// How it tracks keys, if it does.
+    pub fn tracking(&self) -> Option<&Tracking> {
+        self.listening.as_ref()?.tracking.as_ref()
+    }
+
+    /// The same, to change it.
+    pub fn tracking_mut(&mut self) -> Option<&mut Tracking> {
+        self.listening.as_mut()?.tracking.as_mut()
+    }
+
+    /// What `CLIENT GETREDIR` tells.
+    pub fn redirect(&self) -> i64 {
+        self.tracking().map_or(-1, |tracking| tracking.redirect.unwrap_or(0) as i64)
+    }
+
+    /// `CLIENT CACHING` holds for one command, or one transaction.
+    #[inline]
+    pub(in crate::frontend) fn end_caching(&mut self) {
+        if self.listens() && !self.in_multi() {
+            self.tracking_mut().into_iter().for_each(|tracking| tracking.is_caching = false);
+        }
+    }
+
+    /// The name of its user.
+    pub fn user_name(&self) -> &str {
+        self.seat().map_or(DEFAULT_USER, |seat| &seat.user.config.name)
+    }
+
+    /// What the client called itself; empty if it did not.
+    pub fn name(&self) -> &[u8] {
+        self.labels.as_ref().map_or(&[], |labels| &labels.name)
+    }
+
+    /// Notes a request, for `CLIENT LIST`.
+    pub const fn note(&mut self, spec: &'static CommandSpec, now: Moment) {
+        self.last_command = Some(spec);
+        self.last_request = now;
+    }
+
+    /// Whether the client wants the reply to the request that starts now. To be asked once for each, in order;
+    /// [`answer`](crate::frontend::commands::answer) asks by itself.
+    pub fn starts_request(&mut self) -> bool {
+        match self.replies {
+            Replies::On => true,
+            Replies::Off => false,
+            Replies::SkipNext => {
+                self.replies = Replies::On;
+                false
+            }
+        }
+    }
+
+    /// Whether the client asked for commands that leave the time of last use alone.
+    pub const fn no_touch(&self) -> bool {
+        self.no_touch
+    }
+
+    /// Whether the client said `MONITOR`.
+    pub(super) const fn is_monitor(&self) -> bool {
+        self.is_monitor
+    }
+
+    /// When it connected.
+    pub(in crate::frontend) const fn created(&self) -> Moment {
+        self.created
+    }
+
+    /// When its last request came. None for a monitor, which is never idle.
+    pub(super) fn idle_since(&self) -> Option<Moment> {
+        (!self.is_monitor).then_some(self.last_request)
+    }
+
+    /// Follows `MONITOR`; returns whether that is new.
+    pub(super) const fn start_monitoring(&mut self) -> bool {
+        !std::mem::replace(&mut self.is_monitor, true)
+    }
+
+    /// The connection as others see it.
+    pub fn view(&self, connection_info: &ConnectionInfo, now: Moment) -> ClientView {
+        let mut line = format!(
+            "id={} addr={} laddr={} fd={} name=",
+            self.id, connection_info.address, connection_info.local_address, connection_info.descriptor
+        );
+        let labels = self.labels.as_deref();
+        let transaction = self.transaction();
+        let transaction_bytes = transaction.map_or(0, Transaction::bytes);
+        let text = |label: Option<&Vec<u8>>| String::from_utf8_lossy(label.map_or(&[], Vec::as_slice)).into_owned();
+        line.push_str(&text(labels.map(|labels| &labels.name)));
+        let [sub, psub, ssub] = self.listening.as_ref().map_or([0; 3], |listening| listening.counts);
+        let redirect = self.redirect();
+        write!(
+            line,
+            " age={} idle={} flags={} db={} sub={sub} psub={psub} ssub={ssub} multi={} qbuf={} qbuf-free=0 argv-mem=0 multi-mem={} \
+             rbs=0 rbp=0 obl=0 oll=0 omem={} tot-mem={} events=r cmd={} user={} redir={redirect} resp={} lib-name={} \
+             lib-ver={} watch={}",
+            now.since(self.created).as_secs(),
+            now.since(self.last_request).as_secs(),
+            self.flags(connection_info.is_blocked),
+            self.database,
+            transaction.and_then(Transaction::queued).map_or(-1, |count| count as i64),
+            connection_info.input_bytes,
+            transaction_bytes,
+            connection_info.output_bytes,
+            connection_info.input_bytes + connection_info.output_bytes + transaction_bytes + size_of::<Self>(),
+            self.last_command.map_or("NULL", |spec| spec.name),
+            self.user_name(),
+            if self.resp3 { 3 } else { 2 },
+            text(labels.map(|labels| &labels.library_name)),
+            text(labels.map(|labels| &labels.library_version)),
+            transaction.map_or(0, Transaction::watched),
+        )
+        .expect("a String takes all text");
+        let (address, local_address) = (connection_info.address.clone(), connection_info.local_address.clone());
+        let user = self.user_name().to_owned();
+        let (is_blocked, is_subscriber) = (connection_info.is_blocked, self.is_subscriber());
+        ClientView { id: self.id, user, address, local_address, is_blocked, is_subscriber, line }
+    }
+
+    fn flags(&self, is_blocked: bool) -> String {
+        let set = [
+            (self.is_monitor, 'O'),
+            (self.is_subscriber(), 'P'),
+            (self.in_multi(), 'x'),
+            (is_blocked, 'b'),
+            (self.tracking().is_some(), 't'),
+            (self.tracking().is_some_and(|tracking| tracking.is_broken), 'R'),
+            (self.tracking().is_some_and(|tracking| tracking.mode == TrackingMode::Broadcast), 'B'),
+            (self.reads == ReadLevel::Any, 'r'),
+            (self.no_evict, 'e'),
+            (self.no_touch, 'T'),
+        ];
+        let flags: String = set.iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).collect();
+        if flags.is_empty() { "N".into() } else { flags }
+    }
+
+    pub(in crate::frontend) const fn set_resp3(&mut self, resp3: bool) {
+        self.resp3 = resp3;
+    }
+
+    pub(in crate::frontend) const fn select(&mut self, number: u8) {
+        self.database = number;
+    }
+
+    pub(in crate::frontend) const fn set_reads(&mut self, reads: ReadLevel) {
+        self.reads = reads;
+    }
+
+    pub(in crate::frontend) const fn set_no_evict(&mut self, on: bool) {
+        self.no_evict = on;
+    }
+
+    pub(in crate::frontend) const fn set_no_touch(&mut self, on: bool) {
+        self.no_touch = on;
+    }
+
+    /// Whether replies are off until they are switched on.
+    pub(in crate::frontend) fn has_replies_off(&self) -> bool {
+        self.replies == Replies::Off
+    }
+
+    /// Follows `CLIENT REPLY`; replies that are off are not made to skip one.
+    pub(in crate::frontend) fn set_replies(&mut self, replies: Replies) {
+        if replies != Replies::SkipNext || self.replies != Replies::Off {
+            self.replies = replies;
+        }
+    }
+
+    pub(in crate::frontend) fn labels_mut(&mut self) -> &mut Labels {
+        self.labels.get_or_insert_default()
+    }
+
+    /// Back to how the connection started, but for what the client's library said of itself.
+    pub(in crate::frontend) fn reset(&mut self) {
+        self.resp3 = false;
+        self.database = 0;
+        self.replies = Replies::On;
+        self.reads = self.reads_at_start;
+        self.no_evict = false;
+        self.no_touch = false;
+        self.is_monitor = false;
+        self.set_seat(None);
+        self.transaction = None;
+        if let Some(labels) = &mut self.labels {
+            labels.name = Vec::new();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_idle_session_is_small() {
+        assert!(size_of::<Session>() <= 96, "{} bytes", size_of::<Session>());
+    }
+}

@@ -1,0 +1,123 @@
+//! Limits on what the clients of one worker subscribe to. Every node keeps all subscriptions, and tries every pattern on each message.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::protocol::internal::pubsub::{check_channel, check_pattern};
+
+const CLIENT_MAX: SubscriptionUsage = SubscriptionUsage { channels: 1_000_000, patterns: 10_000, bytes: 64 << 20 };
+/// Of all clients together. A pattern counts once here, however many clients have it.
+const WORKER_MAX: SubscriptionUsage = SubscriptionUsage { channels: 4_000_000, patterns: 100_000, bytes: 256 << 20 };
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct SubscriptionUsage {
+    /// Sharded ones too.
+    channels: usize,
+    patterns: usize,
+    /// Of the names.
+    bytes: usize,
+}
+
+/// Counts subscriptions.
+#[derive(Debug, Default)]
+pub struct SubscriptionQuota {
+    by_client: BTreeMap<u32, SubscriptionUsage>,
+    total: SubscriptionUsage,
+}
+
+/// One client's subscription to one name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Subscription<'a> {
+    /// The channel or the pattern.
+    pub name: &'a [u8],
+    /// Which of the two.
+    pub is_pattern: bool,
+    /// Whether another client of the worker has it.
+    pub is_shared: bool,
+}
+
+impl SubscriptionUsage {
+    /// Counts a subscription in or out. `is_free`: it is a pattern that is counted already.
+    fn change(&mut self, subscription: Subscription<'_>, is_free: bool, sign: isize) {
+        let count = if subscription.is_pattern { &mut self.patterns } else { &mut self.channels };
+        *count = count.saturating_add_signed(if is_free { 0 } else { sign });
+        self.bytes = self.bytes.saturating_add_signed(sign * subscription.name.len().cast_signed());
+    }
+
+    fn check(self, most: Self, whose: &str) -> Result<(), String> {
+        let limit = match self {
+            _ if self.channels > most.channels => format!("{} channels", most.channels),
+            _ if self.patterns > most.patterns => format!("{} patterns", most.patterns),
+            _ if self.bytes > most.bytes => format!("{} MiB of names", most.bytes >> 20),
+            _ => return Ok(()),
+        };
+        Err(format!("ERR too many subscriptions: the limit of {whose} is {limit}; nothing was subscribed"))
+    }
+}
+
+impl SubscriptionQuota {
+    /// Checks whether a client may add all of these, which it does not have yet.
+    ///
+    /// # Errors
+    /// The error for the client.
+    pub fn admit<'a>(&self, client: u32, wanted: impl Iterator<Item = Subscription<'a>>) -> Result<(), String> {
+        let (mut own, mut total) = (self.by_client.get(&client).copied().unwrap_or_default(), self.total);
+        let mut seen = BTreeSet::new();
+        for it in wanted.filter(|it| seen.insert(it.name)) {
+            if it.is_pattern { check_pattern(it.name) } else { check_channel(it.name) }?;
+            own.change(it, false, 1);
+            total.change(it, it.is_pattern && it.is_shared, 1);
+            own.check(CLIENT_MAX, "one connection")?;
+            total.check(WORKER_MAX, "one proxy thread")?;
+        }
+        Ok(())
+    }
+
+    /// Counts a subscription that begins or ends.
+    pub fn count(&mut self, client: u32, subscription: Subscription<'_>, begins: bool) {
+        let (own, sign) = (self.by_client.entry(client).or_default(), if begins { 1 } else { -1 });
+        own.change(subscription, false, sign);
+        if *own == SubscriptionUsage::default() {
+            self.by_client.remove(&client);
+        }
+        self.total.change(subscription, subscription.is_pattern && subscription.is_shared, sign);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn refusal(quota: &SubscriptionQuota, client: u32, names: &[&str], is_pattern: bool, is_shared: bool) -> String {
+        let wanted = names.iter().map(|name| Subscription { name: name.as_bytes(), is_pattern, is_shared });
+        quota.admit(client, wanted).err().unwrap_or_default()
+    }
+
+    #[test]
+    fn each_limit_refuses_the_whole_request_and_names_itself() {
+        let one_less = |most: SubscriptionUsage| SubscriptionUsage {
+            channels: most.channels - 1,
+            patterns: most.patterns - 1,
+            bytes: most.bytes - 2,
+        };
+        let own = SubscriptionQuota { by_client: [(1, one_less(CLIENT_MAX))].into(), ..SubscriptionQuota::default() };
+        assert_eq!(refusal(&own, 1, &["a", "a"], false, false), "");
+        assert!(refusal(&own, 1, &["a", "b"], false, false).contains("one connection is 1000000 channels"));
+        assert!(refusal(&own, 1, &["a", "b"], true, true).contains("one connection is 10000 patterns"));
+        assert!(refusal(&own, 1, &["abc"], false, false).contains("one connection is 64 MiB"));
+        assert_eq!(refusal(&own, 2, &["a", "b"], false, false), "");
+
+        let all = SubscriptionQuota { total: one_less(WORKER_MAX), ..SubscriptionQuota::default() };
+        assert!(refusal(&all, 1, &["a", "b"], true, false).contains("one proxy thread is 100000 patterns"));
+        assert_eq!(refusal(&all, 1, &["a", "b"], true, true), "");
+    }
+
+    #[test]
+    fn subscriptions_that_ended_count_for_nothing() {
+        let mut quota = SubscriptionQuota::default();
+        for (client, is_shared, begins) in [(1, false, true), (2, true, true), (1, true, false), (2, false, false)] {
+            quota.count(client, Subscription { name: b"a*", is_pattern: true, is_shared }, begins);
+            assert_eq!(quota.total.patterns, usize::from(begins || is_shared));
+        }
+        assert_eq!((quota.total, quota.by_client.len()), (SubscriptionUsage::default(), 0));
+    }
+}

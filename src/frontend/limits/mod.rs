@@ -1,0 +1,108 @@
+//! What one proxy worker allows: every queue and wait has its bound here.
+
+pub mod window;
+
+use std::time::Duration;
+
+use crate::protocol::deadlines;
+
+/// Bounds on one worker. Past one of them a client's socket is not read, unless it says otherwise.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WorkerLimits {
+    /// Requests of one client that are not answered yet; fewer while its replies are large ([`window`]).
+    pub pipeline_depth_max: u32,
+    /// Bytes of those requests.
+    pub in_flight_bytes_max: usize,
+    /// Bytes of replies that one client has not read, while it reads; see [`Self::has_output_room`].
+    pub output_bytes_max: usize,
+    /// Bytes of replies that one client has not read, at most.
+    pub output_bytes_hard_max: usize,
+    /// Bytes of unread replies of all clients together above which none gets more room than [`Self::output_bytes_max`].
+    pub outputs_bytes_max: usize,
+    /// How long a client that gets no more room may read nothing before it is disconnected.
+    pub unread_max: Duration,
+    /// Client connections of one worker; more are answered with an error and closed.
+    pub connections_max: usize,
+    /// Requests that wait for a node, of all clients. Past it a client that has a waiting request is not read.
+    pub waiting_requests_max: usize,
+    /// Bytes of those requests, with the same effect.
+    pub waiting_bytes_max: usize,
+    /// Bytes that one client may watch and queue in a transaction; past it the transaction is broken.
+    pub transaction_bytes_max: usize,
+    /// The same of all clients together.
+    pub transactions_bytes_max: usize,
+    /// Bytes that one node connection may have to send; more requests wait.
+    pub link_bytes_max: usize,
+    /// How long a small request may wait for its answer; see [`Self::patience`].
+    pub request_deadline: Duration,
+    /// The longest reply that is taken from a node.
+    pub reply_bytes_max: usize,
+}
+
+/// A client that reads nothing for so long may have [`ROOM_GROWS`] times as many replies unread, and so on.
+const ROOM_GROWS_EVERY: Duration = Duration::from_millis(100);
+const ROOM_GROWS: usize = 8;
+
+/// What is to be done for clients with many unread replies, by their keys.
+#[derive(Debug, Default)]
+pub struct Readers {
+    /// Unread bytes of all clients.
+    pub unread_bytes: usize,
+    /// Those that may have more room by now.
+    pub full: Vec<u32>,
+    /// Those to be disconnected.
+    pub late: Vec<u32>,
+}
+
+impl WorkerLimits {
+    /// How long a request may wait for its answer, counted from its last byte, whose client has so many bytes of requests
+    /// unanswered, itself included.
+    #[inline]
+    pub fn patience(&self, unanswered_bytes: usize) -> Duration {
+        deadlines::with_bytes(self.request_deadline, unanswered_bytes)
+    }
+
+    /// Whether more requests are taken of a client that has not read these bytes of replies, nor anything for so long. Many send all
+    /// requests of a pipeline before they read the first reply: who waited for them to read would wait for ever.
+    #[inline]
+    pub fn has_output_room(&self, unread_bytes: usize, unread_for: Duration, unread_by_all: usize) -> bool {
+        if unread_bytes < self.output_bytes_max {
+            return true;
+        }
+        let grown = u32::try_from(unread_for.as_millis() / ROOM_GROWS_EVERY.as_millis()).unwrap_or(u32::MAX);
+        let room = self.output_bytes_max.saturating_mul(ROOM_GROWS.saturating_pow(grown));
+        unread_bytes < room.min(self.output_bytes_hard_max) && unread_by_all < self.outputs_bytes_max
+    }
+
+    /// Looks through all clients: key, unread bytes, and for how long nothing was read.
+    pub fn look_at_readers(&self, clients: impl Iterator<Item = (u32, usize, Duration)> + Clone) -> Readers {
+        let unread_bytes = clients.clone().map(|(_, unread, _)| unread).sum();
+        let full = clients.filter(|(_, unread, _)| *unread >= self.output_bytes_max);
+        let (late, full): (Vec<_>, Vec<_>) = full.partition(|(_, unread, unread_for)| {
+            *unread_for >= self.unread_max && !self.has_output_room(*unread, *unread_for, unread_bytes)
+        });
+        let keys = |clients: Vec<(u32, _, _)>| clients.into_iter().map(|(key, ..)| key).collect();
+        Readers { unread_bytes, full: keys(full), late: keys(late) }
+    }
+}
+
+impl Default for WorkerLimits {
+    fn default() -> Self {
+        Self {
+            pipeline_depth_max: 1024,
+            in_flight_bytes_max: 64 * 1024 * 1024,
+            output_bytes_max: 1024 * 1024,
+            output_bytes_hard_max: 256 * 1024 * 1024,
+            outputs_bytes_max: 1024 * 1024 * 1024,
+            unread_max: Duration::from_secs(60),
+            connections_max: 50_000,
+            waiting_requests_max: 65_536,
+            waiting_bytes_max: 256 * 1024 * 1024,
+            transaction_bytes_max: 64 * 1024 * 1024,
+            transactions_bytes_max: 256 * 1024 * 1024,
+            link_bytes_max: 64 * 1024 * 1024,
+            request_deadline: deadlines::SHORT,
+            reply_bytes_max: 1024 * 1024 * 1024,
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! Clients of [beanstalkd's protocol](crate::protocol::beanstalk): their requests go the way of all others, as those of
+//! [memcached](super::memcached) do. Unlike these they have state: `connection` and `held` of each, `port` of all.
+//!
+//! Invariant: whatever reads or changes jobs is a command that is checked as a Redis client's is. Only the jobs of a connection that has
+//! closed are given back unchecked.
+
+mod connection;
+mod held;
+mod port;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+pub use connection::BeanstalkClient;
+pub use port::BeanstalkPort;
+
+use crate::frontend::backend::{Backend, Taken};
+use crate::frontend::connection::outbox::KEPT_BYTES_MAX;
+use crate::frontend::routing::request::RequestKey;
+use crate::frontend::routing::route::command_of;
+use crate::frontend::{Frontend, NOBODY};
+use crate::protocol::beanstalk::reply::{self, EXPECTED_CRLF, INTERNAL_ERROR, JOB_TOO_BIG, TubeReport, error_word};
+use crate::protocol::beanstalk::{JobDemand, JobVerb};
+use crate::protocol::command::CommandId;
+use crate::protocol::memcached::decimal::DecimalText;
+use crate::protocol::resp::reply_scan::integer;
+use crate::protocol::resp::request::{Args, Span, parse_array, write_array};
+
+const PUT: CommandId = CommandId::named("bs.put");
+
+impl<B: Backend> Frontend<B> {
+    /// Takes the request that `input` starts with. Returns how many bytes it has: 0 if not all have come; none if it has to wait.
+    #[inline(never)]
+    pub(in crate::frontend) fn take_of_beanstalk(
+        &mut self,
+        key: u32,
+        input: &[u8],
+        side: &mut Vec<u8>,
+        spans: &mut Vec<Span>,
+    ) -> Option<usize> {
+        let job_bytes_max = self.process.beanstalk.job_bytes_max;
+        let parsed = match self.beanstalk(key).0.parser.parse(input, job_bytes_max) {
+            Ok(parsed) => parsed,
+            Err(bytes_min) => {
+                self.clients[key as usize].input_wanted = bytes_min;
+                return Some(0);
+            }
+        };
+        match parsed.demand {
+            Some(Ok(demand)) => {
+                if self.take_demand(key, demand, side, spans) == Taken::Later {
+                    return None;
+                }
+                let (client, port) = self.beanstalk(key);
+                client.count(demand.verb, port);
+            }
+            Some(Err(error)) => {
+                self.stats.beanstalk_bad_requests.add(1);
+                if matches!(error, JOB_TOO_BIG | EXPECTED_CRLF) {
+                    let (client, port) = self.beanstalk(key);
+                    client.count(JobVerb::Put, port);
+                }
+                self.put_here(key, |out| reply::line(out, error));
+            }
+            None => {}
+        }
+        self.stats.beanstalk_requests.add(parsed.demand.is_some().into());
+        self.beanstalk(key).0.parser = parsed.next;
+        Some(parsed.bytes)
+    }
+
+    fn beanstalk(&mut self, key: u32) -> (&mut BeanstalkClient, &BeanstalkPort) {
+        let client = self.clients[key as usize].parsers.beanstalk.as_mut();
+        (client.expect("it is made when such a client comes"), &self.process.beanstalk)
+    }
+
+    fn take_demand(&mut self, key: u32, demand: JobDemand<'_>, side: &mut Vec<u8>, spans: &mut Vec<Span>) -> Taken {
+        side.clear();
+        let (now, (client, port)) = (self.now, self.beanstalk(key));
+        client.write_command(demand, port, now, side);
+        if side.is_empty() {
+            return self.take_demand_here(key, demand, side, spans);
+        }
+        // A large command is shared, not copied again, and its buffer is not kept.
+        let large = (side.len() > KEPT_BYTES_MAX).then(|| Bytes::from(std::mem::take(side)));
+        let bytes = large.as_deref().unwrap_or(side);
+        parse_array(bytes, spans).expect("it was written as a request");
+        let taken = self.take_request(key, Args::new(bytes, spans), large.clone());
+        let client = &mut self.clients[key as usize];
+        client.draining |= taken == Taken::Yes && demand.verb != JobVerb::Put;
+        let (is_waiting, (client, port)) = (client.blocked.is_some(), self.beanstalk(key));
+        client.set_waiting(is_waiting, port);
+        taken
+    }
+
+    fn take_demand_here(
+        &mut self,
+        key: u32,
+        demand: JobDemand<'_>,
+        side: &mut Vec<u8>,
+        spans: &mut Vec<Span>,
+    ) -> Taken {
+        if demand.verb == JobVerb::Quit {
+            self.end_client(key);
+            return Taken::Yes;
+        }
+        // Who is nobody is refused as for a look at the tubes, and opens none.
+        if self.lacks_login(key) {
+            let space = &self.process.beanstalk.space[..];
+            write_array(side, [b"BS.TUBES", space, space].into_iter());
+            let (spec, args) = command_of(side, spans).expect("it is a command");
+            if let Some(taken) = self.intercept(key, spec, args) {
+                return taken;
+            }
+        }
+        let (client, port) = self.beanstalk(key);
+        side.clear();
+        client.answer_here(demand, port, side);
+        self.put_here(key, |out| out.extend_from_slice(side));
+        Taken::Yes
+    }
+
+    /// Gives a client of beanstalkd an answer that came after so long.
+    #[inline(never)]
+    pub(in crate::frontend) fn deliver_to_beanstalk(&mut self, key: RequestKey, took: Option<Duration>, answer: &[u8]) {
+        let (command, mut text) = (self.requests[key].command, self.pooled_buffer());
+        self.stats.command_stats.answered(command, took, answer);
+        let (process, port) = (&self.process, &self.process.beanstalk);
+        let client = self.clients[self.requests[key].client as usize].parsers.beanstalk.as_mut();
+        let client = client.expect("it is made when such a client comes");
+        if command.id() != PUT {
+            client.set_waiting(false, port);
+        }
+        let stats = |reports: &[TubeReport<'_>]| port.stats(reports, &process.server_stats(), &self.settings.name);
+        let translated = match answer.strip_prefix(b"-") {
+            Some(error) => {
+                reply::line(&mut text, error_word(error));
+                Some(())
+            }
+            None if command.id() == PUT => integer(answer).map(|id| {
+                port.jobs.add(1);
+                reply::line(&mut text, format_args!("INSERTED {id}"));
+            }),
+            None => client.translate(answer, port, self.now, stats, &mut text),
+        };
+        if translated.is_none() {
+            reply::line(&mut text, INTERNAL_ERROR);
+        }
+        self.pass_on_text(key, text);
+    }
+
+    /// A client goes away: if it is one of beanstalkd, its jobs are ready again. Where that fails, they are when their time is over.
+    pub(in crate::frontend) fn give_jobs_back(&mut self, key: u32) {
+        let Some(mut client) = self.clients[key as usize].parsers.beanstalk.take() else { return };
+        client.close(&self.process.beanstalk);
+        let (mut bytes, mut spans) = (Vec::new(), Vec::new());
+        for job in client.held.all() {
+            bytes.clear();
+            let token = DecimalText::of(job.token);
+            write_array(&mut bytes, [&b"BS.RETURN"[..], &job.key, &job.id, token.as_bytes()].into_iter());
+            let (spec, args) = command_of(&bytes, &mut spans).expect("it is a command");
+            if let Ok(place) = self.place(spec, args, self.selection(NOBODY)) {
+                self.clients[NOBODY as usize].session.skip_next_reply(true);
+                let request = self.prepare(NOBODY, spec, &bytes, None);
+                self.launch(request, place);
+            }
+        }
+    }
+
+    /// Counts the jobs whose time is over.
+    pub(in crate::frontend) fn expire_held_jobs(&mut self) {
+        if self.process.beanstalk.space.is_empty() {
+            return;
+        }
+        let clients = self.clients.iter_mut().filter_map(|(_, client)| client.parsers.beanstalk.as_mut());
+        let ended: u64 = clients.map(|client| client.held.expire(self.now)).sum();
+        self.stats.beanstalk_timeouts.add(ended);
+        self.process.beanstalk.timeouts.add(ended.cast_signed());
+    }
+}

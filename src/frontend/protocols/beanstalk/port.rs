@@ -1,0 +1,212 @@
+//! What the workers of a proxy share about its clients of beanstalkd: settings, the tubes that are in use, and what `stats` counts.
+//!
+//! Invariant: a tube is listed exactly while a connection uses or watches it.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use crate::frontend::stats::server_stats::ServerStats;
+use crate::protocol::beanstalk::reply::{TubeReport, Yaml};
+use crate::protocol::beanstalk::{DEFAULT_TUBE, JobVerb};
+
+/// The commands that `stats` counts, in its order.
+const COUNTED: [JobVerb; 22] = {
+    use JobVerb::*;
+    [
+        Put,
+        Peek,
+        PeekReady,
+        PeekDelayed,
+        PeekBuried,
+        Reserve,
+        ReserveWithTimeout,
+        Delete,
+        Release,
+        Use,
+        Watch,
+        Ignore,
+        Bury,
+        Kick,
+        Touch,
+        Stats,
+        StatsJob,
+        StatsTube,
+        ListTubes,
+        ListTubeUsed,
+        ListTubesWatched,
+        PauseTube,
+    ]
+};
+
+/// A number that all workers change.
+#[derive(Debug, Default)]
+pub(super) struct SharedCount(AtomicU64);
+
+impl SharedCount {
+    /// Returns what it was before.
+    pub(super) fn add(&self, count: i64) -> u64 {
+        self.0.fetch_add(count.cast_unsigned(), Relaxed)
+    }
+
+    fn get(&self) -> u64 {
+        self.0.load(Relaxed)
+    }
+}
+
+/// What a connection does with a tube.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum TubeRole {
+    Using,
+    Watching,
+}
+
+/// A tube that connections use or watch.
+#[derive(Debug, Default)]
+pub(super) struct OpenTube {
+    pub(super) name: String,
+    pub(super) key: Vec<u8>,
+    /// Those that were opened earlier have less.
+    rank: u64,
+    roles: [SharedCount; 2],
+    pub(super) waiting: SharedCount,
+    /// What its queue had counted whenever it became empty, and so no key.
+    history: [SharedCount; 3],
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub struct BeanstalkPort {
+    /// The key of its space; empty: there is no such port.
+    pub(super) space: Vec<u8>,
+    pub(super) job_bytes_max: usize,
+    pub(super) is_draining: AtomicBool,
+    tubes: Mutex<BTreeMap<String, Arc<OpenTube>>>,
+    opened: SharedCount,
+    pub(super) commands: [SharedCount; JobVerb::ALL.len()],
+    pub(super) timeouts: SharedCount,
+    pub(super) jobs: SharedCount,
+    pub(super) connections: SharedCount,
+    pub(super) connections_ever: SharedCount,
+    pub(super) producers: SharedCount,
+    pub(super) workers: SharedCount,
+    pub(super) waiting: SharedCount,
+}
+
+impl BeanstalkPort {
+    /// One for the space of this name.
+    pub fn new(space: &str, job_bytes_max: usize) -> Self {
+        Self { space: format!("{{{space}}}").into_bytes(), job_bytes_max, ..Self::default() }
+    }
+
+    /// Takes no more jobs, for good.
+    pub fn drain(&self) {
+        self.is_draining.store(true, Relaxed);
+    }
+
+    pub(super) fn key_of(&self, tube: &str) -> Vec<u8> {
+        [&self.space, tube.as_bytes()].concat()
+    }
+
+    fn name_of<'a>(&self, key: &'a [u8]) -> &'a str {
+        key.get(self.space.len()..).and_then(|name| std::str::from_utf8(name).ok()).unwrap_or_default()
+    }
+
+    fn tubes(&self) -> MutexGuard<'_, BTreeMap<String, Arc<OpenTube>>> {
+        self.tubes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn open(&self, name: &str, role: TubeRole) -> Arc<OpenTube> {
+        let mut tubes = self.tubes();
+        let tube = tubes.entry(name.to_owned()).or_insert_with(|| {
+            let (key, rank) = (self.key_of(name), self.opened.add(1));
+            Arc::new(OpenTube { name: name.to_owned(), key, rank, ..OpenTube::default() })
+        });
+        tube.roles[role as usize].add(1);
+        Arc::clone(tube)
+    }
+
+    pub(super) fn close(&self, tube: &OpenTube, role: TubeRole) {
+        let mut tubes = self.tubes();
+        tube.roles[role as usize].add(-1);
+        if tube.roles.iter().all(|count| count.get() == 0) {
+            tubes.remove(&tube.name);
+        }
+    }
+
+    /// Whether a tube is there even if it has no jobs.
+    pub(super) fn is_open(&self, name: &str) -> bool {
+        name == DEFAULT_TUBE || self.tubes().contains_key(name)
+    }
+
+    /// Keeps what a queue has forgotten, for as long as its tube is open.
+    pub(super) fn remember(&self, report: &TubeReport<'_>) {
+        if report.history != [0; 3]
+            && let Some(tube) = self.tubes().get(self.name_of(report.key))
+        {
+            for (tally, count) in tube.history.iter().zip(report.history) {
+                tally.add(count.cast_signed());
+            }
+        }
+    }
+
+    /// The names of all tubes: the default, those that are open as they came, then the others of these.
+    pub(super) fn names(&self, reports: &[TubeReport<'_>]) -> Vec<String> {
+        let tubes = self.tubes();
+        let others = reports.iter().map(|report| self.name_of(report.key)).filter(|name| !tubes.contains_key(*name));
+        let mut open: Vec<_> = tubes.values().collect();
+        open.sort_by_key(|tube| tube.rank);
+        let names = open.into_iter().map(|tube| tube.name.as_str()).chain(others).filter(|name| *name != DEFAULT_TUBE);
+        std::iter::once(DEFAULT_TUBE).chain(names).map(str::to_owned).collect()
+    }
+
+    /// What `stats-tube` says; none: there is no such tube.
+    pub(super) fn tube_stats(&self, name: &str, report: Option<TubeReport<'_>>) -> Option<Yaml> {
+        let report = report.or_else(|| self.is_open(name).then(TubeReport::default))?;
+        let tube = self.tubes().get(name).cloned().unwrap_or_default();
+        let [puts, deletes, pauses] = std::array::from_fn(|at| tube.history[at].get() + report.history[at]);
+        Some(Yaml::default().text("name", name).fields(TubeReport::STATES.into_iter().zip(report.jobs)).fields([
+            ("total-jobs", puts),
+            ("current-using", tube.roles[TubeRole::Using as usize].get()),
+            ("current-watching", tube.roles[TubeRole::Watching as usize].get()),
+            ("current-waiting", tube.waiting.get()),
+            ("cmd-delete", deletes),
+            ("cmd-pause-tube", pauses),
+            ("pause", report.pause[0]),
+            ("pause-time-left", report.pause[1]),
+        ]))
+    }
+
+    /// What `stats` says of a space with these tubes.
+    pub(super) fn stats(&self, reports: &[TubeReport<'_>], server: &ServerStats, host: &str) -> Yaml {
+        let jobs = (0..).map(|at| reports.iter().map(|report| report.jobs[at]).sum::<u64>());
+        let name = |verb: JobVerb| format!("cmd-{}", JobVerb::ALL[verb as usize].1.trim_end());
+        let binlog = ["oldest-index", "current-index", "records-migrated", "records-written", "max-size"];
+        let times = [("rusage-utime", server.user_seconds), ("rusage-stime", server.system_seconds)];
+        Yaml::default()
+            .fields(TubeReport::STATES.into_iter().zip(jobs))
+            .fields(COUNTED.map(|verb| (name(verb), self.commands[verb as usize].get())))
+            .fields([
+                ("job-timeouts", self.timeouts.get()),
+                ("total-jobs", self.jobs.get()),
+                ("max-job-size", self.job_bytes_max as u64),
+                ("current-tubes", self.names(reports).len() as u64),
+                ("current-connections", self.connections.get()),
+                ("current-producers", self.producers.get()),
+                ("current-workers", self.workers.get()),
+                ("current-waiting", self.waiting.get()),
+                ("total-connections", self.connections_ever.get()),
+                ("pid", server.process_id.into()),
+            ])
+            .text("version", "1.13")
+            .fields(times.map(|(name, seconds)| (name, format!("{seconds:.6}"))))
+            .fields([("uptime", server.uptime.as_secs())])
+            .fields(binlog.map(|name| (format!("binlog-{name}"), 0)))
+            .fields([("draining", self.is_draining.load(Relaxed))])
+            .text("id", server.run_id.get(..16).unwrap_or_default())
+            .text("hostname", host)
+            .text("os", std::env::consts::OS)
+            .text("platform", std::env::consts::ARCH)
+    }
+}

@@ -1,0 +1,237 @@
+//! Clients of [memcached's protocol](crate::protocol::memcached): their requests go the way of all others, and their replies are
+//! translated at the end of it.
+//!
+//! Invariant: whatever reads or changes data is a command that is checked as a Redis client's is. So logins, rules, rates and pauses hold
+//! here too.
+
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::frontend::backend::{Backend, Taken};
+use crate::frontend::connection::outbox::KEPT_BYTES_MAX;
+use crate::frontend::routing::request::{RequestKey, State};
+use crate::frontend::routing::route::{Place, command_of};
+use crate::frontend::routing::scatter::Scatter;
+use crate::frontend::stats::metrics::CommandClass;
+use crate::frontend::{Frontend, NOBODY};
+use crate::protocol::command::{CommandId, CommandSpec, Merge, resolve};
+use crate::protocol::errors;
+use crate::protocol::memcached::{
+    DURATION_SECONDS_MAX, Demand, MemcachedRequest, Permissions, around_marks, lines, stats, translate, translate_error,
+};
+use crate::protocol::resp::request::{Args, Span, write_array};
+
+/// The most keys of one `gat`: more than its line can have.
+const TOUCHED_KEYS_MAX: usize = 8192;
+/// In a reply of the binary protocol: its first byte, and the status "not supported".
+const BINARY_REPLY: u8 = 0x81;
+const BINARY_NOT_SUPPORTED: u16 = 0x83;
+
+/// What the workers of a proxy share about its clients of memcached.
+#[derive(Debug, Default)]
+pub struct MemcachedPort {
+    /// Whether they may say `flush_all`.
+    pub may_flush: bool,
+    /// The longest value that they may store.
+    pub data_bytes_max: usize,
+    /// When the last `flush_all` is to be carried out, by the wall clock; 0: none waits.
+    flush_due_ms: AtomicU64,
+}
+
+impl<B: Backend> Frontend<B> {
+    /// Takes the request that `input` starts with. Returns how many bytes it has: 0 if not all have come; none if it has to wait.
+    #[inline(never)]
+    pub(in crate::frontend) fn take_of_memcached(
+        &mut self,
+        key: u32,
+        input: &[u8],
+        side: &mut Vec<u8>,
+        spans: &mut Vec<Span>,
+    ) -> Option<usize> {
+        let permissions = self.permissions(key);
+        let client = &mut self.clients[key as usize];
+        let request = match client.parsers.memcached.parse(input, permissions, side, spans) {
+            Ok(request) => request,
+            Err(bytes_min) => {
+                client.input_wanted = bytes_min;
+                return Some(0);
+            }
+        };
+        // A large command is shared, not copied again, and its buffer is not kept.
+        let large = (side.len() > KEPT_BYTES_MAX).then(|| Bytes::from(std::mem::take(side)));
+        let args = Args::new(large.as_deref().unwrap_or(side), spans);
+        if self.meet(key, request, input, args, large.clone()) == Taken::Later {
+            return None;
+        }
+        Some(self.clients[key as usize].parsers.memcached.advance(request, input.len()))
+    }
+
+    fn permissions(&self, key: u32) -> Permissions {
+        let MemcachedPort { may_flush, data_bytes_max, .. } = self.process.memcached;
+        Permissions { lacks_login: self.lacks_login(key), may_flush, data_bytes_max }
+    }
+
+    /// `args` are of this request only if its demand has a command.
+    fn meet(
+        &mut self,
+        key: u32,
+        request: MemcachedRequest,
+        input: &[u8],
+        args: Args<'_>,
+        large: Option<Bytes>,
+    ) -> Taken {
+        let MemcachedRequest { demand, noreply, .. } = request;
+        self.clients[key as usize].session.skip_next_reply(noreply || demand == Demand::TooLarge);
+        let taken = match demand {
+            Demand::Command | Demand::TooLarge => self.take_request(key, args, large),
+            Demand::Flush(expiry) => self.take_flush(key, expiry, args),
+            _ => Taken::Yes,
+        };
+        if taken == Taken::Later || demand == Demand::Unwanted {
+            return taken;
+        }
+        self.stats.memcached_requests.add(1);
+        let is_bad = matches!(demand, Demand::Error(_) | Demand::Fatal(_) | Demand::TooLarge | Demand::Binary);
+        self.stats.memcached_bad_requests.add(u64::from(is_bad));
+        match demand {
+            _ if noreply => {}
+            Demand::Line(line) | Demand::Error(line) | Demand::Fatal(line) => {
+                self.put_here(key, |out| lines::put(out, line))
+            }
+            Demand::TooLarge => self.put_here(key, |out| lines::put(out, lines::TOO_LARGE)),
+            Demand::Binary => self.put_here(key, |out| refuse_binary(input, out)),
+            Demand::Settings => {
+                let (clients_max, workers) = (self.server_state.parameters.clients_max(), self.settings.workers);
+                let (permissions, needs_login) = (self.permissions(key), self.guard.users.needs_login);
+                self.put_here(key, |out| stats::settings(clients_max, workers, permissions, needs_login, out));
+            }
+            Demand::Command | Demand::Flush(_) | Demand::Quit | Demand::Unwanted => {}
+        }
+        if matches!(demand, Demand::Quit | Demand::Fatal(_) | Demand::Binary) {
+            self.end_client(key);
+        }
+        Taken::Yes
+    }
+
+    /// As in memcached, each `flush_all` takes the place of one that still waits.
+    fn take_flush(&mut self, key: u32, expiry: i64, args: Args<'_>) -> Taken {
+        let (spec, now_ms) = (resolve(args).expect("FLUSHDB is a command"), self.wall().get());
+        let origin_ms = if expiry > DURATION_SECONDS_MAX { 0 } else { now_ms };
+        let due_ms = origin_ms.saturating_add(expiry.max(0).cast_unsigned().saturating_mul(1000));
+        if due_ms <= now_ms {
+            let taken = self.take_request(key, args, None);
+            if taken == Taken::Yes && self.has_rights(key, spec, args) {
+                self.process.memcached.flush_due_ms.store(0, Relaxed);
+            }
+            return taken;
+        }
+        self.intercept(key, spec, args).unwrap_or_else(|| {
+            self.process.memcached.flush_due_ms.store(due_ms, Relaxed);
+            if self.clients[key as usize].session.starts_request() {
+                self.put_here(key, |out| lines::put(out, "OK"));
+            }
+            Taken::Yes
+        })
+    }
+
+    /// Carries out a `flush_all` whose time has come, unless another worker is quicker.
+    pub(in crate::frontend) fn flush_if_due(&mut self) {
+        let due_ms = self.process.memcached.flush_due_ms.load(Relaxed);
+        let exchange =
+            |side: &Self, from, to| side.process.memcached.flush_due_ms.compare_exchange(from, to, Relaxed, Relaxed);
+        if due_ms == 0 || due_ms > self.wall().get() || exchange(self, due_ms, 0).is_err() {
+            return;
+        }
+        let (mut bytes, mut spans) = (Vec::new(), Vec::new());
+        write_array(&mut bytes, std::iter::once(&b"FLUSHDB"[..]));
+        let (spec, args) = command_of(&bytes, &mut spans).expect("FLUSHDB is a command");
+        self.clients[NOBODY as usize].session.skip_next_reply(true);
+        if self.is_paused(NOBODY, spec) || self.take_ordinary(NOBODY, spec, args, None) == Taken::Later {
+            // Fails if a newer one has come meanwhile.
+            let _ = exchange(self, 0, due_ms);
+        }
+        let nobody = &mut self.clients[NOBODY as usize];
+        nobody.session.skip_next_reply(false);
+        nobody.waits_since = None;
+    }
+
+    fn has_rights(&self, key: u32, spec: &'static CommandSpec, args: Args<'_>) -> bool {
+        self.clients[key as usize].session.seat().is_some_and(|seat| seat.user.rights.check(spec, args).is_ok())
+    }
+
+    /// Takes a `gat` of several keys. Each key is a write of its own, so that the values come in their order wherever their slots move.
+    #[cold]
+    pub(in crate::frontend) fn take_by_key(&mut self, key: u32, spec: &CommandSpec, args: Args<'_>) -> Taken {
+        if args.len().is_multiple_of(2) || args.len() / 2 > TOUCHED_KEYS_MAX {
+            return self.refuse_known(key, &errors::wrong_arity(spec.name));
+        }
+        let place = |slot| Some(Place { shard: self.backend.owner(slot)?, slot: Some(slot), many: false });
+        let Some(places) = spec.slots(args, self.selection(key)).map(place).collect::<Option<Vec<_>>>() else {
+            return self.refuse_without_owner(key);
+        };
+        let whole = self.claim_scatter(key, spec, args.bytes().len(), Scatter::new(Merge::Concatenate, true));
+        let parts: Vec<RequestKey> = places.iter().map(|_| self.claim_part(key, spec, whole)).collect();
+        for ((part, place), at) in parts.into_iter().zip(places).zip((1..).step_by(2)) {
+            write_array(&mut self.requests[part].bytes, [args.name(), args.get(at), args.get(at + 1)].into_iter());
+            self.launch(part, place);
+        }
+        Taken::Yes
+    }
+
+    /// Gives a client of memcached an answer that came after so long.
+    #[inline(never)]
+    pub(in crate::frontend) fn deliver_to_memcached(&mut self, key: RequestKey, took: Option<Duration>, reply: &[u8]) {
+        let (command, mut text) = (self.requests[key].command, self.pooled_buffer());
+        let (found, missed) = if command.id() == CommandId::McMg && reply.starts_with(b"*") {
+            if self.send_to_win(key, reply, &mut text) {
+                return self.pool_buffer(text);
+            }
+            (1, 0)
+        } else {
+            translate(command.id(), reply, &mut text)
+        };
+        self.stats.command_stats.answered_with(command, took, reply, (found, missed));
+        self.stats.memcached_hits.add(found);
+        self.stats.memcached_misses.add(missed);
+        self.pass_on_text(key, text);
+    }
+
+    /// An `mg` has found that its key is to be set anew, and has answered with the write that decides who does. Sends that in its place.
+    /// A client that may not write now gets what was read, in `text`, and leaves that to others.
+    #[cold]
+    fn send_to_win(&mut self, key: RequestKey, write: &[u8], text: &mut Vec<u8>) -> bool {
+        let (client, slot, mut spans) = (self.requests[key].client, self.requests[key].slot, Vec::new());
+        let Some((spec, args)) = command_of(write, &mut spans).filter(|(spec, _)| spec.id == CommandId::McWin) else {
+            translate_error(errors::UNEXPECTED_REPLY, text);
+            return false;
+        };
+        let shard = slot.and_then(|slot| self.backend.owner(slot));
+        let Some(shard) = shard.filter(|_| self.has_rights(client, spec, args) && !self.is_paused(client, spec)) else {
+            let (before, behind) = around_marks(args.get(4));
+            [before, args.get(3), behind].iter().for_each(|part| text.extend_from_slice(part));
+            return false;
+        };
+        self.requests.change_id(key);
+        let request = &mut self.requests[key];
+        (request.state, request.backend) = (State::Waiting, B::Request::default());
+        (request.write, request.class, request.large) = (true, CommandClass::Write, None);
+        request.deadline = request.deadline.max(request.born + self.settings.limits.patience(write.len()));
+        request.fill_with(write.to_vec());
+        self.launch(key, Place { shard, slot, many: false });
+        true
+    }
+}
+
+/// Answers a request of the binary protocol in that: opcode and opaque are the request's, as far as they have come.
+fn refuse_binary(request: &[u8], out: &mut Vec<u8>) {
+    let mut head = [0; 24];
+    (head[0], head[1]) = (BINARY_REPLY, request.get(1).copied().unwrap_or(0));
+    head[6..8].copy_from_slice(&BINARY_NOT_SUPPORTED.to_be_bytes());
+    head[8..12].copy_from_slice(&(lines::NO_BINARY.len() as u32).to_be_bytes());
+    head[12..16].copy_from_slice(request.get(12..16).unwrap_or(&[0; 4]));
+    out.extend_from_slice(&head);
+    out.extend_from_slice(lines::NO_BINARY.as_bytes());
+}

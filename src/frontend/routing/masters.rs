@@ -1,0 +1,173 @@
+//! The proxies as the masters of a Redis Cluster: which ones a client is told of, where it reaches them, and which slots each has.
+//!
+//! These slots only spread clients' requests over the proxies. Each proxy serves all keys, so a client with an old map is never wrong, and
+//! never redirected. They have nothing to do with the [slots of shards](crate::topology::Slot).
+
+use std::net::IpAddr;
+use std::ops::RangeInclusive;
+
+use crate::protocol::internal::roster::{ProxyEndpoint, RosterEntry};
+use crate::topology::slot::{SLOT_COUNT, hash_tag};
+
+/// Which proxies a client of Redis Cluster is told of.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ClusterClients {
+    /// All that say so too.
+    Shared,
+    /// This one, of which no other tells.
+    Alone,
+    /// None: `CLUSTER` is an error, as on a plain Redis.
+    #[default]
+    Off,
+}
+
+/// How a process shows itself to clients of Redis Cluster.
+#[derive(Clone, Debug, Default)]
+pub struct ClusterPresence {
+    /// Which proxies they are told of.
+    pub clients: ClusterClients,
+    /// Where they reach this one.
+    pub endpoint: ProxyEndpoint,
+    /// Whether `INFO` and `HELLO` say that this is a cluster. Some plain clients refuse to work with one.
+    pub says_enabled: bool,
+}
+
+/// A proxy with its share.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Master<'a> {
+    /// Its run id.
+    pub id: &'a str,
+    /// Where the client that asks reaches it.
+    pub host: String,
+    /// The port there.
+    pub port: u16,
+    /// Never empty.
+    pub slots: RangeInclusive<usize>,
+}
+
+impl ClusterPresence {
+    /// Redis's word for what this is.
+    pub const fn mode(&self) -> &'static str {
+        if self.says_enabled { "cluster" } else { "standalone" }
+    }
+
+    /// What other proxies may tell of this one.
+    pub fn shared_endpoint(&self) -> Option<&ProxyEndpoint> {
+        (self.clients == ClusterClients::Shared).then_some(&self.endpoint)
+    }
+
+    /// The masters for a client that reached this proxy, whose id is `own`, at the address `local`. This one is always among them.
+    pub fn masters<'a>(&self, own: &'a str, local: IpAddr, roster: &'a [RosterEntry]) -> Vec<Master<'a>> {
+        let mut masters: Vec<Master<'_>> = Vec::new();
+        let mut add = |id: &'a str, endpoint: &ProxyEndpoint, machine: IpAddr| {
+            let host = if is_anywhere(endpoint) { machine.to_string() } else { endpoint.host.clone() };
+            // Proxies behind one balancer are one master.
+            match masters.iter_mut().find(|master| master.host == host && master.port == endpoint.port) {
+                Some(master) if id == own => master.id = own,
+                Some(_) => {}
+                None => masters.push(Master { id, host, port: endpoint.port, slots: 0..=0 }),
+            }
+        };
+        match roster.iter().find(|entry| entry.run_id == own).filter(|_| self.clients == ClusterClients::Shared) {
+            None => add(own, &self.endpoint, local),
+            Some(me) => {
+                // By addresses: a proxy that starts again has the same slots.
+                let mut roster: Vec<&RosterEntry> = roster.iter().collect();
+                roster.sort_by_key(|it| {
+                    (&it.endpoint.host, is_anywhere(&it.endpoint).then_some(it.from), it.endpoint.port)
+                });
+                for entry in roster {
+                    let is_here = entry.from == me.from;
+                    let is_hidden = entry.endpoint.listening().is_some_and(|ip| ip.is_loopback());
+                    if entry.run_id == own || !is_hidden || is_here && local.is_loopback() {
+                        add(&entry.run_id, &entry.endpoint, if is_here { local } else { entry.from });
+                    }
+                }
+            }
+        }
+        masters.truncate(SLOT_COUNT);
+        let count = masters.len();
+        for (at, master) in masters.iter_mut().enumerate() {
+            master.slots = at * SLOT_COUNT / count..=(at + 1) * SLOT_COUNT / count - 1;
+        }
+        masters
+    }
+}
+
+/// Whether it listens on all addresses of its machine.
+fn is_anywhere(endpoint: &ProxyEndpoint) -> bool {
+    endpoint.listening().is_some_and(|ip| ip.is_unspecified())
+}
+
+/// The slot that clients of Redis Cluster compute for a key: by CRC-16/XMODEM.
+pub fn client_slot(key: &[u8]) -> usize {
+    const POLYNOMIAL: u16 = 0x1021;
+    let step = |crc: u16, _| if crc >> 15 == 0 { crc << 1 } else { crc << 1 ^ POLYNOMIAL };
+    let crc = hash_tag(key).iter().fold(0, |crc, byte| (0..8).fold(crc ^ u16::from(*byte) << 8, step));
+    usize::from(crc) % SLOT_COUNT
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Of lines `id machine host:port`, with a `!` behind an address that is announced.
+    fn roster(lines: &[&str]) -> Vec<RosterEntry> {
+        let entry = |line: &&str| {
+            let words: Vec<&str> = line.trim_end_matches('!').split([' ', ':']).collect();
+            let (host, port) = (words[2].to_owned(), words[3].parse().unwrap());
+            let endpoint = ProxyEndpoint { host, port, is_announced: line.ends_with('!') };
+            RosterEntry { run_id: words[0].to_owned(), from: words[1].parse().unwrap(), endpoint }
+        };
+        lines.iter().map(entry).collect()
+    }
+
+    /// What the first proxy tells a client that reached it at `local`.
+    fn told(clients: ClusterClients, local: &str, lines: &[&str]) -> Vec<String> {
+        let roster = roster(lines);
+        let view = ClusterPresence { clients, endpoint: roster[0].endpoint.clone(), says_enabled: false };
+        let masters = view.masters(&roster[0].run_id, local.parse().unwrap(), &roster);
+        masters.iter().map(|it| format!("{} {}:{} {:?}", it.id, it.host, it.port, it.slots)).collect()
+    }
+
+    #[test]
+    fn proxies_are_named_where_the_client_can_reach_them() {
+        let lines = ["b 10.0.0.2 0.0.0.0:1", "a 10.0.0.1 0.0.0.0:1", "c 10.0.0.3 cache.example:2!"];
+        assert_eq!(
+            told(ClusterClients::Shared, "192.168.0.2", &lines),
+            ["a 10.0.0.1:1 0..=5460", "b 192.168.0.2:1 5461..=10921", "c cache.example:2 10922..=16383"]
+        );
+        assert_eq!(told(ClusterClients::Alone, "10.0.0.2", &lines), ["b 10.0.0.2:1 0..=16383"]);
+    }
+
+    #[test]
+    fn a_proxy_on_loopback_is_only_for_clients_of_its_machine() {
+        let lines = ["a 10.0.0.1 0.0.0.0:1", "b 10.0.0.1 127.0.0.1:2", "c 10.0.0.2 127.0.0.1:3"];
+        let near = ["a 127.0.0.1:1 0..=8191", "b 127.0.0.1:2 8192..=16383"];
+        assert_eq!(told(ClusterClients::Shared, "127.0.0.1", &lines), near);
+        assert_eq!(told(ClusterClients::Shared, "10.0.0.1", &lines), ["a 10.0.0.1:1 0..=16383"]);
+        // Ports of containers, as their host has them.
+        let mapped = ["a 172.17.0.2 127.0.0.1:1!", "b 172.17.0.3 127.0.0.1:2!"];
+        assert_eq!(told(ClusterClients::Shared, "172.17.0.2", &mapped), near);
+    }
+
+    #[test]
+    fn proxies_with_one_address_are_one_master() {
+        let roster = roster(&["a 10.0.0.1 cache:1!", "b 10.0.0.2 cache:1!"]);
+        let view = ClusterPresence {
+            clients: ClusterClients::Shared,
+            endpoint: roster[0].endpoint.clone(),
+            says_enabled: false,
+        };
+        for own in ["a", "b", "not heard yet"] {
+            let masters = view.masters(own, roster[0].from, &roster);
+            assert_eq!(masters, [Master { id: own, host: "cache".to_owned(), port: 1, slots: 0..=16383 }]);
+        }
+    }
+
+    #[test]
+    fn slots_are_those_of_redis_cluster() {
+        let keys = ["", "123456789", "foo", "{foo}.bar", "somekey", "foo{hash_tag}"];
+        assert_eq!(keys.map(|key| client_slot(key.as_bytes())), [0, 0x31c3, 12182, 12182, 11058, 2515]);
+    }
+}

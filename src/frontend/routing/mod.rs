@@ -1,0 +1,8 @@
+//! From a parsed request to the shards that execute it.
+
+pub mod cross_shard;
+pub mod masters;
+mod queues;
+pub mod request;
+pub mod route;
+pub mod scatter;

@@ -1,0 +1,356 @@
+//! Requests that are not answered yet, and replies that wait for their turn: one record each, used again and again.
+//!
+//! A record's buffer holds the request until it is answered, so that it can be sent again, and the reply from then on, until the
+//! replies before it have gone to the client. Buffers stay with their records, so that the steady path allocates nothing.
+//! Invariant: (key, serial) names one use of a record; after [`Requests::free`] it names nothing.
+
+pub mod key_set;
+
+use bytes::Bytes;
+
+use super::scatter::Scatter;
+use crate::cluster_view::routing::ShardIndex;
+use crate::frontend::backend::Backend;
+use crate::frontend::connection::outbox::COPY_BYTES_MAX;
+use crate::frontend::stats::metrics::CommandClass;
+use crate::frontend::transaction::ReplyPlan;
+use crate::net::Moment;
+use crate::planted::{self, Bug};
+use crate::protocol::command::{CommandId, CommandRow};
+use crate::protocol::internal::frame::ReadLevel;
+use crate::topology::{Selection, Slot};
+
+/// A record's buffer that grew past this is freed with its use.
+const KEPT_BYTES_MAX: usize = 1024;
+
+/// By the numbers of the commands: whether it is a write that returns stored values.
+static RETURNS_VALUES: [bool; CommandId::COUNT] = {
+    #[rustfmt::skip]
+    let names = [
+        "getdel", "getex", "getset", "lmove", "lmpop", "lpop", "rpop", "rpoplpush", "spop", "zmpop", "zpopmax", "zpopmin", "sort",
+        "xautoclaim", "xclaim", "xreadgroup", "mc.gat", "mc.gats", "mc.mgt", "mc.mgn",
+    ];
+    let (mut table, mut at) = ([false; CommandId::COUNT], 0);
+    while at < names.len() {
+        table[CommandId::named(names[at]).number()] = true;
+        at += 1;
+    }
+    table
+};
+
+/// A record's place.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RequestKey(pub u32);
+
+impl RequestKey {
+    /// No record: the end of a list.
+    pub const NONE: Self = Self(u32::MAX);
+
+    /// The record, if there is one.
+    #[inline]
+    pub const fn some(self) -> Option<Self> {
+        if self.0 == u32::MAX { None } else { Some(self) }
+    }
+}
+
+/// How far a request has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum State {
+    /// The record is not in use.
+    Free,
+    /// It waits until it can be sent to its shard.
+    Waiting,
+    /// It was put into the output of a connection to its shard.
+    Handed,
+    /// It was refused, and waits until all that was sent behind it has come back.
+    Refused,
+    /// Its parts are on their way.
+    Scattered,
+    /// The buffer holds the reply.
+    Ready,
+}
+
+/// What is done with the answer.
+#[derive(Debug)]
+pub enum Answer {
+    /// The client reads it as it is.
+    Plain,
+    /// It is a part of the request in this record.
+    Part(RequestKey),
+    /// The replies to the parts become one.
+    Scatter(Box<Scatter>),
+    /// These keys are watched from now on.
+    Watch(Vec<Box<[u8]>>),
+    /// Replies to commands of the connection are put between those of the shard.
+    Exec(Box<ReplyPlan>),
+    /// It is about scripts.
+    Script(crate::frontend::scripts::ScriptAnswer),
+    /// Its client is blocked until it comes.
+    Block,
+    /// The backend does something with it first: [`Backend::answered`].
+    Backend,
+}
+
+/// How a client is answered.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Delivery {
+    /// Whether the client wants no reply.
+    pub muted: bool,
+    /// Whether nothing more of its client is taken before the answer.
+    pub awaited: bool,
+}
+
+/// One request, or one part of one.
+#[derive(Debug)]
+pub struct Request<B: Backend> {
+    serial: u32,
+    /// How far it has come.
+    pub state: State,
+    /// What is done with the answer.
+    pub answer: Answer,
+    /// The client's place.
+    pub client: u32,
+    /// The next in the order of the client's replies.
+    pub next: RequestKey,
+    /// The shard that it is for.
+    pub shard: ShardIndex,
+    /// The slot of its first key, where it has keys.
+    pub slot: Option<Slot>,
+    /// Whether it changes data.
+    pub write: bool,
+    /// Whether the client speaks RESP3.
+    pub resp3: bool,
+    /// The client's database.
+    pub selection: Selection,
+    /// The level, for reads.
+    pub level: ReadLevel,
+    /// How its client is answered.
+    pub delivery: Delivery,
+    /// For metrics.
+    pub class: CommandClass,
+    /// What is asked.
+    pub command: CommandRow,
+    /// When it came.
+    pub born: Moment,
+    /// When it is given up.
+    pub deadline: Moment,
+    /// What it costs its client's limit of unanswered bytes.
+    pub cost_bytes: usize,
+    /// The request, then the reply.
+    pub bytes: Vec<u8>,
+    /// The same where it is large.
+    pub large: Option<Bytes>,
+    /// What the backend keeps of it.
+    pub backend: B::Request,
+}
+
+impl<B: Backend> Request<B> {
+    fn blank() -> Self {
+        Self {
+            // No id is nought.
+            serial: 1,
+            state: State::Free,
+            answer: Answer::Plain,
+            client: 0,
+            next: RequestKey::NONE,
+            shard: ShardIndex(0),
+            slot: None,
+            write: false,
+            resp3: false,
+            selection: Selection::DEFAULT,
+            level: ReadLevel::Session,
+            delivery: Delivery::default(),
+            class: CommandClass::Read,
+            command: CommandId::Get.row(),
+            born: Moment::default(),
+            deadline: Moment::default(),
+            cost_bytes: 0,
+            bytes: Vec::new(),
+            large: None,
+            backend: B::Request::default(),
+        }
+    }
+
+    /// The id of this use of the record, which is at `key`.
+    #[inline]
+    pub fn id(&self, key: RequestKey) -> u64 {
+        u64::from(self.serial) << 32 | u64::from(key.0)
+    }
+
+    /// The request's or the reply's bytes.
+    #[inline]
+    pub fn body(&self) -> &[u8] {
+        self.large.as_deref().unwrap_or(&self.bytes)
+    }
+
+    /// Whether its reply may be much larger than the request.
+    #[inline]
+    pub fn has_unbounded_reply(&self) -> bool {
+        !self.write
+            || matches!(self.answer, Answer::Script(_) | Answer::Exec(_))
+            || RETURNS_VALUES.get(self.command.id().number()) == Some(&true)
+    }
+
+    /// Gives the record its request; `large` is the same, where that is shared already.
+    #[inline]
+    pub fn fill(&mut self, bytes: &[u8], large: Option<Bytes>) {
+        if bytes.len() > COPY_BYTES_MAX {
+            self.large = Some(large.unwrap_or_else(|| Bytes::copy_from_slice(bytes)));
+        } else {
+            self.bytes.extend_from_slice(bytes);
+        }
+    }
+
+    /// The same with bytes that are nobody else's.
+    pub fn fill_with(&mut self, bytes: Vec<u8>) {
+        if bytes.len() > COPY_BYTES_MAX {
+            self.large = Some(Bytes::from(bytes));
+        } else {
+            (self.bytes, self.large) = (bytes, None);
+        }
+    }
+
+    /// What is known of its parts.
+    ///
+    /// # Panics
+    /// It is not in parts.
+    pub fn scatter_mut(&mut self) -> &mut Scatter {
+        let Answer::Scatter(scatter) = &mut self.answer else { unreachable!("it is in parts") };
+        scatter
+    }
+
+    /// Replaces the request by its reply, which waits for its turn.
+    #[inline]
+    pub fn keep_reply(&mut self, body: &[u8], large: Option<Bytes>) {
+        self.bytes.clear();
+        self.state = State::Ready;
+        self.large = large;
+        if self.large.is_none() {
+            self.bytes.extend_from_slice(body);
+        }
+    }
+}
+
+/// All records of a worker.
+#[derive(Debug)]
+pub struct Requests<B: Backend> {
+    records: Vec<Request<B>>,
+    free: Vec<u32>,
+}
+
+impl<B: Backend> Default for Requests<B> {
+    fn default() -> Self {
+        Self { records: Vec::new(), free: Vec::new() }
+    }
+}
+
+impl<B: Backend> Requests<B> {
+    /// A record in use, of a request that just came.
+    #[inline]
+    pub fn claim(&mut self, client: u32, born: Moment, deadline: Moment) -> RequestKey {
+        let key = match self.free.pop() {
+            Some(key) => key,
+            None => {
+                self.records.push(Request::blank());
+                self.records.len() as u32 - 1
+            }
+        };
+        let request = &mut self.records[key as usize];
+        request.state = State::Waiting;
+        request.client = client;
+        request.next = RequestKey::NONE;
+        request.slot = None;
+        request.write = false;
+        request.delivery = Delivery::default();
+        request.born = born;
+        request.deadline = deadline;
+        request.cost_bytes = 0;
+        RequestKey(key)
+    }
+
+    /// Ends a use.
+    #[inline]
+    pub fn free(&mut self, key: RequestKey) {
+        let request = &mut self.records[key.0 as usize];
+        debug_assert_ne!(request.state, State::Free);
+        request.state = State::Free;
+        request.serial = request.serial.wrapping_add(1);
+        request.backend = B::Request::default();
+        if !matches!(request.answer, Answer::Plain) {
+            request.answer = Answer::Plain;
+        }
+        if request.large.is_some() {
+            request.large = None;
+        }
+        if request.bytes.capacity() > KEPT_BYTES_MAX {
+            request.bytes = Vec::new();
+        } else {
+            request.bytes.clear();
+        }
+        self.free.push(key.0);
+    }
+
+    /// Lends the bytes of a request, unless they are large, to whoever carries it out; see [`Self::give_back`].
+    pub fn lend(&mut self, key: RequestKey) -> Vec<u8> {
+        std::mem::take(&mut self[key].bytes)
+    }
+
+    /// Gives them back to the use that had lent them, or the buffer to the record, if the answer came meanwhile.
+    pub fn give_back(&mut self, id: u64, mut bytes: Vec<u8>) {
+        let is_answered = self.find(id).is_none();
+        let request = &mut self.records[id as u32 as usize];
+        if request.bytes.capacity() > 0 || is_answered && bytes.capacity() > KEPT_BYTES_MAX {
+            return;
+        }
+        if is_answered {
+            bytes.clear();
+        }
+        request.bytes = bytes;
+    }
+
+    /// The id of this use, for frames.
+    pub fn id(&self, key: RequestKey) -> u64 {
+        self[key].id(key)
+    }
+
+    /// Lets the id name nothing any more, though the use goes on: an answer to what was sent under it comes too late.
+    pub fn change_id(&mut self, key: RequestKey) {
+        self[key].serial = self[key].serial.wrapping_add(1);
+    }
+
+    /// The record that an id names, if it still does.
+    #[inline]
+    pub fn find(&self, id: u64) -> Option<RequestKey> {
+        let key = id as u32;
+        let request = self.records.get(key as usize)?;
+        let is_named = u64::from(request.serial) == id >> 32 || planted::is(Bug::RepliesSwapped);
+        (request.state != State::Free && is_named).then_some(RequestKey(key))
+    }
+
+    /// How many are in use.
+    pub const fn used(&self) -> usize {
+        self.records.len() - self.free.len()
+    }
+
+    /// The records in use for which `matches` holds.
+    pub fn select(&self, matches: impl Fn(&Request<B>) -> bool) -> Vec<RequestKey> {
+        let used =
+            self.records.iter().enumerate().filter(|(_, request)| request.state != State::Free && matches(request));
+        used.map(|(key, _)| RequestKey(key as u32)).collect()
+    }
+}
+
+impl<B: Backend> std::ops::Index<RequestKey> for Requests<B> {
+    type Output = Request<B>;
+    #[inline]
+    fn index(&self, key: RequestKey) -> &Request<B> {
+        &self.records[key.0 as usize]
+    }
+}
+
+impl<B: Backend> std::ops::IndexMut<RequestKey> for Requests<B> {
+    #[inline]
+    fn index_mut(&mut self, key: RequestKey) -> &mut Request<B> {
+        &mut self.records[key.0 as usize]
+    }
+}

@@ -1,0 +1,184 @@
+//! Which keys are asked for most, from samples of requests.
+//!
+//! A worker counts the keys of its samples by Space-Saving: a new key takes the place with the lowest count. Each second the counts of all
+//! workers are taken away, and keys that came more than once are followed for ten seconds. A key's rate is the mean of its last seconds, as
+//! far back as those look alike. So it follows a jump within a second, and is steady where samples are few.
+//!
+//! A key has 8 of the 512 places to choose from. That is quicker than one table of 64, and sees keys from about 0.2% of all requests on.
+//! The table of 64 would need 1.6%, which the tenth key of a Zipf load does not have.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::protocol::reports::measures::{HotKey, KEY_CHARS_MAX, key_text};
+use crate::topology::{Database, Slot};
+
+/// One of so many requests is a sample.
+pub const SAMPLE_ONE_IN: u64 = 64;
+
+/// The places that a key may take.
+const WAYS: usize = 8;
+/// How many such sets of places there are.
+const SETS: usize = 64;
+/// For so many seconds a key's samples count.
+const SECONDS_MAX: usize = 10;
+/// A key without a sample for so many seconds is forgotten.
+const SILENT_SECONDS_MAX: usize = 3;
+/// Fewer samples tell no rate.
+const SAMPLES_MIN: u64 = 5;
+/// So many keys are followed.
+const FOLLOWED_MAX: usize = 128;
+/// So many are told.
+const TOLD_MAX: usize = 32;
+
+/// The keys of one worker's samples, since they were last taken away.
+#[derive(Debug, Default)]
+pub struct KeySamples(Mutex<Vec<Place>>);
+
+#[derive(Clone, Debug, Default)]
+struct Place {
+    hash: u64,
+    /// The samples of all keys that have had the place.
+    count: u32,
+    /// Those of the key that has it now.
+    reads: u32,
+    writes: u32,
+    database: u8,
+    slot: Option<Slot>,
+    /// As much of the key as its text needs.
+    start: Vec<u8>,
+}
+
+/// The keys that are followed.
+#[derive(Debug, Default)]
+pub struct HotKeys {
+    /// By their hashes.
+    followed: BTreeMap<u64, Followed>,
+    /// How long the last seconds really were, the newest first.
+    spans_ms: [u64; SECONDS_MAX],
+    /// Empty places, which a worker gets for its own.
+    spare: Vec<Place>,
+}
+
+#[derive(Debug)]
+struct Followed {
+    /// Without its rates.
+    key: HotKey,
+    /// Its samples of reads and of writes, the newest second first.
+    seconds: [[u32; 2]; SECONDS_MAX],
+    /// How many of these it was followed for.
+    age: usize,
+}
+
+impl KeySamples {
+    /// Counts the keys of a sample, each with whether it is written.
+    pub fn count<'a>(&self, database: Database, keys: impl Iterator<Item = (&'a [u8], bool)>) {
+        let mut places = self.places();
+        places.resize_with(SETS * WAYS, Place::default);
+        for (key, is_written) in keys {
+            let hash = xxh3_64_with_seed(key, database.byte().into());
+            let set = &mut places[hash as usize % SETS * WAYS..][..WAYS];
+            let found = set.iter().position(|place| place.hash == hash && place.count > 0);
+            let place = &mut set[found.unwrap_or_else(|| least(set))];
+            if found.is_none() {
+                (place.hash, place.reads, place.writes) = (hash, 0, 0);
+                (place.database, place.slot) = (database.number(), Some(database.slot(key)));
+                place.start.clear();
+                place.start.extend_from_slice(&key[..key.len().min(KEY_CHARS_MAX + 1)]);
+            }
+            place.count += 1;
+            *(if is_written { &mut place.writes } else { &mut place.reads }) += 1;
+        }
+    }
+
+    /// Others hold the lock only to swap the places.
+    fn places(&self) -> MutexGuard<'_, Vec<Place>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn least(set: &[Place]) -> usize {
+    (0..set.len()).min_by_key(|at| set[*at].count).unwrap_or(0)
+}
+
+impl HotKeys {
+    /// Takes the samples of the last second, which was so long. Returns the hottest keys, the hottest first.
+    pub fn look<'a>(&mut self, workers: impl Iterator<Item = &'a KeySamples>, span_ms: u64) -> Vec<HotKey> {
+        self.spans_ms.rotate_right(1);
+        self.spans_ms[0] = span_ms;
+        self.followed.values_mut().for_each(Followed::begin_second);
+        for samples in workers {
+            std::mem::swap(&mut *samples.places(), &mut self.spare);
+            for place in self.spare.iter_mut().filter(|place| place.count > 0) {
+                take(&mut self.followed, place);
+            }
+        }
+        self.followed.retain(|_, key| key.seconds[..SILENT_SECONDS_MAX].iter().any(|second| *second != [0, 0]));
+        let mut ranks: Vec<_> = self.followed.iter().map(|(hash, key)| (key.rates(&self.spans_ms), *hash)).collect();
+        ranks.sort_by_key(|(rates, _)| Reverse(rates.reads + rates.writes));
+        ranks.iter().skip(FOLLOWED_MAX).for_each(|(_, hash)| drop(self.followed.remove(hash)));
+        let known = ranks.iter().take(FOLLOWED_MAX).filter(|(rates, _)| rates.samples >= SAMPLES_MIN);
+        let told = |(rates, hash): &(Rates, u64)| HotKey {
+            reads_per_second: rates.reads,
+            writes_per_second: rates.writes,
+            ..self.followed[hash].key.clone()
+        };
+        known.take(TOLD_MAX).map(told).collect()
+    }
+
+    /// The load has ended.
+    pub fn forget(&mut self) {
+        self.followed.clear();
+    }
+}
+
+/// Empties a place. Most keys are sampled once and never again: they are not followed.
+fn take(followed: &mut BTreeMap<u64, Followed>, place: &mut Place) {
+    place.count = 0;
+    if let Some(Followed { seconds: [[reads, writes], ..], .. }) = followed.get_mut(&place.hash) {
+        (*reads, *writes) = (*reads + place.reads, *writes + place.writes);
+    } else if let Some(slot) = place.slot.filter(|_| place.reads + place.writes > 1) {
+        let (key, database) = (key_text(&place.start), place.database);
+        let key = HotKey { key, database, slot, reads_per_second: 0, writes_per_second: 0 };
+        let mut seconds = [[0; 2]; SECONDS_MAX];
+        seconds[0] = [place.reads, place.writes];
+        followed.insert(place.hash, Followed { key, seconds, age: 1 });
+    }
+}
+
+/// Requests a second, and from how many samples that is known.
+struct Rates {
+    reads: u64,
+    writes: u64,
+    samples: u64,
+}
+
+impl Followed {
+    fn begin_second(&mut self) {
+        self.seconds.rotate_right(1);
+        (self.seconds[0], self.age) = ([0, 0], self.age + 1);
+    }
+
+    fn rates(&self, spans_ms: &[u64; SECONDS_MAX]) -> Rates {
+        // The first second is left out as soon as there is another: its load may have begun late in it, or its samples were luck.
+        let usable = (self.age - 1).clamp(1, SECONDS_MAX);
+        let (mut reads, mut writes, mut all_ms) = (0, 0, 0);
+        for (second, span_ms) in self.seconds.iter().zip(spans_ms).take(usable) {
+            let [more_reads, more_writes] = second.map(u64::from);
+            if all_ms > 0 && !are_alike(more_reads + more_writes, (reads + writes) * span_ms / all_ms) {
+                break;
+            }
+            (reads, writes, all_ms) = (reads + more_reads, writes + more_writes, all_ms + span_ms);
+        }
+        let rate = |samples| samples * SAMPLE_ONE_IN * 1000 / all_ms.max(1);
+        Rates { reads: rate(reads), writes: rate(writes), samples: reads + writes }
+    }
+}
+
+/// Whether two counts of samples differ by no more than chance makes them: four standard deviations.
+const fn are_alike(one: u64, other: u64) -> bool {
+    one.abs_diff(other).saturating_pow(2) <= 16 * (one + other)
+}

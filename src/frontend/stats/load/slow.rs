@@ -1,0 +1,223 @@
+//! Requests that took long, on their way into the slow log, and what they waited for.
+//!
+//! A request may wait twice: until it is taken, which is a *hold*, and then for its answer. Each is judged by itself. Holds are in no
+//! histogram: a user above its rate must not make a shard look slow.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::frontend::commands::local::{is_secret, text};
+use crate::frontend::routing::request::{Answer, Request, RequestKey};
+use crate::frontend::scripts::{ScriptAnswer, as_named};
+use crate::frontend::stats::metrics::CommandClass;
+use crate::frontend::{Backend, Frontend, SlowRequest};
+use crate::net::Moment;
+use crate::protocol::command::CommandSpec;
+use crate::protocol::resp::request::{Args, parse_array};
+use crate::topology::ShardName;
+
+/// What stands in the slow log for a whole transaction.
+const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
+/// A request or a reply of this size takes its time.
+const LARGE_BYTES_MIN: usize = 256 * 1024;
+/// A shorter hold is part of a request's usual way, whatever counts as slow.
+const HOLD_MIN: Duration = Duration::from_millis(10);
+
+/// What a slow request waited for, as far as its proxy can tell.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum WaitedFor {
+    /// Its shard had none, or another one than it was sent to.
+    Leader,
+    /// The node that had it fell silent, or its connection broke.
+    SilentNode,
+    /// A replica refused it that had not applied enough.
+    LaggingReplica,
+    /// Its slot went to another shard.
+    MovingSlot,
+    /// The connection to its node had no room.
+    FullLink,
+    /// Its shard sent it back, having no room for it now.
+    BusyShard,
+    /// It is about several shards.
+    Locks,
+    /// It is large, or its reply is.
+    LargeValue,
+    /// It calls a script.
+    Script,
+    /// It writes, and nothing else is known.
+    Log,
+    /// It reads, and nothing else is known.
+    Node,
+    /// It may not overtake them.
+    EarlierRequests,
+    /// Its user has made as many requests as the file allows.
+    Rate,
+    /// `CLIENT PAUSE`.
+    Pause,
+    /// The owner of its slot, the users, or something else that nodes tell was not known.
+    News,
+    /// It needed no shard.
+    #[default]
+    Proxy,
+}
+
+impl WaitedFor {
+    /// The words that follow "it waited for".
+    pub const fn words(self) -> &'static str {
+        match self {
+            Self::Leader => "a leader",
+            Self::SilentNode => "a node that did not answer",
+            Self::LaggingReplica => "a replica that was behind",
+            Self::MovingSlot => "a slot that was moving",
+            Self::FullLink => "room on the connection to a node",
+            Self::BusyShard => "a shard that was too busy",
+            Self::Locks => "the locks and logs of several shards",
+            Self::LargeValue => "a large value",
+            Self::Script => "its script and its shard",
+            Self::Log => "its shard's log and disks",
+            Self::Node => "a busy node",
+            Self::EarlierRequests => "earlier requests of its client",
+            Self::Rate => "its user's rate",
+            Self::Pause => "the end of CLIENT PAUSE",
+            Self::News => "news from the nodes",
+            Self::Proxy => "the proxy itself",
+        }
+    }
+
+    /// Of a request that nothing is known to have held up.
+    pub fn by_kind<B: Backend>(request: &Request<B>, reply_bytes: usize) -> Self {
+        match request.answer {
+            _ if request.body().len().max(reply_bytes) >= LARGE_BYTES_MIN => Self::LargeValue,
+            Answer::Script(_) => Self::Script,
+            _ if request.write => Self::Log,
+            _ => Self::Node,
+        }
+    }
+}
+
+/// Requests that wait until they can be taken: one of a client at most.
+#[derive(Debug, Default)]
+pub struct Holds {
+    /// By the places of their clients.
+    held: BTreeMap<u32, Hold>,
+    /// The one that is tried again now.
+    released: Option<Hold>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Hold {
+    since: Moment,
+    waits_for: WaitedFor,
+}
+
+impl Holds {
+    /// A client has gone.
+    pub fn forget(&mut self, key: u32) {
+        self.held.remove(&key);
+    }
+}
+
+impl<B: Backend> Frontend<B> {
+    /// The next request of a client cannot be taken yet.
+    #[cold]
+    pub(in crate::frontend) fn note_hold(&mut self, key: u32) {
+        let client = &self.clients[key as usize];
+        let waits_for = match () {
+            () if self.guard.holds(key, client.id) => WaitedFor::Rate,
+            () if client.draining => WaitedFor::EarlierRequests,
+            () if self.pause.holds(self.now, || true) => WaitedFor::Pause,
+            () if client.waits_since.is_some() => WaitedFor::News,
+            () if !client.is_answered() => WaitedFor::EarlierRequests,
+            () => WaitedFor::Proxy,
+        };
+        self.sampler.holds.held.insert(key, Hold { since: self.now, waits_for });
+    }
+
+    /// Lets `take` go on with what a client has sent; it returns how many bytes it took. The first request there may be one that was held.
+    pub(in crate::frontend) fn take_held(&mut self, key: u32, take: impl FnOnce(&mut Self) -> usize) -> usize {
+        let Some(hold) = self.sampler.holds.held.remove(&key) else { return take(self) };
+        if self.slow_from.is_some_and(|slow| self.now.since(hold.since) >= slow.max(HOLD_MIN)) {
+            (self.sampler.holds.released, self.sampler.look_at) = (Some(hold), 0);
+        }
+        let taken = take(self);
+        self.sampler.holds.released = None;
+        if taken == 0 {
+            self.sampler.holds.held.entry(key).or_insert(hold).since = hold.since;
+        }
+        taken
+    }
+
+    /// Keeps a request that was taken just now, if it was held for long.
+    pub(super) fn note_if_held(&mut self, key: u32, spec: &CommandSpec, args: Args<'_>) {
+        if let Some(hold) = self.sampler.holds.released.take().filter(|_| !is_secret(spec, args)) {
+            self.keep_slow(key, args, self.now.since(hold.since), (hold.waits_for, None));
+        }
+    }
+
+    /// Keeps a request whose answer took long, and has so many bytes. Its record still holds it; `bytes` reads it out.
+    #[inline]
+    pub fn note_if_slow<'a>(
+        &'a self,
+        key: RequestKey,
+        reply_bytes: usize,
+        bytes: impl FnOnce(&'a Request<B>) -> Cow<'a, [u8]>,
+    ) {
+        let request = &self.requests[key];
+        let took = self.now.since(request.born);
+        if self.slow_from.is_some_and(|slow| took >= slow) {
+            self.note_slow(request, took, &bytes(request), reply_bytes);
+        }
+    }
+
+    #[cold]
+    fn note_slow(&self, request: &Request<B>, took: Duration, bytes: &[u8], reply_bytes: usize) {
+        // Waiting is not slowness.
+        if request.class == CommandClass::Blocking {
+            return;
+        }
+        let named;
+        let bytes = match &request.answer {
+            // The last part stands for the request: it is the one that was waited for.
+            Answer::Part(whole) if !self.lacks_one_part(*whole) => return,
+            // The requests of a transaction took their time together.
+            Answer::Exec(_) => EXEC,
+            Answer::Script(ScriptAnswer::Lookup | ScriptAnswer::Offers) => return,
+            Answer::Script(ScriptAnswer::Call(callee)) => {
+                named = as_named(request.command.id(), callee, bytes).unwrap_or_default();
+                &named
+            }
+            _ => bytes,
+        };
+        let mut spans = Vec::new();
+        if parse_array(bytes, &mut spans).is_ok() {
+            self.keep_slow(request.client, Args::new(bytes, &spans), took, B::waited_for(self, request, reply_bytes));
+        }
+    }
+
+    /// The parts of `INFO` are no request of a client's.
+    fn lacks_one_part(&self, whole: RequestKey) -> bool {
+        matches!(&self.requests[whole].answer, Answer::Scatter(scatter) if scatter.missing == 1 && !scatter.info)
+    }
+
+    /// Puts a request of a client into the slow log.
+    pub(in crate::frontend) fn keep_slow(
+        &self,
+        key: u32,
+        args: Args<'_>,
+        took: Duration,
+        (waited_for, shard): (WaitedFor, Option<ShardName>),
+    ) {
+        let client = &self.clients[key as usize];
+        let request = SlowRequest {
+            args,
+            microseconds: took.as_micros() as u64,
+            wall: self.wall(),
+            address: &text(client.address),
+            name: client.session.name(),
+            waited_for,
+            shard,
+        };
+        self.server_state.slow_log.push(request, self.server_state.parameters.slow_log_entries());
+    }
+}

@@ -1,0 +1,248 @@
+//! What a worker counts. One thread writes, any thread reads; nothing here locks on the path of a request. What is one number is a row in
+//! `rows`; here is what is counted by shard, node or reason.
+
+mod rows;
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use crate::protocol::internal::frame::RefusalReason;
+use crate::topology::{NodeName, ShardName};
+
+pub use crate::protocol::reports::measures::BUCKETS_US;
+pub use rows::{PROCESS_COUNTERS, PROCESS_GAUGES, Row, WORKER_COUNTERS, WORKER_GAUGES, WorkerStats};
+
+/// Commands as metrics group them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum CommandClass {
+    /// Reads of one shard.
+    Read,
+    /// Writes to one shard.
+    Write,
+    /// Parts of commands over several shards.
+    Multi,
+    /// Answered by the proxy itself.
+    Connection,
+    /// Commands whose clients may wait.
+    Blocking,
+}
+
+impl CommandClass {
+    /// All, in the order of their numbers.
+    pub const ALL: [Self; 5] = [Self::Read, Self::Write, Self::Multi, Self::Connection, Self::Blocking];
+
+    /// The label.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Read => "read",
+            Self::Write => "write",
+            Self::Multi => "multi",
+            Self::Connection => "connection",
+            Self::Blocking => "blocking",
+        }
+    }
+}
+
+/// How a request ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Outcome {
+    /// With a reply.
+    Ok,
+    /// With an error reply of the shard.
+    Error,
+    /// Past its deadline, surely not applied.
+    TimedOut,
+    /// A write that may or may not take effect.
+    Unknown,
+}
+
+impl Outcome {
+    /// All, in the order of their numbers.
+    pub const ALL: [Self; 4] = [Self::Ok, Self::Error, Self::TimedOut, Self::Unknown];
+
+    /// The label.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Error => "error",
+            Self::TimedOut => "timed_out",
+            Self::Unknown => "unknown",
+        }
+    }
+}
+
+/// A number that one thread writes.
+#[derive(Debug, Default)]
+pub struct Counter(AtomicU64);
+
+impl Counter {
+    /// Adds, without a locked instruction.
+    #[inline]
+    pub fn add(&self, more: u64) {
+        self.0.store(self.get().wrapping_add(more), Ordering::Relaxed);
+    }
+
+    /// Sets.
+    #[inline]
+    pub fn set(&self, value: u64) {
+        self.0.store(value, Ordering::Relaxed);
+    }
+
+    /// Reads.
+    #[inline]
+    pub fn get(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+/// A count for each of [`BUCKETS_US`], and one for what took longer.
+pub type BucketCounts = [u64; BUCKETS_US.len() + 1];
+
+/// Latencies in fixed buckets; the last bucket has no bound.
+#[derive(Debug, Default)]
+pub struct Latencies {
+    buckets: [Counter; BUCKETS_US.len() + 1],
+    sum_us: Counter,
+}
+
+impl Latencies {
+    /// Counts one.
+    pub fn record(&self, span: Duration) {
+        let us = u64::try_from(span.as_micros()).unwrap_or(u64::MAX);
+        let bucket = BUCKETS_US.iter().position(|b| us <= *b).unwrap_or(BUCKETS_US.len());
+        self.buckets[bucket].add(1);
+        self.sum_us.add(us);
+    }
+
+    /// Whether anything has taken time.
+    pub fn is_used(&self) -> bool {
+        self.sum_us.get() > 0
+    }
+
+    /// The count of each bucket, and the sum.
+    pub fn read(&self) -> (BucketCounts, u64) {
+        (std::array::from_fn(|i| self.buckets[i].get()), self.sum_us.get())
+    }
+}
+
+/// What a worker counts per shard.
+#[derive(Debug)]
+pub struct ShardStats {
+    /// The shard's label.
+    pub name: ShardName,
+    /// Requests that failed by the cluster's fault.
+    pub failed: Counter,
+    latencies: [[Latencies; Outcome::ALL.len()]; CommandClass::ALL.len()],
+}
+
+impl ShardStats {
+    /// Nothing counted yet.
+    pub fn new(name: ShardName) -> Self {
+        Self { name, failed: Counter::default(), latencies: Default::default() }
+    }
+
+    /// The latencies of one kind of request.
+    pub const fn latencies(&self, class: CommandClass, outcome: Outcome) -> &Latencies {
+        &self.latencies[class as usize][outcome as usize]
+    }
+}
+
+/// What a worker counts per node.
+#[derive(Debug)]
+pub struct NodeStats {
+    /// The node.
+    pub name: NodeName,
+    /// Connections that were lost or could not be made.
+    pub failures: Counter,
+    /// Whether requests can be sent to it.
+    pub up: Counter,
+    /// The last round trip of a heartbeat.
+    pub round_trip_us: Counter,
+    /// Requests that it has not answered.
+    pub in_flight: Counter,
+}
+
+/// Reads that a node answered for a shard.
+#[derive(Debug)]
+pub struct ReadStats {
+    /// The shard.
+    pub shard: ShardName,
+    /// The node of the replica.
+    pub node: NodeName,
+    /// How many.
+    pub reads: Counter,
+}
+
+/// What a worker counts per user.
+#[derive(Debug)]
+pub struct UserStats {
+    /// The user.
+    pub name: String,
+    /// Requests that were taken.
+    pub requests: Counter,
+}
+
+/// Refusals by their reasons, whose numbers begin with one.
+type Refusals = [Counter; RefusalReason::ALL.len() + 1];
+
+impl WorkerStats {
+    /// Requests sent again after a refusal of this kind.
+    pub const fn retries(&self, reason: RefusalReason) -> &Counter {
+        &self.retries[reason as usize]
+    }
+
+    /// Counts for one more shard from now on.
+    pub fn add_shard(&self, name: ShardName) -> Arc<ShardStats> {
+        add(&self.shards, ShardStats::new(name))
+    }
+
+    /// Counts for one more node from now on.
+    pub fn add_node(&self, name: NodeName) -> Arc<NodeStats> {
+        let (failures, up, round_trip_us, in_flight) = Default::default();
+        add(&self.nodes, NodeStats { name, failures, up, round_trip_us, in_flight })
+    }
+
+    /// Counts for a replica from now on; one that was counted for before goes on where it was.
+    pub fn add_reads(&self, shard: ShardName, node: NodeName) -> Arc<ReadStats> {
+        let known = self.reads().into_iter().find(|reads| reads.shard == shard && reads.node == node);
+        known.unwrap_or_else(|| add(&self.reads, ReadStats { shard, node, reads: Counter::default() }))
+    }
+
+    /// What is counted for a user, from now on if nothing was.
+    pub fn user(&self, name: &str) -> Arc<UserStats> {
+        let known =
+            self.users.lock().unwrap_or_else(PoisonError::into_inner).iter().find(|it| it.name == name).cloned();
+        known.unwrap_or_else(|| add(&self.users, UserStats { name: name.to_owned(), requests: Counter::default() }))
+    }
+
+    /// All users counted for.
+    pub fn users(&self) -> Vec<Arc<UserStats>> {
+        read(&self.users)
+    }
+
+    /// All shards counted for.
+    pub fn shards(&self) -> Vec<Arc<ShardStats>> {
+        read(&self.shards)
+    }
+
+    /// All nodes counted for.
+    pub fn nodes(&self) -> Vec<Arc<NodeStats>> {
+        read(&self.nodes)
+    }
+
+    /// All replicas counted for.
+    pub fn reads(&self) -> Vec<Arc<ReadStats>> {
+        read(&self.reads)
+    }
+}
+
+fn add<T>(list: &Mutex<Vec<Arc<T>>>, item: T) -> Arc<T> {
+    let item = Arc::new(item);
+    list.lock().unwrap_or_else(PoisonError::into_inner).push(item.clone());
+    item
+}
+
+fn read<T>(list: &Mutex<Vec<Arc<T>>>) -> Vec<Arc<T>> {
+    list.lock().unwrap_or_else(PoisonError::into_inner).clone()
+}

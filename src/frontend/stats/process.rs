@@ -1,0 +1,271 @@
+//! What a proxy tells about itself as a whole: the numbers of `INFO`, summed over its workers.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+
+use super::command_stats::CommandTotals;
+use super::metrics::{Counter, WorkerStats};
+use super::server_stats::ServerStats;
+use crate::cluster_view::admin::LostLines;
+use crate::cluster_view::follow::Followed;
+use crate::cluster_view::reload::FileTrouble;
+use crate::frontend::access::AccessControl;
+use crate::frontend::access::visitors::Visitors;
+use crate::frontend::protocols::beanstalk::BeanstalkPort;
+use crate::frontend::protocols::memcached::MemcachedPort;
+use crate::net::tls::Keyring;
+use crate::net::usage::{processor_seconds, resident_bytes};
+use crate::net::{Clock, Moment};
+use crate::protocol::reports::tls::TlsReport;
+
+/// One proxy, as all of its workers see it.
+#[derive(Debug)]
+pub struct Process {
+    /// What the workers count.
+    pub workers: Vec<Arc<WorkerStats>>,
+    /// What stays the same while it runs.
+    pub constant: ServerStats,
+    /// How many lines of the process's log were lost.
+    pub lost_lines: LostLines,
+    /// Its secrets and its certificate, and what it demands of connections.
+    pub keyring: Keyring,
+    /// Who came without TLS, though there is a certificate.
+    pub without_tls: Visitors,
+    /// Who may use it.
+    pub access: AccessControl,
+    /// What clients of memcached may do.
+    pub memcached: MemcachedPort,
+    /// What its clients of beanstalkd share.
+    pub beanstalk: BeanstalkPort,
+    /// The ports for those, by the names of their protocols.
+    pub other_ports: BTreeMap<String, u16>,
+    /// Whether it was told to end.
+    pub is_ending: AtomicBool,
+    clock: Clock,
+    started: Moment,
+    /// What the counters were when `CONFIG RESETSTAT` last set them back.
+    baseline: Mutex<Totals>,
+    rate: Mutex<Rate>,
+    /// What is followed where shards are groups of Redis servers.
+    followed: Mutex<Option<Followed>>,
+    /// What there is to say of the file where shards are nodes' own.
+    file_trouble: OnceLock<FileTrouble>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Totals {
+    connections: u64,
+    rejected: u64,
+    requests: u64,
+    bytes_in: u64,
+    bytes_out: u64,
+    commands: CommandTotals,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Rate {
+    at: Moment,
+    requests: u64,
+    per_second: u64,
+}
+
+impl Process {
+    /// A proxy that starts now.
+    pub fn new(workers: Vec<Arc<WorkerStats>>, constant: ServerStats, clock: Clock) -> Self {
+        let started = clock.now();
+        let (lost_lines, baseline, rate, followed, file_trouble) = Default::default();
+        let (access, keyring, without_tls) = Default::default();
+        Self {
+            workers,
+            constant,
+            lost_lines,
+            keyring,
+            without_tls,
+            access,
+            memcached: MemcachedPort::default(),
+            beanstalk: BeanstalkPort::default(),
+            other_ports: BTreeMap::new(),
+            is_ending: AtomicBool::new(false),
+            clock,
+            started,
+            baseline,
+            rate,
+            followed,
+            file_trouble,
+        }
+    }
+
+    /// The clock.
+    pub const fn clock(&self) -> &Clock {
+        &self.clock
+    }
+
+    /// Tells what file of Redis shards is followed.
+    pub fn set_followed(&self, followed: Followed) {
+        *self.followed.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = Some(followed);
+    }
+
+    /// Tells where to look for what there is to say of the file.
+    pub fn set_file_trouble(&self, trouble: FileTrouble) {
+        // There is one file, which is followed from the start on.
+        drop(self.file_trouble.set(trouble));
+    }
+
+    /// Why the file is not what the catalog accepted, if it is not.
+    pub fn file_trouble(&self) -> Option<String> {
+        self.file_trouble.get()?.reason(self.highest(|w| &w.config_version))
+    }
+
+    /// Whether the file is another one than what is accepted, or followed.
+    pub fn is_file_refused(&self) -> bool {
+        if self.file_trouble().is_some() {
+            return true;
+        }
+        let followed = self.followed.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        followed.as_ref().is_some_and(|followed| followed.trouble.is_some())
+    }
+
+    /// What operators are told of its secrets, its certificate, and who does not use that.
+    pub fn tls_report(&self, now: Moment) -> TlsReport {
+        TlsReport { without_tls: self.without_tls.recent(now), ..self.keyring.load().report() }
+    }
+
+    /// Whether somebody gets in without a password, here or as a false proxy at the nodes.
+    pub fn is_open(&self) -> bool {
+        let has_nodes = self.followed.lock().unwrap_or_else(std::sync::PoisonError::into_inner).is_none();
+        !self.access.users().needs_login || has_nodes && self.keyring.load().admits_link(None)
+    }
+
+    /// The numbers now.
+    pub fn server_stats(&self) -> ServerStats {
+        // What was counted is looked at after what is taken off: who resets it now must not make it less than that.
+        let base = self.baseline.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone();
+        let totals = self.totals();
+        let commands = totals.commands.since(&base.commands);
+        let (keyspace_hits, keyspace_misses) = commands.reads();
+        let (resident_bytes, resident_bytes_peak) = resident_bytes();
+        let (user_seconds, system_seconds) = processor_seconds();
+        ServerStats {
+            uptime: self.clock.now().since(self.started),
+            clients: self.clients(),
+            listeners: std::array::from_fn(|at| self.workers.iter().map(|w| w.listeners[at].get()).sum()),
+            requests_waiting: self.sum(|w| &w.waiting),
+            clients_held: self.sum(|w| &w.stalled),
+            clients_blocked: self.sum(|w| &w.clients_blocked),
+            connections_received: totals.connections - base.connections,
+            connections_rejected: totals.rejected - base.rejected,
+            commands_processed: totals.requests - base.requests,
+            commands_per_second: self.rate(totals.requests),
+            input_bytes: totals.bytes_in - base.bytes_in,
+            output_bytes: totals.bytes_out - base.bytes_out,
+            keyspace_hits,
+            keyspace_misses,
+            commands: commands.commands(),
+            errors: commands.errors().map(|(code, count)| (code.to_owned(), count)).collect(),
+            resident_bytes,
+            resident_bytes_peak,
+            user_seconds,
+            system_seconds,
+            pontoon: self.lines(),
+            ..self.constant.clone()
+        }
+    }
+
+    /// Counts from zero again, for `INFO`.
+    pub fn reset_statistics(&self) {
+        *self.baseline.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = self.totals();
+    }
+
+    /// Whether every worker knows a leader that it can reach for every shard.
+    pub fn is_ready(&self) -> bool {
+        self.workers.iter().all(|w| w.ready.get() == 1)
+    }
+
+    /// How many clients are connected.
+    pub fn clients(&self) -> u64 {
+        self.sum(|w| &w.connections)
+    }
+
+    fn totals(&self) -> Totals {
+        Totals {
+            connections: self.sum(|w| &w.connections_taken),
+            rejected: self.sum(|w| &w.connections_rejected),
+            requests: self.sum(|w| &w.requests),
+            bytes_in: self.sum(|w| &w.bytes_in),
+            bytes_out: self.sum(|w| &w.bytes_out),
+            commands: self.command_totals(),
+        }
+    }
+
+    /// Requests by their command, and errors by their code, of all workers.
+    pub fn command_totals(&self) -> CommandTotals {
+        CommandTotals::of(self.workers.iter().map(|worker| &worker.command_stats))
+    }
+
+    /// A counter of all workers together.
+    pub fn sum(&self, counter: impl Fn(&WorkerStats) -> &Counter) -> u64 {
+        self.workers.iter().map(|w| counter(w).get()).sum()
+    }
+
+    /// What the worker has that knows the newest.
+    pub(super) fn highest(&self, counter: impl Fn(&WorkerStats) -> &Counter) -> u64 {
+        self.workers.iter().map(|w| counter(w).get()).max().unwrap_or(0)
+    }
+
+    fn rate(&self, requests: u64) -> u64 {
+        let mut rate = self.rate.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let now = self.clock.now();
+        let span = now.since(rate.at);
+        if span >= Duration::from_secs(1) {
+            let came = requests.saturating_sub(rate.requests);
+            let per_second = (came as f64 / span.as_secs_f64()) as u64;
+            *rate = Rate { at: now, requests, per_second };
+        }
+        rate.per_second
+    }
+
+    fn lines(&self) -> Vec<(String, String)> {
+        let revision = self.highest(|w| &w.revision);
+        let mut reads: BTreeMap<(String, String), u64> = BTreeMap::new();
+        for stats in self.workers.iter().flat_map(|w| w.reads()) {
+            let key = (stats.shard.to_string(), stats.node.to_string());
+            *reads.entry(key).or_default() += stats.reads.get();
+        }
+        let followed = self.followed.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone();
+        let mut lines = match &followed {
+            Some(followed) => lines_of(followed),
+            None => vec![("catalog_revision".to_owned(), revision.to_string())],
+        };
+        lines.extend(self.file_trouble().map(|reason| ("config_refused".to_owned(), reason)));
+        lines.extend([
+            ("workers".to_owned(), self.workers.len().to_string()),
+            ("stalled_clients".to_owned(), self.sum(|w| &w.stalled).to_string()),
+        ]);
+        lines.extend(self.access.lines(self.clock.now()));
+        lines.extend(self.tls_report(self.clock.now()).info_lines());
+        lines.extend(reads.into_iter().map(|((shard, node), n)| (format!("reads_{shard}_{node}"), n.to_string())));
+        lines
+    }
+}
+
+/// What a proxy for Redis shards tells of its file.
+fn lines_of(followed: &Followed) -> Vec<(String, String)> {
+    let config = &followed.config;
+    let mut lines = vec![
+        ("shards_kind".to_owned(), "redis".to_owned()),
+        (
+            "shards_promise".to_owned(),
+            "replication_is_asynchronous:an_acknowledged_write_can_be_lost_at_failover".to_owned(),
+        ),
+        ("config_version".to_owned(), config.version.to_string()),
+    ];
+    lines.extend(config.slots().into_iter().map(|run| {
+        let name = &config.shards[run.shard].name;
+        (format!("slots_{name}"), format!("{}-{}", run.first, run.last))
+    }));
+    let told = [("config_remapped", &followed.remapped), ("config_refused", &followed.trouble)];
+    lines.extend(told.into_iter().filter_map(|(name, text)| Some((name.to_owned(), text.clone()?))));
+    lines
+}

@@ -1,0 +1,166 @@
+//! The command line of `pontoon import`.
+
+use std::ffi::OsString;
+use std::fmt;
+use std::path::PathBuf;
+
+use clap::Args;
+
+use crate::protocol::deadlines;
+use crate::topology::flag_values::{host_port, rate};
+use crate::topology::{DATABASE_NUMBERS, HostPort};
+
+const EXIT_CODES: &str = "Exit codes: 0 done, or stopped by a signal while it followed its source; 1 failed, not finished, or --compare found differences; 2 wrong command line; 3 done, but something was left out";
+
+/// `pontoon import`.
+#[derive(Clone, Debug, Args)]
+#[command(after_help = EXIT_CODES)]
+pub struct ImportArgs {
+    /// redis://HOST:PORT (rediss:// with TLS), memcached://HOST:PORT, gobeansdb://HOST:PORT, an RDB or AOF file (- is standard input), or an appendonlydir
+    #[arg(value_parser = source, required_unless_present = "release")]
+    pub source: Option<SourceAddress>,
+    /// A proxy of the cluster
+    #[arg(long, env = "PONTOON_TO", value_name = "HOST:PORT", value_parser = proxy)]
+    pub to: HostPort,
+    /// Only keys that match this pattern
+    #[arg(long = "match", value_name = "GLOB")]
+    pub pattern: Option<OsString>,
+    /// Of a memcached or a GoBeansDB only the keys in this file, one a line. Needed where the source cannot list its keys
+    #[arg(long, value_name = "FILE", conflicts_with = "release")]
+    pub keys: Option<PathBuf>,
+    /// Only this database
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(..i64::from(DATABASE_NUMBERS)))]
+    pub db: Option<u32>,
+    /// Into databases that are in use: only the keys that they lack, as the source has them now
+    #[arg(long, conflicts_with = "switch")]
+    pub merge: bool,
+    /// Read a Redis by SCAN and DUMP, not as its replica. Writes that come meanwhile may be missed
+    #[arg(long, conflicts_with = "switch")]
+    pub scan: bool,
+    /// Write nothing: compare the source with the cluster, all keys or N of them. With --switch: how many it compares [default there: 1000]
+    #[arg(long, value_name = "N", num_args = 0..=1, value_parser = clap::value_parser!(u64).range(1..))]
+    pub compare: Option<Option<u64>>,
+    /// Once the cluster has caught up: let the Redis refuse writes, take the last ones, compare, and end the import
+    #[arg(long)]
+    pub switch: bool,
+    /// Switch although something was left out
+    #[arg(long, requires = "switch")]
+    pub allow_left_out: bool,
+    /// Give an import up: let keys expire again in all databases, or in that of --db
+    #[arg(long, conflicts_with_all = ["source", "merge", "scan", "compare", "switch", "pattern"])]
+    pub release: bool,
+    /// Bytes per second, like 16mb, that are written into the cluster at most
+    #[arg(long, env = "PONTOON_BYTES_PER_SECOND", value_name = "BYTES", value_parser = rate)]
+    pub bytes_per_second: Option<u64>,
+    /// Where the import keeps how far it is, what it has received, and what it left out
+    #[arg(long, env = "PONTOON_STATE", value_name = "DIR", default_value = "./pontoon-import")]
+    pub state: PathBuf,
+    /// How long writes may still be on their way after a crash or a lost connection, in milliseconds. More than the proxy's --deadline-ms
+    #[arg(long, env = "PONTOON_SETTLE_MS", default_value_t = deadlines::LONGEST.as_millis() as u64)]
+    pub settle_ms: u64,
+    /// Print progress and the result as JSON, a line each
+    #[arg(long)]
+    pub json: bool,
+    #[command(flatten)]
+    pub logins: LoginFlags,
+}
+
+/// How to get in on both sides.
+#[derive(Clone, Debug, Args)]
+#[command(next_help_heading = "Users and TLS")]
+pub struct LoginFlags {
+    /// Who logs in at the proxy, when that is not the default user
+    #[arg(long, env = "PONTOON_TO_USER", value_name = "NAME", requires = "to_password_file")]
+    pub to_user: Option<String>,
+    /// The file with the password for the proxy
+    #[arg(long, env = "PONTOON_TO_PASSWORD_FILE", value_name = "FILE")]
+    pub to_password_file: Option<PathBuf>,
+    /// Use TLS with the proxy: ca.crt of this directory checks it, and tls.crt and tls.key are shown if they are there
+    #[arg(long, env = "PONTOON_TO_TLS", value_name = "DIR")]
+    pub to_tls: Option<PathBuf>,
+    /// Who logs in at a Redis, when that is not the default user
+    #[arg(long, env = "PONTOON_SOURCE_USER", value_name = "NAME", requires = "source_password_file")]
+    pub source_user: Option<String>,
+    /// The file with the password for the Redis
+    #[arg(long, env = "PONTOON_SOURCE_PASSWORD_FILE", value_name = "FILE")]
+    pub source_password_file: Option<PathBuf>,
+    /// Use TLS with the Redis, by the same files. Without it rediss:// trusts the system's authorities
+    #[arg(long, env = "PONTOON_SOURCE_TLS", value_name = "DIR")]
+    pub source_tls: Option<PathBuf>,
+}
+
+/// Where the data comes from.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SourceAddress {
+    /// A Redis or Valkey, or any instance of a Redis Cluster.
+    Redis {
+        address: HostPort,
+        is_tls: bool,
+    },
+    Memcached(HostPort),
+    GoBeansDb(HostPort),
+    /// A file, or a directory of them.
+    Path(PathBuf),
+}
+
+impl fmt::Display for SourceAddress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Redis { address, is_tls: false } => write!(f, "redis://{address}"),
+            Self::Redis { address, is_tls: true } => write!(f, "rediss://{address}"),
+            Self::Memcached(address) => write!(f, "memcached://{address}"),
+            Self::GoBeansDb(address) => write!(f, "gobeansdb://{address}"),
+            Self::Path(path) => path.display().fmt(f),
+        }
+    }
+}
+
+fn source(text: &str) -> Result<SourceAddress, String> {
+    let Some((scheme, rest)) = text.split_once("://") else { return Ok(SourceAddress::Path(text.into())) };
+    match scheme {
+        "redis" | "valkey" => Ok(SourceAddress::Redis { address: server(rest, 6379)?, is_tls: false }),
+        "rediss" | "valkeys" => Ok(SourceAddress::Redis { address: server(rest, 6379)?, is_tls: true }),
+        "memcached" => server(rest, 11211).map(SourceAddress::Memcached),
+        "gobeansdb" => server(rest, 7900).map(SourceAddress::GoBeansDb),
+        _ => Err("a source begins with redis://, rediss://, memcached:// or gobeansdb://, or is a path".to_owned()),
+    }
+}
+
+fn proxy(text: &str) -> Result<HostPort, String> {
+    server(text.strip_prefix("redis://").unwrap_or(text), 6379)
+}
+
+fn server(text: &str, usual_port: u16) -> Result<HostPort, String> {
+    let text = text.strip_suffix('/').unwrap_or(text);
+    if text.contains('@') {
+        return Err("users and passwords have flags of their own: a password here would show in `ps`".to_owned());
+    }
+    if text.contains('/') {
+        return Err("an address has no path; --db chooses a database".to_owned());
+    }
+    if text.contains(':') && !text.ends_with(']') {
+        host_port(text)
+    } else {
+        host_port(&format!("{text}:{usual_port}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sources_are_read_or_refused() {
+        for (text, meant) in [
+            ("redis://a", "redis://a:6379"),
+            ("valkeys://[::1]/", "rediss://[::1]:6379"),
+            ("memcached://a:1", "memcached://a:1"),
+            ("backup/dump.rdb", "backup/dump.rdb"),
+        ] {
+            assert_eq!(source(text).unwrap().to_string(), meant);
+        }
+        for text in ["redis://:secret@a", "redis://a:1/2", "http://a", "redis://"] {
+            assert!(source(text).is_err(), "{text}");
+        }
+    }
+}

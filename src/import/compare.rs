@@ -1,0 +1,298 @@
+//! `--compare`: the keys of a source against those of the cluster, by decoded content and expiry.
+//!
+//! The source may be in use, and the cluster a little behind it. So what differs is looked at again. A key that the source has changed
+//! each time is counted as *changing*, not as different. A key whose time has passed counts as absent on both sides.
+
+use std::collections::{BTreeMap, HashSet};
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use serde::Serialize;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::account::key_text;
+use super::args::SourceAddress;
+use super::connection::{RespConnection, RespValue, ServerSays};
+use super::job::ImportJob;
+use super::lock;
+use super::meter::ImportPhase;
+use super::redis::scan::{DumpReader, scan_page};
+use super::source::{KeySink, KeySource, SecondLook, SourceKey};
+use crate::keyspace::rdb::ValueContents;
+use crate::keyspace::rdb::file::translate;
+
+const BATCH_KEYS: usize = 256;
+const BATCH_BYTES: usize = 8 << 20;
+/// Expiries that are less apart are the same: some sources tell durations, or seconds.
+const EXPIRY_SLACK_MS: u64 = 2000;
+/// Before each further look, so that the cluster catches up.
+const LOOK_PAUSE: Duration = Duration::from_secs(1);
+const FURTHER_LOOKS: usize = 2;
+/// More keys than these are not looked at again: something else is wrong then.
+const SUSPECTS_MAX: usize = 100_000;
+const NAMED_MAX: usize = 20;
+
+/// What a comparison has found.
+#[derive(Debug, Default, Serialize)]
+pub struct ImportComparison {
+    /// Whether all keys were compared, and the cluster searched for others.
+    is_whole: bool,
+    /// By type, the keys that were compared: in the source, and in the cluster.
+    types: BTreeMap<&'static str, [u64; 2]>,
+    pub different: u64,
+    changing: u64,
+    /// The first differences.
+    examples: Vec<String>,
+}
+
+/// What counts of a key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Summary {
+    type_name: &'static str,
+    digest: u128,
+    flags: u32,
+    expire_at_ms: Option<u64>,
+}
+
+/// A key that has differed, and what the source had.
+struct Suspect {
+    database: u32,
+    name: Vec<u8>,
+    theirs: Option<Summary>,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("enough keys were compared")]
+struct Enough;
+
+struct Comparer<'a> {
+    job: &'a ImportJob,
+    connection: Option<RespConnection>,
+    keys_max: Option<u64>,
+    /// Hashes of the source's keys.
+    seen: HashSet<u64>,
+    /// Keys of one database.
+    batch: Vec<SourceKey>,
+    batch_bytes: usize,
+    suspects: Vec<Suspect>,
+    found: ImportComparison,
+}
+
+/// Compares all keys, or the first so many.
+pub fn run(job: &ImportJob, source: &mut dyn KeySource, keys_max: Option<u64>) -> Result<ImportComparison> {
+    job.meter.enter(0, ImportPhase::Comparing);
+    let (seen, batch, suspects, found) = Default::default();
+    let mut comparer = Comparer { job, connection: None, keys_max, seen, batch, batch_bytes: 0, suspects, found };
+    match source.read(None, &mut comparer) {
+        Ok(()) => comparer.found.is_whole = true,
+        Err(error) if error.is::<Enough>() => {}
+        Err(error) => return Err(error),
+    }
+    comparer.compare_batch()?;
+    if comparer.found.is_whole && !job.args.merge {
+        comparer.find_others()?;
+    }
+    for look in 1..=FURTHER_LOOKS {
+        if !comparer.suspects.is_empty() {
+            job.pause(LOOK_PAUSE)?;
+            comparer.look_again(source, look == FURTHER_LOOKS)?;
+        }
+    }
+    Ok(comparer.found)
+}
+
+impl Comparer<'_> {
+    fn ours(&mut self, database: u32, names: &[Vec<u8>]) -> Result<Vec<Option<SourceKey>>> {
+        let reader = DumpReader { knows_dates: true, clock: &self.job.clock };
+        let has_flags = matches!(self.job.args.source, Some(SourceAddress::Memcached(_) | SourceAddress::GoBeansDb(_)));
+        self.job.persist(&self.job.target, &mut self.connection, |connection| {
+            let mut keys = reader.read(connection, database, names)?;
+            if has_flags {
+                keys.iter().flatten().for_each(|key| connection.push(&[b"MC.FLAGS", &key.name[..]]));
+                for key in keys.iter_mut().flatten() {
+                    key.flags = match connection.reply()? {
+                        RespValue::Error(error) if !error.starts_with("WRONGTYPE") => bail!(ServerSays(error)),
+                        reply => reply.into_integer().ok().and_then(|flags| u32::try_from(flags).ok()),
+                    };
+                }
+            }
+            Ok(keys)
+        })
+    }
+
+    fn compare_batch(&mut self) -> Result<()> {
+        let (batch, _) = (std::mem::take(&mut self.batch), std::mem::take(&mut self.batch_bytes));
+        let Some(database) = batch.first().map(|key| key.database) else { return Ok(()) };
+        let names: Vec<Vec<u8>> = batch.iter().map(|key| key.name.clone()).collect();
+        for (ours, theirs) in self.ours(database, &names)?.into_iter().zip(batch) {
+            let (ours, summary) = (ours.as_ref().map(summarize), Some(summarize(&theirs)));
+            self.judge(Suspect { database, name: theirs.name, theirs: summary }, ours);
+        }
+        self.job.meter.keys.fetch_add(names.len() as u64, Relaxed);
+        Ok(())
+    }
+
+    /// Looks for keys that only the cluster has, in the databases that the source has keys in.
+    fn find_others(&mut self) -> Result<()> {
+        let job = self.job;
+        for database in job.databases() {
+            if !self.seen.contains(&hash_of_database(database)) && !job.claimed().contains(&database) {
+                continue;
+            }
+            let mut cursor = Some("0".to_owned());
+            while let Some(from) = cursor {
+                job.check()?;
+                let mut names;
+                (cursor, names) =
+                    job.persist(&job.target, &mut self.connection, |it| scan_page(it, database, &from))?;
+                names.retain(|name| job.wants(database, name) && !self.seen.contains(&hash_of(database, name)));
+                for key in self.ours(database, &names)?.into_iter().flatten() {
+                    let ours = summarize(&key);
+                    self.judge(Suspect { database, name: key.name, theirs: None }, Some(ours));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn judge(&mut self, key: Suspect, ours: Option<Summary>) {
+        if ours.is_none() && lock(&self.job.account).has_key(key.database, &key.name) {
+            return;
+        }
+        match difference(key.theirs, ours, self.job.clock.wall().get()) {
+            Some(_) if self.suspects.len() < SUSPECTS_MAX => self.suspects.push(key),
+            difference => self.count(&key, ours, difference),
+        }
+    }
+
+    fn look_again(&mut self, source: &mut dyn KeySource, is_last: bool) -> Result<()> {
+        for mut key in std::mem::take(&mut self.suspects) {
+            self.job.check()?;
+            let ours =
+                self.ours(key.database, std::slice::from_ref(&key.name))?.pop().flatten().as_ref().map(summarize);
+            let before = key.theirs;
+            key.theirs = match source.look_again(key.database, &key.name)? {
+                SecondLook::Unchanged => before,
+                SecondLook::Absent => None,
+                SecondLook::Found(found) => Some(summarize(&found)),
+            };
+            let now_ms = self.job.clock.wall().get();
+            match difference(key.theirs, ours, now_ms) {
+                Some(_) if !is_last => self.suspects.push(key),
+                Some(_) if difference(before, key.theirs, now_ms).is_some() => self.found.changing += 1,
+                difference => self.count(&key, ours, difference),
+            }
+        }
+        Ok(())
+    }
+
+    fn count(&mut self, key: &Suspect, ours: Option<Summary>, difference: Option<&str>) {
+        for (side, summary) in [key.theirs, ours].into_iter().enumerate() {
+            if let Some(summary) = summary.filter(|_| difference.is_some() || key.theirs.and(ours).is_some()) {
+                self.found.types.entry(summary.type_name).or_default()[side] += 1;
+            }
+        }
+        let Some(difference) = difference else { return };
+        self.found.different += 1;
+        if self.found.examples.len() < NAMED_MAX {
+            self.found
+                .examples
+                .push(format!("{} {difference}", key_text(key.database, &key.name.escape_ascii().to_string())));
+        }
+    }
+}
+
+impl KeySink for Comparer<'_> {
+    fn key(&mut self, key: SourceKey) -> Result<()> {
+        self.job.check()?;
+        if !self.job.wants(key.database, &key.name) {
+            return Ok(());
+        }
+        if !self.job.databases().any(|database| database == key.database) {
+            return self.left_out(key.database, Some(&key.name), super::writer::NO_SUCH_DATABASE);
+        }
+        if self.keys_max == Some(0) {
+            bail!(Enough);
+        }
+        if !self.seen.insert(hash_of(key.database, &key.name)) {
+            return Ok(());
+        }
+        self.seen.insert(hash_of_database(key.database));
+        self.keys_max = self.keys_max.map(|left| left - 1);
+        let is_full = self.batch.len() >= BATCH_KEYS || self.batch_bytes >= BATCH_BYTES;
+        if is_full || self.batch.first().is_some_and(|first| first.database != key.database) {
+            self.compare_batch()?;
+        }
+        self.batch_bytes += key.payload.len();
+        self.batch.push(key);
+        Ok(())
+    }
+
+    fn library(&mut self, _: &[u8]) -> Result<()> {
+        Ok(())
+    }
+
+    fn left_out(&mut self, database: u32, name: Option<&[u8]>, reason: &str) -> Result<()> {
+        self.job.leave_out(database, name, reason)
+    }
+
+    fn progress(&mut self, done: u64, total: u64) {
+        self.job.meter.update(0, |part| (part.done, part.total) = (done, total));
+    }
+}
+
+impl ImportComparison {
+    pub fn lines(&self) -> Vec<String> {
+        let mut rows = vec![["TYPE", "SOURCE", "CLUSTER"].map(str::to_owned).to_vec()];
+        let row =
+            |(name, [theirs, ours]): (&&str, &[u64; 2])| vec![name.to_string(), theirs.to_string(), ours.to_string()];
+        rows.extend(self.types.iter().map(row));
+        let mut lines = crate::protocol::prose::rows_aligned(&rows);
+        lines.extend(self.examples.iter().cloned());
+        lines.extend((self.changing > 0).then(|| format!("{} keys change too often to be compared", self.changing)));
+        let keys: u64 = self.types.values().map(|[theirs, _]| theirs).sum();
+        lines.push(match (self.different, self.is_whole) {
+            (0, true) => format!("all {keys} keys are equal"),
+            (0, false) => format!("the {keys} keys that were compared are equal"),
+            (different, _) => format!("{different} keys differ"),
+        });
+        lines
+    }
+}
+
+fn summarize(key: &SourceKey) -> Summary {
+    let (type_name, digest) =
+        match translate(&key.payload).ok().and_then(|payload| ValueContents::of_payload(&payload).ok()) {
+            Some(contents) => (contents.type_name(), contents.digest()),
+            None => ("other", xxhash_rust::xxh3::xxh3_128(&key.payload)),
+        };
+    Summary { type_name, digest, flags: key.flags.unwrap_or(0), expire_at_ms: key.expire_at_ms }
+}
+
+/// What is wrong with a key of the cluster, if anything is.
+fn difference(theirs: Option<Summary>, ours: Option<Summary>, now_ms: u64) -> Option<&'static str> {
+    let is_ending = |key: Summary| key.expire_at_ms.is_some_and(|at| at <= now_ms + EXPIRY_SLACK_MS);
+    match (theirs, ours) {
+        _ if theirs.is_none_or(is_ending) && ours.is_none_or(is_ending) && theirs.and(ours).is_none() => None,
+        (Some(theirs), Some(ours)) if theirs.type_name != ours.type_name => Some("has another type"),
+        (Some(theirs), Some(ours)) if theirs.digest != ours.digest => Some("has another value"),
+        (Some(theirs), Some(ours)) if theirs.flags != ours.flags => Some("has other flags"),
+        (Some(theirs), Some(ours)) => match (theirs.expire_at_ms, ours.expire_at_ms) {
+            (None, None) => None,
+            (Some(theirs), Some(ours)) if theirs.abs_diff(ours) <= EXPIRY_SLACK_MS => None,
+            _ => Some("has another expiry"),
+        },
+        (Some(_), None) => Some("is missing"),
+        (None, _) => Some("is not in the source"),
+    }
+}
+
+fn hash_of(database: u32, name: &[u8]) -> u64 {
+    xxh3_64_with_seed(name, u64::from(database))
+}
+
+/// What says among the hashes of keys that a database has any.
+fn hash_of_database(database: u32) -> u64 {
+    u64::from(database)
+}

@@ -1,0 +1,215 @@
+//! Files of a Redis as a source: an RDB, an AOF with or without an RDB before its commands, or a directory of them with a manifest.
+//!
+//! They are read twice. The first time only checks them, so a damaged file changes nothing. The second time hands over keys, never commands:
+//! those are [executed here](AofReplay), on the keys that they name. All other keys of an RDB pass through without being held.
+
+mod aof;
+mod compressed;
+mod manifest;
+pub mod stored;
+pub mod text;
+
+use std::collections::HashSet;
+use std::io::{BufRead, Read};
+use std::path::Path;
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::job::ImportJob;
+use super::meter::ImportPhase;
+use super::source::{KeySink, KeySource, SourceKey};
+use crate::keyspace::rdb::file::{RdbItem, RdbKey, RdbReader, begins_as_rdb};
+use crate::keyspace::{AofReplay, ReplayedKey};
+use crate::protocol::resp::request::Args;
+use aof::{TornEnd, read_commands};
+use compressed::FileContent;
+use stored::{StoredFile, StoredTally};
+
+/// What `redis-cli --rdb -` leaves behind an RDB: the mark by which a master ends it.
+const END_MARK_BYTES: usize = 40;
+/// Progress is told once in so many things.
+const PROGRESS_EVERY: u64 = 256;
+
+/// Files that were found to be sound.
+pub struct RedisFiles<'a> {
+    job: &'a ImportJob,
+    files: Vec<StoredFile>,
+    hash: u128,
+    /// Hashes of the names that commands have; none: they may use any key.
+    named: Option<HashSet<u64>>,
+    has_commands: bool,
+}
+
+/// One thing in a file.
+enum Found<'a> {
+    Item(RdbItem),
+    Command(u32, Args<'a>),
+    /// With a sentence about it.
+    TornEnd(String),
+}
+
+impl<'a> RedisFiles<'a> {
+    /// Opens the files, and reads them to their ends.
+    pub fn check(job: &'a ImportJob, path: &Path) -> Result<Self> {
+        let files = open(job, path)?;
+        let (mut named, mut has_commands) = (Some(HashSet::new()), false);
+        let (tally, total) = (StoredTally::default(), files.iter().map(|file| file.bytes).sum());
+        job.meter.enter(0, ImportPhase::Checking);
+        let mut count = 0;
+        walk(job, &files, &tally, &mut |found| {
+            count += 1;
+            if count % PROGRESS_EVERY == 0 {
+                job.meter.update(0, |part| (part.done, part.total) = (tally.bytes(), total));
+            }
+            let is_told = match (found, &mut named) {
+                (Found::Command(_, args), Some(named)) => {
+                    has_commands = true;
+                    AofReplay::names_in(args, |name| _ = named.insert(xxh3_64(name)))
+                }
+                _ => true,
+            };
+            named.take_if(|_| !is_told);
+            Ok(())
+        })?;
+        Ok(Self { job, files, hash: tally.hash(), named, has_commands })
+    }
+
+    /// Whether a key has to wait for the commands.
+    fn is_named(&self, name: &[u8]) -> bool {
+        self.named.as_ref().is_none_or(|named| !named.is_empty() && named.contains(&xxh3_64(name)))
+    }
+}
+
+impl KeySource for RedisFiles<'_> {
+    fn read(&mut self, _: Option<&str>, to: &mut dyn KeySink) -> Result<()> {
+        let (now, tally) = (self.job.clock.wall(), StoredTally::default());
+        let (mut replay, mut expired, mut count) = (AofReplay::new(now), 0_u64, 0);
+        let mut hand_over = |to: &mut dyn KeySink, RdbKey { database, name, expire_at_ms, payload }| {
+            expired += u64::from(expire_at_ms.is_some_and(|at| at <= now.get()) && self.job.wants(database, &name));
+            to.key(SourceKey { database, name, expire_at_ms, payload, flags: None })
+        };
+        let bytes: u64 = self.files.iter().map(|file| file.bytes).sum();
+        // A key that waits is taken to be as much work as a hundred bytes that are read.
+        let work = |keys: u64| keys * 100;
+        walk(self.job, &self.files, &tally, &mut |found| {
+            count += 1;
+            if count % PROGRESS_EVERY == 0 {
+                to.progress(tally.bytes(), bytes + work(replay.key_count()));
+            }
+            match found {
+                Found::Command(database, args) => replay.execute(database, args)?,
+                Found::Item(RdbItem::Key(key)) if self.is_named(&key.name) => replay.load(&key)?,
+                Found::Item(RdbItem::Key(key)) => hand_over(to, key)?,
+                Found::Item(RdbItem::Untaken { database, name, reason }) if self.is_named(&name) => {
+                    replay.spoil(database, &name, &reason.to_string())?;
+                }
+                Found::Item(RdbItem::Untaken { database, name, reason }) => {
+                    to.left_out(database, Some(&name), &reason.to_string())?;
+                }
+                Found::Item(RdbItem::Library(code)) if self.has_commands => replay.load_library(&code),
+                Found::Item(RdbItem::Library(code)) => to.library(&code)?,
+                Found::Item(RdbItem::Aux { name, value }) if name == b"lua" => replay.load_script(&value),
+                Found::Item(RdbItem::Aux { .. }) => {}
+                Found::Item(RdbItem::Note(note)) | Found::TornEnd(note) => to.left_out(0, None, &note)?,
+            }
+            Ok(())
+        })?;
+        ensure!(tally.hash() == self.hash, "{} was changed while it was read", self.files[0].name);
+        let total = bytes + work(replay.key_count());
+        for (done, key) in (1..).zip(replay.keys()) {
+            match key {
+                ReplayedKey::Whole(key) => hand_over(to, key)?,
+                ReplayedKey::Spoiled(database, name, reason) => to.left_out(database, Some(name), &reason)?,
+            }
+            to.progress(bytes + work(done), total);
+        }
+        replay.libraries().iter().try_for_each(|code| to.library(code))?;
+        replay.notes().try_for_each(|note| to.left_out(0, None, note))?;
+        if expired > 0 {
+            tracing::warn!("the time of {expired} keys has passed since they were saved: they do not stay");
+        }
+        Ok(())
+    }
+
+    fn identity(&self) -> Option<String> {
+        Some(format!("{:032x}", self.hash))
+    }
+}
+
+/// The files that a path means, in their order.
+fn open(job: &ImportJob, path: &Path) -> Result<Vec<StoredFile>> {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    if !path.is_dir() && !name.ends_with(".manifest") {
+        let file = StoredFile::open(job, path)?;
+        ensure!(!file.read(&StoredTally::default())?.head.is_empty(), "{} is empty", file.name);
+        if [".base.rdb", ".base.aof", ".incr.aof"].iter().any(|part| name.contains(part)) {
+            tracing::warn!("{} is one part of an AOF: its directory has the whole", file.name);
+        }
+        return Ok(vec![file]);
+    }
+    let path = if path.is_dir() { manifest::find(path)? } else { path.to_owned() };
+    let (manifest, tally) = (StoredFile::open(job, &path)?, StoredTally::default());
+    let names = manifest::parse(manifest.read(&tally)?.content).with_context(|| manifest.name.clone())?;
+    names.iter().map(|name| StoredFile::open(job, &path.with_file_name(name))).collect()
+}
+
+/// Hands over all that the files have.
+fn walk(
+    job: &ImportJob,
+    files: &[StoredFile],
+    tally: &StoredTally,
+    each: &mut dyn FnMut(Found<'_>) -> Result<()>,
+) -> Result<()> {
+    for (at, file) in files.iter().enumerate() {
+        let unpacked = file.read(tally)?;
+        let name = unpacked.packer.map_or(file.name.clone(), |packer| format!("{}, unpacked from {packer}", file.name));
+        // The errors of who takes the things are not the file's.
+        let mut is_theirs = false;
+        let torn = walk_one(unpacked, at == 0, &mut |found| {
+            job.check().and_then(|()| each(found)).inspect_err(|_| is_theirs = true)
+        });
+        let torn = if is_theirs { torn? } else { torn.with_context(|| name.clone())? };
+        let Some(TornEnd { at: byte, bytes, is_transaction }) = torn else { continue };
+        let what = if is_transaction { "a transaction without its EXEC" } else { "no whole command" };
+        let told = format!("{name}: its last {bytes} bytes, from byte {byte} on, are {what}");
+        ensure!(at + 1 == files.len(), "{told}, and another file follows it");
+        each(Found::TornEnd(told))?;
+    }
+    Ok(())
+}
+
+fn walk_one(
+    FileContent { head, mut content, .. }: FileContent<'_>,
+    is_first: bool,
+    each: &mut dyn FnMut(Found<'_>) -> Result<()>,
+) -> Result<Option<TornEnd>> {
+    let mut at = 0;
+    if begins_as_rdb(&head) {
+        ensure!(is_first, "it has an RDB, and is not the base");
+        let mut reader = RdbReader::new(&mut content);
+        reader.by_ref().try_for_each(|item| each(Found::Item(item?)))?;
+        at = reader.bytes_read();
+    }
+    let mut next = Vec::new();
+    let failed = |error| anyhow!("{error}, behind byte {at}");
+    content.by_ref().take(END_MARK_BYTES as u64).read_to_end(&mut next).map_err(failed)?;
+    let is_mark = at > 0 && next.len() == END_MARK_BYTES && next.iter().all(u8::is_ascii_hexdigit);
+    match next.first() {
+        _ if is_mark && content.fill_buf().map_err(failed)?.is_empty() => Ok(None),
+        Some(b'*' | b'#') | None => commands(&next, content, at, each),
+        // Zeros are a torn end, but a file of nothing else is no use.
+        Some(0) if at > 0 || !is_first => commands(&next, content, at, each),
+        Some(_) if at > 0 => bail!("what follows the RDB, at byte {at}, is no command: \"{}\"", next.escape_ascii()),
+        Some(_) => bail!("it is neither an RDB nor an AOF: it begins with \"{}\"", next.escape_ascii()),
+    }
+}
+
+fn commands(
+    first: &[u8],
+    rest: impl BufRead,
+    at: u64,
+    each: &mut dyn FnMut(Found<'_>) -> Result<()>,
+) -> Result<Option<TornEnd>> {
+    read_commands(first.chain(rest), at, |database, args| each(Found::Command(database, args)))
+}

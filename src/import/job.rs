@@ -1,0 +1,342 @@
+//! What all threads of one import share: the flags, the cluster, the databases that it has claimed, the meter and the account.
+//!
+//! A database is *claimed* before the first write to it: it was empty, and its expiry is held until the import ends (docs/import.md). So all
+//! that it has is the import's, which may empty it and begin anew. `--merge` claims nothing.
+
+use std::collections::BTreeSet;
+use std::os::unix::ffi::OsStrExt;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use serde::{Deserialize, Serialize};
+
+use super::account::{ACCOUNT_FILE, LeftOutAccount};
+use super::args::ImportArgs;
+use super::connection::{Endpoint, RespConnection, RespValue, ServerSays, is_refusal};
+use super::lock;
+use super::meter::ImportMeter;
+use super::state::StateDirectory;
+use crate::net::{Clock, Entropy, Moment};
+use crate::protocol::glob;
+use crate::topology::DATABASE_NUMBERS;
+
+const RECORD_FILE: &str = "import.json";
+/// How the names of all other files of an import begin.
+const FILES: [&str; 4] = [ACCOUNT_FILE, "copy.", "source-", "switch."];
+/// Between two attempts at something that failed.
+pub const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// A thread that waits looks so often whether it is to stop.
+pub const LOOK_INTERVAL: Duration = Duration::from_millis(10);
+/// So far a rate limit lets writers fall behind and make up for it.
+const BURST: Duration = Duration::from_millis(50);
+
+/// The error by which a thread ends that was told to.
+#[derive(Debug, thiserror::Error)]
+#[error("stopped")]
+pub struct StopAsked;
+
+/// See the module.
+pub struct ImportJob {
+    pub args: ImportArgs,
+    pub target: Endpoint,
+    pub clock: Clock,
+    pub meter: ImportMeter,
+    pub account: Mutex<LeftOutAccount>,
+    /// None: nothing is written.
+    state: Option<StateDirectory>,
+    record: Mutex<JobRecord>,
+    /// A bit for each database in the record, to be read without its lock.
+    claimed: AtomicU32,
+    /// By a signal, for good.
+    is_stopping: AtomicBool,
+    /// By the import itself, which may go on in another way.
+    is_halted: AtomicBool,
+    /// Whether an earlier run may have written keys.
+    is_resumed: AtomicBool,
+    /// When the bytes that were sent so far are paid for.
+    paid_at: Mutex<Moment>,
+}
+
+/// How far the import of a directory is when a run begins.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum ImportStage {
+    /// Something is to be read.
+    Open,
+    /// All has arrived, and the holds are still to be ended.
+    Ending,
+    Ended,
+}
+
+/// What says which import a directory belongs to, and how far it is as a whole.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct JobRecord {
+    /// The source and the flags that choose keys.
+    what: String,
+    /// What the cluster knows the directory's imports by. Not zero.
+    number: u32,
+    claimed: BTreeSet<u32>,
+    /// All has arrived, and the holds are ended or about to be.
+    is_complete: bool,
+    /// Whether it has ended by `--switch`.
+    is_switched: bool,
+}
+
+impl ImportJob {
+    pub fn new(args: ImportArgs, writes: bool) -> Result<Self> {
+        let logins = &args.logins;
+        let (password, tls) = (logins.to_password_file.as_deref(), logins.to_tls.as_deref());
+        let target = Endpoint::new(args.to.to_string(), logins.to_user.as_deref(), password, tls, false)?;
+        target.connect()?.ask(&["PING"]).with_context(|| format!("{} does not serve", args.to))?;
+        let (state, clock) = (writes.then(|| StateDirectory::open(&args.state)).transpose()?, Clock::system());
+        Ok(Self {
+            args,
+            target,
+            paid_at: Mutex::new(clock.now()),
+            clock,
+            meter: ImportMeter::default(),
+            account: Mutex::default(),
+            state,
+            record: Mutex::default(),
+            claimed: AtomicU32::new(0),
+            is_stopping: AtomicBool::new(false),
+            is_halted: AtomicBool::new(false),
+            is_resumed: AtomicBool::new(false),
+        })
+    }
+
+    pub fn state(&self) -> &StateDirectory {
+        self.state.as_ref().expect("who writes has a directory")
+    }
+
+    /// Goes on with the import of the directory, or begins a new one.
+    pub fn begin(&self, what: String) -> Result<ImportStage> {
+        let (state, place) = (self.state(), self.args.state.display());
+        let before: JobRecord = state.load(RECORD_FILE)?.unwrap_or_default();
+        let (mut is_held, mut has_keys) = (true, false);
+        for &database in &before.claimed {
+            is_held &= self.holder(database)? == before.number;
+            has_keys |= self.ask(database, &["DBSIZE"])?.into_integer()? > 0;
+        }
+        let is_same = before.what == what;
+        let goes_on = match (before.is_complete, is_held) {
+            (true, _) => is_same && has_keys && (before.is_switched || !self.args.switch),
+            (false, true) if is_same || before.claimed.is_empty() => is_same,
+            (false, true) => bail!(
+                "{place} has an import of {} that is not finished: go on with that, or name another directory with --state",
+                before.what
+            ),
+            (false, false) if is_same && has_keys => bail!(
+                "the import of {place} cannot go on: {} does not hold expiry for it any more, so its keys may be in use. \
+                 Empty its databases to begin anew",
+                self.args.to
+            ),
+            (false, false) => false,
+        };
+        let number = if before.number == 0 { Entropy::system().next() as u32 | 1 } else { before.number };
+        let record = if goes_on { before } else { JobRecord { what, number, ..JobRecord::default() } };
+        if !goes_on {
+            state.remove(&FILES)?;
+            state.save(RECORD_FILE, &record)?;
+        }
+        *lock(&self.account) = LeftOutAccount::open(state.path.join(ACCOUNT_FILE));
+        self.claimed.store(record.claimed.iter().map(|database| 1 << database).sum(), Relaxed);
+        self.is_resumed.store(!record.claimed.is_empty(), Relaxed);
+        let stage = match (record.is_complete, is_held) {
+            (false, _) => ImportStage::Open,
+            (true, true) => ImportStage::Ending,
+            (true, false) => ImportStage::Ended,
+        };
+        *lock(&self.record) = record;
+        Ok(stage)
+    }
+
+    /// The number of the import that holds a database; zero: none.
+    fn holder(&self, database: u32) -> Result<u32> {
+        let holder = self.persist(&self.target, &mut None, |connection| {
+            connection.select(database)?;
+            connection.ask(&["CLIENT", "READS", "STRONG"])?;
+            connection.ask(&["IMPORT.HOLDER"])?.into_integer()
+        })?;
+        Ok(u32::try_from(holder)?)
+    }
+
+    /// Makes sure that nobody has ended a hold. Clients may use such a database, and a flush would remove their keys.
+    pub fn check_holds(&self) -> Result<()> {
+        let JobRecord { number, claimed, .. } = lock(&self.record).clone();
+        for database in claimed {
+            let to = &self.args.to;
+            ensure!(
+                self.holder(database)? == number,
+                "the import cannot go on: its hold on database {database} of {to} was ended"
+            );
+        }
+        Ok(())
+    }
+
+    /// The source of the directory's import has another address now.
+    pub fn rename_source(&self, address: &str) -> Result<()> {
+        let Some(mut record) = self.state().load::<JobRecord>(RECORD_FILE)? else { return Ok(()) };
+        record.what.replace_range(..record.what.find(' ').unwrap_or(record.what.len()), address);
+        self.state().save(RECORD_FILE, &record)
+    }
+
+    pub fn was_resumed(&self) -> bool {
+        self.is_resumed.load(Relaxed)
+    }
+
+    /// Makes sure that a database may be written to.
+    pub fn claim(&self, database: u32) -> Result<()> {
+        if self.args.merge || self.claimed.load(Relaxed) & 1 << database != 0 {
+            return Ok(());
+        }
+        let mut record = lock(&self.record);
+        if record.claimed.contains(&database) {
+            return Ok(());
+        }
+        let keys = self.ask(database, &["DBSIZE"])?.into_integer()?;
+        ensure!(
+            keys == 0,
+            "database {database} of {} has {keys} keys: an import needs an empty one, and --merge adds to one that is in use",
+            self.args.to
+        );
+        self.ask(database, &["IMPORT.HOLD", &record.number.to_string()]).map_err(|error| {
+            let advice = match error.downcast_ref::<ServerSays>() {
+                Some(ServerSays(text)) if text.starts_with("ERR unknown") => " (is the cluster's upgrade finished?)",
+                Some(ServerSays(text)) if text.starts_with("ERR another") => {
+                    " (if that has stopped, --release gives it up)"
+                }
+                _ => "",
+            };
+            error.context(format!("the expiry of database {database} cannot be held{advice}"))
+        })?;
+        record.claimed.insert(database);
+        self.state().save(RECORD_FILE, &*record)?;
+        self.claimed.fetch_or(1 << database, Relaxed);
+        Ok(())
+    }
+
+    pub fn claimed(&self) -> Vec<u32> {
+        lock(&self.record).claimed.iter().copied().collect()
+    }
+
+    /// All has arrived: from here on nothing is written again, and keys expire.
+    pub fn complete(&self) -> Result<()> {
+        if !lock(&self.record).is_complete {
+            self.check_holds()?;
+        }
+        let mut record = lock(&self.record);
+        record.is_switched |= self.args.switch;
+        record.is_complete = true;
+        self.state().save(RECORD_FILE, &*record)?;
+        for &database in &record.claimed {
+            // After a crash some slots may be held still, and another import may have come.
+            if [0, record.number].contains(&self.holder(database)?) {
+                self.ask(database, &["IMPORT.RELEASE"])?;
+            }
+        }
+        // The account stays, and the source's settings from before a switch.
+        self.state().remove(&FILES[1..3])
+    }
+
+    /// The databases that the flags choose.
+    pub fn databases(&self) -> impl Iterator<Item = u32> {
+        (0..u32::from(DATABASE_NUMBERS)).filter(|database| self.wants_database(*database))
+    }
+
+    pub fn wants_database(&self, database: u32) -> bool {
+        self.args.db.is_none_or(|wanted| wanted == database)
+    }
+
+    pub fn wants(&self, database: u32, name: &[u8]) -> bool {
+        let pattern = self.args.pattern.as_ref();
+        self.wants_database(database) && pattern.is_none_or(|pattern| glob::matches(pattern.as_bytes(), name))
+    }
+
+    /// Libraries belong to no database and have no keys: they come with the whole.
+    pub const fn wants_libraries(&self) -> bool {
+        self.args.db.is_none() && self.args.pattern.is_none()
+    }
+
+    pub fn leave_out(&self, database: u32, name: Option<&[u8]>, reason: &str) -> Result<()> {
+        let is_wanted = name.is_none_or(|name| self.wants(database, name));
+        if is_wanted { lock(&self.account).add(database, name, reason) } else { Ok(()) }
+    }
+
+    /// Asks the cluster something that may be asked twice, until it answers.
+    pub fn ask(&self, database: u32, words: &[impl AsRef<[u8]>]) -> Result<RespValue> {
+        self.persist(&self.target, &mut None, |connection| {
+            connection.select(database)?;
+            connection.ask(words)
+        })
+    }
+
+    /// Tries something with a server until it works or is refused, on a new connection each time but the first.
+    pub fn persist<T>(
+        &self,
+        server: &Endpoint,
+        connection: &mut Option<RespConnection>,
+        mut attempt: impl FnMut(&mut RespConnection) -> Result<T>,
+    ) -> Result<T> {
+        let mut has_waited = false;
+        loop {
+            let open = connection.take().map_or_else(|| server.connect(), Ok);
+            let outcome = open.and_then(|mut open| Ok((attempt(&mut open)?, open)));
+            if has_waited {
+                self.meter.set_trouble(&server.address, None);
+            }
+            match outcome {
+                Ok((result, open)) => {
+                    *connection = Some(open);
+                    return Ok(result);
+                }
+                Err(error) if is_refusal(&error) => return Err(error.context(format!("{} refuses", server.address))),
+                Err(error) if error.is::<ServerSays>() || error.is::<std::io::Error>() => {
+                    self.meter.set_trouble(&server.address, Some(error.root_cause().to_string()));
+                }
+                Err(error) => return Err(error),
+            }
+            has_waited = true;
+            self.pause(RETRY_PAUSE)?;
+        }
+    }
+
+    /// Tells all threads to end.
+    pub fn stop(&self) {
+        self.is_stopping.store(true, Relaxed);
+    }
+
+    /// The same, until it is taken back.
+    pub fn set_halted(&self, is_halted: bool) {
+        self.is_halted.store(is_halted, Relaxed);
+    }
+
+    /// [`StopAsked`], if so.
+    pub fn check(&self) -> Result<()> {
+        if self.is_stopping.load(Relaxed) || self.is_halted.load(Relaxed) { Err(StopAsked.into()) } else { Ok(()) }
+    }
+
+    pub fn pause(&self, time: Duration) -> Result<()> {
+        let began = self.clock.now();
+        while let Some(left) = time.checked_sub(self.clock.now().since(began)) {
+            self.check()?;
+            std::thread::sleep(left.min(LOOK_INTERVAL));
+        }
+        Ok(())
+    }
+
+    /// Waits until no write that was sent so far can take effect any more.
+    pub fn settle(&self) -> Result<()> {
+        self.pause(Duration::from_millis(self.args.settle_ms))
+    }
+
+    /// Counts bytes that go to the cluster. Returns how long to wait for the rate limit.
+    pub fn spend(&self, bytes: usize) -> Duration {
+        self.meter.bytes.fetch_add(bytes as u64, Relaxed);
+        let Some(rate) = self.args.bytes_per_second else { return Duration::ZERO };
+        let (now, mut paid_at) = (self.clock.now(), lock(&self.paid_at));
+        *paid_at = now.max(*paid_at) + Duration::from_secs_f64(bytes as f64 / rate as f64);
+        paid_at.since(now).saturating_sub(BURST)
+    }
+}

@@ -1,0 +1,142 @@
+//! `pontoon import`: brings the data of a Redis, a file or a cache into the cluster, through a proxy (docs/import.md).
+//!
+//! | file | job |
+//! | --- | --- |
+//! | `source` | what a source is: it hands keys to a sink |
+//! | `copy`, `compare` | the two sinks, for sources that have an end |
+//! | `redis/` | a running Redis: as its replica, or by `SCAN` |
+//! | `files/` | an RDB or an AOF |
+//! | `memcached`, `gobeansdb` | servers that speak memcached's protocol, with `text_protocol` and `key_list` |
+//! | `writer`, `window`, `connection` | the pipeline into the cluster |
+//! | `job`, `state`, `account`, `meter` | what all threads share, and what outlives a run |
+//!
+//! Blocking threads do the work. `cli/commands/import.rs` shows their progress and handles signals.
+
+pub mod account;
+pub mod args;
+pub mod compare;
+pub mod connection;
+mod copy;
+mod files;
+mod gobeansdb;
+pub mod job;
+mod key_list;
+mod memcached;
+pub mod meter;
+pub mod redis;
+pub mod source;
+mod state;
+mod text_protocol;
+mod window;
+mod writer;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use anyhow::{Result, bail, ensure};
+use serde::Serialize;
+
+use args::SourceAddress;
+use compare::ImportComparison;
+use connection::Endpoint;
+use job::{ImportJob, ImportStage};
+use redis::ReplicaRefused;
+use redis::scan::RedisScan;
+use redis::server::RedisMaster;
+use source::KeySource;
+
+/// How a run has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Ending {
+    Imported,
+    Switched,
+    Compared,
+    Released,
+    Stopped,
+}
+
+pub fn work(job: &ImportJob) -> Result<(Ending, Option<ImportComparison>)> {
+    let args = &job.args;
+    let Some(address) = &args.source else {
+        job.databases().try_for_each(|database| job.ask(database, &["IMPORT.RELEASE"]).map(drop))?;
+        return Ok((Ending::Released, None));
+    };
+    let masters = match address {
+        SourceAddress::Redis { address, is_tls } => {
+            let logins = &args.logins;
+            let (password, tls) = (logins.source_password_file.as_deref(), logins.source_tls.as_deref());
+            RedisMaster::discover(&Endpoint::new(
+                address.to_string(),
+                logins.source_user.as_deref(),
+                password,
+                tls,
+                *is_tls,
+            )?)?
+        }
+        _ if args.switch => bail!("--switch is for a running Redis"),
+        _ => Vec::new(),
+    };
+    let mut source = open(job, address, &masters)?;
+    if let Some(keys_max) = args.compare.filter(|_| !args.switch) {
+        return Ok((Ending::Compared, Some(compare::run(job, source.as_mut(), keys_max)?)));
+    }
+    let chosen = [
+        args.keys.as_ref().map(|path| format!(" --keys {}", path.display())),
+        args.db.map(|database| format!(" --db {database}")),
+        args.pattern.as_ref().map(|pattern| format!(" --match {pattern:?}")),
+        args.merge.then(|| " --merge".to_owned()),
+        args.scan.then(|| " --scan".to_owned()),
+    ];
+    if redis::has_history(job, &masters)? {
+        job.rename_source(&address.to_string())?;
+    }
+    let mut comparison = None;
+    let stage = job.begin(format!("{address}{}", chosen.into_iter().flatten().collect::<String>()))?;
+    if stage == ImportStage::Open {
+        if masters.is_empty() || args.merge || args.scan {
+            copy::run(job, source.as_mut())?;
+        } else {
+            match redis::follow(job, &masters) {
+                Err(error) if error.is::<ReplicaRefused>() && !args.switch => {
+                    tracing::warn!("{error}. It is read by SCAN, so writes that come meanwhile may be missed");
+                    copy::run(job, source.as_mut())?;
+                }
+                followed => comparison = Some(followed?),
+            }
+        }
+    }
+    job.complete()?;
+    // A server may have taken writes since. Only one that is still fenced surely has not.
+    let is_current = match stage {
+        ImportStage::Open => true,
+        _ if args.switch => redis::are_fenced(&masters)?,
+        ImportStage::Ending => true,
+        ImportStage::Ended => masters.is_empty() && copy::is_unchanged(job, source.as_ref())?,
+    };
+    ensure!(
+        is_current,
+        "an import from there is complete, and the source has changed since, or may have: empty its databases to import it anew, or add to them with --merge"
+    );
+    Ok((if args.switch { Ending::Switched } else { Ending::Imported }, comparison))
+}
+
+/// The reader of a source. `masters` are those of a Redis.
+fn open<'a>(
+    job: &'a ImportJob,
+    address: &SourceAddress,
+    masters: &'a [RedisMaster],
+) -> Result<Box<dyn KeySource + 'a>> {
+    let takes_names = matches!(address, SourceAddress::Memcached(_) | SourceAddress::GoBeansDb(_));
+    ensure!(takes_names || job.args.keys.is_none(), "--keys is for memcached:// and gobeansdb://");
+    Ok(match address {
+        SourceAddress::Redis { .. } => Box::new(RedisScan::new(job, masters)),
+        SourceAddress::Memcached(address) => Box::new(memcached::MemcachedSource::open(job, address)?),
+        SourceAddress::GoBeansDb(address) => Box::new(gobeansdb::GoBeansDbSource::open(job, address)?),
+        SourceAddress::Path(path) => Box::new(files::RedisFiles::check(job, path)?),
+    })
+}
+
+/// A panic ends the process, so no lock is ever found poisoned.
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

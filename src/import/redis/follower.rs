@@ -1,0 +1,391 @@
+//! Brings what is in a master's spool into the cluster: the snapshot, then the stream, batch by batch.
+//!
+//! No command is ever sent twice. Where it is not known whether one has arrived, or it cannot be executed here, its keys are *taken anew*
+//! from the master, together with the offset that they are of ([`KeyLedger`] has the rules).
+//!
+//! Invariants of the checkpoint: all up to `offset` has arrived, and nothing that lies behind `until` was sent, be it a command or a key that
+//! was taken anew. So after a crash the keys that the stream names between the two are taken anew, and all others are right.
+
+#![allow(clippy::disallowed_methods, reason = "an operator's command on the operator's own disk")]
+
+use std::fs::File;
+use std::io::BufReader;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use serde::{Deserialize, Serialize};
+
+use super::super::connection::{RespConnection, RespValue, ServerSays, is_refusal};
+use super::super::job::{ImportJob, RETRY_PAUSE, StopAsked};
+use super::super::meter::ImportPhase;
+use super::super::source::SourceKey;
+use super::super::writer::{ClusterWriter, DRAFT_PREFIX};
+use super::ledger::{KeyLedger, NamedKey, StreamCommand, StreamStep};
+use super::scan::scan_page;
+use super::server::{SLOTS_MOVED, ServerInfo, cluster_slot};
+use super::spool::{MasterSpool, SpoolHead, Superseded};
+use crate::keyspace::rdb::file::{RdbItem, RdbKey, RdbReader};
+use crate::net::Moment;
+use crate::protocol::resp::reply_scan::ReplyScan;
+use crate::protocol::resp::request::{Args, parse_array, request_of};
+
+const CHECKPOINT_FILE: &str = "applied.json";
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
+const BATCH_BYTES: usize = 256 << 10;
+/// So far `until` is set ahead of what is sent: a synced write for so much of the stream.
+const RESERVED_BYTES: u64 = 1 << 20;
+/// Keys that are taken anew at one go. The master's clients wait meanwhile.
+const RETAKEN_KEYS_MAX: usize = 128;
+
+#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Checkpoint {
+    generation: u64,
+    /// While the snapshot is copied: so many of its items have arrived.
+    items: Option<u64>,
+    offset: u64,
+    until: u64,
+    /// What the stream has selected at `offset`.
+    database: u32,
+    /// Whether nothing is on its way.
+    is_final: bool,
+}
+
+struct Follower<'a> {
+    job: &'a ImportJob,
+    spool: &'a MasterSpool<'a>,
+    writer: ClusterWriter<'a>,
+    /// To the master, for keys that are taken anew.
+    connection: Option<RespConnection>,
+    /// As of the end of the last batch.
+    at: Checkpoint,
+    saved: (Checkpoint, Moment),
+    ledger: KeyLedger,
+}
+
+/// Keys as a master had them at an offset of a history.
+struct Retaken {
+    history: String,
+    offset: u64,
+    keys: Vec<Option<SourceKey>>,
+}
+
+/// Follows until it is told to stop.
+pub fn run<'a>(spool: &'a MasterSpool<'a>) -> Result<()> {
+    let job = spool.job;
+    let before: Option<Checkpoint> = job.state().load(&spool.name(CHECKPOINT_FILE))?;
+    if before.is_some_and(|before| !before.is_final) {
+        job.meter.enter(spool.part, ImportPhase::Settling);
+        job.settle()?;
+    }
+    let (at, ledger) = (before.unwrap_or_default(), KeyLedger::default());
+    let (writer, saved) = (ClusterWriter::new(job), (at, job.clock.now()));
+    let mut follower = Follower { job, spool, writer, connection: None, at, saved, ledger };
+    loop {
+        let Err(error) = follower.follow(&spool.await_head()?);
+        if !error.is::<Superseded>() {
+            return Err(error);
+        }
+    }
+}
+
+impl Follower<'_> {
+    fn follow(&mut self, head: &SpoolHead) -> Result<std::convert::Infallible> {
+        self.at.is_final = false;
+        self.save()?;
+        self.job.meter.enter(self.spool.part, ImportPhase::Copying);
+        if self.at.generation != head.generation {
+            if self.at.generation > 0 || self.job.was_resumed() {
+                self.clear(None)?;
+            }
+            let SpoolHead { generation, start, .. } = *head;
+            self.at = Checkpoint { generation, items: Some(0), offset: start, until: start, ..Checkpoint::default() };
+            self.save()?;
+        }
+        self.ledger = KeyLedger::unsure_until(self.at.until);
+        if let Some(items) = self.at.items {
+            self.copy_snapshot(items)?;
+        }
+        self.job.meter.enter(self.spool.part, ImportPhase::Following);
+        let (mut unread, mut scan) = (Vec::new(), ReplyScan::default());
+        loop {
+            self.spool.set_applied(self.at.generation, self.at.offset)?;
+            self.rest()?;
+            self.spool.read(self.at.generation, self.at.offset + unread.len() as u64, BATCH_BYTES, &mut unread)?;
+            let (mut commands, mut used) = (Vec::new(), 0);
+            while let Some(length) = scan.end(&unread[used..]).or_else(|_| self.damaged("the stream"))? {
+                commands.push(&unread[used..used + length]);
+                used += length;
+            }
+            if used > 0 {
+                self.apply(&commands, self.spool.is_late())?;
+                unread.drain(..used);
+            }
+        }
+    }
+
+    /// Between two items or batches: stops if it is to, and keeps how far it is when that is due.
+    fn rest(&mut self) -> Result<()> {
+        let is_stopping = self.job.check().is_err();
+        if !is_stopping && self.job.clock.now().since(self.saved.1) < CHECKPOINT_INTERVAL {
+            return Ok(());
+        }
+        self.spool.check(self.at.generation)?;
+        self.writer.drain()?;
+        let reach = self.ledger.forget_before(self.at.offset);
+        if is_stopping {
+            (self.at.until, self.at.is_final) = (reach, true);
+        }
+        self.save()?;
+        ensure!(!is_stopping, StopAsked);
+        // Told to stop meanwhile, it does so at its next rest, with a final checkpoint.
+        self.job.check_holds().or_else(|error| if error.is::<StopAsked>() { Ok(()) } else { Err(error) })?;
+        if self.at.items.is_none() { self.spool.forget(self.at.generation, self.at.offset) } else { Ok(()) }
+    }
+
+    fn save(&mut self) -> Result<()> {
+        if self.at != self.saved.0 {
+            self.job.state().save(&self.spool.name(CHECKPOINT_FILE), &self.at)?;
+        }
+        self.saved = (self.at, self.job.clock.now());
+        Ok(())
+    }
+
+    /// Lets what is up to an offset be sent.
+    fn reserve(&mut self, offset: u64) -> Result<()> {
+        if offset <= self.at.until {
+            return Ok(());
+        }
+        self.at.until = offset + RESERVED_BYTES;
+        self.save()
+    }
+
+    /// What is in the spool cannot be read. The next run asks for a snapshot.
+    fn damaged<T>(&self, what: &str) -> Result<T> {
+        self.spool.void()?;
+        bail!("{what} of {} cannot be read. Said again, the import begins anew", self.spool.master.endpoint().address)
+    }
+
+    fn copy_snapshot(&mut self, items_done: u64) -> Result<()> {
+        let file = File::open(self.spool.snapshot(self.at.generation));
+        self.spool.check(self.at.generation)?;
+        let file = file.or_else(|error| self.damaged(&format!("the snapshot ({error})")))?;
+        let (total, mut items) = (file.metadata()?.len(), 0);
+        let mut reader = RdbReader::new(BufReader::with_capacity(BATCH_BYTES, file));
+        while let Some(item) = reader.next() {
+            items += 1;
+            match item.or_else(|error| self.damaged(&format!("the snapshot ({error})")))? {
+                _ if items <= items_done => continue,
+                RdbItem::Key(RdbKey { name, .. }) if !self.spool.master.has(&name) => bail!(SLOTS_MOVED),
+                RdbItem::Key(RdbKey { database, name, expire_at_ms, payload }) => {
+                    self.writer.key(&SourceKey { database, name, expire_at_ms, payload, flags: None })?;
+                }
+                RdbItem::Untaken { database, name, reason } => {
+                    self.job.leave_out(database, Some(&name), &reason.to_string())?
+                }
+                RdbItem::Library(code) => self.writer.library(&code)?,
+                // A replica passes its master's stream on, which does not select again for us.
+                RdbItem::Aux { name, value } if name == b"repl-stream-db" => {
+                    self.at.database = String::from_utf8_lossy(&value).parse().unwrap_or(0);
+                }
+                RdbItem::Aux { .. } => {}
+                RdbItem::Note(note) => tracing::warn!("{note}"),
+            }
+            self.at.items = Some(items);
+            self.job.meter.update(self.spool.part, |part| (part.done, part.total) = (reader.bytes_read(), total));
+            self.rest()?;
+        }
+        self.writer.drain()?;
+        self.at.items = None;
+        self.save()
+    }
+
+    /// Applies whole commands that follow the checkpoint's offset.
+    fn apply(&mut self, commands: &[&[u8]], is_late: bool) -> Result<()> {
+        let (mut offset, mut database) = (self.at.offset, self.at.database);
+        self.reserve(offset + commands.iter().map(|command| command.len() as u64).sum::<u64>())?;
+        // The keys that each command that was sent writes.
+        let (mut sent, mut spans): (Vec<Vec<NamedKey>>, _) = (Vec::new(), Vec::new());
+        for request in commands {
+            offset += request.len() as u64;
+            parse_array(request, &mut spans).or_else(|_| self.damaged("the stream"))?;
+            let args = Args::new(request, &spans);
+            let command = StreamCommand { args, database, offset, is_late };
+            let (job, master) = (self.job, self.spool.master);
+            let mut is_foreign = false;
+            let step = self.ledger.step(&command, &mut |database, name| {
+                is_foreign |= !master.has(name);
+                job.wants(database, name)
+            });
+            ensure!(!is_foreign, SLOTS_MOVED);
+            match step {
+                StreamStep::Nothing => {}
+                StreamStep::Select(number) => database = number,
+                StreamStep::Send(keys) => {
+                    self.writer.command(sent.len(), database, request.to_vec())?;
+                    sent.push(keys);
+                }
+                StreamStep::SendParts(parts) => {
+                    for (key, words) in parts {
+                        self.writer.command(sent.len(), database, request_of(&words))?;
+                        sent.push(vec![key]);
+                    }
+                }
+                StreamStep::Flush(only) => {
+                    self.await_commands(&mut sent)?;
+                    self.clear(only)?;
+                    self.ledger.flushed(offset);
+                }
+                StreamStep::Function => self.writer.function(&args.from(0).collect::<Vec<_>>())?,
+                StreamStep::Script => job.leave_out(
+                    0,
+                    None,
+                    "the source passes scripts on, not their effects: keys that they do not declare are missed",
+                )?,
+                StreamStep::Unknown => self.take_unknown(&command)?,
+                StreamStep::Snapshot => {
+                    self.spool.void()?;
+                    bail!(Superseded);
+                }
+            }
+        }
+        self.await_commands(&mut sent)?;
+        self.retake()?;
+        (self.at.offset, self.at.database) = (offset, database);
+        Ok(())
+    }
+
+    /// What was sent behind a command that failed may have built on it.
+    fn await_commands(&mut self, sent: &mut Vec<Vec<NamedKey>>) -> Result<()> {
+        self.writer.drain()?;
+        if let Some(first) = self.writer.take_failed().first() {
+            tracing::debug!("keys are taken anew, since a command failed: {}", first.error);
+            sent.drain(first.number.min(sent.len())..).flatten().for_each(|key| self.ledger.spoil(key));
+        }
+        sent.clear();
+        Ok(())
+    }
+
+    /// A command of a module or of a later release: the master knows its keys.
+    fn take_unknown(&mut self, command: &StreamCommand<'_>) -> Result<()> {
+        let words: Vec<&[u8]> = [&b"COMMAND"[..], b"GETKEYS"].into_iter().chain(command.args.from(0)).collect();
+        match self.ask_master(|connection| connection.ask(&words)?.into_list()) {
+            Ok(names) => {
+                for name in names.into_iter().map(RespValue::into_bytes) {
+                    let name = name?;
+                    if self.job.wants(command.database, &name) {
+                        self.ledger.spoil_at((command.database, name), command.offset);
+                    }
+                }
+                Ok(())
+            }
+            Err(error) if is_refusal(&error) => {
+                let reason = format!("the command {} is not known here", command.args.name().escape_ascii());
+                self.job.leave_out(command.database, None, &reason)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Removes the master's keys from the cluster: those of one database, or all.
+    fn clear(&mut self, only: Option<u32>) -> Result<()> {
+        let (job, master) = (self.job, self.spool.master);
+        self.writer.drain()?;
+        self.writer.take_failed();
+        if master.slots.is_empty() {
+            return self.writer.flush(only);
+        }
+        job.check_holds()?;
+        let (mut cursor, mut connection) = (job.claimed().contains(&0).then(|| "0".to_owned()), None);
+        while let Some(from) = cursor {
+            job.check()?;
+            let names;
+            (cursor, names) = job.persist(&job.target, &mut connection, |it| scan_page(it, 0, &from))?;
+            for name in names.iter().filter(|name| master.has(name) && !name.starts_with(DRAFT_PREFIX.as_bytes())) {
+                self.writer.delete(0, name)?;
+            }
+        }
+        self.writer.drain()
+    }
+
+    /// Takes all keys anew that are spoiled.
+    fn retake(&mut self) -> Result<()> {
+        let mut spoiled = self.ledger.take_spoiled();
+        // A transaction of a Redis Cluster has one slot.
+        let is_cluster = !self.spool.master.slots.is_empty();
+        let group = |key: &NamedKey| (key.0, if is_cluster { cluster_slot(&key.1) } else { 0 });
+        spoiled.sort_by_cached_key(group);
+        for keys in spoiled.chunks(RETAKEN_KEYS_MAX) {
+            let groups: Vec<&[NamedKey]> = keys.chunk_by(|one, other| group(one) == group(other)).collect();
+            let all = self.fetch(&groups)?;
+            self.reserve(all.iter().map(|retaken| retaken.offset).max().unwrap_or(0))?;
+            for (names, Retaken { offset, keys, .. }) in groups.into_iter().zip(all) {
+                for (name, key) in names.iter().zip(keys) {
+                    match key {
+                        Some(key) => self.writer.key(&key)?,
+                        None => self.writer.delete(name.0, &name.1)?,
+                    }
+                    self.ledger.retaken(name.clone(), offset);
+                }
+            }
+        }
+        self.writer.drain()
+    }
+
+    /// Groups of keys, each at one offset. The spool has the stream up to there, so no failover can take that history back unnoticed.
+    fn fetch(&mut self, groups: &[&[NamedKey]]) -> Result<Vec<Retaken>> {
+        let (master, reader) = (self.spool.master, self.spool.master.reader(self.job));
+        loop {
+            let all = self.ask_master(|connection| {
+                let mut selects = Vec::new();
+                for keys in groups {
+                    selects.push(connection.push_select(keys[0].0));
+                    connection.push(&["MULTI"]);
+                    keys.iter().for_each(|(_, name)| reader.push(connection, name));
+                    connection.push(master.position_request());
+                    connection.push(&["EXEC"]);
+                }
+                let read = |(keys, has_selected): (&&[NamedKey], bool)| {
+                    (0..usize::from(has_selected) + 2 * keys.len() + 2)
+                        .try_for_each(|_| connection.success().map(drop))?;
+                    let mut replies = connection.success()?.into_list()?.into_iter();
+                    let mut next = || replies.next().context("EXEC has too few replies");
+                    let keys = keys.iter().map(|(database, name)| reader.key(*database, name, next()?, next()?));
+                    let (keys, info) = (keys.collect::<Result<_>>()?, ServerInfo::of(next()?)?);
+                    Ok(Retaken { history: info.history().to_owned(), offset: info.offset()?, keys })
+                };
+                groups.iter().zip(selects).map(read).collect::<Result<Vec<_>>>()
+            })?;
+            let Some(last) = all.last() else { return Ok(all) };
+            let is_one = all.iter().all(|retaken| retaken.history == last.history);
+            if is_one && self.spool.await_offset(self.at.generation, &last.history, last.offset)? {
+                return Ok(all);
+            }
+            self.connection = None;
+            self.job.pause(RETRY_PAUSE)?;
+        }
+    }
+
+    /// Asks the master until it answers or refuses, wherever it is by then.
+    fn ask_master<T>(&mut self, mut attempt: impl FnMut(&mut RespConnection) -> Result<T>) -> Result<T> {
+        loop {
+            let endpoint = self.spool.master.endpoint();
+            let open = self.connection.take().map_or_else(|| endpoint.connect(), Ok);
+            let error = match open.and_then(|mut open| Ok((attempt(&mut open)?, open))) {
+                Ok((result, open)) => {
+                    self.connection = Some(open);
+                    return Ok(result);
+                }
+                Err(error) => error,
+            };
+            match error.downcast_ref::<ServerSays>() {
+                Some(ServerSays(text)) if text.starts_with("ASK ") => bail!(SLOTS_MOVED),
+                Some(ServerSays(text)) if text.starts_with("MOVED ") => self.spool.master.find_again()?,
+                Some(_) if is_refusal(&error) => return Err(error.context(format!("{} refuses", endpoint.address))),
+                None if !error.is::<std::io::Error>() => return Err(error),
+                _ => {}
+            }
+            self.spool.check(self.at.generation)?;
+            self.job.pause(RETRY_PAUSE)?;
+        }
+    }
+}

@@ -1,0 +1,249 @@
+//! Decides what becomes of each command in a master's stream. Pure.
+//!
+//! A key in the cluster is *in step* (it has all commands so far, and no later one), *ahead* (it was taken anew, and has all up to a later
+//! offset), or *spoiled* (it is to be taken anew). A command is executed if all its keys are in step and in one slot. It is skipped if all
+//! that it writes are ahead of it. Else those are spoiled.
+
+use std::collections::{BTreeSet, HashMap};
+
+use super::super::copy::other_database;
+use crate::protocol::command::{CommandId, CommandSpec, KeyFlag, Route, resolve};
+use crate::protocol::resp::request::Args;
+use crate::topology::Slot;
+
+/// Longer requests keep a shard busy, or are too large for it.
+const REQUEST_BYTES_MAX: usize = 8 << 20;
+/// They read keys that they do not name, or compute distances whose last bit is the machine's.
+const NOT_REPEATABLE: [&str; 4] = ["sort", "georadius", "georadiusbymember", "geosearchstore"];
+
+/// A database, and a name in it.
+pub type NamedKey = (u32, Vec<u8>);
+
+/// One command of the stream.
+pub struct StreamCommand<'a> {
+    pub args: Args<'a>,
+    pub database: u32,
+    /// Of its end.
+    pub offset: u64,
+    /// Whether it was executed at the master so long ago that it matters to a duration.
+    pub is_late: bool,
+}
+
+/// What is to be done about a command.
+#[derive(Debug, PartialEq, Eq)]
+pub enum StreamStep<'a> {
+    Nothing,
+    Select(u32),
+    /// Send it. It writes these keys.
+    Send(Vec<NamedKey>),
+    /// Send these in its place, each for one key.
+    SendParts(Vec<(NamedKey, Vec<&'a [u8]>)>),
+    /// Remove the master's keys of one database, or of all.
+    Flush(Option<u32>),
+    /// It changes the libraries.
+    Function,
+    /// It is a script, whose declared keys are spoiled now.
+    Script,
+    /// Ask the master for its keys.
+    Unknown,
+    /// Only a new snapshot tells what it has done.
+    Snapshot,
+}
+
+/// See the module.
+#[derive(Default)]
+pub struct KeyLedger {
+    /// Of commands up to here it is not known whether they have arrived.
+    unsure_until: u64,
+    ahead: HashMap<NamedKey, u64>,
+    spoiled: BTreeSet<NamedKey>,
+}
+
+impl KeyLedger {
+    pub fn unsure_until(offset: u64) -> Self {
+        Self { unsure_until: offset, ..Self::default() }
+    }
+
+    /// `wants` is asked of each key whether it is imported.
+    pub fn step<'a>(
+        &mut self,
+        command: &StreamCommand<'a>,
+        wants: &mut dyn FnMut(u32, &[u8]) -> bool,
+    ) -> StreamStep<'a> {
+        let StreamCommand { args, database, offset, .. } = *command;
+        if args.is(0, "SWAPDB") {
+            return StreamStep::Snapshot;
+        }
+        if args.is(0, "SELECT") && args.len() == 2 {
+            return String::from_utf8_lossy(args.get(1)).parse().map_or(StreamStep::Snapshot, StreamStep::Select);
+        }
+        if args.is(0, "FUNCTION") && args.len() > 1 {
+            return StreamStep::Function;
+        }
+        let Ok(spec) = resolve(args) else { return StreamStep::Unknown };
+        let is_script = spec.route == Route::Script && matches!(spec.name, "eval" | "evalsha" | "fcall");
+        match spec.id {
+            CommandId::FlushAll => return StreamStep::Flush(None),
+            CommandId::FlushDb => return StreamStep::Flush(Some(database)),
+            _ if !spec.is_write() && !is_script => return StreamStep::Nothing,
+            _ => {}
+        }
+        let is_plain = offset > self.unsure_until && args.bytes().len() <= REQUEST_BYTES_MAX;
+        if matches!(spec.route, Route::Split(_)) && args.len() > 1 + spec.key_step() {
+            let words: Vec<&[u8]> = args.from(1).collect();
+            let parts = words.chunks(spec.key_step()).filter_map(|part| {
+                let (key, words) = ((database, part[0].to_vec()), [&[args.name()], part].concat());
+                let is_sent = wants(database, part[0]) && self.judge(std::slice::from_ref(&key), &[], offset, is_plain);
+                is_sent.then_some((key, words))
+            });
+            return StreamStep::SendParts(parts.collect());
+        }
+        let (mut written, read) = keys_of(spec, args, database);
+        let mut all = written.iter().chain(&read);
+        let first = all.next();
+        // Only database 0 is spread, unless the cluster's file says otherwise: then the cluster takes locks.
+        let is_near = |one: &NamedKey, other: &NamedKey| {
+            one.0 == other.0 && (one.0 != 0 || Slot::of_key(&one.1) == Slot::of_key(&other.1))
+        };
+        let is_together = all.all(|key| first.is_some_and(|first| is_near(first, key)));
+        let count = written.len();
+        written.retain(|(database, name)| wants(*database, name));
+        let is_whole = written.len() == count && read.iter().all(|(database, name)| wants(*database, name));
+        let is_repeatable =
+            !(is_script || NOT_REPEATABLE.contains(&spec.name) || command.is_late && has_duration(spec, args));
+        match self.judge(&written, &read, offset, is_plain && is_together && is_whole && is_repeatable) {
+            true => StreamStep::Send(written),
+            false if is_script => StreamStep::Script,
+            false => StreamStep::Nothing,
+        }
+    }
+
+    /// Whether a command is sent. If not, what it writes is ahead of it or spoiled.
+    fn judge(&mut self, written: &[NamedKey], read: &[NamedKey], offset: u64, may_send: bool) -> bool {
+        if written.iter().all(|key| self.is_ahead(key, offset)) {
+            return false;
+        }
+        let is_in_step = |key| !self.is_ahead(key, offset) && !self.spoiled.contains(key);
+        let is_sent = may_send && written.iter().chain(read).all(is_in_step);
+        if !is_sent {
+            self.spoiled.extend(written.iter().cloned());
+        }
+        is_sent
+    }
+
+    fn is_ahead(&self, key: &NamedKey, offset: u64) -> bool {
+        self.ahead.get(key).is_some_and(|until| *until >= offset)
+    }
+
+    pub fn spoil(&mut self, key: NamedKey) {
+        self.spoiled.insert(key);
+    }
+
+    /// A command that ends at this offset has changed a key in an unknown way.
+    pub fn spoil_at(&mut self, key: NamedKey, offset: u64) {
+        self.judge(&[key], &[], offset, false);
+    }
+
+    /// A flush that ends at this offset was executed, and has removed keys that were newer than it.
+    pub fn flushed(&mut self, offset: u64) {
+        self.spoiled.extend(self.ahead.drain().filter(|(_, until)| *until >= offset).map(|(key, _)| key));
+    }
+
+    pub fn take_spoiled(&mut self) -> Vec<NamedKey> {
+        std::mem::take(&mut self.spoiled).into_iter().collect()
+    }
+
+    /// A key was written as the master had it at this offset.
+    pub fn retaken(&mut self, key: NamedKey, offset: u64) {
+        self.ahead.insert(key, offset);
+    }
+
+    /// The stream is applied up to this offset. Returns from where on all keys are in step.
+    pub fn forget_before(&mut self, offset: u64) -> u64 {
+        self.ahead.retain(|_, until| *until > offset);
+        self.ahead.values().copied().fold(offset.max(self.unsure_until), u64::max)
+    }
+}
+
+/// The keys that a command may write, and those that it only reads.
+fn keys_of(spec: &CommandSpec, args: Args<'_>, database: u32) -> (Vec<NamedKey>, Vec<NamedKey>) {
+    let names_database = matches!(spec.id, CommandId::Move | CommandId::Copy);
+    let other = names_database.then(|| other_database(spec.id, &args.from(0).collect::<Vec<_>>())).flatten();
+    let (mut written, mut read, mut positions) = (Vec::new(), Vec::new(), spec.key_positions(args));
+    while let Some((position, flags)) = positions.next_with_flags() {
+        let name = args.get(position).to_vec();
+        if flags.has(KeyFlag::Ro) {
+            read.push((database, name));
+            continue;
+        }
+        if spec.id == CommandId::Move {
+            written.push((database, name.clone()));
+        }
+        written.push((other.unwrap_or(database), name));
+    }
+    (written, read)
+}
+
+/// Whether it counts an expiry from the moment of its execution. Redis 7 turns such commands into others, with dates.
+fn has_duration(spec: &CommandSpec, args: Args<'_>) -> bool {
+    let has_option = |from: usize, word: &str| (from..args.len()).any(|at| args.is(at, word));
+    match spec.name {
+        "expire" | "pexpire" | "setex" | "psetex" => true,
+        "set" => has_option(3, "EX") || has_option(3, "PX"),
+        "restore" => args.get(2) != b"0" && !has_option(4, "ABSTTL"),
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::resp::request::{parse_array, request_of};
+
+    /// What is sent of a line that ends at an offset, and what it spoils. Keys that begin with `x` are not wanted.
+    fn step(ledger: &mut KeyLedger, offset: u64, line: &str) -> (usize, String) {
+        let (request, mut spans) = (request_of(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>()), Vec::new());
+        parse_array(&request, &mut spans).unwrap();
+        let command = StreamCommand { args: Args::new(&request, &spans), database: 0, offset, is_late: true };
+        let sent = match ledger.step(&command, &mut |_, name| name[0] != b'x') {
+            StreamStep::Send(_) => 1,
+            StreamStep::SendParts(parts) => parts.len(),
+            _ => 0,
+        };
+        let spoiled =
+            ledger.take_spoiled().into_iter().map(|(database, name)| format!("{database}:{}", name.escape_ascii()));
+        (sent, spoiled.collect::<Vec<_>>().join(" "))
+    }
+
+    #[test]
+    fn a_command_is_sent_or_skipped_or_its_keys_are_taken_anew() {
+        let mut ledger = KeyLedger::unsure_until(10);
+        ledger.retaken((0, b"{t}new".to_vec()), 50);
+        for (offset, line, sent, spoiled) in [
+            (10, "INCR a", 0, "0:a"),
+            (10, "INCR {t}new", 0, ""),
+            (11, "INCR a", 1, ""),
+            (50, "INCR {t}new", 0, ""),
+            (51, "INCR {t}new", 1, ""),
+            (20, "RENAME {t}a {t}b", 1, ""),
+            (20, "RENAME a b", 0, "0:a 0:b"),
+            (20, "SUNIONSTORE {t}a {t}new", 0, "0:{t}a"),
+            (20, "SUNIONSTORE {t}a x{t}", 0, "0:{t}a"),
+            (20, "SUNIONSTORE {t}new a", 0, ""),
+            (20, "MSET a 1 x 2 {t}new 3 b 4", 2, ""),
+            (20, "SET x 1", 0, ""),
+            (20, "MOVE a 3", 0, "0:a 3:a"),
+            (20, "COPY a b DB 2", 0, "2:b"),
+            (20, "SORT {t}a BY w* STORE {t}b", 0, "0:{t}b"),
+            (20, "SET a EX PXAT 5", 1, ""),
+            (20, "SET a 1 EX 5", 0, "0:a"),
+            (20, "EVAL return 1 a", 0, "0:a"),
+            (20, "PUBLISH a b", 0, ""),
+        ] {
+            assert_eq!(step(&mut ledger, offset, line), (sent, spoiled.to_owned()), "{line}");
+        }
+        assert_eq!(ledger.forget_before(20), 50);
+        ledger.flushed(30);
+        assert_eq!(step(&mut ledger, 31, "INCR {t}new"), (0, "0:{t}new".to_owned()));
+    }
+}

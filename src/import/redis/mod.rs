@@ -1,0 +1,66 @@
+//! A running Redis or Valkey as the source: the importer is a replica of each master.
+//!
+//! For each there are two threads with a `spool` between them: the `receiver` fills it, and the `follower` empties it into the cluster, by the
+//! rules of the `ledger`. The `switch` ends it. Where a server takes no replica, there is `scan`.
+
+mod follower;
+mod ledger;
+mod receiver;
+pub mod scan;
+pub mod server;
+mod spool;
+mod switch;
+
+use anyhow::Result;
+
+use super::compare::ImportComparison;
+use super::job::{ImportJob, StopAsked};
+pub use receiver::ReplicaRefused;
+use server::{RedisMaster, ServerInfo};
+use spool::MasterSpool;
+pub use switch::way_back;
+
+/// Whether these servers go on with the history that the import has followed, as a promoted replica does.
+pub fn has_history(job: &ImportJob, masters: &[RedisMaster]) -> Result<bool> {
+    let (Some(master), Some(head)) = (masters.first(), MasterSpool::stored_head(job, 0)?) else { return Ok(false) };
+    let info = ServerInfo::ask(&mut master.endpoint().connect()?, "replication")?;
+    Ok([info.history(), info.text("master_replid2")].contains(&head.history.as_str()))
+}
+
+/// Whether all masters refuse writes, as a switch has left them.
+pub fn are_fenced(masters: &[RedisMaster]) -> Result<bool> {
+    masters.iter().try_fold(true, |all, master| Ok(all && switch::is_fenced(&master.endpoint())?))
+}
+
+/// Follows all masters: until it is told to stop, or with `--switch` until that is done.
+pub fn follow(job: &ImportJob, masters: &[RedisMaster]) -> Result<ImportComparison> {
+    let spools = masters.iter().enumerate().map(|(part, master)| MasterSpool::open(job, master, part));
+    let spools = spools.collect::<Result<Vec<_>>>()?;
+    if !job.args.switch && job.state().path.join(switch::SWITCH_FILE).exists() {
+        tracing::warn!("a switch was begun, so the source may refuse writes: --switch finishes it");
+    }
+    // The first to end ends all.
+    let ending = |result: Result<()>| {
+        job.set_halted(true);
+        result.err()
+    };
+    let (switched, mut errors) = std::thread::scope(|scope| {
+        let receivers = spools.iter().map(|spool| scope.spawn(move || ending(receiver::run(spool))));
+        let followers = spools.iter().map(|spool| scope.spawn(move || ending(follower::run(spool))));
+        let threads: Vec<_> = receivers.chain(followers).collect();
+        let switched = job.args.switch.then(|| switch::run(job, masters, &spools));
+        if switched.is_some() {
+            job.set_halted(true);
+        }
+        let errors = threads.into_iter().filter_map(|thread| thread.join().expect("a panic ends the process"));
+        (switched, errors.filter(|error| !error.is::<StopAsked>()).collect::<Vec<_>>())
+    });
+    job.set_halted(false);
+    match switched {
+        Some(Ok(comparison)) => return Ok(comparison),
+        Some(Err(error)) if !error.is::<StopAsked>() => errors.push(error),
+        _ => {}
+    }
+    errors.iter().skip(1).for_each(|error| tracing::warn!("{error:#}"));
+    Err(errors.into_iter().next().unwrap_or_else(|| StopAsked.into()))
+}

@@ -1,0 +1,180 @@
+//! Is a replica to a master: asks for its stream by `PSYNC`, from where the spool ends, and puts all that comes into the spool.
+//!
+//! It announces no port, so neither Sentinel nor anybody else can make it a master.
+
+#![allow(clippy::disallowed_methods, reason = "an operator's command on the operator's own disk")]
+
+use std::fs::File;
+use std::io::{self, BufRead, ErrorKind, Write};
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+
+use super::super::connection::{RespConnection, SILENCE_MAX, ServerSays, closed, is_passing, is_refusal};
+use super::super::job::RETRY_PAUSE;
+use super::super::meter::ImportPhase;
+use super::spool::{MasterSpool, Superseded};
+use crate::net::Moment;
+
+/// How often the master is told what has come. After a snapshot without a disk it sends nothing until it is.
+const ACKNOWLEDGE_INTERVAL: Duration = Duration::from_millis(100);
+/// So long at the beginning of a stream, what comes is taken for what the master has kept meanwhile.
+const BACKLOG_TIME: Duration = Duration::from_secs(2);
+const LINE_BYTES_MAX: usize = 1024;
+/// What ends a snapshot whose length is not known beforehand.
+const MARK_BYTES: usize = 40;
+
+/// A server that takes no replica, in its words.
+#[derive(Debug, thiserror::Error)]
+#[error("the source takes no replica: {0}")]
+pub struct ReplicaRefused(String);
+
+/// Trouble with the master or the way to it, as opposed to our disk.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct LinkLost(String);
+
+struct Receiver<'a> {
+    spool: &'a MasterSpool<'a>,
+    connection: RespConnection,
+    heard_at: Moment,
+}
+
+/// Receives until it is told to stop. A lost connection is made again.
+pub fn run(spool: &MasterSpool<'_>) -> Result<()> {
+    let job = spool.job;
+    loop {
+        let endpoint = spool.master.endpoint();
+        let error = match endpoint.connect() {
+            Err(error) if is_refusal(&error) => return Err(error),
+            Err(error) => LinkLost(error.root_cause().to_string()).into(),
+            Ok(connection) => {
+                let Err(error) = Receiver { spool, connection, heard_at: job.clock.now() }.receive(&endpoint.address);
+                error
+            }
+        };
+        if error.is::<LinkLost>() {
+            job.meter.set_trouble(&endpoint.address, Some(error.to_string()));
+            job.pause(RETRY_PAUSE)?;
+            spool.master.find_again()?;
+            if spool.master.endpoint().address != endpoint.address {
+                job.meter.set_trouble(&endpoint.address, None);
+            }
+        } else if !error.is::<Superseded>() {
+            return Err(error);
+        }
+    }
+}
+
+impl Receiver<'_> {
+    fn receive(&mut self, address: &str) -> Result<std::convert::Infallible> {
+        let (spool, job) = (self.spool, self.spool.job);
+        self.connection.push(&["REPLCONF", "capa", "eof", "capa", "psync2"]);
+        // Who does not know these words sends its snapshot in the old way.
+        self.connection.reply().map_err(lost)?;
+        self.connection.set_patience(ACKNOWLEDGE_INTERVAL).map_err(lost)?;
+        let position = spool.position();
+        if position.is_none() {
+            job.meter.enter(spool.part, ImportPhase::Receiving);
+        }
+        let (history, next) =
+            position.map_or(("?".to_owned(), "-1".to_owned()), |(id, end)| (id, (end + 1).to_string()));
+        self.connection.push(&["PSYNC", &history, &next]);
+        self.connection.flush().map_err(lost)?;
+        let answer = self.line()?;
+        job.meter.set_trouble(address, None);
+        match (answer.strip_prefix('-'), &answer.split(' ').collect::<Vec<_>>()[..]) {
+            (Some(error), _) if is_passing(error) => bail!(LinkLost(error.to_owned())),
+            (Some(error), _) if spool.has_begun() => {
+                bail!(ServerSays(format!("{address} takes no replica any more: {error}")))
+            }
+            (Some(error), _) => bail!(ReplicaRefused(error.to_owned())),
+            (_, ["+CONTINUE"]) => {}
+            (_, ["+CONTINUE", history]) => spool.rename_history(history)?,
+            (_, ["+FULLRESYNC", history, offset]) => {
+                self.receive_snapshot(history, offset.parse().context("PSYNC")?)?
+            }
+            _ => bail!("{address} answers PSYNC with {answer:?}"),
+        }
+        let (began, mut told_at) = (job.clock.now(), None);
+        loop {
+            let end =
+                self.take(usize::MAX, |bytes| spool.append(bytes, job.clock.now().since(began) < BACKLOG_TIME))?;
+            let now = job.clock.now();
+            if told_at.is_none_or(|at| now.since(at) >= ACKNOWLEDGE_INTERVAL) {
+                self.connection.push(&["REPLCONF", "ACK", &end.to_string()]);
+                self.connection.flush().map_err(lost)?;
+                told_at = Some(now);
+            }
+        }
+    }
+
+    fn receive_snapshot(&mut self, history: &str, start: u64) -> Result<()> {
+        let (spool, meter) = (self.spool, &self.spool.job.meter);
+        if spool.has_begun() {
+            tracing::warn!("{} sends a new snapshot: its keys are copied again", spool.master.endpoint().address);
+        }
+        let generation = spool.void()?;
+        meter.enter(spool.part, ImportPhase::Receiving);
+        let (head, path) = (self.line()?, spool.snapshot(generation));
+        let failed = || format!("{} cannot be written", path.display());
+        let mut file = File::create(&path).with_context(failed)?;
+        let mark = head.strip_prefix("$EOF:").filter(|mark| mark.len() == MARK_BYTES);
+        let length: Option<u64> = head.strip_prefix('$').and_then(|length| length.parse().ok());
+        ensure!(mark.is_some() || length.is_some(), LinkLost(format!("it says {head:?} in the place of a snapshot")));
+        // Nothing follows the mark before we have acknowledged it, so it is the end of what has come.
+        let (mut done, mut tail) = (0, Vec::new());
+        while mark.map_or(Some(done) != length, |mark| tail != mark.as_bytes()) {
+            self.take(length.map_or(usize::MAX, |length| (length - done) as usize), |bytes| {
+                done += bytes.len() as u64;
+                tail.extend_from_slice(&bytes[bytes.len().saturating_sub(MARK_BYTES)..]);
+                tail.drain(..tail.len().saturating_sub(MARK_BYTES));
+                file.write_all(bytes).with_context(failed)
+            })?;
+            meter.update(spool.part, |part| (part.done, part.total) = (done, length.unwrap_or(0)));
+        }
+        file.sync_data().with_context(failed)?;
+        spool.begin(generation, history.to_owned(), start)
+    }
+
+    /// The next line that is not empty: a master sends empty ones while it makes its snapshot.
+    fn line(&mut self) -> Result<String> {
+        let mut line = Vec::new();
+        while line.last() != Some(&b'\n') {
+            ensure!(line.len() < LINE_BYTES_MAX, "the source's answer to PSYNC has no end");
+            let byte = self.take(1, |bytes| Ok(bytes.first().copied()))?;
+            line.extend(byte.filter(|byte| !line.is_empty() || !byte.is_ascii_whitespace()));
+        }
+        Ok(String::from_utf8_lossy(line.trim_ascii_end()).into_owned())
+    }
+
+    /// Hands over the bytes that have come, up to so many; none if a short wait brings none.
+    fn take<T>(&mut self, bytes_max: usize, handle: impl FnOnce(&[u8]) -> Result<T>) -> Result<T> {
+        let job = self.spool.job;
+        job.check()?;
+        let bytes = match self.connection.input.fill_buf() {
+            Ok([]) => bail!(lost(closed())),
+            Ok(bytes) => &bytes[..bytes.len().min(bytes_max)],
+            Err(error)
+                if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut | ErrorKind::Interrupted) =>
+            {
+                &[]
+            }
+            Err(error) => bail!(lost(error)),
+        };
+        let (count, result) = (bytes.len(), handle(bytes));
+        self.connection.input.consume(count);
+        if count > 0 {
+            self.heard_at = job.clock.now();
+        }
+        ensure!(
+            job.clock.now().since(self.heard_at) < SILENCE_MAX,
+            LinkLost("it has said nothing for a minute".to_owned())
+        );
+        result
+    }
+}
+
+fn lost(error: io::Error) -> LinkLost {
+    LinkLost(crate::cluster_view::os_reason(&error))
+}

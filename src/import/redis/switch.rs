@@ -1,0 +1,221 @@
+//! `--switch`: ends an import without a lost write.
+//!
+//! When the cluster is near its source, the source is *fenced*: it demands more replicas than there can be, so it refuses writes for good,
+//! and so do its replicas if one is promoted. Then the last writes arrive, and both sides are compared.
+//!
+//! The settings from before are on disk before the first is changed. Whatever fails puts them back. After a crash the source stays fenced,
+//! and the same command goes on.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+
+use super::super::compare::{self, ImportComparison};
+use super::super::connection::{Endpoint, RespConnection, RespValue};
+use super::super::job::{ImportJob, LOOK_INTERVAL, RETRY_PAUSE};
+use super::super::lock;
+use super::scan::RedisScan;
+use super::server::{RedisMaster, SLOTS_MOVED, ServerInfo};
+use super::spool::MasterSpool;
+
+/// Its file in the import's directory.
+pub const SWITCH_FILE: &str = "switch.json";
+/// The settings by the names that all releases know, in the order in which they are set. A lag of 0 would switch the second off.
+const FENCE: [(&str, &str); 2] = [("min-slaves-max-lag", "10"), ("min-slaves-to-write", "65535")];
+/// The source is fenced when the cluster has caught up within this time.
+const NEAR: Duration = Duration::from_secs(1);
+/// The fence is taken away if the last writes have not arrived after so long.
+const ARRIVAL_MAX: Duration = Duration::from_secs(30);
+const COMPARED_KEYS: u64 = 1000;
+const COUNTS_MAX: usize = 5;
+
+/// By address, what the servers had in the place of [`FENCE`].
+type Settings = BTreeMap<String, Vec<String>>;
+
+struct Switch<'a> {
+    job: &'a ImportJob,
+    masters: &'a [RedisMaster],
+    spools: &'a [MasterSpool<'a>],
+    before: Settings,
+}
+
+/// Fences the source, and makes sure that the cluster has all that it has.
+pub fn run<'a>(
+    job: &'a ImportJob,
+    masters: &'a [RedisMaster],
+    spools: &'a [MasterSpool<'a>],
+) -> Result<ImportComparison> {
+    let mut switch = Switch { job, masters, spools, before: job.state().load(SWITCH_FILE)?.unwrap_or_default() };
+    let error = match switch.attempt() {
+        Ok(comparison) => return Ok(comparison),
+        Err(error) if switch.before.is_empty() => return Err(error),
+        Err(error) => error,
+    };
+    match switch.undo() {
+        Ok(()) => Err(error.context("the switch is undone, and the source takes writes again")),
+        Err(stuck) => bail!("the switch failed ({error:#}) and could not be undone: {stuck:#}"),
+    }
+}
+
+impl Switch<'_> {
+    fn attempt(&mut self) -> Result<ImportComparison> {
+        let job = self.job;
+        self.servers()?;
+        while !self.catch_up(NEAR)? {}
+        self.check_account()?;
+        self.fence()?;
+        ensure!(self.catch_up(ARRIVAL_MAX)?, "the last writes have not arrived within 30 s");
+        self.check_account()?;
+        self.check_counts()?;
+        let keys_max = job.args.compare.unwrap_or(Some(COMPARED_KEYS));
+        let comparison = compare::run(job, &mut RedisScan::new(job, self.masters), keys_max)?;
+        ensure!(comparison.different == 0, "source and cluster differ:\n{}", comparison.lines().join("\n"));
+        // A server that was restarted meanwhile has lost its fence.
+        for server in self.servers()? {
+            ensure!(is_fenced(&server)?, "{} has lost the settings that make it refuse writes", server.address);
+        }
+        Ok(comparison)
+    }
+
+    /// Whether all that the source has now arrives within this time.
+    fn catch_up(&self, time: Duration) -> Result<bool> {
+        let began = self.job.clock.now();
+        for spool in self.spools {
+            let position = || {
+                let info = ServerInfo::of(spool.master.endpoint().connect()?.ask(spool.master.position_request())?)?;
+                anyhow::Ok((info.history().to_owned(), info.offset()?))
+            };
+            // The receiver tells what is wrong with a master that does not answer.
+            let Ok((history, offset)) = position() else { return self.job.pause(RETRY_PAUSE).map(|()| false) };
+            while !spool.has_applied(&history, offset) {
+                if self.job.clock.now().since(began) > time {
+                    return Ok(false);
+                }
+                self.job.pause(LOOK_INTERVAL)?;
+            }
+        }
+        Ok(true)
+    }
+
+    /// The masters, then their replicas.
+    fn servers(&self) -> Result<Vec<Endpoint>> {
+        let (mut servers, mut replicas) = (Vec::new(), Vec::new());
+        for master in self.masters {
+            master.find_again()?;
+            let endpoint = master.endpoint();
+            let info = ServerInfo::ask(&mut endpoint.connect()?, "replication")?;
+            ensure!(info.text("role") == "master", "{} is a replica: --switch needs the master", endpoint.address);
+            replicas.extend(info.replicas().iter().map(|address| endpoint.at(address)));
+            servers.push(endpoint);
+        }
+        let now = RedisMaster::discover(&servers[0])?;
+        ensure!(now.iter().map(|it| &it.slots).eq(self.masters.iter().map(|it| &it.slots)), SLOTS_MOVED);
+        servers.append(&mut replicas);
+        Ok(servers)
+    }
+
+    fn fence(&mut self) -> Result<()> {
+        let (mut open, mut before) = (Vec::new(), self.before.clone());
+        for server in self.servers()? {
+            let mut connection = server.connect()?;
+            let found = settings(&mut connection)
+                .with_context(|| format!("{} cannot be made to refuse writes", server.address))?;
+            before.entry(server.address.clone()).or_insert(found);
+            open.push((server.address, connection));
+        }
+        self.job.state().save(SWITCH_FILE, &before)?;
+        self.before = before;
+        // So that writes end on all masters at one moment. Redis before 6.2 cannot, and is fenced all the same.
+        let masters = self.masters.len();
+        open[..masters].iter_mut().for_each(|(_, it)| drop(it.ask(&["CLIENT", "PAUSE", "10000", "WRITE"])));
+        let fenced = open.iter_mut().try_for_each(|(address, connection)| {
+            let set =
+                FENCE.iter().try_for_each(|(name, value)| connection.ask(&["CONFIG", "SET", name, value]).map(drop));
+            set.with_context(|| format!("{address} cannot be made to refuse writes"))
+        });
+        open[..masters].iter_mut().for_each(|(_, it)| drop(it.ask(&["CLIENT", "UNPAUSE"])));
+        fenced
+    }
+
+    fn undo(&self) -> Result<()> {
+        let mut stuck = Vec::new();
+        for (address, values) in &self.before {
+            let restore = || {
+                let mut connection = self.masters[0].endpoint().at(address).connect()?;
+                if settings(&mut connection)? == *values {
+                    return Ok(());
+                }
+                let mut pairs = FENCE.iter().zip(values).rev();
+                pairs.try_for_each(|((name, _), value)| connection.ask(&["CONFIG", "SET", name, value]).map(drop))
+            };
+            if let Err(error) = restore() {
+                stuck.push(format!("{address} may refuse writes until it gets {} ({error:#})", commands(values)));
+            }
+        }
+        ensure!(stuck.is_empty(), stuck.join("; "));
+        self.job.state().remove(&[SWITCH_FILE])
+    }
+
+    fn check_account(&self) -> Result<()> {
+        let account = lock(&self.job.account);
+        let reasons: Vec<String> = account.groups().iter().map(|group| group.line()).collect();
+        ensure!(
+            reasons.is_empty() || self.job.args.allow_left_out,
+            "no switch, unless --allow-left-out says that these may be lost:\n{}",
+            reasons.join("\n")
+        );
+        Ok(())
+    }
+
+    /// Both sides have as many keys that never expire, which finds what a sample would not. The others come and go.
+    fn check_counts(&self) -> Result<()> {
+        let job = self.job;
+        if job.args.pattern.is_some() || lock(&job.account).total() > 0 {
+            return Ok(());
+        }
+        let mut counts = (0, 0);
+        for _ in 0..COUNTS_MAX {
+            let ours = ServerInfo::of(job.ask(0, &["INFO", "keyspace"])?)?;
+            counts = (0, job.claimed().into_iter().map(|database| ours.lasting_keys(database)).sum());
+            for master in self.masters {
+                let theirs = ServerInfo::ask(&mut master.endpoint().connect()?, "keyspace")?;
+                counts.0 += job.databases().map(|database| theirs.lasting_keys(database)).sum::<u64>();
+            }
+            if counts.0 == counts.1 {
+                return Ok(());
+            }
+            job.pause(RETRY_PAUSE)?;
+        }
+        bail!("the source has {} keys without an expiry, and the cluster {}: --compare names them", counts.0, counts.1)
+    }
+}
+
+/// Whether a server refuses writes as a switch has told it to.
+pub fn is_fenced(server: &Endpoint) -> Result<bool> {
+    Ok(settings(&mut server.connect()?)?.iter().eq(FENCE.iter().map(|(_, value)| value)))
+}
+
+/// After a switch: what makes each server take writes again.
+pub fn way_back(job: &ImportJob) -> Result<Vec<String>> {
+    let before: Settings = job.state().load(SWITCH_FILE)?.unwrap_or_default();
+    Ok(before
+        .iter()
+        .map(|(address, values)| format!("{address} takes writes again after {}", commands(values)))
+        .collect())
+}
+
+/// What puts these values in the place of [`FENCE`].
+fn commands(values: &[String]) -> String {
+    let lines = FENCE.iter().zip(values).map(|((name, _), value)| format!("`CONFIG SET {name} {value}`"));
+    lines.collect::<Vec<_>>().join(" and ")
+}
+
+/// What a server has in the place of [`FENCE`].
+fn settings(connection: &mut RespConnection) -> Result<Vec<String>> {
+    let value = |(name, _): &(&str, &str)| {
+        let found = connection.ask(&["CONFIG", "GET", name])?.into_list()?.pop();
+        found.unwrap_or(RespValue::Nil).into_text().with_context(|| format!("it has no {name}"))
+    };
+    FENCE.iter().map(value).collect()
+}

@@ -1,0 +1,161 @@
+//! A client of memcached's text protocol, as far as reading needs it: for memcached itself and for GoBeansDB.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read};
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+
+use super::connection::{Endpoint, RespConnection, closed, read_line};
+use super::job::ImportJob;
+use super::source::SourceKey;
+use crate::keyspace::rdb::dump_string;
+use crate::topology::HostPort;
+
+/// Requests that are sent before their replies are read. They fit a socket's buffer, so neither side waits for the other to read.
+const BATCH_KEYS_MAX: usize = 128;
+const BATCH_BYTES: usize = 4 << 20;
+/// The most that memcached can be told to take.
+const DATA_BYTES_MAX: u64 = 1 << 30;
+
+/// A server. A connection that breaks is made again.
+pub struct TextServer<'a> {
+    job: &'a ImportJob,
+    pub endpoint: Endpoint,
+    connection: Option<RespConnection>,
+}
+
+/// What a server says of one key.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Fetched {
+    Hit {
+        flags: u32,
+        data: Vec<u8>,
+        expire_at_ms: Option<u64>,
+    },
+    Miss,
+    /// With the reason.
+    Refused(String),
+}
+
+/// How many keys are asked for at once: fewer where values are large, since all of a batch is in memory.
+pub struct BatchSize(usize);
+
+impl Default for BatchSize {
+    fn default() -> Self {
+        Self(1)
+    }
+}
+
+impl BatchSize {
+    pub const fn get(&self) -> usize {
+        self.0
+    }
+
+    /// So many keys have had so many bytes.
+    pub fn adapt(&mut self, keys: usize, bytes: usize) {
+        self.0 = (keys * BATCH_BYTES / bytes.max(1)).clamp(1, BATCH_KEYS_MAX.min(2 * self.0));
+    }
+}
+
+impl Fetched {
+    pub const fn bytes(&self) -> usize {
+        if let Self::Hit { data, .. } = self { data.len() } else { 0 }
+    }
+}
+
+impl<'a> TextServer<'a> {
+    /// Fails if it cannot be reached now.
+    pub fn connect(job: &'a ImportJob, address: &HostPort) -> Result<Self> {
+        let logins = &job.args.logins;
+        ensure!(logins.source_password_file.is_none(), "--source-password-file is for a Redis");
+        let endpoint = Endpoint::new(address.to_string(), None, None, logins.source_tls.as_deref(), false)?;
+        Ok(Self { job, connection: Some(endpoint.connect()?), endpoint })
+    }
+
+    /// Does something that may be done again, until the connection holds.
+    pub fn ask<T>(&mut self, attempt: impl FnMut(&mut RespConnection) -> Result<T>) -> Result<T> {
+        self.job.check()?;
+        self.job.persist(&self.endpoint, &mut self.connection, attempt).with_context(|| self.endpoint.address.clone())
+    }
+
+    /// What `stats` says; nothing if the server, or a proxy before it, will not.
+    pub fn stats(&self) -> Result<BTreeMap<String, String>> {
+        let (mut connection, mut stats) = (self.endpoint.connect()?, BTreeMap::new());
+        send(&mut connection, b"stats\r\n")?;
+        while let Ok(line) = read_line(&mut connection.input) {
+            let line = String::from_utf8_lossy(&line);
+            let Some((name, value)) = line.strip_prefix("STAT ").and_then(|stat| stat.split_once(' ')) else { break };
+            stats.insert(name.to_owned(), value.to_owned());
+        }
+        Ok(stats)
+    }
+
+    /// Asks for each key by a `get` of its own: of several in one, GoBeansDB leaves out those that it cannot read, without a word.
+    pub fn get(&mut self, names: &[&[u8]]) -> Result<Vec<Fetched>> {
+        let asked = || names.iter().filter(|name| is_plain_key(name));
+        let requests: Vec<u8> = asked().flat_map(|name| [b"get ", *name, b"\r\n"].concat()).collect();
+        let unnamed = || Ok(Fetched::Refused("its name has a space or a control character".to_owned()));
+        self.ask(|connection| {
+            send(connection, &requests)?;
+            names.iter().map(|name| if is_plain_key(name) { read_value(connection, name) } else { unnamed() }).collect()
+        })
+    }
+}
+
+/// Whether a line of the protocol can name it.
+pub fn is_plain_key(name: &[u8]) -> bool {
+    !name.iter().any(|byte| *byte == b' ' || byte.is_ascii_control())
+}
+
+/// A string of the first database.
+pub fn source_key(name: &[u8], flags: u32, data: &[u8], expire_at_ms: Option<u64>) -> SourceKey {
+    SourceKey { database: 0, name: name.to_vec(), expire_at_ms, payload: dump_string(data), flags: Some(flags) }
+}
+
+pub fn send(connection: &mut RespConnection, requests: &[u8]) -> io::Result<()> {
+    connection.push_encoded(requests);
+    connection.flush()
+}
+
+/// The data behind a line that has announced its length.
+pub fn read_data(connection: &mut RespConnection, length: u64) -> Result<Vec<u8>> {
+    ensure!(length <= DATA_BYTES_MAX, "it announces a value of {length} bytes");
+    let mut data = Vec::with_capacity((length as usize).min(BATCH_BYTES));
+    if (connection.input.by_ref().take(length).read_to_end(&mut data)? as u64) < length {
+        bail!(closed());
+    }
+    ensure!(read_line(&mut connection.input)?.is_empty(), "a value is longer than it was announced");
+    Ok(data)
+}
+
+/// What a line says that is neither a hit nor a miss.
+pub fn refusal(line: &[u8]) -> Result<Fetched> {
+    let shown = line[..line.len().min(100)].escape_ascii();
+    if line.starts_with(b"RECV_TIMEOUT") || line.starts_with(b"SERVER_ERROR out of memory") {
+        bail!(io::Error::other(shown.to_string()));
+    }
+    let is_of_key = line.starts_with(b"SERVER_ERROR");
+    is_of_key
+        .then(|| Fetched::Refused(format!("the source says {shown}")))
+        .ok_or_else(|| anyhow!("it answers \"{shown}\" to a request of memcached's protocol"))
+}
+
+pub fn number<T: std::str::FromStr>(word: &[u8]) -> Option<T> {
+    std::str::from_utf8(word).ok()?.parse().ok()
+}
+
+fn read_value(connection: &mut RespConnection, name: &[u8]) -> Result<Fetched> {
+    let line = read_line(&mut connection.input)?;
+    let (key, flags, length) = match line.split(|byte| *byte == b' ').collect::<Vec<_>>()[..] {
+        [b"END"] => return Ok(Fetched::Miss),
+        [b"VALUE", key, flags, length, ..] => (key, number(flags), number(length)),
+        _ => return refusal(&line),
+    };
+    let Some((flags, length)) = flags.zip(length) else { return refusal(&line) };
+    let data = read_data(connection, length)?;
+    // GoBeansDB does not answer a request that has taken too long.
+    if key != name || read_line(&mut connection.input)? != b"END" {
+        bail!(io::Error::other("an answer is missing"));
+    }
+    Ok(Fetched::Hit { flags, data, expire_at_ms: None })
+}

@@ -1,0 +1,407 @@
+//! Writes into the cluster, pipelined on one connection to a proxy.
+//!
+//! What may be repeated (a whole key, a deletion) is sent until it has arrived. A command is sent once: if it fails, or its outcome is
+//! unknown, the caller is told and decides.
+//!
+//! Invariants: a command is sent only when all before it that may be repeated has arrived, so no repetition overtakes it. After a lost
+//! connection nothing is sent until what was on its way has settled. A write that the proxy has answered with `TIMEOUT` needs no such wait:
+//! it is in the log before the next one, or never (docs/internals/consistency.md: named writes, R9).
+
+use std::borrow::Cow;
+use std::collections::VecDeque;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use anyhow::{Result, bail, ensure};
+
+use super::connection::{RespConnection, RespValue, ServerSays, is_passing};
+use super::job::{ImportJob, RETRY_PAUSE};
+use super::source::SourceKey;
+use super::window::RequestWindow;
+use crate::keyspace::ValueLimits;
+use crate::keyspace::rdb::file::translate;
+use crate::keyspace::rdb::{RdbError, ValueContents};
+use crate::net::Moment;
+use crate::protocol::resp::request::{request_of, second_argument};
+use crate::topology::{DATABASE_NUMBERS, Slot};
+
+/// A cluster that has no memory for so long is full. A memcached or a GoBeansDB may have far more than fits, so that is not waited out.
+const FULL_AFTER: Duration = Duration::from_secs(3);
+const SENT_BYTES_MAX: usize = 16 << 20;
+/// When the window is full, one reply in so many is read before more is sent: a write to the socket for many requests.
+const READ_ONE_IN: usize = 8;
+/// A collection with a longer payload goes in pieces: one request would keep its shard busy for long, or be too large.
+const PAYLOAD_BYTES_MAX: usize = 2 << 20;
+const PIECE_BYTES: usize = 256 << 10;
+/// How the names begin under which large values are built.
+pub const DRAFT_PREFIX: &str = "pontoon-import:";
+pub const NO_SUCH_DATABASE: &str = "there are only the databases 0 to 15";
+
+/// See the module.
+pub struct ClusterWriter<'a> {
+    job: &'a ImportJob,
+    connection: Option<RespConnection>,
+    /// With the moment of each.
+    sent: VecDeque<(Sent, Moment)>,
+    sent_bytes: usize,
+    window: RequestWindow,
+    /// What is to be sent again.
+    again: Vec<Sent>,
+    /// Whether anything in `sent` or `again` may be repeated.
+    may_repeat: bool,
+    /// Whether a lost connection had writes on their way.
+    must_settle: bool,
+    /// Since when items are refused for want of memory.
+    full_since: Option<Moment>,
+    failed: Vec<FailedCommand>,
+}
+
+/// A command that did not succeed.
+#[derive(Debug)]
+pub struct FailedCommand {
+    /// What the caller has called it.
+    pub number: usize,
+    pub error: String,
+    /// Whether it would fail again. If not, it may even have been executed.
+    pub is_refused: bool,
+}
+
+struct Sent {
+    purpose: Purpose,
+    database: u32,
+    request: Vec<u8>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Select,
+    Key,
+    /// A key with flags.
+    Item,
+    Deletion,
+    Command(usize),
+    /// A command that builds a large value.
+    Piece,
+}
+
+impl<'a> ClusterWriter<'a> {
+    pub fn new(job: &'a ImportJob) -> Self {
+        let (sent, again, failed) = (VecDeque::new(), Vec::new(), Vec::new());
+        let window = RequestWindow::SMALLEST;
+        Self {
+            job,
+            connection: None,
+            sent,
+            sent_bytes: 0,
+            window,
+            again,
+            may_repeat: false,
+            must_settle: false,
+            full_since: None,
+            failed,
+        }
+    }
+
+    /// Writes a key, if the flags choose it.
+    pub fn key(&mut self, key: &SourceKey) -> Result<()> {
+        if !self.job.wants(key.database, &key.name) || !self.opens(key.database, Some(&key.name))? {
+            return Ok(());
+        }
+        if key.name.len() > ValueLimits::default().key_bytes_max as usize {
+            return self.job.leave_out(key.database, Some(&key.name), "its name is longer than 64 KiB");
+        }
+        let translated;
+        let key = match translate(&key.payload) {
+            Ok(Cow::Borrowed(_)) => key,
+            Ok(Cow::Owned(payload)) => {
+                translated = SourceKey { name: key.name.clone(), payload, ..*key };
+                &translated
+            }
+            Err(reason) => return self.job.leave_out(key.database, Some(&key.name), &reason.to_string()),
+        };
+        if key.payload.len() > PAYLOAD_BYTES_MAX {
+            return match ValueContents::of_payload(&key.payload) {
+                Ok(contents) if contents.is_string() => self.restore(key),
+                Ok(contents) => self.build(key, &contents),
+                Err(RdbError::TooLarge) => {
+                    self.job.leave_out(key.database, Some(&key.name), "it has a string of more than 64 MiB")
+                }
+                Err(error) => self.job.leave_out(key.database, Some(&key.name), &error.to_string()),
+            };
+        }
+        self.restore(key)
+    }
+
+    pub fn delete(&mut self, database: u32, name: &[u8]) -> Result<()> {
+        if self.opens(database, Some(name))? {
+            self.send(Purpose::Deletion, database, request_of(&[b"UNLINK", name]))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Sends a request once. `number` names it if it [fails](Self::take_failed).
+    pub fn command(&mut self, number: usize, database: u32, request: Vec<u8>) -> Result<()> {
+        if !self.opens(database, second_argument(&request))? {
+            return Ok(());
+        }
+        if self.may_repeat {
+            self.drain()?;
+        }
+        self.send(Purpose::Command(number), database, request)
+    }
+
+    /// Loads a library, if the flags choose libraries.
+    pub fn library(&mut self, code: &[u8]) -> Result<()> {
+        let replace = (!self.job.args.merge).then_some(&b"REPLACE"[..]);
+        let words: Vec<&[u8]> = [&b"FUNCTION"[..], b"LOAD"].into_iter().chain(replace).chain([code]).collect();
+        self.function(&words)
+    }
+
+    /// Executes a `FUNCTION` command that may be repeated, if the flags choose libraries.
+    pub fn function(&mut self, words: &[&[u8]]) -> Result<()> {
+        if !self.job.wants_libraries() {
+            return Ok(());
+        }
+        self.drain()?;
+        let Err(error) = self.job.ask(0, words) else {
+            self.job.meter.libraries.fetch_add(u64::from(words[1].eq_ignore_ascii_case(b"LOAD")), Relaxed);
+            return Ok(());
+        };
+        match error.downcast_ref::<ServerSays>() {
+            Some(ServerSays(text)) if text.ends_with("already exists") || text.ends_with("not found") => Ok(()),
+            Some(ServerSays(text)) => self.job.leave_out(0, None, &format!("a library of functions: {text}")),
+            None => Err(error),
+        }
+    }
+
+    /// Empties a database, or all, as far as the import has claimed them.
+    pub fn flush(&mut self, only: Option<u32>) -> Result<()> {
+        self.drain()?;
+        self.job.check_holds()?;
+        for database in self.job.claimed().into_iter().filter(|database| only.is_none_or(|only| only == *database)) {
+            self.job.ask(database, &["FLUSHDB"])?;
+        }
+        Ok(())
+    }
+
+    /// Waits until all has arrived or failed, and nothing is on its way.
+    pub fn drain(&mut self) -> Result<()> {
+        let mut has_waited = false;
+        loop {
+            self.receive(self.sent.len())?;
+            if self.must_settle {
+                self.job.settle()?;
+                (self.must_settle, has_waited) = (false, true);
+            }
+            if self.again.is_empty() {
+                break;
+            }
+            has_waited = true;
+            self.job.pause(RETRY_PAUSE)?;
+            std::mem::take(&mut self.again).into_iter().try_for_each(|sent| self.push(sent))?;
+        }
+        if has_waited || !self.failed.is_empty() {
+            self.job.meter.set_trouble(&self.job.target.address, None);
+        }
+        self.may_repeat = false;
+        Ok(())
+    }
+
+    /// The commands that have failed since the last call, in order.
+    pub fn take_failed(&mut self) -> Vec<FailedCommand> {
+        std::mem::take(&mut self.failed)
+    }
+
+    /// Claims a database. False: there is no such one, which the account now says.
+    fn opens(&self, database: u32, name: Option<&[u8]>) -> Result<bool> {
+        let exists = database < u32::from(DATABASE_NUMBERS);
+        if exists {
+            self.job.claim(database)?
+        } else {
+            self.job.leave_out(database, name, NO_SUCH_DATABASE)?
+        }
+        Ok(exists)
+    }
+
+    fn restore(&mut self, key: &SourceKey) -> Result<()> {
+        let time = key.expire_at_ms.map_or(0, |at| at.max(1)).to_string();
+        if let Some(flags) = key.flags {
+            let add =
+                |data: &[u8]| request_of(&[b"MC.ADD", &key.name, flags.to_string().as_bytes(), time.as_bytes(), data]);
+            let request = ValueContents::of_payload(&key.payload)?.with_string(add).expect("only a string has flags");
+            return self.send(Purpose::Item, key.database, request);
+        }
+        let words: [&[u8]; 6] = [b"RESTORE", &key.name, time.as_bytes(), &key.payload, b"ABSTTL", b"REPLACE"];
+        self.send(Purpose::Key, key.database, request_of(&words[..if self.job.args.merge { 5 } else { 6 }]))
+    }
+
+    /// Builds a large collection under another name in its slot, and renames it: nobody sees half of it.
+    fn build(&mut self, key: &SourceKey, contents: &ValueContents) -> Result<()> {
+        self.drain()?;
+        let (others, draft) = (self.take_failed(), draft_name(&key.name));
+        let outcome = loop {
+            self.send(Purpose::Piece, key.database, request_of(&[b"UNLINK", &draft]))?;
+            contents.rebuild(&draft, PIECE_BYTES, &mut |words| -> Result<()> {
+                if self.failed.is_empty() { self.send(Purpose::Piece, key.database, request_of(words)) } else { Ok(()) }
+            })?;
+            self.drain()?;
+            if self.failed.is_empty() {
+                self.adopt(key, &draft)?;
+            }
+            match self.take_failed().into_iter().next() {
+                Some(failed) if !failed.is_refused => self.job.pause(RETRY_PAUSE)?,
+                refused => break refused,
+            }
+        };
+        self.failed = others;
+        self.job.ask(key.database, &[&b"UNLINK"[..], &draft])?;
+        match outcome {
+            Some(refused) => self.job.leave_out(key.database, Some(&key.name), &refused.error),
+            None => {
+                self.job.meter.keys.fetch_add(1, Relaxed);
+                Ok(())
+            }
+        }
+    }
+
+    /// Gives a whole draft the expiry and the name of its key.
+    fn adopt(&mut self, key: &SourceKey, draft: &[u8]) -> Result<()> {
+        if let Some(at) = key.expire_at_ms {
+            self.send(
+                Purpose::Piece,
+                key.database,
+                request_of(&[b"PEXPIREAT", draft, at.max(1).to_string().as_bytes()]),
+            )?;
+            self.drain()?;
+        }
+        // Without a hold it may have expired just now.
+        if self.failed.is_empty() && self.job.ask(key.database, &[b"EXISTS", draft])?.into_integer()? == 1 {
+            let rename: &[u8] = if self.job.args.merge { b"RENAMENX" } else { b"RENAME" };
+            self.send(Purpose::Piece, key.database, request_of(&[rename, draft, &key.name]))?;
+        }
+        self.drain()
+    }
+
+    fn send(&mut self, purpose: Purpose, database: u32, request: Vec<u8>) -> Result<()> {
+        if self.must_settle || !self.again.is_empty() {
+            self.drain()?;
+        }
+        let wait = self.job.spend(request.len());
+        self.may_repeat |= matches!(purpose, Purpose::Key | Purpose::Item | Purpose::Deletion);
+        self.push(Sent { purpose, database, request })?;
+        if wait > Duration::ZERO {
+            self.receive(self.sent.len())?;
+            // Who is told to stop goes on to a place where he can.
+            let _ = self.job.pause(wait);
+        }
+        Ok(())
+    }
+
+    fn push(&mut self, sent: Sent) -> Result<()> {
+        if self.connection.is_none() {
+            self.job.persist(&self.job.target, &mut self.connection, |connection| connection.ask(&["PING"]))?;
+        }
+        let connection = self.connection.as_mut().expect("it was made above");
+        let now = self.job.clock.now();
+        if connection.push_select(sent.database) {
+            self.sent.push_back((Sent { purpose: Purpose::Select, database: sent.database, request: Vec::new() }, now));
+        }
+        connection.push_encoded(&sent.request);
+        self.sent_bytes += sent.request.len();
+        self.sent.push_back((sent, now));
+        while self.sent.len() >= self.window.requests() || self.sent_bytes >= SENT_BYTES_MAX {
+            self.receive(self.sent.len().div_ceil(READ_ONE_IN))?;
+        }
+        Ok(())
+    }
+
+    /// Takes up to so many replies.
+    fn receive(&mut self, count: usize) -> Result<()> {
+        for _ in 0..count {
+            let (Some(connection), Some((sent, sent_at))) = (&mut self.connection, self.sent.pop_front()) else {
+                break;
+            };
+            self.sent_bytes -= sent.request.len();
+            let reply = connection.reply();
+            self.window.answered(self.job.clock.now().since(sent_at));
+            match reply {
+                // What follows it would go to the wrong database, so the proxy has closed the connection.
+                Ok(RespValue::Error(error)) if sent.purpose == Purpose::Select && is_passing(&error) => {
+                    self.lose(sent, &error)
+                }
+                Ok(RespValue::Error(error)) => self.take_error(sent, error)?,
+                Ok(RespValue::Integer(0)) if sent.purpose == Purpose::Item => {
+                    self.job.meter.kept.fetch_add(1, Relaxed);
+                }
+                Ok(_) => match sent.purpose {
+                    Purpose::Item => {
+                        self.full_since = None;
+                        self.job.meter.keys.fetch_add(1, Relaxed);
+                    }
+                    Purpose::Key => drop(self.job.meter.keys.fetch_add(1, Relaxed)),
+                    Purpose::Command(_) => drop(self.job.meter.commands.fetch_add(1, Relaxed)),
+                    _ => {}
+                },
+                Err(error) => self.lose(sent, &error.to_string()),
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives the connection up, with this request and all behind it.
+    fn lose(&mut self, first: Sent, error: &str) {
+        (self.connection, self.must_settle, self.sent_bytes) = (None, true, 0);
+        let others = std::mem::take(&mut self.sent).into_iter().map(|(sent, _)| sent);
+        std::iter::once(first).chain(others).for_each(|sent| self.take_unsure(sent, error));
+    }
+
+    fn take_error(&mut self, sent: Sent, error: String) -> Result<()> {
+        if sent.purpose == Purpose::Item && error.starts_with("OOM") {
+            let now = self.job.clock.now();
+            ensure!(
+                now.since(*self.full_since.get_or_insert(now)) < FULL_AFTER,
+                "the memory of the cluster is full, after {} keys of this run. Give it more, or add shards, and say the same again",
+                self.job.meter.keys.load(Relaxed)
+            );
+        }
+        if is_passing(&error) {
+            self.take_unsure(sent, &error);
+            return Ok(());
+        }
+        if error.starts_with("NOPERM") || error.starts_with("NOAUTH") {
+            bail!("{} refuses: {error}", self.job.target.address);
+        }
+        match sent.purpose {
+            Purpose::Select => bail!("{} has no database {}: {error}", self.job.target.address, sent.database),
+            Purpose::Key if error.starts_with("BUSYKEY") => drop(self.job.meter.kept.fetch_add(1, Relaxed)),
+            Purpose::Key | Purpose::Item | Purpose::Deletion => {
+                self.job.leave_out(sent.database, second_argument(&sent.request), &error)?
+            }
+            Purpose::Command(_) | Purpose::Piece => self.fail(sent, error, true),
+        }
+        Ok(())
+    }
+
+    fn take_unsure(&mut self, sent: Sent, error: &str) {
+        self.window = RequestWindow::SMALLEST;
+        self.job.meter.set_trouble(&self.job.target.address, Some(error.to_owned()));
+        match sent.purpose {
+            Purpose::Select => {}
+            Purpose::Key | Purpose::Item | Purpose::Deletion => self.again.push(sent),
+            Purpose::Command(_) | Purpose::Piece => self.fail(sent, error.to_owned(), false),
+        }
+    }
+
+    fn fail(&mut self, Sent { purpose, .. }: Sent, error: String, is_refused: bool) {
+        let number = if let Purpose::Command(number) = purpose { number } else { 0 };
+        self.failed.push(FailedCommand { number, error, is_refused });
+    }
+}
+
+/// A name in the slot of a key. It is the same in each run, so that what a crash has left is removed.
+fn draft_name(name: &[u8]) -> Vec<u8> {
+    let (slot, hash) = (Slot::of_key(name), xxhash_rust::xxh3::xxh3_64(name));
+    let mut names = (0_u64..).map(|number| format!("{DRAFT_PREFIX}{hash:x}:{number}").into_bytes());
+    names.find(|draft| Slot::of_key(draft) == slot).expect("there is no end of names")
+}

@@ -1,0 +1,301 @@
+//! What a Redis holds after it has loaded an AOF: its commands are executed here, on keyspaces that are no shard's.
+//!
+//! An import then has keys to write, which may be written twice, and no commands, which may not. It also spares the cluster what does not
+//! fit it: `SWAPDB`, a `FLUSHALL`, scripts over keys of any slots. As in a Redis that loads, nothing expires.
+//!
+//! A key that a command failed on, or that could not be loaded, is *spoiled*: its value becomes a marker with the reason. So it is renamed,
+//! moved, overwritten and deleted as any other, and what is made from it is spoiled too.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::apply::entry::Entry;
+use super::rdb::file::RdbKey;
+use super::rdb::{ValueContents, decode_libraries, dump};
+use super::store::Keyspace;
+use super::store::record::ExpireAt;
+use super::store::slot_time::SlotTime;
+use super::value::{Collection, Stream, StreamId, Value};
+use crate::protocol::command::{CommandId, CommandSpec, KeyFlag, resolve};
+use crate::protocol::numbers::parse_i64;
+use crate::protocol::resp::request::{Args, request_of};
+use crate::protocol::script::{CallHead, ScriptFlags, Sha, registry_slot};
+use crate::topology::{Database, Epoch, Level, LogTime, Selection, Spread};
+
+/// Each database of the AOF is this one of a keyspace of its own. It is whole, so that any keys work together.
+const SELECTION: Selection = Spread(0).selection(0);
+const DATABASE: Database = SELECTION.database;
+/// A marker is a stream with a group of this name and the reason. Commands for other types fail on it, and those for streams leave it.
+const MARKER: &[u8] = b"\0pontoon: spoiled\0";
+/// Each takes memory, also without keys.
+const DATABASES_MAX: usize = 1024;
+const REASON_BYTES_MAX: usize = 200;
+const NOTES_MAX: usize = 100;
+
+/// See the module.
+pub struct AofReplay {
+    /// Durations count from here.
+    now: LogTime,
+    databases: BTreeMap<u32, Keyspace>,
+    /// Has the libraries.
+    registry: Keyspace,
+    scripts: BTreeMap<Sha, Vec<u8>>,
+    notes: BTreeSet<String>,
+    reply: Vec<u8>,
+}
+
+/// One key at the end.
+#[derive(Debug, PartialEq, Eq)]
+pub enum ReplayedKey<'a> {
+    /// As the Redis had it.
+    Whole(RdbKey),
+    /// Its database, its name, and why its value is not known.
+    Spoiled(u32, &'a [u8], String),
+}
+
+/// More databases than any server has.
+#[derive(Debug, thiserror::Error)]
+#[error("it uses more than {DATABASES_MAX} databases")]
+pub struct TooManyDatabases;
+
+impl AofReplay {
+    /// Without keys.
+    pub fn new(now: LogTime) -> Self {
+        let mut registry = Keyspace::new(0);
+        registry.rise(Level::NEWEST);
+        registry.own(registry_slot(), Epoch(1));
+        let (databases, scripts, notes, reply) = Default::default();
+        Self { now, databases, registry, scripts, notes, reply }
+    }
+
+    /// Calls `each` with the names of the keys that a command reads or changes. False: it may use any.
+    pub fn names_in(args: Args<'_>, each: impl FnMut(&[u8])) -> bool {
+        let Ok(spec) = resolve(args) else {
+            args.from(1).for_each(each);
+            return true;
+        };
+        spec.key_positions(args).map(|at| args.get(at)).for_each(each);
+        !matches!(spec.name, "flushall" | "flushdb" | "swapdb" | "sort" | "eval" | "evalsha")
+    }
+
+    /// Takes a key of an RDB.
+    pub fn load(&mut self, key: &RdbKey) -> Result<(), TooManyDatabases> {
+        let value = ValueContents::of_payload(&key.payload);
+        let value = value.map_or_else(|error| marker(&error.to_string()), ValueContents::into_value);
+        self.put(key.database, &key.name, value, key.expire_at_ms.and_then(ExpireAt::new))
+    }
+
+    /// Takes a key whose value is not known. An earlier reason stays.
+    pub fn spoil(&mut self, database: u32, name: &[u8], reason: &str) -> Result<(), TooManyDatabases> {
+        if self.reason(database, name).is_some() { Ok(()) } else { self.put(database, name, marker(reason), None) }
+    }
+
+    /// Takes a library of an RDB.
+    pub fn load_library(&mut self, code: &[u8]) {
+        self.function(&request_of(&[b"FUNCTION", b"LOAD", b"REPLACE", code]));
+    }
+
+    /// Takes a script that `EVALSHA` may name.
+    pub fn load_script(&mut self, source: &[u8]) {
+        self.scripts.insert(Sha::of(source), source.to_vec());
+    }
+
+    /// Executes a command other than `SELECT`, `MULTI` and `EXEC`.
+    pub fn execute(&mut self, database: u32, args: Args<'_>) -> Result<(), TooManyDatabases> {
+        let Ok(spec) = resolve(args) else { return self.unknown(database, args) };
+        let number = |at: usize| parse_i64(args.get(at)).and_then(|number| u32::try_from(number).ok());
+        match spec.name {
+            "flushall" => self.databases.clear(),
+            "flushdb" => drop(self.databases.remove(&database)),
+            "swapdb" => number(1).zip(number(2)).into_iter().for_each(|(one, other)| self.swap(one, other)),
+            "script|load" => self.load_script(args.get(2)),
+            "function|load" | "function|delete" | "function|flush" | "function|restore" => self.function(args.bytes()),
+            "move" | "copy" => self.transfer(database, spec.id, args)?,
+            "eval" | "evalsha" => self.evaluate(database, spec, args)?,
+            _ if spec.is_write() => self.write(database, spec, args, args.bytes())?,
+            // Messages, `PING`, `SCRIPT FLUSH`: nothing that an import takes.
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// All keys, in an order that is the same each time.
+    pub fn keys(&self) -> impl Iterator<Item = ReplayedKey<'_>> {
+        self.databases.iter().flat_map(|(&database, keyspace)| {
+            let records = keyspace.slot(DATABASE.slot(b"")).into_iter().flat_map(|data| data.records());
+            records.map(move |(_, record)| match reason_of(&record.value) {
+                Some(reason) => ReplayedKey::Spoiled(database, record.key.as_bytes(), reason),
+                None => ReplayedKey::Whole(RdbKey {
+                    database,
+                    name: record.key.as_bytes().to_vec(),
+                    expire_at_ms: record.expire_at.map(ExpireAt::get),
+                    payload: dump(&record.value, SlotTime::default()),
+                }),
+            })
+        })
+    }
+
+    /// How many there are.
+    pub fn key_count(&self) -> u64 {
+        self.databases.values().map(|keyspace| keyspace.usage().keys).sum()
+    }
+
+    /// The sources of the libraries.
+    pub fn libraries(&mut self) -> Vec<Vec<u8>> {
+        apply(&mut self.registry, self.now, &request_of(&[b"FUNCTION", b"DUMP"]), &mut self.reply);
+        let payload = self.reply.splitn(2, |byte| *byte == b'\n').nth(1).and_then(|rest| rest.strip_suffix(b"\r\n"));
+        let sources = decode_libraries(payload.expect("a string"), usize::MAX).expect("what was just dumped");
+        sources.into_iter().map(Vec::from).collect()
+    }
+
+    /// What is left out and is no key, a sentence each.
+    pub fn notes(&self) -> impl Iterator<Item = &str> {
+        self.notes.iter().map(String::as_str)
+    }
+
+    fn note(&mut self, note: String) {
+        if self.notes.len() < NOTES_MAX {
+            self.notes.insert(note);
+        }
+    }
+
+    fn open(&mut self, database: u32) -> Result<&mut Keyspace, TooManyDatabases> {
+        if self.databases.len() >= DATABASES_MAX && !self.databases.contains_key(&database) {
+            return Err(TooManyDatabases);
+        }
+        Ok(self.databases.entry(database).or_insert_with(|| {
+            let (mut keyspace, home) = (Keyspace::new(0), DATABASE.slot(b""));
+            keyspace.rise(Level::NEWEST);
+            keyspace.own(home, Epoch(1));
+            keyspace.within(DATABASE, |keyspace| keyspace.set_hold(&[home], Some(0)));
+            keyspace
+        }))
+    }
+
+    fn put(&mut self, database: u32, name: &[u8], value: Value, at: Option<ExpireAt>) -> Result<(), TooManyDatabases> {
+        self.open(database).map(|keyspace| keyspace.within(DATABASE, |keyspace| keyspace.put(name, value, at)))
+    }
+
+    /// Why a key is spoiled, if it is.
+    fn reason(&mut self, database: u32, name: &[u8]) -> Option<String> {
+        self.databases.get_mut(&database)?.within(DATABASE, |keyspace| reason_of(&keyspace.peek(name)?.value))
+    }
+
+    /// Applies a request. If it fails, the keys that it was to change are spoiled.
+    fn write(
+        &mut self,
+        database: u32,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        request: &[u8],
+    ) -> Result<(), TooManyDatabases> {
+        let (now, mut reply) = (self.now, std::mem::take(&mut self.reply));
+        let error = apply(self.open(database)?, now, request, &mut reply);
+        self.reply = reply;
+        error.map_or(Ok(()), |error| self.fail(database, spec, args, &error))
+    }
+
+    fn fail(&mut self, database: u32, spec: &CommandSpec, args: Args<'_>, error: &str) -> Result<(), TooManyDatabases> {
+        let inherited = spec.key_positions(args).find_map(|at| self.reason(database, args.get(at)));
+        let reason = inherited.unwrap_or_else(|| format!("{} of the AOF failed: {error}", spec.name.to_uppercase()));
+        let mut keys = spec.key_positions(args);
+        while let Some((at, flags)) = keys.next_with_flags() {
+            if !flags.has(KeyFlag::Ro) {
+                self.spoil(database, args.get(at), &reason)?;
+            }
+        }
+        // A script may change keys that it does not name.
+        if spec.key_positions(args).next().is_none() {
+            self.note(reason);
+        }
+        Ok(())
+    }
+
+    /// A command of a module or a later server. Nearly all have their key first.
+    fn unknown(&mut self, database: u32, args: Args<'_>) -> Result<(), TooManyDatabases> {
+        let name = args.name()[..args.name().len().min(REASON_BYTES_MAX)].to_ascii_uppercase();
+        let reason = format!("the AOF has the command {}, which is not known here", name.escape_ascii());
+        if args.len() > 1 && !matches!(&name[..], b"XCFGSET" | b"XIDMPRECORD") {
+            return self.spoil(database, args.get(1), &reason);
+        }
+        self.note(reason);
+        Ok(())
+    }
+
+    fn function(&mut self, request: &[u8]) {
+        if let Some(error) = apply(&mut self.registry, self.now, request, &mut self.reply) {
+            self.note(format!("a library of functions: {error}"));
+        }
+    }
+
+    /// Before Redis 5 an AOF has scripts, not what they did.
+    fn evaluate(&mut self, database: u32, spec: &CommandSpec, args: Args<'_>) -> Result<(), TooManyDatabases> {
+        let sha = if spec.name == "eval" {
+            Some(Sha::of(args.get(1))).inspect(|_| self.load_script(args.get(1)))
+        } else {
+            Sha::parse(args.get(1))
+        };
+        let Some((&sha, source)) = sha.and_then(|sha| self.scripts.get_key_value(&sha)) else {
+            return self.fail(database, spec, args, "its script is not in the file");
+        };
+        let (flags, mut call) = (ScriptFlags::of_script(source).unwrap_or_default(), Vec::new());
+        let home = DATABASE.home();
+        CallHead { sha, flags, home, source: Some(source), ..CallHead::default() }.write(args, &mut call);
+        self.write(database, spec, args, &call)
+    }
+
+    fn swap(&mut self, one: u32, other: u32) {
+        let taken = [(other, self.databases.remove(&one)), (one, self.databases.remove(&other))];
+        self.databases.extend(taken.into_iter().filter_map(|(number, keyspace)| Some((number, keyspace?))));
+    }
+
+    /// `MOVE` and `COPY`, which may go from one keyspace to another.
+    fn transfer(&mut self, database: u32, command: CommandId, args: Args<'_>) -> Result<(), TooManyDatabases> {
+        let is_move = command == CommandId::Move;
+        let option = |word| (3..args.len()).rfind(|at| args.is(*at, word));
+        let number = if is_move { Some(args.get(2)) } else { option("db").and_then(|at| args.from(at + 1).next()) };
+        let target = number.and_then(parse_i64).and_then(|number| u32::try_from(number).ok()).unwrap_or(database);
+        let (from, to) = (args.get(1), args.get(if is_move { 1 } else { 2 }));
+        if option("replace").is_none() && self.open(target)?.within(DATABASE, |keyspace| keyspace.peek(to).is_some()) {
+            return Ok(());
+        }
+        let found = self.open(database)?.within(DATABASE, |keyspace| {
+            let found = keyspace.peek(from).map(|record| (record.value.clone(), record.expire_at));
+            if is_move {
+                keyspace.remove(from);
+            }
+            found
+        });
+        found.map_or(Ok(()), |(value, expire_at)| self.put(target, to, value, expire_at))
+    }
+}
+
+/// The error that a request is answered, if any.
+fn apply(keyspace: &mut Keyspace, time: LogTime, request: &[u8], reply: &mut Vec<u8>) -> Option<String> {
+    reply.clear();
+    let (seen, selection) = (u64::MAX, SELECTION);
+    let applied =
+        keyspace.apply(&Entry::Write { time, seed: 0, resp3: false, identity: None, seen, selection, request }, reply);
+    drop(keyspace.take_garbage());
+    match reply.split_first() {
+        Some((b'-', text)) => {
+            Some(String::from_utf8_lossy(&text[..text.len().min(REASON_BYTES_MAX)]).trim_end().to_owned())
+        }
+        Some(_) if applied.is_ok() => None,
+        _ => Some("it cannot be executed".to_owned()),
+    }
+}
+
+fn marker(reason: &str) -> Value {
+    let mut stream = Stream::default();
+    stream.add_group(&[MARKER, reason.as_bytes()].concat(), StreamId::MIN, None);
+    stream.into_value()
+}
+
+fn reason_of(value: &Value) -> Option<String> {
+    let Value::Stream(stream) = value else { return None };
+    let reason = stream.groups().find_map(|(name, _)| name.strip_prefix(MARKER))?;
+    Some(String::from_utf8_lossy(reason).into_owned())
+}

@@ -1,0 +1,103 @@
+//! Commands in, keys out.
+
+use super::super::rdb::tests::{describe, load};
+use super::*;
+use crate::protocol::resp::request::{parse_array, split_words};
+
+const NOW: LogTime = LogTime(1_000_000);
+
+/// Executes lines that begin with their database.
+fn replayed(lines: &[&str]) -> AofReplay {
+    let mut replay = AofReplay::new(NOW);
+    for line in lines {
+        let (database, command) = line.split_once(' ').unwrap();
+        let (words, mut spans) = (split_words(command.as_bytes()).unwrap(), Vec::new());
+        let request = request_of(&words.iter().map(Vec::as_slice).collect::<Vec<_>>());
+        parse_array(&request, &mut spans).unwrap();
+        replay.execute(database.parse().unwrap(), Args::new(&request, &spans)).unwrap();
+    }
+    replay
+}
+
+fn keys_after(lines: &[&str]) -> Vec<String> {
+    let line = |key| match key {
+        ReplayedKey::Whole(RdbKey { database, name, expire_at_ms, payload }) => {
+            let expiry = expire_at_ms.map_or(String::new(), |ms| format!("@{ms}"));
+            format!("{database} {}{expiry}: {}", name.escape_ascii(), describe(&load(&payload).unwrap()))
+        }
+        ReplayedKey::Spoiled(database, name, reason) => format!("{database} {}! {reason}", name.escape_ascii()),
+    };
+    let replay = replayed(lines);
+    let mut keys: Vec<String> = replay.keys().map(line).chain(replay.notes().map(str::to_owned)).collect();
+    keys.sort();
+    keys
+}
+
+#[test]
+fn nothing_expires_and_durations_count_from_now() {
+    let lines = ["0 SET session 1 PXAT 5", "0 INCR session", "0 PEXPIREAT session 2000000", "0 SETEX old 2 v"];
+    assert_eq!(keys_after(&lines), ["0 old@1002000: string v", "0 session@2000000: string 2"]);
+    assert_eq!(keys_after(&["0 HSET h f v", "0 HPEXPIREAT h 7 FIELDS 1 f"]), ["0 h: hash f=v@7"]);
+}
+
+#[test]
+fn databases_are_swapped_and_emptied_and_keys_go_between_them() {
+    let lines = [
+        "5 SET gone 1",
+        "0 FLUSHALL",
+        "0 SET a 1 PXAT 9",
+        "200 SET b 2",
+        "7 SET c 3",
+        "7 FLUSHDB",
+        "0 SWAPDB 200 1",
+        "0 COPY a b DB 1",
+        "0 COPY a d",
+        "1 COPY b d DB 0 REPLACE",
+        "0 MOVE a 2",
+    ];
+    assert_eq!(keys_after(&lines), ["0 d: string 2", "1 b: string 2", "2 a@9: string 1"]);
+}
+
+#[test]
+fn scripts_run_on_any_keys() {
+    let source = "redis.call('incr', KEYS[1]) redis.call('rpush', 'other', ARGV[1])";
+    let sha = String::from_utf8(Sha::of(source.as_bytes()).hex().into()).unwrap();
+    let lines = [&format!("3 EVAL \"{source}\" 1 n a"), &format!("3 EVALSHA {sha} 1 n b"), "3 EVALSHA 00 1 k"];
+    let failed = "3 k! EVALSHA of the AOF failed: its script is not in the file";
+    assert_eq!(keys_after(&lines), [failed, "3 n: string 2", "3 other: list a b"]);
+    assert_eq!(keys_after(&["0 EVAL \"redis.call('set', 'k', 1)\" 0"]), ["0 k: string 1"]);
+}
+
+#[test]
+fn what_is_spoiled_is_told_as_long_as_it_is_there() {
+    let unknown = "the AOF has the command NEW.ADD, which is not known here";
+    let lines = [
+        "0 new.add a 1",
+        "0 NEW.ADD deleted 1",
+        "0 NEW.ADD overwritten 1",
+        "0 DEL deleted",
+        "0 SET overwritten v",
+        "0 RENAME a b",
+        "0 XADD b 1-1 f v",
+        "0 SADD sound m",
+        "0 SUNIONSTORE union sound b",
+        "0 SET s v NEWOPTION",
+    ];
+    let expected = [
+        &format!("0 b! {unknown}"),
+        "0 overwritten: string v",
+        "0 s! SET of the AOF failed: ERR syntax error",
+        "0 sound: set m",
+        &format!("0 union! {unknown}"),
+    ];
+    assert_eq!(keys_after(&lines), expected);
+}
+
+#[test]
+fn libraries_are_those_of_the_end() {
+    let code = |name| format!("#!lua name={name}\nredis.register_function('{name}', function() end)");
+    let load = |name| format!("0 FUNCTION LOAD {:?}", code(name));
+    let mut replay = replayed(&[&load("a"), &load("b"), "0 FUNCTION DELETE a", "0 FLUSHALL"]);
+    assert_eq!(replay.libraries(), [code("b").into_bytes()]);
+    assert!(AofReplay::new(NOW).libraries().is_empty());
+}

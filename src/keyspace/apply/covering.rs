@@ -1,0 +1,200 @@
+//! Commands over all keys, for the slots that they are wanted for: FLUSHALL, FLUSHDB, DBSIZE, KEYS, RANDOMKEY
+//! (docs/internals/consistency.md: each slot once, R15).
+//!
+//! A part answers for exactly those of the wanted slots that are owned here at its position of the log, and says which they
+//! were: slots that are frozen, on their way here, or elsewhere are left to be asked for again.
+//!
+//! The reply to a flush is kept under the first of its slots, and moves with that slot. If the flush is sent again, the shard that has this
+//! slot now returns what was covered the first time. A shard without this slot flushes nothing.
+
+use super::call::{CommandResult, ErrorReply, NOT_OF_A_SHARD, ReadCall};
+use super::{Applied, REPLY_BYTES_MAX, Read, ReadAt};
+use crate::keyspace::commands::keys;
+use crate::keyspace::error::EntryError;
+use crate::keyspace::store::Keyspace;
+use crate::protocol::command::{CommandId, resolve, resolve_at};
+use crate::protocol::errors;
+use crate::protocol::internal::coverage::{self, SlotRuns};
+use crate::protocol::internal::identity::Identity;
+use crate::protocol::reports::key_counts::KeyCounts;
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::request::{Args, Span, parse_array};
+use crate::topology::Database;
+
+impl Keyspace {
+    /// Answers a command that changes nothing for the wanted slots that are owned here: which they are, then the reply.
+    pub fn read_covering(&self, wanted: &SlotRuns, args: Args<'_>, at: ReadAt, out: &mut Vec<u8>) -> Read {
+        self.read_covering_within(REPLY_BYTES_MAX, wanted, args, at, out)
+    }
+
+    fn read_covering_within(
+        &self,
+        reply_bytes_max: usize,
+        wanted: &SlotRuns,
+        args: Args<'_>,
+        at: ReadAt,
+        out: &mut Vec<u8>,
+    ) -> Read {
+        let covered = self.covered(wanted);
+        coverage::put(out, &covered);
+        let most = out.len().saturating_add(reply_bytes_max);
+        let mut reply = ReplyWriter::within(out, at.resp3, most);
+        let spec = match resolve(args) {
+            Ok(spec) => spec,
+            Err(error) => {
+                error.write(args, out);
+                return Read::Answered;
+            }
+        };
+        let clock = at.clock.max(self.log_time());
+        let (time, selection) = (self.time_of(None, clock), at.selection);
+        let done = match spec.id {
+            CommandId::DbSize => {
+                reply.integer(self.key_counts(&covered, selection.database).all as i64);
+                Ok(())
+            }
+            CommandId::ImportHeld => {
+                reply.integer(self.held_slots(covered.slots(), selection.database));
+                Ok(())
+            }
+            CommandId::ImportHolder => {
+                reply.integer(self.holder(covered.slots(), selection.database).into());
+                Ok(())
+            }
+            // The section about keys: all others are a proxy's.
+            CommandId::Info => {
+                let line =
+                    |database: Database| format!("db{}:{}", database.number(), self.key_counts(&covered, database));
+                let told = selection.spread.databases().filter(|it| it.is_first() || self.keys_of(*it).all > 0);
+                reply.bulk(told.map(line).collect::<Vec<_>>().join("\r\n").as_bytes());
+                Ok(())
+            }
+            CommandId::Keys => {
+                let mut call = ReadCall { keyspace: self, selection, args, reply, clock, time, logged: None };
+                keys::keys_of(&mut call, covered.slots());
+                call.reply.end(errors::REPLY_TOO_LONG);
+                return Read::Answered;
+            }
+            CommandId::RandomKey => {
+                let total = self.key_counts(&covered, selection.database).all;
+                let mut call = ReadCall { keyspace: self, selection, args, reply, clock, time, logged: None };
+                keys::random_key_of(&mut call, total, |slot| covered.contains(slot));
+                return Read::Answered;
+            }
+            _ => Err(NOT_OF_A_SHARD.into()),
+        };
+        write_error(done, &mut reply);
+        Read::Answered
+    }
+
+    /// Applies a command for the wanted slots that are owned here, and appends which they are and the reply.
+    pub(super) fn apply_covering(
+        &mut self,
+        identity: Option<Identity>,
+        body: &[u8],
+        spans: &mut Vec<Span>,
+        resp3: bool,
+        out: &mut Vec<u8>,
+    ) -> Result<Applied, EntryError> {
+        let (wanted, request) = coverage::split(body).map_err(|_| EntryError::Malformed("no slots to be covered"))?;
+        parse_array(request, spans).map_err(|_| EntryError::Malformed("not one RESP array"))?;
+        let args = Args::new(request, spans);
+        let record = wanted.slots().next();
+        Ok(self.once(identity, record, out, |keyspace, out| keyspace.cover(&wanted, args, resp3, out)))
+    }
+
+    fn cover(&mut self, wanted: &SlotRuns, args: Args<'_>, resp3: bool, out: &mut Vec<u8>) -> Applied {
+        let command = resolve_at(args, self.level()).map(|spec| spec.id);
+        if let Ok(command @ (CommandId::ImportHold | CommandId::ImportRelease)) = command {
+            let covered = self.covered(wanted);
+            coverage::put(out, &covered);
+            let mut reply = ReplyWriter::new(out, resp3);
+            let done = self.apply_hold(&Vec::from_iter(covered.slots()), command == CommandId::ImportHold, args);
+            write_error(done.map(|()| reply.ok()), &mut reply);
+            return Applied::Reply;
+        }
+        let Ok(flush @ (CommandId::FlushAll | CommandId::FlushDb)) = command else {
+            // Who asks in the log for what changes nothing gets it as of this position.
+            let at = ReadAt { clock: self.log_time(), resp3, selection: self.selection };
+            // At the first level it had no end.
+            let most = if self.level().is_first() { usize::MAX } else { self.written_reply_bytes_max() };
+            self.read_covering_within(most, wanted, args, at, out);
+            return Applied::Reply;
+        };
+        let covered = self.covered(wanted);
+        coverage::put(out, &covered);
+        let mut reply = ReplyWriter::new(out, resp3);
+        let done = keys::check_flush(args);
+        if done.is_ok() {
+            let occupied: Vec<_> = covered.slots().filter(|slot| self.occupied().contains(*slot)).collect();
+            self.clear(occupied, keys::flushed_by(flush, self.selection.database));
+            reply.ok();
+        }
+        write_error(done, &mut reply);
+        Applied::Reply
+    }
+
+    /// The wanted slots that are owned.
+    fn covered(&self, wanted: &SlotRuns) -> SlotRuns {
+        SlotRuns::of(wanted.slots().filter(|slot| self.admits(*slot)))
+    }
+
+    fn key_counts(&self, slots: &SlotRuns, database: Database) -> KeyCounts {
+        if slots.len() == self.owned().len() {
+            return self.keys_of(database);
+        }
+        let occupied = slots.slots().filter(|slot| self.occupied().contains(*slot));
+        let sums = occupied.filter_map(|slot| self.slot(slot)).map(|data| data.sums(database));
+        sums.map(|sums| KeyCounts { all: sums.keys, expiring: sums.expiring }).sum()
+    }
+}
+
+fn write_error(done: CommandResult, reply: &mut ReplyWriter<'_>) {
+    if let Err(error) = done {
+        ErrorReply::write(&error, reply);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::keyspace::tests::{apply, whole};
+    use crate::protocol::command::{Route, all};
+    use crate::protocol::resp::request::write_array;
+    use crate::topology::{LogTime, Selection, Slot};
+
+    #[test]
+    fn every_command_on_all_shards_can_cover_slots() {
+        for spec in all().filter(|spec| matches!(spec.route, Route::EveryShard(_))) {
+            let (mut request, mut spans, mut out) = (Vec::new(), Vec::new(), Vec::new());
+            let words = std::iter::once(spec.name).chain(std::iter::repeat("*")).take(spec.arity.unsigned_abs().into());
+            write_array(&mut request, words.map(str::as_bytes).collect::<Vec<_>>().into_iter());
+            parse_array(&request, &mut spans).unwrap();
+            let mut keyspace = whole();
+            keyspace.rise(spec.level);
+            keyspace.cover(&SlotRuns::all(), Args::new(&request, &spans), false, &mut out);
+            let refused = out.ends_with(format!("{NOT_OF_A_SHARD}\r\n").as_bytes());
+            assert!(!refused, "{}: `cover` and `read_covering` do not know it", spec.name);
+        }
+    }
+
+    #[test]
+    fn the_names_of_keys_have_an_end_too() {
+        let mut keyspace = whole();
+        (0..10).for_each(|number| drop(apply(&mut keyspace, 1, &format!("SET key:{number} v"))));
+        let (mut request, mut spans) = (Vec::new(), Vec::new());
+        write_array(&mut request, [&b"KEYS"[..], b"*"].into_iter());
+        parse_array(&request, &mut spans).unwrap();
+        let (all, at) =
+            (SlotRuns::of(Slot::all()), ReadAt { clock: LogTime(1), selection: Selection::DEFAULT, resp3: false });
+        let reply_within = |most| {
+            let mut out = Vec::new();
+            keyspace.read_covering_within(most, &all, Args::new(&request, &spans), at, &mut out);
+            let mut slots = Vec::new();
+            coverage::put(&mut slots, &all);
+            String::from_utf8(out.split_off(slots.len())).unwrap()
+        };
+        assert!(reply_within(1000).starts_with("*10\r\n"));
+        assert_eq!(reply_within(50), format!("-{}\r\n", errors::REPLY_TOO_LONG));
+    }
+}

@@ -1,0 +1,107 @@
+//! Which function carries out which command.
+//!
+//! Each file of commands registers its functions by name, in a table `COMMANDS`. Here the compiler joins these tables with the rows of the
+//! command table (`protocol/command/table`), so that a function is found by the number of its row, without a search. A function without
+//! a row does not compile. A row without a function fails the test below.
+
+use super::call::{BlockingCommand, CommandResult, Commands, Handler, NOT_OF_A_SHARD, ReadCall, WriteCall};
+use super::transaction;
+use crate::keyspace::blocking;
+use crate::keyspace::commands::{
+    bits, geo, groups, hashes, hyperloglog, keys, lists, memcached, sets, sorted_sets, streams, strings, tasks,
+};
+use crate::protocol::command::{CommandId, CommandSpec};
+
+const FAMILIES: &[&[Commands]] = &[
+    bits::COMMANDS,
+    &[blocking::COMMANDS],
+    geo::COMMANDS,
+    &[groups::COMMANDS],
+    hashes::COMMANDS,
+    hyperloglog::COMMANDS,
+    keys::COMMANDS,
+    lists::COMMANDS,
+    memcached::COMMANDS,
+    sets::COMMANDS,
+    sorted_sets::COMMANDS,
+    streams::COMMANDS,
+    strings::COMMANDS,
+    tasks::COMMANDS,
+    &[transaction::COMMANDS],
+];
+
+/// By the numbers of the commands; none of those that no shard carries out. Subcommands have the function of their command.
+static HANDLERS: [Option<Handler>; CommandId::COUNT] = {
+    let mut handlers = [None; CommandId::COUNT];
+    let (mut family, mut file, mut at) = (0, 0, 0);
+    while family < FAMILIES.len() {
+        if file == FAMILIES[family].len() {
+            (family, file) = (family + 1, 0);
+        } else if at == FAMILIES[family][file].len() {
+            (file, at) = (file + 1, 0);
+        } else {
+            let (name, handler) = FAMILIES[family][file][at];
+            let number = CommandId::named(name).number();
+            assert!(handlers[number].is_none(), "a command has two functions");
+            handlers[number] = Some(handler);
+            at += 1;
+        }
+    }
+    handlers
+};
+
+/// Carries out a command that changes state.
+pub fn write(spec: &CommandSpec, call: &mut WriteCall<'_>) -> CommandResult {
+    match HANDLERS[spec.id.number()] {
+        Some(Handler::Write(carry_out)) => carry_out(call),
+        Some(Handler::Block(_)) => blocking::execute(spec, call),
+        _ => Err(NOT_OF_A_SHARD.into()),
+    }
+}
+
+/// Carries out a command that changes nothing.
+pub fn read(spec: &CommandSpec, call: &mut ReadCall<'_>) -> CommandResult {
+    match HANDLERS[spec.id.number()] {
+        Some(Handler::Read(carry_out) | Handler::ReadOrBlock(carry_out, _)) => carry_out(call),
+        _ => Err(NOT_OF_A_SHARD.into()),
+    }
+}
+
+/// What is special about a command whose client may have to wait.
+pub fn blocking(spec: &CommandSpec) -> Option<&'static BlockingCommand> {
+    match HANDLERS[spec.id.number()] {
+        Some(Handler::Block(blocking) | Handler::ReadOrBlock(_, blocking)) => Some(blocking),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::command::{Route, all};
+
+    #[test]
+    fn every_row_for_a_shard_has_a_function_of_its_kind() {
+        let mut wrong = Vec::new();
+        for spec in all().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands)) {
+            let wanted = match spec.route {
+                Route::Connection | Route::Script => continue,
+                _ if spec.is_blocking() && !spec.is_write() => "ReadOrBlock",
+                _ if spec.is_blocking() => "Block",
+                _ if spec.is_write() => "Write",
+                _ => "Read",
+            };
+            let has = match HANDLERS[spec.id.number()] {
+                Some(Handler::Write(_)) => "Write",
+                Some(Handler::Read(_)) => "Read",
+                Some(Handler::Block(_)) => "Block",
+                Some(Handler::ReadOrBlock(..)) => "ReadOrBlock",
+                None => "none",
+            };
+            if has != wanted {
+                wrong.push(format!("{}: `COMMANDS` of its file should have {wanted}, and has {has}", spec.name));
+            }
+        }
+        assert!(wrong.is_empty(), "\n{}\n", wrong.join("\n"));
+    }
+}

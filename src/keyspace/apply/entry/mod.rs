@@ -1,0 +1,636 @@
+//! What a data shard's log says. Little endian: `u8 level + 1 | u8 kind | u64 log time | payload`.
+//!
+//! | kind | payload |
+//! | --- | --- |
+//! | 1 write | `u64 seed`, `u8 flags` (1: RESP3, 2: with an identity, 4: with what was seen, 8: with a selection, from level 1 on), identity, `u64 seen`, [selection](Selection::encode), the request as one RESP array |
+//! | 2 tick | |
+//! | 3 sweep | `u16 slot`, `u32 keys at most` |
+//! | 4 exec | as 1, a [transaction](crate::protocol::internal::transaction) instead of the request |
+//! | 5 split | as 1, always with an identity, a [split command](crate::protocol::internal::split) instead of the request |
+//! | 6 reject | `u8 transaction`, identity, for each part `u32 ordinal`, `u16 slot` |
+//! | 8 block | from level 2 on `u32` [connection](WaiterLink); then as 1, always with an identity |
+//! | 9 cancel | `u8 how`, `u8 flags`, `u16 slot`, identity |
+//! | 10 cover | as 1, a [wish for slots and a request](crate::protocol::internal::coverage) instead of the request |
+//! | 11 pack | no entry, but [several](super::pack) |
+//! | 12 clock | `i64 milliseconds`; from level 1 on |
+//! | 13 evict | [victims](crate::keyspace::Victim); from level 1 on |
+//! | 16 mark | `u64 id` |
+//! | 17 source | `u8 replaces all`, the source; from level 1 on |
+//! | 18 script sum | `u64 index`, `u64 sum`; from level 1 on |
+//! | 20 across | a [step of a transaction over several shards](crate::protocol::internal::txn::TxnStep); from level 1 on |
+//! | 21 queue | a [step for queues](crate::keyspace::QueueStep); from level 1 on |
+//! | 22 detach | `u32` [connection](WaiterLink), or nothing for all; from level 2 on |
+//! | 32 to 40 | [steps of moves](crate::keyspace::migration::Step) |
+//!
+//! A client's entry says which [ownership](crate::keyspace::Keyspace::ownership) its leader had seen when it proposed it: what slots
+//! were gained after that refuse it, so that it overtakes nothing that was refused earlier.
+//!
+//! Entries outlive the program that wrote them: a [level](Level) or kind that is not known is an error that stops the
+//! replica, never something to skip. The level also says how the entry is applied: see [`Keyspace::level`](crate::keyspace::Keyspace::level).
+
+use crate::keyspace::blocking::{DETACHING_FROM, WaiterLink};
+use crate::keyspace::error::EntryError;
+use crate::keyspace::eviction::Victim;
+use crate::keyspace::migration::{KIND_FIRST, KIND_LAST, Step};
+use crate::protocol::internal::identity::{CancelHow, IDENTITY_BYTES, Identity};
+use crate::protocol::internal::request_kind::{Named, WriteKind};
+use crate::protocol::reports::verification::MarkId;
+use crate::topology::{Level, LogIndex, LogTime, Selection, Slot};
+
+const KIND_WRITE: u8 = 1;
+const KIND_TICK: u8 = 2;
+const KIND_SWEEP: u8 = 3;
+const KIND_EXEC: u8 = 4;
+const KIND_SPLIT: u8 = 5;
+const KIND_REJECT: u8 = 6;
+const KIND_MARK: u8 = 16;
+const KIND_SOURCE: u8 = 17;
+const KIND_SCRIPT_SUM: u8 = 18;
+const KIND_ACROSS: u8 = 20;
+const KIND_QUEUE: u8 = 21;
+const KIND_DETACH: u8 = 22;
+const KIND_BLOCK: u8 = 8;
+const KIND_CANCEL: u8 = 9;
+const KIND_COVER: u8 = 10;
+pub(super) const KIND_PACK: u8 = 11;
+const KIND_CLOCK: u8 = 12;
+const KIND_EVICT: u8 = 13;
+const FLAG_RESP3: u8 = 1;
+const FLAG_IDENTITY: u8 = 2;
+const FLAG_SEEN: u8 = 4;
+const FLAG_SELECTION: u8 = 8;
+
+/// One entry of a data shard's log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Entry<'a> {
+    /// A client's request.
+    Write {
+        /// The leader's proposal for log time.
+        time: LogTime,
+        /// The randomness that the request may use.
+        seed: u64,
+        /// Whether the client speaks RESP3.
+        resp3: bool,
+        /// The request's name, under which it is executed once; none where its sender does not ask again.
+        identity: Option<Identity>,
+        /// The ownership that the leader had seen.
+        seen: u64,
+        /// The client's database.
+        selection: Selection,
+        /// The request as one RESP array.
+        request: &'a [u8],
+    },
+    /// A client's request over several slots: a write for each.
+    Split {
+        /// The leader's proposal for log time.
+        time: LogTime,
+        /// The randomness that the requests may use.
+        seed: u64,
+        /// Whether the client speaks RESP3.
+        resp3: bool,
+        /// The name of the part with ordinal zero; the others follow from it.
+        identity: Identity,
+        /// The ownership that the leader had seen.
+        seen: u64,
+        /// The client's database.
+        selection: Selection,
+        /// The parts, as a [split command](crate::protocol::internal::split).
+        body: &'a [u8],
+    },
+    /// A client's transaction: all or nothing.
+    Exec {
+        /// The leader's proposal for log time.
+        time: LogTime,
+        /// The randomness that the requests may use.
+        seed: u64,
+        /// Whether the client speaks RESP3.
+        resp3: bool,
+        /// The transaction's name, under which it is executed once; none where its sender does not ask again.
+        identity: Option<Identity>,
+        /// The ownership that the leader had seen.
+        seen: u64,
+        /// The client's database.
+        selection: Selection,
+        /// What is watched and the requests, as a [transaction](crate::protocol::internal::transaction).
+        body: &'a [u8],
+    },
+    /// A client's request that is not executed for want of memory, which the leader decides and apply never judges
+    /// (docs/internals/consistency.md: pure apply, R6). Its name gets the error as its answer: come again, it is not executed behind what
+    /// followed it.
+    Reject {
+        /// The leader's proposal for log time.
+        time: LogTime,
+        /// Whether it is a transaction.
+        transaction: bool,
+        /// The request's name, or that of the part with ordinal zero.
+        identity: Identity,
+        /// Of each part the ordinal and the slot, as [`put_rejected`] writes them.
+        parts: &'a [u8],
+    },
+    /// Nothing but the time, so that reads may see keys expire.
+    Tick {
+        /// The leader's proposal for log time.
+        time: LogTime,
+    },
+    /// The wall clock is so far ahead of log time from here on: dates are told by that.
+    Clock {
+        /// The leader's proposal for log time.
+        time: LogTime,
+        /// How far.
+        distance_ms: i64,
+    },
+    /// Expired keys of a slot are to be removed.
+    Sweep {
+        /// The leader's proposal for log time.
+        time: LogTime,
+        /// The slot.
+        slot: Slot,
+        /// How many keys at most.
+        keys_max: u32,
+    },
+    /// Keys are to be removed to free memory, unless they were written since the leader chose them.
+    Evict {
+        /// The leader's proposal for log time.
+        time: LogTime,
+        /// As [`Victim::encode`] writes them.
+        victims: &'a [u8],
+    },
+    /// Nothing but a place in the log, at which all replicas freeze their state so that it can be compared.
+    Mark {
+        /// The leader's proposal for log time.
+        time: LogTime,
+        /// Who asked.
+        id: MarkId,
+    },
+    /// The source of a script or a library, which later calls name by its SHA.
+    Source {
+        /// The leader's proposal for log time.
+        time: LogTime,
+        /// Whether all earlier ones are dropped.
+        replaces_all: bool,
+        /// The source.
+        source: &'a [u8],
+    },
+    /// Nothing but what the leader's [sum over scripts](crate::keyspace::Keyspace::script_sum) was at the last such entry, for replicas to compare.
+    ScriptSum {
+        /// The leader's proposal for log time.
+        time: LogTime,
+        /// Where that entry is.
+        index: LogIndex,
+        /// The sum there.
+        sum: u64,
+    },
+    /// A blocking command: executed now, or when there is something for it.
+    Block {
+        /// The leader's proposal for log time.
+        time: LogTime,
+        /// The randomness that the request may use now.
+        seed: u64,
+        /// Whether the client speaks RESP3.
+        resp3: bool,
+        /// The request's name, under which it is executed once.
+        identity: Identity,
+        /// The proxy connection that holds the request.
+        link: WaiterLink,
+        /// The ownership that the leader had seen.
+        seen: u64,
+        /// The client's database.
+        selection: Selection,
+        /// The request as one RESP array.
+        request: &'a [u8],
+    },
+    /// A client's request over all keys, for the slots of a set.
+    Cover {
+        /// The leader's proposal for log time.
+        time: LogTime,
+        /// The randomness that the request may use.
+        seed: u64,
+        /// Whether the client speaks RESP3.
+        resp3: bool,
+        /// The request's name, under which it is executed once; none where its sender does not ask again.
+        identity: Option<Identity>,
+        /// The ownership that the leader had seen.
+        seen: u64,
+        /// The client's database.
+        selection: Selection,
+        /// The slots and the request, as a [wish](crate::protocol::internal::coverage).
+        body: &'a [u8],
+    },
+    /// A step of a slot's move.
+    Move {
+        /// The leader's proposal for log time.
+        time: LogTime,
+        /// The step.
+        step: Step<'a>,
+    },
+    /// A step of a transaction over several shards.
+    CrossShard {
+        /// The leader's proposal for log time.
+        time: LogTime,
+        /// An [`TxnStep`](crate::protocol::internal::txn::TxnStep).
+        step: &'a [u8],
+    },
+    /// What a leader does for queues.
+    Queue {
+        /// The leader's proposal for log time.
+        time: LogTime,
+        /// A [`QueueStep`](crate::keyspace::QueueStep).
+        step: &'a [u8],
+    },
+    /// Waiters get nothing until their proxies send their requests again.
+    Detach {
+        /// The leader's proposal for log time.
+        time: LogTime,
+        /// Those of this connection; none: all.
+        link: Option<WaiterLink>,
+    },
+    /// A blocked client waits no longer.
+    Cancel {
+        /// The leader's proposal for log time.
+        time: LogTime,
+        /// Why.
+        how: CancelHow,
+        /// Whether the client speaks RESP3.
+        resp3: bool,
+        /// The slot of the request's first key.
+        slot: Slot,
+        /// The name of the request that waits.
+        identity: Identity,
+    },
+}
+
+impl<'a> Entry<'a> {
+    /// What a client's write is in the log. `seen`: the ownership that its leader has seen.
+    pub fn of_write(
+        kind: &WriteKind,
+        bytes: &'a [u8],
+        time: LogTime,
+        seed: u64,
+        resp3: bool,
+        seen: u64,
+        selection: Selection,
+    ) -> Self {
+        let name = |named: Option<Named>| named.map(|named| named.identity);
+        match *kind {
+            WriteKind::Command(named) => {
+                Self::Write { time, seed, resp3, identity: name(named), seen, selection, request: bytes }
+            }
+            WriteKind::Transaction(named) => {
+                Self::Exec { time, seed, resp3, identity: name(named), seen, selection, body: bytes }
+            }
+            WriteKind::Cover(named) => {
+                Self::Cover { time, seed, resp3, identity: name(named), seen, selection, body: bytes }
+            }
+            WriteKind::Split(Named { identity, .. }) => {
+                Self::Split { time, seed, resp3, identity, seen, selection, body: bytes }
+            }
+            WriteKind::Block(Named { identity, .. }) => {
+                Self::Block { time, seed, resp3, identity, link: WaiterLink::UNKNOWN, seen, selection, request: bytes }
+            }
+            WriteKind::Cancel { named: Named { identity, .. }, slot, how } => {
+                Self::Cancel { time, how, resp3, slot, identity }
+            }
+        }
+    }
+
+    /// The leader's proposal for log time.
+    pub const fn time(&self) -> LogTime {
+        match self {
+            Self::Write { time, .. }
+            | Self::Exec { time, .. }
+            | Self::Split { time, .. }
+            | Self::Reject { time, .. }
+            | Self::Tick { time }
+            | Self::Clock { time, .. }
+            | Self::Sweep { time, .. }
+            | Self::Evict { time, .. }
+            | Self::Block { time, .. }
+            | Self::Cancel { time, .. }
+            | Self::Detach { time, .. }
+            | Self::Cover { time, .. }
+            | Self::Source { time, .. }
+            | Self::ScriptSum { time, .. }
+            | Self::Move { time, .. }
+            | Self::CrossShard { time, .. }
+            | Self::Queue { time, .. }
+            | Self::Mark { time, .. } => *time,
+        }
+    }
+
+    /// The bytes of the client's request, or of all requests that it is.
+    pub const fn request_bytes(&self) -> usize {
+        match self {
+            Self::Write { request, .. } | Self::Block { request, .. } => request.len(),
+            Self::Exec { body, .. } | Self::Split { body, .. } | Self::CrossShard { step: body, .. } => body.len(),
+            _ => 0,
+        }
+    }
+
+    /// The client's database; the default, where no client asks.
+    pub const fn selection(&self) -> Selection {
+        match self {
+            Self::Write { selection, .. }
+            | Self::Exec { selection, .. }
+            | Self::Split { selection, .. }
+            | Self::Block { selection, .. }
+            | Self::Cover { selection, .. } => *selection,
+            _ => Selection::DEFAULT,
+        }
+    }
+
+    /// The ownership that the leader had seen; all there is, where no client asks.
+    pub const fn seen(&self) -> u64 {
+        match self {
+            Self::Write { seen, .. }
+            | Self::Exec { seen, .. }
+            | Self::Split { seen, .. }
+            | Self::Block { seen, .. }
+            | Self::Cover { seen, .. } => *seen,
+            Self::Tick { .. }
+            | Self::Clock { .. }
+            | Self::Sweep { .. }
+            | Self::Evict { .. }
+            | Self::Reject { .. }
+            | Self::Cancel { .. }
+            | Self::Detach { .. }
+            | Self::Source { .. }
+            | Self::ScriptSum { .. }
+            | Self::Move { .. }
+            | Self::CrossShard { .. }
+            | Self::Queue { .. }
+            | Self::Mark { .. } => u64::MAX,
+        }
+    }
+
+    /// Appends the entry to `out`, to be applied by this level.
+    pub fn encode(&self, level: Level, out: &mut Vec<u8>) {
+        let kind = match self {
+            Self::Write { .. } => KIND_WRITE,
+            Self::Exec { .. } => KIND_EXEC,
+            Self::Split { .. } => KIND_SPLIT,
+            Self::Reject { .. } => KIND_REJECT,
+            Self::Tick { .. } => KIND_TICK,
+            Self::Clock { .. } => KIND_CLOCK,
+            Self::Sweep { .. } => KIND_SWEEP,
+            Self::Evict { .. } => KIND_EVICT,
+            Self::Mark { .. } => KIND_MARK,
+            Self::Source { .. } => KIND_SOURCE,
+            Self::ScriptSum { .. } => KIND_SCRIPT_SUM,
+            Self::Block { .. } => KIND_BLOCK,
+            Self::Cancel { .. } => KIND_CANCEL,
+            Self::Detach { .. } => KIND_DETACH,
+            Self::Cover { .. } => KIND_COVER,
+            Self::CrossShard { .. } => KIND_ACROSS,
+            Self::Queue { .. } => KIND_QUEUE,
+            Self::Move { step, .. } => step.kind(),
+        };
+        out.extend_from_slice(&[first_byte(level), kind]);
+        out.extend_from_slice(&self.time().get().to_le_bytes());
+        match self {
+            Self::Write { seed, resp3, identity, seen, selection, request: bytes, .. }
+            | Self::Exec { seed, resp3, identity, seen, selection, body: bytes, .. }
+            | Self::Cover { seed, resp3, identity, seen, selection, body: bytes, .. } => {
+                put_named(out, *seed, *resp3, identity.as_ref(), *seen, *selection, bytes);
+            }
+            Self::Split { seed, resp3, identity, seen, selection, body: bytes, .. } => {
+                put_named(out, *seed, *resp3, Some(identity), *seen, *selection, bytes);
+            }
+            Self::Block { seed, resp3, identity, link, seen, selection, request, .. } => {
+                if level >= DETACHING_FROM {
+                    out.extend_from_slice(&link.0.to_le_bytes());
+                }
+                put_named(out, *seed, *resp3, Some(identity), *seen, *selection, request);
+            }
+            Self::Detach { link, .. } => out.extend(link.iter().flat_map(|link| link.0.to_le_bytes())),
+            Self::Reject { transaction, identity, parts, .. } => {
+                out.push(u8::from(*transaction));
+                identity.encode(out);
+                out.extend_from_slice(parts);
+            }
+            Self::Move { step, .. } => step.encode(out),
+            Self::Tick { .. } => {}
+            Self::Clock { distance_ms, .. } => out.extend_from_slice(&distance_ms.to_le_bytes()),
+            Self::Sweep { slot, keys_max, .. } => {
+                out.extend_from_slice(&slot.number().to_le_bytes());
+                out.extend_from_slice(&keys_max.to_le_bytes());
+            }
+            Self::Evict { victims: bytes, .. }
+            | Self::CrossShard { step: bytes, .. }
+            | Self::Queue { step: bytes, .. } => out.extend_from_slice(bytes),
+            Self::Mark { id, .. } => out.extend_from_slice(&id.0.to_le_bytes()),
+            Self::ScriptSum { index, sum, .. } => {
+                crate::keyspace::snapshot::item_stream::put_numbers(out, &[index.0, *sum])
+            }
+            Self::Source { replaces_all, source, .. } => {
+                out.push(u8::from(*replaces_all));
+                out.extend_from_slice(source);
+            }
+            Self::Cancel { how, resp3, slot, identity, .. } => {
+                out.extend_from_slice(&[*how as u8, if *resp3 { FLAG_RESP3 } else { 0 }]);
+                out.extend_from_slice(&slot.number().to_le_bytes());
+                identity.encode(out);
+            }
+        }
+    }
+
+    /// Whether these are the bytes of a step of a slot's move, if of an entry at all.
+    pub fn is_move(bytes: &[u8]) -> bool {
+        bytes.get(1).is_some_and(|kind| (KIND_FIRST..=KIND_LAST).contains(kind))
+    }
+
+    /// The step of a transaction over several shards that these bytes are, if they are one.
+    #[inline]
+    pub fn cross_shard_step(bytes: &'a [u8]) -> Option<&'a [u8]> {
+        if bytes.get(1) == Some(&KIND_ACROSS) { bytes.get(2 + size_of::<LogTime>()..) } else { None }
+    }
+
+    /// Reads one entry that fills `bytes`.
+    pub fn decode(bytes: &'a [u8]) -> Result<Self, EntryError> {
+        let [first, kind, rest @ ..] = bytes else { return Err(EntryError::Malformed("shorter than its head")) };
+        let level = level_of(*first)?;
+        let (time, rest) = take(rest)?;
+        let time = LogTime(u64::from_le_bytes(time));
+        match *kind {
+            KIND_WRITE | KIND_EXEC | KIND_SPLIT | KIND_BLOCK | KIND_COVER => {
+                let (link, rest) =
+                    if *kind == KIND_BLOCK && level >= DETACHING_FROM { take(rest)? } else { ([0; 4], rest) };
+                let (seed, rest) = take(rest)?;
+                let ([flags], rest) = take(rest)?;
+                if flags & !(FLAG_RESP3 | FLAG_IDENTITY | FLAG_SEEN | FLAG_SELECTION) != 0 {
+                    return Err(EntryError::Malformed("unknown flags"));
+                }
+                let (identity, rest) = take_identity(rest, flags)?;
+                let (seen, rest) = take_seen(rest, flags)?;
+                let (selection, bytes) = take_selection(rest, flags)?;
+                let (seed, resp3) = (u64::from_le_bytes(seed), flags & FLAG_RESP3 != 0);
+                let named = identity.ok_or(EntryError::Malformed("a write that needs a name and has none"));
+                Ok(match *kind {
+                    KIND_EXEC => Self::Exec { time, seed, resp3, identity, seen, selection, body: bytes },
+                    KIND_SPLIT => Self::Split { time, seed, resp3, identity: named?, seen, selection, body: bytes },
+                    KIND_BLOCK => {
+                        let link = WaiterLink(u32::from_le_bytes(link));
+                        Self::Block { time, seed, resp3, identity: named?, link, seen, selection, request: bytes }
+                    }
+                    KIND_COVER => Self::Cover { time, seed, resp3, identity, seen, selection, body: bytes },
+                    _ => Self::Write { time, seed, resp3, identity, seen, selection, request: bytes },
+                })
+            }
+            KIND_REJECT => {
+                let ([transaction], rest) = take(rest)?;
+                let (identity, parts) = take::<IDENTITY_BYTES>(rest)?;
+                if transaction > 1 || rejected(parts).any(|part| part.is_none()) {
+                    return Err(EntryError::Malformed("a rejection of nothing"));
+                }
+                let identity = Identity::decode(&identity);
+                Ok(Self::Reject { time, transaction: transaction == 1, identity, parts })
+            }
+            KIND_FIRST..=KIND_LAST => Ok(Self::Move { time, step: Step::decode(*kind, rest)? }),
+            KIND_ACROSS => Ok(Self::CrossShard { time, step: rest }),
+            KIND_TICK => end(rest, Self::Tick { time }),
+            KIND_CLOCK => {
+                let (distance, rest) = take(rest)?;
+                end(rest, Self::Clock { time, distance_ms: i64::from_le_bytes(distance) })
+            }
+            KIND_SWEEP => {
+                let (number, rest) = take(rest)?;
+                let (keys_max, rest) = take(rest)?;
+                let slot = Slot::new(u16::from_le_bytes(number)).ok_or(EntryError::Malformed("no such slot"))?;
+                end(rest, Self::Sweep { time, slot, keys_max: u32::from_le_bytes(keys_max) })
+            }
+            KIND_DETACH if rest.is_empty() => Ok(Self::Detach { time, link: None }),
+            KIND_DETACH => {
+                let (link, rest) = take(rest)?;
+                end(rest, Self::Detach { time, link: Some(WaiterLink(u32::from_le_bytes(link))) })
+            }
+            KIND_QUEUE => Ok(Self::Queue { time, step: rest }),
+            KIND_EVICT if Victim::decode_all(rest).all(|victim| victim.is_some()) => {
+                Ok(Self::Evict { time, victims: rest })
+            }
+            KIND_EVICT => Err(EntryError::Malformed("no such victim")),
+            KIND_MARK => {
+                let (id, rest) = take(rest)?;
+                end(rest, Self::Mark { time, id: MarkId(u64::from_le_bytes(id)) })
+            }
+            KIND_SCRIPT_SUM => {
+                let (index, rest) = take(rest)?;
+                let (sum, rest) = take(rest)?;
+                end(
+                    rest,
+                    Self::ScriptSum { time, index: LogIndex(u64::from_le_bytes(index)), sum: u64::from_le_bytes(sum) },
+                )
+            }
+            KIND_SOURCE => match take(rest)? {
+                ([flag @ 0..=1], source) => Ok(Self::Source { time, replaces_all: flag == 1, source }),
+                _ => Err(EntryError::Malformed("unknown flags")),
+            },
+            KIND_CANCEL => {
+                let ([how], rest) = take(rest)?;
+                let how = CancelHow::from_byte(how).ok_or(EntryError::Malformed("no such reason to cancel"))?;
+                let (resp3, rest) = take_resp3(rest)?;
+                let (number, rest) = take(rest)?;
+                let slot = Slot::new(u16::from_le_bytes(number)).ok_or(EntryError::Malformed("no such slot"))?;
+                let (identity, rest) = take::<IDENTITY_BYTES>(rest)?;
+                end(rest, Self::Cancel { time, how, resp3, slot, identity: Identity::decode(&identity) })
+            }
+            kind => Err(EntryError::Kind(kind)),
+        }
+    }
+}
+
+/// The first byte of an entry that is applied by this level.
+pub(super) const fn first_byte(level: Level) -> u8 {
+    level.0 + 1
+}
+
+/// The level that an entry with this first byte is applied by.
+///
+/// # Errors
+/// This release does not know it.
+pub fn level_of(first: u8) -> Result<Level, EntryError> {
+    match first.checked_sub(1).map(Level) {
+        Some(level) if level <= Level::NEWEST => Ok(level),
+        _ => Err(EntryError::Version(first)),
+    }
+}
+
+/// Appends one part of what is rejected.
+pub fn put_rejected(out: &mut Vec<u8>, ordinal: u32, slot: Slot) {
+    out.extend_from_slice(&ordinal.to_le_bytes());
+    out.extend_from_slice(&slot.number().to_le_bytes());
+}
+
+/// The parts of what is rejected; none: bytes that are no part.
+pub(super) fn rejected(parts: &[u8]) -> impl Iterator<Item = Option<(u32, Slot)>> {
+    parts.chunks(6).map(|part| {
+        let [a, b, c, d, e, f]: [u8; 6] = part.try_into().ok()?;
+        Some((u32::from_le_bytes([a, b, c, d]), Slot::new(u16::from_le_bytes([e, f]))?))
+    })
+}
+
+fn put_named(
+    out: &mut Vec<u8>,
+    seed: u64,
+    resp3: bool,
+    identity: Option<&Identity>,
+    seen: u64,
+    selection: Selection,
+    bytes: &[u8],
+) {
+    let flag = |flag, is_set| if is_set { flag } else { 0 };
+    out.extend_from_slice(&seed.to_le_bytes());
+    let flags = flag(FLAG_RESP3, resp3) | flag(FLAG_IDENTITY, identity.is_some()) | flag(FLAG_SEEN, seen > 0);
+    out.push(flags | flag(FLAG_SELECTION, !selection.is_default()));
+    identity.into_iter().for_each(|identity| identity.encode(out));
+    if seen > 0 {
+        out.extend_from_slice(&seen.to_le_bytes());
+    }
+    if !selection.is_default() {
+        out.extend_from_slice(&selection.encode());
+    }
+    out.extend_from_slice(bytes);
+}
+
+fn take_identity(bytes: &[u8], flags: u8) -> Result<(Option<Identity>, &[u8]), EntryError> {
+    if flags & FLAG_IDENTITY == 0 {
+        return Ok((None, bytes));
+    }
+    let (identity, rest) = take::<IDENTITY_BYTES>(bytes)?;
+    Ok((Some(Identity::decode(&identity)), rest))
+}
+
+/// A leader that has seen no slot come says nothing.
+fn take_seen(bytes: &[u8], flags: u8) -> Result<(u64, &[u8]), EntryError> {
+    if flags & FLAG_SEEN == 0 {
+        return Ok((0, bytes));
+    }
+    let (seen, rest) = take(bytes)?;
+    match u64::from_le_bytes(seen) {
+        0 => Err(EntryError::Malformed("seen nothing, and said so")),
+        seen => Ok((seen, rest)),
+    }
+}
+
+fn take_selection(bytes: &[u8], flags: u8) -> Result<(Selection, &[u8]), EntryError> {
+    if flags & FLAG_SELECTION == 0 {
+        return Ok((Selection::DEFAULT, bytes));
+    }
+    let (selection, rest) = take(bytes)?;
+    Ok((Selection::decode(selection).ok_or(EntryError::Malformed("no such database"))?, rest))
+}
+
+fn take_resp3(bytes: &[u8]) -> Result<(bool, &[u8]), EntryError> {
+    let ([flags], rest) = take(bytes)?;
+    if flags & !FLAG_RESP3 != 0 { Err(EntryError::Malformed("unknown flags")) } else { Ok((flags == FLAG_RESP3, rest)) }
+}
+
+fn take<const N: usize>(bytes: &[u8]) -> Result<([u8; N], &[u8]), EntryError> {
+    let (head, rest) = bytes.split_first_chunk().ok_or(EntryError::Malformed("shorter than its kind needs"))?;
+    Ok((*head, rest))
+}
+
+fn end<'a>(rest: &[u8], entry: Entry<'a>) -> Result<Entry<'a>, EntryError> {
+    if rest.is_empty() { Ok(entry) } else { Err(EntryError::Malformed("longer than its kind needs")) }
+}
+
+#[cfg(test)]
+mod tests;

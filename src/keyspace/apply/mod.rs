@@ -1,0 +1,309 @@
+//! The two ways into the state: [`Keyspace::apply`] for log entries, [`Keyspace::read`] for everything that changes
+//! nothing.
+//!
+//! Apply reads nothing but entry and state (docs/internals/consistency.md: pure apply, R6): raise log time, look the command up, judge the
+//! ownership of every key (judged at apply, R5), remove those of its keys that are expired (log time, R8), execute. A command that is
+//! refused for ownership leaves no trace but the time.
+
+pub(super) mod call;
+mod covering;
+pub(super) mod dispatch;
+pub(super) mod entry;
+pub(super) mod events;
+pub(super) mod exactly_once;
+pub(super) mod pack;
+pub(super) mod prefetch;
+pub(super) mod reach;
+pub(super) mod reply_cache;
+mod transaction;
+pub(super) mod undo;
+pub(super) mod watch;
+
+use super::commands::keys;
+use super::error::EntryError;
+use super::random::Random;
+use super::store::Keyspace;
+use super::store::full_key::FullKey;
+use crate::planted::{self, Bug};
+use crate::protocol::command::{CommandId, CommandSpec, Route, resolve, resolve_at};
+use crate::protocol::errors;
+use crate::protocol::internal::identity::Identity;
+use crate::protocol::reports::verification::MarkId;
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::request::{Args, Span, parse_array};
+use crate::topology::{DATABASES_FROM, LogTime, Selection, Slot, Spread, WriteId};
+use call::{ReadCall, WriteCall};
+use entry::Entry;
+use exactly_once::record_slot;
+
+/// What an entry did.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Applied {
+    /// It was executed. The reply was appended; it may be an error.
+    Reply,
+    /// It was executed before; the reply that it got then was appended.
+    Repeated,
+    /// A key's slot is not owned here: nothing changed, nothing was appended.
+    NotOwner(Slot),
+    /// It was no client's request.
+    Nothing,
+    /// The state as it is now is to be compared with that of the other replicas.
+    Mark(MarkId),
+    /// A blocking command that found nothing: its answer comes with a later entry, under this name.
+    Waits(WriteId),
+    /// It is so old that its reply is not kept any more, or its sender has the reply: nothing changed.
+    Forgotten,
+    /// A blocking command whose client was taken for gone: it got nothing.
+    Cancelled,
+}
+
+/// What a read came to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Read {
+    /// The reply was appended; it may be an error.
+    Answered,
+    /// A key's slot is not owned here; nothing was appended.
+    NotOwner(Slot),
+    /// A key expires between log time and the reader's clock: only a new log time can tell; nothing was appended.
+    Unsettled,
+    /// It calls a script whose source is not here; nothing was appended.
+    NoSource,
+}
+
+/// Who reads, and when.
+#[derive(Clone, Copy, Debug)]
+pub struct ReadAt {
+    /// The reader's clock; log time wins where it is later.
+    pub clock: LogTime,
+    /// Whether the client speaks RESP3.
+    pub resp3: bool,
+    /// The client's database.
+    pub selection: Selection,
+}
+
+/// What one request, or one transaction, may be answered at most: less than a message of a node can hold. Without a limit a short request
+/// would take all memory, of every replica where it is in the log, and again at each start.
+pub(super) const REPLY_BYTES_MAX: usize = 960 << 20;
+/// The same for what is in the log: its reply is remembered, and moves with its slot in one message between nodes.
+const WRITTEN_REPLY_BYTES_MAX: usize = 512 << 20;
+
+impl Keyspace {
+    /// Applies one entry and appends the reply to `out`. An error stops the replica.
+    pub fn apply(&mut self, entry: &Entry<'_>, out: &mut Vec<u8>) -> Result<Applied, EntryError> {
+        if let Entry::Queue { time, step } = entry {
+            self.pause_leases_until(step, *time);
+        }
+        self.log_time = self.log_time.max(entry.time());
+        self.drop_old_answers();
+        let mut spans = std::mem::take(&mut self.spans);
+        (self.selection, self.seen) = (entry.selection(), entry.seen());
+        self.sizes.request_bytes = entry.request_bytes();
+        self.sizes.reply_end = out.len() + self.written_reply_bytes_max();
+        let result = self.apply_one(entry, &mut spans, out);
+        (self.selection, self.seen) = (Selection::DEFAULT, u64::MAX);
+        self.spans = spans;
+        if self.blocking.has_ready() {
+            self.serve_waiters();
+        }
+        result
+    }
+
+    /// What an entry may be answered at most.
+    pub(super) const fn written_reply_bytes_max(&self) -> usize {
+        if self.level.is_first() { REPLY_BYTES_MAX } else { WRITTEN_REPLY_BYTES_MAX }
+    }
+
+    fn apply_one(
+        &mut self,
+        entry: &Entry<'_>,
+        spans: &mut Vec<Span>,
+        out: &mut Vec<u8>,
+    ) -> Result<Applied, EntryError> {
+        match *entry {
+            Entry::Tick { .. } | Entry::ScriptSum { .. } => Ok(Applied::Nothing),
+            Entry::Clock { time, distance_ms } => {
+                // Log time may have been set forward after it was proposed.
+                let by_ms = self.log_time.get().saturating_sub(time.get());
+                self.wall_distance_ms = distance_ms.saturating_sub_unsigned(by_ms);
+                Ok(Applied::Nothing)
+            }
+            Entry::Source { replaces_all, source, .. } => {
+                self.apply_source(replaces_all, source);
+                Ok(Applied::Nothing)
+            }
+            Entry::Mark { id, .. } => Ok(Applied::Mark(id)),
+            Entry::Evict { victims, .. } => {
+                self.apply_evict(victims);
+                Ok(Applied::Nothing)
+            }
+            Entry::Sweep { slot, keys_max, .. } => {
+                self.sweep(slot, keys_max);
+                Ok(Applied::Nothing)
+            }
+            Entry::Write { seed, resp3, identity, request, .. } => {
+                self.apply_request(identity, request, spans, seed, resp3, out)
+            }
+            Entry::Split { seed, resp3, identity, body, .. } => {
+                self.apply_split(identity, body, spans, seed, resp3, out)
+            }
+            Entry::Reject { transaction, identity, parts, .. } => {
+                Ok(self.apply_reject(identity, transaction, parts, out))
+            }
+            Entry::Block { seed, resp3, identity, link, request, .. } => {
+                self.apply_block((identity, link), seed, resp3, request, spans, out)
+            }
+            Entry::Detach { link, .. } => {
+                self.apply_detach(link);
+                Ok(Applied::Nothing)
+            }
+            Entry::Exec { seed, resp3, identity, body, .. } => {
+                self.apply_transaction(identity, body, spans, seed, resp3, out)
+            }
+            Entry::Cover { resp3, identity, body, .. } => self.apply_covering(identity, body, spans, resp3, out),
+            Entry::Move { ref step, .. } => {
+                self.apply_step(step);
+                Ok(Applied::Nothing)
+            }
+            Entry::Queue { step, .. } => self.apply_queue_step(step).map(|()| Applied::Nothing),
+            Entry::CrossShard { step, .. } => self.apply_cross_shard(step, out),
+            Entry::Cancel { how, resp3, slot, identity, .. } => Ok(self.apply_cancel(identity, how, resp3, slot)),
+        }
+    }
+
+    /// Answers a command that changes nothing.
+    pub fn read(&self, args: Args<'_>, at: ReadAt, out: &mut Vec<u8>) -> Read {
+        let spec = match resolve(args) {
+            Ok(spec) => spec,
+            Err(error) => {
+                error.write(args, out);
+                return Read::Answered;
+            }
+        };
+        self.read_command(spec, args, at, REPLY_BYTES_MAX, out)
+    }
+
+    #[inline]
+    pub(super) fn read_command(
+        &self,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        at: ReadAt,
+        reply_bytes_max: usize,
+        out: &mut Vec<u8>,
+    ) -> Read {
+        let clock = at.clock.max(self.log_time);
+        if let Some(slot) = self.foreign_slot(spec, args, at.selection) {
+            return Read::NotOwner(slot);
+        }
+        let key_at = |position| FullKey::new(at.selection.database, args.get(position));
+        let settles = planted::is(Bug::ExpiryByOwnClock);
+        if !settles && spec.key_positions(args).any(|position| self.is_unsettled(key_at(position), clock)) {
+            return Read::Unsettled;
+        }
+        if spec.route == Route::Script {
+            return self.read_scripting(spec, args, ReadAt { clock, ..at }, out);
+        }
+        let most = out.len() + reply_bytes_max;
+        self.answer(spec, args, at.selection, clock, None, ReplyWriter::within(out, at.resp3, most));
+        Read::Answered
+    }
+
+    fn apply_request(
+        &mut self,
+        identity: Option<Identity>,
+        request: &[u8],
+        spans: &mut Vec<Span>,
+        seed: u64,
+        resp3: bool,
+        out: &mut Vec<u8>,
+    ) -> Result<Applied, EntryError> {
+        parse_array(request, spans).map_err(|_| EntryError::Malformed("not one RESP array"))?;
+        let args = Args::new(request, spans);
+        let slot = identity.and_then(|_| record_slot(args, self.selection));
+        Ok(self.once(identity, slot, out, |keyspace, out| keyspace.apply_parsed(args, seed, resp3, out)))
+    }
+
+    /// Applies one request, alone or one of a transaction.
+    pub(super) fn apply_parsed(&mut self, args: Args<'_>, seed: u64, resp3: bool, out: &mut Vec<u8>) -> Applied {
+        // A leader of the first release logs what it does not know, and its followers answer so.
+        let spec = match resolve_at(args, self.level) {
+            Ok(spec) => spec,
+            Err(error) => {
+                error.write(args, out);
+                return Applied::Reply;
+            }
+        };
+        self.apply_command(spec, args, seed, resp3, out)
+    }
+
+    #[inline]
+    pub(super) fn apply_command(
+        &mut self,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        seed: u64,
+        resp3: bool,
+        out: &mut Vec<u8>,
+    ) -> Applied {
+        if let Some(slot) = self.foreign_slot(spec, args, self.selection) {
+            return Applied::NotOwner(slot);
+        }
+        if spec.route == Route::Script {
+            self.apply_scripting(spec, args, seed, resp3, out);
+            return Applied::Reply;
+        }
+        let mut reply = ReplyWriter::within(out, resp3, self.sizes.reply_end);
+        if !spec.is_write() {
+            // A read in the log sees exactly its position: its clock is log time.
+            self.answer(spec, args, self.selection, self.log_time, Some(seed), reply);
+            return Applied::Reply;
+        }
+        let keys = || spec.key_positions(args).map(|position| args.get(position));
+        if keys().any(|key| key.len() > self.limits.key_bytes_max as usize) {
+            reply.error(&errors::too_large("the key", self.limits.key_bytes_max as usize));
+            return Applied::Reply;
+        }
+        keys().for_each(|key| self.remove_if_expired(key));
+        if self.policy().is_lfu() {
+            keys().for_each(|key| self.count_write(key));
+        }
+        let time = self.time_of(keys().next().map(|key| self.selected(key)), self.log_time);
+        let mut call = WriteCall { keyspace: self, args, reply, random: Random::new(seed), time };
+        if let Err(error) = dispatch::write(spec, &mut call) {
+            error.write(&mut call.reply);
+        }
+        call.reply.end(errors::WRITTEN_REPLY_TOO_LONG);
+        Applied::Reply
+    }
+
+    /// A slot that a request is about and that is not owned here.
+    pub(super) fn foreign_slot(&self, spec: &CommandSpec, args: Args<'_>, mut selection: Selection) -> Option<Slot> {
+        if spec.id == CommandId::Scan && !selection.database.is_whole() {
+            return keys::scan_slot(args).filter(|&slot| !self.admits(slot));
+        }
+        if self.level < DATABASES_FROM {
+            // The target of a `COPY` was judged by its hash tag, whatever database was named.
+            selection.spread = Spread::ALL;
+        }
+        spec.slots(args, selection).find(|&slot| !self.admits(slot))
+    }
+
+    fn answer(
+        &self,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        selection: Selection,
+        clock: LogTime,
+        logged: Option<u64>,
+        reply: ReplyWriter<'_>,
+    ) {
+        let first =
+            spec.key_positions(args).next().map(|position| FullKey::new(selection.database, args.get(position)));
+        let time = self.time_of(first, clock);
+        let mut call = ReadCall { keyspace: self, selection, args, reply, clock, time, logged };
+        if let Err(error) = dispatch::read(spec, &mut call) {
+            error.write(&mut call.reply);
+        }
+        call.reply.end(errors::REPLY_TOO_LONG);
+    }
+}

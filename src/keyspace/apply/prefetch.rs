@@ -1,0 +1,98 @@
+//! Brings what the next entries will change into the processor's cache before they are applied.
+//!
+//! Keys are spread at random, so each write waits for memory about six times, one after the other: for the slot, its directory, its chunk,
+//! the record and its value. If that is done for many entries at once, step by step, these waits overlap. No state is changed here.
+
+use std::hint::black_box;
+
+use super::entry::Entry;
+use crate::keyspace::Keyspace;
+use crate::keyspace::collections::chunk_map::ChunkMap;
+use crate::keyspace::store::full_key::FullKey;
+use crate::keyspace::store::record::HashPosition;
+use crate::protocol::resp::request::second_argument;
+
+/// As many entries are looked at together: what that fetches fits well into the nearest cache.
+pub const PREFETCHED_ENTRIES: usize = 32;
+
+impl Keyspace {
+    /// Fetches what these entries will change, as far as a look at their first bytes tells: the first key of a write.
+    pub fn prefetch<'a>(&self, entries: impl Iterator<Item = &'a [u8]>) {
+        let mut places = Vec::with_capacity(PREFETCHED_ENTRIES);
+        let keys = entries.filter_map(key_of);
+        places.extend(keys.map(|key| (key.slot(), key.database, HashPosition::of_key(key.bytes, self.seed))));
+        let (mut searches, mut fetched) = (Vec::with_capacity(places.len()), 0);
+        for (slot, database, position) in places {
+            let Some(data) = self.slot(slot) else { continue };
+            fetched ^= data.fetch();
+            searches.extend(data.table(database).map(|table| (table.records(), position)));
+        }
+        let nearest = ChunkMap::search_together(searches.into_iter(), |record| record.position);
+        let records = nearest.filter(|(record, position)| record.position == *position);
+        black_box(records.fold(fetched, |sum, (record, _)| sum ^ record.fetch()));
+    }
+}
+
+fn key_of(entry: &[u8]) -> Option<FullKey<'_>> {
+    match Entry::decode(entry) {
+        Ok(Entry::Write { request, selection, .. }) => {
+            Some(FullKey::new(selection.database, second_argument(request)?))
+        }
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::resp::request::write_array;
+    use crate::topology::{Epoch, Level, LogTime, Selection, Slot};
+
+    fn write(args: &[&[u8]]) -> Vec<u8> {
+        let (mut request, mut entry) = (Vec::new(), Vec::new());
+        write_array(&mut request, args.iter().copied());
+        let (time, seed, resp3) = (LogTime(1), 0, false);
+        Entry::Write {
+            time,
+            seed,
+            selection: Selection::DEFAULT,
+            resp3,
+            identity: None,
+            seen: u64::MAX,
+            request: &request,
+        }
+        .encode(Level::FIRST, &mut entry);
+        entry
+    }
+
+    #[test]
+    fn the_key_of_a_write_is_known_beforehand_and_of_what_is_none_it_is_not() {
+        let entry = write(&[b"SET", b"{tag}k", b"v"]);
+        assert_eq!(key_of(&entry), Some(FullKey::first(b"{tag}k")));
+        assert_eq!(key_of(&write(&[b"FLUSHALL"])), None);
+        // Cut off somewhere, it may be the request of a shorter key, which is fetched in vain.
+        (0..entry.len() - b"{tag}k\r\n$1\r\nv\r\n".len())
+            .for_each(|end| assert_eq!(key_of(&entry[..end]), None, "{end}"));
+    }
+
+    #[test]
+    fn a_look_ahead_changes_nothing() {
+        let mut keyspace = Keyspace::new(1);
+        Slot::all().take(9_000).for_each(|slot| keyspace.own(slot, Epoch(1)));
+        let value = [b'v'; 100];
+        let keys: Vec<String> = (0..3_000).map(|n| format!("{{{}}}{n}", n % 40)).collect();
+        let mut entries: Vec<Vec<u8>> = keys.iter().map(|key| write(&[b"SET", key.as_bytes(), &value])).collect();
+        entries.extend([write(&[b"SADD", b"s", b"1"]), write(&[b"SET", b"i", b"7"]), write(&[b"SET", b"short", b"x"])]);
+        let ahead = |keyspace: &Keyspace, entries: &[Vec<u8>]| keyspace.prefetch(entries.iter().map(Vec::as_slice));
+        for some in entries.chunks(PREFETCHED_ENTRIES) {
+            let before = keyspace.digest();
+            ahead(&keyspace, some);
+            assert_eq!(keyspace.digest(), before);
+            for entry in some {
+                let _ = keyspace.apply(&Entry::decode(entry).unwrap(), &mut Vec::new());
+            }
+        }
+        ahead(&keyspace, &entries);
+        assert!(keyspace.usage().keys > 1_000);
+    }
+}

@@ -1,0 +1,105 @@
+//! How long a short write makes a value, by the present state. A leader has to know that before it proposes many such writes at once, since
+//! apply executes everything that is in the log.
+//!
+//! This is known for commands that name an offset, and for those whose result is at least as long as one of their inputs. The results of others
+//! (`SINTERSTORE`, `SORT` with `STORE` and the like) count when they are there.
+
+use super::call::{integer, text_of};
+use crate::keyspace::commands::bits;
+use crate::keyspace::store::Keyspace;
+use crate::keyspace::store::full_key::FullKey;
+use crate::keyspace::store::record::Record;
+use crate::protocol::command::{CommandId, resolve};
+use crate::protocol::resp::request::Args;
+use crate::topology::Database;
+
+/// A key that a write makes longer than the write itself is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Reach<'a> {
+    /// The key.
+    pub key: &'a [u8],
+    /// What it will take at least.
+    pub bytes: u64,
+    /// What it takes now.
+    pub present_bytes: u64,
+}
+
+impl Keyspace {
+    /// How far a request reaches, if it is one of those that may reach far.
+    pub fn reach<'a>(&self, args: Args<'a>, database: Database) -> Option<Reach<'a>> {
+        use CommandId as C;
+        let spec = resolve(args).ok()?;
+        let bytes_of = |key: &[u8]| self.record(FullKey::new(database, key)).map_or(0, Record::bytes);
+        let (place, bytes) = match spec.id {
+            C::SetBit => (1, bits::reach_of_setbit(args, self.limits())?),
+            C::BitField => (1, bits::reach_of_bitfield(args, self.limits())?),
+            C::SetRange => {
+                let (offset, patch) = (u64::try_from(integer(args, 2).ok()?).ok()?, args.get(3).len() as u64);
+                let end = offset.saturating_add(patch);
+                (1, Some(end).filter(|end| patch > 0 && *end <= u64::from(self.limits().value_bytes_max))?)
+            }
+            C::BitOp => {
+                let length = |key: &[u8]| Some(text_of(self.record(FullKey::new(database, key))?).ok()?.len() as u64);
+                (2, args.from(3).filter_map(length).max()?)
+            }
+            C::Copy => (2, bytes_of(args.get(1))),
+            C::PfMerge | C::SUnionStore => (1, args.from(2).map(bytes_of).max()?),
+            C::ZUnionStore => (1, spec.key_positions(args).skip(1).map(|at| bytes_of(args.get(at))).max()?),
+            _ => return None,
+        };
+        let key = args.get(place);
+        // A copy to another database may have the name of its original.
+        let present_bytes = if spec.id == C::Copy && key == args.get(1) { 0 } else { bytes_of(key) };
+        (bytes > present_bytes).then_some(Reach { key, bytes, present_bytes })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::keyspace::tests::{apply, whole};
+    use crate::protocol::resp::request::{parse_array, write_array};
+
+    #[test]
+    fn what_a_write_is_said_to_reach_it_reaches() {
+        let mut keyspace = whole();
+        keyspace.rise(crate::topology::Level::NEWEST);
+        for line in
+            ["SETRANGE long 99999 x", "SADD set a b c", "ZADD sorted 1 a 2 b", "PFADD dense", "PFDEBUG TODENSE dense"]
+        {
+            apply(&mut keyspace, 1, line);
+        }
+        (0..100).for_each(|n| drop(apply(&mut keyspace, 1, &format!("SADD large member:{n}"))));
+        for (line, reaches) in [
+            ("SETBIT new:1 799999 1", true),
+            ("SETBIT long 799999 1", false),
+            ("SETBIT long 8000000 1", true),
+            ("SETBIT new 99999999999 1", false),
+            ("SETRANGE new:2 100000 abc", true),
+            ("SETRANGE new 100000 ", false),
+            ("SETRANGE new 99999999 x", false),
+            ("BITFIELD new:3 GET u8 0 SET u8 #70000 1", true),
+            ("BITFIELD new GET u8 #70000", false),
+            ("BITOP NOT new:4 long", true),
+            ("BITOP OR new none", false),
+            ("COPY large new:5", true),
+            ("SUNIONSTORE new:6 set large", true),
+            ("ZUNIONSTORE new:7 2 sorted none", true),
+            ("PFMERGE new:9 none dense", true),
+            ("SET new:8 x", false),
+        ] {
+            let (mut request, mut spans) = (Vec::new(), Vec::new());
+            let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+            write_array(&mut request, words.into_iter());
+            parse_array(&request, &mut spans).unwrap();
+            let args = Args::new(&request, &spans);
+            let reach = keyspace.reach(args, Database::FIRST);
+            let before = keyspace.usage().bytes;
+            apply(&mut keyspace, 1, line);
+            let grown = keyspace.usage().bytes - before;
+            assert_eq!(reach.is_some(), reaches, "{line}: {reach:?}");
+            let expected = reach.map_or(0, |reach| reach.bytes - reach.present_bytes);
+            assert!(grown + 200 > expected && (!reaches || grown < 2 * expected + 200), "{line}: {grown} {expected}");
+        }
+    }
+}

@@ -1,0 +1,259 @@
+//! Transactions: how a logged transaction is applied.
+//!
+//! All or nothing: first the ownership of every slot that is touched, then the versions of the watched keys, and only
+//! then the requests, each by the same path as one that came alone. An error of one of them does not stop the others, as
+//! in Redis. All live in the entry's one log time.
+
+use super::Applied;
+use super::call::{Commands, Read};
+use super::watch::{is_unchanged, watch};
+use crate::keyspace::error::EntryError;
+use crate::keyspace::random::Random;
+use crate::keyspace::store::Keyspace;
+use crate::protocol::command::{Route, resolve, resolve_at};
+use crate::protocol::internal::identity::Identity;
+use crate::protocol::internal::transaction::{EncodedTransaction, split};
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::request::Span;
+use crate::topology::{Selection, Slot};
+
+/// The commands here.
+pub const COMMANDS: Commands = &[("watch", Read(watch))];
+
+impl Keyspace {
+    /// Applies a transaction; see the module.
+    pub(super) fn apply_transaction(
+        &mut self,
+        identity: Option<Identity>,
+        body: &[u8],
+        spans: &mut Vec<Span>,
+        seed: u64,
+        resp3: bool,
+        out: &mut Vec<u8>,
+    ) -> Result<Applied, EntryError> {
+        let transaction = split(body, spans).map_err(|_| EntryError::Malformed("not a transaction"))?;
+        let slot = identity.and_then(|_| record_slot_of(&transaction, self.selection, spans));
+        Ok(self.once(identity, slot, out, |keyspace, out| keyspace.carry_out(&transaction, spans, seed, resp3, out)))
+    }
+
+    fn carry_out(
+        &mut self,
+        transaction: &EncodedTransaction<'_>,
+        spans: &mut Vec<Span>,
+        seed: u64,
+        resp3: bool,
+        out: &mut Vec<u8>,
+    ) -> Applied {
+        let mut has_scripts = false;
+        if let Some(slot) = self.foreign_slot_of_transaction(transaction, spans, &mut has_scripts) {
+            return Applied::NotOwner(slot);
+        }
+        // A field that expired has changed its hash.
+        for (database, key, _) in transaction.watched() {
+            self.within(database, |keyspace| keyspace.remove_if_expired(key));
+        }
+        let mut reply = ReplyWriter::new(out, resp3);
+        let holds = |(database, key, watched)| {
+            self.watch_state(database, key).is_some_and(|state| is_unchanged(watched, state))
+        };
+        if !transaction.watched().all(holds) {
+            reply.null_array();
+            return Applied::Reply;
+        }
+        let mut seeds = Random::new(seed);
+        let mut apply_all = |keyspace: &mut Self, out: &mut Vec<u8>| {
+            ReplyWriter::new(out, resp3).array(transaction.count());
+            transaction.find_map(keyspace.selection, spans, |args, selection| {
+                keyspace.selection = selection;
+                keyspace.apply_parsed(args, seeds.next(), resp3, out);
+                keyspace.scripts.is_stopped().then_some(())
+            });
+        };
+        if has_scripts {
+            self.with_scripts(true, out, apply_all)
+        } else {
+            apply_all(self, out)
+        }
+        Applied::Reply
+    }
+
+    /// Notes on its way whether there are scripts.
+    fn foreign_slot_of_transaction(
+        &self,
+        transaction: &EncodedTransaction<'_>,
+        spans: &mut Vec<Span>,
+        has_scripts: &mut bool,
+    ) -> Option<Slot> {
+        let watched =
+            transaction.watched().map(|(database, key, _)| database.slot(key)).find(|&slot| !self.admits(slot));
+        if watched.is_some() {
+            return watched;
+        }
+        transaction.find_map(self.selection, spans, |args, selection| {
+            // What the table does not know is answered by an error in its place.
+            let spec = resolve_at(args, self.level).ok()?;
+            *has_scripts |= spec.route == Route::Script;
+            if spec.is_about_all_slots(selection.database) {
+                // Or it would be about half of them as soon as there is another shard (docs/internals/consistency.md: each slot once, R15).
+                return Slot::all().find(|slot| !self.admits(*slot));
+            }
+            self.foreign_slot(spec, args, selection)
+        })
+    }
+}
+
+/// The slot that a transaction's record belongs to: that of the first key that it names; where it names none and is about all keys, the
+/// first of all.
+fn record_slot_of(transaction: &EncodedTransaction<'_>, selection: Selection, spans: &mut Vec<Span>) -> Option<Slot> {
+    if let Some((database, key, _)) = transaction.watched().next() {
+        return Some(database.slot(key));
+    }
+    let mut is_about_all = false;
+    let first = transaction.find_map(selection, spans, |args, selection| {
+        let spec = resolve(args).ok()?;
+        is_about_all |= spec.is_about_all_slots(selection.database);
+        spec.slots(args, selection).next()
+    });
+    first.or_else(|| Slot::all().next().filter(|_| is_about_all))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::keyspace::Entry;
+    use crate::protocol::internal::transaction::put;
+    use crate::protocol::resp::request::write_array;
+    use crate::topology::{Database, Epoch, LogTime};
+
+    fn keyspace() -> Keyspace {
+        let mut keyspace = Keyspace::new(7);
+        Slot::all().for_each(|slot| keyspace.own(slot, Epoch(1)));
+        keyspace
+    }
+
+    fn requests(lines: &[&str]) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        for line in lines {
+            let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+            write_array(&mut bytes, words.into_iter());
+        }
+        bytes
+    }
+
+    fn exec_at(keyspace: &mut Keyspace, time: u64, watched: &[(&str, u64)], lines: &[&str]) -> (Applied, String) {
+        let (mut body, mut out) = (Vec::new(), Vec::new());
+        put(
+            &mut body,
+            watched.iter().map(|(key, version)| (Database::FIRST, key.as_bytes(), *version)),
+            &requests(lines),
+        );
+        let entry = Entry::Exec {
+            seen: 0,
+            time: LogTime(time),
+            seed: 1,
+            selection: Selection::DEFAULT,
+            resp3: false,
+            identity: None,
+            body: &body,
+        };
+        let applied = keyspace.apply(&entry, &mut out).unwrap();
+        (applied, String::from_utf8(out).unwrap())
+    }
+
+    fn exec(keyspace: &mut Keyspace, watched: &[(&str, u64)], lines: &[&str]) -> String {
+        let (applied, reply) = exec_at(keyspace, 1, watched, lines);
+        assert_eq!(applied, Applied::Reply);
+        reply
+    }
+
+    fn set(keyspace: &mut Keyspace, line: &str) {
+        let request = requests(&[line]);
+        let entry = Entry::Write {
+            seen: 0,
+            time: LogTime(1),
+            seed: 1,
+            selection: Selection::DEFAULT,
+            resp3: false,
+            identity: None,
+            request: &request,
+        };
+        keyspace.apply(&entry, &mut Vec::new()).unwrap();
+    }
+
+    #[test]
+    fn requests_are_answered_in_order_and_an_error_does_not_stop_the_others() {
+        let mut keyspace = keyspace();
+        let reply = exec(&mut keyspace, &[], &["SET a x", "INCR a", "NOSUCH", "APPEND a y", "GET a", "GET"]);
+        assert_eq!(
+            reply,
+            "*6\r\n+OK\r\n-ERR value is not an integer or out of range\r\n\
+             -ERR unknown command 'NOSUCH', with args beginning with: \r\n:2\r\n$2\r\nxy\r\n\
+             -ERR wrong number of arguments for 'get' command\r\n"
+        );
+        assert_eq!(exec(&mut keyspace, &[], &[]), "*0\r\n");
+    }
+
+    #[test]
+    fn a_watched_key_that_changed_stops_all_of_it() {
+        let mut keyspace = keyspace();
+        set(&mut keyspace, "SET a 1");
+        let (a, absent) = (
+            keyspace.version_of(Database::FIRST, b"a").unwrap(),
+            keyspace.version_of(Database::FIRST, b"absent").unwrap(),
+        );
+        assert_eq!(exec(&mut keyspace, &[("a", a), ("absent", absent)], &["INCR b"]), "*1\r\n:1\r\n");
+        set(&mut keyspace, "SET a 1");
+        assert_eq!(exec(&mut keyspace, &[("a", a)], &["INCR b"]), "*-1\r\n", "set to the same is set");
+        set(&mut keyspace, "SET absent 1");
+        assert_eq!(exec(&mut keyspace, &[("absent", absent)], &["INCR b"]), "*-1\r\n");
+        set(&mut keyspace, "DEL absent");
+        assert_eq!(exec(&mut keyspace, &[("absent", absent)], &["INCR b"]), "*-1\r\n", "it came and went");
+        assert_eq!(exec(&mut keyspace, &[], &["GET b"]), "*1\r\n$1\r\n1\r\n");
+    }
+
+    #[test]
+    fn an_expired_key_is_absent_to_those_who_watch_it() {
+        let mut keyspace = keyspace();
+        set(&mut keyspace, "SET a 1 PX 100");
+        let alive = keyspace.version_of(Database::FIRST, b"a").unwrap();
+        assert_eq!(exec_at(&mut keyspace, 99, &[("a", alive)], &["EXISTS a"]).1, "*1\r\n:1\r\n");
+        assert_eq!(exec_at(&mut keyspace, 101, &[("a", alive)], &["SET b 1"]).1, "*-1\r\n");
+        let gone = keyspace.version_of(Database::FIRST, b"a").unwrap();
+        assert_eq!(exec_at(&mut keyspace, 101, &[("a", gone)], &["SET b 1"]).1, "*1\r\n+OK\r\n");
+    }
+
+    #[test]
+    fn one_foreign_slot_anywhere_changes_nothing() {
+        let mut keyspace = Keyspace::new(7);
+        let foreign = Slot::of_key(b"foreign");
+        keyspace.own(Slot::of_key(b"mine"), Epoch(1));
+        for lines in [&["SET mine 1", "SET foreign 1"][..], &["SET mine 1", "NOSUCH", "MGET mine foreign"]] {
+            assert_eq!(exec_at(&mut keyspace, 1, &[], lines), (Applied::NotOwner(foreign), String::new()));
+        }
+        // Ownership comes before the watches: the other shard is to judge those.
+        assert_eq!(exec_at(&mut keyspace, 1, &[("mine", 99), ("foreign", 0)], &[]).0, Applied::NotOwner(foreign));
+        let first = Applied::NotOwner(Slot::new(0).unwrap());
+        for line in ["SCAN 0", "FLUSHALL", "DBSIZE", "KEYS *", "RANDOMKEY"] {
+            assert_eq!(exec_at(&mut keyspace, 1, &[], &["SET mine 1", line]).0, first, "{line}");
+        }
+        assert_eq!(keyspace.usage().keys, 0);
+    }
+
+    #[test]
+    fn a_malformed_transaction_changes_nothing_and_stops_the_replica() {
+        let mut keyspace = keyspace();
+        let mut body = Vec::new();
+        put(&mut body, std::iter::empty(), &[&requests(&["SET a 1"])[..], b"*1\r\n"].concat());
+        let entry = Entry::Exec {
+            seen: 0,
+            time: LogTime(1),
+            seed: 1,
+            selection: Selection::DEFAULT,
+            resp3: false,
+            identity: None,
+            body: &body,
+        };
+        assert!(matches!(keyspace.apply(&entry, &mut Vec::new()), Err(EntryError::Malformed(_))));
+        assert_eq!(keyspace.usage().keys, 0);
+    }
+}

@@ -1,0 +1,4 @@
+//! The copy-on-write containers that slots and values are built from.
+
+pub(super) mod chunk_map;
+pub(super) mod packed;

@@ -1,0 +1,99 @@
+//! HSCAN, SSCAN and ZSCAN: a walk over the elements of one collection in hash order.
+//!
+//! The cursor is the position where the walk goes on ([`element_position`](crate::keyspace::value::element_position)), whatever
+//! was added or removed meanwhile. All elements of one position are returned together, so one that is there during the
+//! whole walk is returned exactly once. A collection in a small encoding is returned whole, as Redis does.
+
+use super::keys::scan_number;
+use crate::keyspace::apply::call::{ErrorReply, Word, integer};
+use crate::protocol::resp::request::Args;
+use crate::protocol::{errors, glob};
+use crate::topology::Level;
+
+const COUNT_DEFAULT: u64 = 10;
+
+/// The position at which the walk of these arguments goes on. Redis judges it before it looks for the key.
+pub fn scan_cursor(args: Args<'_>) -> Result<u64, ErrorReply> {
+    scan_number(args.get(2)).ok_or_else(|| errors::INVALID_CURSOR.into())
+}
+
+/// The options behind the cursor. Redis judges them after it has found the key.
+#[derive(Clone, Copy, Debug)]
+pub struct ScanOptions<'a> {
+    count: u64,
+    pattern: Option<&'a [u8]>,
+    level: Level,
+    /// NOVALUES, of HSCAN alone.
+    pub no_values: bool,
+}
+
+impl<'a> ScanOptions<'a> {
+    /// The options in these arguments, for a shard at this feature level.
+    pub fn parse(args: Args<'a>, level: Level) -> Result<Self, ErrorReply> {
+        let mut options = Self { count: COUNT_DEFAULT, pattern: None, level, no_values: false };
+        let mut position = 3;
+        while position < args.len() {
+            let has_value = position + 1 < args.len();
+            match Word::of(args.get(position)).as_slice() {
+                b"COUNT" if has_value => {
+                    let count = integer(args, position + 1)?;
+                    options.count = u64::try_from(count).ok().filter(|&count| count > 0).ok_or(errors::SYNTAX)?;
+                }
+                b"MATCH" if has_value => options.pattern = Some(args.get(position + 1)),
+                b"NOVALUES" if args.name().eq_ignore_ascii_case(b"hscan") => {
+                    options.no_values = true;
+                    position -= 1;
+                }
+                _ => return Err(errors::SYNTAX.into()),
+            }
+            position += 2;
+        }
+        Ok(options)
+    }
+
+    /// Takes about as many elements as COUNT says from those that come, each with its position, or all; those that
+    /// match, and the cursor that goes on, 0 at the end.
+    pub fn walk<T>(
+        &self,
+        elements: impl Iterator<Item = (u64, T)>,
+        all: bool,
+        name: impl Fn(&T) -> &[u8],
+    ) -> Result<(Vec<T>, u64), ErrorReply> {
+        let matcher = glob::Matcher::at_level(self.pattern, self.level);
+        let (mut found, mut visited, mut last, mut next) = (Vec::new(), 0, None, 0);
+        for (position, element) in elements {
+            if !all && visited >= self.count && last != Some(position) {
+                next = position;
+                break;
+            }
+            (visited, last) = (visited + 1, Some(position));
+            if matcher.matches(name(&element)) {
+                found.push(element);
+            }
+        }
+        matcher.finish()?;
+        Ok((found, next))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::resp::request::{parse_array, write_array};
+
+    fn walk(words: &[&[u8]], elements: &[(u64, &'static str)]) -> (Vec<&'static str>, u64) {
+        let (mut bytes, mut spans) = (Vec::new(), Vec::new());
+        write_array(&mut bytes, words.iter().copied());
+        parse_array(&bytes, &mut spans).unwrap();
+        let options = ScanOptions::parse(Args::new(&bytes, &spans), Level::NEWEST).unwrap();
+        options.walk(elements.iter().copied(), false, |name| name.as_bytes()).unwrap()
+    }
+
+    #[test]
+    fn elements_of_one_position_stay_together() {
+        let elements = [(1, "a"), (5, "b"), (5, "c"), (5, "d"), (9, "e")];
+        assert_eq!(walk(&[b"HSCAN", b"k", b"0", b"COUNT", b"2"], &elements), (vec!["a", "b", "c", "d"], 9));
+        assert_eq!(walk(&[b"SSCAN", b"k", b"9", b"count", b"2"], &elements[4..]), (vec!["e"], 0));
+        assert_eq!(walk(&[b"SSCAN", b"k", b"9", b"MATCH", b"[bc]"], &elements), (vec!["b", "c"], 0));
+    }
+}

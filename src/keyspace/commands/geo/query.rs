@@ -1,0 +1,187 @@
+//! The arguments of GEORADIUS, GEOSEARCH and their relatives, checked in the order of Redis 7.2.
+
+use super::point::GeoPoint;
+use super::shape::Shape;
+use crate::keyspace::apply::call::{ErrorReply, Word, integer};
+use crate::keyspace::value::SortedSet;
+use crate::protocol::errors;
+use crate::protocol::resp::request::Args;
+
+const NO_MEMBER: &str = "ERR could not decode requested zset member";
+const COUNT_NOT_POSITIVE: &str = "ERR COUNT must be > 0";
+const ANY_WITHOUT_COUNT: &str = "ERR the ANY argument requires COUNT argument";
+const RADIUS_STORE_WITH: &str =
+    "ERR STORE option in GEORADIUS is not compatible with WITHDIST, WITHHASH and WITHCOORD options";
+const SEARCH_STORE_WITH: &str = "ERR GEOSEARCHSTORE is not compatible with WITHDIST, WITHHASH and WITHCOORD options";
+const NO_CENTRE: &str = "ERR exactly one of FROMMEMBER or FROMLONLAT can be specified for ";
+const NO_SHAPE: &str = "ERR exactly one of BYRADIUS and BYBOX can be specified for ";
+
+/// Where a command has its centre and its shape.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SearchSyntax {
+    /// GEORADIUS: a point and a radius behind the key.
+    Radius,
+    /// GEORADIUSBYMEMBER: a member and a radius.
+    RadiusByMember,
+    /// GEOSEARCH: among the options.
+    Options,
+}
+
+/// What a command of this family says by its name.
+#[derive(Clone, Copy, Debug)]
+pub struct SearchForm {
+    /// Where its arguments are.
+    pub syntax: SearchSyntax,
+    /// Whether it is a write: one that may store, or must.
+    pub writes: bool,
+}
+
+impl SearchForm {
+    /// The position of the key that is searched.
+    pub fn source(self) -> usize {
+        if self.syntax == SearchSyntax::Options && self.writes { 2 } else { 1 }
+    }
+}
+
+/// A search.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct GeoQuery {
+    /// Of no meaning if the key is not there.
+    pub centre: GeoPoint,
+    /// None only if the key is not there.
+    pub shape: Option<Shape>,
+    /// Whether the result is sorted, and then whether the farthest is first.
+    pub descending: Option<bool>,
+    /// How many members at most.
+    pub count: Option<usize>,
+    /// Whether the first that are found will do.
+    pub takes_any: bool,
+    /// `WITHDIST`.
+    pub with_distance: bool,
+    /// `WITHHASH`.
+    pub with_score: bool,
+    /// `WITHCOORD`.
+    pub with_point: bool,
+    /// The position of the key that the result is stored to.
+    pub target: Option<usize>,
+    /// Whether distances are stored as scores.
+    pub stores_distance: bool,
+}
+
+/// Which of two options that exclude each other were given.
+#[derive(Clone, Copy, Debug, Default)]
+struct Given {
+    member: bool,
+    point: bool,
+    circle: bool,
+    rectangle: bool,
+}
+
+impl GeoQuery {
+    /// Reads a request, whose key holds `set`.
+    pub fn parse(args: Args<'_>, form: SearchForm, set: Option<&SortedSet>) -> Result<Self, ErrorReply> {
+        let mut query = Self::default();
+        let mut position = match form.syntax {
+            SearchSyntax::Radius => {
+                (query.centre, query.shape) = (GeoPoint::parse(args, 2)?, Some(Shape::parse_circle(args, 4)?));
+                6
+            }
+            SearchSyntax::RadiusByMember => {
+                query.centre = place_of(set, args.get(2))?;
+                query.shape = set.map(|_| Shape::parse_circle(args, 3)).transpose()?;
+                5
+            }
+            SearchSyntax::Options => {
+                query.target = form.writes.then_some(1);
+                form.source() + 1
+            }
+        };
+        let mut given = Given::default();
+        while position < args.len() {
+            position += 1 + query.take_option(args, position, form, set, &mut given)?;
+        }
+        query.check(args, form, given)?;
+        if query.count.is_some() && !query.takes_any {
+            query.descending.get_or_insert(false);
+        }
+        Ok(query)
+    }
+
+    /// How many things are told of each member besides its name.
+    pub fn details(&self) -> usize {
+        usize::from(self.with_distance) + usize::from(self.with_score) + usize::from(self.with_point)
+    }
+
+    /// Reads the option at `position`; how many arguments it has.
+    fn take_option(
+        &mut self,
+        args: Args<'_>,
+        position: usize,
+        form: SearchForm,
+        set: Option<&SortedSet>,
+        given: &mut Given,
+    ) -> Result<usize, ErrorReply> {
+        let (next, is_search) = (position + 1, form.syntax == SearchSyntax::Options);
+        let rest = args.len() - next;
+        match Word::of(args.get(position)).as_slice() {
+            b"WITHDIST" => self.with_distance = true,
+            b"WITHHASH" => self.with_score = true,
+            b"WITHCOORD" => self.with_point = true,
+            b"ANY" => self.takes_any = true,
+            b"ASC" => self.descending = Some(false),
+            b"DESC" => self.descending = Some(true),
+            b"STOREDIST" if form.writes && is_search => self.stores_distance = true,
+            word @ (b"STORE" | b"STOREDIST") if form.writes && !is_search && rest >= 1 => {
+                (self.target, self.stores_distance) = (Some(next), word == b"STOREDIST");
+                return Ok(1);
+            }
+            b"COUNT" if rest >= 1 => {
+                let count = usize::try_from(integer(args, next)?).ok().filter(|count| *count > 0);
+                self.count = Some(count.ok_or(COUNT_NOT_POSITIVE)?);
+                return Ok(1);
+            }
+            b"FROMMEMBER" if is_search && rest >= 1 && !given.point => {
+                (self.centre, given.member) = (place_of(set, args.get(next))?, true);
+                return Ok(1);
+            }
+            b"FROMLONLAT" if is_search && rest >= 2 && !given.member => {
+                (self.centre, given.point) = (GeoPoint::parse(args, next)?, true);
+                return Ok(2);
+            }
+            b"BYRADIUS" if is_search && rest >= 2 && !given.rectangle => {
+                (self.shape, given.circle) = (Some(Shape::parse_circle(args, next)?), true);
+                return Ok(2);
+            }
+            b"BYBOX" if is_search && rest >= 3 && !given.circle => {
+                (self.shape, given.rectangle) = (Some(Shape::parse_box(args, next)?), true);
+                return Ok(3);
+            }
+            _ => return Err(errors::SYNTAX.into()),
+        }
+        Ok(0)
+    }
+
+    /// Whether the options fit together.
+    fn check(&self, args: Args<'_>, form: SearchForm, given: Given) -> Result<(), ErrorReply> {
+        let is_search = form.syntax == SearchSyntax::Options;
+        if self.target.is_some() && self.details() > 0 {
+            return Err(if is_search { SEARCH_STORE_WITH } else { RADIUS_STORE_WITH }.into());
+        }
+        if is_search && !given.member && !given.point {
+            return Err(ErrorReply::quoting(NO_CENTRE, args.name()));
+        }
+        if is_search && self.shape.is_none() {
+            return Err(ErrorReply::quoting(NO_SHAPE, args.name()));
+        }
+        if self.takes_any && self.count.is_none() {
+            return Err(ANY_WITHOUT_COUNT.into());
+        }
+        Ok(())
+    }
+}
+
+/// Where a member is. Without a key that is no error, since nothing is found anywhere.
+fn place_of(set: Option<&SortedSet>, member: &[u8]) -> Result<GeoPoint, ErrorReply> {
+    let Some(set) = set else { return Ok(GeoPoint::default()) };
+    Ok(GeoPoint::of_score(set.score(member).ok_or(NO_MEMBER)?))
+}

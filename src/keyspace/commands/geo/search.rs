@@ -1,0 +1,120 @@
+//! The members within a shape: GEOSEARCH, GEOSEARCHSTORE, and GEORADIUS with its relatives.
+//!
+//! Members at the same distance stay in the order in which they were found, which Redis leaves open.
+
+use std::ops::Range;
+
+use super::super::sorted_sets::store;
+use super::point::{GeoPoint, write_distance};
+use super::query::SearchSyntax::{self, Options, Radius, RadiusByMember};
+use super::query::{GeoQuery, SearchForm};
+use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall, collection_of};
+use crate::keyspace::store::Keyspace;
+use crate::keyspace::store::full_key::FullKey;
+use crate::keyspace::value::SortedSet;
+use crate::protocol::command::CommandSpec;
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::request::Args;
+use crate::topology::Database;
+
+/// The commands here.
+pub const COMMANDS: Commands = &[
+    ("georadius", Write(|call| search_or_store(call, Radius))),
+    ("georadiusbymember", Write(|call| search_or_store(call, RadiusByMember))),
+    ("geosearchstore", Write(|call| search_or_store(call, Options))),
+    ("georadius_ro", Read(|call| search(call, Radius))),
+    ("georadiusbymember_ro", Read(|call| search(call, RadiusByMember))),
+    ("geosearch", Read(|call| search(call, Options))),
+];
+
+#[derive(Clone, Copy, Debug)]
+struct Found<'a> {
+    member: &'a [u8],
+    score: f64,
+    distance_m: f64,
+}
+
+/// How many members a request of this family has to look at, at most.
+pub fn candidates(keyspace: &Keyspace, database: Database, spec: &CommandSpec, args: Args<'_>) -> u64 {
+    let syntax = match spec.name.trim_end_matches("_ro") {
+        "georadius" => Radius,
+        "georadiusbymember" => RadiusByMember,
+        _ => Options,
+    };
+    let form = SearchForm { syntax, writes: spec.is_write() };
+    let record = keyspace.record(FullKey::new(database, args.get(form.source())));
+    let Some(Ok(set)) = record.map(collection_of::<SortedSet>) else { return 0 };
+    GeoQuery::parse(args, form, Some(set)).map_or(0, |query| ranks(set, &query).map(|ranks| ranks.len() as u64).sum())
+}
+
+fn search(call: &mut ReadCall<'_>, syntax: SearchSyntax) -> CommandResult {
+    let set = call.collection::<SortedSet>(call.args.get(1))?;
+    let query = GeoQuery::parse(call.args, SearchForm { syntax, writes: false }, set)?;
+    write_found(&mut call.reply, &query, &find(set, &query));
+    Ok(())
+}
+
+fn search_or_store(call: &mut WriteCall<'_>, syntax: SearchSyntax) -> CommandResult {
+    let (args, form) = (call.args, SearchForm { syntax, writes: true });
+    let record = call.keyspace.peek(args.get(form.source()));
+    record.into_iter().for_each(|record| record.touch(call.keyspace.log_time.get()));
+    let set = record.map(collection_of::<SortedSet>).transpose()?;
+    let query = GeoQuery::parse(args, form, set)?;
+    let found = find(set, &query);
+    let Some(target) = query.target else {
+        write_found(&mut call.reply, &query, &found);
+        return Ok(());
+    };
+    let score = |found: &Found<'_>| if query.stores_distance { in_unit(&query, found) } else { found.score };
+    let mut members: Vec<(&[u8], f64)> = found.iter().map(|found| (found.member, score(found))).collect();
+    // Adding zero makes both zeros one, as they are in the order of a sorted set.
+    members.sort_unstable_by(|a, b| (a.1 + 0.0).total_cmp(&(b.1 + 0.0)).then(a.0.cmp(b.0)));
+    let result = SortedSet::of_ordered(&members, false);
+    store(call, if syntax == Options { "geosearchstore" } else { "georadiusstore" }, args.get(target), result);
+    Ok(())
+}
+
+/// The members of each cell that covers the shape.
+fn ranks(set: &SortedSet, query: &GeoQuery) -> impl Iterator<Item = Range<usize>> {
+    let cells = query.shape.into_iter().flat_map(|shape| shape.cells(query.centre));
+    cells.map(|cell| set.ranks_of_scores(&cell.scores()))
+}
+
+fn find<'a>(set: Option<&'a SortedSet>, query: &GeoQuery) -> Vec<Found<'a>> {
+    let (Some(set), Some(shape)) = (set, query.shape) else { return Vec::new() };
+    let count = query.count.unwrap_or(usize::MAX);
+    let inside = ranks(set, query).flat_map(|ranks| set.range(ranks)).filter_map(|(member, score)| {
+        Some(Found { member, score, distance_m: shape.distance_within(query.centre, GeoPoint::of_score(score))? })
+    });
+    let mut found: Vec<Found<'a>> = inside.take(if query.takes_any { count } else { usize::MAX }).collect();
+    match query.descending {
+        Some(false) => found.sort_by(|a, b| a.distance_m.total_cmp(&b.distance_m)),
+        Some(true) => found.sort_by(|a, b| b.distance_m.total_cmp(&a.distance_m)),
+        None => {}
+    }
+    found.truncate(count);
+    found
+}
+
+fn in_unit(query: &GeoQuery, found: &Found<'_>) -> f64 {
+    found.distance_m / query.shape.map_or(1.0, |shape| shape.unit_m)
+}
+
+fn write_found(reply: &mut ReplyWriter<'_>, query: &GeoQuery, all: &[Found<'_>]) {
+    reply.array(all.len());
+    for found in all {
+        if query.details() > 0 {
+            reply.array(1 + query.details());
+        }
+        reply.bulk(found.member);
+        if query.with_distance {
+            write_distance(reply, in_unit(query, found));
+        }
+        if query.with_score {
+            reply.integer(found.score as i64);
+        }
+        if query.with_point {
+            GeoPoint::of_score(found.score).write(reply);
+        }
+    }
+}

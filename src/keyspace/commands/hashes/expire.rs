@@ -1,0 +1,126 @@
+//! HEXPIRE, HTTL, HPERSIST and their relatives: when fields expire.
+
+use super::super::keys::Conditions;
+use super::super::strings::{GivenTime, TimeUnit};
+use super::options::{FIELD_COUNT, deadline, fields_from, fields_word};
+use super::{changed, hash_of, notify_expiry};
+use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall};
+use crate::keyspace::store::record::ExpireAt;
+use crate::keyspace::value::Hash;
+use crate::protocol::errors;
+
+/// The commands here.
+pub const COMMANDS: Commands = &[
+    ("hexpire", Write(|call| hexpire(call, "hexpire", TimeUnit::Seconds, false))),
+    ("hpexpire", Write(|call| hexpire(call, "hpexpire", TimeUnit::Milliseconds, false))),
+    ("hexpireat", Write(|call| hexpire(call, "hexpireat", TimeUnit::Seconds, true))),
+    ("hpexpireat", Write(|call| hexpire(call, "hpexpireat", TimeUnit::Milliseconds, true))),
+    ("hpersist", Write(hpersist)),
+    ("httl", Read(|call| httl(call, TimeUnit::Seconds, false))),
+    ("hpttl", Read(|call| httl(call, TimeUnit::Milliseconds, false))),
+    ("hexpiretime", Read(|call| httl(call, TimeUnit::Seconds, true))),
+    ("hpexpiretime", Read(|call| httl(call, TimeUnit::Milliseconds, true))),
+];
+
+// What is said of each field.
+const ABSENT: i64 = -2;
+const WITHOUT_EXPIRY: i64 = -1;
+const REFUSED: i64 = 0;
+const DONE: i64 = 1;
+const REMOVED: i64 = 2;
+
+/// HEXPIRE, HPEXPIRE, HEXPIREAT and HPEXPIREAT.
+fn hexpire(call: &mut WriteCall<'_>, name: &str, unit: TimeUnit, absolute: bool) -> CommandResult {
+    let (args, now_ms) = (call.args, call.now_ms());
+    let word = fields_word(args, 3);
+    let conditions = Conditions::parse(word.into_iter().flat_map(|end| (3..end).map(|at| args.get(at))))?;
+    let first = fields_from(args, word, 1)?;
+    let at = deadline(GivenTime { text: args.get(2), unit, absolute }, call.time, name)?;
+    call.collection::<Hash>(args.get(1))?;
+    let reply = &mut call.reply;
+    reply.array(args.len() - first);
+    let mut any = false;
+    call.keyspace.edit_collection(args.get(1), |hash: &mut Hash| {
+        for field in args.from(first) {
+            let answer = expire_field(hash, field, at, conditions, now_ms);
+            any |= answer > 0;
+            reply.integer(answer);
+        }
+        (changed(any), ())
+    });
+    if any {
+        notify_expiry(call, Some(at));
+    }
+    Ok(())
+}
+
+fn expire_field(hash: &mut Hash, name: &[u8], at: u64, conditions: Conditions, now_ms: u64) -> i64 {
+    let Some(field) = hash.live(name, now_ms) else { return ABSENT };
+    if !conditions.allow(field.expire_at, at as i64) {
+        return REFUSED;
+    }
+    match ExpireAt::new(at).filter(|at| at.get() > now_ms) {
+        Some(at) => hash.set_expiry(name, Some(at)),
+        None => {
+            hash.remove(name);
+            return REMOVED;
+        }
+    };
+    DONE
+}
+
+fn hpersist(call: &mut WriteCall<'_>) -> CommandResult {
+    let (args, now_ms) = (call.args, call.now_ms());
+    if !args.is(2, "fields") {
+        return Err(errors::SYNTAX.into());
+    }
+    let first = fields_from(args, Some(2), 1)?;
+    call.collection::<Hash>(args.get(1))?;
+    let reply = &mut call.reply;
+    reply.array(args.len() - first);
+    let mut any = false;
+    call.keyspace.edit_collection(args.get(1), |hash: &mut Hash| {
+        for name in args.from(first) {
+            let answer = match hash.live(name, now_ms).map(|field| field.expire_at) {
+                None => ABSENT,
+                Some(None) => WITHOUT_EXPIRY,
+                Some(Some(_)) => {
+                    any = hash.set_expiry(name, None);
+                    DONE
+                }
+            };
+            reply.integer(answer);
+        }
+        (changed(any), ())
+    });
+    if any {
+        notify_expiry(call, None);
+    }
+    Ok(())
+}
+
+/// HTTL, HPTTL, HEXPIRETIME and HPEXPIRETIME.
+fn httl(call: &mut ReadCall<'_>, unit: TimeUnit, absolute: bool) -> CommandResult {
+    if !call.args.is(2, "fields") {
+        return Err(errors::SYNTAX.into());
+    }
+    // Here a wrong number is said to be one of syntax.
+    let first = fields_from(call.args, Some(2), 1).map_err(|error| match error == FIELD_COUNT.into() {
+        true => errors::SYNTAX.into(),
+        false => error,
+    })?;
+    let hash = hash_of(call)?;
+    call.reply.array(call.args.len() - first);
+    for name in call.args.from(first) {
+        let answer = match hash.and_then(|hash| hash.live(name, call.now_ms())).map(|field| field.expire_at) {
+            None => ABSENT,
+            Some(None) => WITHOUT_EXPIRY,
+            Some(Some(at)) => {
+                let ms = if absolute { call.time.date_of(at) } else { call.time.left_ms(at) };
+                (if unit == TimeUnit::Seconds { (ms + 500) / 1000 } else { ms }) as i64
+            }
+        };
+        call.reply.integer(answer);
+    }
+    Ok(())
+}

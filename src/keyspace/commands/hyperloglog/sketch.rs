@@ -1,0 +1,160 @@
+//! The string of a HyperLogLog: `HYLL`, a byte for the encoding, three unused, a cached count of eight, and the registers.
+
+use std::borrow::Cow;
+
+use super::dense;
+use super::registers::{Observation, RankCounts, Ranks, count_ranks, estimate};
+use super::sparse::{self, RankRun, RunStart};
+use crate::keyspace::apply::call::ErrorReply;
+use crate::keyspace::value::{Text, Value};
+
+const NOT_A_SKETCH: &str = "WRONGTYPE Key is not a valid HyperLogLog string value.";
+const DAMAGED: &str = "INVALIDOBJ Corrupted HLL object detected";
+
+const MAGIC: &[u8] = b"HYLL";
+const ENCODING_AT: usize = 4;
+const DENSE: u8 = 0;
+const SPARSE: u8 = 1;
+const COUNT_AT: usize = 8;
+const HEAD_BYTES: usize = 16;
+/// In the last byte of the head: the cached count is out of date.
+const STALE: u8 = 0x80;
+/// Redis's default of `hll-sparse-max-bytes`.
+const SPARSE_BYTES_MAX: usize = 3000;
+/// The length of a dense sketch.
+pub const DENSE_BYTES: usize = HEAD_BYTES + dense::BYTES;
+
+/// Bytes that were found to be a whole sketch.
+#[derive(Clone, Debug)]
+pub struct Sketch<'a>(Cow<'a, [u8]>);
+
+impl<'a> Sketch<'a> {
+    /// One without elements.
+    pub fn empty() -> Self {
+        const EMPTY: [u8; HEAD_BYTES + 2] =
+            [b'H', b'Y', b'L', b'L', SPARSE, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, sparse::EMPTY[0], sparse::EMPTY[1]];
+        Self(Cow::Borrowed(&EMPTY))
+    }
+
+    /// The sketch that a string is.
+    pub fn of(text: &'a Text) -> Result<Self, ErrorReply> {
+        let sketch = Self(text.as_bytes());
+        match encoding(&sketch.0) {
+            Some(DENSE) if sketch.0.len() == DENSE_BYTES => Ok(sketch),
+            Some(SPARSE) if sparse::is_whole(sketch.registers()) => Ok(sketch),
+            Some(SPARSE) => Err(DAMAGED.into()),
+            _ => Err(NOT_A_SKETCH.into()),
+        }
+    }
+
+    /// Whether each register has its own bits.
+    pub fn is_dense(&self) -> bool {
+        self.0[ENCODING_AT] == DENSE
+    }
+
+    /// Its runs; none if it is dense.
+    pub fn runs(&self) -> impl Iterator<Item = RankRun> {
+        sparse::runs(if self.is_dense() { &[] } else { self.registers() })
+    }
+
+    /// Whether it has seen as much already.
+    pub fn covers(&self, seen: Observation) -> bool {
+        let get = if self.is_dense() { dense::get } else { sparse::get };
+        get(self.registers(), seen.index) >= seen.rank
+    }
+
+    /// How many distinct elements it has seen, probably.
+    pub fn count(&self) -> i64 {
+        if self.0[HEAD_BYTES - 1] & STALE == 0 {
+            return i64::from_le_bytes(self.0[COUNT_AT..HEAD_BYTES].try_into().expect("eight bytes"));
+        }
+        if self.is_dense() {
+            return estimate(&count_ranks(dense::ranks(self.registers())));
+        }
+        let mut counts: RankCounts = [0; 64];
+        self.runs().for_each(|run| counts[usize::from(run.rank)] += run.length as u32);
+        estimate(&counts)
+    }
+
+    /// Raises `ranks` to its own.
+    pub fn unite_into(&self, ranks: &mut Ranks) {
+        if self.is_dense() {
+            dense::ranks(self.registers()).enumerate().for_each(|(at, own)| ranks[at] = own.max(ranks[at]));
+        }
+        for run in self.runs().filter(|run| run.rank > 0) {
+            ranks[run.start.index..][..run.length].iter_mut().for_each(|rank| *rank = run.rank.max(*rank));
+        }
+    }
+
+    /// Takes in what elements say.
+    pub fn add(&mut self, all: impl Iterator<Item = Observation>) {
+        all.for_each(|seen| self.raise(&mut RunStart::default(), seen));
+        self.0.to_mut()[HEAD_BYTES - 1] |= STALE;
+    }
+
+    /// Raises its ranks to these.
+    pub fn merge(&mut self, ranks: &Ranks) {
+        let (mut from, ranked) = (RunStart::default(), ranks.iter().enumerate().filter(|(_, rank)| **rank > 0));
+        ranked.for_each(|(index, &rank)| self.raise(&mut from, Observation { index, rank }));
+        self.0.to_mut()[HEAD_BYTES - 1] |= STALE;
+    }
+
+    /// Gives each register its own bits.
+    pub fn make_dense(&mut self) {
+        if self.is_dense() {
+            return;
+        }
+        let mut bytes = vec![0; DENSE_BYTES];
+        bytes[..HEAD_BYTES].copy_from_slice(&self.0[..HEAD_BYTES]);
+        bytes[ENCODING_AT] = DENSE;
+        for RankRun { start, rank, length, .. } in self.runs().filter(|run| run.rank > 0) {
+            for index in start.index..start.index + length {
+                dense::raise(&mut bytes[HEAD_BYTES..], Observation { index, rank });
+            }
+        }
+        self.0 = Cow::Owned(bytes);
+    }
+
+    /// Makes one dense that is longer than we would have let it grow: each element has to pass its runs.
+    pub fn bound_runs(&mut self) {
+        if self.0.len() > SPARSE_BYTES_MAX {
+            self.make_dense();
+        }
+    }
+
+    /// As the new string of a key. Runs shift and shrink, which no change of a string in place may do.
+    pub fn into_text(self) -> Text {
+        Text::raw(self.0.into_owned())
+    }
+
+    fn registers(&self) -> &[u8] {
+        &self.0[HEAD_BYTES..]
+    }
+
+    fn raise(&mut self, from: &mut RunStart, seen: Observation) {
+        if self.is_dense() || sparse::raise(self.0.to_mut(), HEAD_BYTES, from, seen, SPARSE_BYTES_MAX).is_err() {
+            self.make_dense();
+            dense::raise(&mut self.0.to_mut()[HEAD_BYTES..], seen);
+        }
+    }
+}
+
+/// As [`Sketch::add`], in the bytes of a dense sketch where they are.
+pub fn add_in_place(bytes: &mut [u8], all: impl Iterator<Item = Observation>) {
+    all.for_each(|seen| dense::raise(&mut bytes[HEAD_BYTES..], seen));
+    bytes[HEAD_BYTES - 1] |= STALE;
+}
+
+/// How many bytes of runs an element may have to pass when `added` elements go into this value; none: the key is not there.
+pub fn sparse_bytes(value: Option<&Value>, added: usize) -> usize {
+    let grown = |length: usize| length.max(SPARSE_BYTES_MAX.min(length + 3 * added));
+    match value {
+        Some(Value::String(text)) if text.with_bytes(encoding) == Some(SPARSE) => grown(text.len()),
+        Some(_) => 0,
+        None => grown(0),
+    }
+}
+
+fn encoding(bytes: &[u8]) -> Option<u8> {
+    (bytes.len() >= HEAD_BYTES && bytes.starts_with(MAGIC)).then(|| bytes[ENCODING_AT])
+}

@@ -1,0 +1,30 @@
+//! Commands about keys, whatever they hold.
+
+mod dump;
+mod expire;
+mod hold;
+mod inspect;
+mod rename;
+mod scan;
+mod sort;
+mod whole;
+
+pub use expire::Conditions;
+pub use scan::{scan_number, scan_slot};
+pub use whole::{check_flush, flushed_by, keys_of, random_key_of};
+
+pub use hold::SlotHolds;
+
+use crate::keyspace::apply::call::Commands;
+
+/// The commands of every file here.
+pub const COMMANDS: &[Commands] = &[
+    dump::COMMANDS,
+    expire::COMMANDS,
+    hold::COMMANDS,
+    inspect::COMMANDS,
+    rename::COMMANDS,
+    scan::COMMANDS,
+    sort::COMMANDS,
+    whole::COMMANDS,
+];

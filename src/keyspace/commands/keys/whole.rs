@@ -1,0 +1,120 @@
+//! Commands over all keys of the shard: FLUSHALL, DBSIZE, KEYS, RANDOMKEY. They cover the slots owned at their position.
+
+use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall};
+use crate::keyspace::store::Keyspace;
+use crate::keyspace::store::record::Record;
+use crate::keyspace::store::slot_data::SlotData;
+use crate::protocol::command::CommandId;
+use crate::protocol::resp::request::Args;
+use crate::protocol::{errors, glob};
+use crate::topology::{Database, LogTime, Slot};
+
+/// The commands here.
+pub const COMMANDS: Commands = &[
+    ("flushall", Write(|call| flush(call, CommandId::FlushAll))),
+    ("flushdb", Write(|call| flush(call, CommandId::FlushDb))),
+    ("randomkey", Read(randomkey)),
+    ("keys", Read(keys)),
+    ("dbsize", Read(dbsize)),
+];
+
+/// How many keys RANDOMKEY draws before it takes the first one that is not expired.
+const DRAWS_MAX: usize = 100;
+
+/// FLUSHALL and FLUSHDB; the data is freed off the thread whatever the client says.
+fn flush(call: &mut WriteCall<'_>, command: CommandId) -> CommandResult {
+    check_flush(call.args)?;
+    let selected = call.keyspace.selection.database;
+    let scope = if command == CommandId::FlushDb { selected } else { Database::FIRST };
+    let slots: Vec<_> = occupied(call.keyspace, scope).filter(|slot| call.keyspace.admits(*slot)).collect();
+    call.keyspace.clear(slots, flushed_by(command, selected));
+    call.reply.ok();
+    Ok(())
+}
+
+/// Which databases a flush empties.
+pub fn flushed_by(command: CommandId, selected: Database) -> impl Fn(Database) -> bool {
+    move |database| if command == CommandId::FlushDb { database == selected } else { database != Database::HIDDEN }
+}
+
+/// The slots that may hold keys of a database.
+fn occupied(keyspace: &Keyspace, database: Database) -> impl Iterator<Item = Slot> {
+    let spread = (!database.is_whole()).then(|| keyspace.occupied().iter());
+    database.home().into_iter().chain(spread.into_iter().flatten())
+}
+
+/// Whether these are arguments of FLUSHALL.
+pub fn check_flush(args: Args<'_>) -> CommandResult {
+    let known = args.from(1).all(|word| word.eq_ignore_ascii_case(b"sync") || word.eq_ignore_ascii_case(b"async"));
+    if args.len() > 2 || !known { Err(errors::SYNTAX.into()) } else { Ok(()) }
+}
+
+fn dbsize(call: &mut ReadCall<'_>) -> CommandResult {
+    call.reply.integer(call.keyspace.keys_of(call.selection.database).all as i64);
+    Ok(())
+}
+
+fn keys(call: &mut ReadCall<'_>) -> CommandResult {
+    keys_of(call, occupied(call.keyspace, call.selection.database));
+    Ok(())
+}
+
+/// KEYS for some slots.
+pub fn keys_of(call: &mut ReadCall<'_>, slots: impl Iterator<Item = Slot>) {
+    let matcher = glob::Matcher::at_level(Some(call.args.get(1)), call.keyspace.level());
+    let matches = |record: &&Record| matcher.matches(record.key.as_bytes());
+    let occupied = slots.filter(|slot| call.keyspace.occupied().contains(*slot));
+    let slots = occupied.filter_map(|slot| call.keyspace.slot(slot));
+    let found: Vec<&Record> =
+        slots.flat_map(|data| live(data, call.selection.database, call.clock)).filter(matches).collect();
+    if let Err(error) = matcher.finish() {
+        return call.reply.error(error);
+    }
+    call.reply.array(found.len());
+    found.iter().for_each(|record| call.reply.bulk(record.key.as_bytes()));
+}
+
+fn randomkey(call: &mut ReadCall<'_>) -> CommandResult {
+    let total = call.keyspace.keys_of(call.selection.database).all;
+    random_key_of(call, total, |_| true);
+    Ok(())
+}
+
+/// RANDOMKEY of the slots that are wanted, which have so many keys together.
+pub fn random_key_of(call: &mut ReadCall<'_>, total: u64, is_wanted: impl Fn(Slot) -> bool) {
+    match random_record(call, total, is_wanted) {
+        Some(record) => call.reply.bulk(record.key.as_bytes()),
+        None => call.reply.null(),
+    }
+}
+
+/// A record that is not expired, each as likely as the other.
+fn random_record<'a>(call: &ReadCall<'a>, total: u64, is_wanted: impl Fn(Slot) -> bool) -> Option<&'a Record> {
+    let keyspace = call.keyspace;
+    let mut random = call.random();
+    let occupied = || occupied(keyspace, call.selection.database).filter(|slot| is_wanted(*slot));
+    let drawn = (0..DRAWS_MAX.min(total as usize)).find_map(|_| {
+        let mut rank = random.next() % total;
+        for slot in occupied() {
+            let data = keyspace.slot(slot)?;
+            let Some(table) = data.table(call.selection.database) else { continue };
+            let (records, now_ms) = (table.records(), data.expired_until_ms(call.selection.database, call.clock));
+            match rank.checked_sub(records.len() as u64) {
+                Some(rest) => rank = rest,
+                None => return records.nth(rank as usize).filter(|record| !record.is_expired(now_ms)),
+            }
+        }
+        None
+    });
+    drawn.or_else(|| {
+        let mut slots = occupied().filter_map(|slot| keyspace.slot(slot));
+        slots.find_map(|data| live(data, call.selection.database, call.clock).next())
+    })
+}
+
+/// The records of a database in a slot that are not expired when log time is `clock`.
+fn live(data: &SlotData, database: Database, clock: LogTime) -> impl Iterator<Item = &Record> {
+    let now_ms = data.expired_until_ms(database, clock);
+    let records = data.table(database).into_iter().flat_map(|table| table.records().iter());
+    records.filter(move |record| !record.is_expired(now_ms))
+}

@@ -1,0 +1,16 @@
+//! The implementation of every command, in one folder for each data type.
+
+pub(super) mod bits;
+mod element_scan;
+pub(super) mod geo;
+pub(super) mod groups;
+pub(super) mod hashes;
+pub(super) mod hyperloglog;
+pub(super) mod keys;
+pub(super) mod lists;
+pub(super) mod memcached;
+pub(super) mod sets;
+pub(super) mod sorted_sets;
+pub(super) mod streams;
+pub(super) mod strings;
+pub(super) mod tasks;

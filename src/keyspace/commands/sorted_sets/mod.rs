@@ -1,0 +1,31 @@
+//! Commands on sorted sets, one file per family. Replies and the order of their checks are those of Redis 7.2.
+
+mod add;
+mod bounds;
+mod combine;
+mod member;
+pub mod pop;
+mod range;
+mod remove;
+mod sample;
+mod scan;
+#[cfg(test)]
+mod tests;
+
+pub use add::{AddOptions, add_members};
+pub use pop::{PopForm, PopFrom, pop, pop_members};
+pub use range::store;
+
+use crate::keyspace::apply::call::Commands;
+
+/// The commands of every file here.
+pub const COMMANDS: &[Commands] = &[
+    add::COMMANDS,
+    combine::COMMANDS,
+    member::COMMANDS,
+    pop::COMMANDS,
+    range::COMMANDS,
+    remove::COMMANDS,
+    sample::COMMANDS,
+    scan::COMMANDS,
+];

@@ -1,0 +1,45 @@
+//! ZREM and ZREMRANGEBY*.
+
+use super::bounds::{Interval, Measure};
+use crate::keyspace::apply::call::{CommandResult, Commands, Write, WriteCall};
+use crate::keyspace::apply::events::EventClass;
+use crate::keyspace::store::slot_data::Changed;
+use crate::keyspace::value::SortedSet;
+
+/// The commands here.
+pub const COMMANDS: Commands = &[
+    ("zrem", Write(zrem)),
+    ("zremrangebyrank", Write(|call| zremrange(call, Measure::Rank, "zremrangebyrank"))),
+    ("zremrangebyscore", Write(|call| zremrange(call, Measure::Score, "zremrangebyscore"))),
+    ("zremrangebylex", Write(|call| zremrange(call, Measure::Member, "zremrangebylex"))),
+];
+
+fn zrem(call: &mut WriteCall<'_>) -> CommandResult {
+    let (args, key) = (call.args, call.args.get(1));
+    let removed = if call.collection::<SortedSet>(key)?.is_some() {
+        call.edit(key, |set: &mut SortedSet| {
+            let removed = args.from(2).filter(|member| set.remove(member).is_some()).count();
+            (if removed > 0 { Changed::Yes } else { Changed::No }, removed)
+        })?
+    } else {
+        0
+    };
+    if removed > 0 {
+        call.notify_removal(EventClass::SortedSet, "zrem", key);
+    }
+    call.reply.integer(removed as i64);
+    Ok(())
+}
+
+/// ZREMRANGEBYRANK, ZREMRANGEBYSCORE and ZREMRANGEBYLEX.
+fn zremrange(call: &mut WriteCall<'_>, measure: Measure, event: &str) -> CommandResult {
+    let interval = Interval::parse(call.args, measure, 2, 3)?;
+    let key = call.args.get(1);
+    let ranks = call.collection::<SortedSet>(key)?.map_or(0..0, |set| interval.ranks(set, false));
+    call.reply.integer(ranks.len() as i64);
+    if !ranks.is_empty() {
+        call.edit(key, |set: &mut SortedSet| (Changed::Yes, set.remove_range(ranks)))?;
+        call.notify_removal(EventClass::SortedSet, event, key);
+    }
+    Ok(())
+}

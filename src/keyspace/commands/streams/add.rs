@@ -1,0 +1,278 @@
+//! What changes the entries of a stream: XADD, XTRIM, XDEL, XSETID.
+
+use super::arguments::{self, INVALID_ID};
+use super::replies::write_id;
+use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Word, Write, WriteCall, integer};
+use crate::keyspace::apply::events::EventClass;
+use crate::keyspace::store::slot_data::Changed;
+use crate::keyspace::value::{Collection, Stream, StreamHead, StreamId};
+use crate::planted::{self, Bug};
+use crate::protocol::errors;
+use crate::protocol::resp::request::Args;
+
+/// The commands here.
+pub const COMMANDS: Commands =
+    &[("xadd", Write(xadd)), ("xtrim", Write(xtrim)), ("xdel", Write(xdel)), ("xsetid", Write(xsetid))];
+
+/// `~` trims whole blocks of so many entries, or of fewer that take so many bytes: what Redis's nodes hold by default.
+const BLOCK_ENTRIES: usize = 100;
+const BLOCK_BYTES: usize = 4096;
+/// And no more entries than so many, unless `LIMIT` says otherwise.
+const TRIMMED_MAX: usize = 100 * BLOCK_ENTRIES;
+
+const TWO_THRESHOLDS: &str = "ERR syntax error, MAXLEN and MINID options at the same time are not compatible";
+const NEGATIVE_LENGTH: &str = "ERR The MAXLEN argument must be >= 0.";
+const NEGATIVE_LIMIT: &str = "ERR The LIMIT argument must be >= 0.";
+const LIMIT_ALONE: &str = "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy";
+const LIMIT_OF_EXACT: &str = "ERR syntax error, LIMIT cannot be used without the special ~ option";
+const NO_THRESHOLD: &str = "ERR syntax error, XTRIM must be called with a trimming strategy";
+const LEAST_ID: &str = "ERR The ID specified in XADD must be greater than 0-0";
+const OLD_ID: &str = "ERR The ID specified in XADD is equal or smaller than the target stream top item";
+const NO_ID_LEFT: &str = "ERR The stream has exhausted the last possible ID, unable to add more items";
+const NEGATIVE_ADDED: &str = "ERR entries_added must be positive";
+const BELOW_GIVEN_DELETED: &str = "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id";
+const BELOW_DELETED: &str = "ERR The ID specified in XSETID is smaller than current max_deleted_entry_id";
+const BELOW_LAST_ENTRY: &str = "ERR The ID specified in XSETID is smaller than the target stream top item";
+const BELOW_LENGTH: &str = "ERR The entries_added specified in XSETID is smaller than the target stream length";
+
+/// The id that XADD is asked for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum NewId {
+    #[default]
+    Any,
+    OfTime(u64),
+    Exactly(StreamId),
+}
+
+impl NewId {
+    fn parse(text: &[u8]) -> Result<Self, &'static str> {
+        let sequence = |text: &[u8]| if text == b"*" { Some(None) } else { StreamId::parse_part(text).map(Some) };
+        Ok(match StreamId::parse_parts(text, sequence).ok_or(INVALID_ID)? {
+            (ms, Some(None)) => Self::OfTime(ms),
+            (ms, given) => Self::Exactly(StreamId { ms, sequence: given.flatten().unwrap_or(0) }),
+        })
+    }
+
+    /// While the clock is behind the last id, the sequence counts on. So no id comes twice, whichever clock the next leader has.
+    fn after(self, last: StreamId, now_ms: u64) -> Result<StreamId, &'static str> {
+        let next = last.next().ok_or(NO_ID_LEFT)?;
+        let id = match self {
+            Self::Any if planted::is(Bug::IdByClockAlone) && now_ms < last.ms => {
+                return Ok(StreamId { ms: now_ms, sequence: 0 });
+            }
+            Self::Any => next.max(StreamId { ms: now_ms, sequence: 0 }),
+            Self::OfTime(ms) if ms == next.ms => next,
+            Self::OfTime(ms) => StreamId { ms, sequence: 0 },
+            Self::Exactly(id) => id,
+        };
+        if id > last { Ok(id) } else { Err(OLD_ID) }
+    }
+}
+
+/// Which entries are to stay.
+#[derive(Clone, Copy, Debug)]
+enum Threshold {
+    Length(usize),
+    From(StreamId),
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Options {
+    threshold: Option<Threshold>,
+    is_approximate: bool,
+    limit: Option<usize>,
+    must_exist: bool,
+    id: NewId,
+    /// Where the options end; XADD has its id there.
+    end: usize,
+}
+
+impl Options {
+    #[inline]
+    fn parse(args: Args<'_>, adds: bool) -> Result<Self, ErrorReply> {
+        let (mut options, mut at) = (Self::default(), 2);
+        while at < args.len() && !(adds && args.get(at) == b"*") {
+            let has_more = at + 1 < args.len();
+            match Word::of(args.get(at)).as_slice() {
+                word @ (b"MAXLEN" | b"MINID") if has_more => at = options.take_threshold(args, at, word == b"MINID")?,
+                b"LIMIT" if has_more => {
+                    at += 1;
+                    options.limit = Some(usize::try_from(integer(args, at)?).map_err(|_| NEGATIVE_LIMIT)?);
+                }
+                b"NOMKSTREAM" if adds => options.must_exist = true,
+                _ if adds => {
+                    options.id = NewId::parse(args.get(at))?;
+                    break;
+                }
+                _ => return Err(errors::SYNTAX.into()),
+            }
+            at += 1;
+        }
+        match (options.threshold, options.limit) {
+            (None, Some(1..)) => Err(LIMIT_ALONE.into()),
+            (None, _) if !adds => Err(NO_THRESHOLD.into()),
+            (_, Some(_)) if !options.is_approximate => Err(LIMIT_OF_EXACT.into()),
+            _ => Ok(Self { end: at, ..options }),
+        }
+    }
+
+    /// Returns the position of the last argument that belongs to it.
+    fn take_threshold(&mut self, args: Args<'_>, mut at: usize, is_id: bool) -> Result<usize, ErrorReply> {
+        if self.threshold.is_some() {
+            return Err(TWO_THRESHOLDS.into());
+        }
+        at += 1;
+        if at + 1 < args.len() && matches!(args.get(at), b"~" | b"=") {
+            self.is_approximate = args.get(at) == b"~";
+            at += 1;
+        }
+        self.threshold = Some(match is_id {
+            true => Threshold::From(arguments::id(args.get(at))?),
+            false => Threshold::Length(usize::try_from(integer(args, at)?).map_err(|_| NEGATIVE_LENGTH)?),
+        });
+        Ok(at)
+    }
+
+    /// Returns how many entries are gone.
+    #[inline]
+    fn trim(&self, stream: &mut Stream) -> usize {
+        let Some(threshold) = self.threshold else { return 0 };
+        let length = stream.length();
+        let excess = match threshold {
+            Threshold::Length(most) => length.saturating_sub(most),
+            Threshold::From(id) => length - stream.entries(id..=StreamId::MAX).len(),
+        };
+        let count = match self.limit {
+            _ if !self.is_approximate => excess,
+            Some(0) => whole_blocks(stream, length, excess),
+            limit => whole_blocks(stream, length, excess.min(limit.unwrap_or(TRIMMED_MAX))),
+        };
+        if count > 0 {
+            stream.trim(count);
+        }
+        count
+    }
+}
+
+/// How many entries the first blocks have that are no more than `most` together. Blocks are counted from the first entry that was ever added.
+fn whole_blocks(stream: &Stream, length: usize, most: usize) -> usize {
+    let (gone_before, mut count) = (stream.head().added.saturating_sub(length as u64) as usize, 0);
+    while count < most
+        && let Some(first) = stream.first_of_last(length - count)
+    {
+        let entries = (BLOCK_BYTES / first.fields.bytes().max(1)).clamp(1, BLOCK_ENTRIES);
+        let end = length.min(count + entries - (gone_before + count) % entries);
+        if end > most {
+            break;
+        }
+        count = end;
+    }
+    count
+}
+
+fn xadd(call: &mut WriteCall<'_>) -> CommandResult {
+    let (args, now_ms) = (call.args, call.time.date_ms());
+    let (key, options) = (args.get(1), Options::parse(args, true)?);
+    let strings = args.len().saturating_sub(options.end + 1);
+    if strings == 0 || !strings.is_multiple_of(2) {
+        return Err(errors::wrong_arity("xadd").into());
+    }
+    if options.id == NewId::Exactly(StreamId::MIN) {
+        return Err(LEAST_ID.into());
+    }
+    let add = |stream: &mut Stream| {
+        let head = stream.head();
+        let id = options.id.after(head.last, now_ms)?;
+        stream.push(id, args.from(options.end + 1));
+        stream.set_head(StreamHead { last: id, added: head.added.wrapping_add(1), ..head });
+        Ok::<_, &str>((id, options.trim(stream)))
+    };
+    let present = call.keyspace.edit_present(key, |stream| {
+        let added = add(stream);
+        (Changed::when(added.is_ok()), added)
+    })?;
+    let (id, trimmed) = match present {
+        Some(added) => added?,
+        None if options.must_exist => {
+            call.reply.null();
+            return Ok(());
+        }
+        None => {
+            let mut stream = Stream::default();
+            let added = add(&mut stream)?;
+            call.keyspace.put(key, stream.into_value(), None);
+            added
+        }
+    };
+    write_id(&mut call.reply, id);
+    call.notify(EventClass::Stream, "xadd", key);
+    if trimmed > 0 {
+        call.notify(EventClass::Stream, "xtrim", key);
+    }
+    call.note_ready(key);
+    Ok(())
+}
+
+fn xtrim(call: &mut WriteCall<'_>) -> CommandResult {
+    let options = Options::parse(call.args, false)?;
+    remove(call, "xtrim", |stream| options.trim(stream))
+}
+
+fn xdel(call: &mut WriteCall<'_>) -> CommandResult {
+    // Of a key that is not there no id is looked at.
+    if call.collection::<Stream>(call.args.get(1))?.is_none() {
+        call.reply.integer(0);
+        return Ok(());
+    }
+    let ids = arguments::ids(call.args, 2)?;
+    remove(call, "xdel", |stream| ids.filter(|id| stream.delete(*id)).count())
+}
+
+/// Removes entries, and answers how many.
+fn remove(call: &mut WriteCall<'_>, event: &str, remove: impl FnOnce(&mut Stream) -> usize) -> CommandResult {
+    let key = call.args.get(1);
+    let edited = call.keyspace.edit_present(key, |stream| {
+        let count = remove(stream);
+        (Changed::when(count > 0), count)
+    })?;
+    let count = edited.unwrap_or(0);
+    if count > 0 {
+        call.notify(EventClass::Stream, event, key);
+    }
+    call.reply.integer(count as i64);
+    Ok(())
+}
+
+fn xsetid(call: &mut WriteCall<'_>) -> CommandResult {
+    let args = call.args;
+    let (key, last) = (args.get(1), arguments::id(args.get(2))?);
+    let (mut added, mut deleted) = (None, StreamId::MIN);
+    for at in (3..args.len()).step_by(2) {
+        match Word::of(args.get(at)).as_slice() {
+            b"ENTRIESADDED" if at + 1 < args.len() => {
+                added = Some(u64::try_from(integer(args, at + 1)?).map_err(|_| NEGATIVE_ADDED)?);
+            }
+            b"MAXDELETEDID" if at + 1 < args.len() => {
+                deleted = Some(arguments::id(args.get(at + 1))?).filter(|id| *id <= last).ok_or(BELOW_GIVEN_DELETED)?;
+            }
+            _ => return Err(errors::SYNTAX.into()),
+        }
+    }
+    let stream: &Stream = call.collection(key)?.ok_or(errors::NO_SUCH_KEY)?;
+    let head = stream.head();
+    if last < head.deleted {
+        return Err(BELOW_DELETED.into());
+    }
+    if stream.entries_after(last).len() > 0 {
+        return Err(BELOW_LAST_ENTRY.into());
+    }
+    if added.is_some_and(|added| added < stream.length() as u64) {
+        return Err(BELOW_LENGTH.into());
+    }
+    let deleted = if deleted == StreamId::MIN { head.deleted } else { deleted };
+    let head = StreamHead { last, deleted, added: added.unwrap_or(head.added) };
+    call.edit(key, |stream: &mut Stream| (Changed::Yes, stream.set_head(head)))?;
+    call.notify(EventClass::Stream, "xsetid", key);
+    call.reply.ok();
+    Ok(())
+}

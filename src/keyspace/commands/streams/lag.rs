@@ -1,0 +1,64 @@
+//! How many entries a group has read, and how many it has not. Both are counted where no deleted entry makes that unsure, as in Redis.
+
+use crate::keyspace::value::{ConsumerGroup, Stream, StreamHead, StreamId};
+
+/// What of a stream the counts follow from.
+#[derive(Clone, Copy, Debug)]
+pub struct StreamExtent {
+    head: StreamHead,
+    first: StreamId,
+    length: u64,
+}
+
+impl StreamExtent {
+    pub fn of(stream: &Stream) -> Self {
+        Self { head: stream.head(), first: stream.first_id(), length: stream.length() as u64 }
+    }
+
+    /// A group gets the entry with this id, which is its next.
+    pub fn advance(&self, group: &mut ConsumerGroup, id: StreamId) {
+        // Entries may have been trimmed that the group never got.
+        group.read = match self.counted(*group).filter(|_| group.last >= self.first) {
+            Some(read) => Some(read.wrapping_add(1)),
+            None if self.head.added == 0 => group.read,
+            None => self.entries_up_to(id),
+        };
+        group.last = id;
+    }
+
+    /// How many entries a group has still to get.
+    pub fn lag(&self, group: ConsumerGroup) -> Option<u64> {
+        if self.head.added == 0 || self.length == 0 {
+            return Some(0);
+        }
+        if group.last < self.first && self.head.deleted < self.first {
+            return Some(self.length);
+        }
+        let read = self.counted(group).or_else(|| self.entries_up_to(group.last))?;
+        Some(self.head.added.wrapping_sub(read))
+    }
+
+    /// The group's own count, unless an entry ahead of it was deleted.
+    fn counted(&self, group: ConsumerGroup) -> Option<u64> {
+        group.read.filter(|_| self.head.deleted == StreamId::MIN || self.head.deleted < group.last)
+    }
+
+    fn entries_up_to(&self, id: StreamId) -> Option<u64> {
+        let StreamHead { last, deleted, added } = self.head;
+        let is_whole = deleted == StreamId::MIN || deleted < self.first;
+        match () {
+            () if added == 0 || self.length == 0 && id <= last => Some(added),
+            () if id != StreamId::MIN && id < deleted => None,
+            () if id >= last => (id == last).then_some(added),
+            () if is_whole && id <= self.first => {
+                Some(added.wrapping_sub(self.length).wrapping_add(u64::from(id == self.first)))
+            }
+            () => None,
+        }
+    }
+}
+
+/// How many entries were added to a stream up to this id, where that can be told.
+pub fn entries_up_to(stream: &Stream, id: StreamId) -> Option<u64> {
+    StreamExtent::of(stream).entries_up_to(id)
+}

@@ -1,0 +1,177 @@
+//! XREAD and XREADGROUP. Each is an attempt that may find nothing; `blocking` lets the client wait, and tries again.
+
+use super::arguments::{self, no_key_or_group};
+use super::groups::{Visit, visit};
+use super::lag::StreamExtent;
+use super::replies::{write_entries, write_entry, write_id};
+use crate::keyspace::apply::call::{
+    Block, BlockingCommand, CommandResult, Commands, ErrorReply, ReadCall, ReadOrBlock, WriteCall, collection_of,
+};
+use crate::keyspace::blocking::AwaitedType;
+use crate::keyspace::store::Keyspace;
+use crate::keyspace::store::record::Record;
+use crate::keyspace::value::{Collection, LastDelivery, Stream, StreamId};
+use crate::protocol::command::StreamRead;
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::request::Args;
+
+/// The commands here.
+pub const COMMANDS: Commands = &[
+    ("xread", ReadOrBlock(xread, &BlockingCommand { attempt: try_xread, awaited: AwaitedType::Stream, moves: false })),
+    ("xreadgroup", Block(&BlockingCommand { attempt: try_xreadgroup, awaited: AwaitedType::Stream, moves: false })),
+];
+
+const NEW_WITHOUT_GROUP: &str =
+    "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.";
+const LAST_IN_GROUP: &str = "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of \
+    this consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID would just return an empty \
+    result set.";
+
+/// An XREAD that is about to wait, with the ids in it that its `$` stand for now.
+pub fn with_fixed_ids(keyspace: &Keyspace, args: Args<'_>) -> Option<Vec<u8>> {
+    let read = StreamRead::parse(args, false).ok()?;
+    let mut request = Vec::new();
+    let mut words = ReplyWriter::new(&mut request, false);
+    words.array(args.len());
+    args.from(0).take(read.keys.end).for_each(|word| words.bulk(word));
+    for (key, id) in read.streams(args) {
+        write_id(&mut words, start_of(keyspace.peek(key).and_then(|record| Stream::of(&record.value)), id).ok()?);
+    }
+    Some(request)
+}
+
+fn xread(call: &mut ReadCall<'_>) -> CommandResult {
+    let (read, args) = (StreamRead::parse(call.args, false)?, call.args);
+    let records: Vec<_> = read.streams(args).map(|(key, _)| call.find(key)).collect();
+    if !write_new_entries(&read, args, &records, &mut call.reply)? {
+        call.reply.null_array();
+    }
+    Ok(())
+}
+
+fn try_xread(call: &mut WriteCall<'_>) -> Result<bool, ErrorReply> {
+    let (read, args, keyspace) = (StreamRead::parse(call.args, false)?, call.args, &*call.keyspace);
+    let records: Vec<_> = read.streams(args).map(|(key, _)| keyspace.peek(key)).collect();
+    records.iter().flatten().for_each(|record| record.touch(keyspace.log_time.get()));
+    write_new_entries(&read, args, &records, &mut call.reply)
+}
+
+/// Whether there were any.
+fn write_new_entries(
+    read: &StreamRead,
+    args: Args<'_>,
+    records: &[Option<&Record>],
+    reply: &mut ReplyWriter<'_>,
+) -> Result<bool, ErrorReply> {
+    let asked = || {
+        read.streams(args).zip(records).map(|((key, id), record)| {
+            let stream = record.map(collection_of::<Stream>).transpose()?;
+            Ok::<_, ErrorReply>((key, stream, start_of(stream, id)?))
+        })
+    };
+    asked().try_for_each(|asked| asked.map(drop))?;
+    let (start, mut served) = (reply.position(), 0);
+    for (key, stream, after) in asked().flatten() {
+        if let Some(entries) = stream.map(|stream| stream.entries_after(after)).filter(|entries| entries.len() > 0) {
+            begin_stream(reply, key);
+            write_entries(reply, entries.take(read.count));
+            served += 1;
+        }
+    }
+    Ok(end_streams(reply, start, served))
+}
+
+/// The id after which XREAD begins.
+fn start_of(stream: Option<&Stream>, id: &[u8]) -> Result<StreamId, &'static str> {
+    match id {
+        b"$" => Ok(stream.map_or(StreamId::MIN, |stream| stream.head().last)),
+        b">" => Err(NEW_WITHOUT_GROUP),
+        _ => arguments::id(id),
+    }
+}
+
+/// The id from which on a consumer wants what is pending for it; none: it wants new entries.
+pub(super) fn history_start(id: &[u8]) -> Result<Option<StreamId>, &'static str> {
+    match id {
+        b"$" => Err(LAST_IN_GROUP),
+        b">" => Ok(None),
+        // For Redis the greatest id is `>`.
+        _ => Ok(arguments::id(id)?.next()),
+    }
+}
+
+/// The consumer is there afterwards, and was seen, also where there is nothing for it.
+fn try_xreadgroup(call: &mut WriteCall<'_>) -> Result<bool, ErrorReply> {
+    let (read, args) = (StreamRead::parse(call.args, true)?, call.args);
+    let (group, consumer) = read.member(args).expect("XREADGROUP has a group");
+    for (key, id) in read.streams(args) {
+        if call.collection::<Stream>(key)?.and_then(|stream| stream.group(group)).is_none() {
+            return Err(no_key_or_group(key, group, " in XREADGROUP with GROUP option"));
+        }
+        history_start(id)?;
+    }
+    let (start, mut served) = (call.reply.position(), 0);
+    for (key, id) in read.streams(args) {
+        let history = history_start(id)?;
+        served += usize::from(visit(call, [key, group, consumer], |visit, reply| {
+            let is_served = history.is_some() || visit.stream.entries_after(visit.group.last).len() > 0;
+            if is_served {
+                begin_stream(reply, key);
+                match history {
+                    Some(from) => deliver_again(visit, from, read.count, reply),
+                    None => deliver_new(visit, &read, reply),
+                }
+            }
+            is_served
+        }));
+    }
+    Ok(end_streams(&mut call.reply, start, served))
+}
+
+fn deliver_new(visit: &mut Visit<'_>, read: &StreamRead, reply: &mut ReplyWriter<'_>) {
+    let (extent, left) = (StreamExtent::of(visit.stream), visit.stream.entries_after(visit.group.last).len());
+    reply.array(left.min(read.count));
+    // Deliveries are put in before the entries, so these are counted from the end.
+    for left in (1..=left).rev().take(read.count) {
+        let Some(entry) = visit.stream.first_of_last(left) else { break };
+        write_entry(reply, entry);
+        extent.advance(&mut visit.group, entry.id);
+        if !read.no_ack {
+            visit.stream.deliver(visit.group, visit.group.last, LastDelivery::to(visit.consumer, visit.now_ms, 1));
+            visit.consumer.active_ms = Some(visit.now_ms);
+        }
+    }
+}
+
+fn deliver_again(visit: &mut Visit<'_>, from: StreamId, count: usize, reply: &mut ReplyWriter<'_>) {
+    let count = if reply.is_too_long() { 0 } else { count };
+    let pending: Vec<_> =
+        visit.stream.pending(visit.group, Some(visit.consumer), from..=StreamId::MAX).take(count).collect();
+    reply.array(pending.len());
+    for (id, before) in pending {
+        if let Some(entry) = visit.stream.entry(id) {
+            write_entry(reply, entry);
+            let delivery = LastDelivery::to(visit.consumer, visit.now_ms, before.count.wrapping_add(1));
+            visit.stream.deliver(visit.group, id, delivery);
+        } else {
+            reply.array(2);
+            write_id(reply, id);
+            reply.null_array();
+        }
+    }
+}
+
+fn begin_stream(reply: &mut ReplyWriter<'_>, key: &[u8]) {
+    if !reply.resp3() {
+        reply.array(2);
+    }
+    reply.bulk(key);
+}
+
+/// Puts the head before the streams that were written from `start` on; whether there are any.
+fn end_streams(reply: &mut ReplyWriter<'_>, start: usize, served: usize) -> bool {
+    if served > 0 {
+        reply.insert(start, |reply| if reply.resp3() { reply.map(served) } else { reply.array(served) });
+    }
+    served > 0
+}

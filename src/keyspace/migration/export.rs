@@ -1,0 +1,225 @@
+//! The source of a move, at apply.
+//!
+//! Invariants: an export has at least one slot; each of its slots has data aside exactly while it is frozen; nothing of a
+//! frozen slot changes.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::super::store::Keyspace;
+use super::Moves;
+use super::changes::Changes;
+use super::step::ExportEndHow;
+use crate::keyspace::store::slot_data::SlotData;
+use crate::planted::{self, Bug};
+use crate::topology::{Epoch, LogTime, MoveId, Revision, ShardId, Slot, SlotEpoch};
+
+/// A move at its source: what it is, and how far it has come.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Export {
+    /// Its number among the moves of this shard.
+    pub number: u64,
+    /// The target.
+    pub to: ShardId,
+    /// The catalog's revision that wants it so.
+    pub revision: Revision,
+    /// The log time at which it began.
+    pub started: LogTime,
+    /// How far it is.
+    pub phase: ExportPhase,
+    /// The round: 0 is the copy of everything, the others are of what changed.
+    pub round: u32,
+    /// Its slots in order, with the epochs of the attempt.
+    pub slots: Vec<SlotEpoch>,
+}
+
+/// How far a move is at its source.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ExportPhase {
+    /// The slots are served.
+    Copying,
+    /// They are not, and their data does not change.
+    Frozen,
+}
+
+/// What there is of a slot while it is in an export.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ExportedSlot {
+    /// What changed in this round.
+    pub changed: Changes,
+    /// What changed in the round before, and is sent in this one.
+    pub sent: Changes,
+    /// The data, while it is frozen.
+    pub frozen: Option<Arc<SlotData>>,
+}
+
+/// How much some keys take.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DataSize {
+    /// Keys.
+    pub keys: u64,
+    /// Bytes of keys and values, roughly.
+    pub bytes: u64,
+}
+
+impl Export {
+    /// The name of the move, given the name of this shard.
+    pub const fn id(&self, source: ShardId) -> MoveId {
+        MoveId { source, number: self.number }
+    }
+
+    /// Whether its slots are not served any more.
+    pub const fn is_frozen(&self) -> bool {
+        matches!(self.phase, ExportPhase::Frozen)
+    }
+
+    /// The epoch of the attempt for a slot; none: the slot is not in it.
+    pub fn epoch_of(&self, slot: Slot) -> Option<Epoch> {
+        let at = self.slots.binary_search_by_key(&slot, |known| known.slot).ok()?;
+        Some(self.slots[at].epoch)
+    }
+
+    /// Whether a slot is in it.
+    pub fn has(&self, slot: Slot) -> bool {
+        self.epoch_of(slot).is_some()
+    }
+}
+
+impl Moves {
+    /// The slots of an export whose data is frozen, with it.
+    pub fn frozen(&self, export: &Export) -> impl Iterator<Item = (Slot, &Arc<SlotData>)> {
+        export.slots.iter().filter_map(|known| Some((known.slot, self.exported.get(&known.slot)?.frozen.as_ref()?)))
+    }
+}
+
+impl Keyspace {
+    /// How much a next round of this export would send; counts no further than to about `keys_max`.
+    pub fn changed(&self, number: u64, keys_max: usize) -> DataSize {
+        let mut sum = DataSize::default();
+        let slots = self.export(number).into_iter().flat_map(|export| &export.slots);
+        for exported in slots.filter_map(|known| self.moves.exported.get(&known.slot)) {
+            for change in exported.changed.after(None).take(keys_max.saturating_sub(sum.keys as usize)) {
+                sum.keys += 1;
+                let key = change.key();
+                let whole = self.record(key).map_or(0, crate::keyspace::store::record::Record::bytes);
+                let patch = change.base.as_ref().map_or(u64::MAX, |_| change.patch_bytes);
+                sum.bytes += key.bytes.len() as u64 + whole.min(patch);
+            }
+        }
+        sum
+    }
+
+    /// How far the time of an export's first slot is ahead of log time, once it is frozen: that of all of them changes alike.
+    pub fn export_shift_ms(&self, export: &Export) -> i64 {
+        self.moves.frozen(export).next().map_or(0, |(_, data)| data.shift_ms)
+    }
+
+    pub(super) fn start_export(&mut self, to: ShardId, revision: Revision, slots: &[Slot]) {
+        let is_free = |slot: &Slot| self.has(*slot) && !self.moves.exported.contains_key(slot);
+        // One that is named twice is one.
+        let slots: BTreeSet<Slot> = slots.iter().copied().filter(is_free).collect();
+        if slots.is_empty() {
+            return;
+        }
+        let (started, moves) = (self.log_time, &mut self.moves);
+        moves.last_number += 1;
+        let (number, phase, round) = (moves.last_number, ExportPhase::Copying, 0);
+        let start = |slot| {
+            moves.exported.insert(slot, ExportedSlot::default());
+            moves.copying.set(slot, true);
+            SlotEpoch { slot, epoch: moves.past_of(slot).next_epoch() }
+        };
+        let slots = slots.into_iter().map(start).collect();
+        moves.exports.insert(number, Export { number, to, revision, started, phase, round, slots });
+    }
+
+    pub(super) fn next_round(&mut self, number: u64, round: u32) -> bool {
+        let Some(export) = self.moves.exports.get_mut(&number) else { return false };
+        if export.phase != ExportPhase::Copying || export.round.checked_add(1) != Some(round) {
+            return false;
+        }
+        export.round = round;
+        for SlotEpoch { slot, .. } in &export.slots {
+            if let Some(exported) = self.moves.exported.get_mut(slot) {
+                let sent = std::mem::replace(&mut exported.sent, std::mem::take(&mut exported.changed));
+                self.garbage.changes.push(sent);
+            }
+        }
+        true
+    }
+
+    pub(super) fn freeze_export(&mut self, number: u64, round: u32) {
+        let slots = self.slots_of_export(number);
+        // The work of a lock would find its slot gone.
+        let is_locked = slots.iter().any(|slot| self.ledger.closes(*slot)) && !planted::is(Bug::LockedSlotsFreeze);
+        if is_locked || !self.next_round(number, round) {
+            return;
+        }
+        for slot in &slots {
+            let mut data = self.take_out(*slot);
+            if let Some(data) = data.as_mut().filter(|data| data.lease_lag_ms != 0 || data.has_queues()) {
+                Arc::make_mut(data).stop_leases(self.log_time);
+            }
+            self.moves.copying.set(*slot, false);
+            if let Some(exported) = self.moves.exported.get_mut(slot) {
+                exported.frozen = data;
+            }
+        }
+        if let Some(export) = self.moves.exports.get_mut(&number) {
+            export.phase = ExportPhase::Frozen;
+        }
+        self.let_go_of_parted(&slots);
+    }
+
+    pub(super) fn end_export(&mut self, number: u64, how: ExportEndHow) {
+        let Some(export) = self.moves.exports.get(&number) else { return };
+        match (export.phase, how) {
+            (ExportPhase::Frozen, ExportEndHow::Gone) => self.give_away(number),
+            (_, ExportEndHow::UndoRefused) | (ExportPhase::Copying, ExportEndHow::Undo) => self.undo_export(number),
+            (ExportPhase::Copying, ExportEndHow::Gone) | (ExportPhase::Frozen, ExportEndHow::Undo) => {}
+        }
+    }
+
+    fn give_away(&mut self, number: u64) {
+        self.let_go_of_waiters(&self.slots_of_export(number));
+        let Some(export) = self.moves.exports.remove(&number) else { return };
+        for SlotEpoch { slot, epoch } in export.slots {
+            self.moves.past_of(slot).gone = Some((export.to, epoch));
+            self.forget_exported(slot).into_iter().for_each(|data| self.discard_slot(data));
+        }
+    }
+
+    /// The slots are owned under fresh epochs. Those that were frozen come back: what was refused for them meanwhile must not
+    /// be overtaken.
+    fn undo_export(&mut self, number: u64) {
+        let Some(export) = self.moves.exports.remove(&number) else { return };
+        if export.is_frozen() {
+            self.moves.ownership += 1;
+        }
+        for SlotEpoch { slot, .. } in export.slots {
+            let (data, ownership) = (self.forget_exported(slot), self.moves.ownership);
+            let past = self.moves.past_of(slot);
+            let epoch = past.next_epoch();
+            past.own(epoch);
+            match data {
+                Some(data) => {
+                    past.gained = ownership;
+                    self.put_back(slot, data, epoch);
+                }
+                None => self.set_epoch(slot, epoch),
+            }
+        }
+    }
+
+    /// A slot is in no export any more. Returns its data, if that was frozen.
+    fn forget_exported(&mut self, slot: Slot) -> Option<Arc<SlotData>> {
+        self.moves.copying.set(slot, false);
+        let ExportedSlot { changed, sent, frozen } = self.moves.exported.remove(&slot)?;
+        self.garbage.changes.extend([changed, sent]);
+        frozen
+    }
+
+    fn slots_of_export(&self, number: u64) -> Vec<Slot> {
+        self.export(number).into_iter().flat_map(|export| &export.slots).map(|known| known.slot).collect()
+    }
+}

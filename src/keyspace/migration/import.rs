@@ -1,0 +1,407 @@
+//! The target of a move, at apply.
+//!
+//! Invariants: what is staged is served to nobody and never expires; `digest` of a slot is the sum of the digests of its
+//! records; a slot is in one import at most, under an epoch that was neither refused nor taken.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::super::blocking::Waiter;
+use super::super::store::Keyspace;
+use super::super::value::{Patcher, Value, ValueBuilder};
+use super::piece::{self, Fault, Items, KeyHead, PieceItem, record_digest};
+use crate::keyspace::apply::reply_cache::{Kept, ReplyCache};
+use crate::keyspace::store::full_key::{FullKey, OwnedKey};
+use crate::keyspace::store::record::{ExpireAt, HashPosition, Record};
+use crate::keyspace::store::slot_data::SlotData;
+use crate::protocol::internal::migration::SlotSeal;
+use crate::topology::{Database, Epoch, Level, LogTime, MoveId, Slot, SlotEpoch};
+
+/// A move at its target.
+#[derive(Clone, Debug)]
+pub struct Import {
+    /// The attempt.
+    pub id: MoveId,
+    /// The sequence of the next piece.
+    pub next: u64,
+    /// The log time at which it began.
+    pub started: LogTime,
+    /// Where the source goes on.
+    pub(super) cursor: Vec<u8>,
+    pub(super) slots: BTreeMap<Slot, ImportSlot>,
+    pub(super) half: Option<Half>,
+    pub(super) waiters: Vec<Arc<Waiter>>,
+}
+
+/// A slot of an import.
+#[derive(Clone, Debug)]
+pub(super) struct ImportSlot {
+    /// The epoch of the attempt.
+    pub epoch: Epoch,
+    /// What came so far.
+    pub data: Arc<SlotData>,
+    /// The sum of its records' digests.
+    pub digest: u64,
+    /// No record that came has a higher version.
+    pub version_max: u64,
+}
+
+impl ImportSlot {
+    /// Drops what came of a database; gives back the data as it was.
+    fn reset(&mut self, database: Database) -> Arc<SlotData> {
+        let mut rest = self.data.without(|other| other == database);
+        // A slot that is on its way here gets its versions last.
+        rest.set_versions(0, 0);
+        // A whole database may have millions of keys, so the smaller side is summed up.
+        self.digest = match self.data.table(database).filter(|table| table.sums().keys < rest.keys()) {
+            Some(gone) => {
+                gone.records().iter().map(|it| record_digest(database, it)).fold(self.digest, u64::wrapping_sub)
+            }
+            None => rest.records().map(|(database, it)| record_digest(database, it)).fold(0, u64::wrapping_add),
+        };
+        std::mem::replace(&mut self.data, Arc::new(rest))
+    }
+}
+
+/// A key whose value is not all there yet.
+#[derive(Clone, Debug)]
+pub(super) struct Half {
+    pub slot: Slot,
+    pub key: OwnedKey,
+    pub version: u64,
+    pub expire_at: Option<ExpireAt>,
+    pub value: Growing,
+}
+
+/// How it comes to be.
+#[derive(Clone, Debug)]
+pub(super) enum Growing {
+    /// From nothing.
+    New(ValueBuilder),
+    /// From an earlier state of it.
+    Patched(Patcher),
+}
+
+impl Growing {
+    fn push<'a>(&mut self, bytes: &'a [u8]) -> Result<&'a [u8], Fault> {
+        match self {
+            Self::New(builder) => builder.push(bytes),
+            Self::Patched(patcher) => patcher.push(bytes),
+        }
+    }
+
+    fn finish(self) -> Result<Value, Fault> {
+        match self {
+            Self::New(builder) => builder.finish(),
+            Self::Patched(patcher) => patcher.finish(),
+        }
+    }
+
+    const fn is_complete(&self) -> bool {
+        match self {
+            Self::New(builder) => builder.is_complete(),
+            Self::Patched(patcher) => patcher.is_complete(),
+        }
+    }
+
+    fn heap_bytes(&self) -> u64 {
+        match self {
+            Self::New(builder) => builder.heap_bytes(),
+            Self::Patched(patcher) => patcher.heap_bytes(),
+        }
+    }
+
+    fn into_unfinished(self) -> Option<Value> {
+        match self {
+            Self::New(builder) => builder.into_unfinished(),
+            Self::Patched(patcher) => Some(patcher.into_unfinished()),
+        }
+    }
+}
+
+impl Half {
+    fn of(slot: Slot, head: &KeyHead<'_>, value: Growing) -> Self {
+        Self { slot, key: head.key.into(), version: head.version, expire_at: head.expire_at, value }
+    }
+}
+
+impl Import {
+    /// Its slots in order, with the epochs of the attempt.
+    pub fn slots(&self) -> impl ExactSizeIterator<Item = SlotEpoch> {
+        self.slots.iter().map(|(slot, imported)| SlotEpoch { slot: *slot, epoch: imported.epoch })
+    }
+
+    /// The keys that came so far.
+    pub fn keys(&self) -> u64 {
+        self.slots.values().map(|slot| slot.data.keys()).sum()
+    }
+
+    /// The bytes that they take.
+    pub fn bytes(&self) -> u64 {
+        let half = self.half.as_ref().map_or(0, |half| half.value.heap_bytes());
+        half + self.slots.values().map(|slot| slot.data.bytes()).sum::<u64>()
+    }
+}
+
+/// The level at which slots came to have times of their own.
+const SHIFTS_FROM: Level = Level(1);
+const OF_ANOTHER_MOVE: Fault = "a slot of another move";
+
+/// What taking a piece needs besides the import.
+struct Staging<'a> {
+    import: &'a mut Import,
+    reply_cache: &'a mut ReplyCache,
+    seed: u64,
+    now_ms: u64,
+    discarded: Vec<Value>,
+    flushed: Vec<Arc<SlotData>>,
+    /// The slot that items are of.
+    slot: Option<Slot>,
+}
+
+impl Staging<'_> {
+    fn take(&mut self, body: &[u8]) -> Result<(), Fault> {
+        let mut items = Items(body);
+        while let Some(item) = items.next()? {
+            if !matches!(item, PieceItem::More)
+                && let Some(half) = self.import.half.take()
+            {
+                self.discarded.extend(half.value.into_unfinished());
+            }
+            match item {
+                PieceItem::Slot(slot) => self.slot = Some(slot),
+                PieceItem::Key(head) => {
+                    let slot = self.slot_of(head.key)?;
+                    if let Some((value, rest)) = Value::from_short_stream(head.form, head.size, items.0) {
+                        items.0 = rest;
+                        self.stage(slot, head.key, head.version, head.expire_at, value?)?;
+                        continue;
+                    }
+                    let value = Growing::New(ValueBuilder::new(head.form, head.size)?);
+                    self.go_on_with(Half::of(slot, &head, value), &mut items)?;
+                }
+                PieceItem::Patch { base, head } => {
+                    let slot = self.slot_of(head.key)?;
+                    let before = self.take_staged(slot, head.key)?.filter(|record| record.version == base);
+                    let before = before.ok_or("a patch of a value that is not here")?;
+                    let value = Growing::Patched(Patcher::new(before.into_value(), head.form, head.size));
+                    self.go_on_with(Half::of(slot, &head, value), &mut items)?;
+                }
+                PieceItem::More => {
+                    let half = self.import.half.take().ok_or("more of no value")?;
+                    self.go_on_with(half, &mut items)?;
+                }
+                PieceItem::Removed(key) => {
+                    let slot = self.slot.ok_or(OF_ANOTHER_MOVE)?;
+                    let removed = self.take_staged(slot, key)?;
+                    self.discarded.extend(removed.map(Record::into_value));
+                }
+                PieceItem::Reset(database) => {
+                    let before = self.imported(self.slot)?.reset(database);
+                    self.flushed.push(before);
+                }
+                PieceItem::Session(session) => self.reply_cache.merge_session(session),
+                PieceItem::Answer { id, answer } => {
+                    let kept = Kept { sequence: id.sequence, slot: self.slot, answer };
+                    self.reply_cache.merge_answer(id.session, kept);
+                }
+                PieceItem::Shift(shift_ms) => Arc::make_mut(&mut self.imported(self.slot)?.data).shift_ms = shift_ms,
+                PieceItem::LeaseTime(ms) => Arc::make_mut(&mut self.imported(self.slot)?.data).lease_lag_ms = ms,
+                PieceItem::Holds(holds) => Arc::make_mut(&mut self.imported(self.slot)?.data).holds = holds,
+                PieceItem::Forgotten(until) => self.reply_cache.merge_forgotten_until(until),
+                PieceItem::Waiter { id, mode, request } => {
+                    let waiter = Waiter::of(id, mode, request)?;
+                    if !self.import.slots.contains_key(&waiter.slot()) {
+                        return Err("a blocked client of another slot");
+                    }
+                    self.import.waiters.push(Arc::new(waiter));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn imported(&mut self, slot: Option<Slot>) -> Result<&mut ImportSlot, Fault> {
+        slot.and_then(|slot| self.import.slots.get_mut(&slot)).ok_or(OF_ANOTHER_MOVE)
+    }
+
+    fn slot_of(&self, key: FullKey<'_>) -> Result<Slot, Fault> {
+        self.slot.filter(|slot| key.slot() == *slot).ok_or("a key of another slot")
+    }
+
+    /// Takes out what has come of a key.
+    fn take_staged(&mut self, slot: Slot, key: FullKey<'_>) -> Result<Option<Record>, Fault> {
+        let position = HashPosition::of_key(key.bytes, self.seed);
+        let imported = self.imported(Some(slot))?;
+        let taken = Arc::make_mut(&mut imported.data).table_mut(key.database).remove(position, key.bytes);
+        imported.digest = imported.digest.wrapping_sub(taken.as_ref().map_or(0, |it| record_digest(key.database, it)));
+        Ok(taken)
+    }
+
+    fn go_on_with(&mut self, mut half: Half, items: &mut Items<'_>) -> Result<(), Fault> {
+        items.0 = half.value.push(items.0)?;
+        if !half.value.is_complete() {
+            self.import.half = Some(half);
+            return Ok(());
+        }
+        let value = half.value.finish()?;
+        self.stage(half.slot, half.key.as_key(), half.version, half.expire_at, value)
+    }
+
+    fn stage(
+        &mut self,
+        slot: Slot,
+        key: FullKey<'_>,
+        version: u64,
+        expire_at: Option<ExpireAt>,
+        value: Value,
+    ) -> Result<(), Fault> {
+        let (position, now_ms) = (HashPosition::of_key(key.bytes, self.seed), self.now_ms);
+        let imported = self.imported(Some(slot))?;
+        let record = Record::new(position, key.bytes, value, expire_at, version);
+        record.touch(now_ms);
+        imported.version_max = imported.version_max.max(version);
+        imported.digest = imported.digest.wrapping_add(record_digest(key.database, &record));
+        if let Some(old) = Arc::make_mut(&mut imported.data).table_mut(key.database).take_over(record) {
+            imported.digest = imported.digest.wrapping_sub(record_digest(key.database, &old));
+            self.discarded.push(old.into_value());
+        }
+        Ok(())
+    }
+}
+
+impl Keyspace {
+    /// Begins an import, unless its epochs say that it is none to begin. One that is refused is refused for all its slots,
+    /// so that its source gets to know.
+    pub(super) fn start_import(&mut self, id: MoveId, slots: &[SlotEpoch]) {
+        if self.moves.imports.contains_key(&id) || slots.is_empty() {
+            return;
+        }
+        let past = |slot: Slot| self.moves.past.get(&slot).copied().unwrap_or_default();
+        if slots.iter().any(|wanted| past(wanted.slot).taken >= wanted.epoch) {
+            return;
+        }
+        let is_held = |slot| self.has(slot) || self.moves.exported.contains_key(&slot);
+        let running = |wanted: &SlotEpoch| {
+            self.imports().any(|import| import.slots.get(&wanted.slot).is_some_and(|held| held.epoch >= wanted.epoch))
+        };
+        let is_stale =
+            |wanted: &SlotEpoch| past(wanted.slot).refused >= wanted.epoch || is_held(wanted.slot) || running(wanted);
+        if self.moves.is_closing || slots.iter().any(is_stale) {
+            return self.refuse_imports(slots);
+        }
+        self.drop_imports(|import| slots.iter().any(|wanted| import.slots.contains_key(&wanted.slot)));
+        let import_slot = |epoch| ImportSlot { epoch, data: Arc::new(SlotData::new(epoch)), digest: 0, version_max: 0 };
+        let slots = slots.iter().map(|SlotEpoch { slot, epoch }| (*slot, import_slot(*epoch))).collect();
+        let (started, cursor, waiters) = (self.log_time, Vec::new(), Vec::new());
+        self.moves.imports.insert(id, Import { id, next: 0, started, cursor, slots, half: None, waiters });
+    }
+
+    /// Takes a piece. One that is malformed refuses the attempt.
+    pub(super) fn import_piece(&mut self, id: MoveId, sequence: u64, cursor: &[u8], body: &[u8]) -> bool {
+        let (seed, now_ms) = (self.seed, self.log_time.get());
+        let import = self.moves.imports.get_mut(&id).filter(|import| import.next == sequence);
+        let Some(import) = import else { return false };
+        let Some((mark, body)) = body.split_first_chunk::<8>() else {
+            self.drop_imports(|import| import.id == id);
+            return false;
+        };
+        if u64::from_le_bytes(*mark) != piece::mark_of(&import.cursor) {
+            return false;
+        }
+        import.next += 1;
+        import.cursor = cursor.to_vec();
+        let (reply_cache, discarded) = (&mut self.reply_cache, Vec::new());
+        let mut staging = Staging { import, reply_cache, seed, now_ms, discarded, flushed: Vec::new(), slot: None };
+        let result = staging.take(body);
+        let Staging { discarded, flushed, .. } = staging;
+        flushed.into_iter().for_each(|data| self.discard_slot(data));
+        discarded.into_iter().for_each(|value| self.discard(value));
+        if result.is_err() {
+            self.drop_imports(|import| import.id == id);
+        }
+        result.is_ok()
+    }
+
+    /// The decision: the slots are owned from here on, or never by this attempt.
+    pub(super) fn finish_import(
+        &mut self,
+        id: MoveId,
+        sequence: u64,
+        log_time: LogTime,
+        seals: &[SlotSeal],
+        body: &[u8],
+    ) {
+        if !self.import_piece(id, sequence, &[], body) {
+            return;
+        }
+        if !self.moves.imports.get(&id).is_some_and(|import| import.fits(seals)) {
+            return self.drop_imports(|import| import.id == id);
+        }
+        let Some(import) = self.moves.imports.remove(&id) else { return };
+        if import.slots.values().any(|slot| slot.data.shift_ms != 0 || slot.data.has_queues()) {
+            // What came with a higher level is kept by that level.
+            self.rise(SHIFTS_FROM);
+        }
+        let shift_ms = if self.level.is_first() {
+            self.log_time = self.log_time.max(log_time);
+            0
+        } else {
+            self.catch_up_with(log_time);
+            self.shift_from(log_time)
+        };
+        self.moves.ownership += 1;
+        for ((slot, imported), seal) in import.slots.into_iter().zip(seals) {
+            let ownership = self.moves.ownership;
+            let past = self.moves.past_of(slot);
+            past.own(imported.epoch);
+            past.gained = ownership;
+            let mut data = Arc::unwrap_or_clone(imported.data);
+            data.set_versions(seal.version, seal.last_removal_version);
+            data.shift_ms += shift_ms;
+            data.resume_leases(self.log_time);
+            data.fit();
+            self.install(slot, data);
+        }
+        self.blocking.take_over(import.waiters, self.level);
+    }
+
+    /// Refuses these attempts for ever, unless they succeeded, and drops what came of them.
+    pub(super) fn refuse_imports(&mut self, slots: &[SlotEpoch]) {
+        self.refuse(slots.iter().copied());
+        self.drop_imports(|import| {
+            slots.iter().any(|refused| import.slots.get(&refused.slot).is_some_and(|held| held.epoch <= refused.epoch))
+        });
+    }
+
+    pub(super) fn close(&mut self) {
+        self.moves.is_closing = true;
+        self.drop_imports(|_| true);
+    }
+
+    fn refuse(&mut self, slots: impl Iterator<Item = SlotEpoch>) {
+        slots.for_each(|SlotEpoch { slot, epoch }| self.moves.past_of(slot).refuse(epoch));
+    }
+
+    /// Drops imports; they count as refused.
+    fn drop_imports(&mut self, which: impl Fn(&Import) -> bool) {
+        let ids: Vec<MoveId> = self.imports().filter(|import| which(import)).map(|import| import.id).collect();
+        for import in ids.iter().filter_map(|id| self.moves.imports.remove(id)).collect::<Vec<_>>() {
+            self.refuse(import.slots());
+            import.half.and_then(|half| half.value.into_unfinished()).into_iter().for_each(|value| self.discard(value));
+            import.slots.into_values().for_each(|slot| self.discard_slot(slot.data));
+        }
+    }
+}
+
+impl Import {
+    fn fits(&self, seals: &[SlotSeal]) -> bool {
+        self.half.is_none()
+            && self.slots.len() == seals.len()
+            && self.slots.values().zip(seals).all(|(slot, seal)| {
+                slot.digest == seal.digest
+                    && slot.version_max <= seal.version
+                    && seal.last_removal_version <= seal.version
+            })
+    }
+}

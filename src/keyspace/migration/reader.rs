@@ -1,0 +1,576 @@
+//! What the source of a move sends next, read from its state in bounded pieces.
+//!
+//! A round goes through the slots of the move in order, and in each through what it has to send: in round 0 all records in
+//! hash order, later the keys that changed in the round before. After the freeze follow the remembered replies of the
+//! slots, the sessions, the blocked clients, and the digests that the target has to come to.
+//!
+//! A round sends what each key held when the round began. A key that has changed since is left to the next round. Large values that are changed
+//! in place are an exception: their state at the beginning of the round is kept ([`changes`](super::changes)) and sent. So a large value reaches
+//! the target however often it is written to, and after that each round sends a patch. If a value is replaced while it is being sent, the
+//! rest is not sent, and the target drops what it has of it.
+//!
+//! With the cursor another leader can go on after any piece. Only the digests are computed again.
+
+use super::super::store::Keyspace;
+use super::super::value::{PatchPlace, StreamPlace, Value};
+use super::changes::{Base, Change};
+use super::export::{Export, ExportedSlot};
+use super::piece::{self, KeyHead, record_digest};
+use crate::keyspace::snapshot::item_stream::put_numbers;
+use crate::keyspace::store::full_key::{FullKey, OwnedKey};
+use crate::keyspace::store::record::{HashPosition, Record};
+use crate::keyspace::store::slot_data::SlotData;
+use crate::planted::{self, Bug};
+use crate::protocol::internal::migration::SlotSeal;
+use crate::topology::{Level, LogTime, SessionId, Slot, WriteId};
+
+/// Keys, replies or sessions that one call looks at, at most.
+const VISITS_MAX: usize = 16_384;
+/// Sessions that were not heard of for longer are not sent: none of their writes is young enough to be executed again.
+const SESSION_AGE_MAX_MS: u64 = 90_000;
+/// The level from which on the last piece says until when sessions were forgotten, and none before it: the target believes that at once, and
+/// refuses writes while its own log time is behind. Only the last piece raises that. A leader of the first release that goes on after the
+/// sessions would not say it any more.
+const FORGOTTEN_LAST_FROM: Level = Level(1);
+/// An item that is to begin in a piece finds at least so much room, or begins the next.
+const ROOM_MIN_BYTES: usize = 64;
+
+/// Where the leader of a source is with what it sends.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ExportReader {
+    round: u32,
+    place: Place,
+    /// The digests that are done, and one that is being summed up: until after which key, and to what.
+    seals: Vec<SlotSeal>,
+    sum: (Option<OwnedKey>, u64),
+    /// The mark of the cursor that went with the last piece.
+    last: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Place {
+    /// The keys of this slot, after this one; the first slot if none.
+    Keys {
+        slot: Option<Slot>,
+        after: Option<OwnedKey>,
+        half: Option<HalfSent>,
+    },
+    RoundDone,
+    Answers(Option<WriteId>),
+    Sessions(Option<SessionId>),
+    Waiters(Option<WriteId>),
+    Seals,
+}
+
+/// A value of which a part was sent: of the key after which the place is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum HalfSent {
+    /// The value itself.
+    Whole { version: u64, form: u8, size: u64, at: StreamPlace },
+    /// What it has become since it had this version.
+    Patch { base: u64, version: u64, at: PatchPlace },
+}
+
+/// What a key held when the round began.
+#[derive(Clone, Copy, Debug)]
+enum Then<'a> {
+    /// Nobody knows: it has changed since, and comes in the next round.
+    Changed,
+    /// Nothing.
+    Nothing,
+    /// This.
+    Held(KeyHead<'a>, &'a Value),
+}
+
+impl<'a> Then<'a> {
+    fn of(exported: &'a ExportedSlot, record: Option<&'a Record>, key: FullKey<'a>) -> Self {
+        match (exported.changed.find(key), record) {
+            (Some(Change { base: Some(base), .. }), _) => {
+                Self::Held(KeyHead::new(key, base.version, base.expire_at, &base.value), &base.value)
+            }
+            (Some(_), _) => Self::Changed,
+            (None, Some(record)) => {
+                Self::Held(KeyHead::new(key, record.version, record.expire_at, &record.value), &record.value)
+            }
+            (None, None) => Self::Nothing,
+        }
+    }
+}
+
+impl Default for Place {
+    fn default() -> Self {
+        Self::Keys { slot: None, after: None, half: None }
+    }
+}
+
+/// Bytes that are no cursor of ours.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("not the cursor of an export")]
+pub struct BadCursor;
+
+/// What is to be sent.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Piece {
+    /// The data; empty: there is nothing to send, and something to be read yet.
+    pub body: Vec<u8>,
+    /// Where another leader goes on after it.
+    pub cursor: Vec<u8>,
+    /// What comes next.
+    pub next: Next,
+}
+
+/// What comes after a piece.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Next {
+    /// More.
+    More,
+    /// Nothing in this round.
+    RoundDone,
+    /// Nothing: it is the last, and this is what each slot must have come to.
+    Finish(Vec<SlotSeal>),
+}
+
+/// Room for one piece, and for the work that it may take.
+struct Pen {
+    out: Vec<u8>,
+    end: usize,
+    visits: usize,
+    /// The slot that was said last.
+    slot: Option<Slot>,
+}
+
+impl Pen {
+    /// Whether one more item may be looked at.
+    fn go_on(&mut self) -> bool {
+        let goes = self.visits < VISITS_MAX && (self.out.is_empty() || self.room() >= ROOM_MIN_BYTES);
+        self.visits += usize::from(goes);
+        goes
+    }
+
+    const fn room(&self) -> usize {
+        self.end.saturating_sub(self.out.len())
+    }
+
+    fn slot(&mut self, slot: Slot) {
+        if self.slot.replace(slot) != Some(slot) {
+            piece::put_slot(&mut self.out, slot);
+        }
+    }
+
+    /// Writes a key with its value; what is left of it, if it did not fit.
+    fn whole(&mut self, head: KeyHead<'_>, value: &Value) -> Option<HalfSent> {
+        let room = self.room();
+        let at = piece::put_key(&mut self.out, head, value, room)?;
+        Some(HalfSent::Whole { version: head.version, form: head.form, size: head.size, at })
+    }
+
+    /// Writes what has become of a key; what is left of it, if it did not fit.
+    fn change(&mut self, slot: Slot, head: KeyHead<'_>, value: &Value, base: Option<&Base>) -> Option<HalfSent> {
+        let base = base.filter(|base| value.has_patch_from(&base.value));
+        let Some(base) = base else {
+            self.slot(slot);
+            return self.whole(head, value);
+        };
+        if KeyHead::new(head.key, base.version, base.expire_at, &base.value) == head {
+            return None;
+        }
+        self.slot(slot);
+        piece::put_patch(&mut self.out, base.version, head);
+        self.patch(PatchPlace::default(), head, value, base)
+    }
+
+    fn patch(&mut self, from: PatchPlace, head: KeyHead<'_>, value: &Value, base: &Base) -> Option<HalfSent> {
+        let (room, mut visits) = (self.room(), VISITS_MAX.saturating_sub(self.visits));
+        let at = value.write_patch(&base.value, from, room, &mut visits, &mut self.out);
+        self.visits = VISITS_MAX - visits;
+        at.map(|at| HalfSent::Patch { base: base.version, version: head.version, at })
+    }
+
+    /// Writes more of what was begun, if the key still holds it; what is left of it.
+    fn more(&mut self, sent: HalfSent, head: KeyHead<'_>, value: &Value, base: Option<&Base>) -> Option<HalfSent> {
+        match sent {
+            HalfSent::Whole { version, form, size, at } => {
+                let is_it = (version, form, size) == (head.version, head.form, head.size);
+                let room = self.room();
+                let at = is_it.then(|| piece::put_more(&mut self.out, value, at, room)).flatten()?;
+                Some(HalfSent::Whole { version, form, size, at })
+            }
+            HalfSent::Patch { base: before, version, at } => {
+                let base = base.filter(|base| (base.version, head.version) == (before, version))?;
+                piece::put_more_follows(&mut self.out);
+                self.patch(at, head, value, base)
+            }
+        }
+    }
+}
+
+impl Keyspace {
+    /// The next piece of an export, of about `bytes_max`. None: there is no such export, or the reader is of a round that
+    /// has not begun here.
+    pub fn read_export(&self, number: u64, reader: &mut ExportReader, bytes_max: usize) -> Option<Piece> {
+        let export = self.export(number)?;
+        if reader.round > export.round {
+            return None;
+        }
+        if reader.round < export.round {
+            *reader = ExportReader { round: export.round, last: reader.last, ..ExportReader::default() };
+        }
+        let mut pen = Pen { out: Vec::new(), end: bytes_max, visits: 0, slot: None };
+        let next = loop {
+            let is_done = match &reader.place {
+                Place::Keys { .. } => self.read_keys(export, &mut reader.place, &mut pen),
+                Place::RoundDone => break Next::RoundDone,
+                Place::Answers(_) => self.read_answers(export, &mut reader.place, &mut pen),
+                Place::Sessions(_) => self.read_sessions(&mut reader.place, &mut pen),
+                Place::Waiters(_) => self.read_waiters(export, &mut reader.place, &mut pen),
+                Place::Seals => {
+                    let frozen: Vec<(Slot, &SlotData)> =
+                        self.moves.frozen(export).map(|(slot, data)| (slot, &**data)).collect();
+                    if reader.read_seals(&frozen, self.seed, &mut pen) {
+                        if self.level >= FORGOTTEN_LAST_FROM {
+                            piece::put_forgotten(&mut pen.out, self.reply_cache.forgotten_until());
+                        }
+                        for (slot, data) in frozen.iter().filter(|(_, data)| data.holds.any()) {
+                            pen.slot(*slot);
+                            piece::put_holds(&mut pen.out, data.holds);
+                        }
+                        for (slot, data) in
+                            frozen.into_iter().filter(|(_, it)| it.shift_ms != 0 || it.lease_lag_ms != 0)
+                        {
+                            pen.slot(slot);
+                            piece::put_times(&mut pen.out, data);
+                        }
+                        break Next::Finish(reader.seals.clone());
+                    }
+                    false
+                }
+            };
+            if !is_done {
+                break Next::More;
+            }
+        };
+        let cursor = reader.cursor();
+        if pen.out.is_empty() && !matches!(next, Next::Finish(_)) {
+            return Some(Piece { body: pen.out, cursor, next });
+        }
+        let body = piece::after(std::mem::replace(&mut reader.last, piece::mark_of(&cursor)), &pen.out);
+        Some(Piece { body, cursor, next })
+    }
+
+    /// Whether the stage is over; the place is that of the next then.
+    fn read_keys(&self, export: &Export, place: &mut Place, pen: &mut Pen) -> bool {
+        loop {
+            let Place::Keys { slot, after, half } = place else { return true };
+            let slots = export.slots.iter().map(|known| known.slot);
+            let mut rest = slots.filter(|number| slot.is_none_or(|slot| *number >= slot));
+            let Some(number) = rest.next() else {
+                *place = if export.is_frozen() { Place::Answers(None) } else { Place::RoundDone };
+                return true;
+            };
+            let next_slot = rest.next();
+            if *slot != Some(number) {
+                (*slot, *after, *half) = (Some(number), None, None);
+            }
+            if !self.read_slot(export.round, number, (after, half), pen) {
+                return false;
+            }
+            // Past the last slot there is none: a number that no slot has is not needed, as the iterator is empty then.
+            *place = match next_slot {
+                Some(slot) => Place::Keys { slot: Some(slot), after: None, half: None },
+                None if export.is_frozen() => Place::Answers(None),
+                None => Place::RoundDone,
+            };
+        }
+    }
+
+    fn read_slot(
+        &self,
+        round: u32,
+        slot: Slot,
+        (after, half): (&mut Option<OwnedKey>, &mut Option<HalfSent>),
+        pen: &mut Pen,
+    ) -> bool {
+        let Some(exported) = self.moves.exported.get(&slot) else { return true };
+        let Some(data) = exported.frozen.as_deref().or_else(|| self.slot(slot)) else { return true };
+        if let Some(sent) = half.take() {
+            let key = after.as_ref().map(OwnedKey::as_key).unwrap_or_default();
+            let then = Then::of(exported, data.find(HashPosition::of_key(key.bytes, self.seed), key), key);
+            let base = exported.sent.find(key).and_then(|change| change.base.as_deref());
+            *half = if let Then::Held(head, value) = then { pen.more(sent, head, value, base) } else { None };
+            if half.is_some() {
+                return false;
+            }
+        }
+        if round == 0 {
+            return self.read_records(slot, data, exported, (after, half), pen);
+        }
+        for database in exported.sent.reset_databases().filter(|_| after.is_none()) {
+            pen.slot(slot);
+            piece::put_reset(&mut pen.out, database);
+        }
+        let from = after.clone();
+        for change in exported.sent.after(from.as_ref().map(OwnedKey::as_key)) {
+            if !pen.go_on() {
+                return false;
+            }
+            let key = change.key();
+            *after = Some(key.into());
+            match Then::of(exported, data.find(HashPosition::of_key(key.bytes, self.seed), key), key) {
+                Then::Changed => {}
+                Then::Nothing => {
+                    pen.slot(slot);
+                    piece::put_removed(&mut pen.out, key);
+                }
+                Then::Held(head, value) => *half = pen.change(slot, head, value, change.base.as_deref()),
+            }
+            if half.is_some() {
+                return false;
+            }
+        }
+        true
+    }
+
+    fn read_records(
+        &self,
+        slot: Slot,
+        data: &SlotData,
+        exported: &ExportedSlot,
+        (after, half): (&mut Option<OwnedKey>, &mut Option<HalfSent>),
+        pen: &mut Pen,
+    ) -> bool {
+        let mut last = None;
+        let mut is_over = true;
+        for (key, record) in records_after(data, after.as_ref().map(OwnedKey::as_key), self.seed) {
+            if !pen.go_on() {
+                is_over = false;
+                break;
+            }
+            last = Some(key);
+            if let Then::Held(head, value) = Then::of(exported, Some(record), key) {
+                pen.slot(slot);
+                *half = pen.whole(head, value);
+            }
+            if half.is_some() {
+                is_over = false;
+                break;
+            }
+        }
+        if let Some(last) = last {
+            *after = Some(last.into());
+        }
+        is_over
+    }
+
+    fn read_answers(&self, export: &Export, place: &mut Place, pen: &mut Pen) -> bool {
+        let Place::Answers(after) = place else { return true };
+        let mut said = None;
+        for (session, kept) in self.reply_cache.answers_after(*after) {
+            if !pen.go_on() {
+                return false;
+            }
+            let id = WriteId { session: session.id, sequence: kept.sequence };
+            *after = Some(id);
+            let goes = |slot: &Slot| export.has(*slot) && !planted::is(Bug::RepliesStayBehind);
+            let Some(slot) = kept.slot.filter(goes) else { continue };
+            if said.replace(session.id) != Some(session.id) {
+                piece::put_session(&mut pen.out, session);
+            }
+            pen.slot(slot);
+            piece::put_answer(&mut pen.out, session.id, kept);
+        }
+        *place = Place::Sessions(None);
+        true
+    }
+
+    fn read_sessions(&self, place: &mut Place, pen: &mut Pen) -> bool {
+        let Place::Sessions(after) = place else { return true };
+        let heard_min = LogTime(self.log_time.get().saturating_sub(SESSION_AGE_MAX_MS));
+        for session in self.reply_cache.sessions_after(*after) {
+            if !pen.go_on() {
+                return false;
+            }
+            *after = Some(session.id);
+            if session.heard >= heard_min {
+                piece::put_session(&mut pen.out, session);
+            }
+        }
+        if self.level < FORGOTTEN_LAST_FROM {
+            piece::put_forgotten(&mut pen.out, self.reply_cache.forgotten_until());
+        }
+        *place = Place::Waiters(None);
+        true
+    }
+
+    fn read_waiters(&self, export: &Export, place: &mut Place, pen: &mut Pen) -> bool {
+        let Place::Waiters(after) = place else { return true };
+        for waiter in self.blocking.waiters_after(*after) {
+            if !pen.go_on() {
+                return false;
+            }
+            *after = Some(waiter.id);
+            if export.has(waiter.slot()) {
+                piece::put_waiter(&mut pen.out, waiter);
+            }
+        }
+        *place = Place::Seals;
+        true
+    }
+}
+
+fn records_after<'a>(
+    data: &'a SlotData,
+    after: Option<FullKey<'_>>,
+    seed: u64,
+) -> impl Iterator<Item = (FullKey<'a>, &'a Record)> {
+    let after = after.map(|key| (key.database, HashPosition::of_key(key.bytes, seed), key.bytes));
+    data.tables().flat_map(move |(database, table)| {
+        // What equals the key is before the place that is looked for.
+        let order = move |record: &Record| {
+            Some((database, record.position, record.key.as_bytes())).cmp(&after).then(std::cmp::Ordering::Less)
+        };
+        table.records().range_from(order).map(move |record| (FullKey::new(database, record.key.as_bytes()), record))
+    })
+}
+
+impl ExportReader {
+    /// Goes on where a cursor says; an empty one is the beginning.
+    ///
+    /// # Errors
+    /// It is no cursor.
+    pub fn resume(cursor: &[u8]) -> Result<Self, BadCursor> {
+        if cursor.is_empty() {
+            return Ok(Self::default());
+        }
+        let mut bytes = CursorBytes(cursor);
+        let (round, [stage]) = (u32::from_le_bytes(bytes.array()?), bytes.array()?);
+        let place = match stage {
+            0 => Place::Keys {
+                slot: bytes.option(|bytes| Slot::new(u16::from_le_bytes(bytes.array()?)).ok_or(BadCursor))?,
+                after: bytes.option(CursorBytes::key)?,
+                half: bytes.option(CursorBytes::half)?,
+            },
+            1 => Place::RoundDone,
+            2 => Place::Answers(bytes.option(CursorBytes::id)?),
+            3 => Place::Sessions(bytes.option(|bytes| Ok(SessionId(u128::from_le_bytes(bytes.array()?))))?),
+            4 => Place::Waiters(bytes.option(CursorBytes::id)?),
+            5 => Place::Seals,
+            _ => return Err(BadCursor),
+        };
+        let last = piece::mark_of(cursor);
+        if bytes.0.is_empty() { Ok(Self { round, place, last, ..Self::default() }) } else { Err(BadCursor) }
+    }
+
+    /// Where another leader goes on.
+    pub fn cursor(&self) -> Vec<u8> {
+        let mut out = self.round.to_le_bytes().to_vec();
+        match &self.place {
+            Place::Keys { slot, after, half } => {
+                out.push(0);
+                put_option(&mut out, *slot, |out, slot| out.extend_from_slice(&slot.number().to_le_bytes()));
+                put_option(&mut out, after.as_ref(), |out, key| key.as_key().put(out));
+                put_option(&mut out, *half, |out, half| match half {
+                    HalfSent::Whole { version, form, size, at } => {
+                        let (item, byte) = at.parts();
+                        out.extend_from_slice(&[0, form]);
+                        put_numbers(out, &[version, size, item, byte]);
+                    }
+                    HalfSent::Patch { base, version, at } => {
+                        out.push(1);
+                        put_numbers(out, &[base, version, at.base, at.item, at.byte]);
+                    }
+                });
+            }
+            Place::RoundDone => out.push(1),
+            Place::Answers(after) => {
+                out.push(2);
+                put_option(&mut out, *after, put_id);
+            }
+            Place::Sessions(after) => {
+                out.push(3);
+                put_option(&mut out, *after, |out, id| out.extend_from_slice(&id.0.to_le_bytes()));
+            }
+            Place::Waiters(after) => {
+                out.push(4);
+                put_option(&mut out, *after, put_id);
+            }
+            Place::Seals => out.push(5),
+        }
+        out
+    }
+
+    /// Sums the digests of the slots up; whether all are done.
+    fn read_seals(&mut self, frozen: &[(Slot, &SlotData)], seed: u64, pen: &mut Pen) -> bool {
+        while let Some((_, data)) = frozen.get(self.seals.len()) {
+            let (after, mut sum) = std::mem::take(&mut self.sum);
+            let mut last = None;
+            for (key, record) in records_after(data, after.as_ref().map(OwnedKey::as_key), seed) {
+                if pen.visits >= VISITS_MAX {
+                    let last = last.map(OwnedKey::from);
+                    self.sum = (last.or_else(|| after.clone()), sum);
+                    return false;
+                }
+                pen.visits += 1;
+                sum = record_digest(key.database, record).wrapping_add(sum);
+                last = Some(key);
+            }
+            let (version, last_removal_version) = (data.version(), data.last_removal_version());
+            self.seals.push(SlotSeal { version, last_removal_version, digest: sum });
+        }
+        true
+    }
+}
+
+fn put_option<T>(out: &mut Vec<u8>, option: Option<T>, put: impl FnOnce(&mut Vec<u8>, T)) {
+    out.push(u8::from(option.is_some()));
+    if let Some(value) = option {
+        put(out, value);
+    }
+}
+
+fn put_id(out: &mut Vec<u8>, id: WriteId) {
+    out.extend_from_slice(&id.session.0.to_le_bytes());
+    out.extend_from_slice(&id.sequence.to_le_bytes());
+}
+
+struct CursorBytes<'a>(&'a [u8]);
+
+impl CursorBytes<'_> {
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], BadCursor> {
+        let (head, rest) = self.0.split_first_chunk().ok_or(BadCursor)?;
+        self.0 = rest;
+        Ok(*head)
+    }
+
+    fn u64(&mut self) -> Result<u64, BadCursor> {
+        self.array().map(u64::from_le_bytes)
+    }
+
+    fn option<T>(&mut self, read: impl FnOnce(&mut Self) -> Result<T, BadCursor>) -> Result<Option<T>, BadCursor> {
+        match self.array()? {
+            [0] => Ok(None),
+            [1] => read(self).map(Some),
+            _ => Err(BadCursor),
+        }
+    }
+
+    fn key(&mut self) -> Result<OwnedKey, BadCursor> {
+        FullKey::take(&mut self.0).map(OwnedKey::from).map_err(|_| BadCursor)
+    }
+
+    fn id(&mut self) -> Result<WriteId, BadCursor> {
+        Ok(WriteId { session: SessionId(u128::from_le_bytes(self.array()?)), sequence: self.u64()? })
+    }
+
+    fn half(&mut self) -> Result<HalfSent, BadCursor> {
+        if self.array()? == [1] {
+            let (base, version) = (self.u64()?, self.u64()?);
+            let at = PatchPlace { base: self.u64()?, item: self.u64()?, byte: self.u64()? };
+            return Ok(HalfSent::Patch { base, version, at });
+        }
+        let ([form], version, size) = (self.array()?, self.u64()?, self.u64()?);
+        let (item, byte) = (self.u64()?, self.u64()?);
+        // What is past the end of a value cannot have been sent.
+        let at = StreamPlace::of_parts(item, byte).filter(|_| item <= size).ok_or(BadCursor)?;
+        Ok(HalfSent::Whole { version, form, size, at })
+    }
+}

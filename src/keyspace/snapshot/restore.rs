@@ -1,0 +1,111 @@
+//! What a restore does to states: it ends the locks of the old shards, and makes new shards of their slots (docs/internals/backup.md).
+//!
+//! A slot goes as the one handle that it is, so whatever a slot holds is restored without being named here. What a shard has beside its slots
+//! is left behind: blocked clients, remembered replies, moves and locks belong to connections and leaders that are gone.
+
+use std::sync::Arc;
+
+use crate::keyspace::store::Keyspace;
+use crate::keyspace::store::slot_data::SlotData;
+use crate::protocol::internal::txn::TxnStep;
+use crate::protocol::wire::Wire;
+use crate::topology::{Database, Epoch, Level, LogTime, ShardId, Slot};
+
+/// So much higher versions go on: none is given again that the old cluster gave after the moment that is restored.
+pub const VERSIONS_SKIPPED: u64 = 1 << 32;
+
+/// A slot of an old shard.
+#[derive(Clone, Debug)]
+pub struct RestoredSlot {
+    /// Which.
+    pub slot: Slot,
+    data: Arc<SlotData>,
+    /// How far the wall clock was ahead of its shard's log time.
+    distance_ms: i64,
+    /// What the wall clock showed then.
+    date_ms: u64,
+}
+
+impl RestoredSlot {
+    /// The epoch under which its shard had it.
+    pub fn epoch(&self) -> Epoch {
+        self.data.epoch
+    }
+
+    /// The databases that have keys in it.
+    pub fn databases(&self) -> impl Iterator<Item = Database> {
+        self.data.tables().map(|(database, _)| database)
+    }
+
+    /// Its keys.
+    pub fn keys(&self) -> u64 {
+        self.data.keys()
+    }
+
+    /// How far its time is ahead of the wall clock.
+    fn ahead_ms(&self) -> i64 {
+        self.data.shift_ms.saturating_sub(self.distance_ms)
+    }
+}
+
+impl Keyspace {
+    /// Whether it has given all away, and never takes anything again.
+    pub fn is_drained(&self) -> bool {
+        let is_idle = self.exports().next().is_none() && self.ledger.decisions().is_empty();
+        self.is_closing() && self.owned().is_empty() && is_idle
+    }
+
+    /// The highest id of a shard that slots went to, or are going to.
+    pub fn newest_target(&self) -> ShardId {
+        let gone = self.past().filter_map(|(_, past)| Some(past.gone?.0));
+        gone.chain(self.exports().map(|export| export.to)).max().unwrap_or_default()
+    }
+
+    /// Whether the export of this number has come as far as its freeze, or is over.
+    pub fn has_frozen(&self, number: u64) -> bool {
+        self.moves.last_number() >= number && self.export(number).is_none_or(|export| export.is_frozen())
+    }
+
+    /// Ends a lock, after this work.
+    pub fn end_lock(&mut self, lock: u64, work: &[u8]) {
+        let ended = self.apply_cross_shard(&TxnStep::Finish { lock, work }.encoded(), &mut Vec::new());
+        ended.expect("a step that was just encoded is understood");
+        self.selection = Default::default();
+    }
+
+    /// The slots that it owns or has frozen.
+    pub fn into_slots(self) -> Vec<RestoredSlot> {
+        let distance_ms = self.wall_distance_ms;
+        let date_ms = self.log_time.get().saturating_add_signed(distance_ms);
+        let owned = Slot::all().zip(self.slots()).filter_map(|(slot, data)| Some((slot, data.as_ref()?)));
+        let frozen = self.exports().flat_map(|export| self.moves.frozen(export)).map(|(slot, data)| {
+            let mut data = SlotData::clone(data);
+            data.resume_leases(self.log_time);
+            (slot, Arc::new(data))
+        });
+        let slots = owned.map(|(slot, data)| (slot, Arc::clone(data))).chain(frozen);
+        slots.map(|(slot, data)| RestoredSlot { slot, data, distance_ms, date_ms }).collect()
+    }
+
+    /// A new shard of these slots, under these epochs, when the wall clock shows `wall`. Expiries keep their dates, and leases are over. `seed` is that of the
+    /// old cluster: keys lie in the order of their hashes.
+    pub fn of_slots(seed: u64, slots: Vec<(RestoredSlot, Epoch)>, wall: LogTime) -> Self {
+        // The time of a slot never goes back, and is never ahead of log time.
+        let date_ms = slots.iter().map(|(slot, _)| slot.date_ms).fold(wall.get(), u64::max);
+        let ahead_ms = slots.iter().map(|(slot, _)| slot.ahead_ms()).fold(0, i64::max);
+        let mut keyspace = Self::new(seed);
+        keyspace.rise(Level::NEWEST);
+        (keyspace.log_time, keyspace.wall_distance_ms) = (LogTime(date_ms.saturating_add_signed(ahead_ms)), -ahead_ms);
+        for (restored, epoch) in slots {
+            let shift_ms = restored.ahead_ms() - ahead_ms;
+            let mut data = Arc::unwrap_or_clone(restored.data);
+            // An import that went on here would miss all that lies between the backup and its own checkpoint.
+            (data.epoch, data.shift_ms, data.holds) = (epoch, shift_ms, Default::default());
+            data.set_versions(data.version() + VERSIONS_SKIPPED, data.last_removal_version());
+            keyspace.install(restored.slot, data);
+            keyspace.moves.note_founded(restored.slot, epoch);
+        }
+        keyspace.end_leases();
+        keyspace
+    }
+}

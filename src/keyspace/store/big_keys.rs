@@ -1,0 +1,149 @@
+//! The biggest keys of a shard, found without a look at the others.
+//!
+//! Each table knows where its keys of 1 MiB or more are, and the totals know the biggest of each table. Both follow from the records, as
+//! sums do: they are in no snapshot and no digest. They go by grades of 16 KiB, so that most writes to a big key change neither.
+
+use std::cmp::{Ordering, Reverse};
+
+use super::Keyspace;
+use super::record::Record;
+use crate::protocol::reports::measures::{BIG_KEY_BYTES_MIN, BigKey, key_text};
+use crate::topology::{Database, ShardId};
+
+/// Keys that differ by less may have the same grade.
+const GRADE_BYTES: u64 = 16 * 1024;
+
+/// Roughly how big a big key is. The biggest come first in its order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Grade(std::num::NonZeroU32);
+
+impl Grade {
+    /// None: a key of this size is not big.
+    #[inline]
+    pub fn of(bytes: u64) -> Option<Self> {
+        let grade = u32::try_from(bytes / GRADE_BYTES).unwrap_or(u32::MAX);
+        std::num::NonZeroU32::new(grade).filter(|_| bytes >= BIG_KEY_BYTES_MIN).map(Self)
+    }
+}
+
+impl Ord for Grade {
+    fn cmp(&self, other: &Self) -> Ordering {
+        other.0.cmp(&self.0)
+    }
+}
+
+impl PartialOrd for Grade {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Keyspace {
+    /// The biggest of the big keys, so many at most, the biggest first.
+    pub fn big_keys(&self, shard: ShardId, most: usize) -> Vec<BigKey> {
+        let told = |(database, record): (Database, &Record)| BigKey {
+            key: key_text(record.key.as_bytes()),
+            database: database.number(),
+            shard,
+            kind: record.value.type_name().to_owned(),
+            bytes: record.bytes(),
+        };
+        self.big_records(most).into_iter().map(told).collect()
+    }
+
+    /// The bytes of the biggest key, to within a grade; 0 if none is big.
+    pub fn biggest_key_bytes(&self) -> u64 {
+        self.big_records(1).first().map_or(0, |(_, record)| record.bytes())
+    }
+
+    fn big_records(&self, most: usize) -> Vec<(Database, &Record)> {
+        let mut places = Vec::new();
+        for &(_, slot, database) in self.big_tables().filter(|(.., database)| *database != Database::HIDDEN).take(most)
+        {
+            let Some(table) = self.slot(slot).and_then(|data| data.table(database)) else { continue };
+            places.extend(table.big_places().take(most).map(|place| (place, database, table)));
+        }
+        places.sort_by_key(|((grade, _), ..)| *grade);
+        let mut records = Vec::new();
+        for (place, database, table) in places.into_iter().take(most) {
+            records.extend(table.big_records_at(place).map(|record| (database, record)));
+        }
+        records.sort_by_key(|(_, record)| Reverse(record.bytes()));
+        records.truncate(most);
+        records
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::keyspace::tests::{apply, tick, whole};
+    use crate::keyspace::value::{Text, Value};
+    use crate::keyspace::{Loader, Random};
+    use crate::topology::{Epoch, Level, Slot};
+
+    fn text(bytes: usize) -> Value {
+        Value::String(Text::raw(vec![0; bytes]))
+    }
+
+    /// What a look at all keys finds.
+    fn scanned(keyspace: &Keyspace) -> Vec<u64> {
+        let records = keyspace.occupied().iter().flat_map(|slot| keyspace.slot(slot).unwrap().records());
+        let mut all: Vec<u64> = records.map(|(_, it)| it.bytes()).filter(|it| *it >= BIG_KEY_BYTES_MIN).collect();
+        all.sort_by_key(|bytes| Reverse(*bytes));
+        all
+    }
+
+    #[test]
+    fn keys_of_all_types_are_known_in_a_loaded_state_and_go_when_they_expire() {
+        let (mut keyspace, big) = (whole(), "x".repeat(1 << 20));
+        keyspace.rise(Level(1));
+        for write in ["SET string", "RPUSH list", "SADD set", "HSET hash f", "ZADD zset 1", "XADD stream * f"] {
+            assert!(!apply(&mut keyspace, 1, &format!("{write} {big}")).starts_with('-'), "{write}");
+        }
+        apply(&mut keyspace, 1, "SET small 1");
+        apply(&mut keyspace, 1, "PEXPIRE list 5");
+        let told = keyspace.big_keys(ShardId(1), 64);
+        assert!(told.len() == 6 && told.iter().all(|it| it.key == it.kind), "{told:?}");
+        let mut loader = Loader::new();
+        keyspace.freeze().pieces(1 << 20).for_each(|piece| loader.push(&piece).unwrap());
+        let mut loaded = loader.finish().unwrap();
+        assert_eq!(loaded.big_keys(ShardId(1), 64), told);
+        tick(&mut loaded, 10);
+        loaded.sweep(Slot::of_key(b"list"), 1);
+        assert_eq!(loaded.big_keys(ShardId(1), 64).len(), 5);
+    }
+
+    #[test]
+    fn the_biggest_are_those_that_a_scan_finds_whatever_becomes_of_keys() {
+        let (mut keyspace, mut random) = (Keyspace::new(1), Random::new(5));
+        let keys: Vec<String> = (0..12).map(|number| format!("{{{}}}{number}", number % 3)).collect();
+        keys.iter().for_each(|key| keyspace.own(Slot::of_key(key.as_bytes()), Epoch(1)));
+        let mut most_seen = 0;
+        for _ in 0..400 {
+            let key = keys[random.below(keys.len())].as_bytes();
+            let database = Database::from_byte(random.below(2) as u8).unwrap();
+            let (slot, bytes) = (Slot::of_key(key), (1 << 20) - 100_000 + 20_000 * random.below(20));
+            keyspace.within(database, |keyspace| match random.below(20) {
+                0..10 => keyspace.put(key, text(bytes), None),
+                10..14 => drop(keyspace.edit_text(key, |old| *old = Text::raw(vec![0; bytes]))),
+                14..17 => drop(keyspace.remove(key)),
+                17 => keyspace.clear([slot], |it| it == database),
+                _ => {
+                    let data = keyspace.take_out(slot).unwrap();
+                    assert_eq!(keyspace.big_keys(ShardId(1), 64).len(), scanned(keyspace).len());
+                    keyspace.put_back(slot, data, Epoch(2));
+                }
+            });
+            keyspace.take_garbage();
+            let all = scanned(&keyspace);
+            for most in [1, 3, 64] {
+                let found: Vec<u64> = keyspace.big_keys(ShardId(1), most).iter().map(|key| key.bytes).collect();
+                assert_eq!(found, all[..most.min(all.len())]);
+            }
+            assert_eq!(keyspace.biggest_key_bytes(), all.first().copied().unwrap_or(0));
+            most_seen = most_seen.max(all.len());
+        }
+        assert!(most_seen > 6);
+    }
+}

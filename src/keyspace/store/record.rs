@@ -1,0 +1,207 @@
+//! One key of a slot with all that is known of it.
+//!
+//! Most memory of a node is in records, so they are packed: 16 bytes in the slot's order, and a body of 64 with keys of up to 22 bytes
+//! in place. Copies of a record share its body until one of them is changed. So writes beside a snapshot, which soon copy every chunk of
+//! records, copy 16 bytes of each key that they leave alone.
+
+use std::cmp::Ordering;
+use std::num::NonZeroU64;
+use std::ops::{Deref, DerefMut};
+
+use triomphe::Arc;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::keyspace::eviction::LastAccess;
+use crate::keyspace::value::{Collection, Hash, Value};
+
+/// The longest key kept in place.
+const INLINE_BYTES_MAX: usize = 22;
+/// What a record is counted for. Replicas compare their sums, so it is the same in all releases.
+const COUNTED_BYTES: usize = 72;
+
+/// A key's bytes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Key(Form);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Form {
+    Inline { len: u8, bytes: [u8; INLINE_BYTES_MAX] },
+    Boxed(Box<[u8]>),
+}
+
+impl Key {
+    /// A copy of `key`.
+    pub fn new(key: &[u8]) -> Self {
+        if key.len() > INLINE_BYTES_MAX {
+            return Self(Form::Boxed(key.into()));
+        }
+        let mut bytes = [0; INLINE_BYTES_MAX];
+        bytes[..key.len()].copy_from_slice(key);
+        Self(Form::Inline { len: key.len() as u8, bytes })
+    }
+
+    /// The bytes.
+    pub fn as_bytes(&self) -> &[u8] {
+        match &self.0 {
+            Form::Inline { len, bytes } => &bytes[..usize::from(*len)],
+            Form::Boxed(bytes) => bytes,
+        }
+    }
+
+    fn heap_bytes(&self) -> usize {
+        match &self.0 {
+            Form::Inline { .. } => 0,
+            Form::Boxed(bytes) => bytes.len() + 8,
+        }
+    }
+}
+
+/// Where a key stands in its slot's order; the low half of a SCAN cursor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct HashPosition(pub u32);
+
+impl HashPosition {
+    /// The position of `key` under the catalog's seed.
+    pub fn of_key(key: &[u8], seed: u64) -> Self {
+        Self((xxh3_64_with_seed(key, seed) >> 32) as u32)
+    }
+}
+
+/// When a key expires, in milliseconds of its slot's time.
+pub type ExpireAt = NonZeroU64;
+
+/// A key, its value and what is known of both.
+#[derive(Clone, Debug)]
+pub struct Record {
+    /// Its place in the slot's order, before the key itself.
+    pub position: HashPosition,
+    /// When it was last used; known to this node alone.
+    pub accessed: LastAccess,
+    body: Arc<RecordBody>,
+}
+
+/// What copies of a [`Record`] share.
+#[derive(Clone, Debug)]
+pub struct RecordBody {
+    /// The slot's version at the last write.
+    pub version: u64,
+    /// When it expires, if it does.
+    pub expire_at: Option<ExpireAt>,
+    /// The key.
+    pub key: Key,
+    /// What it holds.
+    pub value: Value,
+}
+
+impl Deref for Record {
+    type Target = RecordBody;
+
+    fn deref(&self) -> &RecordBody {
+        &self.body
+    }
+}
+
+impl DerefMut for Record {
+    /// A body that is shared is copied first.
+    #[inline]
+    fn deref_mut(&mut self) -> &mut RecordBody {
+        Arc::make_mut(&mut self.body)
+    }
+}
+
+impl Record {
+    /// Reads from each part that a write changes or frees, so that it is at hand.
+    pub fn fetch(&self) -> u64 {
+        let held = match &self.value {
+            Value::String(text) => text.fetch(),
+            _ => 0,
+        };
+        self.version ^ held
+    }
+
+    /// A new record.
+    pub fn new(position: HashPosition, key: &[u8], value: Value, expire_at: Option<ExpireAt>, version: u64) -> Self {
+        let body = Arc::new(RecordBody { version, expire_at, key: Key::new(key), value });
+        Self { position, accessed: LastAccess::default(), body }
+    }
+
+    /// What it holds.
+    pub fn into_value(self) -> Value {
+        Arc::unwrap_or_clone(self.body).value
+    }
+
+    /// How this record stands to a wanted one.
+    pub fn order(&self, position: HashPosition, key: &[u8]) -> Ordering {
+        self.position.cmp(&position).then_with(|| self.key.as_bytes().cmp(key))
+    }
+
+    /// Whether it is gone at `now_ms`: expired, or a hash whose fields all are.
+    pub fn is_expired(&self, now_ms: u64) -> bool {
+        self.expire_at.is_some_and(|at| at.get() <= now_ms) || self.value.is_gone(now_ms)
+    }
+
+    /// When something of it expires for the first time: the key itself, or a field.
+    pub fn due(&self) -> Option<ExpireAt> {
+        match (self.expire_at, self.value.next_field_expiry()) {
+            (Some(key), Some(field)) => Some(key.min(field)),
+            (key, field) => key.or(field),
+        }
+    }
+
+    /// What it takes to remove what of it is expired at `now_ms`: the key, or so many fields.
+    pub fn count_expired(&self, now_ms: u64) -> usize {
+        match Hash::of(&self.value) {
+            Some(hash) if !self.is_expired(now_ms) => hash.expired_len(now_ms),
+            _ => 1,
+        }
+    }
+
+    /// Whether something of it is expired at `now_ms`.
+    pub fn is_due(&self, now_ms: u64) -> bool {
+        self.due().is_some_and(|at| at.get() <= now_ms)
+    }
+
+    /// Whether it, or a field of it, expires after `after_ms` and at or before `until_ms`.
+    pub fn expires_between(&self, after_ms: u64, until_ms: u64) -> bool {
+        let key = self.expire_at.is_some_and(|at| at.get() > after_ms && at.get() <= until_ms);
+        key || self.value.field_expires_between(after_ms, until_ms)
+    }
+
+    /// Notes an access.
+    pub fn touch(&self, now_ms: u64) {
+        self.accessed.touch(now_ms);
+    }
+
+    /// What it costs in memory, roughly; the same on every replica.
+    pub fn bytes(&self) -> u64 {
+        (COUNTED_BYTES + self.key.heap_bytes() + self.value.heap_bytes()) as u64
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::keyspace::value::Text;
+
+    #[test]
+    fn a_record_takes_16_bytes_and_its_body_one_cache_line() {
+        assert_eq!((size_of::<Record>(), size_of::<usize>() + size_of::<RecordBody>()), (16, 64));
+    }
+
+    #[test]
+    fn copies_share_their_body_until_one_is_changed() {
+        let mut record = Record::new(HashPosition(1), b"k", Value::String(Text::plain(&[b'v'; 100])), None, 1);
+        let frozen = record.clone();
+        assert!(Arc::ptr_eq(&record.body, &frozen.body));
+        record.value = Value::String(Text::integer(1));
+        assert_eq!((frozen.bytes(), record.bytes()), (180, 72));
+    }
+
+    #[test]
+    fn keys_of_all_lengths_come_back() {
+        for length in [0, 1, 21, 22, 23, 24, 300] {
+            let bytes = vec![b'k'; length];
+            assert_eq!(Key::new(&bytes).as_bytes(), bytes);
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! When keys of a whole database were last removed: the versions of its absent keys.
+//!
+//! An absent key has the version of the last removal from its slot. In a whole database that would be the last removal of any key, and a
+//! transaction that watches an absent key would hardly ever succeed. So its keys fall into as many buckets as there are slots.
+//!
+//! Snapshots keep the buckets. A move and a flush forget them: all then have the slot's last removal, which is never too old.
+
+use super::record::HashPosition;
+use crate::keyspace::collections::chunk_map::ChunkMap;
+use crate::keyspace::snapshot::item_stream::Fields;
+use crate::topology::SLOT_COUNT;
+
+/// See the module.
+#[derive(Clone, Debug)]
+pub struct LastRemovals {
+    /// Of the buckets that are not listed.
+    floor: u64,
+    buckets: ChunkMap<(u16, u64)>,
+}
+
+impl LastRemovals {
+    /// No key was removed after this version.
+    pub fn new(floor: u64) -> Self {
+        Self { floor, buckets: ChunkMap::default() }
+    }
+
+    /// The version of an absent key.
+    pub fn version(&self, position: HashPosition) -> u64 {
+        let bucket = bucket_of(position);
+        self.buckets.find(|(other, _)| other.cmp(&bucket)).map_or(self.floor, |(_, version)| *version)
+    }
+
+    /// A key is removed.
+    pub fn note(&mut self, position: HashPosition, version: u64) {
+        self.set(bucket_of(position), version);
+    }
+
+    /// Appends `u64 floor`, then `u16 bucket | u64 version` for each.
+    pub fn put(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.floor.to_le_bytes());
+        for (bucket, version) in self.buckets.iter() {
+            out.extend_from_slice(&bucket.to_le_bytes());
+            out.extend_from_slice(&version.to_le_bytes());
+        }
+    }
+
+    /// Reads what [`put`](Self::put) wrote.
+    ///
+    /// # Errors
+    /// It is cut.
+    pub fn read(bytes: &[u8]) -> Result<Self, &'static str> {
+        let mut fields = Fields(bytes);
+        let mut removals = Self::new(fields.u64()?);
+        while !fields.0.is_empty() {
+            removals.set(u16::from_le_bytes(fields.array()?), fields.u64()?);
+        }
+        Ok(removals)
+    }
+
+    fn set(&mut self, bucket: u16, version: u64) {
+        self.buckets.insert((bucket, version), |(other, _)| other.cmp(&bucket));
+    }
+}
+
+const fn bucket_of(position: HashPosition) -> u16 {
+    (position.0 % SLOT_COUNT as u32) as u16
+}

@@ -1,0 +1,434 @@
+//! The data of one slot: a table for each database that has keys there, and its version counter.
+//!
+//! Everything that belongs to a slot is in here, so that a slot can be frozen, moved or dropped as one handle.
+//!
+//! Invariants: `version` is at least every record's version and `last_removal_version`; `others` is in the order of the databases. A table
+//! without records is as good as none.
+
+use super::full_key::FullKey;
+use super::record::{ExpireAt, HashPosition, Key, Record};
+use super::removals::LastRemovals;
+use super::slot_time::shifted;
+use super::table::{Sums, Table};
+use crate::keyspace::commands::keys::SlotHolds;
+use crate::keyspace::value::{Collection, Hash, Value};
+use crate::topology::{Database, Epoch, LogTime};
+
+/// One slot.
+#[derive(Clone, Debug, Default)]
+pub struct SlotData {
+    /// The ownership that the data is held under.
+    pub epoch: Epoch,
+    /// How far its time is ahead of log time.
+    pub shift_ms: i64,
+    /// How far the lease time of its queues is behind its time. While it is not served: its lease time itself, or zero without queues.
+    pub lease_lag_ms: i64,
+    /// The databases in which nothing expires.
+    pub holds: SlotHolds,
+    /// Of the whole database that lies here, from its first removal on.
+    pub removals: Option<Box<LastRemovals>>,
+    version: u64,
+    last_removal_version: u64,
+    tables: Tables,
+}
+
+/// The first database is in place: most slots have no other.
+#[derive(Clone, Debug, Default)]
+struct Tables {
+    first: Table,
+    others: Vec<(Database, Table)>,
+}
+
+/// Whether a command changed a value: only then does its version rise.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Changed {
+    /// It is another.
+    Yes,
+    /// It is as it was.
+    No,
+}
+
+/// What the removal of a key means to clients that watch an absent key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Removal {
+    /// The key was there until now.
+    Write,
+    /// The key was already absent to clients. Its removal is dated right after its last write.
+    Expiry,
+}
+
+impl Changed {
+    /// `Yes` if so.
+    pub const fn when(is_changed: bool) -> Self {
+        if is_changed { Self::Yes } else { Self::No }
+    }
+}
+
+/// What was removed because its time was over.
+#[derive(Debug)]
+pub enum Expired {
+    /// A key.
+    Key(Record),
+    /// So many fields of the hash of this key.
+    Fields(Key, usize),
+}
+
+impl SlotData {
+    /// An empty slot.
+    pub fn new(epoch: Epoch) -> Self {
+        Self { epoch, ..Self::default() }
+    }
+
+    /// An empty slot with the counters of one that is loaded.
+    pub fn with_versions(epoch: Epoch, version: u64, last_removal_version: u64) -> Self {
+        Self { epoch, version, last_removal_version, ..Self::default() }
+    }
+
+    /// Reads from each part that a write changes, so that it is at hand.
+    pub fn fetch(&self) -> u64 {
+        self.version ^ self.tables.first.fetch() ^ self.tables.others.len() as u64
+    }
+
+    /// The present here when log time is `clock`.
+    pub const fn now_ms(&self, clock: LogTime) -> u64 {
+        clock.get().saturating_add_signed(self.shift_ms)
+    }
+
+    /// What has expired in a database when log time is `clock`: all up to this time.
+    pub const fn expired_until_ms(&self, database: Database, clock: LogTime) -> u64 {
+        if self.holds.has(database) { 0 } else { self.now_ms(clock) }
+    }
+
+    /// The time by which leases end, when log time is `clock`.
+    pub const fn lease_time_ms(&self, clock: LogTime) -> u64 {
+        self.now_ms(clock).saturating_add_signed(self.lease_lag_ms.saturating_neg())
+    }
+
+    /// It is not served from now on, and no lease runs.
+    pub fn stop_leases(&mut self, clock: LogTime) {
+        self.lease_lag_ms = if self.has_queues() { self.lease_time_ms(clock).cast_signed() } else { 0 };
+    }
+
+    /// It is served again, here or elsewhere.
+    pub const fn resume_leases(&mut self, clock: LogTime) {
+        if self.lease_lag_ms != 0 {
+            self.lease_lag_ms = self.now_ms(clock).cast_signed().saturating_sub(self.lease_lag_ms);
+        }
+    }
+
+    /// Whether it has a queue.
+    pub fn has_queues(&self) -> bool {
+        self.tables().any(|(_, table)| table.has_queues())
+    }
+
+    /// The version counter.
+    pub const fn version(&self) -> u64 {
+        self.version
+    }
+
+    /// The version by which a key was last removed.
+    pub const fn last_removal_version(&self) -> u64 {
+        self.last_removal_version
+    }
+
+    /// The version of a key that is not there.
+    pub fn absent_version(&self, database: Database, position: HashPosition) -> u64 {
+        let removals = self.removals.as_ref().filter(|_| database.is_whole());
+        removals.map_or(self.last_removal_version, |removals| removals.version(position))
+    }
+
+    /// Sets the counters, which are those of the same slot elsewhere.
+    pub const fn set_versions(&mut self, version: u64, last_removal_version: u64) {
+        (self.version, self.last_removal_version) = (version, last_removal_version);
+    }
+
+    /// What it holds of a database.
+    #[inline]
+    pub fn table(&self, database: Database) -> Option<&Table> {
+        if database.is_first() {
+            return Some(&self.tables.first);
+        }
+        self.tables.others.iter().find(|(other, _)| *other == database).map(|(_, table)| table)
+    }
+
+    /// The same, for records that have their versions: those that are loaded, or come from the same slot elsewhere.
+    pub fn table_mut(&mut self, database: Database) -> &mut Table {
+        self.tables.of(database)
+    }
+
+    /// The tables that have records, in the order of their databases.
+    pub fn tables(&self) -> impl Iterator<Item = (Database, &Table)> {
+        let others = self.tables.others.iter().map(|(database, table)| (*database, table));
+        std::iter::once((Database::FIRST, &self.tables.first)).chain(others).filter(|(_, table)| table.sums().keys > 0)
+    }
+
+    /// All records: by database, then in hash order.
+    pub fn records(&self) -> impl Iterator<Item = (Database, &Record)> {
+        self.tables().flat_map(|(database, table)| table.records().iter().map(move |record| (database, record)))
+    }
+
+    /// How much it holds of a database.
+    #[inline]
+    pub fn sums(&self, database: Database) -> Sums {
+        self.table(database).map(Table::sums).unwrap_or_default()
+    }
+
+    /// The keys of all databases.
+    pub fn keys(&self) -> u64 {
+        self.tables().map(|(_, table)| table.sums().keys).sum()
+    }
+
+    /// The memory that they take, roughly.
+    pub fn bytes(&self) -> u64 {
+        self.tables().map(|(_, table)| table.sums().held.bytes()).sum()
+    }
+
+    /// The earliest expiry of a key or a field, by log time.
+    #[inline]
+    pub fn next_expiry(&self) -> Option<ExpireAt> {
+        let is_plain = self.tables.others.is_empty() && !self.holds.any();
+        let at = if is_plain { self.tables.first.next_expiry()? } else { self.earliest()?.0 };
+        Some(shifted(at, self.shift_ms.saturating_neg()))
+    }
+
+    /// The record of `key`, expired or not.
+    #[inline]
+    pub fn find(&self, position: HashPosition, key: FullKey<'_>) -> Option<&Record> {
+        self.table(key.database)?.find(position, key.bytes)
+    }
+
+    /// Sets a key, whatever it was before; gives back what it held.
+    pub fn put(
+        &mut self,
+        position: HashPosition,
+        key: FullKey<'_>,
+        value: Value,
+        expire_at: Option<ExpireAt>,
+        now_ms: u64,
+    ) -> Option<Value> {
+        self.version += 1;
+        let (table, version) = (self.tables.of(key.database), self.version);
+        let replaced = table.edit(position, key.bytes, value, |record, value| {
+            record.touch(now_ms);
+            let body = &mut **record;
+            (body.expire_at, body.version) = (expire_at, version);
+            std::mem::replace(&mut body.value, value)
+        });
+        let record = match replaced {
+            Ok(old) => return Some(old),
+            Err(value) => Record::new(position, key.bytes, value, expire_at, version),
+        };
+        record.touch(now_ms);
+        table.add(record);
+        None
+    }
+
+    /// All that is to be loaded or taken over has come.
+    pub fn fit(&mut self) {
+        self.tables.first.fit();
+        self.tables.others.iter_mut().for_each(|(_, table)| table.fit());
+    }
+
+    /// Changes a value in place, if `change` says that it did: what it says is handed on.
+    pub fn edit<R>(
+        &mut self,
+        position: HashPosition,
+        key: FullKey<'_>,
+        now_ms: u64,
+        change: impl FnOnce(&mut Value) -> (Changed, R),
+    ) -> Option<R> {
+        let edited = self.tables.of(key.database).edit(position, key.bytes, change, |record, change| {
+            record.touch(now_ms);
+            let (changed, result) = change(&mut record.value);
+            if changed == Changed::Yes {
+                self.version += 1;
+                record.version = self.version;
+            }
+            result
+        });
+        edited.ok()
+    }
+
+    /// Sets or takes away an expiry; false: no such key.
+    pub fn set_expiry(&mut self, position: HashPosition, key: FullKey<'_>, expire_at: Option<ExpireAt>) -> bool {
+        let edited = self.tables.of(key.database).edit(position, key.bytes, expire_at, |record, expire_at| {
+            self.version += 1;
+            (record.expire_at, record.version) = (expire_at, self.version);
+        });
+        edited.is_ok()
+    }
+
+    /// Gives a key a version that it has had.
+    pub fn restore_version(&mut self, position: HashPosition, key: FullKey<'_>, version: u64) {
+        _ = self.tables.of(key.database).edit(position, key.bytes, version, |record, version| record.version = version);
+    }
+
+    #[cfg(test)]
+    pub fn remove(&mut self, position: HashPosition, key: FullKey<'_>) -> Option<Record> {
+        self.remove_as(position, key, Removal::Write)
+    }
+
+    /// Removes a key that was deleted, or has expired.
+    pub fn remove_as(&mut self, position: HashPosition, key: FullKey<'_>, removal: Removal) -> Option<Record> {
+        let record = self.tables.of(key.database).remove(position, key.bytes)?;
+        self.version += 1;
+        let version = if removal == Removal::Expiry { record.version + 1 } else { self.version };
+        let before = self.last_removal_version;
+        self.last_removal_version = before.max(version);
+        if key.database.is_whole() {
+            let removals = self.removals.get_or_insert_with(|| Box::new(LastRemovals::new(before)));
+            removals.note(position, version.max(removals.version(position)));
+        }
+        Some(record)
+    }
+
+    /// The key of which something is removed next because it is expired at `log_time`.
+    pub fn first_due(&self, log_time: LogTime) -> Option<(Database, &Record)> {
+        let (_, database) = self.earliest()?;
+        Some((database, self.table(database)?.first_due(self.now_ms(log_time))?))
+    }
+
+    /// How many keys and fields are expired at `log_time`, as far as `most`.
+    pub fn count_expired(&self, log_time: LogTime, most: usize) -> usize {
+        let count =
+            |(database, table): (_, &Table)| table.count_expired(self.expired_until_ms(database, log_time), most);
+        self.tables().map(count).sum::<usize>().min(most)
+    }
+
+    /// Removes the key that is [due first](Self::first_due), or at most `fields_max` expired fields of it. None: nothing is due.
+    pub fn remove_one_expired(&mut self, log_time: LogTime, fields_max: usize, removal: Removal) -> Option<Expired> {
+        let ((database, record), now_ms) = (self.first_due(log_time)?, self.now_ms(log_time));
+        let (position, bytes) = (record.position, record.key.clone());
+        let key = FullKey::new(database, bytes.as_bytes());
+        if record.is_expired(now_ms) {
+            return self.remove_as(position, key, removal).map(Expired::Key);
+        }
+        let removed = self.edit(position, key, log_time.get(), |value| {
+            let count = Hash::of_mut(value).map_or(0, |hash| hash.remove_expired(now_ms, fields_max));
+            (Changed::Yes, count)
+        });
+        removed.map(|count| Expired::Fields(bytes, count))
+    }
+
+    /// What the slot is after all keys of some databases are gone at once.
+    pub fn without(&self, goes: impl Fn(Database) -> bool) -> Self {
+        let version = self.version + 1;
+        let mut rest = Self { holds: self.holds, ..Self::with_versions(self.epoch, version, version) };
+        for (database, table) in self.tables().filter(|(database, _)| !goes(*database)) {
+            *rest.tables.of(database) = table.clone();
+            (rest.shift_ms, rest.lease_lag_ms) = (self.shift_ms, self.lease_lag_ms);
+            if database.is_whole() {
+                rest.removals.clone_from(&self.removals);
+            }
+        }
+        rest
+    }
+
+    /// The earliest expiry by the slot's time, and in which database.
+    fn earliest(&self) -> Option<(ExpireAt, Database)> {
+        let expiring = self.tables().filter(|(database, _)| !self.holds.has(*database));
+        expiring.filter_map(|(database, table)| Some((table.next_expiry()?, database))).min()
+    }
+}
+
+impl Tables {
+    #[inline]
+    fn of(&mut self, database: Database) -> &mut Table {
+        if database.is_first() { &mut self.first } else { self.other(database) }
+    }
+
+    fn other(&mut self, database: Database) -> &mut Table {
+        let at = self.others.binary_search_by_key(&database, |(other, _)| *other).unwrap_or_else(|at| {
+            self.others.reserve_exact(1);
+            self.others.insert(at, (database, Table::default()));
+            at
+        });
+        &mut self.others[at].1
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::keyspace::value::Text;
+
+    fn text(bytes: &[u8]) -> Value {
+        Value::String(Text::encode(bytes))
+    }
+
+    fn at(ms: u64) -> Option<ExpireAt> {
+        ExpireAt::new(ms)
+    }
+
+    #[test]
+    fn keys_that_share_position_and_expiry_expire_one_by_one() {
+        let mut slot = SlotData::new(Epoch(1));
+        let same = HashPosition(7);
+        for key in [&b"a"[..], b"b", b"c"] {
+            slot.put(same, FullKey::first(key), text(b"1"), at(100), 0);
+        }
+        slot.set_expiry(same, FullKey::first(b"b"), at(200));
+        assert_eq!(slot.next_expiry(), at(100));
+        let mut removed = |now_ms| match slot.remove_one_expired(LogTime(now_ms), 1, Removal::Write)? {
+            Expired::Key(record) => Some(record.key.as_bytes().to_vec()),
+            Expired::Fields(..) => None,
+        };
+        assert_eq!(removed(99), None);
+        assert_eq!(removed(150), Some(b"a".to_vec()));
+        assert_eq!(removed(150), Some(b"c".to_vec()));
+        assert_eq!(removed(150), None);
+        assert_eq!(
+            (slot.next_expiry(), slot.sums(Database::FIRST).expiring, slot.sums(Database::FIRST).keys),
+            (at(200), 1, 1)
+        );
+    }
+
+    #[test]
+    fn absent_keys_have_the_version_of_the_last_removal() {
+        let mut slot = SlotData::new(Epoch(1));
+        slot.put(HashPosition(1), FullKey::first(b"a"), text(b"1"), None, 0);
+        slot.put(HashPosition(2), FullKey::first(b"b"), text(b"1"), None, 0);
+        assert_eq!((slot.version(), slot.last_removal_version()), (2, 0));
+        slot.remove(HashPosition(1), FullKey::first(b"a"));
+        assert_eq!((slot.version(), slot.last_removal_version()), (3, 3));
+        slot.edit(HashPosition(2), FullKey::first(b"b"), 0, |_| (Changed::Yes, ()));
+        assert_eq!((slot.version(), slot.last_removal_version()), (4, 3));
+        slot.edit(HashPosition(2), FullKey::first(b"b"), 0, |_| (Changed::No, ()));
+        assert_eq!(slot.version(), 4);
+        assert_eq!(slot.without(|_| true).last_removal_version(), 5);
+    }
+
+    #[test]
+    fn fields_expire_in_steps_and_take_the_key_with_them() {
+        let mut slot = SlotData::new(Epoch(1));
+        let mut hash = Hash::default();
+        for number in 0..10 {
+            hash.put(format!("f{number}").as_bytes(), b"v", at(100 + number));
+        }
+        slot.put(HashPosition(1), FullKey::first(b"h"), hash.into_value(), at(500), 0);
+        assert_eq!((slot.next_expiry(), slot.sums(Database::FIRST).expiring), (at(100), 1));
+        assert!(matches!(slot.remove_one_expired(LogTime(105), 4, Removal::Write), Some(Expired::Fields(_, 4))));
+        assert!(matches!(slot.remove_one_expired(LogTime(105), 4, Removal::Write), Some(Expired::Fields(_, 2))));
+        assert!(slot.remove_one_expired(LogTime(105), 4, Removal::Write).is_none());
+        assert_eq!(slot.next_expiry(), at(106));
+        assert!(
+            matches!(slot.remove_one_expired(LogTime(109), 1, Removal::Write), Some(Expired::Key(_))),
+            "all fields are expired"
+        );
+        assert_eq!(slot.sums(Database::FIRST), Sums::default());
+    }
+
+    #[test]
+    fn sums_return_to_zero() {
+        let mut slot = SlotData::new(Epoch(1));
+        slot.put(HashPosition(1), FullKey::first(b"a"), text(&[b'x'; 100]), at(5), 0);
+        slot.put(HashPosition(1), FullKey::first(b"a"), text(&[b'x'; 5000]), None, 0);
+        slot.edit(HashPosition(1), FullKey::first(b"a"), 0, |value| {
+            let Value::String(text) = value else { panic!("a string was put") };
+            (Changed::Yes, text.edit(|bytes| bytes.push(b'y')))
+        });
+        slot.set_expiry(HashPosition(1), FullKey::first(b"a"), at(9));
+        slot.remove(HashPosition(1), FullKey::first(b"a"));
+        assert_eq!(slot.sums(Database::FIRST), Sums::default());
+    }
+}

@@ -1,0 +1,203 @@
+//! The time that the keys of a slot live in.
+//!
+//! Log time counts elapsed time, and the log says how far the wall clock is ahead of it (`Entry::Clock`). Expiries are stored as times of
+//! their slot. When a command is applied, a duration is added to the present time of the slot, and a date is converted by that distance.
+//!
+//! The log times of two shards may differ. A slot that moves keeps its own time, which is the log time of its new shard plus a shift. So
+//! nothing in the slot has to change. Most slots have no shift.
+//!
+//! Invariant: no shift is positive, and the time of a slot never goes back.
+
+use super::Keyspace;
+use super::full_key::FullKey;
+use super::record::ExpireAt;
+use super::slot_data::SlotData;
+use crate::topology::{Database, LogTime};
+
+/// A log time that is less behind that of another shard is raised to it at the expense of the shard's own keys: clocks are not more exact.
+const RAISED_MS: u64 = 100;
+
+/// Log times that are less apart are taken to agree: what a shard says of its own comes late. Where it does not, a duration is off by that.
+pub(in crate::keyspace) const AGREEING_MS: u64 = 500;
+
+/// The present, as a slot has it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SlotTime {
+    /// Milliseconds, as expiries have them: all up to here has expired. Zero in a database whose expiry is held.
+    pub now_ms: u64,
+    /// How far the present is ahead of that: zero, unless expiry is held.
+    pub held_ms: u64,
+    /// How far the wall clock is ahead of the present.
+    pub distance_ms: i64,
+}
+
+impl SlotTime {
+    /// The present, also where expiry is held.
+    pub const fn present_ms(self) -> u64 {
+        self.now_ms + self.held_ms
+    }
+
+    /// How long it is until something expires.
+    pub const fn left_ms(self, at: ExpireAt) -> u64 {
+        at.get().saturating_sub(self.present_ms())
+    }
+
+    /// What a time that a client gives is added to: the present, or the beginning of 1970.
+    pub const fn origin_ms(self, is_date: bool) -> i64 {
+        if is_date { self.distance_ms.saturating_neg() } else { self.present_ms().cast_signed() }
+    }
+
+    /// What the wall clock shows now.
+    pub const fn date_ms(self) -> u64 {
+        self.present_ms().saturating_add_signed(self.distance_ms)
+    }
+
+    /// What the wall clock shows when something expires.
+    pub const fn date_of(self, at: ExpireAt) -> u64 {
+        at.get().saturating_add_signed(self.distance_ms)
+    }
+}
+
+/// An expiry by a clock that is so far ahead of its own.
+pub fn shifted(at: ExpireAt, by_ms: i64) -> ExpireAt {
+    ExpireAt::new(at.get().saturating_add_signed(by_ms)).unwrap_or(ExpireAt::MIN)
+}
+
+impl SlotData {
+    /// The present in one of its databases when log time is `clock`, and the wall clock so far ahead of that.
+    pub fn time(&self, database: Database, clock: LogTime, wall_distance_ms: i64) -> SlotTime {
+        let now_ms = self.expired_until_ms(database, clock);
+        SlotTime { now_ms, held_ms: self.now_ms(clock) - now_ms, distance_ms: wall_distance_ms - self.shift_ms }
+    }
+}
+
+impl Keyspace {
+    /// How far the wall clock is ahead of log time, as the log says.
+    pub const fn wall_distance_ms(&self) -> i64 {
+        self.wall_distance_ms
+    }
+
+    /// The present in the slot of a key when log time is `clock`. Without a key it is log time.
+    pub(in crate::keyspace) fn time_of(&self, key: Option<FullKey<'_>>, clock: LogTime) -> SlotTime {
+        let key = key.filter(|_| self.has_shifts() || self.has_holds());
+        let Some((database, data)) = key.and_then(|key| Some((key.database, self.slot(key.slot())?))) else {
+            return SlotTime { now_ms: clock.get(), held_ms: 0, distance_ms: self.wall_distance_ms };
+        };
+        data.time(database, clock, self.wall_distance_ms)
+    }
+
+    /// How far the time of slots that come when log time is `other` at their shard is to be set forward against log time here.
+    pub(in crate::keyspace) fn shift_from(&self, other: LogTime) -> i64 {
+        let ahead_ms = self.log_time.get().cast_signed() - other.get().cast_signed();
+        if ahead_ms.unsigned_abs() < AGREEING_MS { 0 } else { -ahead_ms }
+    }
+
+    /// Log time is at least that of a shard that slots come from, so that writes which follow their slots look no younger than they are
+    /// (docs/internals/consistency.md: named writes, R9). What expires here does not expire earlier for that.
+    pub(in crate::keyspace) fn catch_up_with(&mut self, other: LogTime) {
+        let by_ms = other.get().saturating_sub(self.log_time.get());
+        self.log_time = self.log_time.max(other);
+        self.wall_distance_ms = self.wall_distance_ms.saturating_sub_unsigned(by_ms);
+        if by_ms > RAISED_MS {
+            self.shift_all(0_i64.saturating_sub_unsigned(by_ms));
+            self.reply_cache.hear_all(self.log_time);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::keyspace::tests::{apply, read, whole};
+    use crate::keyspace::{Entry, Keyspace};
+    use crate::topology::{Level, Selection};
+
+    /// All slots, and a wall clock that was set back by five minutes.
+    fn set_back() -> Keyspace {
+        let mut keyspace = whole();
+        keyspace.rise(Level(1));
+        keyspace.apply(&Entry::Clock { time: LogTime(400_000), distance_ms: -300_000 }, &mut Vec::new()).unwrap();
+        keyspace
+    }
+
+    #[test]
+    fn dates_are_told_by_the_wall_clock_and_durations_count_elapsed_time() {
+        let mut keyspace = set_back();
+        for line in ["SET ex v PX 2000", "SET at v PXAT 150000", "SET old v PXAT 99999", "SET ancient v PXAT 1"] {
+            assert_eq!(apply(&mut keyspace, 400_000, line), "+OK\r\n");
+        }
+        apply(&mut keyspace, 400_000, "SET set v");
+        apply(&mut keyspace, 400_000, "PEXPIREAT set 101000");
+        apply(&mut keyspace, 400_000, "HSET h f v");
+        assert_eq!(apply(&mut keyspace, 400_000, "HPEXPIREAT h 150000 FIELDS 1 f"), "*1\r\n:1\r\n");
+        for (line, answer) in [
+            ("PTTL ex", ":2000\r\n"),
+            ("PEXPIRETIME ex", ":102000\r\n"),
+            ("PTTL at", ":50000\r\n"),
+            ("PEXPIRETIME at", ":150000\r\n"),
+            ("PTTL set", ":1000\r\n"),
+            ("HPTTL h FIELDS 1 f", "*1\r\n:50000\r\n"),
+            ("HPEXPIRETIME h FIELDS 1 f", "*1\r\n:150000\r\n"),
+            ("EXISTS old ancient", ":0\r\n"),
+        ] {
+            assert_eq!(read(&keyspace, 400_000, line), answer, "{line}");
+        }
+    }
+
+    #[test]
+    fn a_value_that_is_dumped_has_the_dates_of_its_fields() {
+        let mut keyspace = set_back();
+        apply(&mut keyspace, 400_000, "HSET h f v");
+        apply(&mut keyspace, 400_000, "HPEXPIREAT h 150000 FIELDS 1 f");
+        let time = keyspace.time_of(None, LogTime(400_000));
+        let dumped = crate::keyspace::rdb::dump(&keyspace.peek(b"h").unwrap().value, time);
+        assert!(dumped.windows(8).any(|bytes| bytes == 150_000_u64.to_le_bytes()));
+        let mut request = Vec::new();
+        crate::protocol::resp::request::write_array(
+            &mut request,
+            [&b"RESTORE"[..], b"copy", b"160000", &dumped, b"ABSTTL"].into_iter(),
+        );
+        let entry = Entry::Write {
+            seen: 0,
+            time: LogTime(400_000),
+            seed: 0,
+            selection: Selection::DEFAULT,
+            resp3: false,
+            identity: None,
+            request: &request,
+        };
+        keyspace.apply(&entry, &mut Vec::new()).unwrap();
+        assert_eq!(read(&keyspace, 400_000, "HPTTL copy FIELDS 1 f"), "*1\r\n:50000\r\n");
+        assert_eq!(read(&keyspace, 400_000, "PTTL copy"), ":60000\r\n");
+    }
+
+    #[test]
+    fn a_distance_that_was_told_before_log_time_was_raised_is_that_of_then() {
+        let mut keyspace = set_back();
+        keyspace.catch_up_with(LogTime(900_000));
+        keyspace.apply(&Entry::Clock { time: LogTime(400_500), distance_ms: -300_500 }, &mut Vec::new()).unwrap();
+        apply(&mut keyspace, 900_000, "SET k v PXAT 101000");
+        assert_eq!(read(&keyspace, 900_000, "PTTL k"), ":1000\r\n");
+    }
+
+    #[test]
+    fn a_shard_that_catches_up_with_another_lets_nothing_expire_earlier() {
+        let mut keyspace = set_back();
+        apply(&mut keyspace, 400_000, "SET k v PX 2000");
+        apply(&mut keyspace, 400_000, "HSET h f v");
+        apply(&mut keyspace, 400_000, "HPEXPIRE h 3000 FIELDS 1 f");
+        keyspace.catch_up_with(LogTime(900_000));
+        assert_eq!((keyspace.log_time(), keyspace.next_expiry()), (LogTime(900_000), Some(LogTime(902_000))));
+        assert_eq!(read(&keyspace, 900_500, "PTTL k"), ":1500\r\n");
+        assert_eq!(read(&keyspace, 900_000, "PEXPIRETIME k"), ":102000\r\n");
+        apply(&mut keyspace, 902_000, "SET other v PXAT 103000");
+        assert_eq!(read(&keyspace, 902_000, "MGET k other"), "*2\r\n$-1\r\n$1\r\nv\r\n");
+        assert_eq!(read(&keyspace, 902_000, "HPTTL h FIELDS 1 f"), "*1\r\n:1000\r\n");
+        assert_eq!(read(&keyspace, 902_000, "KEYS o*"), "*1\r\n$5\r\nother\r\n");
+        let mut loader = crate::keyspace::Loader::new();
+        keyspace.freeze().pieces(1000).for_each(|piece| loader.push(&piece).unwrap());
+        let loaded = loader.finish().unwrap();
+        assert_eq!(read(&loaded, 902_500, "PEXPIRETIME other"), ":103000\r\n");
+        assert_eq!(loaded.next_expiry(), keyspace.next_expiry());
+    }
+}

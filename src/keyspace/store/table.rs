@@ -1,0 +1,265 @@
+//! What one slot holds of one database: records in hash order, and the order in which they expire.
+//!
+//! Invariants: `expiries` has exactly the pairs (due, position) that some record has; `held` and `expiring` are sums over the records.
+//! Deliberately absent: the counter of versions and the time, which are the slot's.
+
+use super::big_keys::Grade;
+use super::holdings::Holdings;
+use super::record::{ExpireAt, HashPosition, Record};
+use crate::keyspace::collections::chunk_map::ChunkMap;
+use crate::keyspace::value::ValueType;
+use crate::protocol::reports::measures::BIG_KEY_BYTES_MIN;
+
+/// See the module.
+#[derive(Clone, Debug, Default)]
+pub struct Table {
+    held: Holdings,
+    expiring: u64,
+    records: ChunkMap<Record>,
+    expiries: ChunkMap<Expiry>,
+    /// Where queues are, so that leaders find them among many keys.
+    queues: Option<Box<ChunkMap<HashPosition>>>,
+    /// Where big keys are, the biggest first.
+    big: Option<Box<ChunkMap<BigPlace>>>,
+    /// The grade of the first of them.
+    biggest: Option<Grade>,
+}
+
+type Expiry = (ExpireAt, HashPosition);
+type BigPlace = (Grade, HashPosition);
+
+/// How much a table holds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Sums {
+    /// Keys, those expired and not yet removed included.
+    pub keys: u64,
+    /// Keys and memory by type.
+    pub held: Holdings,
+    /// Keys with an expiry of their own.
+    pub expiring: u64,
+    /// The grade of its biggest key, if that is big.
+    pub biggest: Option<Grade>,
+}
+
+impl Table {
+    /// Reads from each part that a write changes, so that it is at hand.
+    pub const fn fetch(&self) -> u64 {
+        self.expiring ^ self.records.len() as u64 ^ self.expiries.len() as u64
+    }
+
+    /// The records in hash order.
+    pub const fn records(&self) -> &ChunkMap<Record> {
+        &self.records
+    }
+
+    /// When something expires and at which position, the earliest first.
+    pub const fn expiries(&self) -> &ChunkMap<Expiry> {
+        &self.expiries
+    }
+
+    /// How much it holds.
+    #[inline]
+    pub const fn sums(&self) -> Sums {
+        Sums { keys: self.records.len() as u64, held: self.held, expiring: self.expiring, biggest: self.biggest }
+    }
+
+    /// The records that hold queues, and perhaps others at their positions.
+    pub fn records_at_queues(&self) -> impl Iterator<Item = &Record> {
+        self.queues.iter().flat_map(|queues| queues.iter()).flat_map(|position| self.records_at(*position))
+    }
+
+    /// Where big keys are, the biggest first.
+    pub fn big_places(&self) -> impl Iterator<Item = BigPlace> {
+        self.big.iter().flat_map(|big| big.iter().copied())
+    }
+
+    /// The records at one of those places: two keys may share it.
+    pub fn big_records_at(&self, (grade, position): BigPlace) -> impl Iterator<Item = &Record> {
+        self.records_at(position).filter(move |record| Grade::of(record.bytes()) == Some(grade))
+    }
+
+    /// Whether it has a queue.
+    pub const fn has_queues(&self) -> bool {
+        self.queues.is_some()
+    }
+
+    /// The earliest expiry of a key or a field, by the slot's time.
+    #[inline]
+    pub fn next_expiry(&self) -> Option<ExpireAt> {
+        self.expiries.first().map(|&(at, _)| at)
+    }
+
+    /// The record of `key`, expired or not.
+    pub fn find(&self, position: HashPosition, key: &[u8]) -> Option<&Record> {
+        self.records.find(|record| record.order(position, key))
+    }
+
+    /// Changes a record but for its key, with what is `given`. That comes back if there is no such record.
+    #[inline]
+    pub fn edit<G, R>(
+        &mut self,
+        position: HashPosition,
+        key: &[u8],
+        given: G,
+        change: impl FnOnce(&mut Record, G) -> R,
+    ) -> Result<R, G> {
+        let Some(record) = self.records.find_mut(|record| record.order(position, key)) else { return Err(given) };
+        let before = Standing::of(record);
+        let result = change(record, given);
+        let after = Standing::of(record);
+        self.account(position, Some(before), Some(after));
+        Ok(result)
+    }
+
+    /// Adds a record that is loaded and follows all others in order. Its version is at most the slot's.
+    pub fn load(&mut self, record: Record) {
+        self.account(record.position, None, Some(Standing::of(&record)));
+        self.records.push_last(record);
+    }
+
+    /// All that is to be loaded or taken over has come.
+    pub fn fit(&mut self) {
+        self.records.fit();
+    }
+
+    /// Takes over a record of the same slot elsewhere: versions stay as they are. Gives back the one that it replaces.
+    pub fn take_over(&mut self, record: Record) -> Option<Record> {
+        if self.records.last().is_none_or(|last| last.order(record.position, record.key.as_bytes()).is_lt()) {
+            self.load(record);
+            return None;
+        }
+        let (position, after) = (record.position, Standing::of(&record));
+        match self.records.find_mut(|other| other.order(position, record.key.as_bytes())) {
+            Some(old) => {
+                let old = std::mem::replace(old, record);
+                self.account(position, Some(Standing::of(&old)), Some(after));
+                Some(old)
+            }
+            None => {
+                self.add(record);
+                None
+            }
+        }
+    }
+
+    /// Takes a record out.
+    pub fn remove(&mut self, position: HashPosition, key: &[u8]) -> Option<Record> {
+        let record = self.records.remove(|record| record.order(position, key))?;
+        self.account(position, Some(Standing::of(&record)), None);
+        Some(record)
+    }
+
+    /// The record of which something is removed next because it is expired at `now_ms`.
+    pub fn first_due(&self, now_ms: u64) -> Option<&Record> {
+        let &(due, position) = self.expiries.first().filter(|(at, _)| at.get() <= now_ms)?;
+        let is_due = |record: &&Record| record.position == position && record.due() == Some(due);
+        self.records.range_from(at_or_after(position)).find(is_due)
+    }
+
+    /// How many keys and fields are expired at `now_ms`, as far as `most`. Of keys that share their place in the index one counts.
+    pub fn count_expired(&self, now_ms: u64, most: usize) -> usize {
+        let mut count = 0;
+        for &(due, position) in self.expiries.iter().take_while(|(at, _)| at.get() <= now_ms) {
+            let is_due = |record: &&Record| record.position == position && record.due() == Some(due);
+            let record = self.records.range_from(at_or_after(position)).find(is_due);
+            count += record.map_or(1, |record| record.count_expired(now_ms)).max(1);
+            if count >= most {
+                return most;
+            }
+        }
+        count
+    }
+
+    /// Adds a record whose key is not there.
+    pub fn add(&mut self, record: Record) {
+        self.account(record.position, None, Some(Standing::of(&record)));
+        let (position, key) = (record.position, record.key.clone());
+        self.records.insert(record, |other| other.order(position, key.as_bytes()));
+    }
+
+    /// Brings sums and index in line with a record that went from `before` to `after`. The record is as it is after.
+    fn account(&mut self, position: HashPosition, before: Option<Standing>, after: Option<Standing>) {
+        if let Some(standing) = before {
+            self.held.take(standing.value_type, standing.bytes);
+            self.expiring -= u64::from(standing.expires);
+        }
+        if let Some(standing) = after {
+            self.held.add(standing.value_type, standing.bytes);
+            self.expiring += u64::from(standing.expires);
+        }
+        let [was_queue, is_queue] = [before, after].map(|it| it.is_some_and(|it| it.value_type == ValueType::Queue));
+        if was_queue != is_queue {
+            self.index_queue(position, is_queue);
+        }
+        let [old, new] = [before, after].map(|it| it.map_or(0, |it| it.bytes));
+        if old.max(new) >= BIG_KEY_BYTES_MIN && Grade::of(old) != Grade::of(new) {
+            self.index_big(position, Grade::of(old), Grade::of(new));
+        }
+        let (old, new) = (before.and_then(|b| b.due), after.and_then(|a| a.due));
+        if old != new {
+            self.index_expiry(position, old, new);
+        }
+    }
+
+    #[cold]
+    fn index_queue(&mut self, position: HashPosition, has_come: bool) {
+        let is_there =
+            has_come || self.records_at(position).any(|record| record.value.value_type() == ValueType::Queue);
+        let queues = self.queues.get_or_insert_default();
+        if is_there {
+            queues.insert(position, |other| other.cmp(&position));
+        } else {
+            queues.remove(|other| other.cmp(&position));
+        }
+        self.queues.take_if(|queues| queues.len() == 0);
+    }
+
+    #[cold]
+    fn index_big(&mut self, position: HashPosition, old: Option<Grade>, new: Option<Grade>) {
+        let left = old.filter(|grade| self.big_records_at((*grade, position)).next().is_none());
+        let big = self.big.get_or_insert_default();
+        if let Some(grade) = left {
+            big.remove(|place| place.cmp(&(grade, position)));
+        }
+        if let Some(grade) = new {
+            big.insert((grade, position), |place| place.cmp(&(grade, position)));
+        }
+        self.biggest = big.first().map(|(grade, _)| *grade);
+        self.big.take_if(|big| big.len() == 0);
+    }
+
+    fn records_at(&self, position: HashPosition) -> impl Iterator<Item = &Record> {
+        self.records.range_from(at_or_after(position)).take_while(move |record| record.position == position)
+    }
+
+    /// Two keys may share both position and expiry, and then share their place in the index.
+    fn index_expiry(&mut self, position: HashPosition, old: Option<ExpireAt>, new: Option<ExpireAt>) {
+        if let Some(at) = old.filter(|at| !self.records_at(position).any(|record| record.due() == Some(*at))) {
+            self.expiries.remove(|item| item.cmp(&(at, position)));
+        }
+        if let Some(at) = new {
+            self.expiries.insert((at, position), |item| item.cmp(&(at, position)));
+        }
+    }
+}
+
+/// What a record adds to its table's sums and index.
+#[derive(Clone, Copy, Debug)]
+struct Standing {
+    value_type: ValueType,
+    bytes: u64,
+    expires: bool,
+    due: Option<ExpireAt>,
+}
+
+impl Standing {
+    fn of(record: &Record) -> Self {
+        let value_type = record.value.value_type();
+        Self { value_type, bytes: record.bytes(), expires: record.expire_at.is_some(), due: record.due() }
+    }
+}
+
+/// The order that finds the first record at or after `position`.
+pub fn at_or_after(position: HashPosition) -> impl Fn(&Record) -> std::cmp::Ordering {
+    move |record| record.position.cmp(&position).then(std::cmp::Ordering::Greater)
+}

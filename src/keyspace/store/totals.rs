@@ -1,0 +1,127 @@
+//! What is known of all slots of a shard together, without a look at any: how much they hold, which hold keys, when something expires.
+
+use std::collections::BTreeSet;
+
+use super::big_keys::Grade;
+use super::holdings::Holdings;
+use super::record::ExpireAt;
+use super::slot_data::SlotData;
+use super::slot_set::SlotSet;
+use super::table::Sums;
+use crate::protocol::reports::key_counts::KeyCounts;
+use crate::topology::{Database, LogTime, Slot};
+
+/// How much a keyspace holds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Usage {
+    /// Keys, those expired and not yet removed included.
+    pub keys: u64,
+    /// Memory of keys and values, roughly; the same on every replica.
+    pub bytes: u64,
+    /// Keys with an expiry.
+    pub expires: u64,
+    /// Keys and bytes by type.
+    pub by_type: Holdings,
+}
+
+/// See the module.
+#[derive(Debug)]
+pub struct Totals {
+    /// Of all databases.
+    pub usage: Usage,
+    /// The slots that there are.
+    pub owned: SlotSet,
+    /// The slots that hold keys.
+    pub occupied: SlotSet,
+    /// When something expires, by log time.
+    pub timers: BTreeSet<(ExpireAt, Slot)>,
+    /// The tables that have big keys, by the biggest of each.
+    pub big_tables: BTreeSet<(Grade, Slot, Database)>,
+    /// Whether a slot may have a time that is not log time.
+    pub has_shifts: bool,
+    /// The slots in which expiry is held for some database.
+    pub held_slots: u32,
+    /// The keys of each database but the first, which has the rest.
+    others: [KeyCounts; Database::COUNT],
+}
+
+impl Default for Totals {
+    fn default() -> Self {
+        let others = [KeyCounts::default(); Database::COUNT];
+        Self {
+            usage: Usage::default(),
+            owned: SlotSet::default(),
+            occupied: SlotSet::default(),
+            timers: BTreeSet::new(),
+            big_tables: BTreeSet::new(),
+            has_shifts: false,
+            held_slots: 0,
+            others,
+        }
+    }
+}
+
+impl Totals {
+    /// The keys of a database.
+    pub fn keys_of(&self, database: Database) -> KeyCounts {
+        if !database.is_first() {
+            return self.others[usize::from(database.byte())];
+        }
+        let others: KeyCounts = self.others.into_iter().sum();
+        KeyCounts { all: self.usage.keys - others.all, expiring: self.usage.expires - others.expiring }
+    }
+
+    /// Whether something is expired when log time is `clock`.
+    #[inline]
+    pub fn is_due(&self, clock: LogTime) -> bool {
+        self.timers.first().is_some_and(|(at, _)| at.get() <= clock.get())
+    }
+
+    /// What a slot holds of a database has changed.
+    #[inline]
+    pub fn exchange(&mut self, slot: Slot, database: Database, before: &Sums, after: &Sums) {
+        self.usage.keys = self.usage.keys - before.keys + after.keys;
+        self.usage.by_type.exchange(&before.held, &after.held);
+        self.usage.bytes = self.usage.by_type.bytes();
+        self.usage.expires = self.usage.expires - before.expiring + after.expiring;
+        if !database.is_first() {
+            let counts = &mut self.others[usize::from(database.byte())];
+            counts.all = counts.all - before.keys + after.keys;
+            counts.expiring = counts.expiring - before.expiring + after.expiring;
+        }
+        if before.biggest != after.biggest {
+            self.regrade(slot, database, before.biggest, after.biggest);
+        }
+    }
+
+    #[cold]
+    fn regrade(&mut self, slot: Slot, database: Database, before: Option<Grade>, after: Option<Grade>) {
+        before.map(|grade| self.big_tables.remove(&(grade, slot, database)));
+        after.map(|grade| self.big_tables.insert((grade, slot, database)));
+    }
+
+    /// The next expiry of a slot may have changed.
+    #[inline]
+    pub fn set_timer(&mut self, slot: Slot, before: Option<ExpireAt>, after: Option<ExpireAt>) {
+        if before != after {
+            before.map(|at| self.timers.remove(&(at, slot)));
+            after.map(|at| self.timers.insert((at, slot)));
+        }
+    }
+
+    /// A slot comes.
+    pub fn add(&mut self, slot: Slot, data: &SlotData) {
+        data.tables().for_each(|(database, table)| self.exchange(slot, database, &Sums::default(), &table.sums()));
+        self.occupied.set(slot, data.keys() > 0);
+        self.held_slots += u32::from(data.holds.any());
+        self.set_timer(slot, None, data.next_expiry());
+    }
+
+    /// A slot goes.
+    pub fn take(&mut self, slot: Slot, data: &SlotData) {
+        data.tables().for_each(|(database, table)| self.exchange(slot, database, &table.sums(), &Sums::default()));
+        self.occupied.set(slot, false);
+        self.held_slots -= u32::from(data.holds.any());
+        self.set_timer(slot, data.next_expiry(), None);
+    }
+}

@@ -1,0 +1,281 @@
+//! One command of a transaction as operations on the parts of its keys.
+//!
+//! | keys in | what travels |
+//! | --- | --- |
+//! | one part | the command, and its reply |
+//! | several, and it goes key by key (`DEL`, `MSET`, `BLPOP`, `XREAD`) | the same for each key |
+//! | several, and it moves an element (`LMOVE`, `SMOVE`) | the element |
+//! | several, all others | the values to the part that has the largest, and from there the values that changed |
+
+use std::collections::BTreeMap;
+
+use super::parts::{Asked, Halt, Parts, Purpose};
+use crate::protocol::command::{CommandId, CommandSpec, Merge, Route};
+use crate::protocol::errors;
+use crate::protocol::internal::txn::{
+    Operation, OperationAnswer, TRAVEL_BYTES_MAX, Taking, for_one_key, is_nothing, taking,
+};
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::reply_scan::{bulk, integer, is_error, is_null};
+use crate::protocol::resp::request::{Args, request_of};
+use crate::protocol::wire::Wire;
+use crate::topology::{Database, Selection, ShardId, Slot};
+
+/// A value up to this length is lent before it is known where the command is carried out.
+const SHORT_BYTES_MAX: u32 = 16 << 10;
+/// How an array or a map of one begins, in bytes.
+const HEAD_OF_ONE: usize = 4;
+
+/// The reply to a command, of which answers may be on their way.
+#[derive(Debug)]
+pub(super) enum PendingReply {
+    Ready(Vec<u8>),
+    Of(Asked),
+    Merged(Merge, Vec<Asked>),
+    /// Of the streams that had something, in RESP3 or not.
+    Streams(bool, Vec<Asked>),
+}
+
+impl PendingReply {
+    /// Appends it.
+    pub fn write(&self, parts: &Parts, out: &mut Vec<u8>) -> Result<(), Halt> {
+        let each = match self {
+            Self::Ready(reply) => vec![&reply[..]],
+            Self::Of(asked) => vec![parts.reply(*asked)?],
+            Self::Merged(_, each) | Self::Streams(_, each) => {
+                each.iter().map(|asked| parts.reply(*asked)).collect::<Result<_, _>>()?
+            }
+        };
+        let mut writer = ReplyWriter::new(out, false);
+        let found =
+            each.iter().filter(|reply| !is_null(reply)).map(|reply| reply.get(HEAD_OF_ONE..).unwrap_or_default());
+        match (self, each.iter().find(|reply| is_error(reply))) {
+            (_, Some(error)) => writer.raw(error),
+            (Self::Merged(Merge::Sum, _), _) => writer.integer(each.iter().filter_map(|reply| integer(reply)).sum()),
+            (Self::Merged(Merge::Interleave, _) | Self::Streams(..), _) if found.clone().next().is_some() => {
+                if matches!(self, Self::Streams(true, _)) {
+                    writer.set_resp3(true);
+                    writer.map(found.clone().count());
+                } else {
+                    writer.array(found.clone().count());
+                }
+                found.for_each(|element| writer.raw(element));
+            }
+            _ => writer.raw(each[0]),
+        }
+        Ok(())
+    }
+}
+
+/// A command that is being carried out.
+pub(super) struct TxnCall<'a> {
+    pub parts: &'a mut Parts,
+    pub spec: &'static CommandSpec,
+    pub args: Args<'a>,
+    pub selection: Selection,
+    pub resp3: bool,
+}
+
+impl TxnCall<'_> {
+    /// Asks what it needs. After [`Halt::Waits`] it is to be called again when answers have come.
+    pub fn carry_out(&mut self, owner: &dyn Fn(Slot) -> ShardId) -> Result<PendingReply, Halt> {
+        let (spec, args) = (self.spec, self.args);
+        // Else one key of it would be written and another not.
+        let most = self.parts.key_bytes_max;
+        if spec.is_write() && spec.key_positions(args).any(|at| args.get(at).len() > most) {
+            let mut reply = Vec::new();
+            ReplyWriter::new(&mut reply, false).error(&errors::too_large("the key", most));
+            return Ok(PendingReply::Ready(reply));
+        }
+        self.parts.rewind();
+        self.parts.cover(spec.slots(args, self.selection), owner);
+        let mut of_keys = spec.slots(args, self.selection).map(|slot| self.parts.of(slot));
+        let first = of_keys.next().unwrap_or(0);
+        let is_of_one = of_keys.all(|part| part == first);
+        let by_key = spec.key_positions(args).map(|at| Some((at, for_one_key(spec, args, at)?)));
+        let by_key: Option<Vec<_>> = taking(spec).filter(|_| !is_of_one).and_then(|_| by_key.collect());
+        let reply = match (spec.route, taking(spec), by_key) {
+            _ if spec.publishes() => self.publish()?,
+            _ if is_of_one => PendingReply::Of(self.command(first, self.purpose(), args.bytes())?),
+            (Route::Split(merge), ..) => self.split(merge)?,
+            (_, Some(Taking::Moving), _) => self.move_element()?,
+            (_, Some(Taking::First), Some(requests)) => self.take_from_first(&requests)?,
+            (_, Some(Taking::Streams), Some(requests)) => self.read_streams(&requests)?,
+            _ if spec.name == "smove" => self.move_member()?,
+            _ => self.host()?,
+        };
+        self.parts.advance();
+        Ok(reply)
+    }
+
+    fn purpose(&self) -> Purpose {
+        // The table does not say which requests to the registry write.
+        if self.spec.is_write() || self.spec.route == Route::Script { Purpose::Both } else { Purpose::Answer }
+    }
+
+    /// The part of the key at a position.
+    fn part_at(&self, position: usize) -> usize {
+        self.parts.of(self.selection.database.slot(self.args.get(position)))
+    }
+
+    fn command(&mut self, part: usize, purpose: Purpose, request: &[u8]) -> Result<Asked, Halt> {
+        let (selection, resp3, seed) = (self.selection, self.resp3, self.parts.seed());
+        self.parts.ask(part, purpose, Operation::Command { selection, resp3, seed, request })
+    }
+
+    fn probe(&mut self, part: usize, request: &[u8]) -> Result<Asked, Halt> {
+        self.parts.ask(
+            part,
+            Purpose::Answer,
+            Operation::Probe { selection: self.selection, resp3: self.resp3, request },
+        )
+    }
+
+    /// A command for the key at a position, with more words behind it.
+    fn of_key(&mut self, purpose: Purpose, name: &str, position: usize, more: &[&[u8]]) -> Result<Asked, Halt> {
+        let words = [&[name.as_bytes(), self.args.get(position)], more].concat();
+        self.command(self.part_at(position), purpose, &request_of(&words))
+    }
+
+    /// What the command says if its first key is its second too: all but whether the true second is of the right type.
+    fn probe_first_key(&mut self) -> Result<Asked, Halt> {
+        let mut words: Vec<&[u8]> = self.args.from(0).collect();
+        words[2] = words[1];
+        self.probe(self.part_at(1), &request_of(&words))
+    }
+
+    /// Of a script, which is told that nobody listens. The first part is the coordinator's own.
+    fn publish(&mut self) -> Result<PendingReply, Halt> {
+        let (is_sharded, channel, body) = (self.spec.id == CommandId::SPublish, self.args.get(1), self.args.get(2));
+        self.parts.ask(0, Purpose::Work, Operation::Publish { is_sharded, channel, body })?;
+        Ok(PendingReply::Ready(b":0\r\n".into()))
+    }
+
+    fn split(&mut self, merge: Merge) -> Result<PendingReply, Halt> {
+        let (spec, args) = (self.spec, self.args);
+        let each = spec.key_positions(args).map(|at| {
+            let values: Vec<&[u8]> = args.from(at + 1).take(spec.key_step() - 1).collect();
+            self.of_key(self.purpose(), spec.name, at, &values)
+        });
+        Ok(PendingReply::Merged(merge, each.collect::<Result<_, _>>()?))
+    }
+
+    fn take_from_first(&mut self, requests: &[(usize, Vec<u8>)]) -> Result<PendingReply, Halt> {
+        let probes = self.probe_each(requests)?;
+        for ((position, request), probe) in requests.iter().zip(&probes) {
+            if !is_nothing(self.parts.reply(*probe)?) {
+                self.command(self.part_at(*position), Purpose::Work, request)?;
+                return Ok(PendingReply::Of(*probe));
+            }
+        }
+        Ok(PendingReply::Of(probes[0]))
+    }
+
+    /// A group that is missing at one stream leaves all of them as they are.
+    fn read_streams(&mut self, requests: &[(usize, Vec<u8>)]) -> Result<PendingReply, Halt> {
+        let probes = self.probe_each(requests)?;
+        if !self.spec.is_write() {
+            return Ok(PendingReply::Streams(self.resp3, probes));
+        }
+        for probe in probes {
+            if is_error(self.parts.reply(probe)?) {
+                return Ok(PendingReply::Of(probe));
+            }
+        }
+        let each =
+            requests.iter().map(|(position, request)| self.command(self.part_at(*position), Purpose::Both, request));
+        let each = each.collect::<Result<_, _>>()?;
+        Ok(PendingReply::Streams(self.resp3, each))
+    }
+
+    fn probe_each(&mut self, requests: &[(usize, Vec<u8>)]) -> Result<Vec<Asked>, Halt> {
+        requests.iter().map(|(position, request)| self.probe(self.part_at(*position), request)).collect()
+    }
+
+    fn move_element(&mut self) -> Result<PendingReply, Halt> {
+        let (source, target) = (self.probe_first_key()?, self.of_key(Purpose::Answer, "LLEN", 2, &[])?);
+        let Some(element) = bulk(self.parts.reply(source)?).map(<[u8]>::to_vec) else {
+            return Ok(PendingReply::Of(source));
+        };
+        if is_error(self.parts.reply(target)?) {
+            return Ok(PendingReply::Of(target));
+        }
+        let names_ends = self.spec.name.ends_with("lmove");
+        let pop = if names_ends && self.args.is(3, "left") { "LPOP" } else { "RPOP" };
+        let push = if names_ends && self.args.is(4, "right") { "RPUSH" } else { "LPUSH" };
+        self.of_key(Purpose::Work, pop, 1, &[])?;
+        self.of_key(Purpose::Work, push, 2, &[&element])?;
+        Ok(PendingReply::Of(source))
+    }
+
+    fn move_member(&mut self) -> Result<PendingReply, Halt> {
+        let (source, target) = (self.probe_first_key()?, self.of_key(Purpose::Answer, "SCARD", 2, &[])?);
+        let members = self.of_key(Purpose::Answer, "SCARD", 1, &[])?;
+        if integer(self.parts.reply(members)?).is_some_and(|count| count > 0) && is_error(self.parts.reply(target)?) {
+            return Ok(PendingReply::Of(target));
+        }
+        if integer(self.parts.reply(source)?) == Some(1) {
+            let member = [self.args.get(3)];
+            self.of_key(Purpose::Work, "SREM", 1, &member)?;
+            self.of_key(Purpose::Work, "SADD", 2, &member)?;
+        }
+        Ok(PendingReply::Of(source))
+    }
+
+    fn host(&mut self) -> Result<PendingReply, Halt> {
+        let mut keys: BTreeMap<(Database, &[u8]), bool> = BTreeMap::new();
+        for (database, key, is_read) in self.spec.full_keys(self.args, self.selection) {
+            *keys.entry((database, key)).or_default() |= is_read;
+        }
+        let mut loans = Vec::new();
+        for ((database, key), is_read) in keys {
+            loans.push((database, key, self.borrow(database, key, if is_read { SHORT_BYTES_MAX } else { 0 })?));
+        }
+        let host = self.choose_host(&loans)?;
+        loans.retain(|(database, key, _)| self.parts.of(database.slot(key)) != host);
+        for (database, key, loan) in &mut loans {
+            if let OperationAnswer::TooLong { .. } = self.parts.answer(*loan)? {
+                *loan = self.borrow(*database, key, TRAVEL_BYTES_MAX as u32)?;
+            }
+        }
+        let mut guests = Vec::new();
+        for (database, key, loan) in loans {
+            match self.parts.answer(loan)? {
+                OperationAnswer::Lent { value } => Operation::Put { database, key, value }.put(&mut guests),
+                OperationAnswer::TooLong { bytes } => return Err(Halt::TooLong(bytes)),
+                _ => {}
+            }
+        }
+        let (selection, resp3, seed, request) = (self.selection, self.resp3, self.parts.seed(), self.args.bytes());
+        let hosted = Operation::Host { selection, resp3, seed, request, guests: &guests };
+        let hosted = self.parts.ask(host, Purpose::Answer, hosted)?;
+        let (reply, changes) = match self.parts.answer(hosted)? {
+            OperationAnswer::Hosted { reply, changes } => (reply.to_vec(), changes.to_vec()),
+            OperationAnswer::TooLong { bytes } => return Err(Halt::TooLong(bytes)),
+            _ => return Err(Halt::Waits),
+        };
+        for change in Operation::all_in(&changes) {
+            if let Some((database, key)) = change.key() {
+                self.parts.ask(self.parts.of(database.slot(key)), Purpose::Work, change)?;
+            }
+        }
+        Ok(PendingReply::Ready(reply))
+    }
+
+    fn borrow(&mut self, database: Database, key: &[u8], bytes_max: u32) -> Result<Asked, Halt> {
+        self.parts.ask(self.parts.of(database.slot(key)), Purpose::Answer, Operation::Lend { database, key, bytes_max })
+    }
+
+    /// The part with the most bytes that are not lent yet. The patterns of `SORT` name keys in the slot of its first.
+    fn choose_host(&self, loans: &[(Database, &[u8], Asked)]) -> Result<usize, Halt> {
+        let mut unlent: BTreeMap<usize, u64> = BTreeMap::new();
+        for (database, key, loan) in loans {
+            if let OperationAnswer::TooLong { bytes } = self.parts.answer(*loan)? {
+                *unlent.entry(self.parts.of(database.slot(key))).or_default() += bytes;
+            }
+        }
+        let largest = unlent.into_iter().max_by_key(|(_, bytes)| *bytes).filter(|_| self.spec.name != "sort");
+        let first = || self.spec.slots(self.args, self.selection).next().map_or(0, |slot| self.parts.of(slot));
+        Ok(largest.map_or_else(first, |(part, _)| part))
+    }
+}

@@ -1,0 +1,76 @@
+//! A value on its way from one slot to another: a head, then its [stream](super::super::value).
+//!
+//! The two slots have times of their own. Expiries keep their dates where the wall clocks of both agree, and else their durations.
+
+use super::super::store::Keyspace;
+use super::super::value::{StreamPlace, Text, Value, ValueBuilder};
+use crate::keyspace::commands::tasks::SlotClocks;
+use crate::keyspace::store::full_key::FullKey;
+use crate::keyspace::store::record::{ExpireAt, Record};
+use crate::keyspace::store::slot_time::{AGREEING_MS, shifted};
+use crate::planted::{self, Bug};
+use crate::protocol::wire::{Wire, wire_struct};
+
+wire_struct! {
+    /// What comes before the stream.
+    pub struct LentHead {
+        /// The present in the slot that it comes from.
+        pub clocks: SlotClocks,
+        /// How far the wall clock was ahead of its time.
+        pub distance_ms: i64,
+        /// When it expires there; zero: never.
+        pub expire_at: u64,
+        /// The form of the stream.
+        pub form: u8,
+        /// Its size.
+        pub size: u64,
+    }
+}
+
+impl Keyspace {
+    /// A copy of what a key holds. With no room at all, an empty string stands for it.
+    ///
+    /// # Errors
+    /// It is longer; about how long.
+    pub(super) fn lend(&self, key: FullKey<'_>, record: &Record, bytes_max: usize) -> Result<Vec<u8>, u64> {
+        let any = Value::String(Text::plain(b""));
+        let value = if bytes_max == 0 { &any } else { &record.value };
+        let time = self.time_of(Some(key), self.log_time);
+        let (form, size) = (value.stream_form(), value.stream_size());
+        let expire_at = record.expire_at.map_or(0, ExpireAt::get);
+        let mut lent = LentHead {
+            clocks: self.slot_clocks(key, self.log_time),
+            distance_ms: time.distance_ms,
+            expire_at,
+            form,
+            size,
+        }
+        .encoded();
+        match value.write_stream(StreamPlace::default(), bytes_max, &mut lent) {
+            Some(_) => Err(value.heap_bytes().max(bytes_max + 1) as u64),
+            None => Ok(lent),
+        }
+    }
+
+    /// Sets a key of the selected database to such a copy.
+    pub(super) fn put_lent(&mut self, key: &[u8], mut lent: &[u8]) {
+        let Some(head) = LentHead::take(&mut lent) else { return };
+        let built = ValueBuilder::new(head.form, head.size).and_then(|mut builder| {
+            builder.push(lent)?;
+            builder.finish()
+        });
+        let Ok(mut value) = built else { return };
+        let here = self.time_of(Some(self.selected(key)), self.log_time);
+        let by_duration_ms = here.present_ms().cast_signed().saturating_sub(head.clocks.elapsed_ms.cast_signed());
+        let by_date_ms = head.distance_ms.saturating_sub(here.distance_ms);
+        let by_ms = if by_date_ms.abs_diff(by_duration_ms) < AGREEING_MS { by_date_ms } else { by_duration_ms };
+        if by_ms != 0 {
+            value.shift_expiries(by_ms);
+        }
+        // What was alive there is alive here, or `RENAME` would not find a key that `GET` shows.
+        let soonest = ExpireAt::new(here.now_ms + 1).filter(|_| !planted::is(Bug::LentKeyExpires));
+        let expire_at = ExpireAt::new(head.expire_at).and_then(|at| Some(shifted(at, by_ms)).max(soonest));
+        self.remove_if_expired(key);
+        self.put_moved(self.selected(key), value, head.clocks, |keyspace, value| keyspace.put(key, value, expire_at));
+    }
+}

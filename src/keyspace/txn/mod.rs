@@ -1,0 +1,243 @@
+//! Transactions over several shards, as replicated state: locks at participants, decisions at coordinators
+//! (docs/internals/transactions.md).
+//!
+//! A locked slot is closed: nobody reads, writes, sweeps, evicts or freezes it, and its time stands still. So the work that a lock ends with
+//! does exactly what it did to a copy of the slot (`trial`), and nothing ever has to be taken back.
+//!
+//! What a leader does with that is beside it, and is no state: `execution` carries a request out by [operations](Operation) on `parts`;
+//! `commands` says by which; `lent` is a value on its way.
+//!
+//! Invariants: `closed` has exactly the slots of the locks; these are owned; a lock's number is higher than that of every lock before it.
+
+mod codec;
+mod commands;
+mod execution;
+mod lent;
+mod parts;
+mod prepare;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+pub use codec::{LedgerItems, LedgerLoader};
+pub use execution::{Execution, ExecutionStart};
+pub use parts::AttemptPart;
+pub use prepare::{Prepared, ScratchKeyspace};
+
+use super::apply::Applied;
+use super::error::EntryError;
+use super::store::Keyspace;
+use super::store::slot_set::SlotSet;
+use crate::planted::{self, Bug};
+use crate::protocol::internal::control::LockReport;
+use crate::protocol::internal::identity::Identity;
+use crate::protocol::internal::pubsub::Notice;
+use crate::protocol::internal::txn::{LockDecision, LockName, Operation, TxnStep};
+use crate::protocol::resp::request::{Args, parse_array};
+use crate::protocol::wire::Wire;
+use crate::topology::{LogTime, ShardId, Slot};
+
+/// Slots that belong to one attempt.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SlotLock {
+    /// Whose they are.
+    pub name: LockName,
+    /// Which.
+    pub slots: Vec<Slot>,
+    /// When their time stopped.
+    moment: LockMoment,
+}
+
+/// Log time, and how far the wall clock was ahead of it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct LockMoment {
+    time: LogTime,
+    distance_ms: i64,
+}
+
+/// A shard's locks and decisions.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LockLedger {
+    last_lock: u64,
+    locks: BTreeMap<u64, SlotLock>,
+    closed: SlotSet,
+    /// The work that locks of other shards are to end with.
+    decisions: BTreeMap<(ShardId, u64), Arc<[u8]>>,
+    decision_bytes: usize,
+}
+
+impl LockLedger {
+    /// Whether a slot is locked.
+    #[inline]
+    pub fn closes(&self, slot: Slot) -> bool {
+        self.closed.contains(slot)
+    }
+
+    /// The first locked slot from this index on.
+    pub fn next_closed(&self, from: usize) -> Option<Slot> {
+        if self.locks.is_empty() { None } else { self.closed.next_in(from) }
+    }
+
+    /// The number of the newest lock that there ever was.
+    pub const fn last_lock(&self) -> u64 {
+        self.last_lock
+    }
+
+    /// The locks, by number.
+    pub const fn locks(&self) -> &BTreeMap<u64, SlotLock> {
+        &self.locks
+    }
+
+    /// The work of committed transactions that participants may not have done yet, by participant and lock.
+    pub const fn decisions(&self) -> &BTreeMap<(ShardId, u64), Arc<[u8]>> {
+        &self.decisions
+    }
+
+    /// The bytes of that work.
+    pub const fn decision_bytes(&self) -> usize {
+        self.decision_bytes
+    }
+
+    /// The locks by coordinator, as they are at this log time.
+    pub fn report(&self, now: LogTime) -> Vec<LockReport> {
+        let mut reports = BTreeMap::new();
+        for SlotLock { name: LockName { coordinator, .. }, slots, moment } in self.locks.values() {
+            let (coordinator, oldest_ms) = (*coordinator, now.get().saturating_sub(moment.time.get()));
+            let first = || LockReport { coordinator, slots: Vec::new(), oldest_ms };
+            reports.entry(coordinator).or_insert_with(first).slots.extend(slots);
+        }
+        reports.into_values().collect()
+    }
+
+    /// The times of all slots are so much further ahead of log time: those of locked ones still stand where they stood.
+    pub(super) fn shift(&mut self, by_ms: i64) {
+        for SlotLock { moment, .. } in self.locks.values_mut() {
+            moment.time = LogTime(moment.time.get().saturating_add_signed(by_ms.saturating_neg()));
+            moment.distance_ms += by_ms;
+        }
+    }
+
+    fn add_lock(&mut self, number: u64, lock: SlotLock) {
+        lock.slots.iter().for_each(|slot| self.closed.set(*slot, true));
+        self.locks.insert(number, lock);
+    }
+
+    fn take_lock(&mut self, number: u64) -> Option<SlotLock> {
+        let lock = self.locks.remove(&number)?;
+        lock.slots.iter().for_each(|slot| self.closed.set(*slot, false));
+        Some(lock)
+    }
+
+    fn add_decision(&mut self, shard: ShardId, lock: u64, work: &[u8]) {
+        self.forget_decision(shard, lock);
+        self.decisions.insert((shard, lock), work.into());
+        self.decision_bytes += work.len();
+    }
+
+    fn forget_decision(&mut self, shard: ShardId, lock: u64) {
+        self.decision_bytes -= self.decisions.remove(&(shard, lock)).map_or(0, |work| work.len());
+    }
+}
+
+impl Keyspace {
+    /// Its locks and decisions.
+    pub const fn ledger(&self) -> &LockLedger {
+        &self.ledger
+    }
+
+    /// Applies [`Entry::CrossShard`](super::Entry::Across).
+    pub(super) fn apply_cross_shard(&mut self, step: &[u8], out: &mut Vec<u8>) -> Result<Applied, EntryError> {
+        match TxnStep::decoded(step).ok_or(EntryError::Malformed("no step of a transaction"))? {
+            TxnStep::Lock { lock, name, slots } => self.lock(lock, name, slots.iter().collect()),
+            TxnStep::Decide { identity, slot, reply, decisions, .. } => {
+                return Ok(self.decide(identity, slot, reply, decisions, out));
+            }
+            TxnStep::Finish { lock, work } => {
+                self.ledger.take_lock(lock).into_iter().for_each(|lock| self.work(lock.moment, work));
+            }
+            TxnStep::Forget { decisions } => {
+                for decision in LockDecision::all_in(decisions) {
+                    if let LockDecision::There { shard, lock, .. } = decision {
+                        self.ledger.forget_decision(shard, lock);
+                    }
+                }
+            }
+        }
+        Ok(Applied::Nothing)
+    }
+
+    fn lock(&mut self, number: u64, name: LockName, slots: Vec<Slot>) {
+        if number > self.ledger.last_lock && slots.iter().all(|slot| self.admits(*slot)) {
+            self.ledger.last_lock = number;
+            let moment = LockMoment { time: self.log_time, distance_ms: self.wall_distance_ms };
+            self.ledger.add_lock(number, SlotLock { name, slots, moment });
+        }
+    }
+
+    fn decide(&mut self, identity: Identity, slot: Slot, reply: &[u8], decisions: &[u8], out: &mut Vec<u8>) -> Applied {
+        let mut own = Vec::new();
+        for decision in LockDecision::all_in(decisions) {
+            if let LockDecision::Here { lock, work } = decision {
+                own.push(self.ledger.take_lock(lock).map(|lock| (lock.moment, work)));
+            }
+        }
+        let identity = Some(identity).filter(|_| !planted::is(Bug::DecidedWithoutRecord));
+        self.once(identity, Some(slot), out, |keyspace, out| {
+            let Some(own) = own.into_iter().collect::<Option<Vec<_>>>() else { return Applied::NotOwner(slot) };
+            own.into_iter().for_each(|(moment, work)| keyspace.work(moment, work));
+            for decision in LockDecision::all_in(decisions) {
+                if let LockDecision::There { shard, lock, work } = decision {
+                    keyspace.ledger.add_decision(shard, lock, work);
+                }
+            }
+            out.extend_from_slice(reply);
+            Applied::Reply
+        })
+    }
+
+    /// Does the work of a lock that has ended, at the moment at which it was taken.
+    fn work(&mut self, moment: LockMoment, work: &[u8]) {
+        let now = LockMoment { time: self.log_time, distance_ms: self.wall_distance_ms };
+        self.set_moment(if planted::is(Bug::WorkAtLaterTime) { now } else { moment });
+        self.blocking.are_hidden = self.level >= super::DETACHING_FROM;
+        let mut reply = Vec::new();
+        for operation in Operation::all_in(work) {
+            reply.clear();
+            self.operate(operation, &mut reply);
+        }
+        self.blocking.are_hidden = false;
+        self.set_moment(now);
+    }
+
+    const fn set_moment(&mut self, moment: LockMoment) {
+        (self.log_time, self.wall_distance_ms) = (moment.time, moment.distance_ms);
+    }
+
+    /// Carries out an operation that may be work. Only a command has a reply.
+    fn operate(&mut self, operation: Operation<'_>, reply: &mut Vec<u8>) {
+        if operation.key().is_some_and(|(database, key)| !self.admits(database.slot(key))) {
+            return;
+        }
+        match operation {
+            Operation::Command { selection, resp3, seed, request } => {
+                let mut spans = Vec::new();
+                if parse_array(request, &mut spans).is_ok() {
+                    self.selection = selection;
+                    self.sizes.reply_end = reply.len() + self.written_reply_bytes_max();
+                    self.apply_parsed(Args::new(request, &spans), seed, resp3, reply);
+                }
+            }
+            Operation::Put { database, key, value } => self.within(database, |it| it.put_lent(key, value)),
+            Operation::Remove { database, key } => drop(self.within(database, |it| it.remove(key))),
+            Operation::Event { class, name, database, key } => {
+                self.within(database, |it| it.notify(class, &String::from_utf8_lossy(name), key));
+            }
+            Operation::Publish { is_sharded, channel, body } => {
+                Notice::Message { is_sharded, channel, body }.append(&mut self.recorder.batch);
+            }
+            Operation::Probe { .. } | Operation::Version { .. } | Operation::Lend { .. } | Operation::Host { .. } => {}
+        }
+    }
+}

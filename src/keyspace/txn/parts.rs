@@ -1,0 +1,217 @@
+//! What an attempt asks of each of its locks, and what it has been answered.
+//!
+//! A command is carried out again and again until all answers that it needs are there. Each time it asks the same things in the same order,
+//! so only what it has not asked before is added.
+
+use std::collections::BTreeMap;
+
+use super::super::random::Random;
+use crate::protocol::internal::txn::{Operation, OperationAnswer, TRAVEL_BYTES_MAX};
+use crate::protocol::wire::Wire;
+use crate::topology::{ShardId, Slot};
+
+/// The slots that an attempt locks at once in one shard.
+#[derive(Debug)]
+pub struct AttemptPart {
+    /// The shard.
+    pub shard: ShardId,
+    /// The slots.
+    pub slots: Vec<Slot>,
+    /// Whether its work is refused where memory or disks are full.
+    pub adds: bool,
+    operations: Vec<u8>,
+    /// Where each operation begins, and whether it is work.
+    starts: Vec<(usize, bool)>,
+    /// How many of them have to be tried: up to the last one whose answer is needed.
+    needed: usize,
+    answers: Vec<u8>,
+    answer_starts: Vec<usize>,
+}
+
+impl AttemptPart {
+    /// How many operations are answered.
+    pub const fn answered(&self) -> u32 {
+        self.answer_starts.len() as u32
+    }
+
+    /// The operations behind those that are still to be tried.
+    pub fn untried(&self) -> &[u8] {
+        let from = self.answer_starts.len();
+        &self.operations[self.start(from)..self.start(self.needed.max(from))]
+    }
+
+    /// Takes the answers to the next operations.
+    pub fn take_answers(&mut self, answers: &[u8]) {
+        let mut rest = answers;
+        while self.answer_starts.len() < self.starts.len() {
+            let start = self.answers.len() + answers.len() - rest.len();
+            if OperationAnswer::take(&mut rest).is_none() {
+                break;
+            }
+            self.answer_starts.push(start);
+        }
+        self.answers.extend_from_slice(answers);
+    }
+
+    /// What its lock is to end with.
+    pub fn work(&self) -> Vec<u8> {
+        let mut work = Vec::new();
+        for (index, (start, _)) in self.starts.iter().enumerate().filter(|(_, (_, is_work))| *is_work) {
+            work.extend_from_slice(&self.operations[*start..self.start(index + 1)]);
+        }
+        work
+    }
+
+    fn start(&self, index: usize) -> usize {
+        self.starts.get(index).map_or(self.operations.len(), |(start, _)| *start)
+    }
+}
+
+/// One operation of one part.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Asked {
+    part: usize,
+    index: usize,
+}
+
+/// Why a command has no reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Halt {
+    /// An answer has not come yet.
+    Waits,
+    /// About so many bytes would have to travel.
+    TooLong(u64),
+    /// A shard has no room for what was asked.
+    NoRoom,
+}
+
+/// What an operation is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Answer,
+    Work,
+    Both,
+}
+
+/// All parts of an attempt.
+#[derive(Debug)]
+pub(super) struct Parts {
+    pub all: Vec<AttemptPart>,
+    /// Whether the work that is added now is refused where memory or disks are full.
+    pub adds: bool,
+    /// The longest key that is written.
+    pub key_bytes_max: usize,
+    of_slot: BTreeMap<Slot, usize>,
+    /// What the present command has asked, and how far it has come this time.
+    journal: Vec<Asked>,
+    at: usize,
+    /// Of all operations.
+    bytes: usize,
+    seeds: Random,
+}
+
+impl Parts {
+    pub fn new(seed: u64) -> Self {
+        let seeds = Random::new(seed);
+        Self {
+            all: Vec::new(),
+            adds: false,
+            key_bytes_max: usize::MAX,
+            of_slot: BTreeMap::new(),
+            journal: Vec::new(),
+            at: 0,
+            bytes: 0,
+            seeds,
+        }
+    }
+
+    /// Sees that these slots are in parts: those that are new get one for each of their shards.
+    pub fn cover(&mut self, slots: impl Iterator<Item = Slot>, owner: &dyn Fn(Slot) -> ShardId) {
+        let first_new = self.all.len();
+        for slot in slots {
+            if self.of_slot.contains_key(&slot) {
+                continue;
+            }
+            let shard = owner(slot);
+            let part =
+                (first_new..self.all.len()).find(|part| self.all[*part].shard == shard).unwrap_or(self.all.len());
+            if part == self.all.len() {
+                self.all.push(AttemptPart {
+                    shard,
+                    slots: Vec::new(),
+                    adds: false,
+                    operations: Vec::new(),
+                    starts: Vec::new(),
+                    needed: 0,
+                    answers: Vec::new(),
+                    answer_starts: Vec::new(),
+                });
+            }
+            self.all[part].slots.push(slot);
+            self.of_slot.insert(slot, part);
+        }
+    }
+
+    /// The part of a slot that is covered.
+    pub fn of(&self, slot: Slot) -> usize {
+        self.of_slot[&slot]
+    }
+
+    /// The present command begins again.
+    pub const fn rewind(&mut self) {
+        self.at = 0;
+    }
+
+    /// It will ask nothing more.
+    pub fn advance(&mut self) {
+        self.journal.clear();
+        self.at = 0;
+    }
+
+    /// Random bits for an operation.
+    pub fn seed(&mut self) -> u64 {
+        self.seeds.next()
+    }
+
+    /// The present command's next operation.
+    pub fn ask(&mut self, part: usize, purpose: Purpose, operation: Operation<'_>) -> Result<Asked, Halt> {
+        if self.at == self.journal.len() {
+            let of = &mut self.all[part];
+            let (index, start) = (of.starts.len(), of.operations.len());
+            operation.put(&mut of.operations);
+            of.starts.push((start, purpose != Purpose::Answer));
+            of.adds |= self.adds && purpose != Purpose::Answer;
+            if purpose != Purpose::Work {
+                of.needed = index + 1;
+            }
+            self.bytes += of.operations.len() - start;
+            self.journal.push(Asked { part, index });
+        }
+        self.at += 1;
+        // A value that is lent may come back as work.
+        if self.bytes > 2 * TRAVEL_BYTES_MAX || self.all[part].operations.len() > TRAVEL_BYTES_MAX + (1 << 20) {
+            return Err(Halt::TooLong(self.bytes as u64));
+        }
+        match self.all[part].answers.len() {
+            bytes if bytes > 2 * TRAVEL_BYTES_MAX => Err(Halt::TooLong(bytes as u64)),
+            _ => Ok(self.journal[self.at - 1]),
+        }
+    }
+
+    pub fn answer(&self, Asked { part, index }: Asked) -> Result<OperationAnswer<'_>, Halt> {
+        let of = &self.all[part];
+        match of.answer_starts.get(index).and_then(|start| OperationAnswer::take(&mut &of.answers[*start..])) {
+            Some(OperationAnswer::NoRoom) => Err(Halt::NoRoom),
+            answer => answer.ok_or(Halt::Waits),
+        }
+    }
+
+    /// The reply to a command or a probe.
+    pub fn reply(&self, asked: Asked) -> Result<&[u8], Halt> {
+        match self.answer(asked)? {
+            OperationAnswer::Reply { reply } => Ok(reply),
+            OperationAnswer::TooLong { bytes } => Err(Halt::TooLong(bytes)),
+            _ => Err(Halt::Waits),
+        }
+    }
+}

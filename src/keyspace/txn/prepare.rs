@@ -1,0 +1,198 @@
+//! Operations tried on a copy of locked slots. The state itself is not touched, so a leader may do this alone, and forget it at any time.
+//!
+//! A copy costs what is changed of it: slots and values are shared until then.
+
+use std::sync::Arc;
+
+use super::super::store::Keyspace;
+use super::LockMoment;
+use crate::keyspace::apply::events::{EventClass, Recording};
+use crate::keyspace::commands::keys::SlotHolds;
+use crate::keyspace::store::full_key::FullKey;
+use crate::keyspace::store::slot_data::SlotData;
+use crate::protocol::command::resolve;
+use crate::protocol::internal::pubsub::{Notice, notices};
+use crate::protocol::internal::txn::{Operation, OperationAnswer, TRAVEL_BYTES_MAX};
+use crate::protocol::resp::request::{Args, Span, parse_array};
+use crate::protocol::wire::Wire;
+use crate::topology::{Selection, Slot};
+
+/// The slots of one lock, as the operations so far have left them.
+#[derive(Clone, Debug)]
+pub struct Prepared {
+    slots: Vec<(Slot, Arc<SlotData>)>,
+    moment: LockMoment,
+    /// By how many bytes they may still grow. One operation may go beyond that, as one command may go over the limit of memory.
+    room_bytes: i64,
+    /// The answer to all further operations, which are not tried.
+    refusal: Option<OperationAnswer<'static>>,
+}
+
+/// A keyspace that owns nothing between two operations.
+#[derive(Debug, Default)]
+pub struct ScratchKeyspace(Option<Box<Keyspace>>);
+
+impl Keyspace {
+    /// A copy of the slots of a lock, if that is there. `room_bytes`: what the node has left of its memory.
+    pub fn trial(&self, lock: u64, room_bytes: u64) -> Option<Prepared> {
+        let lock = self.ledger.locks.get(&lock)?;
+        let slots = lock.slots.iter().map(|slot| Some((*slot, self.slots()[slot.index()].clone()?)));
+        // A full node still takes what frees memory, like a `RENAME`.
+        let room_bytes = i64::try_from(room_bytes.max(TRAVEL_BYTES_MAX as u64)).unwrap_or(i64::MAX);
+        Some(Prepared { slots: slots.collect::<Option<_>>()?, moment: lock.moment, room_bytes, refusal: None })
+    }
+}
+
+impl ScratchKeyspace {
+    /// Tries operations on slots of `state`, and appends an answer to each. Returns how many they were.
+    pub fn try_all(&mut self, state: &Keyspace, trial: &mut Prepared, operations: &[u8], answers: &mut Vec<u8>) -> u32 {
+        let bench = self.0.get_or_insert_with(|| Box::new(Keyspace::new(state.seed)));
+        (bench.level, bench.limits) = (state.level, state.limits);
+        bench.set_moment(trial.moment);
+        bench.set_policy(state.policy());
+        trial.slots.drain(..).for_each(|(slot, data)| bench.install(slot, data));
+        let mut count = 0;
+        for operation in Operation::all_in(operations) {
+            let before = bench.usage().bytes.cast_signed();
+            trial.refusal = trial.refusal.or((trial.room_bytes < 0).then_some(OperationAnswer::NoRoom));
+            trial.refusal = trial.refusal.or_else(|| bench.try_one(operation, answers).err());
+            trial.refusal.iter().for_each(|refusal| refusal.put(answers));
+            trial.room_bytes = trial.room_bytes.saturating_sub(bench.usage().bytes.cast_signed() - before);
+            count += 1;
+        }
+        trial.slots = bench.take_all();
+        drop(bench.take_garbage());
+        bench.recorder.truncate(0);
+        count
+    }
+}
+
+impl Keyspace {
+    fn take_all(&mut self) -> Vec<(Slot, Arc<SlotData>)> {
+        let owned: Vec<Slot> = self.owned().iter().collect();
+        owned.into_iter().filter_map(|slot| Some((slot, self.take_out(slot)?))).collect()
+    }
+
+    /// Does something to these slots that leaves no trace.
+    fn without_trace<R>(&mut self, slots: &[Slot], change: impl FnOnce(&mut Self) -> R) -> R {
+        let before: Vec<_> = slots.iter().map(|slot| self.slots()[slot.index()].clone()).collect();
+        let result = change(self);
+        for (slot, data) in slots.iter().zip(before) {
+            self.take_out(*slot);
+            data.into_iter().for_each(|data| self.install(*slot, data));
+        }
+        result
+    }
+
+    /// Appends the answer to an operation, unless the answers would be too long.
+    fn try_one(&mut self, operation: Operation<'_>, answers: &mut Vec<u8>) -> Result<(), OperationAnswer<'static>> {
+        let room = TRAVEL_BYTES_MAX.saturating_sub(answers.len());
+        let (mut reply, mut changes, mut spans) = (Vec::new(), Vec::new(), Vec::new());
+        let answer = match operation {
+            Operation::Command { .. } => {
+                self.operate(operation, &mut reply);
+                OperationAnswer::Reply { reply: &reply }
+            }
+            Operation::Probe { selection, resp3, request } => {
+                let slots: Vec<Slot> = keys_of(request, selection, &mut spans).iter().map(|key| key.slot()).collect();
+                let command = Operation::Command { selection, resp3, seed: 0, request };
+                self.without_trace(&slots, |it| it.operate(command, &mut reply));
+                OperationAnswer::Reply { reply: &reply }
+            }
+            Operation::Version { database, key } => self.without_trace(&[database.slot(key)], |it| {
+                // A field that expired has changed its hash.
+                it.within(database, |it| it.remove_if_expired(key));
+                let version = it.watch_state(database, key);
+                version.map_or(OperationAnswer::Nothing, |version| OperationAnswer::Version { version })
+            }),
+            Operation::Lend { database, key, bytes_max } => {
+                let key = FullKey::new(database, key);
+                let lent = self.live(key, self.log_time).map(|record| self.lend(key, record, bytes_max as usize));
+                match lent {
+                    None => OperationAnswer::Nothing,
+                    Some(Err(bytes)) => OperationAnswer::TooLong { bytes },
+                    Some(Ok(value)) => {
+                        reply = value;
+                        OperationAnswer::Lent { value: &reply }
+                    }
+                }
+            }
+            Operation::Host { selection, resp3, seed, request, guests } => {
+                let command = Operation::Command { selection, resp3, seed, request };
+                match self.host(command, &keys_of(request, selection, &mut spans), guests, &mut reply, &mut changes) {
+                    Ok(()) => OperationAnswer::Hosted { reply: &reply, changes: &changes },
+                    Err(bytes) => OperationAnswer::TooLong { bytes },
+                }
+            }
+            Operation::Put { .. } | Operation::Remove { .. } | Operation::Event { .. } | Operation::Publish { .. } => {
+                self.operate(operation, &mut reply);
+                OperationAnswer::Nothing
+            }
+        };
+        let bytes = reply.len() + changes.len();
+        if bytes > room {
+            return Err(OperationAnswer::TooLong { bytes: (answers.len() + bytes) as u64 });
+        }
+        answer.put(answers);
+        Ok(())
+    }
+
+    /// Carries a command out with the keys of other locks as guests, and finds what it has changed.
+    fn host(
+        &mut self,
+        command: Operation<'_>,
+        keys: &[FullKey<'_>],
+        guests: &[u8],
+        reply: &mut Vec<u8>,
+        changes: &mut Vec<u8>,
+    ) -> Result<(), u64> {
+        let slots: Vec<Slot> = keys.iter().map(|key| key.slot()).collect();
+        self.without_trace(&slots, |it| {
+            // Guests expire as little as their hosts do.
+            let mut empty = SlotData::default();
+            empty.holds = SlotHolds::in_any_of(slots.iter().filter_map(|slot| it.slot(*slot)));
+            for slot in &slots {
+                if !it.has(*slot) {
+                    it.install(*slot, empty.clone());
+                }
+            }
+            Operation::all_in(guests).for_each(|guest| it.operate(guest, reply));
+            let version = |it: &Self, key: &FullKey<'_>| it.record(*key).map(|record| record.version);
+            let before: Vec<Option<u64>> = keys.iter().map(|key| version(it, key)).collect();
+            it.recorder.truncate(0);
+            it.set_recording(Recording { events: true, changes: false });
+            it.operate(command, reply);
+            it.set_recording(Recording::default());
+            for (changed, _) in keys.iter().zip(before).filter(|(key, before)| version(it, key) != *before) {
+                let FullKey { database, bytes: key } = *changed;
+                match it.record(*changed).map(|record| it.lend(*changed, record, TRAVEL_BYTES_MAX)).transpose()? {
+                    Some(value) => Operation::Put { database, key, value: &value }.put(changes),
+                    None => Operation::Remove { database, key }.put(changes),
+                }
+            }
+            for notice in notices(&it.recorder.batch) {
+                // A key that is new says so itself, where it is put.
+                if let Notice::Event { class, database: number, name, key } = notice
+                    && class != EventClass::New
+                    && let Some(of) = keys.iter().find(|of| (of.database.number(), of.bytes) == (number, key))
+                {
+                    Operation::Event { class, name, database: of.database, key }.put(changes);
+                }
+            }
+            Ok(())
+        })
+    }
+}
+
+/// The keys of a request, each once. `spans` is room to work in.
+fn keys_of<'a>(request: &'a [u8], selection: Selection, spans: &'a mut Vec<Span>) -> Vec<FullKey<'a>> {
+    if parse_array(request, spans).is_err() {
+        return Vec::new();
+    }
+    let args = Args::new(request, spans);
+    let keys = resolve(args).map(|spec| spec.full_keys(args, selection)).unwrap_or_default();
+    let mut keys: Vec<FullKey<'_>> = keys.into_iter().map(|(database, key, _)| FullKey::new(database, key)).collect();
+    keys.sort_unstable();
+    keys.dedup();
+    keys
+}

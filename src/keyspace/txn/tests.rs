@@ -1,0 +1,278 @@
+//! The rules of locks and decisions, each by the entries that would break it. `tests/oracle` compares what commands do.
+
+use super::super::tests::{apply, read, tick, try_apply, try_read, whole};
+use super::super::{Entry, Loader, Read};
+use super::*;
+use crate::keyspace::WaiterLink;
+use crate::keyspace::migration::Step;
+use crate::protocol::internal::transaction;
+use crate::protocol::internal::txn::{OperationAnswer, SlotList};
+use crate::protocol::resp::request::write_array;
+use crate::topology::{Database, Level, Revision, Selection, SessionId, Term, WriteId};
+
+const OTHER: ShardId = ShardId(2);
+const NOW: u64 = 1000;
+const IDENTITY: Identity = Identity { id: WriteId { session: SessionId(5), sequence: 0 }, low: 0, born: LogTime(NOW) };
+
+fn shard() -> Keyspace {
+    let mut keyspace = whole();
+    keyspace.rise(Level::NEWEST);
+    tick(&mut keyspace, NOW);
+    keyspace
+}
+
+fn slot(key: &str) -> Slot {
+    Slot::of_key(key.as_bytes())
+}
+
+fn request(line: &str) -> Vec<u8> {
+    let mut out = Vec::new();
+    write_array(&mut out, line.split(' ').map(str::as_bytes).collect::<Vec<_>>().into_iter());
+    out
+}
+
+fn work(line: &str) -> Vec<u8> {
+    Operation::Command { selection: Selection::DEFAULT, resp3: false, seed: 0, request: &request(line) }.encoded()
+}
+
+fn log(keyspace: &mut Keyspace, step: TxnStep<'_>) -> (Applied, String) {
+    let (mut bytes, mut out) = (Vec::new(), Vec::new());
+    Entry::CrossShard { time: keyspace.log_time(), step: &step.encoded() }.encode(Level::NEWEST, &mut bytes);
+    let applied = keyspace.apply(&Entry::decode(&bytes).unwrap(), &mut out).unwrap();
+    (applied, String::from_utf8(out).unwrap())
+}
+
+/// Asks for a lock with the next number, and returns that.
+fn lock(keyspace: &mut Keyspace, slots: &[Slot]) -> u64 {
+    let lock = keyspace.ledger().last_lock() + 1;
+    let name = LockName { coordinator: OTHER, term: Term(1), attempt: lock, part: 0 };
+    log(keyspace, TxnStep::Lock { lock, name, slots: SlotList::new(slots, &mut Vec::new()) });
+    lock
+}
+
+/// Decides that `a` is counted up here, and `b` under a lock of the other shard.
+fn decide(keyspace: &mut Keyspace, other_lock: u64, reply: &str) -> (Applied, String) {
+    let mut decisions = LockDecision::Here { lock: lock(keyspace, &[slot("a")]), work: &work("INCR a") }.encoded();
+    LockDecision::There { shard: OTHER, lock: other_lock, work: &work("INCR b") }.put(&mut decisions);
+    let reply = reply.as_bytes();
+    log(keyspace, TxnStep::Decide { attempt: 1, identity: IDENTITY, slot: slot("a"), reply, decisions: &decisions })
+}
+
+/// Carries a transaction out with a lock for each slot.
+fn exec(keyspace: &mut Keyspace, watched: &[(&str, u64)], lines: &str) -> String {
+    let (mut body, selection) = (Vec::new(), Selection::DEFAULT);
+    let watched = watched.iter().map(|(key, version)| (Database::FIRST, key.as_bytes(), *version));
+    transaction::put(&mut body, watched, &lines.split("; ").flat_map(request).collect::<Vec<_>>());
+    let (body, slots, owner) = (body.into(), vec![slot("a")], |slot: Slot| ShardId(slot.index() as u64));
+    let start = ExecutionStart { body, is_transaction: true, selection, resp3: false, slots, seed: 0, date_us: 0 };
+    let (mut execution, mut bench, mut trials) =
+        (Execution::new(start, &owner), ScratchKeyspace::default(), Vec::new());
+    let reply = loop {
+        let (reply, mut tried) = (execution.run(keyspace, &owner), 0);
+        for part in 0..execution.parts().len() {
+            if part == trials.len() {
+                let number = lock(keyspace, &execution.parts()[part].slots);
+                trials.push((number, keyspace.trial(number, 0).unwrap()));
+            }
+            let mut answers = Vec::new();
+            tried += bench.try_all(keyspace, &mut trials[part].1, execution.parts()[part].untried(), &mut answers);
+            execution.take_answers(part, &answers);
+        }
+        if let Some(reply) = reply {
+            break String::from_utf8(reply).unwrap();
+        }
+        assert!(tried > 0, "it waits for nothing");
+    };
+    for (part, (lock, _)) in trials.into_iter().enumerate() {
+        log(keyspace, TxnStep::Finish { lock, work: &execution.work(part) });
+    }
+    reply
+}
+
+#[test]
+fn a_locked_slot_is_closed_to_all_and_no_other_is() {
+    let mut k = shard();
+    apply(&mut k, NOW, "SET a 1 PX 10");
+    let first = lock(&mut k, &[slot("a")]);
+    assert_eq!(try_apply(&mut k, NOW, "MSET b 2 a 2").0, Applied::NotOwner(slot("a")));
+    assert_eq!(try_read(&k, NOW, "GET a").0, Read::NotOwner(slot("a")));
+    assert_eq!(apply(&mut k, NOW + 50, "INCR b"), ":1\r\n");
+    assert_eq!(k.due_sweeps(LogTime(NOW + 50), 10), []);
+    lock(&mut k, &[slot("b"), slot("a")]);
+    assert_eq!(k.ledger().locks().keys().collect::<Vec<_>>(), [&first], "all slots or none");
+    assert_eq!(apply(&mut k, NOW + 50, "INCR b"), ":2\r\n");
+}
+
+#[test]
+fn work_is_done_once_and_at_the_time_of_its_lock() {
+    let mut k = shard();
+    apply(&mut k, NOW, "SET a 1 PX 10");
+    let lock = lock(&mut k, &[slot("a")]);
+    tick(&mut k, NOW + 50);
+    let work = [work("PERSIST a"), work("INCR a")].concat();
+    log(&mut k, TxnStep::Finish { lock, work: &work });
+    log(&mut k, TxnStep::Finish { lock, work: &work });
+    assert_eq!(read(&k, NOW + 50, "GET a"), "$1\r\n2\r\n");
+}
+
+#[test]
+fn a_trial_leaves_the_state_as_it_is() {
+    let mut k = shard();
+    apply(&mut k, NOW, "RPUSH a 1 2");
+    let lock = lock(&mut k, &[slot("a")]);
+    let (before, mut answers) = (k.digest(), Vec::new());
+    let operations = [work("LPOP a"), work("LLEN a")].concat();
+    assert_eq!(ScratchKeyspace::default().try_all(&k, &mut k.trial(lock, 0).unwrap(), &operations, &mut answers), 2);
+    let expected = ["$1\r\n1\r\n", ":1\r\n"].map(|reply| OperationAnswer::Reply { reply: reply.as_bytes() }.encoded());
+    assert_eq!((answers, k.digest()), (expected.concat(), before));
+}
+
+#[test]
+fn a_request_is_decided_once_however_many_attempts_get_that_far() {
+    let mut k = shard();
+    assert_eq!(decide(&mut k, 7, "+first\r\n"), (Applied::Reply, "+first\r\n".to_owned()));
+    assert_eq!(decide(&mut k, 8, "+second\r\n"), (Applied::Repeated, "+first\r\n".to_owned()));
+    assert_eq!(read(&k, NOW, "GET a"), "$1\r\n1\r\n");
+    assert_eq!(k.ledger().decisions().keys().collect::<Vec<_>>(), [&(OTHER, 7)]);
+    let decisions = LockDecision::There { shard: OTHER, lock: 7, work: &[] }.encoded();
+    log(&mut k, TxnStep::Forget { decisions: &decisions });
+    assert_eq!((k.ledger().decisions().len(), k.ledger().decision_bytes()), (0, 0));
+}
+
+#[test]
+fn locks_and_decisions_are_in_snapshots() {
+    let mut k = shard();
+    decide(&mut k, 7, "+OK\r\n");
+    lock(&mut k, &[slot("b"), slot("c")]);
+    let mut loader = Loader::new();
+    k.freeze().pieces(0).for_each(|piece| loader.push(&piece).unwrap());
+    assert_eq!(loader.finish().unwrap().ledger(), k.ledger());
+}
+
+#[test]
+fn a_locked_slot_does_not_leave() {
+    let mut k = shard();
+    let step = |k: &mut Keyspace, step| k.apply(&Entry::Move { time: LogTime(NOW), step }, &mut Vec::new());
+    step(&mut k, Step::ExportStart { to: OTHER, revision: Revision(1), slots: vec![slot("a")] }).unwrap();
+    let (number, round) = k.exports().map(|export| (export.number, export.round + 1)).next().unwrap();
+    let lock = lock(&mut k, &[slot("a")]);
+    step(&mut k, Step::Freeze { number, round }).unwrap();
+    assert!(k.owns(slot("a")).is_some());
+    log(&mut k, TxnStep::Finish { lock, work: &[] });
+    step(&mut k, Step::Freeze { number, round }).unwrap();
+    assert!(k.owns(slot("a")).is_none());
+}
+
+#[test]
+fn a_watched_key_counts_wherever_it_is() {
+    let mut k = shard();
+    apply(&mut k, NOW, "SET b 1");
+    let version = k.version_of(Database::FIRST, b"b").unwrap();
+    assert_eq!(exec(&mut k, &[("b", version)], "INCR a"), "*1\r\n:1\r\n");
+    apply(&mut k, NOW, "SET b 1");
+    assert_eq!(exec(&mut k, &[("b", version)], "INCR a"), "*-1\r\n");
+    assert_eq!(read(&k, NOW, "GET a"), "$1\r\n1\r\n");
+}
+
+#[test]
+fn a_value_arrives_alive_where_the_lock_came_later() {
+    let mut k = shard();
+    apply(&mut k, NOW, "SET a v PX 10");
+    let (source, database, mut answers) = (lock(&mut k, &[slot("a")]), Database::FIRST, Vec::new());
+    let lend = Operation::Lend { database, key: b"a", bytes_max: 100 }.encoded();
+    ScratchKeyspace::default().try_all(&k, &mut k.trial(source, 0).unwrap(), &lend, &mut answers);
+    let Some(OperationAnswer::Lent { value }) = OperationAnswer::decoded(&answers) else { panic!("{answers:?}") };
+    tick(&mut k, NOW + 20);
+    let lock = lock(&mut k, &[slot("b")]);
+    log(&mut k, TxnStep::Finish { lock, work: &Operation::Put { database, key: b"b", value }.encoded() });
+    assert_eq!(read(&k, NOW + 20, "PTTL b"), ":1\r\n");
+}
+
+#[test]
+fn too_much_for_the_way_between_shards_changes_nothing() {
+    let mut k = shard();
+    apply(&mut k, NOW, "SETRANGE a 17000000 x");
+    let reply = exec(&mut k, &[], "RENAME a b");
+    assert!(reply.starts_with("-EXECABORT") && reply.contains("CROSSSLOT 17 MiB"), "{reply}");
+    assert_eq!(read(&k, NOW, "EXISTS a a b"), ":2\r\n");
+}
+
+#[test]
+fn nor_does_too_much_in_many_replies_or_for_the_memory() {
+    let mut k = shard();
+    apply(&mut k, NOW, "SETRANGE a 9000000 x");
+    apply(&mut k, NOW, "SETRANGE b 9000000 x");
+    for (lines, error) in [
+        ("INCR c; GET a; GET b", "CROSSSLOT"),
+        ("INCR c; GET a; GET a; GET a", "CROSSSLOT"),
+        ("INCR c; SETRANGE {a}1 17000000 x; SETRANGE {a}2 17000000 x", "OOM"),
+    ] {
+        let reply = exec(&mut k, &[], lines);
+        assert!(reply.starts_with("-EXECABORT") && reply.contains(error), "{lines}: {reply:.80}");
+        assert_eq!(read(&k, NOW, "DBSIZE"), ":2\r\n");
+    }
+}
+
+#[test]
+fn a_key_that_is_too_long_leaves_the_other_keys_as_they_are() {
+    let (mut k, long) = (shard(), "k".repeat(70_000));
+    apply(&mut k, NOW, "RPUSH a job");
+    apply(&mut k, NOW, "SADD b member");
+    for line in ["LMOVE a _ LEFT LEFT", "SMOVE b _ member", "MSET c 1 _ 2", "RENAME a _"] {
+        assert!(exec(&mut k, &[], &line.replace('_', &long)).contains("-ERR the key is larger"), "{line}");
+        assert_eq!((read(&k, NOW, "EXISTS a b"), read(&k, NOW, "DBSIZE")), (":2\r\n".to_owned(), ":2\r\n".to_owned()));
+    }
+}
+
+fn block(keyspace: &mut Keyspace, line: &str) -> (Applied, String) {
+    let (request, selection, time, mut out) = (request(line), Selection::DEFAULT, LogTime(NOW), Vec::new());
+    let entry = Entry::Block {
+        link: WaiterLink::UNKNOWN,
+        seen: u64::MAX,
+        time,
+        seed: 0,
+        selection,
+        resp3: false,
+        identity: IDENTITY,
+        request: &request,
+    };
+    (keyspace.apply(&entry, &mut out).unwrap(), String::from_utf8(out).unwrap())
+}
+
+#[test]
+fn a_reader_of_streams_that_meets_a_lock_misses_no_entry() {
+    let (mut k, line) = (shard(), "XREAD BLOCK 0 STREAMS a b $ $");
+    assert_eq!(block(&mut k, line).0, Applied::Waits(IDENTITY.id));
+    let lock = lock(&mut k, &[slot("b")]);
+    apply(&mut k, NOW, "XADD a 1-1 job 1");
+    log(&mut k, TxnStep::Finish { lock, work: &[] });
+    let (applied, reply) = block(&mut k, line);
+    assert!(applied == Applied::Repeated && reply.ends_with("0-0\r\n"), "it is told where to go on: {reply}");
+}
+
+#[test]
+fn a_blocked_client_that_was_served_hears_so_though_its_keys_have_parted() {
+    let mut k = shard();
+    assert_eq!(block(&mut k, "BLPOP a b 0").0, Applied::Waits(IDENTITY.id));
+    apply(&mut k, NOW, "RPUSH a job");
+    k.take_out(slot("b"));
+    let (applied, reply) = block(&mut k, "BLPOP a b 0");
+    assert!(applied == Applied::Repeated && reply.ends_with("job\r\n"), "{reply}");
+}
+
+#[test]
+fn a_join_that_was_prepared_is_committed_although_others_wait() {
+    let mut k = shard();
+    apply(&mut k, NOW, "GROUP.JOIN a old 10 MAX 1");
+    let (time, selection, request) =
+        (LogTime(NOW), Selection::DEFAULT, request("GROUP.JOIN a waits 9000 MAX 1 BLOCK 0"));
+    let (link, identity, seen) = (WaiterLink::UNKNOWN, IDENTITY, u64::MAX);
+    let waits = Entry::Block { link, seen, time, seed: 0, selection, resp3: false, identity, request: &request };
+    assert_eq!(k.apply(&waits, &mut Vec::new()), Ok(Applied::Waits(identity.id)));
+    tick(&mut k, NOW + 50);
+    let (lock, join, mut answers) = (lock(&mut k, &[slot("a")]), work("GROUP.JOIN a new 9000 MAX 1"), Vec::new());
+    ScratchKeyspace::default().try_all(&k, &mut k.trial(lock, 0).unwrap(), &join, &mut answers);
+    assert_eq!(answers, OperationAnswer::Reply { reply: b":2\r\n" }.encoded());
+    log(&mut k, TxnStep::Finish { lock, work: &join });
+    assert!(read(&k, NOW + 50, "GROUP.MEMBERS a").contains("new") && k.take_served().is_empty(), "one holder");
+}

@@ -1,0 +1,146 @@
+//! A connection of `pontoon backup` or `pontoon restore` (`protocol::internal::backup`): one question after the other.
+//!
+//! The node's thread only copies entries and freezes states. States are read, and written, by threads that stand back.
+//!
+//! Invariant: a connection takes the memory of a few answers, and of what writes copy while it has a frozen state.
+
+mod births;
+mod entries;
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+use self::births::Arriving;
+use crate::consensus::{LogEntry, SpoolOutcome, SpoolTask};
+use crate::net::tls::Stream;
+use crate::node::server::{Node, SharedNode, background, handshake, snapshot_transfer};
+use crate::node::spool::SpoolJob;
+use crate::protocol::internal::backup::{ANSWERED_BYTES, BACKUPS_FROM, BackupAnswer, BackupProgress, BackupRequest};
+use crate::protocol::internal::frame::{Kind, put_message};
+use crate::protocol::wire::Wire;
+use crate::topology::{LogIndex, ShardId};
+
+/// How long the other end may be silent. It may be waiting for its store.
+const SILENCE_MAX: Duration = Duration::from_secs(120);
+
+/// What is kept between two questions.
+#[derive(Default)]
+struct Conversation {
+    /// The pieces of a frozen state.
+    pieces: Option<mpsc::Receiver<Vec<u8>>>,
+    arriving: Option<Arriving>,
+    /// The block of a spool that is being read, and its shard.
+    spooled: Option<(ShardId, Arc<[LogEntry]>)>,
+}
+
+/// Answers until the connection ends. `first` is the first question, `unread` what came after it.
+pub async fn serve(shared: &SharedNode, stream: &Stream, first: Vec<u8>, mut unread: Vec<u8>) {
+    let (mut conversation, mut question) = (Conversation::default(), first);
+    let talk = async {
+        loop {
+            let answer = conversation.answer(shared, &question).await;
+            let answer = answer.unwrap_or_else(|reason| BackupAnswer::Refused { reason: reason.as_bytes() }.encoded());
+            let mut out = Vec::new();
+            put_message(&mut out, Kind::Backup, |out| out.extend_from_slice(&answer));
+            timeout(SILENCE_MAX, handshake::write_all(stream, &out)).await??;
+            // A socket that is ready does not wait, and requests go first.
+            tokio::task::yield_now().await;
+            match timeout(SILENCE_MAX, snapshot_transfer::next_frame(stream, &mut unread)).await?? {
+                (Kind::Backup, next) => question = next,
+                _ => return Err::<(), _>(io::Error::other("something else came between its questions")),
+            }
+        }
+    };
+    if let Err(error) = talk.await {
+        tracing::debug!("the connection of a backup has ended: {error}");
+    }
+}
+
+/// Takes what a backup says of itself.
+pub fn hear(node: &mut Node, progress: &BackupProgress) {
+    let now = node.clock.now();
+    let shards: Vec<ShardId> = node.engine.replicas().map(|replica| replica.shard).collect();
+    for shard in shards.into_iter().filter(|shard| *shard != ShardId::CATALOG) {
+        node.engine.replica_mut(shard).into_iter().for_each(|replica| replica.hear_backup(progress, now));
+    }
+}
+
+impl Conversation {
+    async fn answer(&mut self, shared: &SharedNode, question: &[u8]) -> Result<Vec<u8>, String> {
+        const NO_BIRTH: &str = "no state was announced";
+        match BackupRequest::decoded(question).ok_or("the question is not understood")? {
+            BackupRequest::Log { backup, shard, after, skip } => {
+                self.read_spool(shared, shard, after.map(|after| after.index.next())).await?;
+                let spooled = self.spooled.as_ref().map_or(&[][..], |(_, entries)| entries);
+                let node = &mut *shared.borrow_mut();
+                check_level(node)?;
+                let now = node.clock.now();
+                node.wake.notify_one();
+                let replica = node.engine.replica_mut(shard).ok_or(NO_REPLICA)?;
+                return Ok(entries::answer(replica, backup, after, skip, spooled, now)?);
+            }
+            BackupRequest::State { shard, at_least } => return self.freeze(&shared.borrow(), shard, at_least),
+            BackupRequest::Next => {
+                let piece = self.pieces.as_mut().ok_or("no state is frozen")?.recv().await;
+                return Ok(BackupAnswer::Piece { bytes: &piece.unwrap_or_default() }.encoded());
+            }
+            BackupRequest::Birth { cluster, shard } => {
+                self.arriving = Some(Arriving::begin(&shared.borrow(), cluster, shard)?);
+            }
+            BackupRequest::Put { bytes } => {
+                self.arriving = Some(self.arriving.take().ok_or(NO_BIRTH)?.put(bytes).await?);
+            }
+            BackupRequest::End { checksum } => self.arriving.take().ok_or(NO_BIRTH)?.end(checksum).await?,
+        }
+        Ok(BackupAnswer::Done.encoded())
+    }
+
+    /// Gets the block with the entry at `next`, if that is only in the spool's files.
+    async fn read_spool(&mut self, shared: &SharedNode, shard: ShardId, next: Option<LogIndex>) -> Result<(), String> {
+        let (dir, job) = {
+            let node = shared.borrow();
+            let replica = node.engine.replica(shard).ok_or(NO_REPLICA)?;
+            let block = next.and_then(|next| replica.group.block_to_read(next));
+            let first = block.map(|block| block.first);
+            self.spooled.take_if(|(of, entries)| *of != shard || entries.first().map(|entry| entry.index) != first);
+            let Some(block) = block.filter(|_| self.spooled.is_none()) else { return Ok(()) };
+            (node.data.spools(), SpoolJob { shard, replica: replica.id, task: SpoolTask::Read(block), keep_free: 0 })
+        };
+        let done = spawn_blocking(move || job.run(&dir)).await.map_err(|error| error.to_string())?;
+        match done.outcome {
+            SpoolOutcome::Read(_, entries) => self.spooled = Some((shard, entries)),
+            // The spool is dropped, so the backup hears that the entries are gone.
+            _ => shared.borrow_mut().engine.spool_job_done(done),
+        }
+        Ok(())
+    }
+
+    fn freeze(&mut self, node: &Node, shard: ShardId, at_least: LogIndex) -> Result<Vec<u8>, String> {
+        check_level(node)?;
+        let replica = node.engine.replica(shard).ok_or(NO_REPLICA)?;
+        let (keyspace, index) = (replica.trusted_state()?, replica.applied());
+        // With a backlog the state may stand in the middle of a pack.
+        if index < at_least || !replica.backlog.is_empty() {
+            return Err(BEHIND.to_owned());
+        }
+        let (sender, pieces) = mpsc::channel(1);
+        let mut state = keyspace.freeze().pieces(ANSWERED_BYTES);
+        // Ends with its last piece, or when nobody takes them any more.
+        drop(background::spawn("backup", move || state.all(|piece| sender.blocking_send(piece).is_ok())));
+        self.pieces = Some(pieces);
+        Ok(BackupAnswer::Frozen { index, newest_target: keyspace.newest_target() }.encoded())
+    }
+}
+
+const NO_REPLICA: &str = "it has no replica of the shard";
+const BEHIND: &str = "its replica is behind the backup";
+
+fn check_level(node: &Node) -> Result<(), String> {
+    let level = node.engine.level();
+    if level < BACKUPS_FROM { Err(format!("backups need level {BACKUPS_FROM}, and it is at {level}")) } else { Ok(()) }
+}

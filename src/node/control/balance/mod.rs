@@ -1,0 +1,126 @@
+//! The cluster spreads its leaders over hosts and their nodes by itself: the node that leads the catalog's group asks all nodes what they lead, and
+//! tells leaders to give way. When and how fast is `spreader`'s to say, where to `topology::balance`'s.
+//!
+//! There is one such node at a time, or, around an election, two for a moment: an action names the term of the leader that it is
+//! for, so the second of two changes nothing. A leader looks for itself whether it may give way (`engine::leaders`).
+
+pub mod spreader;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+
+use crate::cluster_view::leaders::Leaders;
+use crate::cluster_view::operator::{Operator, OperatorConnection, OperatorError, Target};
+use crate::node::server::{Node, SharedNode};
+use crate::protocol::internal::control::{ControlReply, ControlRequest, LeadersReport};
+use crate::topology::{Catalog, NodeName, ShardId};
+use spreader::{LeaderTransfer, Spreader};
+
+pub use spreader::BalanceStats;
+
+/// Between two looks.
+const LOOK: Duration = Duration::from_millis(500);
+/// Between two looks while leaders are changing hands.
+const LOOK_BUSY: Duration = Duration::from_millis(100);
+/// A node that has not answered by then does not answer.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// Spreads leaders for ever, as long as it is this node's to do.
+pub async fn spread(shared: SharedNode) {
+    let (mut spreader, mut lines) = (Spreader::default(), Lines::default());
+    loop {
+        let idle_sleep = shared.borrow().idle_sleep.clone();
+        idle_sleep.pause(if spreader.is_busy() { LOOK_BUSY } else { LOOK }).await;
+        let metrics = Arc::clone(&shared.borrow().metrics);
+        let Some(catalog) = conducts(&shared.borrow()) else {
+            // Whoever does it next waits for calm itself.
+            (spreader, lines) = (Spreader::default(), Lines::default());
+            metrics.balance.store(None);
+            continue;
+        };
+        let (operator, targets) = (shared.borrow().operator(), shared.borrow().targets());
+        let reports = lines.ask_all(&operator, &targets).await;
+        let now = shared.borrow().clock.now();
+        // It may lead the catalog no more, or there may be another file by now.
+        if conducts(&shared.borrow()).is_none_or(|newer| newer.balance != catalog.balance) {
+            continue;
+        }
+        let leaders = Leaders::of(&catalog, &reports);
+        for action in spreader.look(&catalog, &leaders, now) {
+            let name = catalog.label_of(action.shard);
+            let (shard, from, to) = (name.as_str(), &action.from, &action.to);
+            tracing::info!(shard, %from, %to, "the leadership is to change hands: {}", action.reason);
+            if let Err(reason) = lines.give(&operator, &targets, &action).await {
+                tracing::info!(shard, %from, %to, "it does not: {reason}");
+                let now = shared.borrow().clock.now();
+                spreader.refused(action.shard, now);
+            }
+        }
+        metrics.balance.store(Some(Arc::new(spreader.stats())));
+    }
+}
+
+/// The catalog, if this node leads its group and there is something to spread leaders over.
+fn conducts(node: &Node) -> Option<Arc<Catalog>> {
+    let leads = node.engine.replica(ShardId::CATALOG).is_some_and(|replica| replica.group.leads_surely());
+    let catalog = node.engine.catalog().filter(|catalog| leads && catalog.balance.auto && catalog.nodes.len() > 1)?;
+    Some(Arc::clone(catalog))
+}
+
+/// Connections to the nodes, kept while they hold.
+#[derive(Default)]
+struct Lines(BTreeMap<NodeName, (Target, OperatorConnection)>);
+
+impl Lines {
+    async fn ask_all(&mut self, operator: &Operator, targets: &[Target]) -> BTreeMap<NodeName, LeadersReport> {
+        let mut tasks = JoinSet::new();
+        for target in targets {
+            let (operator, target, line) = (operator.clone(), target.clone(), self.take(target));
+            tasks.spawn(async move { (ask(&operator, &target, line, &ControlRequest::Leaders).await, target) });
+        }
+        let mut reports = BTreeMap::new();
+        while let Some(joined) = tasks.join_next().await {
+            if let Ok((Ok((ControlReply::Leaders(report), line)), target)) = joined {
+                reports.insert(target.node.clone(), report);
+                self.0.insert(target.node.clone(), (target, line));
+            }
+        }
+        reports
+    }
+
+    async fn give(&mut self, operator: &Operator, targets: &[Target], action: &LeaderTransfer) -> Result<(), String> {
+        let LeaderTransfer { shard, replica, term, .. } = *action;
+        let target = targets.iter().find(|target| target.node == action.from).ok_or("there is no such node")?;
+        let request = ControlRequest::GiveLeadership { shard, to: replica, term, reason: action.reason.clone() };
+        let line = self.take(target);
+        match ask(operator, target, line, &request).await {
+            Ok((ControlReply::Done, line)) => {
+                self.0.insert(target.node.clone(), (target.clone(), line));
+                Ok(())
+            }
+            Ok((other, _)) => Err(format!("an answer to another question: {other:?}")),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    fn take(&mut self, target: &Target) -> Option<OperatorConnection> {
+        self.0.remove(&target.node).filter(|(known, _)| known == target).map(|(_, line)| line)
+    }
+}
+
+async fn ask(
+    operator: &Operator,
+    target: &Target,
+    line: Option<OperatorConnection>,
+    request: &ControlRequest,
+) -> Result<(ControlReply, OperatorConnection), OperatorError> {
+    let mut line = match line {
+        Some(line) => line,
+        None => target.within(PATIENCE, operator.connect(target)).await?,
+    };
+    let reply = target.within(PATIENCE, line.ask(request)).await?;
+    Ok((reply, line))
+}

@@ -1,0 +1,300 @@
+//! How a node follows what the cluster has agreed on: it hears the catalog, forms and joins the replicas that it is given,
+//! and links to its peers.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::removal;
+use crate::cluster_view::operator::Target;
+use crate::node::data_dir::NodeDataError;
+use crate::node::replica::Replica;
+use crate::node::server::dial::{self, Reached};
+use crate::node::server::{Node, SharedNode, handshake};
+use crate::protocol::internal::control::{ControlReply, ControlRequest, PeerRole};
+use crate::protocol::internal::frame::{Assembler, Heartbeat, Kind, split_frame, split_numbered};
+use crate::topology::{Catalog, CatalogOutcome, Incarnation, LogIndex, NodeName, ReplicaId, ShardId};
+
+/// Between two heartbeats to a member of the catalog.
+const HEARTBEAT: Duration = Duration::from_millis(250);
+/// Before something that failed is tried again.
+const RETRY: Duration = Duration::from_millis(100);
+/// Before who is to lead a new shard stands again, and how often it does.
+const STAND_AGAIN: Duration = Duration::from_millis(25);
+const STANDS_MAX: u32 = 20;
+/// Before a full disk is tried again.
+const NO_ROOM_RETRY: Duration = Duration::from_secs(1);
+/// Before a node that was refused asks again.
+const REFUSED_RETRY: Duration = Duration::from_secs(1);
+/// Heartbeats without an answer, or to a node that is no member of the catalog's group, after which another node is asked.
+const SILENT_HEARTBEATS_MAX: u32 = 2;
+/// Heartbeats without anything learned after which another node is asked: a member, too, may hear nothing.
+const NOTHING_NEW_HEARTBEATS_MAX: u32 = 12;
+/// The longest catalog.
+const CATALOG_BYTES_MAX: usize = 64 << 20;
+
+/// Acts on every revision of the catalog.
+pub async fn follow(shared: SharedNode) {
+    let changed = Rc::clone(&shared.borrow().catalog_changed);
+    let mut told = None;
+    loop {
+        shared.borrow_mut().engine.note_activity();
+        let Some(catalog) = shared.borrow().engine.catalog().cloned() else {
+            changed.notified().await;
+            continue;
+        };
+        let again = match act(&shared, &catalog).await {
+            Ok(()) => None,
+            Err(Hindrance::Busy) => Some(RETRY),
+            Err(Hindrance::NoRoom) => {
+                tracing::warn!(revision = %catalog.revision, "no replica comes or goes here until there is room on the disk");
+                Some(NO_ROOM_RETRY)
+            }
+            Err(Hindrance::Unheard(error)) => {
+                tracing::debug!("not registered yet: {error}");
+                Some(RETRY)
+            }
+            Err(Hindrance::Refused(reason)) => {
+                if told.as_ref() != Some(&reason) {
+                    tracing::error!("the cluster refuses this node, which asks again: {reason}");
+                }
+                told = Some(reason);
+                Some(REFUSED_RETRY)
+            }
+        };
+        match again {
+            Some(pause) => drop(tokio::time::timeout(pause, changed.notified()).await),
+            None => changed.notified().await,
+        }
+    }
+}
+
+/// The node was removed: it ends when nothing of the cluster is here any more.
+fn end_removed(shared: &SharedNode, catalog: &Catalog, removed: &NodeDataError) -> Result<(), Hindrance> {
+    let node = &mut *shared.borrow_mut();
+    if !removal::destroy_unlisted(node, catalog) {
+        return Err(Hindrance::Busy);
+    }
+    if node.removals.is_empty() {
+        node.leave(removed.to_string());
+    }
+    Ok(())
+}
+
+/// Why a node does not take part, or not yet wholly.
+enum Hindrance {
+    /// The catalog's leader was not reached.
+    Unheard(String),
+    /// It was, and says no.
+    Refused(String),
+    /// A replica that is to go has a state on its way to the disk.
+    Busy,
+    /// The disk is full.
+    NoRoom,
+}
+
+/// Does what the present revision asks for.
+async fn act(shared: &SharedNode, catalog: &Catalog) -> Result<(), Hindrance> {
+    let (name, mine, retired) = {
+        let node = shared.borrow();
+        (node.name.clone(), node.data.incarnation(), node.data.check_not_retired(catalog))
+    };
+    let is_kept = shared.borrow_mut().keep_catalog(catalog);
+    match retired {
+        Ok(()) => {}
+        Err(NodeDataError::Removed { .. }) if !is_kept => return Err(Hindrance::NoRoom),
+        Err(removed @ NodeDataError::Removed { .. }) => return end_removed(shared, catalog, &removed),
+        Err(error) => {
+            shared.borrow_mut().fail(error.to_string());
+            return Ok(());
+        }
+    }
+    match catalog.nodes.get(&name).map(|record| record.incarnation) {
+        None => Ok(()),
+        Some(Some(known)) if known == mine => {
+            let node = &mut *shared.borrow_mut();
+            node.check_address(catalog);
+            // Both rest on the copy of the catalog.
+            let all_go = !is_kept || removal::destroy_unlisted(node, catalog);
+            let (first_of, all_came) = if is_kept { take_replicas(node, catalog) } else { (Vec::new(), false) };
+            for (shard, id) in first_of {
+                tokio::task::spawn_local(stand(Rc::clone(shared), shard, id));
+            }
+            let peers = node.engine.peer_names().filter_map(|peer| node.target(peer)).collect();
+            node.links.fit(peers, shared);
+            node.wake.notify_one();
+            match (all_go, all_came) {
+                (_, false) => Err(Hindrance::NoRoom),
+                (false, true) => Err(Hindrance::Busy),
+                (true, true) => Ok(()),
+            }
+        }
+        Some(_) if !is_kept => Err(Hindrance::NoRoom),
+        Some(Some(known)) => {
+            tracing::debug!(%known, %mine, "an empty data directory asks for the place of the one that was lost");
+            register(shared, name, mine).await
+        }
+        Some(None) => register(shared, name, mine).await,
+    }
+}
+
+/// Asks for the node's place. The answer is seen in the next revision.
+async fn register(shared: &SharedNode, name: NodeName, incarnation: Incarnation) -> Result<(), Hindrance> {
+    let (operator, targets, disk_lost) = {
+        let node = shared.borrow();
+        (node.operator(), node.targets(), node.disk_lost)
+    };
+    let request = ControlRequest::Register { name, incarnation, disk_lost };
+    match operator.ask_leader(&targets, &request).await {
+        Ok(ControlReply::Decided(CatalogOutcome::Refused { reason, .. })) => Err(Hindrance::Refused(reason)),
+        Ok(ControlReply::Decided(_)) => Ok(()),
+        Ok(other) => Err(Hindrance::Unheard(format!("an answer to another question: {other:?}"))),
+        Err(error) => Err(Hindrance::Unheard(error.to_string())),
+    }
+}
+
+/// Takes the replicas that this node is given. Returns those that are to lead first, and whether there was room for all.
+fn take_replicas(node: &mut Node, catalog: &Catalog) -> (Vec<(ShardId, ReplicaId)>, bool) {
+    let name = node.name.clone();
+    let (mut first_of, mut all_came) = (Vec::new(), true);
+    for (shard, record) in catalog.replicas_on(&name) {
+        if node.engine.replica(shard.id).is_some() || node.removals.is_under_way(shard.id) {
+            continue;
+        }
+        let born_here = shard.birth.iter().any(|b| b.id == record.id);
+        let made = if born_here && shard.id != ShardId::CATALOG {
+            node.data.give_birth(catalog, shard, record.id)
+        } else {
+            node.data.newcomer(shard, record.id)
+        };
+        match made {
+            Ok(mut replica) => {
+                if born_here && shard.birth_slots.is_empty() {
+                    replica.hold_from_birth(node.clock.now());
+                }
+                let has_nothing = replica.applied() == LogIndex(0);
+                if has_nothing && shard.all_replicas().count() == 1 {
+                    tracing::error!(
+                        shard = %shard.name, slots = catalog.slot_count(shard.id),
+                        "the shard is lost: its only replica was on the disk that this node lost; it is not formed again empty"
+                    );
+                }
+                tracing::info!(shard = %shard.name, replica = %record.id, "replica {}", if born_here { "formed" } else { "joins" });
+                // The first node of the list leads first; the others take over by their election time.
+                if shard.birth.first().is_some_and(|b| b.id == record.id) {
+                    first_of.push((shard.id, record.id));
+                }
+                node.engine.add_replica(replica);
+            }
+            Err(NodeDataError::OtherReplica { .. }) => removal::destroy_leftovers(node, &[shard.id]),
+            Err(NodeDataError::Storage(error)) if error.is_out_of_space() => all_came = false,
+            Err(error) => {
+                node.fail(format!("{error}{}", error.advice()));
+                return (first_of, all_came);
+            }
+        }
+    }
+    if all_came && let Err(error) = node.data.forget_births() {
+        tracing::warn!("the states that a restore sent are not removed: {error}");
+    }
+    (first_of, all_came)
+}
+
+/// Stands for election until somebody leads: the other members may not be there yet, and do not answer then.
+async fn stand(shared: SharedNode, shard: ShardId, id: ReplicaId) {
+    for _ in 0..STANDS_MAX {
+        {
+            let node = &mut *shared.borrow_mut();
+            // Another may have come in its place.
+            let is_needed = |replica: &&mut Replica| replica.id == id && replica.group.leader().is_none();
+            let Some(replica) = node.engine.replica_mut(shard).filter(is_needed) else { return };
+            replica.group.campaign();
+            node.wake.notify_one();
+        }
+        tokio::time::sleep(STAND_AGAIN).await;
+    }
+}
+
+/// Hears the catalog from one of its members, as long as this node is not one itself that follows a leader. The first one comes from a node
+/// that this one's own file names.
+pub async fn hear(shared: SharedNode) {
+    let mut turn = 0;
+    loop {
+        let targets = {
+            let node = shared.borrow();
+            // One that was removed from the group is told nothing any more, perhaps not even that; a voter then misses its leader. One that
+            // failed takes nothing in.
+            let hears = |r: &Replica| r.group.votes() && r.group.leader().is_some();
+            let follows = |r: &Replica| r.failed.is_none() && r.machine.is_readable() && hears(r);
+            let is_member = node.engine.replica(ShardId::CATALOG).is_some_and(follows);
+            if is_member { Vec::new() } else { members_first(node.engine.catalog(), node.targets()) }
+        };
+        let others: Vec<_> = targets.into_iter().filter(|t| t.node != shared.borrow().name).collect();
+        if !others.is_empty() {
+            let target = &others[turn % others.len()];
+            if let Err(error) = hear_from(&shared, target).await {
+                tracing::debug!(node = %target.node, "the catalog is not heard: {error}");
+            }
+            turn += 1;
+            // Nothing else would tell this node that there is something to wake for.
+            tokio::time::sleep(RETRY).await;
+            continue;
+        }
+        let idle_sleep = shared.borrow().idle_sleep.clone();
+        idle_sleep.pause(RETRY).await;
+    }
+}
+
+/// The nodes of the catalog's group, and then all others: the members may have changed while this node was away.
+fn members_first(catalog: Option<&Arc<Catalog>>, all: Vec<Target>) -> Vec<Target> {
+    let keeps = |target: &Target| catalog.is_some_and(|c| c.catalog_shard().any_replica_on(&target.node).is_some());
+    let (mut targets, others): (Vec<_>, Vec<_>) = all.into_iter().partition(keeps);
+    targets.extend(others);
+    targets
+}
+
+/// Ends when the other node falls silent, or has known no more than this one for a while: another may know more.
+async fn hear_from(shared: &SharedNode, target: &Target) -> std::io::Result<()> {
+    // As one who only wants to know: a node that lost its disk, or was replaced, learns it in this way.
+    let Reached { stream, rest: mut unread, .. } = dial::connect(shared, target, PeerRole::Operator).await?;
+    let mut assembler = Assembler::new(CATALOG_BYTES_MAX);
+    let mut out = Vec::new();
+    let revision = || shared.borrow().engine.revision();
+    let (mut silent, mut nothing_new, mut known) = (0, 0, revision());
+    while silent < SILENT_HEARTBEATS_MAX && nothing_new < NOTHING_NEW_HEARTBEATS_MAX {
+        out.clear();
+        Heartbeat { sequence: 1, revision: revision(), known: 0 }.put(&mut out);
+        handshake::write_all(&stream, &out).await?;
+        silent += 1;
+        nothing_new = if revision() > known { 0 } else { nothing_new + 1 };
+        known = revision();
+        let pause = tokio::time::sleep(HEARTBEAT);
+        tokio::pin!(pause);
+        loop {
+            tokio::select! {
+                () = &mut pause => break,
+                ready = stream.readable() => ready?,
+            }
+            match stream.try_read_buf(&mut unread) {
+                Ok(0) => return Err(std::io::ErrorKind::UnexpectedEof.into()),
+                Err(e) if e.kind() == std::io::ErrorKind::WouldBlock => continue,
+                other => other?,
+            };
+            let is_member = |catalog: &Catalog| catalog.catalog_shard().any_replica_on(&target.node).is_some();
+            if shared.borrow().engine.catalog().is_some_and(|catalog| is_member(catalog)) {
+                silent = 0;
+            }
+            let mut consumed = 0;
+            while let Some(frame) = split_frame(&unread[consumed..]).map_err(std::io::Error::other)? {
+                consumed += frame.consumed;
+                let message = assembler.push(frame).map_err(std::io::Error::other)?;
+                if let Some(m) = message.filter(|m| m.kind == Kind::Catalog) {
+                    let (_, json) = split_numbered(m.payload).map_err(std::io::Error::other)?;
+                    shared.borrow_mut().handle_catalog(json);
+                }
+            }
+            unread.drain(..consumed);
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,262 @@
+//! What the catalog's leader asks around before it proposes a file: whether the nodes that the change needs answer.
+//!
+//! The catalog's log decides by what is in the catalog alone. That a node is dead is not in it, so it is asked here, by the one who
+//! proposes. A file that has to wait is not refused for good: whoever proposed it asks again
+//! (`cluster_view::reload`), and when the node is started it is accepted. Nothing of this is needed for safety, which the
+//! groups' own rules keep (`consensus::next_step`): it spares the cluster changes that would stand still half-way.
+//!
+//! Every process proposes what its file says, and all have the same. So a text is looked into once, and all who propose it meanwhile get that
+//! answer. `pontoon plan` is told the same beforehand, by the same inquiry ([`foresee`]), of which then nothing is proposed.
+
+mod databases;
+mod needs;
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use tokio::task::spawn_local;
+
+use super::registration;
+use crate::cluster_view::config_file::check_edit;
+use crate::cluster_view::operator::Target;
+use crate::cluster_view::security::TlsSurvey;
+use crate::net::Moment;
+use crate::node::answers::{Answers as _, Ticket};
+use crate::node::server::{Node, SharedNode};
+use crate::protocol::internal::control::{ControlReply, ControlRequest, Hindrance};
+use crate::protocol::internal::frame::RefusalReason;
+use crate::topology::config::{AccessConfig, CATALOG_NAME};
+use crate::topology::{CatalogCommand, CatalogOutcome, Level, LogIndex, ShardId, ShardName, ShardsConfig, ShardsFile};
+use needs::{Found, FoundNodes, Needs};
+
+/// Files that may be looked into at once; who proposes more is told to come again.
+const LOOKED_INTO_MAX: usize = 16;
+/// How long a node may take to answer.
+const PATIENCE: Duration = Duration::from_secs(2);
+/// How long it counts that a file has to wait: less than anybody waits before he proposes it again.
+const FRESH: Duration = Duration::from_millis(500);
+
+/// A file whose nodes are asked.
+struct Inquiry {
+    text: String,
+    needs: Needs,
+    askers: Vec<Asker>,
+    is_begun: bool,
+}
+
+/// Who wants to know what comes of a file.
+struct Asker {
+    ticket: Ticket,
+    /// Where his file comes from, if he proposes it.
+    origin: Option<String>,
+}
+
+/// A file that has to wait, and what is said to who proposes it.
+struct Waits {
+    text: String,
+    since: Moment,
+    outcome: CatalogOutcome,
+}
+
+/// What is known of files that were proposed.
+#[derive(Default)]
+pub struct Preflight {
+    inquiries: Vec<Inquiry>,
+    waits: Option<Waits>,
+}
+
+impl Preflight {
+    /// What was found a moment ago of a file that has to wait.
+    fn fresh(&self, text: &str, now: Moment) -> Option<CatalogOutcome> {
+        let waits = self.waits.as_ref().filter(|waits| waits.text == text && now.since(waits.since) < FRESH)?;
+        Some(waits.outcome.clone())
+    }
+
+    /// Waits with those who want to know the same; gives back who is the first.
+    fn join(&mut self, text: &str, asker: Asker) -> Option<Asker> {
+        match self.inquiries.iter_mut().find(|inquiry| inquiry.text == text) {
+            Some(inquiry) => inquiry.askers.push(asker),
+            None => return Some(asker),
+        }
+        None
+    }
+}
+
+/// Takes a file that somebody proposes.
+pub fn take(node: &mut Node, ticket: Ticket, text: String, origin: String) {
+    if let Some(outcome) = node.preflight.fresh(&text, node.clock.now()) {
+        return answer(node, ticket, &ControlReply::Decided(outcome));
+    }
+    if let Some(reason) = unfit(node, &text) {
+        let version = node.engine.catalog().map_or(0, |catalog| catalog.version);
+        return answer(node, ticket, &ControlReply::Decided(CatalogOutcome::Refused { version, reason }));
+    }
+    if let Some((text, asker)) = inquire(node, text, Asker { ticket, origin: Some(origin) }) {
+        // What needs nobody, or is refused, is for the catalog to say.
+        propose(node, &[ticket], text, asker.origin.unwrap_or_default());
+    }
+}
+
+/// Why a valid file cannot be the next edit, if that is so. Processes of earlier releases, and those that start with it, propose it all the same.
+fn unfit(node: &Node, text: &str) -> Option<String> {
+    let config = ShardsConfig::parse(text, "shards.toml").ok()?;
+    let accepted = node.engine.catalog().map_or(0, |catalog| catalog.version);
+    let file = Some(config).filter(|config| config.version > accepted).map(ShardsFile::from)?;
+    check_edit(&file, "shards.toml").err().map(|error| error.to_string())
+}
+
+/// Takes a file of which somebody wants to know what it would wait for.
+pub fn foresee(node: &mut Node, ticket: Ticket, text: &str) {
+    let Some(replica) = node.engine.replica(ShardId::CATALOG) else {
+        return node.connections.refuse(ticket, RefusalReason::NoReplica, registration::first_member(node));
+    };
+    if !replica.group.leads_surely() {
+        let leader = replica.group.leader();
+        return node.connections.refuse(ticket, RefusalReason::NotLeader, leader);
+    }
+    if inquire(node, text.to_owned(), Asker { ticket, origin: None }).is_some() {
+        answer(node, ticket, &ControlReply::Foreseen(Vec::new()));
+    }
+}
+
+/// Has nodes asked about a file, or waits with those who want to know the same. Gives it back where nobody need be asked.
+fn inquire(node: &mut Node, text: String, asker: Asker) -> Option<(String, Asker)> {
+    let asker = node.preflight.join(&text, asker)?;
+    let Some(needs) = needs(node, &text).filter(|needs| !needs.is_empty()) else {
+        return Some((text, asker));
+    };
+    if node.preflight.inquiries.len() >= LOOKED_INTO_MAX {
+        node.connections.refuse(asker.ticket, RefusalReason::Busy, None);
+        return None;
+    }
+    node.preflight.inquiries.push(Inquiry { text, needs, askers: vec![asker], is_begun: false });
+    node.wake.notify_one();
+    None
+}
+
+/// What the file needs; none: this node does not lead the catalog, or that would not accept it.
+fn needs(node: &Node, text: &str) -> Option<Needs> {
+    let config = ShardsConfig::parse(text, "shards.toml").ok()?;
+    let leads = node.engine.replica(ShardId::CATALOG).is_some_and(|replica| replica.group.leads_surely());
+    let catalog = node.engine.catalog().filter(|_| leads)?;
+    Some(Needs::of(catalog, &catalog.after(&config)?))
+}
+
+/// Looks into what was taken.
+pub fn work(node: &mut Node, shared: &SharedNode) {
+    for at in 0..node.preflight.inquiries.len() {
+        let inquiry = &mut node.preflight.inquiries[at];
+        if std::mem::replace(&mut inquiry.is_begun, true) {
+            continue;
+        }
+        // Each at one address: one that moves has to answer at the right one.
+        let asked = inquiry.needs.asked.iter();
+        let targets: Vec<Target> = asked.map(|(name, addr)| Target::at(name.clone(), addr.clone())).collect();
+        let (text, hidden, access) = (inquiry.text.clone(), inquiry.needs.hidden.clone(), inquiry.needs.access);
+        let counted = if hidden.is_empty() { Vec::new() } else { node.targets() };
+        let (operator, shared) = (node.operator(), Rc::clone(shared));
+        spawn_local(async move {
+            let (answers, reports, shut_out) = tokio::join!(
+                operator.ask_all_within(&targets, &ControlRequest::Identify, PATIENCE),
+                operator.ask_all_within(&counted, &ControlRequest::Status, PATIENCE),
+                access_hindrances(&shared, &text, access),
+            );
+            let replicas = reports.into_iter().flat_map(|report| match report {
+                Ok(ControlReply::Status(report)) => report.replicas,
+                _ => Vec::new(),
+            });
+            let replicas: Vec<_> = replicas.collect();
+            let node = &mut *shared.borrow_mut();
+            let catalog = node.engine.catalog().map(AsRef::as_ref);
+            let found = targets.into_iter().zip(answers);
+            let found = found.map(|(target, answer)| ((target.node, target.addr), Found::of(catalog, answer)));
+            let answers: FoundNodes = found.collect();
+            if let Some(at) = node.preflight.inquiries.iter().position(|inquiry| inquiry.text == text) {
+                let inquiry = node.preflight.inquiries.swap_remove(at);
+                let mut hindrances = inquiry.needs.hindrances(&answers);
+                hindrances.extend(catalog.into_iter().flat_map(|it| databases::hindrances(it, &hidden, &replicas)));
+                hindrances.extend(shut_out);
+                decide(node, inquiry, &hindrances);
+            }
+            node.wake.notify_one();
+        });
+    }
+}
+
+/// Whom a stricter `[access]` would shut out, of a file's nodes and their proxies.
+async fn access_hindrances(
+    shared: &SharedNode,
+    text: &str,
+    access: Option<(AccessConfig, AccessConfig)>,
+) -> Vec<Hindrance> {
+    let Some((now, wanted)) = access else { return Vec::new() };
+    let targets = Target::of_config(&ShardsConfig::parse(text, "shards.toml").expect("its needs were read from it"));
+    let (operator, own) = (shared.borrow().operator(), shared.borrow().name.clone());
+    let answers = operator.ask_all_within(&targets, &ControlRequest::Status, PATIENCE).await;
+    let reports = targets.iter().zip(&answers).map(|(target, answer)| match answer {
+        Ok(ControlReply::Status(report)) => (&target.node, Ok(&**report)),
+        Ok(_) => (&target.node, Err("it answers another question")),
+        Err(error) => (&target.node, Err(error.reason())),
+    });
+    let hindrance = |reason| Hindrance { shard: ShardName::new(CATALOG_NAME), node: Some(own.clone()), reason };
+    TlsSurvey::of(now, reports).hindrances(wanted).into_iter().map(hindrance).collect()
+}
+
+fn decide(node: &mut Node, inquiry: Inquiry, hindrances: &[Hindrance]) {
+    let (proposing, asking): (Vec<_>, Vec<_>) = inquiry.askers.into_iter().partition(|a| a.origin.is_some());
+    for asker in asking {
+        answer(node, asker.ticket, &ControlReply::Foreseen(hindrances.to_vec()));
+    }
+    let Some(origin) = proposing.first().and_then(|asker| asker.origin.clone()) else { return };
+    let Some(hindrance) = hindrances.first() else {
+        let tickets: Vec<Ticket> = proposing.iter().map(|asker| asker.ticket).collect();
+        return propose(node, &tickets, inquiry.text, origin);
+    };
+    let (reason, version) = (hindrance.to_string(), node.engine.catalog().map_or(0, |catalog| catalog.version));
+    let outcome = CatalogOutcome::Unready { version, reason: reason.clone() };
+    for asker in proposing {
+        answer(node, asker.ticket, &ControlReply::Decided(outcome.clone()));
+    }
+    let (text, since) = (inquiry.text, node.clock.now());
+    let before = node.preflight.waits.replace(Waits { text, since, outcome: outcome.clone() });
+    if before.is_none_or(|before| before.outcome != outcome) {
+        tracing::warn!("a change of shards.toml waits: {reason}");
+    }
+}
+
+/// Gives a file to the catalog's log, for all who propose it.
+fn propose(node: &mut Node, tickets: &[Ticket], text: String, origin: String) {
+    let level = node.engine.catalog().map_or(Level::FIRST, |catalog| catalog.level);
+    registration::propose_all(node, tickets, &[CatalogCommand::ProposeConfig { text, origin, level }]);
+}
+
+fn answer(node: &mut Node, ticket: Ticket, reply: &ControlReply) {
+    let json = serde_json::to_vec(reply).expect("an answer is plain data");
+    node.connections.reply(ticket, LogIndex(0), &json);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hundred_who_propose_the_same_are_told_what_one_inquiry_found() {
+        let asker = |number: u64| {
+            let (connection, generation, shard) = (number as u32, 0, ShardId::CATALOG);
+            let ticket = Ticket { connection, connection_generation: 0, id: number, client: 0, generation, shard };
+            Asker { ticket, origin: Some("f".to_owned()) }
+        };
+        let mut preflight = Preflight::default();
+        let first = preflight.join("a", asker(0)).expect("nobody has asked yet");
+        let text = "a".to_owned();
+        preflight.inquiries.push(Inquiry { text, needs: Needs::default(), askers: vec![first], is_begun: true });
+        assert!((1..100).all(|number| preflight.join("a", asker(number)).is_none()));
+        assert!(preflight.join("b", asker(100)).is_some(), "another file is another matter");
+        assert_eq!(preflight.inquiries.iter().map(|inquiry| inquiry.askers.len()).collect::<Vec<_>>(), [100]);
+        // Who comes a moment later is told the same.
+        let (outcome, since) = (CatalogOutcome::Unready { version: 1, reason: "gone".to_owned() }, Moment::default());
+        preflight.waits = Some(Waits { text: "a".to_owned(), since, outcome: outcome.clone() });
+        assert_eq!(preflight.fresh("a", since + FRESH / 2), Some(outcome));
+        assert_eq!((preflight.fresh("a", since + FRESH), preflight.fresh("b", since)), (None, None));
+    }
+}

@@ -1,0 +1,388 @@
+//! What a file needs of nodes before it can be done, and what hinders it, by who answered: pure.
+//!
+//! A replica is not promised to a node that does not answer, and members are not changed in a way that leaves no majority of those that there
+//! are or are to be. A node that moves has to answer at its new address, or nowhere: one that lives at the old one would be out of reach by a
+//! wrong address, or by one where somebody else has its name, and one that is down comes back where the file has it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::cluster_view::operator::OperatorError;
+use crate::protocol::internal::control::{ControlReply, Hindrance, Welcome};
+use crate::topology::config::{AccessConfig, CATALOG_NAME};
+use crate::topology::{Catalog, Database, NodeName, ReplicaRecord, ShardName};
+
+/// What a file changes that nodes are needed for.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Needs {
+    /// Whom to ask, and where: nodes that move at both addresses.
+    pub asked: BTreeSet<(NodeName, String)>,
+    /// The databases that have to be empty.
+    pub hidden: Vec<Database>,
+    /// `[access]` as it is and as it is to be, where that demands more: all processes have to be ready for it.
+    pub access: Option<(AccessConfig, AccessConfig)>,
+    changes: Vec<Change>,
+    moves: Vec<Move>,
+}
+
+/// What a file changes of the members of one shard.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Change {
+    shard: ShardName,
+    /// The nodes of the replicas that it has; none of a new shard.
+    present: Vec<NodeName>,
+    /// Those that it is to have; none of one that closes.
+    wanted: Vec<NodeName>,
+}
+
+/// A node that is to be somewhere else.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Move {
+    node: NodeName,
+    from: String,
+    to: String,
+}
+
+/// Who answered where a node was asked.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Found {
+    /// The node.
+    Here,
+    /// Another data directory under its name than the cluster knows. It may take the node's place when the known one is gone.
+    Another,
+    /// Somebody who is of no use, and why.
+    Other(String),
+    /// Nobody, and why.
+    Nobody(String),
+}
+
+/// What came of asking, by node and address.
+pub type FoundNodes = BTreeMap<(NodeName, String), Found>;
+
+impl Found {
+    /// By what was answered.
+    pub fn of(catalog: Option<&Catalog>, answer: Result<ControlReply, OperatorError>) -> Self {
+        match answer {
+            Ok(ControlReply::Identity(welcome)) => catalog.map_or(Self::Here, |catalog| Self::by(catalog, &welcome)),
+            Ok(_) => Self::Other("it answers another question".to_owned()),
+            Err(error @ OperatorError::Refused { .. }) => Self::Other(error.reason().to_owned()),
+            Err(error) => Self::Nobody(error.reason().to_owned()),
+        }
+    }
+
+    /// By who answers under the node's name.
+    fn by(catalog: &Catalog, welcome: &Welcome) -> Self {
+        let known = catalog.nodes.get(&welcome.node).and_then(|record| record.incarnation);
+        if catalog.is_retired(welcome.incarnation) {
+            Self::Other("its data directory was given up and may never act again: empty it".to_owned())
+        } else if let Err(reason) = welcome.release.check(catalog.level) {
+            Self::Other(reason)
+        } else if known.is_some_and(|known| known != welcome.incarnation) {
+            Self::Another
+        } else {
+            Self::Here
+        }
+    }
+}
+
+impl Needs {
+    /// Of a file that makes the one catalog the other.
+    pub fn of(before: &Catalog, after: &Catalog) -> Self {
+        let moves = after.nodes.iter().filter_map(|(node, record)| {
+            let from = before.addr(node).filter(|from| *from != record.addr)?;
+            Some(Move { node: node.clone(), from: from.to_owned(), to: record.addr.clone() })
+        });
+        let (changes, moves) = (changes(before, after), moves.collect::<Vec<_>>());
+        let members = changes.iter().flat_map(|change| change.present.iter().chain(&change.wanted));
+        let addr = |node: &NodeName| after.addr(node).or_else(|| before.addr(node)).map(str::to_owned);
+        let members = members.filter_map(|node| Some((node.clone(), addr(node)?)));
+        let moved = moves.iter().flat_map(|m| [(m.node.clone(), m.from.clone()), (m.node.clone(), m.to.clone())]);
+        let asked = members.chain(moved).collect();
+        let access = Some((before.access, after.access))
+            .filter(|(now, wanted)| wanted.clients > now.clients || wanted.links > now.links);
+        Self { asked, access, hidden: super::databases::hidden(before, after), changes, moves }
+    }
+
+    /// Whether the file can be done whoever answers.
+    pub const fn is_empty(&self) -> bool {
+        self.changes.is_empty() && self.moves.is_empty() && self.hidden.is_empty() && self.access.is_none()
+    }
+
+    /// All that hinders the file.
+    pub fn hindrances(&self, answers: &FoundNodes) -> Vec<Hindrance> {
+        let silent = self.silent(answers);
+        let moves = self.moves.iter().filter_map(|m| m.hindrance(answers));
+        moves.chain(self.changes.iter().filter_map(|change| change.hindrance(&silent))).collect()
+    }
+
+    /// The nodes that cannot be counted on, and why: of one that moves, what it is like at its new address.
+    fn silent(&self, answers: &FoundNodes) -> BTreeMap<NodeName, String> {
+        let answers_for = |found: &Found| matches!(found, Found::Here | Found::Another);
+        let is_here = |node: &NodeName| answers.iter().any(|((name, _), found)| name == node && answers_for(found));
+        let is_old = |node: &NodeName, addr: &String| self.moves.iter().any(|m| m.node == *node && m.from == *addr);
+        let absent = answers.iter().filter(|((node, addr), _)| !is_here(node) && !is_old(node, addr));
+        let reason = |((node, _), found): (&(NodeName, String), &Found)| match found {
+            Found::Other(reason) | Found::Nobody(reason) => Some((node.clone(), reason.clone())),
+            Found::Here | Found::Another => None,
+        };
+        absent.filter_map(reason).collect()
+    }
+}
+
+impl Move {
+    fn hindrance(&self, answers: &FoundNodes) -> Option<Hindrance> {
+        let Self { node, from, to } = self;
+        let at = |addr: &String| answers.get(&(node.clone(), addr.clone()));
+        let reason = match (at(to)?, at(from)) {
+            (Found::Other(reason), _) => {
+                format!("node `{node}` is to be at {to}, where somebody else answers: {reason}")
+            }
+            (Found::Nobody(reason), Some(Found::Here)) => format!(
+                "node `{node}` is to be at {to} and does not answer there ({reason}), but at {from}: start it anew with the new file, \
+                 or mend the address"
+            ),
+            (Found::Another, Some(Found::Here)) => format!(
+                "node `{node}` is to be at {to}, where another data directory answers under its name, and lives at {from}: stop the one \
+                 that is to go, or mend the address"
+            ),
+            _ => return None,
+        };
+        Some(Hindrance { shard: ShardName::new(CATALOG_NAME), node: Some(node.clone()), reason })
+    }
+}
+
+/// The shards whose members change from one catalog to the other.
+fn changes(before: &Catalog, after: &Catalog) -> Vec<Change> {
+    let nodes = |replicas: &[ReplicaRecord]| replicas.iter().map(|replica| replica.node.clone()).collect();
+    let mut changes = Vec::new();
+    for shard in &after.shards {
+        let change = |present, wanted| Change { shard: shard.name.clone(), present, wanted };
+        match before.shard(shard.id) {
+            None => changes.push(change(Vec::new(), nodes(&shard.replicas))),
+            // Its slots go, and it must be able to give them.
+            Some(known) if shard.closing && !known.closing && before.slot_count(shard.id) > 0 => {
+                changes.push(change(nodes(&known.replicas), Vec::new()));
+            }
+            Some(known) => {
+                let wanted: BTreeSet<_> = shard.replicas.iter().map(|replica| replica.id).collect();
+                if known.replicas.iter().map(|replica| replica.id).collect::<BTreeSet<_>>() != wanted {
+                    changes.push(change(nodes(&known.replicas), nodes(&shard.replicas)));
+                }
+            }
+        }
+    }
+    changes
+}
+
+impl Change {
+    /// Why it cannot be done, while these nodes do not answer, for these reasons.
+    fn hindrance(&self, silent: &BTreeMap<NodeName, String>) -> Option<Hindrance> {
+        self.reason(silent).map(|reason| Hindrance { shard: self.shard.clone(), node: None, reason })
+    }
+
+    fn reason(&self, silent: &BTreeMap<NodeName, String>) -> Option<String> {
+        let Self { present, wanted, .. } = self;
+        if let Some(minority) = minority(present, silent) {
+            let what = if wanted.is_empty() { "it cannot give its slots away" } else { "its members cannot change" };
+            return Some(format!("of the nodes that it has {minority}: {what} before one more is back"));
+        }
+        let added = wanted.iter().filter(|node| !present.contains(node));
+        if let Some((node, problem)) = added.filter_map(|node| Some((node, silent.get(node)?))).next() {
+            return Some(format!("a replica is to be made on node `{node}`, which cannot take it: {problem}"));
+        }
+        let minority = minority(wanted, silent)?;
+        Some(format!("of the nodes that it is to have {minority}: it would be without a leader"))
+    }
+}
+
+/// Who answers of these nodes, where that is no majority.
+fn minority(nodes: &[NodeName], silent: &BTreeMap<NodeName, String>) -> Option<String> {
+    let (dead, alive): (Vec<&NodeName>, Vec<&NodeName>) = nodes.iter().partition(|node| silent.contains_key(*node));
+    if nodes.is_empty() || alive.len() * 2 > nodes.len() {
+        return None;
+    }
+    let list = |nodes: &[&NodeName]| nodes.iter().map(|node| format!("`{node}`")).collect::<Vec<_>>().join(", ");
+    let answers = match alive.as_slice() {
+        [] => "none answers".to_owned(),
+        [one] => format!("only `{one}` answers"),
+        some => format!("only {} answer", list(some)),
+    };
+    let reasons: Vec<String> = dead.iter().map(|node| format!("`{node}`: {}", silent[*node])).collect();
+    Some(format!(
+        "({}) {answers}, which is no majority ({})",
+        list(&nodes.iter().collect::<Vec<_>>()),
+        reasons.join("; ")
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::topology::{CatalogCommand, ClusterId, Incarnation, Level, Release, ShardsConfig};
+
+    fn file(version: u64, shards: &[(&str, &[u32])]) -> String {
+        let mut text = format!("version = {version}\n");
+        for number in 1..=5 {
+            text += &format!("[[node]]\nname = \"n{number}\"\naddr = \"h{number}:1\"\n");
+        }
+        for (name, nodes) in shards {
+            let nodes: Vec<_> = nodes.iter().map(|number| format!("\"n{number}\"")).collect();
+            text += &format!("[[shard]]\nname = \"{name}\"\nnodes = [{}]\n", nodes.join(", "));
+        }
+        text
+    }
+
+    /// Why an edit of a cluster of shards a (on n1, n2, n3) and b (on n1) waits while these nodes are dead.
+    fn hindrances(shards: &[(&str, &[u32])], dead: &[u32]) -> Vec<String> {
+        let config = |version, shards| ShardsConfig::parse(&file(version, shards), "f").unwrap();
+        let before = Catalog::found(ClusterId(1), 0, &config(1, &[("a", &[1, 2, 3]), ("b", &[1])]), &BTreeMap::new());
+        let after = before.after(&config(2, shards)).unwrap();
+        let needs = Needs::of(&before, &after);
+        let is_dead = |node: &NodeName| dead.iter().any(|number| node.as_str() == format!("n{number}"));
+        let found = |node| if is_dead(node) { Found::Nobody("gone".to_owned()) } else { Found::Here };
+        let answers = needs.asked.iter().map(|asked| (asked.clone(), found(&asked.0))).collect();
+        needs.hindrances(&answers).iter().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn a_change_waits_for_the_nodes_that_it_needs_and_for_no_others() {
+        let b: (&str, &[u32]) = ("b", &[1]);
+        for (shards, dead, expected) in [
+            (&[("a", &[1, 2, 3][..]), b][..], &[1, 2, 3, 4, 5][..], None),
+            (&[("a", &[1, 2, 4]), b], &[3, 5], None),
+            (&[("a", &[1, 2]), b], &[3], None),
+            (
+                &[("a", &[1, 3]), b],
+                &[3],
+                Some(
+                    "shard `a`: of the nodes that it is to have (`n1`, `n3`) only `n1` answers, which is no majority (`n3`: gone): it would be without a leader",
+                ),
+            ),
+            (
+                &[("a", &[1]), b],
+                &[2, 3],
+                Some(
+                    "shard `a`: of the nodes that it has (`n1`, `n2`, `n3`) only `n1` answers, which is no majority (`n2`: gone; `n3`: gone): its members cannot change before one more is back",
+                ),
+            ),
+            (
+                &[("a", &[1, 2, 4]), b],
+                &[4],
+                Some("shard `a`: a replica is to be made on node `n4`, which cannot take it: gone"),
+            ),
+            (
+                &[("a", &[1, 2, 3, 4, 5]), b],
+                &[5],
+                Some("shard `a`: a replica is to be made on node `n5`, which cannot take it: gone"),
+            ),
+            (
+                &[("a", &[1, 2, 3]), b, ("c", &[4])],
+                &[4],
+                Some("shard `c`: a replica is to be made on node `n4`, which cannot take it: gone"),
+            ),
+            (
+                &[("b", &[1])],
+                &[1, 2],
+                Some(
+                    "shard `a`: of the nodes that it has (`n1`, `n2`, `n3`) only `n3` answers, which is no majority (`n1`: gone; `n2`: gone): it cannot give its slots away before one more is back",
+                ),
+            ),
+            (&[("a", &[1, 2, 3])], &[2, 3, 4], None),
+        ] {
+            let hindrances = hindrances(shards, dead);
+            assert_eq!(hindrances.first().map(String::as_str), expected, "{shards:?} with {dead:?} dead");
+        }
+    }
+
+    #[test]
+    fn all_that_wait_are_named_and_no_others() {
+        let waiting = hindrances(&[("a", &[1, 2, 4]), ("b", &[1, 5]), ("c", &[4]), ("d", &[2])], &[4]);
+        let shards: Vec<_> =
+            waiting.iter().filter_map(|reason| reason.split(": a replica is to be made").next()).collect();
+        assert_eq!(shards, ["shard `a`", "shard `c`"]);
+    }
+
+    #[test]
+    fn who_answers_counts_by_its_directory_and_its_release() {
+        let (n1, known, given_up) = (NodeName::new("n1"), Incarnation(2), Incarnation(1));
+        let file = ShardsConfig::parse(&file(1, &[("a", &[1])]), "f").unwrap();
+        let mut catalog = Catalog::found(ClusterId(1), 0, &file, &BTreeMap::from([(n1.clone(), given_up)]));
+        catalog.apply(&CatalogCommand::ReplaceNode { name: n1, old: given_up, new: known });
+        let found = |catalog: &Catalog, node: &str, incarnation, release| {
+            let (cluster, node) = (Some(catalog.cluster), NodeName::new(node));
+            let welcome = Welcome { cluster, node, incarnation, keeps_leases: false, release };
+            Found::of(Some(catalog), Ok(ControlReply::Identity(welcome)))
+        };
+        assert_eq!(found(&catalog, "n1", known, Release::default()), Found::Here);
+        assert_eq!(found(&catalog, "n1", Incarnation(3), Release::own()), Found::Another);
+        assert_eq!(found(&catalog, "n5", Incarnation(3), Release::own()), Found::Here, "it is new");
+        assert!(matches!(found(&catalog, "n1", given_up, Release::own()), Found::Other(_)));
+        catalog.apply(&CatalogCommand::Raise { level: Level(1), version: 1 });
+        assert_eq!(found(&catalog, "n1", known, Release::own()), Found::Here);
+        let Found::Other(reason) = found(&catalog, "n5", Incarnation(3), Release::default()) else { panic!() };
+        assert!(reason.contains("release 0.1.0 understands 0"), "{reason}");
+    }
+
+    #[test]
+    fn a_node_that_moves_answers_at_its_new_address_or_nowhere() {
+        let config = |version, addr: &str| {
+            let text = file(version, &[("a", &[1, 2, 3])]).replace("h2:1", addr);
+            ShardsConfig::parse(&text, "f").unwrap()
+        };
+        let before = Catalog::found(ClusterId(1), 0, &config(1, "h2:1"), &BTreeMap::new());
+        let needs = Needs::of(&before, &before.after(&config(2, "h2:2")).unwrap());
+        let at = |addr: &str| (NodeName::new("n2"), addr.to_owned());
+        assert_eq!(needs.asked, BTreeSet::from([at("h2:1"), at("h2:2")]));
+        let (nobody, other) = (Found::Nobody("gone".to_owned()), Found::Other("node `n3` listens there".to_owned()));
+        for (old, new, expected) in [
+            (&nobody, &Found::Here, None),
+            (&Found::Here, &Found::Here, None),
+            (&nobody, &nobody, None),
+            (&other, &nobody, None),
+            (
+                &Found::Here,
+                &nobody,
+                Some(
+                    "node `n2` is to be at h2:2 and does not answer there (gone), but at h2:1: start it anew with the new file, or mend the address",
+                ),
+            ),
+            (&nobody, &other, Some("node `n2` is to be at h2:2, where somebody else answers: node `n3` listens there")),
+            // A new disk in a new place, and a stranger at the old one.
+            (&nobody, &Found::Another, None),
+            (&Found::Another, &Found::Here, None),
+            (
+                &Found::Here,
+                &Found::Another,
+                Some(
+                    "node `n2` is to be at h2:2, where another data directory answers under its name, and lives at h2:1: stop the one that is to go, or mend the address",
+                ),
+            ),
+        ] {
+            let answers = BTreeMap::from([(at("h2:1"), old.clone()), (at("h2:2"), new.clone())]);
+            let hindrances = needs.hindrances(&answers);
+            assert_eq!(hindrances.first().map(ToString::to_string).as_deref(), expected, "{old:?}, {new:?}");
+        }
+    }
+
+    #[test]
+    fn a_node_that_moves_and_is_needed_counts_where_it_is() {
+        let config = |version, addr: &str, nodes| {
+            ShardsConfig::parse(&file(version, &[("a", nodes)]).replace("h4:1", addr), "f").unwrap()
+        };
+        let before = Catalog::found(ClusterId(1), 0, &config(1, "h4:1", &[1, 2, 3]), &BTreeMap::new());
+        let needs = Needs::of(&before, &before.after(&config(2, "h4:2", &[1, 2, 3, 4])).unwrap());
+        let hindrances = |new: Found| {
+            let is_new = |(_, addr): &(NodeName, String)| addr == "h4:2";
+            let is_old = |(_, addr): &(NodeName, String)| addr == "h4:1";
+            let found = |asked: &(NodeName, String)| match asked {
+                asked if is_new(asked) => new.clone(),
+                asked if is_old(asked) => Found::Nobody("no route".to_owned()),
+                _ => Found::Here,
+            };
+            let answers = needs.asked.iter().map(|asked| (asked.clone(), found(asked))).collect();
+            needs.hindrances(&answers).iter().map(ToString::to_string).collect::<Vec<_>>()
+        };
+        assert_eq!(hindrances(Found::Here), [""; 0]);
+        let expected = "shard `a`: a replica is to be made on node `n4`, which cannot take it: gone";
+        assert_eq!(hindrances(Found::Nobody("gone".to_owned())), [expected]);
+    }
+}

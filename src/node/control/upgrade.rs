@@ -1,0 +1,80 @@
+//! The end of an upgrade: the cluster's level is raised, for ever, when everybody understands the next one.
+//!
+//! Who does is not in the catalog, so its leader asks all nodes, and by them the proxies that are connected, before it proposes the
+//! command. Who is silent or older is named, and nothing happens: such a process could not take part any more.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use tokio::task::spawn_local;
+
+use super::registration;
+use crate::cluster_view::operator::{OperatorError, Target};
+use crate::cluster_view::upgrade::hindrances;
+use crate::node::answers::{Answers, Ticket};
+use crate::node::server::{Node, SharedNode};
+use crate::protocol::internal::control::{ControlReply, ControlRequest, NodeReport};
+use crate::protocol::internal::frame::RefusalReason;
+use crate::topology::{CatalogCommand, CatalogOutcome, Level, LogIndex, ShardId};
+
+/// How long a node may take to answer.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// An operator's wish to end an upgrade; one at a time.
+#[derive(Default)]
+pub struct Upgrade {
+    wished: Option<(Ticket, Level)>,
+    is_looked_into: bool,
+}
+
+/// Takes the wish for a level.
+pub fn take(node: &mut Node, ticket: Ticket, level: Level) {
+    let (reason, leader) = match node.engine.replica(ShardId::CATALOG) {
+        None => (RefusalReason::NoReplica, registration::first_member(node)),
+        Some(replica) if !replica.group.leads_surely() => (RefusalReason::NotLeader, replica.group.leader()),
+        Some(_) if node.upgrade.wished.is_some() || node.upgrade.is_looked_into => (RefusalReason::Busy, None),
+        Some(_) => {
+            node.upgrade.wished = Some((ticket, level));
+            return node.wake.notify_one();
+        }
+    };
+    node.connections.refuse(ticket, reason, leader);
+}
+
+/// Looks into what was taken.
+pub fn work(node: &mut Node, shared: &SharedNode) {
+    let Some((ticket, level)) = node.upgrade.wished.take() else { return };
+    let Some(catalog) = node.engine.catalog().cloned() else { return };
+    node.upgrade.is_looked_into = true;
+    let (operator, nodes) = (node.operator(), Target::of_catalog(&catalog, &node.file.borrow()));
+    let shared = Rc::clone(shared);
+    spawn_local(async move {
+        let answers = operator.ask_all_within(&nodes, &ControlRequest::Status, PATIENCE).await;
+        let told: Vec<_> = answers.into_iter().map(report).collect();
+        let told = nodes.iter().map(|target| &target.node).zip(told.iter().map(|told| told.as_ref().map_err(|e| &**e)));
+        let found = hindrances(level, told);
+        let node = &mut *shared.borrow_mut();
+        node.upgrade.is_looked_into = false;
+        decide(node, ticket, (level, catalog.version), &found);
+        node.wake.notify_one();
+    });
+}
+
+fn report(answer: Result<ControlReply, OperatorError>) -> Result<NodeReport, String> {
+    match answer {
+        Ok(ControlReply::Status(report)) => Ok(*report),
+        Ok(_) => Err("it answers another question".to_owned()),
+        Err(error) => Err(error.reason().to_owned()),
+    }
+}
+
+/// `version`: that of the file whose nodes were asked. Should another be accepted by the time that the catalog decides, it refuses.
+fn decide(node: &mut Node, ticket: Ticket, (level, version): (Level, u64), found: &[String]) {
+    if found.is_empty() {
+        return registration::propose(node, ticket, &CatalogCommand::Raise { level, version });
+    }
+    let version = node.engine.catalog().map_or(0, |catalog| catalog.version);
+    let reply = ControlReply::Decided(CatalogOutcome::Unready { version, reason: found.join("; ") });
+    let json = serde_json::to_vec(&reply).expect("an answer is plain data");
+    node.connections.reply(ticket, LogIndex(0), &json);
+}

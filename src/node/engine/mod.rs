@@ -1,0 +1,685 @@
+//! All replicas of a node in one loop, without sockets, files or clock: requests, messages and ticks go in; messages,
+//! records for the log, answers and [`NodeAction`]s come out. The shell drives it, and so does the simulation.
+//!
+//! One turn: every replica with something to do proposes what came in as one piece and asks one question for all its
+//! `strong` reads; what the groups want written goes into one batch for the log, so that one fsync serves all groups;
+//! what is committed is applied and answered. Messages that acknowledge or vote leave only after their batch is on disk.
+//!
+//! Invariant: at most one batch is with the log; the next one gathers meanwhile.
+
+mod activity;
+mod admission;
+mod clocks;
+mod disk_space;
+mod eviction;
+mod leaders;
+pub mod long;
+pub mod memory;
+mod migration;
+mod old_copy;
+mod options;
+mod peers;
+pub(super) mod pulse;
+pub mod readiness;
+mod removal;
+pub(super) mod script_pace;
+mod snapshots;
+mod spools;
+mod txn;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use self::snapshots::Snapshots;
+use super::answers::{Answers, Ticket};
+use super::machine::{FrozenMachine, Machine, Marked};
+use super::migration::{Bucket, Waits};
+use super::replica::{REMOVALS_MAX, Replica, Turn};
+use super::spool::SpoolJob;
+use crate::consensus::{
+    GroupActions, HardState, Message, PendingMessages, SnapshotPoint, encode_message, snapshot_point,
+};
+use crate::keyspace::{Garbage, Random};
+use crate::net::Moment;
+use crate::planted::{self, Bug};
+use crate::protocol::internal::frame::{Kind, RefusalReason, ReplicaStatus, RequestHead, put_message};
+use crate::protocol::reports::verification::MarkId;
+use crate::protocol::resp::request::Span;
+use crate::storage::WriteBatch;
+use crate::topology::{Catalog, CatalogCommand, Level, LogTime, NodeName, ReplicaId, Revision, ShardId};
+use admission::can_be_logged;
+use memory::Memory;
+use script_pace::ScriptPace;
+
+pub use clocks::Clocks;
+pub use disk_space::{Disks, LEAST_BYTES, LOOK_TICKS as DISK_LOOK_TICKS, Room, ShardRoom};
+pub use leaders::{HandOver, HandOvers};
+pub use old_copy::{Extent, OldCopy};
+pub use options::{CLOCK_OFF_MAX, EngineOptions};
+use peers::Hurry;
+pub use peers::PeerOutbox;
+
+/// How long a tick is.
+pub const TICK: Duration = Duration::from_millis(25);
+/// Ticks between two looks at what is expired.
+const EXPIRED_TICKS: u64 = 4;
+/// Ticks between two looks for requests past their deadline.
+const EXPIRE_TICKS: u64 = 4;
+/// Ticks between two looks for `strong` reads that wait for long at a follower.
+const HAND_BACK_TICKS: u64 = 4;
+/// Ticks between two steps of a membership change, and two looks for leaders in the wrong place.
+const MEMBERS_TICKS: u64 = 4;
+/// How long an operator's request may wait for its entry.
+const CONTROL_PATIENCE: Duration = Duration::from_secs(5);
+/// Bytes that may wait for a peer; a peer that takes none of them is out of reach.
+const PEER_BYTES_MAX: usize = 256 * 1024 * 1024;
+
+/// What the engine cannot do itself.
+pub enum NodeAction {
+    /// Send a state and then its message to a replica that is too far behind.
+    SendSnapshot {
+        /// The group.
+        shard: ShardId,
+        /// The receiver.
+        to: ReplicaId,
+        /// The node of the receiver.
+        node: NodeName,
+        /// The message that goes with it.
+        message: Message,
+        /// The state.
+        state: FrozenMachine,
+    },
+    /// Write a state to disk, then call [`Engine::snapshot_written`].
+    WriteSnapshot {
+        /// The group.
+        shard: ShardId,
+        /// What it stands for.
+        point: SnapshotPoint,
+        /// The state.
+        state: FrozenMachine,
+    },
+    /// Read the state that a replica had at a mark.
+    Marked {
+        /// The group.
+        shard: ShardId,
+        /// The state.
+        marked: Marked,
+    },
+    /// Free this on another thread.
+    Garbage(Garbage),
+    /// The same for a state that a snapshot has replaced.
+    Discard(Machine),
+    /// Run this on another thread, then call [`Engine::spool_job_done`].
+    Spool(SpoolJob),
+    /// The catalog has a new revision.
+    CatalogChanged(Arc<Catalog>),
+    /// Tell the proxies: a replica's role changed.
+    StatusChanged,
+    /// There is a node to talk to that there was no need to talk to before.
+    PeersChanged,
+    /// The log has durably forgotten a shard whose replica was removed.
+    LogForgotten(ShardId),
+    /// The node's data is an old copy, and it must end.
+    OldCopy(OldCopy),
+}
+
+/// The replicas of one node.
+pub struct Engine {
+    options: EngineOptions,
+    node: NodeName,
+    /// In boxes: a turn takes a replica out and puts it back, and the map would move it and those beside it each time.
+    replicas: BTreeMap<ShardId, Box<Replica>>,
+    dirty: Vec<ShardId>,
+    /// Shards whose leaders here can read ahead.
+    asking: Vec<ShardId>,
+    spares_messages: bool,
+    /// Whether the node is about to end.
+    stops: bool,
+    /// The cluster's level, as far as this node has taken it on.
+    level: Level,
+    catalog: Option<Arc<Catalog>>,
+    homes: BTreeMap<ReplicaId, NodeName>,
+    peers: BTreeMap<NodeName, PeerOutbox>,
+    lost_peers: BTreeMap<NodeName, Hurry>,
+    /// The connected nodes that keep leases.
+    lease_keepers: BTreeSet<NodeName>,
+    clocks: Clocks,
+    disks: Disks,
+    acknowledged: old_copy::Acknowledged,
+    /// What this node may send of slots that move.
+    bucket: Bucket,
+    /// How long clients wait for writes.
+    waits: Waits,
+    /// Whether slots come to or go from shards here, when that was looked at.
+    slots_move: bool,
+    /// When the last tick came.
+    ticked: Option<Moment>,
+    /// Messages between shards whose leaders are both here.
+    letters: VecDeque<(Kind, Vec<u8>)>,
+    memory: Memory,
+    batch: WriteBatch,
+    /// Requests that came since the last batch was taken.
+    requests: usize,
+    parts: Vec<(ShardId, PendingMessages)>,
+    /// Those of the batch under way, and the tick in which the disk hangs if that is not written.
+    in_flight: Option<(Vec<(ShardId, PendingMessages)>, u64)>,
+    script_pace: ScriptPace,
+    forgetting: removal::Forgetting,
+    actions: Vec<NodeAction>,
+    group_actions: GroupActions,
+    scratch: Vec<u8>,
+    spans: Vec<Span>,
+    ticks: u64,
+    activity: activity::Activity,
+    /// Which shards' states are to be written, and which is.
+    snapshots: Snapshots,
+    random: Random,
+}
+
+impl Engine {
+    /// A node without replicas. `seed`: where the random bits of entries start.
+    pub fn new(node: NodeName, options: EngineOptions, seed: u64) -> Self {
+        Self {
+            options,
+            node,
+            replicas: BTreeMap::new(),
+            dirty: Vec::new(),
+            asking: Vec::new(),
+            spares_messages: false,
+            stops: false,
+            level: Level::FIRST,
+            catalog: None,
+            homes: BTreeMap::new(),
+            peers: BTreeMap::new(),
+            lost_peers: BTreeMap::new(),
+            lease_keepers: BTreeSet::new(),
+            clocks: Clocks::default(),
+            disks: Disks::default(),
+            acknowledged: old_copy::Acknowledged::default(),
+            bucket: Bucket::new(options.moves.bytes_per_second),
+            waits: Waits::default(),
+            slots_move: false,
+            ticked: None,
+            letters: VecDeque::new(),
+            memory: Memory::new(options.memory_bytes_max),
+            batch: WriteBatch::default(),
+            requests: 0,
+            parts: Vec::new(),
+            in_flight: None,
+            script_pace: ScriptPace::default(),
+            forgetting: removal::Forgetting::default(),
+            actions: Vec::new(),
+            group_actions: GroupActions::default(),
+            scratch: Vec::new(),
+            spans: Vec::new(),
+            ticks: 0,
+            activity: activity::Activity::default(),
+            snapshots: Snapshots::default(),
+            random: Random::new(seed),
+        }
+    }
+
+    /// Adds a replica. Its state and its group stand at the same index.
+    pub fn add_replica(&mut self, mut replica: Replica) {
+        let shard = replica.shard;
+        replica.memory = self.memory.clone();
+        replica.waits = self.waits.clone();
+        replica.backlog.pace = self.script_pace.clone();
+        replica.reading = self.options.reads;
+        replica.level = self.level;
+        replica.moving.configure(self.options.moves);
+        replica.look_at_slots();
+        replica.follow_policy();
+        replica.begin_questions_at(self.random.next());
+        replica.account();
+        spools::limit_spool(&mut replica, &self.options, &self.disks);
+        if replica.log_starts_afresh {
+            let start = replica.group.applied();
+            self.batch.reset(shard.0, start.index.0, start.term.0);
+        }
+        self.dirty.push(shard);
+        self.replicas.insert(shard, Box::new(replica));
+        if shard == ShardId::CATALOG {
+            self.follow_catalog_machine();
+        }
+    }
+
+    /// The replica of a shard.
+    pub fn replica(&self, shard: ShardId) -> Option<&Replica> {
+        self.replicas.get(&shard).map(Box::as_ref)
+    }
+
+    /// The replica of a shard, to change it; it gets its turn afterwards.
+    pub fn replica_mut(&mut self, shard: ShardId) -> Option<&mut Replica> {
+        self.mark(shard);
+        self.replicas.get_mut(&shard).map(Box::as_mut)
+    }
+
+    /// All replicas, by shard.
+    pub fn replicas(&self) -> impl Iterator<Item = &Replica> {
+        self.replicas.values().map(Box::as_ref)
+    }
+
+    /// The memory that the replicas share.
+    pub const fn memory(&self) -> &Memory {
+        &self.memory
+    }
+
+    /// What the cluster has agreed on, as far as this node knows.
+    pub const fn catalog(&self) -> Option<&Arc<Catalog>> {
+        self.catalog.as_ref()
+    }
+
+    /// The revision of that; zero: nothing is known.
+    pub fn revision(&self) -> Revision {
+        self.catalog.as_ref().map_or(Revision(0), |c| c.revision)
+    }
+
+    /// The cluster's level, as far as this node has taken it on: what it logs and sends keeps to it.
+    pub const fn level(&self) -> Level {
+        self.level
+    }
+
+    /// Logs and sends by this level from here on, which is durably known here.
+    pub fn take_on(&mut self, level: Level) {
+        self.level = self.level.max(level);
+        self.replicas.values_mut().for_each(|replica| replica.level = self.level);
+        self.configure_memory();
+    }
+
+    /// Whether a proxy's request may be taken, by what `admission` says.
+    pub fn can_be_logged(&mut self, head: &RequestHead, body: &[u8]) -> bool {
+        can_be_logged(&head.kind, body, &mut self.spans)
+    }
+
+    /// Takes a request of a proxy or a client.
+    pub fn request(
+        &mut self,
+        head: &RequestHead,
+        body: &[u8],
+        ticket: Ticket,
+        now: Moment,
+        wall: LogTime,
+        answers: &mut dyn Answers,
+    ) {
+        let seed = self.random.next();
+        self.requests += 1;
+        if head.kind.is_write() {
+            self.take_room(body.len());
+        }
+        self.activity.note();
+        let Some(replica) = self.replicas.get_mut(&head.shard) else {
+            return answers.refuse(ticket, RefusalReason::NoReplica, None);
+        };
+        if head.kind.is_write() && self.batch.len() > self.options.gathered_bytes_max {
+            return answers.refuse(ticket, RefusalReason::Busy, None);
+        }
+        let (scratch, spans) = (&mut self.scratch, &mut self.spans);
+        replica.request(head, body, ticket, &mut Turn { now, wall, answers, scratch, spans, seed });
+        self.mark(head.shard);
+    }
+
+    /// Takes commands for the catalog; all tickets are answered with what became of the last.
+    pub fn catalog_commands(
+        &mut self,
+        commands: &[CatalogCommand],
+        tickets: &[Ticket],
+        now: Moment,
+        wall: LogTime,
+        answers: &mut dyn Answers,
+    ) {
+        let Some(replica) = self.replicas.get_mut(&ShardId::CATALOG) else {
+            return tickets.iter().for_each(|ticket| answers.refuse(*ticket, RefusalReason::NoReplica, None));
+        };
+        self.activity.note();
+        let (scratch, spans) = (&mut self.scratch, &mut self.spans);
+        let mut turn = Turn { now, wall, answers, scratch, spans, seed: 0 };
+        replica.catalog_commands(commands, tickets, now + CONTROL_PATIENCE, &mut turn);
+        self.mark(ShardId::CATALOG);
+    }
+
+    /// Takes an operator's wish to compare the replicas of a shard.
+    pub fn log_mark(
+        &mut self,
+        (shard, id): (ShardId, MarkId),
+        ticket: Ticket,
+        now: Moment,
+        wall: LogTime,
+        answers: &mut dyn Answers,
+    ) {
+        let Some(replica) = self.replicas.get_mut(&shard) else {
+            return answers.refuse(ticket, RefusalReason::NoReplica, None);
+        };
+        let (scratch, spans) = (&mut self.scratch, &mut self.spans);
+        replica.mark(id, ticket, now + CONTROL_PATIENCE, &mut Turn { now, wall, answers, scratch, spans, seed: 0 });
+        self.mark(shard);
+    }
+
+    /// Lets one tick pass.
+    pub fn tick(&mut self, now: Moment, wall: LogTime, answers: &mut dyn Answers) {
+        let (before, passed) = (self.ticks, 1 + self.activity.take_slept());
+        self.ticks += passed;
+        let scripts_wait = !self.script_pace.has_room();
+        if let Some(before) = self.ticked.replace(now) {
+            let late = now.since(before).saturating_sub(TICK * passed as u32);
+            self.pace_moves(late, now);
+            self.script_pace.tick(late);
+        }
+        self.hurry_elections();
+        self.tick_eviction();
+        let ticks = self.ticks;
+        let due = |every: u64| ticks / every != before / every;
+        if due(clocks::TELL_TICKS) {
+            self.follow_clocks(now, wall);
+        }
+        if due(MEMBERS_TICKS) {
+            self.place_leaders(now);
+            self.note_acknowledged();
+        }
+        let probe_ticks = self.options.probe_ticks();
+        let sweepers = self.replicas.values().filter(|replica| due(EXPIRED_TICKS) && replica.has_expired()).count();
+        if sweepers > 0 {
+            self.activity.note();
+        }
+        let removals_max = REMOVALS_MAX / sweepers.clamp(1, REMOVALS_MAX);
+        for replica in self.replicas.values_mut() {
+            let (scratch, spans) = (&mut self.scratch, &mut self.spans);
+            let mut turn = Turn { now, wall, answers, scratch, spans, seed: 0 };
+            if replica.failed.is_some() {
+                replica.abandon(RefusalReason::Loading, &mut turn);
+                continue;
+            }
+            (0..passed.min(activity::TICKS_OF_SLEEP)).for_each(|_| replica.group.tick());
+            replica.note_leader(now);
+            let spool_bytes = spools::limit_spool(replica, &self.options, &self.disks);
+            replica.pace_writers(spool_bytes, now);
+            let keeps = |id| {
+                let home = self.homes.get(id);
+                home.is_some_and(|home| *home == self.node || self.lease_keepers.contains(home))
+            };
+            let all_keep = self.options.reads.lease && replica.group.members().voters.iter().all(keeps);
+            replica.lease.tick(all_keep, now, wall);
+            if due(EXPIRED_TICKS) {
+                replica.follow_time(removals_max, &turn);
+                replica.follow_sums(&turn);
+            }
+            replica.tend_queues(&turn);
+            if due(EXPIRE_TICKS) {
+                replica.expire_waiting(&mut turn);
+                replica.cancel_gone(&turn);
+                replica.follow_holds(now);
+            }
+            if let Some(catalog) = &self.catalog {
+                replica.tick_cross_shard(catalog, &mut turn);
+            }
+            if due(HAND_BACK_TICKS) {
+                replica.hand_back_reads(&mut turn);
+            }
+            if due(probe_ticks) || replica.starts() {
+                replica.probe();
+            }
+            if due(MEMBERS_TICKS)
+                && let Some(catalog) = &self.catalog
+            {
+                replica.reconcile_members(catalog);
+            }
+            if !replica.dirty {
+                replica.dirty = true;
+                self.dirty.push(replica.shard);
+            }
+        }
+        if scripts_wait {
+            self.activity.note();
+            // The last of the list has the first turn: the one whose scripts have waited longest.
+            self.dirty.sort_by_key(|shard| std::cmp::Reverse(self.replicas.get(shard).map(|it| it.backlog.ran_at())));
+        }
+        if due(migration::LOOK_TICKS) {
+            self.look_at_moves(now, wall, answers);
+        }
+    }
+
+    /// Whether processors are short: messages are saved then, though an answer may come later when another node stops.
+    pub const fn spare_messages(&mut self, spares: bool) {
+        self.spares_messages = spares;
+    }
+
+    /// Does what there is to do.
+    pub fn turn(&mut self, now: Moment, wall: LogTime, answers: &mut dyn Answers) {
+        let mut may_evict = true;
+        loop {
+            while let Some(shard) = self.dirty.pop() {
+                self.run(shard, now, wall, answers);
+            }
+            if self.deliver_letters(now, wall, answers) || (std::mem::take(&mut may_evict) && self.evict(now, wall)) {
+                continue;
+            }
+            if self.in_flight.is_some() || !self.batch.is_empty() || self.parts.is_empty() {
+                return;
+            }
+            // Nothing to write: what the parts hold need not wait.
+            let parts = std::mem::take(&mut self.parts);
+            self.complete(parts);
+        }
+    }
+
+    /// Makes replies to reads whose leaders are being confirmed; to be called when the questions have left.
+    pub fn read_ahead(&mut self, now: Moment, wall: LogTime, answers: &mut dyn Answers) {
+        let (scratch, spans) = (&mut self.scratch, &mut self.spans);
+        let mut turn = Turn { now, wall, answers, scratch, spans, seed: 0 };
+        for shard in self.asking.drain(..) {
+            self.replicas.get_mut(&shard).into_iter().for_each(|replica| replica.read_ahead(&mut turn));
+        }
+    }
+
+    /// The batch to write and sync now, if there is one and none is under way.
+    pub fn take_batch(&mut self) -> Option<WriteBatch> {
+        if self.in_flight.is_some() || self.batch.is_empty() {
+            return None;
+        }
+        let mut parts = std::mem::take(&mut self.parts);
+        if planted::is(Bug::AcknowledgedBeforeSync) {
+            self.complete(std::mem::take(&mut parts));
+        }
+        self.in_flight = Some((parts, self.ticks + leaders::hangs_after(self.batch.len())));
+        self.requests = 0;
+        self.forgetting_taken();
+        if self.disks.room() < Room::Enough {
+            self.batch.make_room();
+        }
+        Some(std::mem::take(&mut self.batch))
+    }
+
+    /// How many requests came since the last batch was taken: others like them come while this one is written.
+    pub const fn requests_since_batch(&self) -> usize {
+        self.requests
+    }
+
+    /// The batch under way is on disk.
+    pub fn batch_written(&mut self, mut batch: WriteBatch) {
+        if self.batch.is_empty() {
+            batch.clear();
+            self.batch = batch;
+        }
+        self.forgetting_written();
+        if let Some((parts, _)) = self.in_flight.take() {
+            self.complete(parts);
+        }
+    }
+
+    /// What the shell has to do.
+    pub fn take_actions(&mut self) -> Vec<NodeAction> {
+        std::mem::take(&mut self.actions)
+    }
+
+    /// How the replicas are that proxies route to.
+    pub fn statuses(&self, now: Moment, wall: LogTime) -> impl Iterator<Item = ReplicaStatus> + '_ {
+        self.replicas.values().filter(|r| r.shard != ShardId::CATALOG).map(move |r| r.status(now, wall))
+    }
+
+    fn mark_all(&mut self) {
+        let shards: Vec<ShardId> = self.replicas.keys().copied().collect();
+        shards.into_iter().for_each(|shard| self.mark(shard));
+    }
+
+    fn mark(&mut self, shard: ShardId) {
+        if let Some(replica) = self.replicas.get_mut(&shard).filter(|r| !r.dirty) {
+            replica.dirty = true;
+            self.dirty.push(shard);
+        }
+    }
+
+    fn run(&mut self, shard: ShardId, now: Moment, wall: LogTime, answers: &mut dyn Answers) {
+        let Some(mut replica) = self.replicas.remove(&shard) else { return };
+        replica.dirty = false;
+        let mut group_actions = std::mem::take(&mut self.group_actions);
+        let (mut scratch, mut spans) = (std::mem::take(&mut self.scratch), std::mem::take(&mut self.spans));
+        let mut turn = Turn { now, wall, answers, scratch: &mut scratch, spans: &mut spans, seed: 0 };
+        replica.propose(self.spares_messages, &mut turn);
+        if !replica.backlog.is_empty() {
+            self.apply(&mut replica, &mut group_actions, &mut turn);
+        }
+        while replica.failed.is_none() && replica.group.collect(&mut group_actions) {
+            self.carry_out(&mut replica, &mut group_actions, &mut turn);
+        }
+        if replica.follow_leadership(&mut turn) {
+            self.leadership_changed(&replica);
+        }
+        replica.go_on_sweeping(&turn);
+        replica.account();
+        replica.answer_reads(&mut turn);
+        self.drive_moves(&mut replica, &mut turn);
+        self.drive_cross_shard(&mut replica, &mut turn);
+        replica.group.compact(self.options.window_bytes_max);
+        self.start_spool_jobs(&mut replica);
+        let snapshot = replica.is_snapshot_due(&self.options, self.replicas.len() + 1);
+        let more = replica.has_unproposed() && !replica.dirty;
+        if replica.may_read_ahead() {
+            self.asking.push(shard);
+        }
+        (self.group_actions, self.scratch, self.spans) = (group_actions, scratch, spans);
+        self.replicas.insert(shard, replica);
+        self.follow_snapshots(shard, snapshot);
+        if more {
+            self.mark(shard);
+        }
+    }
+
+    fn carry_out(&mut self, replica: &mut Replica, group_actions: &mut GroupActions, turn: &mut Turn<'_>) {
+        let shard = replica.shard;
+        for message in group_actions.messages.drain(..) {
+            self.send(replica, message);
+        }
+        if let Some(point) = group_actions.snapshot.take() {
+            tracing::info!(%shard, index = %point.index, "state received");
+            self.actions.extend(replica.installed(&point, turn).map(NodeAction::Discard));
+            self.batch.reset(shard.0, point.index.0, point.term.0);
+            self.catalog_applied(replica);
+        }
+        if let Some(first) = group_actions.entries.first() {
+            replica.overwritten(first.index, first.term);
+        }
+        let has_entries = !group_actions.entries.is_empty();
+        for entry in group_actions.entries.drain(..) {
+            self.batch.entry(shard.0, entry.index.0, entry.term.0, entry.kind, &entry.data);
+        }
+        if let Some(state) = group_actions.hard_state.take().or(replica.unwritten) {
+            self.write_hard_state(replica, state, has_entries);
+        }
+        self.parts.extend(group_actions.held.drain(..).map(|held| (shard, held)));
+        for answer in group_actions.reads.drain(..) {
+            replica.confirmed(answer.context, answer.index, turn);
+        }
+        if replica.follow_leadership(turn) {
+            self.leadership_changed(replica);
+        }
+        if !group_actions.committed.is_empty() {
+            self.apply(replica, group_actions, turn);
+        }
+    }
+
+    fn apply(&mut self, replica: &mut Replica, group_actions: &mut GroupActions, turn: &mut Turn<'_>) {
+        let shard = replica.shard;
+        let began = self.apply_begins();
+        replica.apply(&mut group_actions.committed, turn);
+        replica.since_snapshot.time += self.apply_time_since(began);
+        self.actions.extend(replica.machine.take_garbage().map(NodeAction::Garbage));
+        self.actions.extend(replica.marked.drain(..).map(|marked| NodeAction::Marked { shard, marked }));
+        self.catalog_applied(replica);
+    }
+
+    /// A higher commit index alone is not worth a sync; it goes along with the next entries.
+    fn write_hard_state(&mut self, replica: &mut Replica, state: HardState, has_entries: bool) {
+        let vote = |s: HardState| (s.term, s.vote);
+        let voted = replica.written.map(vote) != Some(vote(state)) && !planted::is(Bug::VoteNotSynced);
+        if has_entries || voted {
+            self.batch.state(replica.shard.0, &state.encode());
+            replica.written = Some(state);
+            replica.unwritten = None;
+        } else {
+            replica.unwritten = Some(state);
+        }
+    }
+
+    fn complete(&mut self, parts: Vec<(ShardId, PendingMessages)>) {
+        for (shard, held) in parts {
+            let Some(mut replica) = self.replicas.remove(&shard) else { continue };
+            for message in held.messages {
+                self.send(&mut replica, message);
+            }
+            replica.group.persisted(held.number);
+            self.replicas.insert(shard, replica);
+            self.mark(shard);
+        }
+    }
+
+    fn send(&mut self, replica: &mut Replica, mut message: Message) {
+        let to = ReplicaId(message.to);
+        let Some(node) = self.homes.get(&to) else { return };
+        if let Some(point) = snapshot_point(&message) {
+            let (shard, node) = (replica.shard, node.clone());
+            // A message that waited for the disk, or was made while entries were applied, names another state.
+            match replica.machine.freeze().filter(|_| replica.state_index == point.index && replica.backlog.is_empty())
+            {
+                Some(state) => self.actions.push(NodeAction::SendSnapshot { shard, to, node, message, state }),
+                None => replica.group.report_snapshot(to, false),
+            }
+            return;
+        }
+        let Some(outbox) = self.peers.get_mut(node) else { return };
+        if !outbox.connected || outbox.frames.len() + outbox.long.bytes() > PEER_BYTES_MAX {
+            return;
+        }
+        if self.level > Level::FIRST {
+            replica.group.tell_matched(&mut message);
+        }
+        if outbox.level > Level::FIRST && outbox.long.want(replica.shard, &message) {
+            return outbox.long.put(replica.shard, &message);
+        }
+        put_message(&mut outbox.frames, Kind::Raft, |out| {
+            out.extend_from_slice(&replica.shard.0.to_le_bytes());
+            encode_message(&message, out);
+        });
+    }
+
+    fn leadership_changed(&mut self, replica: &Replica) {
+        let (shard, term) = (replica.shard, replica.group.term());
+        if replica.group.leads_surely() {
+            tracing::info!(%shard, replica = %replica.id, %term, "leads");
+        } else {
+            tracing::info!(%shard, replica = %replica.id, %term, leader = ?replica.group.leader(), "leads no more");
+        }
+        self.actions.push(NodeAction::StatusChanged);
+    }
+
+    fn catalog_applied(&mut self, replica: &Replica) {
+        if let Some(catalog) = replica.catalog().filter(|c| c.revision > self.revision()) {
+            self.adopt_catalog(Arc::clone(catalog));
+        }
+    }
+
+    fn follow_catalog_machine(&mut self) {
+        let found = self.replicas.get(&ShardId::CATALOG).and_then(|r| r.catalog().cloned());
+        found.into_iter().for_each(|catalog| self.adopt_catalog(catalog));
+    }
+}

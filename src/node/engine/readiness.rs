@@ -1,0 +1,87 @@
+//! Whether a node is ready: its shards could do without another node now. Who replaces nodes one at a time waits for that.
+//!
+//! A leader alone does not show it: a replica hears of one long before it has what it missed. It is *in step* once it has applied an index
+//! that the leader confirmed after the node's start.
+
+use std::time::Duration;
+
+use super::Engine;
+use crate::net::Moment;
+use crate::node::replica::Replica;
+use crate::topology::{Catalog, ShardId};
+
+/// How long a replica that starts may take to hear of a leader that there is.
+const LEADER_HEARD_MAX: Duration = Duration::from_secs(5);
+
+/// How far a node is.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum NodeReadiness {
+    /// It has not looked at its replicas yet.
+    #[default]
+    Starts,
+    /// It will be ready without anybody's help.
+    CatchesUp(String),
+    /// It needs others first: an operator, or nodes that are down.
+    Waits(String),
+    /// All its replicas are in step.
+    Ready,
+}
+
+impl NodeReadiness {
+    /// Of the node with this engine.
+    pub fn of(engine: &Engine, now: Moment) -> Self {
+        let Some(catalog) = engine.catalog() else {
+            return Self::Waits("the node belongs to no cluster yet".to_owned());
+        };
+        if engine.stops() {
+            return Self::Waits("the node is about to end".to_owned());
+        }
+        let wanted = catalog.shards.iter().filter(|shard| !shard.closing);
+        let missing = wanted.filter(|it| it.replica_on(engine.node()).is_some() && engine.replica(it.id).is_none());
+        let missing = missing.map(|shard| Self::Waits(about(catalog, shard.id, "is not there yet")));
+        let mut all: Vec<Self> =
+            engine.replicas().map(|it| Self::of_replica(it, catalog, now)).chain(missing).collect();
+        let first = all.iter().position(|it| matches!(it, Self::CatchesUp(_)));
+        let first = first.or_else(|| all.iter().position(|it| *it != Self::Ready));
+        first.map_or(Self::Ready, |first| all.swap_remove(first))
+    }
+
+    fn of_replica(replica: &Replica, catalog: &Catalog, now: Moment) -> Self {
+        let says = |what| about(catalog, replica.shard, what);
+        let is_to_vote =
+            catalog.shard(replica.shard).is_some_and(|it| it.replicas.iter().any(|it| it.id == replica.id));
+        if replica.failed.is_some() {
+            Self::Waits(says("has stopped"))
+        } else if replica.leaderless_since().is_some_and(|since| now.since(since) >= LEADER_HEARD_MAX) {
+            Self::Waits(says("has no leader"))
+        } else if replica.group.leader().is_none() {
+            Self::CatchesUp(says("has no leader"))
+        } else if !replica.is_readable() {
+            Self::CatchesUp(says("has no state"))
+        } else if replica.starts() {
+            Self::CatchesUp(says("is catching up"))
+        } else if is_to_vote && !replica.group.votes() {
+            Self::CatchesUp(says("does not vote yet"))
+        } else {
+            Self::Ready
+        }
+    }
+
+    /// Why it is not ready.
+    pub fn reason(&self) -> Option<&str> {
+        match self {
+            Self::Starts => Some("the node starts"),
+            Self::CatchesUp(reason) | Self::Waits(reason) => Some(reason),
+            Self::Ready => None,
+        }
+    }
+
+    /// Whether it has done what it can alone. Who starts nodes one after the other may go on: the next one may be what it waits for.
+    pub const fn has_started(&self) -> bool {
+        matches!(self, Self::Waits(_) | Self::Ready)
+    }
+}
+
+fn about(catalog: &Catalog, shard: ShardId, what: &str) -> String {
+    format!("the replica of shard {} {what}", catalog.label_of(shard))
+}

@@ -1,0 +1,345 @@
+//! The taking end: what the leader of a shard logs of what others send it, and what any replica says of it.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use super::pace::{Quickest, in_log_bytes_max};
+use super::progress::{Stall, TransferStats};
+use super::source::unnamed;
+use super::{MoveAction, encoded};
+use crate::keyspace::{DataSize, Keyspace, Step};
+use crate::net::Moment;
+use crate::protocol::internal::control::{MoveDirection, MovesReport, StallReport};
+use crate::protocol::internal::migration::{ImportState, MoveBody, MoveMessage};
+use crate::topology::{Catalog, MoveId, ReplicaId, ShardId, Slot, SlotEpoch};
+
+/// Bytes of pieces that wait for that; more are dropped, and come again.
+const WAITING_BYTES_MAX: usize = 16 << 20;
+/// How long after it was proposed a step is taken for lost.
+const LOST_AFTER: Duration = Duration::from_secs(2);
+/// After that long without a word of its source an import is given up; the source, should it come back, gets a refusal and begins anew.
+const ABANDONED_AFTER: Duration = Duration::from_secs(300);
+/// After that long without a word of a source its slots have come.
+const QUIET: Duration = Duration::from_secs(3);
+/// How long after the last word of its source a move is forgotten here (its state is not).
+const FORGET_AFTER: Duration = Duration::from_secs(30);
+
+/// What a target knows of its shard and its node.
+pub struct TargetContext<'a> {
+    /// Its shard, and this replica of it.
+    pub me: (ShardId, ReplicaId),
+    /// Whether this replica leads, surely; who does, otherwise.
+    pub leads: bool,
+    /// The leader, as far as it is known.
+    pub leader: Option<ReplicaId>,
+    /// The applied state.
+    pub keyspace: &'a Keyspace,
+    /// The moment.
+    pub now: Moment,
+}
+
+/// The moves of other shards' slots to this one, as one replica hears of them.
+#[derive(Default)]
+pub struct MoveTarget {
+    incoming: BTreeMap<MoveId, Incoming>,
+    /// Pieces that are not proposed yet; those that requests wait for first.
+    waiting: VecDeque<(MoveId, Proposal)>,
+    waiting_bytes: usize,
+    /// When a running import was first seen.
+    found: BTreeMap<MoveId, Moment>,
+    /// Moves by source, for people.
+    stats: BTreeMap<ShardId, TransferStats>,
+    /// The least time from a piece's proposal until it was applied.
+    quickest: Quickest,
+}
+
+struct Incoming {
+    slots: Vec<SlotEpoch>,
+    /// Who asks.
+    source: (ShardId, ReplicaId),
+    heard: Moment,
+    told: Option<ImportState>,
+    /// The sequence after the highest piece that waits or was proposed.
+    taken: u64,
+    /// Pieces that were proposed and not applied: sequence, bytes, and when.
+    proposed: VecDeque<(u64, usize, Moment)>,
+    /// When its beginning was proposed, and when its refusal.
+    decided: [Option<Moment>; 2],
+}
+
+struct Proposal {
+    urgent: bool,
+    sequence: u64,
+    bytes: usize,
+    step: Step<'static>,
+}
+
+impl MoveTarget {
+    /// This replica leads no more, or does anew: what was proposed may be lost.
+    pub fn forget(&mut self) {
+        *self = Self::default();
+    }
+
+    /// Whether there is nothing to look after.
+    pub fn is_idle(&self) -> bool {
+        self.incoming.is_empty()
+    }
+
+    /// Takes what the leader of another shard says.
+    pub fn hear(&mut self, message: &MoveMessage<'_>, context: &TargetContext<'_>, actions: &mut Vec<MoveAction>) {
+        let (id, from) = (message.id, (message.from, message.replica));
+        // Moves are named by their source.
+        if id.source != message.from {
+            return;
+        }
+        if !context.leads && !matches!(message.body, MoveBody::Ask { .. }) {
+            let body = MoveBody::NotLeader { leader: context.leader };
+            actions.push(MoveAction::Send { to: from.1, message: encoded(from.0, context.me, id, body) });
+            return;
+        }
+        match &message.body {
+            MoveBody::Ask { slots } => {
+                self.note(id, from, slots, context.now);
+                self.tell(id, context, true, actions);
+            }
+            MoveBody::Start { slots } | MoveBody::Refuse { slots } => {
+                self.note(id, from, slots, context.now);
+                self.decide(message, context, actions);
+            }
+            MoveBody::Piece { urgent, sequence, body, .. } => {
+                self.take(message, (*urgent, *sequence, body.len()), context, actions);
+            }
+            MoveBody::Finish { sequence, body, .. } => {
+                self.take(message, (true, *sequence, body.len()), context, actions);
+            }
+            MoveBody::State { .. } | MoveBody::NotLeader { .. } => {}
+        }
+    }
+
+    fn note(&mut self, id: MoveId, source: (ShardId, ReplicaId), slots: &[SlotEpoch], now: Moment) {
+        let incoming = self.incoming.entry(id).or_insert_with(|| Incoming {
+            slots: slots.to_vec(),
+            source,
+            heard: now,
+            told: None,
+            taken: 0,
+            proposed: VecDeque::new(),
+            decided: [None; 2],
+        });
+        (incoming.source, incoming.heard) = (source, now);
+    }
+
+    /// Proposes that a move begins, or is refused, unless that was decided.
+    fn decide(&mut self, message: &MoveMessage<'_>, context: &TargetContext<'_>, actions: &mut Vec<MoveAction>) {
+        let (id, refuses) = (message.id, matches!(message.body, MoveBody::Refuse { .. }));
+        let Some(incoming) = self.incoming.get_mut(&id) else { return };
+        let is_open = match context.keyspace.import_state(id, &incoming.slots) {
+            ImportState::Unknown => true,
+            ImportState::Importing { .. } => refuses,
+            ImportState::Taken | ImportState::Refused => false,
+        };
+        if !is_open {
+            return self.tell(id, context, true, actions);
+        }
+        let decided = &mut incoming.decided[usize::from(refuses)];
+        if decided.is_none_or(|at| context.now.since(at) >= LOST_AFTER) {
+            *decided = Some(context.now);
+            actions.extend(step_of(message).map(MoveAction::Log));
+        }
+    }
+
+    /// Takes a piece, if it is the next.
+    fn take(
+        &mut self,
+        message: &MoveMessage<'_>,
+        (urgent, sequence, bytes): (bool, u64, usize),
+        context: &TargetContext<'_>,
+        actions: &mut Vec<MoveAction>,
+    ) {
+        let id = message.id;
+        // Of one whose slots are not known nothing can be said: its source asks soon.
+        let Some(incoming) = self.incoming.get_mut(&id) else { return };
+        (incoming.source, incoming.heard) = ((message.from, message.replica), context.now);
+        let ImportState::Importing { next, .. } = context.keyspace.import_state(id, &incoming.slots) else {
+            return self.tell(id, context, true, actions);
+        };
+        let is_lost = incoming.proposed.front().is_some_and(|(_, _, at)| context.now.since(*at) >= LOST_AFTER);
+        if is_lost || incoming.taken < next {
+            incoming.proposed.clear();
+            self.waiting.retain(|(other, _)| *other != id);
+            incoming.taken = next;
+        }
+        if sequence < incoming.taken {
+            // It is on its way into the log; what comes of it is told.
+            return if sequence < next {
+                self.tell(id, context, true, actions)
+            };
+        }
+        // One piece may go over it: what does not fit now would be sent again without end.
+        if sequence > incoming.taken || self.waiting_bytes > WAITING_BYTES_MAX {
+            return;
+        }
+        let Some(step) = step_of(message) else { return };
+        incoming.taken += 1;
+        let proposal = Proposal { urgent, sequence, bytes, step };
+        // Pieces of one move keep their order, since none that is not urgent follows one that is.
+        let place =
+            if urgent { self.waiting.partition_point(|(_, waiting)| waiting.urgent) } else { self.waiting.len() };
+        self.waiting.insert(place, (id, proposal));
+        self.waiting_bytes += bytes;
+    }
+
+    /// Proposes what there is room for and tells the sources what has changed.
+    pub fn work(&mut self, context: &TargetContext<'_>, actions: &mut Vec<MoveAction>) {
+        if self.incoming.is_empty() {
+            return;
+        }
+        let is_open = |incoming: &Incoming| !matches!(incoming.told, Some(ImportState::Taken | ImportState::Refused));
+        let open: Vec<MoveId> = self.incoming.iter().filter(|(_, i)| is_open(i)).map(|(id, _)| *id).collect();
+        for id in &open {
+            self.tell(*id, context, false, actions);
+        }
+        self.waiting_bytes = self.waiting.iter().map(|(_, proposal)| proposal.bytes).sum();
+        // What was lost takes no room, though its source may never send it again.
+        let in_log = self.incoming.values().flat_map(|incoming| &incoming.proposed);
+        let in_log = in_log.filter(|(_, _, at)| context.now.since(*at) < LOST_AFTER);
+        let mut proposed: usize = in_log.map(|(_, bytes, _)| bytes).sum();
+        let bytes_max = in_log_bytes_max(self.quickest.least());
+        let has_room = |proposal: &Proposal, proposed: usize| proposal.urgent || proposed < bytes_max;
+        while self.waiting.front().is_some_and(|(_, proposal)| has_room(proposal, proposed)) {
+            let Some((id, proposal)) = self.waiting.pop_front() else { break };
+            proposed += proposal.bytes;
+            self.waiting_bytes -= proposal.bytes;
+            let Some(incoming) = self.incoming.get_mut(&id) else { continue };
+            incoming.proposed.push_back((proposal.sequence, proposal.bytes, context.now));
+            let stats = self.stats.entry(id.source).or_default();
+            stats.begin(context.now);
+            stats.bytes += proposal.bytes as u64;
+            actions.push(MoveAction::Log(proposal.step));
+        }
+        let is_old = |incoming: &Incoming| context.now.since(incoming.heard) >= FORGET_AFTER;
+        self.incoming.retain(|_, incoming| !is_old(incoming));
+    }
+
+    /// Once in a while: counts, and drops imports that nobody goes on with.
+    pub fn look(&mut self, context: &TargetContext<'_>, catalog: &Catalog, actions: &mut Vec<MoveAction>) {
+        self.found.retain(|id, _| context.keyspace.imports().any(|import| import.id == *id));
+        for import in context.keyspace.imports() {
+            // What was last heard of it stays known when the rest is forgotten.
+            let heard = self.found.entry(import.id).or_insert(context.now);
+            *heard = self.incoming.get(&import.id).map_or(*heard, |incoming| incoming.heard.max(*heard));
+            // The epochs of a slot only rise: what the catalog knows of is later than this attempt.
+            let is_over = import.slots().any(|s| catalog.range_of(s.slot).epoch > s.epoch);
+            if is_over || context.now.since(*heard) >= ABANDONED_AFTER {
+                actions.push(MoveAction::Log(Step::ImportRefuse { slots: import.slots().collect() }));
+            }
+        }
+        let name = |shard: ShardId| catalog.label_of(shard);
+        for (source, stats) in &mut self.stats {
+            stats.sample(context.now);
+            let comes = |incoming: &Incoming| incoming.source.0 == *source && context.now.since(incoming.heard) < QUIET;
+            if stats.is_running() && !self.incoming.values().any(comes) {
+                let (slots, keys, bytes) = (stats.slots, stats.keys, stats.bytes);
+                stats.end(context.now);
+                tracing::info!(shard = %name(context.me.0), from = %name(*source), slots, keys, bytes, "slots have come");
+            }
+        }
+    }
+
+    /// What there is to say to people.
+    pub fn report(&self, context: &TargetContext<'_>, catalog: &Catalog) -> Vec<MovesReport> {
+        let mut left: BTreeMap<ShardId, u32> = BTreeMap::new();
+        for target in catalog.targets.iter().filter(|target| target.shard == context.me.0) {
+            for slot in (target.first..=target.last).filter_map(Slot::new) {
+                if context.keyspace.owns(slot).is_none() {
+                    *left.entry(catalog.range_of(slot).owner).or_default() += 1;
+                }
+            }
+        }
+        let running = self.stats.iter().filter(|(_, stats)| stats.is_running());
+        let of_source = |(source, stats): (&ShardId, &TransferStats)| {
+            let slots_left = left.get(source).copied().unwrap_or_default();
+            MovesReport {
+                peer: *source,
+                name: catalog.shard(*source).map_or_else(|| unnamed(*source), |record| record.name.clone()),
+                direction: MoveDirection::In,
+                slots_left,
+                slots_done: stats.slots,
+                keys_moved: stats.keys,
+                bytes_moved: stats.bytes,
+                keys_per_second: stats.keys_per_second(),
+                bytes_per_second: stats.bytes_per_second(),
+                eta_ms: stats.eta(slots_left, context.now).map(|eta| eta.as_millis() as u64),
+                copying: context.keyspace.imports().filter(|import| import.id.source == *source).count() as u32,
+                frozen: 0,
+                stall: self.stall(*source, context.now),
+            }
+        };
+        running.map(of_source).collect()
+    }
+
+    /// Why nothing comes of a shard from which slots are coming, and since when.
+    fn stall(&self, source: ShardId, now: Moment) -> Option<StallReport> {
+        let moves = || self.incoming.values().filter(|incoming| incoming.source.0 == source);
+        let proposed = moves().filter_map(|incoming| incoming.proposed.front().map(|(_, _, at)| *at)).min();
+        let begun = moves().filter_map(|incoming| incoming.decided[0].filter(|_| incoming.told.is_none())).min();
+        let heard = moves().map(|incoming| incoming.heard).max();
+        let mut stall = Stall::default();
+        let uncommitted = proposed.into_iter().chain(begun).min().filter(|at| now.since(*at) >= LOST_AFTER / 2);
+        let reason = match (uncommitted, heard) {
+            (Some(since), _) => Some(("this shard does not commit what it is sent: it has no majority", since)),
+            (None, Some(heard)) => Some(("nothing comes from the other shard", heard)),
+            (None, None) => None,
+        };
+        stall.note(reason, now);
+        stall.report(now)
+    }
+
+    /// Tells a source what is known of its move, if that is news or was asked for.
+    fn tell(&mut self, id: MoveId, context: &TargetContext<'_>, asked: bool, actions: &mut Vec<MoveAction>) {
+        let Some(incoming) = self.incoming.get_mut(&id) else { return };
+        let state = context.keyspace.import_state(id, &incoming.slots);
+        if let ImportState::Importing { next, .. } = &state {
+            while let Some((_, _, at)) = incoming.proposed.front().filter(|(sequence, ..)| sequence < next) {
+                self.quickest.note(context.now.since(*at), context.now);
+                incoming.proposed.pop_front();
+            }
+        } else if state != ImportState::Unknown {
+            incoming.proposed.clear();
+        }
+        let is_news = incoming.told.as_ref() != Some(&state);
+        let tells = asked || is_news && context.leads && state != ImportState::Unknown;
+        if !tells {
+            return;
+        }
+        if is_news && state == ImportState::Taken {
+            let (slots, stats) = (&incoming.slots, self.stats.entry(id.source).or_default());
+            let keys = slots.iter().filter_map(|s| context.keyspace.size_of_slot(s.slot)).map(|size| size.keys).sum();
+            stats.moved(slots.len(), DataSize { keys, bytes: 0 });
+        }
+        incoming.told = Some(state.clone());
+        let (to, leads) = (incoming.source, context.leads);
+        let message = encoded(to.0, context.me, id, MoveBody::State { leads, state });
+        actions.push(MoveAction::Send { to: to.1, message });
+    }
+}
+
+/// What a message has this shard log; nothing, if it only asks or tells.
+fn step_of(message: &MoveMessage<'_>) -> Option<Step<'static>> {
+    let id = message.id;
+    Some(match &message.body {
+        MoveBody::Start { slots } => Step::ImportStart { id, slots: slots.clone() },
+        MoveBody::Refuse { slots } => Step::ImportRefuse { slots: slots.clone() },
+        MoveBody::Piece { sequence, cursor, body, .. } => {
+            Step::ImportPiece { id, sequence: *sequence, cursor: cursor.to_vec().into(), body: body.to_vec().into() }
+        }
+        MoveBody::Finish { sequence, log_time, seals, body } => Step::ImportFinish {
+            id,
+            sequence: *sequence,
+            log_time: *log_time,
+            seals: seals.clone(),
+            body: body.to_vec().into(),
+        },
+        MoveBody::Ask { .. } | MoveBody::State { .. } | MoveBody::NotLeader { .. } => return None,
+    })
+}

@@ -1,0 +1,317 @@
+//! Where messages meet their listeners (docs/internals/messages.md). Free of sockets and clocks.
+//!
+//! Workers of proxies join, say what their clients listen to, and follow feeds: one for each shard here, with what its log has to tell,
+//! and one with the messages that this node relays (`relay`). Nothing of it is replicated or stored.
+//!
+//! Invariant: a follower is sent all notices of its topics in the feed's order, or is told that there is a gap.
+
+mod feed;
+mod relay;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use self::feed::{KeptBatch, NodeFeed};
+use self::relay::{Relay, Unconfirmed};
+use crate::keyspace::Recording;
+use crate::net::Moment;
+use crate::protocol::internal::frame::FrameError;
+use crate::protocol::internal::pubsub::{
+    FeedPosition, FromHub, Notice, NoticeKind, RELAY, ToHub, TopicKind, Topics, event_messages, notices,
+};
+use crate::topology::{LogIndex, LogTime, SessionId, ShardId};
+
+/// For so long after its last word a worker without a connection is expected back.
+const AWAY_MAX: Duration = Duration::from_secs(30);
+/// Between two looks at what is too old.
+const TRIM_EVERY: Duration = Duration::from_secs(1);
+
+/// The connections of workers, by their places.
+pub trait Outlets {
+    /// Appends a frame.
+    fn send(&mut self, key: u32, frame: FromHub<'_>);
+    /// Whether so much waits there that nothing long may be added.
+    fn is_clogged(&self, key: u32) -> bool;
+}
+
+/// How far a replica has applied its log.
+#[derive(Clone, Copy, Debug)]
+pub struct LogProgress {
+    /// Its shard.
+    pub shard: ShardId,
+    /// The last entry that is applied whole.
+    pub applied: LogIndex,
+    /// Whether the shard has had nothing to tell up to there.
+    pub is_unused: bool,
+}
+
+/// A worker of a proxy.
+struct Listener {
+    session: SessionId,
+    /// Of its connection.
+    number: u64,
+    heard: Moment,
+    unconfirmed: Option<Unconfirmed>,
+    /// Whether something was left out because it does not read.
+    has_missed: bool,
+}
+
+/// All that a node has for messages.
+#[derive(Default)]
+pub struct Hub {
+    /// By the places of their connections.
+    listeners: BTreeMap<u32, Listener>,
+    /// Those whose connections have ended, and what goes on being recorded for each.
+    away: Vec<(Listener, Recording)>,
+    /// With how many clients of the worker listen.
+    topics: Topics<u32>,
+    feeds: BTreeMap<ShardId, NodeFeed>,
+    relay: Relay,
+    recording: Recording,
+    trimmed: Moment,
+    audience: Audience,
+}
+
+/// Who wants a batch. It is kept for its memory.
+#[derive(Default)]
+struct Audience {
+    keys: Vec<u32>,
+    channel: Vec<u8>,
+}
+
+impl LogProgress {
+    const fn end(self) -> FeedPosition {
+        FeedPosition { index: self.applied.0, part: u32::MAX }
+    }
+}
+
+impl Audience {
+    /// Finds the workers that want any of a batch; returns how many clients get its messages.
+    fn find(&mut self, topics: &Topics<u32>, batch: &[u8]) -> u64 {
+        let (keys, mut clients) = (&mut self.keys, 0);
+        keys.clear();
+        let mut add = |key: &u32| {
+            if let Err(at) = keys.binary_search(key) {
+                keys.insert(at, *key);
+            }
+        };
+        for notice in notices(batch) {
+            match notice {
+                Notice::Message { is_sharded, channel, .. } => {
+                    for (key, count) in topics.matching(is_sharded, channel).flat_map(|(_, all)| all) {
+                        add(key);
+                        clients += u64::from(*count);
+                    }
+                }
+                Notice::Event { database, name, key, .. } => {
+                    event_messages((database, name, key), &mut self.channel, |_, channel, _| {
+                        let all = topics.matching(false, channel).flat_map(|(_, all)| all.keys());
+                        all.filter(|key| topics.has(TopicKind::Events, b"", **key)).for_each(&mut add);
+                    });
+                }
+                Notice::EventsLost => topics.all(TopicKind::Events).flat_map(|(_, all)| all.keys()).for_each(&mut add),
+                Notice::Changed { .. } | Notice::Flushed => {
+                    let fits = |prefix| !matches!(notice, Notice::Changed { key, .. } if !key.starts_with(prefix));
+                    let all = topics.all(TopicKind::Reads).chain(topics.all(TopicKind::Prefix));
+                    all.filter(|(prefix, _)| fits(prefix)).flat_map(|(_, all)| all.keys()).for_each(&mut add);
+                }
+                Notice::Writer { .. } | Notice::Publisher { .. } => {}
+            }
+        }
+        clients
+    }
+}
+
+impl Hub {
+    /// Takes a frame from the connection at a place.
+    ///
+    /// # Errors
+    /// It makes no sense.
+    pub fn take(&mut self, key: u32, frame: ToHub<'_>, now: Moment, out: &mut dyn Outlets) -> Result<(), FrameError> {
+        match frame {
+            ToHub::Join { session, number } => self.join(key, session, number, now),
+            // Its worker has a newer connection.
+            _ if !self.listeners.contains_key(&key) => {}
+            ToHub::Topic { kind, name, clients } => {
+                match clients {
+                    0 => self.topics.remove(kind, name, key),
+                    _ => self.topics.insert(kind, name, key, clients),
+                }
+                self.review_recording();
+            }
+            ToHub::Follow { feed, after } => self.follow(key, feed, after, now, out),
+            ToHub::Unfollow { feed } => _ = self.feeds.get_mut(&feed).map(|feed| feed.followers.remove(&key)),
+            ToHub::Sync { number } => {
+                self.heartbeat(key, now, out);
+                out.send(key, FromHub::Synced { number });
+            }
+            ToHub::Relay { lane, sequence, age, request } => {
+                self.relay((key, lane, sequence), request, age, now, out)?
+            }
+            ToHub::Confirm { index } => self.confirm(key, index, now),
+        }
+        Ok(())
+    }
+
+    /// A worker is alive. It hears how far its feeds are, so that it can go on elsewhere from there.
+    pub fn heartbeat(&mut self, key: u32, now: Moment, out: &mut dyn Outlets) {
+        let Some(listener) = self.listeners.get_mut(&key) else { return };
+        listener.heard = now;
+        listener.admit_gap(key, out);
+        self.feeds.iter_mut().for_each(|(id, feed)| tell_end(*id, feed, key, out));
+    }
+
+    /// A connection has ended.
+    pub fn leave(&mut self, key: u32) {
+        let Some(listener) = self.listeners.remove(&key) else { return };
+        self.away.push((listener, recording_for(|kind| self.topics.count_of(kind, key) > 0)));
+        for kind in TopicKind::ALL {
+            self.topics.names_of(kind, key).iter().for_each(|name| self.topics.remove(kind, name, key));
+        }
+        self.feeds.values_mut().for_each(|feed| _ = feed.followers.remove(&key));
+        self.relay.forget_sender(key);
+    }
+
+    /// Once a turn: answers publishers, and lets go of what is old.
+    pub fn turn(&mut self, now: Moment, wall: LogTime, out: &mut dyn Outlets) {
+        self.start_relay(now, wall);
+        if now.since(self.trimmed) >= TRIM_EVERY {
+            self.trimmed = now;
+            self.feeds.values_mut().for_each(|feed| feed.trim(now));
+            self.away.retain(|(listener, _)| now.since(listener.heard) < AWAY_MAX);
+            self.review_recording();
+        }
+        self.answer_publishers(now, out);
+    }
+
+    /// A replica stands here, and may go on applying. Returns what it is to record.
+    pub fn resume(&mut self, progress: LogProgress, now: Moment) -> Recording {
+        let feed = self.feeds.entry(progress.shard).or_default();
+        if feed.end != progress.end() {
+            // The state comes from a snapshot. Who followed it has another leader by now, and goes on there.
+            *feed = NodeFeed::default();
+            feed.end = progress.end();
+            let kinds = NoticeKind::ALL.into_iter().filter(|_| !progress.is_unused);
+            kinds.for_each(|kind| feed.lose(kind, progress.end(), now));
+        }
+        self.recording
+    }
+
+    /// A replica has applied so far, and has told all notices up to there.
+    pub fn advance(&mut self, progress: LogProgress, now: Moment) {
+        let feed = self.feeds.entry(progress.shard).or_default();
+        feed.end = progress.end();
+        let Recording { events, changes } = self.recording;
+        for (kind, is_recorded) in [(NoticeKind::Events, events), (NoticeKind::Changes, changes)] {
+            if !is_recorded && !progress.is_unused {
+                feed.lose(kind, progress.end(), now);
+            }
+        }
+    }
+
+    /// Takes the notices of an entry.
+    pub fn tell(&mut self, shard: ShardId, position: FeedPosition, batch: &[u8], now: Moment, out: &mut dyn Outlets) {
+        self.spread(shard, KeptBatch { position, came: now, age_then: Duration::ZERO, notices: batch.into() }, out);
+    }
+
+    /// Whether the worker at a place tracks the keys that its clients read.
+    pub fn tracks_reads(&self, key: u32) -> bool {
+        self.topics.count_of(TopicKind::Reads, key) > 0
+    }
+
+    /// Sends a batch to the followers that want it, and keeps it. Returns how many clients listen; their workers are in `audience`.
+    fn spread(&mut self, id: ShardId, batch: KeptBatch, out: &mut dyn Outlets) -> u64 {
+        let feed = self.feeds.entry(id).or_default();
+        let clients = self.audience.find(&self.topics, if feed.followers.is_empty() { &[] } else { &batch.notices });
+        for key in &self.audience.keys {
+            let (Some(told), Some(listener)) = (feed.followers.get_mut(key), self.listeners.get_mut(key)) else {
+                continue;
+            };
+            if out.is_clogged(*key) {
+                listener.has_missed = true;
+                continue;
+            }
+            listener.admit_gap(*key, out);
+            *told = batch.position;
+            out.send(*key, frame_of(id, &batch, batch.came));
+        }
+        feed.keep(batch);
+        clients
+    }
+
+    fn join(&mut self, key: u32, session: SessionId, number: u64, now: Moment) {
+        match self.listeners.iter().find(|(_, listener)| listener.session == session) {
+            Some((_, known)) if known.number >= number => return,
+            Some((older, _)) => self.leave(*older),
+            None => {}
+        }
+        // Its record among those who are away stays: its topics may come in a later turn than this.
+        let before = self.away.iter_mut().filter(|(listener, _)| listener.session == session);
+        let unconfirmed = before.filter_map(|(listener, _)| listener.unconfirmed.take()).min();
+        self.listeners.insert(key, Listener { session, number, heard: now, unconfirmed, has_missed: false });
+    }
+
+    fn follow(&mut self, key: u32, id: ShardId, after: Option<FeedPosition>, now: Moment, out: &mut dyn Outlets) {
+        if id == RELAY {
+            // It has told all its topics by now.
+            let session = self.listeners[&key].session;
+            self.away.retain(|(listener, _)| listener.session != session);
+        }
+        let Some(feed) = self.feeds.get_mut(&id) else { return };
+        let after = match after {
+            Some(of_earlier_run) if id == RELAY && of_earlier_run.part != feed.end.part => FeedPosition::default(),
+            after => after.unwrap_or(feed.end),
+        };
+        feed.gaps(after, now).for_each(|gap| out.send(key, gap));
+        for batch in feed.after(after) {
+            self.audience.find(&self.topics, &batch.notices);
+            if self.audience.keys.contains(&key) {
+                out.send(key, frame_of(id, batch, now));
+            }
+        }
+        feed.followers.insert(key, FeedPosition::default());
+        tell_end(id, feed, key, out);
+    }
+
+    fn review_recording(&mut self) {
+        self.recording = recording_for(|kind| self.topics.listener_count(kind) > 0);
+        for (_, wanted) in &self.away {
+            self.recording.events |= wanted.events;
+            self.recording.changes |= wanted.changes;
+        }
+    }
+}
+
+impl Listener {
+    fn admit_gap(&mut self, key: u32, out: &mut dyn Outlets) {
+        if std::mem::take(&mut self.has_missed) {
+            NoticeKind::ALL.into_iter().for_each(|kind| out.send(key, FromHub::Gap { kind, age: Duration::ZERO }));
+        }
+    }
+}
+
+fn recording_for(is_wanted: impl Fn(TopicKind) -> bool) -> Recording {
+    Recording {
+        events: is_wanted(TopicKind::Events),
+        changes: is_wanted(TopicKind::Reads) || is_wanted(TopicKind::Prefix),
+    }
+}
+
+fn frame_of(feed: ShardId, batch: &KeptBatch, now: Moment) -> FromHub<'_> {
+    FromHub::Batch {
+        feed,
+        position: batch.position,
+        age: batch.age_then + now.since(batch.came),
+        notices: &batch.notices,
+    }
+}
+
+/// Tells a follower how far a feed has come, unless it knows.
+fn tell_end(id: ShardId, feed: &mut NodeFeed, key: u32, out: &mut dyn Outlets) {
+    if let Some(told) = feed.followers.get_mut(&key).filter(|told| **told < feed.end) {
+        *told = feed.end;
+        out.send(key, FromHub::Batch { feed: id, position: feed.end, age: Duration::ZERO, notices: &[] });
+    }
+}

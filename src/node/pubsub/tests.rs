@@ -1,0 +1,116 @@
+//! What the simulation does not reach: limits, and long absences.
+
+use super::*;
+use crate::protocol::resp::request::write_array;
+
+const PUBLISHER: u32 = 0;
+const SUBSCRIBER: u32 = 1;
+
+/// The frames that were sent, in words.
+#[derive(Default)]
+struct Sent {
+    frames: Vec<String>,
+    is_clogged: bool,
+}
+
+impl Outlets for Sent {
+    fn send(&mut self, key: u32, frame: FromHub<'_>) {
+        self.frames.push(match frame {
+            FromHub::Batch { notices: [], .. } => return,
+            FromHub::Batch { position, .. } => format!("{key}: message {}", position.index),
+            FromHub::Gap { kind, .. } => format!("{key}: gap of {kind:?}"),
+            FromHub::Relayed { is_settled, reply, .. } => format!("{key}: {} settled={is_settled}", reply[1] as char),
+            FromHub::Settled { .. } => format!("{key}: settled"),
+            other => format!("{key}: {other:?}"),
+        });
+    }
+
+    fn is_clogged(&self, _: u32) -> bool {
+        self.is_clogged
+    }
+}
+
+#[derive(Default)]
+struct Story {
+    hub: Hub,
+    sent: Sent,
+    now: Moment,
+}
+
+impl Story {
+    fn new() -> Self {
+        let mut story = Self::default();
+        story.after(0);
+        story.after(10_000);
+        story.says(PUBLISHER, ToHub::Join { session: SessionId(1), number: 1 });
+        story.subscribe(SUBSCRIBER, 5);
+        story
+    }
+
+    fn says(&mut self, key: u32, frame: ToHub<'_>) {
+        self.hub.take(key, frame, self.now, &mut self.sent).unwrap();
+    }
+
+    fn subscribe(&mut self, key: u32, number: u64) {
+        self.says(key, ToHub::Join { session: SessionId(2), number });
+        self.says(key, ToHub::Topic { kind: TopicKind::Channel, name: b"news", clients: 3 });
+        self.says(key, ToHub::Follow { feed: RELAY, after: Some(FeedPosition::default()) });
+    }
+
+    fn publish(&mut self) {
+        let mut request = Vec::new();
+        write_array(&mut request, [&b"PUBLISH"[..], b"news", b"x"].into_iter());
+        self.says(PUBLISHER, ToHub::Relay { lane: 0, sequence: 1, age: Duration::ZERO, request: &request });
+    }
+
+    fn after(&mut self, ms: u64) -> Vec<String> {
+        self.now = self.now + Duration::from_millis(ms);
+        self.hub.turn(self.now, LogTime(7), &mut self.sent);
+        std::mem::take(&mut self.sent.frames)
+    }
+}
+
+#[test]
+fn a_worker_that_hangs_delays_publishers_once_and_they_keep_its_messages() {
+    let mut story = Story::new();
+    story.publish();
+    assert_eq!(story.after(99), ["1: message 1"]);
+    assert_eq!(story.after(1), ["0: 3 settled=false"]);
+    story.publish();
+    assert_eq!(story.after(0), ["1: message 2", "0: 3 settled=false"]);
+    story.says(SUBSCRIBER, ToHub::Confirm { index: 2 });
+    assert_eq!(story.after(0), ["0: settled", "0: settled"]);
+}
+
+#[test]
+fn a_worker_that_was_away_gets_what_it_missed_or_hears_of_the_gap() {
+    for (away_ms, expected) in [(9_000, "2: message 1"), (11_000, "2: gap of Messages")] {
+        let mut story = Story::new();
+        story.hub.leave(SUBSCRIBER);
+        story.publish();
+        assert_eq!(story.after(0), ["0: 0 settled=false"]);
+        story.after(away_ms);
+        story.subscribe(2, 6);
+        assert_eq!(story.after(0), [expected]);
+    }
+}
+
+#[test]
+fn a_worker_that_does_not_read_hears_of_the_gap_before_the_next_message() {
+    let mut story = Story::new();
+    for is_clogged in [true, false] {
+        story.sent.is_clogged = is_clogged;
+        story.publish();
+    }
+    assert_eq!(story.after(0), ["1: gap of Messages", "1: gap of Events", "1: gap of Changes", "1: message 2"]);
+}
+
+#[test]
+fn only_the_newest_connection_of_a_worker_counts() {
+    let mut story = Story::new();
+    story.subscribe(2, 7);
+    story.subscribe(3, 6);
+    story.publish();
+    story.says(2, ToHub::Confirm { index: 1 });
+    assert_eq!(story.after(0), ["2: message 1", "0: 3 settled=true"]);
+}

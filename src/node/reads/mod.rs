@@ -1,0 +1,409 @@
+//! Reads that wait: for a confirmed index (`strong`), or for an index to be applied.
+//!
+//! Invariants:
+//! - A batch of `strong` reads holds only requests that came before its question left: an older answer may miss a later write.
+//! - No context is used twice, in this life of the process or another. So an answer, however late, is that of a leader
+//!   whom a majority heard after its question left: the index serves every read that came before, and none that came after.
+//! - A question that stays without an answer is asked again under a new context; the old answer still counts, or else no
+//!   read would be answered where a round trip takes longer than the patience.
+//! - A leader reads ahead while its question is on its way. Such a reply is of use if the state that it is from has what is confirmed
+//!   then. Where one of them is not, none of a later read is either: answered from an older state, it would take its client back.
+//! - Every read leaves by its deadline.
+
+pub(super) mod lease;
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use super::answers::Ticket;
+use crate::consensus::Reign;
+use crate::net::Moment;
+use crate::planted::{self, Bug};
+use crate::topology::{LogIndex, Selection, SlotEpoch};
+
+/// How long an unanswered question stands before it is asked again, plus two round trips.
+const RETRY_AFTER: Duration = Duration::from_millis(100);
+/// Young questions on their way at one time; each costs a round of heartbeats.
+const YOUNG_QUESTIONS_MAX: usize = 2;
+/// On a local network a question is young until it is asked again. Over a long link it is young for this fraction of a round trip, or a
+/// read would wait for the answer to an earlier question before its own could leave.
+const YOUNG_PART_OF_ROUND_TRIP: u32 = 8;
+/// Questions whose answers are still of use; beyond that, the reads of the oldest wait for the answer to the next.
+const QUESTIONS_MAX: usize = 64;
+
+/// A read that could not be answered at once.
+#[derive(Debug)]
+pub struct WaitingRead {
+    /// Whom to answer.
+    pub ticket: Ticket,
+    /// The RESP bytes.
+    pub request: Vec<u8>,
+    /// Whether the client speaks RESP3.
+    pub resp3: bool,
+    /// The client's database.
+    pub selection: Selection,
+    /// Whether it is about all keys, and the slots that it is for come first.
+    pub covers: bool,
+    /// The slot of its first key, under the epoch that its proxy knows, where it knows one.
+    pub at: Option<SlotEpoch>,
+    /// Whether it follows writes of its client that this leader took: of no use once it does not lead.
+    pub after_writes: bool,
+    /// The lowest index to answer at.
+    pub floor: LogIndex,
+    /// When it came.
+    pub came: Moment,
+    /// When the answer is of no use any more.
+    pub deadline: Moment,
+}
+
+#[derive(Debug)]
+struct ReadIndexRequest {
+    context: u64,
+    asked: Moment,
+    /// As what kind of leader, if as one.
+    reign: Option<Reign>,
+    reads: Vec<WaitingRead>,
+    ahead: Option<Ahead>,
+}
+
+/// Replies to the first reads of a question, made while it was on its way.
+#[derive(Debug)]
+pub struct Ahead {
+    /// The index of the state that they are from.
+    pub index: LogIndex,
+    /// One after the other.
+    pub replies: Vec<u8>,
+    /// Where each ends.
+    pub ends: Vec<usize>,
+}
+
+impl Ahead {
+    fn reply(&self, number: usize) -> Option<&[u8]> {
+        let start = number.checked_sub(1).map_or(0, |before| self.ends[before]);
+        self.ends.get(number).map(|end| &self.replies[start..*end])
+    }
+}
+
+/// An answered question.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Confirmed {
+    /// When it was asked.
+    pub asked: Moment,
+    /// What this replica was then, if it led.
+    pub reign: Option<Reign>,
+}
+
+/// The waiting reads of one replica.
+#[derive(Debug, Default)]
+pub struct Reads {
+    unasked: Vec<WaitingRead>,
+    questions: VecDeque<ReadIndexRequest>,
+    applied: VecDeque<(LogIndex, WaitingRead)>,
+    next_context: u64,
+    probe_wanted: bool,
+    /// The allowance for one round trip to another node.
+    pub round_trip: Duration,
+}
+
+impl Reads {
+    /// Takes a read that needs a confirmed index.
+    pub fn ask(&mut self, read: WaitingRead) {
+        match self.questions.back_mut().filter(|_| planted::is(Bug::ReadIndexJoinedLate)) {
+            Some(question) => question.reads.push(read),
+            None => self.unasked.push(read),
+        }
+    }
+
+    /// Wants a confirmed index for its own sake, to know how fresh this replica is.
+    pub fn probe(&mut self) {
+        self.probe_wanted = true;
+    }
+
+    /// Takes a read that waits until `index` is applied, and is answered before anything after it is. Of those that
+    /// wait for the same index, the first comes first.
+    pub fn wait_for(&mut self, index: LogIndex, read: WaitingRead) {
+        let place = self.applied.partition_point(|(other, _)| *other <= index);
+        self.applied.insert(place, (index, read));
+    }
+
+    /// Lets contexts begin at a random number: a replica that is made anew in the same process must not be told what was
+    /// an answer to the one before it.
+    pub fn begin_at(&mut self, context: u64) {
+        self.next_context = context;
+    }
+
+    /// The context of the next question to ask, if one is due. `reign`: what this replica is now, if it leads.
+    pub fn next_question(&mut self, now: Moment, reign: Option<Reign>) -> Option<u64> {
+        let is_due = if !self.unasked.is_empty() || self.probe_wanted {
+            let mut newest_first = self.questions.iter().rev();
+            newest_first.nth(YOUNG_QUESTIONS_MAX - 1).is_none_or(|it| now.since(it.asked) >= self.young_for())
+        } else {
+            self.questions.back().is_some_and(|it| now.since(it.asked) >= RETRY_AFTER + self.round_trip * 2)
+        };
+        if !is_due {
+            return None;
+        }
+        if self.questions.len() >= QUESTIONS_MAX
+            && let Some(oldest) = self.questions.pop_front()
+        {
+            self.questions[0].reads.splice(0..0, oldest.reads);
+            self.questions[0].ahead = None;
+        }
+        self.probe_wanted = false;
+        self.next_context = self.next_context.wrapping_add(1);
+        let reads = std::mem::take(&mut self.unasked);
+        self.questions.push_back(ReadIndexRequest {
+            context: self.next_context,
+            asked: now,
+            reign,
+            reads,
+            ahead: None,
+        });
+        Some(self.next_context)
+    }
+
+    fn young_for(&self) -> Duration {
+        // Answers are late: more requests would push out those that are about to be answered.
+        let is_backed_up = self.questions.len() >= QUESTIONS_MAX / 2;
+        if self.round_trip.is_zero() || is_backed_up { RETRY_AFTER } else { self.round_trip / YOUNG_PART_OF_ROUND_TRIP }
+    }
+
+    /// The reads of the newest question, if none of them was read ahead.
+    pub fn newest_asked(&self) -> Option<&[WaitingRead]> {
+        self.questions.back().filter(|question| question.ahead.is_none()).map(|question| &question.reads[..])
+    }
+
+    /// Keeps the replies to the first reads of the newest question.
+    pub fn keep_ahead(&mut self, ahead: Ahead) {
+        if let Some(question) = self.questions.back_mut() {
+            question.ahead = Some(ahead);
+        }
+    }
+
+    /// The question of this context was answered: its reads, and those of all questions before it, wait for `index` now, but for
+    /// those to whom `answer` gives the reply that is there.
+    pub fn confirmed(
+        &mut self,
+        context: u64,
+        index: LogIndex,
+        mut answer: impl FnMut(&WaitingRead, LogIndex, &[u8]),
+    ) -> Option<Confirmed> {
+        let position = self.questions.iter().position(|q| q.context == context)?;
+        let answered = &self.questions[position];
+        let confirmed = Confirmed { asked: answered.asked, reign: answered.reign };
+        let mut is_ahead = true;
+        for ReadIndexRequest { reads, ahead, .. } in self.questions.drain(..=position).collect::<Vec<_>>() {
+            let ahead = ahead.filter(|ahead| ahead.index >= index);
+            for (number, read) in reads.into_iter().enumerate() {
+                let ahead = ahead.as_ref().filter(|ahead| is_ahead && ahead.index >= read.floor);
+                if let Some((ahead, reply)) = ahead.and_then(|ahead| Some((ahead, ahead.reply(number)?))) {
+                    answer(&read, ahead.index, reply);
+                } else {
+                    is_ahead = false;
+                    self.wait_for(index.max(read.floor), read);
+                }
+            }
+        }
+        if !is_ahead {
+            self.forget_ahead();
+        }
+        Some(confirmed)
+    }
+
+    /// Lets no reply be used that is there already.
+    pub fn forget_ahead(&mut self) {
+        self.questions.iter_mut().for_each(|question| question.ahead = None);
+    }
+
+    /// The next read that may be answered at `applied`.
+    pub fn pop_ready(&mut self, applied: LogIndex) -> Option<WaitingRead> {
+        self.applied.front().is_some_and(|(index, _)| *index <= applied).then(|| self.applied.pop_front())?.map(|r| r.1)
+    }
+
+    /// Puts back what [`pop_ready`](Self::pop_ready) gave, to be the next again.
+    pub fn put_back(&mut self, read: WaitingRead) {
+        self.applied.push_front((LogIndex(0), read));
+    }
+
+    /// Takes out the reads that `gone` names.
+    pub fn remove(&mut self, mut gone: impl FnMut(&WaitingRead) -> bool) -> Vec<WaitingRead> {
+        let mut removed: Vec<WaitingRead> = self.unasked.extract_if(.., |r| gone(r)).collect();
+        for question in &mut self.questions {
+            removed.extend(question.reads.extract_if(.., |r| gone(r)));
+        }
+        let (out, stay): (Vec<_>, Vec<_>) = std::mem::take(&mut self.applied).into_iter().partition(|(_, r)| gone(r));
+        self.applied = stay.into();
+        removed.extend(out.into_iter().map(|(_, read)| read));
+        if !removed.is_empty() {
+            self.forget_ahead();
+        }
+        removed
+    }
+
+    /// Whether some of them follow writes.
+    pub fn follow_writes(&self) -> bool {
+        self.any(|read| read.after_writes)
+    }
+
+    /// Whether one of them is like this.
+    pub fn any(&self, is_it: impl FnMut(&WaitingRead) -> bool) -> bool {
+        let asked = self.questions.iter().flat_map(|q| &q.reads);
+        self.unasked.iter().chain(asked).chain(self.applied.iter().map(|(_, read)| read)).any(is_it)
+    }
+
+    /// Whether none waits.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// How many wait.
+    pub fn len(&self) -> usize {
+        self.unasked.len() + self.applied.len() + self.questions.iter().map(|q| q.reads.len()).sum::<usize>()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::topology::ShardId;
+
+    fn read(id: u64) -> WaitingRead {
+        let ticket =
+            Ticket { connection: 0, connection_generation: 0, id, client: 0, generation: 0, shard: ShardId(1) };
+        let deadline = Moment::at(Duration::from_secs(1));
+        let (floor, came) = (LogIndex(0), Moment::default());
+        WaitingRead {
+            ticket,
+            request: Vec::new(),
+            selection: Selection::DEFAULT,
+            resp3: false,
+            covers: false,
+            at: None,
+            after_writes: false,
+            floor,
+            came,
+            deadline,
+        }
+    }
+
+    fn at(ms: u64) -> Moment {
+        Moment::at(Duration::from_millis(ms))
+    }
+
+    #[test]
+    fn a_read_that_comes_after_the_question_left_needs_another_one() {
+        let mut reads = Reads::default();
+        reads.ask(read(1));
+        let first = reads.next_question(at(0), None).unwrap();
+        reads.ask(read(2));
+        assert_eq!(reads.confirmed(first, LogIndex(7), |_, _, _| ()).map(|c| c.asked), Some(at(0)));
+        assert_eq!(reads.pop_ready(LogIndex(6)).map(|r| r.ticket.id), None);
+        assert_eq!(reads.pop_ready(LogIndex(7)).map(|r| r.ticket.id), Some(1));
+        assert_eq!(reads.pop_ready(LogIndex(7)).map(|r| r.ticket.id), None);
+        assert!(reads.next_question(at(1), None).is_some());
+    }
+
+    #[test]
+    fn a_read_is_ready_at_its_own_index_whoever_came_before() {
+        let mut reads = Reads::default();
+        for (index, id) in [(12, 1), (10, 2), (12, 3), (10, 4)] {
+            reads.wait_for(LogIndex(index), read(id));
+        }
+        let mut ready =
+            |applied| std::iter::from_fn(|| reads.pop_ready(LogIndex(applied))).map(|r| r.ticket.id).collect();
+        let (at_ten, at_twelve): (Vec<u64>, Vec<u64>) = (ready(10), ready(12));
+        assert_eq!((at_ten, at_twelve), (vec![2, 4], vec![1, 3]));
+    }
+
+    fn ready(reads: &mut Reads, applied: u64) -> Vec<u64> {
+        std::iter::from_fn(|| reads.pop_ready(LogIndex(applied))).map(|r| r.ticket.id).collect()
+    }
+
+    #[test]
+    fn an_unanswered_question_is_asked_again_under_a_new_context_and_either_answer_serves() {
+        for late in [false, true] {
+            let mut reads = Reads::default();
+            reads.ask(read(1));
+            let first = reads.next_question(at(0), None).unwrap();
+            assert_eq!(reads.next_question(at(50), None), None);
+            reads.ask(read(2));
+            let second = reads.next_question(at(100), None).unwrap();
+            assert_ne!(first, second);
+            if late {
+                assert_eq!(reads.confirmed(first, LogIndex(7), |_, _, _| ()).map(|c| c.asked), Some(at(0)));
+                assert_eq!(ready(&mut reads, 9), [1], "the second came after the first question left");
+            }
+            assert_eq!(reads.confirmed(second, LogIndex(8), |_, _, _| ()).map(|c| c.asked), Some(at(100)));
+            assert_eq!(ready(&mut reads, 9), if late { vec![2] } else { vec![1, 2] });
+            assert_eq!(reads.confirmed(first, LogIndex(7), |_, _, _| ()), None, "nobody waits for it any more");
+            assert!(reads.is_empty());
+        }
+    }
+
+    #[test]
+    fn over_a_long_link_questions_overlap_and_none_is_repeated_before_its_answer_is_due() {
+        let mut reads = Reads { round_trip: Duration::from_millis(200), ..Reads::default() };
+        let mut asks = |ms, is_wanted: bool| {
+            if is_wanted {
+                reads.ask(read(ms));
+            }
+            reads.next_question(at(ms), None).is_some()
+        };
+        assert_eq!([0, 1, 2, 25, 26].map(|ms| asks(ms, true)), [true, true, false, true, true]);
+        assert_eq!([126, 525, 526].map(|ms| asks(ms, false)), [false, false, true]);
+    }
+
+    #[test]
+    fn without_any_answer_questions_stay_bounded_and_no_read_is_lost() {
+        let mut reads = Reads::default();
+        let mut last = 0;
+        for turn in 0..300 {
+            reads.ask(read(turn));
+            last = reads.next_question(at(turn * 100), None).unwrap();
+        }
+        assert_eq!((reads.questions.len(), reads.len()), (QUESTIONS_MAX, 300));
+        reads.confirmed(last, LogIndex(3), |_, _, _| ()).unwrap();
+        assert_eq!(ready(&mut reads, 3), (0..300).collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn what_was_read_ahead_is_of_use_if_it_has_what_is_confirmed_and_nothing_later_is_older() {
+        let ahead = |index, count| Ahead {
+            index: LogIndex(index),
+            replies: b"abc"[..count].to_vec(),
+            ends: (1..=count).collect(),
+        };
+        // The index that is confirmed, how many were read ahead, who is answered at once, who waits, and whether the next are answered.
+        for (index, count, answered, waiting, next) in
+            [(7, 3, "abc", vec![], true), (7, 1, "a", vec![2, 3], false), (8, 3, "", vec![1, 2, 3], false)]
+        {
+            let mut reads = Reads::default();
+            (1..=3).for_each(|id| reads.ask(read(id)));
+            let first = reads.next_question(at(0), None).unwrap();
+            assert_eq!(reads.newest_asked().map(<[_]>::len), Some(3));
+            reads.keep_ahead(ahead(7, count));
+            assert!(reads.newest_asked().is_none(), "once is enough");
+            reads.ask(read(4));
+            let second = reads.next_question(at(1), None).unwrap();
+            reads.keep_ahead(ahead(9, 1));
+            let mut got = Vec::new();
+            reads.confirmed(first, LogIndex(index), |_, _, reply| got.extend_from_slice(reply)).unwrap();
+            assert_eq!((std::str::from_utf8(&got).unwrap(), ready(&mut reads, 9)), (answered, waiting));
+            let mut count = 0;
+            reads.confirmed(second, LogIndex(9), |_, _, _| count += 1).unwrap();
+            assert_eq!(count == 1, next);
+        }
+    }
+
+    #[test]
+    fn a_replica_made_anew_does_not_take_the_answers_to_the_one_before_it() {
+        let (mut before, mut anew) = (Reads::default(), Reads::default());
+        before.begin_at(7);
+        anew.begin_at(1 << 60);
+        before.ask(read(1));
+        anew.ask(read(2));
+        let old = before.next_question(at(0), None).unwrap();
+        anew.next_question(at(1), None).unwrap();
+        assert_eq!(anew.confirmed(old, LogIndex(5), |_, _, _| ()), None);
+    }
+}

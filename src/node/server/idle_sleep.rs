@@ -1,0 +1,175 @@
+//! How a node sleeps longer while nobody wants anything of it.
+//!
+//! Ticks and heartbeats are close to each other so that a node that hangs is missed soon, and waking for them is all that an idle node
+//! spends. Asleep, it has one heartbeat for each tick, however far these are apart. Its elections come later by that, never sooner.
+//!
+//! - A node of its own sleeps for a third of an election time, so that followers who are awake keep their leader. It wakes when one is
+//!   silent who should speak.
+//! - The nodes of one process (`pontoon dev`) hang together, and one that ends closes its connections: so they sleep for a second. But the
+//!   first that gets something to do wakes all, since the ticks of one that is awake must not run out while the leader sleeps.
+
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
+
+use crate::net::Moment;
+use crate::node::engine::TICK;
+use crate::node::replica::ReadOptions;
+
+/// How much longer everything takes that is done now and then: in the nodes of one process, and in a node of its own.
+const SLOWER_TOGETHER: u32 = 40;
+const SLOWER_ALONE: u32 = 8;
+/// How late a heartbeat may be before a node wakes for it.
+const LATE: Duration = Duration::from_millis(100);
+/// How long a node stays awake after it had something to do.
+const AWAKE: Duration = Duration::from_secs(5);
+
+/// What the nodes of one process know of each other's sleep: how many are awake. By default a node does not sleep.
+#[derive(Clone, Debug, Default)]
+pub struct IdleSleep {
+    awake: Option<watch::Sender<usize>>,
+    slower: u32,
+}
+
+impl IdleSleep {
+    /// For nodes that each get a clone of it.
+    pub fn together() -> Self {
+        Self { awake: Some(watch::Sender::new(0)), slower: SLOWER_TOGETHER }
+    }
+
+    /// For a node of its own. It does not sleep where its reads count on frequent ticks: for a lease, or to be nearly fresh.
+    pub fn alone(reads: ReadOptions) -> Self {
+        let may_sleep = !reads.lease && reads.max_staleness >= 10 * TICK * SLOWER_ALONE;
+        Self { awake: may_sleep.then(|| watch::Sender::new(0)), slower: SLOWER_ALONE }
+    }
+
+    /// Waits for so long; while all sleep longer, or until one wakes.
+    pub async fn pause(&self, usual: Duration) {
+        match &self.awake {
+            Some(awake) if *awake.borrow() == 0 => {
+                // Whichever comes first.
+                let _ = timeout(usual * self.slower, awake.subscribe().wait_for(|count| *count > 0)).await;
+            }
+            _ => sleep(usual).await,
+        }
+    }
+}
+
+/// The ticks of one node.
+pub struct Ticks {
+    idle_sleep: IdleSleep,
+    others: watch::Receiver<usize>,
+    interval: Interval,
+    /// Whether the next tick is far away.
+    sleeps: bool,
+    is_awake: bool,
+    /// When it last had something to do.
+    stirred: Moment,
+    ticked: Moment,
+}
+
+impl Ticks {
+    /// The first comes at once.
+    pub fn new(idle_sleep: IdleSleep, now: Moment) -> Self {
+        let mut interval = interval(TICK);
+        interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let others = idle_sleep.awake.as_ref().map_or_else(|| watch::channel(0).1, watch::Sender::subscribe);
+        Self { idle_sleep, others, interval, sleeps: false, is_awake: false, stirred: now, ticked: now }
+    }
+
+    /// Waits for the next tick. Nothing is lost when that is given up, and begun again.
+    pub async fn next(&mut self) {
+        if self.sleeps {
+            tokio::select! {
+                _ = self.interval.tick() => return self.sleeps = false,
+                _ = self.others.wait_for(|count| *count > 0) => {}
+            }
+            self.sleeps = false;
+            self.interval.reset_immediately();
+        }
+        self.interval.tick().await;
+    }
+
+    /// How many ticks have passed with this one, as far as they were slept through.
+    pub fn passed(&mut self, now: Moment) -> u64 {
+        let since = now.since(std::mem::replace(&mut self.ticked, now));
+        match self.idle_sleep.awake {
+            Some(_) => (since.as_millis() / TICK.as_millis()).clamp(1, u128::from(self.idle_sleep.slower)) as u64,
+            None => 1,
+        }
+    }
+
+    /// Whether the node sleeps, or would now unless something is unfinished.
+    pub fn is_drowsy(&self, now: Moment) -> bool {
+        self.idle_sleep.awake.is_some() && (!self.is_awake || now.since(self.stirred) >= AWAKE)
+    }
+
+    /// For how long a node that sleeps, and is well, may be silent.
+    pub fn silence_max(&self) -> Duration {
+        TICK * self.idle_sleep.slower + LATE
+    }
+
+    /// Takes whether the node has something to do, and lets it sleep when none has.
+    pub fn rest(&mut self, is_stirred: bool, now: Moment) {
+        let Some(awake) = &self.idle_sleep.awake else { return };
+        if is_stirred {
+            self.stirred = now;
+        }
+        let is_awake = is_stirred || self.is_awake && now.since(self.stirred) < AWAKE;
+        if is_awake != std::mem::replace(&mut self.is_awake, is_awake) {
+            awake.send_modify(|count| if is_awake { *count += 1 } else { *count -= 1 });
+        }
+        if !is_awake && !self.sleeps && *awake.borrow() == 0 {
+            self.sleeps = true;
+            self.interval.reset_after(TICK * self.idle_sleep.slower);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(ms: u64) -> Moment {
+        Moment::at(Duration::from_millis(ms))
+    }
+
+    #[tokio::test]
+    async fn all_sleep_when_the_last_has_nothing_to_do_and_wake_with_the_first() {
+        let idle_sleep = IdleSleep::together();
+        let mut nodes = [Ticks::new(idle_sleep.clone(), at(0)), Ticks::new(idle_sleep.clone(), at(0))];
+        nodes.iter_mut().for_each(|node| node.rest(true, at(0)));
+        nodes[0].rest(false, at(5_000));
+        nodes[1].rest(false, at(4_999));
+        assert!(nodes.iter().all(|node| !node.sleeps), "one is awake");
+        nodes[1].rest(false, at(5_000));
+        nodes[0].rest(false, at(5_025));
+        assert!(nodes.iter().all(|node| node.sleeps));
+        // Nothing but the other wakes it.
+        nodes[0].interval.reset_after(Duration::from_secs(3600));
+        let [sleeper, other] = &mut nodes;
+        tokio::join!(sleeper.next(), async { other.rest(true, at(5_030)) });
+        assert!(!nodes[0].sleeps);
+        assert_eq!((nodes[0].passed(at(5_500)), nodes[0].passed(at(5_526))), (u64::from(SLOWER_TOGETHER), 1));
+    }
+
+    #[tokio::test]
+    async fn a_pause_ends_when_one_wakes() {
+        let idle_sleep = IdleSleep::together();
+        let mut node = Ticks::new(idle_sleep.clone(), at(0));
+        tokio::join!(idle_sleep.pause(Duration::from_secs(3600)), async { node.rest(true, at(0)) });
+    }
+
+    #[tokio::test]
+    async fn a_node_of_its_own_sleeps_unless_its_reads_need_ticks() {
+        let usual = ReadOptions::default();
+        let sleeps = |reads| Ticks::new(IdleSleep::alone(reads), at(0)).is_drowsy(at(0));
+        assert!(sleeps(usual) && !sleeps(ReadOptions { max_staleness: Duration::from_secs(1), ..usual }));
+        let mut ticks = Ticks::new(IdleSleep::alone(ReadOptions { lease: true, ..usual }), at(0));
+        ticks.next().await;
+        ticks.rest(false, at(60_000));
+        assert!(!ticks.sleeps);
+        assert_eq!(ticks.passed(at(60_000)), 1, "what a node that hung has missed is no sleep");
+    }
+}

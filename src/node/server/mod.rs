@@ -1,0 +1,671 @@
+//! The shell around the engine: one thread, one tokio runtime, all sockets of the node.
+//!
+//! Tasks read sockets and feed the engine; nothing is written meanwhile. A turn runs when all that were readable have been
+//! read: the engine does its work, its batch goes to the log thread, and each socket gets one write.
+
+pub(super) mod background;
+pub mod connections;
+mod cpu_pressure;
+pub(super) mod dial;
+pub(super) mod handshake;
+pub(super) mod idle_sleep;
+pub(super) mod log_thread;
+mod peer_link;
+pub mod proxy_link;
+mod resp;
+mod roster;
+pub(super) mod run;
+mod security;
+pub(super) mod snapshot_transfer;
+mod spool;
+mod status_deltas;
+
+use std::cell::RefCell;
+use std::io;
+use std::ops::ControlFlow;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Notify, watch};
+use tokio::task::spawn_local;
+
+use super::control;
+use super::control::marks::{self, Marks};
+use super::control::preflight::{self, Preflight};
+use super::control::registration::{self, Claims};
+use super::control::removal::{self, Removals};
+use super::control::upgrade::{self, Upgrade};
+use super::data_dir::NodeData;
+use super::engine::long::join_piece;
+use super::engine::{DISK_LOOK_TICKS, Engine, NodeAction};
+use super::telemetry::metrics::NodeMetrics;
+use super::telemetry::vitals::{self, Vitals};
+use crate::cluster_view::reload::FileTrouble;
+use crate::frontend::ServerState;
+use crate::net::tls::Stream;
+use crate::net::{Clock, Moment, Resolver, descriptors};
+use crate::protocol::internal::frame::{
+    Assembler, FrameError, Heartbeat, Kind, WholeMessage, put_message, split_frame, split_numbered,
+};
+use crate::storage::WriteBatch;
+use crate::topology::{Catalog, NodeName, ShardId, ShardsConfig};
+use connections::{Connections, ReadBudget};
+use idle_sleep::{IdleSleep, Ticks};
+use log_thread::{LogWriter, Written};
+use peer_link::Links;
+use resp::sockets::{self, Sockets};
+use security::{Admitted, Entrance};
+
+/// Ticks between two publications of the metrics; twice as many while the node sleeps.
+const PUBLISH_TICKS: u64 = 10;
+/// Bytes that one read takes off a socket.
+const READ_BYTES: usize = 256 * 1024;
+/// How long a connection that is being closed may take to read what was written to it.
+const LINGER: std::time::Duration = std::time::Duration::from_secs(1);
+/// How long the other end may be silent before it is asked whether it is there.
+const SILENT_MAX: std::time::Duration = std::time::Duration::from_secs(60);
+/// How long the other end may read nothing while too much waits for it.
+const UNREAD_MAX: std::time::Duration = std::time::Duration::from_secs(60);
+/// So many connections at most are written to before other nodes are: to more it takes as long as a follower needs to write a batch.
+const CLIENTS_FIRST_MAX: usize = 4;
+/// The longest message that a node takes: the largest value and room for its command.
+const MESSAGE_BYTES_MAX: usize = 600 << 20;
+
+/// A node, as its tasks share it.
+pub struct Node {
+    /// The replicas.
+    pub engine: Engine,
+    /// Accepted connections.
+    pub connections: Connections,
+    /// Connections to other nodes.
+    pub links: Links,
+    /// The data directory.
+    pub data: NodeData,
+    /// Time.
+    pub clock: Clock,
+    /// What has happened since its start.
+    pub vitals: Vitals,
+    /// Who this is.
+    pub name: NodeName,
+    /// The newest valid content of its own file.
+    pub file: watch::Receiver<ShardsConfig>,
+    /// What is known of names.
+    pub names: Resolver,
+    /// Whether it sleeps while there is nothing to do.
+    pub idle_sleep: IdleSleep,
+    /// Whether the operator says that what the last data directory held is lost.
+    pub disk_lost: bool,
+    /// The address of a file at which it listens; none where it was given another one.
+    pub listens: Option<String>,
+    /// Where batches for the log go.
+    pub log: LogWriter,
+    /// What machines are told.
+    pub metrics: Arc<NodeMetrics>,
+    /// What plain RESP clients share.
+    pub server_state: Arc<ServerState>,
+    /// Their sockets.
+    pub sockets: Sockets,
+    /// Wakes the turn.
+    pub wake: Rc<Notify>,
+    /// States that operators compare.
+    pub marks: Marks,
+    /// Data directories that ask for the places of others.
+    pub claims: Claims,
+    /// Files that are about to be proposed.
+    pub preflight: Preflight,
+    /// The wish for a higher level.
+    pub upgrade: Upgrade,
+    /// What is being destroyed.
+    pub removals: Removals,
+    /// Why its file is not what is accepted.
+    pub file_trouble: FileTrouble,
+    /// Set when the node ends because the cluster does not have it any more: what there is to say.
+    pub farewell: Option<String>,
+    /// Set when the node must end: why.
+    pub fatal: Option<String>,
+    /// Wakes whoever waits for `fatal`.
+    pub ended: Rc<Notify>,
+    /// Wakes the task that follows the catalog.
+    pub catalog_changed: Rc<Notify>,
+}
+
+/// The handle that tasks hold.
+pub type SharedNode = Rc<RefCell<Node>>;
+
+impl Node {
+    /// Ends the node: what it promised cannot be kept.
+    pub fn fail(&mut self, reason: String) {
+        tracing::error!("node stopped: {reason}");
+        self.fatal.get_or_insert(reason);
+        self.ended.notify_one();
+    }
+
+    /// Ends the node, which has nothing to do any more.
+    pub fn leave(&mut self, farewell: String) {
+        tracing::warn!("{farewell}");
+        self.farewell.get_or_insert(farewell);
+        self.ended.notify_one();
+    }
+
+    /// One turn.
+    fn turn(&mut self, shared: &SharedNode) {
+        let (now, wall) = (self.clock.now(), self.clock.wall());
+        if let Some(clients) = &mut self.connections.clients {
+            clients.at(now);
+        }
+        self.engine.spare_messages(self.log.is_crowded());
+        self.engine.turn(now, wall, &mut self.connections);
+        self.connections.with_hub(|hub, out| hub.turn(now, wall, out));
+        self.submit(shared, now);
+        let now = self.clock.now();
+        self.handle_actions(shared, now);
+        marks::work(self, shared);
+        super::control::orphans::write(self, shared);
+        registration::work(self, shared);
+        preflight::work(self, shared);
+        upgrade::work(self, shared);
+        sockets::work(self);
+        self.send(shared);
+        self.engine.read_ahead(self.clock.now(), self.clock.wall(), &mut self.connections);
+    }
+
+    /// Whether it must not sleep though nobody wants anything: something is unfinished, or a node is silent that should speak.
+    fn is_restless(&self, silence_max: std::time::Duration) -> bool {
+        let (now, heard) = (self.clock.now(), self.connections.nodes_heard());
+        let is_silent = |peer: &NodeName| {
+            let last = self.engine.catalog().and_then(|catalog| heard.get(&catalog.nodes.get(peer)?.incarnation?));
+            last.is_none_or(|last| now.since(*last) > silence_max)
+        };
+        self.connections.clients.as_ref().is_some_and(|clients| clients.has_timeouts())
+            || self.engine.is_restless()
+            || self.engine.heartbeat_peers().into_iter().any(is_silent)
+    }
+
+    /// Has the gathered batch written, if none is under way.
+    fn submit(&mut self, shared: &SharedNode, now: Moment) {
+        let requests = self.engine.requests_since_batch();
+        let Some(batch) = self.engine.take_batch() else { return };
+        if !self.log.is_quick_for(&batch, requests) {
+            return self.hand_over(batch);
+        }
+        // Others work on what they are sent while this node writes.
+        self.handle_actions(shared, now);
+        self.send(shared);
+        let written = self.log.write(batch);
+        self.batch_written(written);
+        self.engine.turn(self.clock.now(), self.clock.wall(), &mut self.connections);
+        if let Some(next) = self.engine.take_batch() {
+            self.hand_over(next);
+        }
+    }
+
+    fn hand_over(&mut self, batch: WriteBatch) {
+        if !self.log.hand_over(batch) {
+            self.fail("the log's thread has ended".to_owned());
+        }
+    }
+
+    /// Takes a batch back that was written.
+    pub fn batch_written(&mut self, written: Written) {
+        self.log.note(&written);
+        if let Err(error) = written.result {
+            return self.fail(format!("{error}{}", error.advice()));
+        }
+        for group in written.pinned_by {
+            self.engine.snapshot(ShardId(group));
+        }
+        self.engine.batch_written(written.batch);
+    }
+
+    fn send(&mut self, shared: &SharedNode) {
+        // What is sent wakes who gets it, and a follower that hears of a commit may take the processor before its client does.
+        if self.connections.dirty_count() <= CLIENTS_FIRST_MAX {
+            self.flush(shared);
+        }
+        self.links.flush(&mut self.engine, shared);
+        self.flush(shared);
+    }
+
+    fn flush(&mut self, shared: &SharedNode) {
+        for key in self.connections.take_dirty() {
+            self.flush_one(key, shared);
+        }
+        sockets::flush(self, shared);
+    }
+
+    fn flush_one(&mut self, key: usize, shared: &SharedNode) {
+        let Some(connection) = self.connections.get(key) else { return };
+        match connection.outlet.flush() {
+            Ok(true) if connection.closing => handshake::shut_down(&connection.outlet.stream),
+            Ok(true) | Err(_) => {}
+            Ok(false) if connection.outlet.waits => {}
+            Ok(false) => {
+                connection.outlet.waits = true;
+                let (shared, stream) = (Rc::clone(shared), Rc::clone(&connection.outlet.stream));
+                spawn_local(async move {
+                    let _ = stream.writable().await;
+                    let node = &mut *shared.borrow_mut();
+                    if let Some(connection) =
+                        node.connections.get(key).filter(|c| Rc::ptr_eq(&c.outlet.stream, &stream))
+                    {
+                        connection.outlet.waits = false;
+                        node.flush_one(key, &shared);
+                    }
+                });
+            }
+        }
+    }
+
+    fn handle_actions(&mut self, shared: &SharedNode, now: Moment) {
+        for action in self.engine.take_actions() {
+            match action {
+                NodeAction::SendSnapshot { shard, to, node, message, state } => {
+                    snapshot_transfer::send(self, shared, shard, to, &node, message, state);
+                }
+                NodeAction::WriteSnapshot { shard, point, state } => {
+                    snapshot_transfer::write(self, shared, shard, point, state);
+                }
+                NodeAction::Spool(job) => spool::start(self, shared, job),
+                NodeAction::Marked { shard, marked } => self.marks.keep(shard, marked, now),
+                NodeAction::Garbage(garbage) => drop(tokio::task::spawn_blocking(move || drop(garbage))),
+                NodeAction::Discard(state) => drop(tokio::task::spawn_blocking(move || drop(state))),
+                NodeAction::CatalogChanged(catalog) => self.catalog_is(catalog),
+                NodeAction::PeersChanged => self.catalog_changed.notify_one(),
+                NodeAction::LogForgotten(shard) => removal::finish(self, shared, shard),
+                NodeAction::OldCopy(found) => {
+                    let error = self.data.give_up_old_copy(found);
+                    self.fail(error.to_string());
+                }
+                NodeAction::StatusChanged => {
+                    proxy_link::push_status(&self.engine, &mut self.connections, now, self.clock.wall())
+                }
+            }
+        }
+    }
+
+    fn catalog_is(&mut self, catalog: Arc<Catalog>) {
+        self.keyring().follow(&catalog);
+        self.connections.catalog = Some(Arc::clone(&catalog));
+        self.keep_catalog(&catalog);
+        self.catalog_changed.notify_one();
+        proxy_link::push_status(&self.engine, &mut self.connections, self.clock.now(), self.clock.wall());
+    }
+
+    /// Writes the copy of the catalog, if that is not done. `false`: there is no room for it yet; ask again.
+    pub fn keep_catalog(&mut self, catalog: &Catalog) -> bool {
+        let is_kept = self.data.keep_catalog(catalog).unwrap_or_else(|error| {
+            self.fail(format!("{error}{}", error.advice()));
+            false
+        });
+        self.take_on_level();
+        is_kept
+    }
+
+    /// Goes by the cluster's level as it is on disk here, and parts with those who do not understand it.
+    fn take_on_level(&mut self) {
+        let level = self.data.level();
+        if level == self.engine.level() {
+            return;
+        }
+        tracing::info!(%level, "the cluster's level was raised");
+        self.engine.take_on(level);
+        self.links.leave_older(level);
+        self.connections.older_than(level).into_iter().for_each(|key| self.part_with_older(key));
+    }
+
+    /// Closes the connection of somebody who does not understand the cluster's level.
+    fn part_with_older(&mut self, key: usize) {
+        let level = self.engine.level();
+        let needed = level.came_with();
+        self.goodbye(key, &format!("the cluster is at level {level} now: run release {needed} or newer"));
+    }
+
+    /// Handles one message of a connection.
+    fn handle(&mut self, key: usize, message: WholeMessage<'_>) -> Result<(), FrameError> {
+        let (now, wall) = (self.clock.now(), self.clock.wall());
+        if message.kind != Kind::Request {
+            self.connections.hear(key, now);
+        }
+        match message.kind {
+            Kind::Request => {
+                proxy_link::take_request(&mut self.engine, &mut self.connections, key, message.payload, now, wall)?;
+            }
+            Kind::Heartbeat => {
+                let heartbeat = Heartbeat::decode(message.payload)?;
+                proxy_link::take_heartbeat(&self.engine, &mut self.connections, key, heartbeat, now, wall);
+            }
+            Kind::Proxy => {
+                proxy_link::take_report(&mut self.connections, key, message.payload)?;
+                self.vitals.proxies.hear(self.connections.peek(key).and_then(|connection| connection.proxy.as_ref()));
+            }
+            Kind::Load => super::telemetry::measures::take_load(&mut self.connections, key, message.payload, now)?,
+            Kind::Roster => roster::tell(&mut self.connections, key, now),
+            Kind::Orphan => super::control::orphans::take_question(self, key, message.payload)?,
+            Kind::Raft => self.engine.peer_message(message.payload),
+            Kind::LongRaft => {
+                let Some(connection) = self.connections.get(key) else { return Ok(()) };
+                let whole = join_piece(&mut connection.long, message.payload, MESSAGE_BYTES_MAX)?;
+                whole.into_iter().for_each(|whole| self.engine.peer_message_whole(whole));
+            }
+            Kind::Clock => self.engine.peer_clock(message.payload, now, wall),
+            Kind::Room => self.engine.peer_room(message.payload),
+            Kind::Memory => {
+                proxy_link::take_memory(&mut self.engine, &mut self.connections, key, message.payload, now, wall)?
+            }
+            Kind::Messages => {
+                self.engine.note_activity();
+                proxy_link::take_for_hub(&self.engine, &mut self.connections, key, message.payload, now, wall)?;
+            }
+            Kind::Reads => self.engine.peer_reads(message.payload, now, wall),
+            Kind::Debt => self.engine.peer_debt(message.payload),
+            Kind::Acknowledged => self.engine.peer_reminds(message.payload),
+            Kind::Move => self.engine.peer_move(message.payload, now, wall, &mut self.connections),
+            Kind::CrossShard => self.engine.peer_cross_shard(message.payload, now, wall, &mut self.connections),
+            Kind::Control => control::handle(self, key, message.payload)?,
+            // A proxy may have been led here by an address: the first catalog comes from nodes that this one's own file names.
+            Kind::Catalog if self.data.cluster().is_none() => {
+                tracing::debug!("a first catalog was offered and not taken")
+            }
+            Kind::Catalog => self.handle_catalog(split_numbered(message.payload)?.1),
+            _ => return Err(FrameError::Malformed("out-of-place")),
+        }
+        Ok(())
+    }
+
+    /// Takes a catalog that somebody else knows.
+    pub fn handle_catalog(&mut self, json: &[u8]) {
+        let heard = self.engine.catalog().map(|catalog| catalog.cluster);
+        match Catalog::decode(json) {
+            Ok(catalog) if self.data.cluster().or(heard).is_some_and(|mine| mine != catalog.cluster) => {
+                tracing::error!(other = %catalog.cluster, "a catalog of another cluster was offered and refused");
+            }
+            // A node that belongs to no cluster joins one that names it, not whichever it hears of first.
+            Ok(catalog) if self.data.cluster().is_none() && !catalog.nodes.contains_key(&self.name) => {
+                tracing::warn!(cluster = %catalog.cluster, "a catalog that does not name this node was offered and refused");
+            }
+            Ok(catalog) => self.engine.adopt_catalog(catalog.into()),
+            Err(error) => tracing::warn!("a catalog was offered that cannot be read: {error}"),
+        }
+        self.wake.notify_one();
+    }
+
+    /// Closes a connection with the reason, once that is sent.
+    pub fn goodbye(&mut self, key: usize, reason: &str) {
+        if let Some(connection) = self.connections.get_dirty(key) {
+            put_message(&mut connection.outlet.out, Kind::Goodbye, |out| out.extend_from_slice(reason.as_bytes()));
+            connection.closing = true;
+        }
+        self.wake.notify_one();
+    }
+}
+
+/// Runs turns and ticks until the node ends.
+pub async fn run_turns(shared: SharedNode) {
+    let wake = Rc::clone(&shared.borrow().wake);
+    let mut ticks = {
+        let node = &mut *shared.borrow_mut();
+        node.connections.read_budget = ReadBudget::new(node.clock.clone());
+        Ticks::new(node.idle_sleep.clone(), node.clock.now())
+    };
+    // Whether the node sleeps is decided by the time of the last tick, so that no turn asks the clock for that.
+    let (mut ticked, mut ticked_at) = (0_u64, Moment::default());
+    loop {
+        tokio::select! {
+            biased;
+            () = wake.notified() => {}
+            () = ticks.next() => {
+                let node = &mut *shared.borrow_mut();
+                let (now, wall) = (node.clock.now(), node.clock.wall());
+                let passed = ticks.passed(now);
+                node.engine.sleep_through(passed - 1);
+                node.engine.tick(now, wall, &mut node.connections);
+                sockets::tick(node);
+                if passed == 1 {
+                    node.log.look_around(now);
+                }
+                ticked_at = now;
+                let before = ticked;
+                ticked += passed;
+                let is_due = |every: u64| ticked / every != before / every;
+                if is_due(DISK_LOOK_TICKS)
+                    && let Some(free) = node.data.free_bytes()
+                {
+                    node.engine.disk_has(free);
+                }
+                if before == 0 || is_due(if passed > 1 { 2 * PUBLISH_TICKS } else { PUBLISH_TICKS }) {
+                    node.links.table.sweep();
+                    node.marks.let_go_of_old(now);
+                    vitals::look(node, now);
+                    let refused = node.file_trouble.reason(node.engine.catalog().map_or(0, |c| c.version)).is_some();
+                    node.metrics.publish(&node.engine, node.connections.len(), refused, now, node.clock.wall());
+                }
+            }
+        }
+        let node = &mut *shared.borrow_mut();
+        node.turn(&shared);
+        let is_stirred =
+            node.engine.take_activity() || ticks.is_drowsy(ticked_at) && node.is_restless(ticks.silence_max());
+        ticks.rest(is_stirred, ticked_at);
+    }
+}
+
+/// Accepts connections for ever. When the process has no file descriptors left, it waits and goes on.
+pub async fn accept(shared: SharedNode, listener: TcpListener) {
+    let entrance = Rc::new(Entrance::new(shared.borrow().keyring().clone()));
+    let most = descriptors::limit().unwrap_or(u64::MAX);
+    loop {
+        match listener.accept().await {
+            // Without descriptors for its files the node would end.
+            Ok((stream, _)) if descriptors::is_among_last(&stream, most) => {
+                tracing::warn!("a connection is closed at once: the last file descriptors are the node's own");
+                drop(stream);
+                tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+            }
+            Ok((stream, _)) => {
+                let _ = stream.set_nodelay(true);
+                let _ = descriptors::notice_death(&stream, SILENT_MAX);
+                spawn_local(serve(Rc::clone(&shared), Rc::clone(&entrance), stream));
+            }
+            Err(error) => {
+                tracing::warn!("a connection cannot be accepted: {error}");
+                tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+            }
+        }
+    }
+}
+
+async fn serve(shared: SharedNode, entrance: Rc<Entrance>, socket: TcpStream) {
+    match entrance.admit(socket).await {
+        Some(Admitted::Link(stream)) => serve_frames(&shared, Rc::new(stream)).await,
+        Some(Admitted::Client(stream)) => sockets::serve(&shared, Rc::new(stream)).await,
+        None => {}
+    }
+}
+
+async fn serve_frames(shared: &SharedNode, stream: Rc<Stream>) {
+    let handshake::Accepted { dialect, level, incarnation, rest } = match handshake::accept(shared, &stream).await {
+        Ok(accepted) => accepted,
+        Err(error) => return tracing::debug!("handshake: {error}"),
+    };
+    let key = {
+        let node = &mut *shared.borrow_mut();
+        let (key, now) = (node.connections.insert(Rc::clone(&stream), dialect), node.clock.now());
+        if let Some(connection) = node.connections.get(key) {
+            (connection.level, connection.directory) = (level, incarnation.map(|incarnation| (incarnation, now)));
+        }
+        if level < node.engine.level() {
+            // That was raised after it was let in.
+            node.part_with_older(key);
+        }
+        key
+    };
+    let mut assembler = Assembler::new(MESSAGE_BYTES_MAX);
+    let mut handed_over = None;
+    let mut take = |node: &mut Node, bytes: &[u8]| {
+        let mut consumed = 0;
+        while handed_over.is_none() {
+            // The rest is taken when what waits is sent.
+            if node.connections.get(key).is_some_and(|c| c.outlet.is_clogged()) {
+                break;
+            }
+            let frame = match split_frame(&bytes[consumed..]) {
+                Ok(Some(frame)) => frame,
+                Ok(None) => break,
+                Err(error) => return Err(error.to_string()),
+            };
+            consumed += frame.consumed;
+            let handled = match assembler.push(frame) {
+                Ok(Some(message)) if matches!(message.kind, Kind::Snapshot | Kind::Backup) => {
+                    handed_over = Some((message.kind, message.payload.to_vec()));
+                    Ok(())
+                }
+                Ok(Some(message)) => node.handle(key, message),
+                Ok(None) => Ok(()),
+                Err(error) => Err(error),
+            };
+            handled.map_err(|e| e.to_string())?;
+            assembler.release();
+        }
+        Ok(if handed_over.is_some() { ControlFlow::Break(consumed) } else { ControlFlow::Continue(consumed) })
+    };
+    let mut tail = rest;
+    let ended = read_until(shared, &stream, key, &mut tail, &mut take).await;
+    if let Some((Kind::Backup, first)) = handed_over {
+        super::control::backup::serve(shared, &stream, first, tail).await;
+    } else if let Some((_, header)) = handed_over {
+        snapshot_transfer::receive(shared, &stream, &header, tail).await;
+    } else if let Err(error) = ended
+        && error.kind() == io::ErrorKind::InvalidData
+    {
+        tracing::warn!("connection closed: {error}");
+        shared.borrow_mut().goodbye(key, &error.to_string());
+        let drained = Rc::clone(&stream);
+        let _ = tokio::time::timeout(LINGER, handshake::closed(&drained)).await;
+    }
+    shared.borrow_mut().connections.remove(key);
+}
+
+/// How much of what came is done with, and whether there is more to take.
+type Taken = Result<ControlFlow<usize, usize>, String>;
+
+/// Reads a socket to its end, giving `take` all that is unconsumed, what is in `tail` first. Ends early when `take` wants
+/// that, or when the connection is to be closed; `tail` is what is left.
+async fn read_until(
+    shared: &SharedNode,
+    stream: &Stream,
+    key: usize,
+    tail: &mut Vec<u8>,
+    take: &mut impl FnMut(&mut Node, &[u8]) -> Taken,
+) -> io::Result<()> {
+    thread_local! {
+        static SCRATCH: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
+    }
+    let invalid = |error| io::Error::new(io::ErrorKind::InvalidData, error);
+    let take_tail = |tail: &mut Vec<u8>, take: &mut dyn FnMut(&mut Node, &[u8]) -> Taken| {
+        let node = &mut *shared.borrow_mut();
+        let taken = take(node, tail).map_err(invalid)?;
+        let (ControlFlow::Continue(consumed) | ControlFlow::Break(consumed)) = taken;
+        tail.drain(..consumed);
+        node.wake.notify_one();
+        io::Result::Ok(taken.is_break() || node.connections.get(key).is_none_or(|c| c.closing))
+    };
+    if !tail.is_empty() && take_tail(tail, take)? {
+        return Ok(());
+    }
+    loop {
+        stream.readable().await?;
+        let done = SCRATCH.with_borrow_mut(|scratch| {
+            let count = match stream.try_read(scratch) {
+                Ok(0) => return Ok(true),
+                Ok(count) => count,
+                Err(e) if e.kind() == io::ErrorKind::WouldBlock => return Ok(false),
+                Err(e) => return Err(e),
+            };
+            let node = &mut *shared.borrow_mut();
+            let taken = if tail.is_empty() {
+                let taken = take(node, &scratch[..count]).map_err(invalid)?;
+                let (ControlFlow::Continue(consumed) | ControlFlow::Break(consumed)) = taken;
+                tail.extend_from_slice(&scratch[consumed..count]);
+                taken
+            } else {
+                tail.extend_from_slice(&scratch[..count]);
+                let taken = take(node, tail).map_err(invalid)?;
+                let (ControlFlow::Continue(consumed) | ControlFlow::Break(consumed)) = taken;
+                tail.drain(..consumed);
+                taken
+            };
+            if tail.is_empty() && tail.capacity() > READ_BYTES {
+                *tail = Vec::new();
+            }
+            node.wake.notify_one();
+            Ok(taken.is_break() || node.connections.get(key).is_none_or(|c| c.closing))
+        })?;
+        if done {
+            return Ok(());
+        }
+        // What was left for want of room is taken later, though there may be room by then.
+        let mut is_left = is_clogged(shared, key);
+        // Who sends faster than is worked on would keep all others from their turn: a socket that is ready does not wait.
+        tokio::task::yield_now().await;
+        while is_left {
+            await_room(shared, key).await?;
+            if take_tail(tail, take)? {
+                return Ok(());
+            }
+            is_left = is_clogged(shared, key);
+        }
+    }
+}
+
+fn is_clogged(shared: &SharedNode, key: usize) -> bool {
+    shared.borrow_mut().connections.get(key).is_some_and(|connection| connection.outlet.is_clogged())
+}
+
+/// Waits while so much is unsent that the connection should not ask for more.
+///
+/// # Errors
+/// The connection is gone, or the other end reads nothing.
+async fn await_room(shared: &SharedNode, key: usize) -> io::Result<()> {
+    loop {
+        let stream = match shared.borrow_mut().connections.get(key) {
+            Some(connection) if connection.outlet.is_clogged() => Rc::clone(&connection.outlet.stream),
+            _ => return Ok(()),
+        };
+        await_reader(&stream, UNREAD_MAX).await?;
+        let node = &mut *shared.borrow_mut();
+        node.flush_one(key, shared);
+    }
+}
+
+/// Waits until the other end has read some of what it was sent, for so long at most: what waits for it takes memory.
+async fn await_reader(stream: &Stream, patience: std::time::Duration) -> io::Result<()> {
+    tokio::time::timeout(patience, stream.writable()).await.unwrap_or_else(|_| {
+        tracing::warn!("connection closed: the other end reads nothing of what it asked for");
+        // Who waits to write to it is woken.
+        handshake::shut_down(stream);
+        Err(io::ErrorKind::TimedOut.into())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn who_reads_nothing_is_not_waited_for_without_end() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
+        let mut reader = std::net::TcpStream::connect(listener.local_addr().expect("it listens")).expect("it accepts");
+        let (stream, _) = listener.accept().await.expect("somebody connected");
+        let stream = Stream::from(stream);
+        while stream.writable().await.is_ok() && stream.try_write(&[0; 65_536]).is_ok() {}
+        let late = await_reader(&stream, Duration::from_millis(20)).await;
+        assert_eq!(late.expect_err("nothing was read").kind(), io::ErrorKind::TimedOut);
+        let reads = std::thread::spawn(move || io::copy(&mut reader, &mut io::sink()));
+        await_reader(&stream, Duration::from_secs(60)).await.expect("it is read again");
+        drop(stream);
+        reads.join().expect("it does not panic").expect("the stream ends");
+    }
+}

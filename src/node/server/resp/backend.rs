@@ -1,0 +1,463 @@
+//! This node's replicas, behind the side that faces plain RESP clients.
+//!
+//! A request waits in its client's [`SendQueue`] until the shell has it carried out: [`answer_requests`]. The answer comes back under the
+//! request's id, maybe before that call is over.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::send_queue::{Follows, SendQueue};
+use super::waits::{OwnWaits, named};
+use crate::cluster_view::routing::ShardIndex;
+use crate::frontend::routing::request::{Request, RequestKey, State};
+use crate::frontend::routing::route::Place;
+use crate::frontend::stats::load::slow::WaitedFor;
+use crate::frontend::stats::metrics::WorkerStats;
+use crate::frontend::{Backend, Frontend, ServerStats, Settings, Taken};
+use crate::net::Moment;
+use crate::node::answers::Ticket;
+use crate::node::engine::Engine;
+use crate::node::server::connections::Connections;
+use crate::protocol::command::{CommandError, CommandGroup, CommandId, CommandSpec, Route, resolve_at};
+use crate::protocol::deadlines;
+use crate::protocol::errors::{self, Cause};
+use crate::protocol::internal::frame::{RefusalReason, RequestHead};
+use crate::protocol::internal::identity::CancelHow;
+use crate::protocol::internal::request_kind::{ReadKind, RequestKind, WriteKind};
+use crate::protocol::numbers::parse_i64;
+use crate::protocol::reports::key_counts::DatabaseKeys;
+use crate::protocol::reports::memory::MemoryReport;
+use crate::protocol::resp::request::Args;
+use crate::topology::{
+    Catalog, DATABASES_FROM, Epoch, Level, LogIndex, LogTime, ShardId, ShardName, Slot, Spread, WriteId,
+};
+
+/// The place of a connection in the tickets of plain RESP clients: no connection has it.
+const NO_CONNECTION: u32 = Ticket::OWN_PORT;
+/// The id of what no client has asked.
+const NO_REQUEST: u64 = u64::MAX;
+
+/// The plain RESP clients of a node.
+pub type Clients = Frontend<OwnReplicas>;
+
+/// What the node knows, as far as its clients' requests need it.
+#[derive(Debug)]
+pub struct OwnReplicas {
+    /// A shard's index is its place there.
+    catalog: Option<Arc<Catalog>>,
+    level: Level,
+    /// Clients of which requests may be sent.
+    due: Vec<u32>,
+    /// Clients (place and id) that want to know what the node has, before that is counted.
+    curious: Vec<(u32, u64)>,
+    facts: Option<NodeFacts>,
+    pub(super) waits: OwnWaits,
+}
+
+/// What `INFO` and `WAIT` tell of the whole node.
+#[derive(Debug)]
+pub struct NodeFacts {
+    /// How long the process has been running.
+    pub uptime: Duration,
+    /// Connections of all kinds.
+    pub connections: u64,
+    /// Bytes of the data.
+    pub data_bytes: u64,
+    /// Its memory.
+    pub memory: MemoryReport,
+    /// Keys of all replicas.
+    pub keys: DatabaseKeys,
+    /// On how many replicas besides its leader an answered write is at least, of the shards that the node leads.
+    pub replicas_acknowledging: usize,
+}
+
+/// What is kept of a request.
+#[derive(Debug, Default)]
+pub struct OwnRequest {
+    /// The shard, by a name that a newer catalog does not change.
+    shard: ShardId,
+    transaction: bool,
+    follows: Follows,
+    /// Its name, if it is one that waits.
+    pub(super) wait: Option<WriteId>,
+    /// Whether its replica has taken it, so that it may wait on in the log.
+    is_held: bool,
+}
+
+impl Backend for OwnReplicas {
+    type Client = SendQueue;
+    type Request = OwnRequest;
+
+    const HEARS_OF_OWNERS: bool = false;
+    const TELLS_CLIENTS_APART: bool = false;
+    const CUTS_REQUESTS: bool = false;
+
+    fn new(_: &Settings, _: Moment) -> Self {
+        Self {
+            catalog: None,
+            level: Level::FIRST,
+            due: Vec::new(),
+            curious: Vec::new(),
+            facts: None,
+            waits: OwnWaits::default(),
+        }
+    }
+
+    fn new_client(&self) -> SendQueue {
+        SendQueue::default()
+    }
+
+    fn owner(&self, slot: Slot) -> Option<ShardIndex> {
+        let catalog = self.catalog.as_ref()?;
+        let owner = catalog.range_of(slot).owner;
+        catalog.shards.iter().position(|shard| shard.id == owner).map(|at| ShardIndex(at as u32))
+    }
+
+    fn shards(&self) -> impl Iterator<Item = ShardIndex> {
+        let count = self.catalog.as_ref().map_or(0, |catalog| catalog.data_shards().len());
+        // The catalog's own group is the first.
+        (1..=count as u32).map(ShardIndex)
+    }
+
+    fn shard_name(&self, shard: ShardIndex) -> &ShardName {
+        &self.catalog.as_ref().expect("a shard is known").shards[shard.at()].name
+    }
+
+    fn spread(&self) -> Spread {
+        self.catalog.as_ref().map_or(Spread::DEFAULT, |catalog| catalog.spread)
+    }
+
+    fn has_databases(&self) -> Option<bool> {
+        Some(self.level >= DATABASES_FROM)
+    }
+
+    fn can_count_keys(&self) -> bool {
+        false
+    }
+
+    fn resolve(&self, args: Args<'_>) -> Result<&'static CommandSpec, CommandError> {
+        resolve_at(args, self.level)
+    }
+
+    fn take(side: &mut Clients, client: u32, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
+        let place = match spec.route {
+            Route::Cursor => side.backend.place_of_cursor(args),
+            Route::EveryShard(_) => side.backend.only_shard(),
+            _ if spec.group == CommandGroup::Stream => return side.take_stream_read(client, spec, args),
+            _ => Err(errors::BLOCKING_NEEDS_A_PROXY),
+        };
+        match place {
+            Ok(place) => {
+                let request = side.prepare(client, spec, args.bytes(), None);
+                side.launch(request, place);
+            }
+            Err(error) => side.error_here(client, error),
+        }
+        Taken::Yes
+    }
+
+    /// What is about the whole node comes when all before it is answered. What `INFO` and its like tell is counted for them alone.
+    fn take_connection(side: &mut Clients, client: u32, spec: &'static CommandSpec, _: Args<'_>) -> Option<Taken> {
+        let tells = matches!(spec.id, CommandId::Info | CommandId::LastSave | CommandId::Memory | CommandId::Wait)
+            || spec.name == "config|resetstat";
+        if (tells || spec.id == CommandId::Config) && side.must_drain(client) {
+            return Some(Taken::Later);
+        }
+        if !tells || side.backend.facts.is_some() {
+            return None;
+        }
+        side.backend.curious.push((client, side.clients[client as usize].id));
+        Some(Taken::Later)
+    }
+
+    fn complete(&self, stats: ServerStats) -> ServerStats {
+        let Some(facts) = &self.facts else {
+            let config = self.catalog.as_ref().map(|catalog| catalog.memory.config).unwrap_or_default();
+            return ServerStats { memory: MemoryReport { config, ..MemoryReport::default() }, ..stats };
+        };
+        ServerStats {
+            uptime: facts.uptime,
+            clients: facts.connections,
+            data_bytes: facts.data_bytes,
+            accounted_bytes: Some(facts.memory.used_bytes),
+            memory: facts.memory,
+            keys: facts.keys.clone(),
+            ..stats
+        }
+    }
+
+    fn replicas_acknowledging(&self) -> usize {
+        self.facts.as_ref().map_or(0, |facts| facts.replicas_acknowledging)
+    }
+
+    fn fill_transaction(request: &mut Request<Self>, transaction: Vec<u8>) {
+        request.fill_with(transaction);
+        request.backend.transaction = true;
+    }
+
+    fn launch(side: &mut Clients, key: RequestKey, _many: bool) {
+        let request = &mut side.requests[key];
+        let catalog = side.backend.catalog.as_ref().expect("its shard is known");
+        request.backend.shard = catalog.shards[request.shard.at()].id;
+        let (client, write) = (request.client, request.write);
+        if side.clients[client as usize].backend.enter(key, write) {
+            side.backend.due.push(client);
+        }
+    }
+
+    fn end_wait(side: &mut Clients, client: u32, how: CancelHow) {
+        side.clients[client as usize].blocked.into_iter().for_each(|key| side.end_wait_now(key, how));
+    }
+
+    fn waited_for(side: &Clients, request: &Request<Self>, reply_bytes: usize) -> (WaitedFor, Option<ShardName>) {
+        let shard = side.backend.catalog.as_ref().and_then(|catalog| catalog.shard(request.backend.shard));
+        (WaitedFor::by_kind(request, reply_bytes), shard.map(|shard| shard.name.clone()))
+    }
+
+    /// An answer that comes finds nothing.
+    fn withdraw(side: &mut Clients, key: RequestKey) {
+        side.abandon_wait(key);
+    }
+
+    fn client_leaves(_: &mut Clients, _: u32) {}
+
+    fn output_sent(side: &mut Clients, client: u32) {
+        if side.clients[client as usize].backend.resume() {
+            side.backend.due.push(client);
+            side.recheck = true;
+        }
+    }
+
+    fn settle(side: &mut Clients) {
+        side.recheck = false;
+    }
+
+    fn tick(side: &mut Clients) {
+        side.find_due_waits();
+    }
+
+    /// Replicas answer in time.
+    fn expire(_: &mut Clients) {}
+
+    fn is_waiting(_: &Clients) -> bool {
+        false
+    }
+
+    fn report(&self, stats: &WorkerStats) {
+        stats.revision.set(self.catalog.as_ref().map_or(0, |catalog| catalog.revision.0));
+    }
+}
+
+impl OwnReplicas {
+    fn place_of_cursor(&self, args: Args<'_>) -> Result<Place, &'static str> {
+        let cursor = parse_i64(args.get(1)).unwrap_or(0);
+        let slot = Slot::of_cursor(cursor as u64).ok_or(errors::INVALID_CURSOR)?;
+        let shard = self.owner(slot).ok_or(errors::NO_OWNER)?;
+        Ok(Place { shard, slot: Some(slot), many: false })
+    }
+
+    fn only_shard(&self) -> Result<Place, &'static str> {
+        let mut shards = self.shards();
+        match (shards.next(), shards.next()) {
+            (Some(shard), None) => Ok(Place { shard, slot: None, many: false }),
+            (None, _) => Err(errors::NO_OWNER),
+            _ => Err(errors::EVERY_SHARD_NEEDS_A_PROXY),
+        }
+    }
+}
+
+/// A request that a replica is about to get.
+#[derive(Debug)]
+pub struct Sent {
+    /// What is said of it.
+    pub head: RequestHead,
+    /// Where its answer goes.
+    pub ticket: Ticket,
+    bytes: Vec<u8>,
+    large: Option<Bytes>,
+}
+
+impl Clients {
+    /// Tells the time and what the node has heard of its cluster; called before bytes are taken.
+    pub fn keep_up(&mut self, engine: &Engine, now: Moment) {
+        self.at(now);
+        let backend = &mut self.backend;
+        backend.level = engine.level();
+        if backend.catalog.as_ref().map(|known| known.revision) != engine.catalog().map(|catalog| catalog.revision) {
+            backend.catalog = engine.catalog().cloned();
+            if let Some(catalog) = engine.catalog() {
+                self.follow_users(catalog.version, || catalog.users());
+            }
+        }
+    }
+
+    /// Lets clients go on that had to wait. `count` is called if one of them wants to know what the node has.
+    pub fn go_on(&mut self, count: impl FnOnce() -> NodeFacts) {
+        // One whose writes are answered by now may be the next that wants to know.
+        self.settle();
+        let backend = &mut self.backend;
+        if !backend.curious.is_empty() {
+            backend.facts = Some(count());
+            self.resumable.append(&mut backend.curious);
+            self.settle();
+            self.backend.facts = None;
+        }
+    }
+
+    /// The next request that a replica may get.
+    pub fn next_request(&mut self) -> Option<Sent> {
+        while let Some(client) = self.backend.due.last().copied() {
+            if let Some(sent) = self.next_of(client) {
+                return Some(sent);
+            }
+            self.backend.due.pop();
+        }
+        let (key, cancel) = self.next_cancel()?;
+        // Its own reply is for nobody: the request that waits is answered.
+        Some(self.addressed(key, NO_REQUEST, RequestKind::Write(cancel), 0))
+    }
+
+    fn next_of(&mut self, client_key: u32) -> Option<Sent> {
+        // The client may have gone.
+        let client = self.clients.get(client_key as usize)?;
+        let is_unbounded = self.requests[client.backend.front()?].has_unbounded_reply();
+        let has_output_room = self.has_output_room(client);
+        let client = &mut self.clients[client_key as usize];
+        if client.backend.pauses(is_unbounded, &client.window, has_output_room) {
+            return None;
+        }
+        let ((key, follows), client_id) = (client.backend.next()?, client.id);
+        if is_unbounded {
+            client.backend.count_unbounded(true);
+        }
+        Some(self.send(key, follows, client_id))
+    }
+
+    fn send(&mut self, key: RequestKey, follows: Follows, client_id: u64) -> Sent {
+        let id = self.requests.id(key);
+        let request = &mut self.requests[key];
+        request.state = State::Handed;
+        request.backend.follows = follows;
+        // Nothing is sent again here, so only waits need a name.
+        let kind = match (request.write, request.backend.transaction) {
+            _ if let Some(name) = request.backend.wait => RequestKind::Write(WriteKind::Block(named(name))),
+            (_, true) => RequestKind::Write(WriteKind::Transaction(None)),
+            (true, false) => RequestKind::Write(WriteKind::Command(None)),
+            (false, false) => RequestKind::Read(ReadKind { after_writes: follows == Follows::Writes, covers: false }),
+        };
+        let large = request.large.clone();
+        let addressed = self.addressed(key, id, kind, client_id);
+        Sent { bytes: self.requests.lend(key), large, ..addressed }
+    }
+
+    /// A request without its bytes, for the shard of this one.
+    fn addressed(&self, key: RequestKey, id: u64, kind: RequestKind, client_id: u64) -> Sent {
+        let request = &self.requests[key];
+        let shard = request.backend.shard;
+        let head = RequestHead {
+            id,
+            shard,
+            client: 0,
+            generation: 0,
+            resp3: request.resp3,
+            selection: request.selection,
+            level: request.level,
+            slot: request.slot,
+            epoch: Epoch(0),
+            remaining_ms: deadlines::with_bytes(deadlines::SHORT, request.body().len()).as_millis() as u32,
+            floor: self.clients[request.client as usize].backend.floor(shard),
+            kind,
+        };
+        let ticket =
+            Ticket { connection: NO_CONNECTION, connection_generation: 0, id, client: client_id, generation: 0, shard };
+        Sent { head, ticket, bytes: Vec::new(), large: None }
+    }
+
+    /// Whether somebody still wants the answer.
+    pub fn awaits(&self, ticket: Ticket) -> bool {
+        ticket.connection == NO_CONNECTION && self.requests.find(ticket.id).is_some()
+    }
+
+    /// An answer came.
+    pub fn replied(&mut self, ticket: Ticket, index: LogIndex, reply: &[u8]) {
+        let Some(key) = self.find(ticket) else { return };
+        let client = self.requests[key].client;
+        self.clients[client as usize].backend.saw(ticket.shard, index);
+        self.finish(key, reply);
+    }
+
+    /// No answer came. `leader`: the address to go to.
+    pub fn refused(&mut self, ticket: Ticket, reason: RefusalReason, leader: Option<String>) {
+        let Some(key) = self.find(ticket) else { return };
+        let request = &self.requests[key];
+        let cause = Cause::of_refusal(reason).unwrap_or(Cause::Slow);
+        let text = match (reason, leader) {
+            _ if request.backend.is_held => errors::OUTCOME_UNKNOWN.to_owned(),
+            (
+                RefusalReason::NotLeader
+                | RefusalReason::NotOwner
+                | RefusalReason::NoReplica
+                | RefusalReason::Behind
+                | RefusalReason::ExpiryUnsettled,
+                Some(addr),
+            ) => errors::moved(request.slot.map_or(0, Slot::number), &addr),
+            (RefusalReason::Unknown, _) => errors::OUTCOME_UNKNOWN.to_owned(),
+            (RefusalReason::Busy, _) => errors::OVERLOADED.to_owned(),
+            (RefusalReason::DiskFull, _) => errors::DISK_FULL.to_owned(),
+            _ if request.write => cause.not_executed(),
+            _ => cause.read_timed_out(),
+        };
+        let mut error = Vec::new();
+        crate::protocol::resp::reply::ReplyWriter::new(&mut error, false).error(&text);
+        self.finish(key, &error);
+    }
+
+    fn find(&self, ticket: Ticket) -> Option<RequestKey> {
+        if ticket.connection == NO_CONNECTION { self.requests.find(ticket.id) } else { None }
+    }
+
+    fn finish(&mut self, key: RequestKey, reply: &[u8]) {
+        self.forget_ending(key);
+        let request = &self.requests[key];
+        let (client, follows) = (request.client, request.backend.follows);
+        let queue = &mut self.clients[client as usize].backend;
+        if request.has_unbounded_reply() {
+            queue.count_unbounded(false);
+        }
+        if queue.answered(follows) {
+            self.backend.due.push(client);
+        }
+        // What is answered at once, and has lent its bytes, was not slow.
+        self.note_if_slow(key, reply.len(), |request| request.body().into());
+        self.answer(key, reply, None);
+    }
+}
+
+/// Has the replicas carry out what clients ask, as far as their order allows now. Returns whether there was something.
+pub fn answer_requests<S>(
+    engine: &mut Engine,
+    connections: &mut Connections<S>,
+    (now, wall): (Moment, LogTime),
+) -> bool {
+    let mut any = false;
+    while let Some(mut sent) = connections.clients.as_mut().and_then(|clients| clients.next_request()) {
+        any = true;
+        if let RequestKind::Write(WriteKind::Block(named) | WriteKind::Cancel { named, .. }) = &mut sent.head.kind
+            && let Some(replica) = engine.replica(sent.head.shard)
+        {
+            named.identity.born = replica.status(now, wall).log_time;
+        }
+        let body = sent.large.as_deref().unwrap_or(&sent.bytes);
+        engine.request(&sent.head, body, sent.ticket, now, wall, connections);
+        if let Some(clients) = connections.clients.as_mut().filter(|_| sent.head.id != NO_REQUEST) {
+            clients.requests.give_back(sent.head.id, sent.bytes);
+            if let Some(key) = clients.find(sent.ticket) {
+                let request = &mut clients.requests[key].backend;
+                request.is_held = request.wait.is_some();
+            }
+        }
+    }
+    any
+}

@@ -1,0 +1,65 @@
+//! Plain RESP on a node's port: for looking at one node, and for clients that want no proxy between. Redirects are shown,
+//! nothing is retried, a request is of one shard.
+//!
+//! What faces clients is [`Frontend`], as in a proxy. `backend` gives it this node's replicas in place of shards, free of IO, and `send_queue` keeps
+//! each client's requests in order. `waits` has those that wait for streams.
+//! `sockets` reads, writes and closes. A node to which no such client ever came has none of this.
+
+mod backend;
+mod send_queue;
+pub mod sockets;
+#[cfg(test)]
+mod tests;
+mod waits;
+
+use std::sync::Arc;
+
+pub use backend::{Clients, NodeFacts, answer_requests};
+
+use crate::cluster_view::health::HealthTimes;
+use crate::frontend::access::AccessControl;
+use crate::frontend::limits::WorkerLimits;
+use crate::frontend::stats::metrics::WorkerStats;
+use crate::frontend::stats::process::Process;
+use crate::frontend::{Frontend, ServerState, ServerStats, Settings, Shared};
+use crate::net::Clock;
+use crate::protocol::resp::request::Limits;
+use crate::topology::SessionId;
+
+/// Requests of one client without an answer above which no more are taken from it.
+const PIPELINE_DEPTH_MAX: u32 = 16_384;
+/// Bytes of replies that a client has not read above which no more is taken from it.
+const OUTPUT_BYTES_MAX: usize = 64 << 20;
+
+/// The side that faces plain RESP clients, before the first of them comes.
+fn new_clients(server_state: Arc<ServerState>, access: AccessControl, clock: &Clock, session: SessionId) -> Clients {
+    let stats = Arc::new(WorkerStats::default());
+    let constant = ServerStats {
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        process: "node".to_owned(),
+        process_id: std::process::id(),
+        ..ServerStats::default()
+    };
+    let mut process = Process::new(vec![Arc::clone(&stats)], constant, clock.clone());
+    process.access = access;
+    let process = Arc::new(process);
+    let limits = WorkerLimits {
+        pipeline_depth_max: PIPELINE_DEPTH_MAX,
+        output_bytes_max: OUTPUT_BYTES_MAX,
+        output_bytes_hard_max: OUTPUT_BYTES_MAX,
+        ..WorkerLimits::default()
+    };
+    let settings = Settings {
+        limits,
+        request_limits: Limits::default(),
+        health: HealthTimes::default(),
+        zone: None,
+        name: String::new(),
+        workers: 1,
+        seed: 0,
+        session,
+    };
+    let mut clients = Frontend::new(settings, Shared { stats, process, server_state }, clock.now());
+    clients.tick(clock.now(), clock.wall());
+    clients
+}

@@ -1,0 +1,336 @@
+//! The sockets of plain RESP clients: a task for each reads it, and a turn of the node writes to those that have replies.
+
+use std::cell::RefCell;
+use std::io::{self, ErrorKind, IoSlice};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use tokio::sync::Notify;
+use tokio::task::spawn_local;
+
+use super::{Clients, NodeFacts, answer_requests, new_clients};
+use crate::frontend::access::AccessControl;
+use crate::frontend::connection::outbox::{Outbox, SLICES_MAX};
+use crate::frontend::stats::load::LoadMeter;
+use crate::frontend::{Action, Session};
+use crate::net::tls::Stream;
+use crate::net::{Entropy, Moment};
+use crate::node::engine::Engine;
+use crate::node::server::{Node, SharedNode, handshake};
+use crate::protocol::internal::frame::ReadLevel;
+use crate::protocol::reports::measures::LoadReport;
+use crate::topology::{SessionId, ShardId};
+
+/// Bytes that one read takes off a socket. They are worked on before another client's turn; more of a large request is read at once.
+const READ_BYTES: usize = 16 * 1024;
+
+/// The sockets, by the places of their clients.
+#[derive(Default)]
+pub struct Sockets {
+    list: Vec<Option<Socket>>,
+    /// Clients since the start.
+    opened: u64,
+    /// What measures their load, from the first of them on.
+    meter: Option<Box<LoadMeter>>,
+    load: Option<LoadReport>,
+}
+
+struct Socket {
+    /// The client's id.
+    id: u64,
+    stream: Rc<Stream>,
+    /// Wakes the task that reads it.
+    go_on: Rc<Notify>,
+    /// Whether somebody waits for the socket to take more.
+    waits: bool,
+}
+
+impl Sockets {
+    /// What their clients did in the last second; none if there never was one.
+    pub const fn load(&self) -> Option<&LoadReport> {
+        self.load.as_ref()
+    }
+
+    fn get(&mut self, key: u32) -> Option<&mut Socket> {
+        self.list.get_mut(key as usize)?.as_mut()
+    }
+
+    fn put(&mut self, key: u32, socket: Socket) {
+        if self.list.len() <= key as usize {
+            self.list.resize_with(key as usize + 1, || None);
+        }
+        // The one whose place this was may not have been closed yet.
+        if let Some(before) = self.list[key as usize].replace(socket) {
+            before.end();
+        }
+    }
+
+    fn close(&mut self, key: u32, id: u64) {
+        let place = self.list.get_mut(key as usize).and_then(|place| place.take_if(|socket| socket.id == id));
+        if let Some(socket) = place {
+            socket.end();
+        }
+    }
+}
+
+impl Socket {
+    /// Ends the sending direction. The task that reads the socket closes it.
+    fn end(&self) {
+        handshake::shut_down(&self.stream);
+        self.go_on.notify_one();
+    }
+}
+
+/// Serves one client until it goes or is closed.
+pub async fn serve(shared: &SharedNode, stream: Rc<Stream>) {
+    let go_on = Rc::new(Notify::new());
+    let (key, id) = open(&mut shared.borrow_mut(), &stream, &go_on);
+    loop {
+        let is_read = wants_input(&mut shared.borrow_mut(), key, id);
+        match is_read {
+            None => break,
+            Some(false) => {
+                go_on.notified().await;
+                continue;
+            }
+            Some(true) => tokio::select! {
+                biased;
+                // It may have been closed.
+                () = go_on.notified() => continue,
+                _ = stream.readable() => {}
+            },
+        }
+        read(&mut shared.borrow_mut(), &stream, key, id);
+        // Who sends faster than is worked on would keep all others from their turn: a socket that is ready does not wait.
+        tokio::task::yield_now().await;
+    }
+    // The last replies are on their way; the client closes when it has read them.
+    handshake::linger(&stream).await;
+}
+
+fn open(node: &mut Node, stream: &Rc<Stream>, go_on: &Rc<Notify>) -> (u32, u64) {
+    let (server_state, clock) = (&node.server_state, &node.clock);
+    let clients = node.connections.clients.get_or_insert_with(|| {
+        let access = AccessControl::awaiting(&node.file.borrow().users, false);
+        Box::new(new_clients(Arc::clone(server_state), access, clock, SessionId(Entropy::system().next_u128())))
+    });
+    clients.at(clock.now());
+    node.sockets.meter.get_or_insert_with(|| {
+        let (name, run_id) = (node.name.to_string(), format!("{:032x}", Entropy::system().next_u128()));
+        Box::new(LoadMeter::new(name, run_id, Arc::clone(&clients.process), Arc::clone(server_state)))
+    });
+    node.sockets.opened += 1;
+    let id = node.sockets.opened;
+    let session = Session::new(id, ReadLevel::default(), clock.now());
+    let key = clients.client_opened(session, stream.socket().peer_addr().ok(), stream.socket().local_addr().ok());
+    let (stream, go_on) = (Rc::clone(stream), Rc::clone(go_on));
+    node.sockets.put(key, Socket { id, stream, go_on, waits: false });
+    (key, id)
+}
+
+/// Whether a client is to be read; none if it is gone.
+fn wants_input(node: &mut Node, key: u32, id: u64) -> Option<bool> {
+    node.sockets.get(key).filter(|socket| socket.id == id)?;
+    node.connections.clients.as_ref().map(|clients| clients.wants_input(key))
+}
+
+/// Takes in what came, and has it carried out.
+fn read(node: &mut Node, stream: &Stream, key: u32, id: u64) {
+    let Some(clients) = &mut node.connections.clients else { return };
+    clients.keep_up(&node.engine, node.clock.now());
+    match read_to(stream, clients, key) {
+        Ok(0) => clients.client_ended(key),
+        Ok(_) => {}
+        Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {}
+        Err(_) => {
+            clients.client_broke(key);
+            node.sockets.close(key, id);
+        }
+    }
+    work(node);
+    node.wake.notify_one();
+}
+
+/// Reads once, to where the client has room for a large request, or has the bytes taken at once.
+fn read_to(stream: &Stream, clients: &mut Clients, key: u32) -> io::Result<usize> {
+    thread_local! {
+        static SCRATCH: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
+    }
+    if let Some(kept) = clients.client_room(key) {
+        let count = stream.try_read_buf(kept)?;
+        if count > 0 {
+            clients.client_read_on(key, count);
+        }
+        return Ok(count);
+    }
+    SCRATCH.with_borrow_mut(|scratch| {
+        let count = stream.try_read(scratch)?;
+        if count > 0 {
+            clients.client_data(key, &scratch[..count]);
+        }
+        Ok(count)
+    })
+}
+
+/// Lets clients go on as far as they can: what they ask for is carried out, and what follows from it.
+pub fn work(node: &mut Node) {
+    let times = (node.clock.now(), node.clock.wall());
+    let connections = node.connections.len() as u64;
+    while let Some(clients) = &mut node.connections.clients {
+        clients.keep_up(&node.engine, times.0);
+        clients.go_on(|| count(&node.engine, connections, times.0));
+        node.engine.memory().limit(node.server_state.parameters.memory_limit_bytes());
+        for action in clients.take_actions() {
+            carry_out(clients, &mut node.sockets, action);
+        }
+        let has_asked = answer_requests(&mut node.engine, &mut node.connections, times);
+        if has_asked {
+            // The engine has something to do.
+            node.wake.notify_one();
+        }
+        if !has_asked && node.connections.clients.as_ref().is_none_or(|clients| !clients.is_unsettled()) {
+            return;
+        }
+    }
+}
+
+fn carry_out(clients: &mut Clients, sockets: &mut Sockets, action: Action) {
+    match action {
+        Action::CloseClient(key, id) => sockets.close(key, id),
+        Action::ResumeClient(key) => sockets.get(key).iter().for_each(|socket| socket.go_on.notify_one()),
+        Action::ShowMonitors(lines) => clients.show_monitors(&lines.into()),
+        Action::Kill(ids) => clients.kill(&ids),
+        Action::Pause(until, writes_only) => clients.pause(until, writes_only),
+        Action::Unblock(id, how) => clients.unblock(id, how),
+        // Only backends with connections ask for the first seven, and only one worker of several for the last.
+        Action::Connect(..)
+        | Action::ConnectInTurn(..)
+        | Action::SoundOut(..)
+        | Action::Disconnect(_)
+        | Action::Redirect(_)
+        | Action::CatalogLearned(_)
+        | Action::Export(..)
+        | Action::CollectViews(..) => {}
+    }
+}
+
+fn count(engine: &Engine, connections: u64, now: Moment) -> NodeFacts {
+    let keyspaces = || engine.replicas().filter_map(|replica| replica.machine.keyspace());
+    let led = engine.replicas().filter(|replica| replica.shard != ShardId::CATALOG && replica.group.leads());
+    let databases = engine.catalog().map(|catalog| catalog.spread).unwrap_or_default().databases();
+    let keys = databases.map(|it| (it.number().into(), keyspaces().map(|keyspace| keyspace.keys_of(it)).sum()));
+    NodeFacts {
+        uptime: now.since(Moment::default()),
+        connections,
+        data_bytes: keyspaces().map(|keyspace| keyspace.usage().bytes).sum(),
+        memory: engine.memory().report(),
+        keys: keys.collect(),
+        replicas_acknowledging: led.map(|replica| replica.group.members().acknowledging()).min().unwrap_or(0),
+    }
+}
+
+/// Lets time pass for clients: pauses end, and those that do not read are closed.
+pub fn tick(node: &mut Node) {
+    if let Some(clients) = &mut node.connections.clients {
+        let now = node.clock.now();
+        clients.tick(now, node.clock.wall());
+        if let Some(load) = node.sockets.meter.as_mut().filter(|meter| meter.is_due(now)).and_then(|it| it.look(now)) {
+            node.sockets.load = Some(load);
+        }
+    }
+}
+
+/// Writes to the clients that have replies.
+pub fn flush(node: &mut Node, shared: &SharedNode) {
+    let Some(clients) = &mut node.connections.clients else { return };
+    let keys = clients.dirty_clients();
+    keys.iter().for_each(|key| flush_one(clients, &mut node.sockets, *key, shared));
+    clients.reuse_dirty_clients(keys);
+    if clients.is_unsettled() {
+        node.wake.notify_one();
+    }
+}
+
+fn flush_one(clients: &mut Clients, sockets: &mut Sockets, key: u32, shared: &SharedNode) {
+    let Some(socket) = sockets.get(key).filter(|socket| !socket.waits) else { return };
+    // It may only have waited for this to be closed.
+    let mut sent = 0;
+    while let Some(output) = clients.client_output(key) {
+        if output.is_empty() && sent > 0 {
+            return;
+        }
+        match write_once(&socket.stream, output) {
+            Ok(count) => {
+                clients.client_sent(key, count);
+                if count == 0 {
+                    return;
+                }
+                sent += count;
+            }
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                socket.waits = true;
+                return drop(spawn_local(flush_later(Rc::clone(shared), Rc::clone(&socket.stream), key, socket.id)));
+            }
+            Err(_) => {
+                let id = socket.id;
+                clients.client_broke(key);
+                return sockets.close(key, id);
+            }
+        }
+    }
+}
+
+async fn flush_later(shared: SharedNode, stream: Rc<Stream>, key: u32, id: u64) {
+    let _ = stream.writable().await;
+    let node = &mut *shared.borrow_mut();
+    let Some(clients) = &mut node.connections.clients else { return };
+    if let Some(socket) = node.sockets.get(key).filter(|socket| socket.id == id) {
+        socket.waits = false;
+        clients.at(node.clock.now());
+        flush_one(clients, &mut node.sockets, key, &shared);
+        node.wake.notify_one();
+    }
+}
+
+fn write_once(stream: &Stream, output: &Outbox) -> io::Result<usize> {
+    match output.contiguous() {
+        Some([]) => Ok(0),
+        Some(bytes) => stream.try_write(bytes),
+        None => {
+            let mut slices = [IoSlice::new(&[]); SLICES_MAX];
+            let count = output.slices(&mut slices);
+            stream.try_write_vectored(&slices[..count])
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+    use std::time::Duration;
+
+    use super::*;
+
+    async fn socket(id: u64) -> (std::net::TcpStream, Socket) {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
+        let client = std::net::TcpStream::connect(listener.local_addr().expect("it listens")).expect("it accepts");
+        let (stream, _) = listener.accept().await.expect("somebody connected");
+        (client, Socket { id, stream: Rc::new(stream.into()), go_on: Rc::new(Notify::new()), waits: false })
+    }
+
+    #[tokio::test]
+    async fn who_had_a_place_before_is_closed_when_another_comes_there() {
+        let (mut sockets, place) = (Sockets::default(), 1);
+        let ((mut client, first), (_other, second)) = (socket(1).await, socket(2).await);
+        // As the task that reads it does.
+        let (stream, go_on) = (Rc::clone(&first.stream), Rc::clone(&first.go_on));
+        sockets.put(place, first);
+        sockets.put(place, second);
+        tokio::time::timeout(Duration::from_secs(20), go_on.notified()).await.expect("its task is woken");
+        assert_eq!(client.read(&mut [0]).expect("it was closed in order"), 0);
+        drop(stream);
+        sockets.close(place, 1);
+        assert!(sockets.get(place).is_some_and(|socket| socket.id == 2), "that was about the one before");
+    }
+}

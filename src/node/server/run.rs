@@ -1,0 +1,432 @@
+//! Starting and ending a node.
+
+use std::cell::RefCell;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::{Arc, mpsc as std_mpsc};
+use std::thread;
+use std::time::Duration;
+
+use tokio::net::TcpListener;
+use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::task::{LocalSet, spawn_local};
+
+use super::connections::Connections;
+use super::idle_sleep::IdleSleep;
+use super::log_thread::{LogWriter, Written};
+use super::peer_link::Links;
+use super::resp::sockets::Sockets;
+use super::{Node, SharedNode};
+use crate::cluster_view::admin::{self, LostLines};
+use crate::cluster_view::reload::{FileTrouble, Reload};
+use crate::frontend::{Parameters, ServerState};
+use crate::net::tls::Keyring;
+use crate::net::{Allocator, Clock, Entropy, Resolver, descriptors};
+use crate::node::control::marks::Marks;
+use crate::node::control::preflight::Preflight;
+use crate::node::control::registration::Claims;
+use crate::node::control::removal::{self, Removals};
+use crate::node::control::upgrade::Upgrade;
+use crate::node::control::{balance, catalog};
+use crate::node::data_dir::{NodeData, NodeDataError};
+use crate::node::engine::{Engine, EngineOptions, TICK};
+use crate::node::server;
+use crate::node::telemetry::metrics::NodeMetrics;
+use crate::node::telemetry::vitals::Vitals;
+use crate::storage::{Disk, LogOptions, SegmentLog, StorageError};
+use crate::topology::{Catalog, NodeName, ShardsConfig};
+
+/// How often a data directory that is in use is tried again, and how long after.
+const IN_USE_TRIES_MAX: u32 = 20;
+const IN_USE_PAUSE: Duration = Duration::from_millis(100);
+
+/// How long a node that is to end waits for others to take over what it leads.
+const HAND_OVER_MAX: Duration = Duration::from_secs(5);
+
+/// No lease lasts for so long.
+const LEASES_OVER: Duration = Duration::from_secs(2);
+
+/// What a node needs to start.
+#[derive(Clone, Debug)]
+pub struct NodeOptions {
+    /// Its name in `shards.toml`.
+    pub name: NodeName,
+    /// Its data directory.
+    pub data: PathBuf,
+    /// Where it listens, when that is not its address in `shards.toml`.
+    pub listen: Option<SocketAddr>,
+    /// Where metrics are served.
+    pub admin_listen: Option<SocketAddr>,
+    /// Whether shards whose data were on a lost disk alone are to be given up.
+    pub disk_lost: bool,
+    /// `shards.toml` as it was read.
+    pub config: ShardsConfig,
+    /// Where `shards.toml` is, to watch it; none: it is not watched.
+    pub config_path: Option<PathBuf>,
+    /// When states are written and how much of the log stays in memory.
+    pub engine: EngineOptions,
+    /// How the log is laid out on disk; its salt is drawn anew at every start.
+    pub log: LogOptions,
+    /// How many lines the process could not write for people to read.
+    pub lost_lines: LostLines,
+    /// Whether it sleeps while neither it nor the others of its process have anything to do.
+    pub idle_sleep: IdleSleep,
+    /// Its secrets and its certificate.
+    pub keyring: Keyring,
+}
+
+/// Why a node cannot run.
+#[derive(Debug, thiserror::Error)]
+pub enum NodeError {
+    /// The data directory.
+    #[error("{0}{advice}", advice = .0.advice())]
+    NodeData(NodeDataError),
+    /// The name is not in the file.
+    #[error("`{0}` is not a node of shards.toml")]
+    UnknownName(NodeName),
+    /// The address.
+    #[error("node `{name}` cannot listen on {addr}: {error}")]
+    Listen {
+        /// The node.
+        name: NodeName,
+        /// Its address.
+        addr: String,
+        /// Why not.
+        error: std::io::Error,
+    },
+    /// It lacks what `[access]` demands.
+    #[error("{0}")]
+    Access(String),
+    /// The node stopped by itself, to keep what it promised.
+    #[error("{0}")]
+    Stopped(String),
+}
+
+impl From<NodeDataError> for NodeError {
+    // Not as its source, which would be told a second time.
+    fn from(error: NodeDataError) -> Self {
+        Self::NodeData(error)
+    }
+}
+
+/// A running node.
+pub struct NodeHandle {
+    /// Its name.
+    pub name: NodeName,
+    /// Where it listens.
+    pub address: SocketAddr,
+    /// Where metrics are served.
+    pub admin_address: Option<SocketAddr>,
+    /// What it tells about itself.
+    pub metrics: Arc<NodeMetrics>,
+    stop: Option<oneshot::Sender<()>>,
+    ended: Option<oneshot::Receiver<Result<(), NodeError>>>,
+    thread: Option<thread::JoinHandle<()>>,
+}
+
+impl NodeHandle {
+    /// Waits until the node ends by itself, which it does only to keep a promise, or when it was removed from the cluster.
+    pub async fn ended(&mut self) -> Result<(), NodeError> {
+        match self.ended.as_mut() {
+            Some(ended) => ended
+                .await
+                .unwrap_or_else(|_| Err(NodeError::Stopped(format!("node `{}` ended in a panic", self.name)))),
+            None => Ok(()),
+        }
+    }
+
+    /// Ends the node after others have taken over what it leads, or when none of them has in `HAND_OVER_MAX`.
+    pub async fn hand_over_and_stop(mut self) {
+        if let Some(stop) = self.stop.take() {
+            // It may have ended by itself.
+            let _ = stop.send(());
+        }
+        let _ = self.ended().await;
+    }
+
+    /// Ends the node at once. What it has acknowledged is on disk.
+    pub fn stop(mut self) {
+        drop(self.stop.take());
+        if let Some(thread) = self.thread.take() {
+            // A panic of the node's thread was reported by itself.
+            let _ = thread.join();
+        }
+    }
+}
+
+/// Where a node listens, where it serves metrics, and these.
+type Opened = (SocketAddr, Option<SocketAddr>, Arc<NodeMetrics>);
+
+/// Starts a node on a thread of its own. When this returns, it has its data and listens.
+///
+/// # Errors
+/// It cannot: the data directory, the address.
+pub fn start(options: NodeOptions) -> Result<NodeHandle, NodeError> {
+    let (ready_sender, ready) = std_mpsc::channel();
+    let (stop_sender, stop) = oneshot::channel();
+    let (ended_sender, ended) = oneshot::channel();
+    let name = options.name.clone();
+    descriptors::raise_limit();
+    Allocator::purge_in_background();
+    let work = move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let runtime = runtime.expect("the operating system gives an epoll descriptor");
+        let local = LocalSet::new();
+        let result = local.block_on(&runtime, run(options, &ready_sender, stop));
+        // Nobody may be waiting any more.
+        let _ = ended_sender.send(result);
+    };
+    let thread = thread::Builder::new().name(format!("node-{name}")).spawn(work);
+    let thread = thread.expect("the operating system starts a thread");
+    match ready.recv() {
+        Ok(Ok((address, admin_address, metrics))) => {
+            let (stop, ended, thread) = (Some(stop_sender), Some(ended), Some(thread));
+            Ok(NodeHandle { name, address, admin_address, metrics, stop, ended, thread })
+        }
+        Ok(Err(error)) => Err(error),
+        Err(_) => Err(NodeError::Stopped(format!("node `{name}` ended while it started"))),
+    }
+}
+
+async fn run(
+    options: NodeOptions,
+    ready: &std_mpsc::Sender<Result<Opened, NodeError>>,
+    stop: oneshot::Receiver<()>,
+) -> Result<(), NodeError> {
+    let (shared, listener, admin) = match open(&options).await {
+        Ok(opened) => opened,
+        Err(error) => {
+            drop(ready.send(Err(error)));
+            return Ok(());
+        }
+    };
+    let ended = Rc::clone(&shared.borrow().ended);
+    let address = listener.local_addr().unwrap_or(SocketAddr::from(([0, 0, 0, 0], 0)));
+    if !address.ip().is_loopback() && options.keyring.load().admits_link(None) {
+        tracing::warn!(%address, "open: whoever reaches this node is believed to be a proxy, until `links = \"secret\"` is set");
+    }
+    spawn_local(server::run_turns(Rc::clone(&shared)));
+    let admin_address = admin.as_ref().and_then(|a| a.local_addr().ok());
+    if let Some(admin) = admin {
+        let metrics = Arc::clone(&shared.borrow().metrics);
+        tokio::spawn(admin::serve(admin, metrics));
+    }
+    spawn_local(server::accept(Rc::clone(&shared), listener));
+    spawn_local(forget_leases(Rc::clone(&shared)));
+    spawn_local(catalog::follow(Rc::clone(&shared)));
+    spawn_local(crate::node::control::reporting::report(Rc::clone(&shared)));
+    spawn_local(crate::node::control::orphans::offer(Rc::clone(&shared)));
+    spawn_local(balance::spread(Rc::clone(&shared)));
+    spawn_local(catalog::hear(Rc::clone(&shared)));
+    if let Some(path) = options.config_path {
+        let (name, node) = (format!("node {}", options.name), Rc::clone(&shared));
+        let catalog = move || node.borrow().engine.catalog().cloned();
+        match Reload::start(&path, options.config, &name, catalog) {
+            Ok(reload) => {
+                {
+                    let node = &mut *shared.borrow_mut();
+                    (node.file_trouble, node.file) = (reload.trouble(), reload.file());
+                }
+                drop(spawn_local(reload.with_keyring(options.keyring).run()));
+            }
+            Err(error) => tracing::error!(file = %path.display(), "the file cannot be watched: {error}"),
+        }
+    }
+    drop(ready.send(Ok((address, admin_address, Arc::clone(&shared.borrow().metrics)))));
+    tokio::select! {
+        stopped = stop => {
+            // Who only lets go of the handle does not wait.
+            if stopped.is_ok() {
+                hand_over(&shared).await;
+            }
+            Ok(())
+        }
+        () = ended.notified() => {
+            match shared.borrow().fatal.clone() {
+                Some(reason) => Err(NodeError::Stopped(reason)),
+                None => Ok(()),
+            }
+        }
+    }
+}
+
+/// Has others lead what this node does, so that nobody waits for an election when it is gone.
+async fn hand_over(shared: &SharedNode) {
+    {
+        let node = &mut *shared.borrow_mut();
+        let now = node.clock.now();
+        node.engine.stop_leading(now);
+        node.wake.notify_one();
+    }
+    let mut ticks = tokio::time::interval(TICK);
+    let handed_over = async {
+        while shared.borrow().engine.has_heirs() {
+            ticks.tick().await;
+        }
+    };
+    if tokio::time::timeout(HAND_OVER_MAX, handed_over).await.is_err() {
+        tracing::warn!("the node ends though it leads still: nobody took over in {} s", HAND_OVER_MAX.as_secs());
+    }
+}
+
+async fn open(options: &NodeOptions) -> Result<(SharedNode, TcpListener, Option<TcpListener>), NodeError> {
+    let name = &options.name;
+    let record = options.config.nodes.iter().find(|n| n.name == *name);
+    let record = record.ok_or_else(|| NodeError::UnknownName(name.clone()))?;
+    let (clock, entropy) = (Clock::system(), Entropy::system());
+    let (mut data, log) = open_data(options, &entropy).await?;
+    let catalog = data.catalog()?;
+    check_access(options, catalog.as_ref())?;
+    let (listener, listens) = match options.listen {
+        Some(addr) => (listen(name, &addr.to_string()).await?, None),
+        None => listen_at_addr(options, &record.addr.to_string(), catalog.as_ref()).await.map(|(l, a)| (l, Some(a)))?,
+    };
+    let admin = match options.admin_listen {
+        Some(address) => Some(listen(name, &address.to_string()).await?),
+        None => None,
+    };
+    if options.engine.reads.lease {
+        data.keep_leases()?;
+    }
+    if let Some(catalog) = catalog.as_ref() {
+        data.check_not_retired(catalog)?;
+    }
+    let replicas = data.restore_all(catalog.as_ref())?;
+    let leftovers = catalog.as_ref().map_or_else(|| Ok(Vec::new()), |catalog| data.leftovers(catalog))?;
+    let mut engine = Engine::new(name.clone(), options.engine, entropy.next());
+    engine.measure_apply_with(clock.clone());
+    engine.take_on(data.level());
+    if let Some(catalog) = catalog {
+        engine.adopt_catalog(Arc::new(catalog));
+    }
+    replicas.into_iter().for_each(|replica| engine.add_replica(replica));
+    let is_public = listener.local_addr().is_ok_and(|address| !address.ip().is_loopback());
+    let metrics = Arc::new(NodeMetrics::new(options.lost_lines.clone(), options.keyring.clone(), is_public));
+    let (log, returned) = start_log(name, log, &clock, &metrics);
+    let vitals = Vitals::new(name, &engine, is_public, clock.now());
+    let mut node = Node {
+        engine,
+        connections: Connections::default(),
+        links: Links::default(),
+        data,
+        vitals,
+        clock,
+        name: name.clone(),
+        file: watch::Sender::new(options.config.clone()).subscribe(),
+        names: Resolver::default(),
+        idle_sleep: options.idle_sleep.clone(),
+        disk_lost: options.disk_lost,
+        listens,
+        log,
+        metrics,
+        server_state: Arc::new(ServerState {
+            parameters: Parameters::with(&[("maxmemory", options.engine.memory_bytes_max.to_string())], &["maxmemory"]),
+            ..ServerState::default()
+        }),
+        sockets: Sockets::default(),
+        wake: Rc::new(Notify::new()),
+        marks: Marks::default(),
+        claims: Claims::default(),
+        preflight: Preflight::default(),
+        upgrade: Upgrade::default(),
+        removals: Removals::default(),
+        file_trouble: FileTrouble::default(),
+        farewell: None,
+        fatal: None,
+        ended: Rc::new(Notify::new()),
+        catalog_changed: Rc::new(Notify::new()),
+    };
+    node.links.table.keyring = options.keyring.clone();
+    removal::destroy_leftovers(&mut node, &leftovers);
+    let shared = Rc::new(RefCell::new(node));
+    spawn_local(take_back(Rc::clone(&shared), returned));
+    Ok((shared, listener, admin))
+}
+
+/// Demands from the first connection on what the cluster did when the node last heard of it.
+fn check_access(options: &NodeOptions, catalog: Option<&Catalog>) -> Result<(), NodeError> {
+    let NodeOptions { keyring, config, .. } = options;
+    let lack = |links| keyring.load().report().lack_for_links(links, "this node");
+    match catalog {
+        // The secret may have been turned off while the node was away, and only its file can tell it.
+        Some(old) if old.version < config.version && lack(old.access.links).is_some() => {
+            keyring.demand(config.access, old.version, old.level)
+        }
+        Some(catalog) => keyring.follow(catalog),
+        None => {}
+    }
+    lack(keyring.load().access.links).map_or(Ok(()), |lack| Err(NodeError::Access(lack)))
+}
+
+async fn listen(name: &NodeName, addr: &str) -> Result<TcpListener, NodeError> {
+    let listen = |error| NodeError::Listen { name: name.clone(), addr: addr.to_owned(), error };
+    TcpListener::bind(addr).await.map_err(listen)
+}
+
+/// Listens where the file has the node; where a newer one is known to be accepted, where that has it.
+async fn listen_at_addr(
+    options: &NodeOptions,
+    filed: &str,
+    catalog: Option<&Catalog>,
+) -> Result<(TcpListener, String), NodeError> {
+    let newer = catalog.filter(|catalog| catalog.version > options.config.version);
+    if let Some(addr) = newer.and_then(|catalog| catalog.addr(&options.name)).filter(|addr| *addr != filed) {
+        match listen(&options.name, addr).await {
+            Ok(listener) => {
+                tracing::warn!(
+                    addr,
+                    filed,
+                    "the file is older than what is accepted, and has another address of this node"
+                );
+                return Ok((listener, addr.to_owned()));
+            }
+            Err(error) => tracing::warn!("the file is older than what is accepted, but {error}"),
+        }
+    }
+    Ok((listen(&options.name, filed).await?, filed.to_owned()))
+}
+
+/// Opens the data directory. A process that was killed a moment ago may still be holding it.
+async fn open_data(options: &NodeOptions, entropy: &Entropy) -> Result<(NodeData, SegmentLog), NodeDataError> {
+    let mut patience = IN_USE_TRIES_MAX;
+    loop {
+        match NodeData::open_with(&Disk::system(), &options.data, &options.name, entropy, options.log.clone()) {
+            Err(NodeDataError::Storage(StorageError::InUse { .. })) if patience > 0 => patience -= 1,
+            other => return other,
+        }
+        tokio::time::sleep(IN_USE_PAUSE).await;
+    }
+}
+
+/// A node that kept leases until its last start and keeps none now goes on as others do, once they have run out.
+async fn forget_leases(shared: SharedNode) {
+    if !shared.borrow().data.kept_leases_once() {
+        return;
+    }
+    tokio::time::sleep(LEASES_OVER).await;
+    if let Err(error) = shared.borrow().data.forget_leases() {
+        tracing::warn!("the next start will wait for leases that nobody holds: {error}");
+    }
+}
+
+fn start_log(
+    name: &NodeName,
+    log: SegmentLog,
+    clock: &Clock,
+    metrics: &Arc<NodeMetrics>,
+) -> (LogWriter, mpsc::UnboundedReceiver<Written>) {
+    // At most one batch is on its way, so the channel holds at most one.
+    let (done, returned) = mpsc::unbounded_channel();
+    let give_back = move |written| drop(done.send(written));
+    (LogWriter::start(name.as_str(), log, clock.clone(), Arc::clone(metrics), give_back), returned)
+}
+
+async fn take_back(shared: SharedNode, mut returned: mpsc::UnboundedReceiver<Written>) {
+    while let Some(written) = returned.recv().await {
+        let node = &mut *shared.borrow_mut();
+        node.log.note_requests(node.engine.requests_since_batch());
+        node.batch_written(written);
+        node.wake.notify_one();
+    }
+}

@@ -1,0 +1,168 @@
+//! Which connections a node takes and keeps, by its [`Keyring`].
+//!
+//! One port has four kinds: links and clients, each plain or with TLS. Invariants: a client's handshake never leads to a link, whatever it
+//! sends inside. A link ends, in either direction, when its secret is no longer accepted, or when it is plain and plain ones are refused.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::Shutdown;
+use std::rc::{Rc, Weak};
+
+use tokio::net::TcpStream;
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+
+use super::handshake;
+use crate::net::tls::{FIRST_BYTE, Fingerprint, HANDSHAKE_MAX, Keyring, Stream, TlsGreeting};
+use crate::protocol::errors;
+use crate::protocol::internal::control::{Hello, PeerRole};
+use crate::protocol::internal::frame::{Kind, PREAMBLE, put_message};
+use crate::protocol::reports::tls::{LinkReport, TlsReport};
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::topology::config::{ClientPolicy, NAME_BYTES_MAX};
+
+/// Handshakes that are computed between two looks at all sockets, so that a crowd does not hold up heartbeats.
+const HANDSHAKES_AT_ONCE: usize = 4;
+const SECRET_NEEDED: &str =
+    "links need the cluster's secret: put shards.secret beside shards.toml, or name it with --secret";
+
+/// A connection that may go on.
+pub enum Admitted {
+    /// It speaks frames.
+    Link(Stream),
+    /// It speaks RESP.
+    Client(Stream),
+}
+
+/// Tells new connections apart, and takes them through their handshakes.
+pub struct Entrance {
+    keyring: Keyring,
+    computing: Semaphore,
+}
+
+impl Entrance {
+    /// By these keys and demands.
+    pub const fn new(keyring: Keyring) -> Self {
+        Self { keyring, computing: Semaphore::const_new(HANDSHAKES_AT_ONCE) }
+    }
+
+    /// None: it went away, or was refused.
+    pub async fn admit(&self, socket: TcpStream) -> Option<Admitted> {
+        // Only a plain client has a reason to be silent at first.
+        let first = match self.keyring.load().access.clients {
+            ClientPolicy::Any => handshake::first_byte(&socket).await.ok()?,
+            _ => timeout(HANDSHAKE_MAX, handshake::first_byte(&socket)).await.ok()?.ok()?,
+        };
+        let (credentials, mut refusal) = (self.keyring.load(), Vec::new());
+        if first == FIRST_BYTE {
+            return Box::pin(self.admit_tls(socket)).await;
+        } else if first == PREAMBLE[0] {
+            if credentials.admits_link(None) {
+                return Some(Admitted::Link(socket.into()));
+            }
+            self.keyring.link_failed(socket.peer_addr().ok(), &"it came without the secret, and was refused");
+            put_message(&mut refusal, Kind::Goodbye, |out| out.extend_from_slice(SECRET_NEEDED.as_bytes()));
+        } else {
+            if credentials.access.clients == ClientPolicy::Any {
+                return Some(Admitted::Client(socket.into()));
+            }
+            self.keyring.plain_refused(socket.peer_addr().ok());
+            ReplyWriter::new(&mut refusal, false).error(errors::TLS_REQUIRED);
+        }
+        let stream = Stream::from(socket);
+        handshake::write_all(&stream, &refusal).await.ok()?;
+        handshake::shut_down(&stream);
+        handshake::linger(&stream).await;
+        None
+    }
+
+    async fn admit_tls(&self, socket: TcpStream) -> Option<Admitted> {
+        let (peer, mut claimed) = (socket.peer_addr().ok(), None);
+        let done = timeout(HANDSHAKE_MAX, self.handshake(socket, &mut claimed)).await;
+        match (done.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())), claimed) {
+            (Ok(stream), _) if stream.key().is_some() => return Some(Admitted::Link(stream)),
+            (Ok(stream), _) => {
+                self.keyring.handshake_done();
+                return Some(Admitted::Client(stream));
+            }
+            (Err(error), None) => self.keyring.handshake_failed(peer, &error),
+            (Err(error), Some(theirs)) => {
+                let credentials = self.keyring.load();
+                let reason = match credentials.keys.first() {
+                    Some(ours) if !credentials.admits_link(claimed) => format!("this node has {}", ours.fingerprint),
+                    _ => error.to_string(),
+                };
+                self.keyring.link_failed(peer, &format!("it came with secret {theirs}, and {reason}"));
+            }
+        }
+        None
+    }
+
+    async fn handshake(&self, socket: TcpStream, claimed: &mut Option<Fingerprint>) -> io::Result<Stream> {
+        let greeting = TlsGreeting::read(&socket).await?;
+        *claimed = greeting.claimed_key();
+        let permit = self.computing.acquire().await;
+        let session = greeting.answer(&socket, &self.keyring.load());
+        tokio::task::yield_now().await;
+        drop(permit);
+        Stream::handshake(socket, session?).await
+    }
+}
+
+/// All links of a node, whoever opened them and whatever for.
+#[derive(Default)]
+pub struct LinkTable {
+    /// The node's keys and demands.
+    pub keyring: Keyring,
+    /// With the name of the proxy or node that opened it, where another did.
+    links: Vec<(Weak<Stream>, Option<String>)>,
+}
+
+impl LinkTable {
+    /// Notes a link; `hello` is that of the other end, if that opened it.
+    pub fn add(&mut self, stream: &Rc<Stream>, hello: Option<&Hello>) {
+        let from = hello.and_then(|hello| {
+            let name: String = hello.name.escape_debug().take(NAME_BYTES_MAX).collect();
+            match hello.role {
+                PeerRole::Node => Some(format!("node {name}")),
+                PeerRole::Proxy => Some(format!("proxy {name}")),
+                PeerRole::Operator => None,
+            }
+        });
+        self.links.push((Rc::downgrade(stream), from));
+    }
+
+    /// Ends the links that would not be let in now, and forgets those that have ended.
+    pub fn sweep(&mut self) {
+        let credentials = self.keyring.load();
+        self.links.retain(|(stream, from)| {
+            let Some(stream) = stream.upgrade() else { return false };
+            let stays = credentials.admits_link(stream.key());
+            if !stays {
+                let (peer, secret) = (stream.socket().peer_addr().ok(), stream.key().map(tracing::field::display));
+                tracing::info!(
+                    peer = peer.map(tracing::field::display),
+                    from,
+                    secret,
+                    "a link is closed: it has proven no secret that is accepted now"
+                );
+                stream.shut_down(Shutdown::Both);
+            }
+            stays
+        });
+    }
+
+    /// What operators are told.
+    pub fn report(&self) -> TlsReport {
+        let mut counts = BTreeMap::new();
+        for link in self.links.iter().filter_map(|(stream, from)| Some((from.as_ref()?, stream.upgrade()?.key()))) {
+            *counts.entry(link).or_default() += 1;
+        }
+        let links = counts.into_iter().map(|((from, key), count)| LinkReport {
+            from: from.clone(),
+            secret: key.map(|key| key.to_string()),
+            count,
+        });
+        TlsReport { links: links.collect(), ..self.keyring.load().report() }
+    }
+}

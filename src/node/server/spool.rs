@@ -1,0 +1,23 @@
+//! Runs the file work of spools off the node's thread.
+
+use std::rc::Rc;
+
+use tokio::task::{spawn_blocking, spawn_local};
+
+use super::{Node, SharedNode};
+use crate::node::spool::SpoolJob;
+
+/// Runs a job on another thread, and gives its result to the engine.
+pub fn start(node: &Node, shared: &SharedNode, job: SpoolJob) {
+    let (dir, shared) = (node.data.spools(), Rc::clone(shared));
+    spawn_local(async move {
+        // Not a thread of low priority: on a busy machine the spool would fall behind the writers.
+        let done = spawn_blocking(move || job.run(&dir)).await;
+        let node = &mut *shared.borrow_mut();
+        match done {
+            Ok(done) => node.engine.spool_job_done(done),
+            Err(error) => node.fail(format!("the thread that works on a spool ended: {error}")),
+        }
+        node.wake.notify_one();
+    });
+}

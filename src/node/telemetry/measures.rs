@@ -1,0 +1,119 @@
+//! What a node tells operators of the load: the reports of proxies and of its own port, and the big keys of its shards.
+//!
+//! A proxy's report is kept as it came, and read only when somebody asks.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use crate::net::Moment;
+use crate::node::engine::Engine;
+use crate::node::server::Node;
+use crate::node::server::connections::{Connections, Dialect};
+use crate::protocol::internal::frame::{FrameError, split_numbered};
+use crate::protocol::reports::measures::{BigKey, LoadReport, MeasuresReport};
+
+/// A report of load is followed by another within a second. Without that it is not true any more after so long.
+const CURRENT_FOR: Duration = Duration::from_secs(3);
+/// Of a shard so many big keys are told.
+const BIG_KEYS_OF_SHARD_MAX: usize = 64;
+/// Of all shards.
+const BIG_KEYS_MAX: usize = 1024;
+
+/// The last report that came over a connection.
+#[derive(Debug)]
+pub struct ToldLoad {
+    json: Box<[u8]>,
+    /// None: it holds for as long as its proxy gives signs of life.
+    until: Option<Moment>,
+}
+
+/// Keeps a report that came over the connection at a place.
+///
+/// # Errors
+/// It is too long, or the connection is none of a proxy.
+pub fn take_load<S>(
+    connections: &mut Connections<S>,
+    key: usize,
+    payload: &[u8],
+    now: Moment,
+) -> Result<(), FrameError> {
+    let (rests, json) = split_numbered(payload)?;
+    let Some(connection) = connections.get(key) else { return Ok(()) };
+    if json.len() > LoadReport::BYTES_MAX || !matches!(connection.dialect, Dialect::Proxy(_)) {
+        return Err(FrameError::Malformed("load report"));
+    }
+    connection.load = Some(ToldLoad { json: json.into(), until: (rests == 0).then(|| now + CURRENT_FOR) });
+    Ok(())
+}
+
+/// Answers an operator.
+pub fn report(node: &Node) -> MeasuresReport {
+    let mut loads = current_loads(&node.connections, node.clock.now());
+    loads.extend(node.sockets.load().cloned());
+    MeasuresReport { loads, big_keys: big_keys(&node.engine) }
+}
+
+fn current_loads<S>(connections: &Connections<S>, now: Moment) -> Vec<LoadReport> {
+    let proxies = connections.proxies().into_iter().filter_map(|key| connections.peek(key));
+    let told = proxies.filter(|proxy| !proxy.dialect.is_silent_proxy(now)).filter_map(|proxy| proxy.load.as_ref());
+    let current = told.filter(|load| load.until.is_none_or(|until| now < until));
+    let mut loads: Vec<LoadReport> = current.filter_map(|load| serde_json::from_slice(&load.json).ok()).collect();
+    // A proxy may have come again before the end of its old connection was noticed.
+    loads.sort_by(|a, b| (&a.name, &a.run_id, b.number).cmp(&(&b.name, &b.run_id, a.number)));
+    loads.dedup_by(|older, newest| older.run_id == newest.run_id);
+    loads
+}
+
+fn big_keys(engine: &Engine) -> Vec<BigKey> {
+    let mut keys = Vec::new();
+    for replica in engine.replicas().filter(|replica| replica.group.leads() || replica.group.leader().is_none()) {
+        let Some(keyspace) = replica.machine.keyspace() else { continue };
+        keys.extend(keyspace.big_keys(replica.shard, BIG_KEYS_OF_SHARD_MAX));
+    }
+    keys.sort_by_key(|key| Reverse(key.bytes));
+    keys.truncate(BIG_KEYS_MAX);
+    keys
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::server::connections::Refused;
+    use crate::protocol::internal::frame::HEADER_BYTES;
+
+    fn at(seconds: u64) -> Moment {
+        Moment::at(Duration::from_secs(seconds))
+    }
+
+    fn payload(run_id: &str, number: u64, waiting: u64) -> Vec<u8> {
+        let report = LoadReport { run_id: run_id.to_owned(), number, waiting, ..LoadReport::default() };
+        report.frame().unwrap().split_off(HEADER_BYTES)
+    }
+
+    #[test]
+    fn reports_go_when_their_proxies_hang_or_leave() {
+        let mut connections: Connections<()> = Connections::default();
+        let [busy, again, idle, garbled] = [(); 4].map(|()| connections.insert((), Dialect::Proxy(Refused::default())));
+        for (key, payload) in [
+            (busy, payload("busy", 1, 1)),
+            (again, payload("busy", 2, 1)),
+            (idle, payload("idle", 7, 0)),
+            (garbled, b"12345678{".to_vec()),
+        ] {
+            take_load(&mut connections, key, &payload, at(0)).unwrap();
+        }
+        let numbers = |connections: &Connections<()>, seconds| -> Vec<u64> {
+            current_loads(connections, at(seconds)).iter().map(|load| load.number).collect()
+        };
+        assert_eq!(numbers(&connections, 2), [2, 7]);
+        assert_eq!(numbers(&connections, 4), [7], "one has not said what followed");
+        assert!(numbers(&connections, 6).is_empty(), "the other has sent no heartbeat");
+        connections.remove(idle);
+        assert_eq!(numbers(&connections, 2), [2]);
+
+        let operator = connections.insert((), Dialect::Control);
+        assert!(take_load(&mut connections, operator, &payload("x", 1, 0), at(0)).is_err());
+        assert!(take_load(&mut connections, busy, &vec![0; LoadReport::BYTES_MAX + 9], at(0)).is_err());
+        assert!(take_load(&mut connections, busy, b"short", at(0)).is_err());
+    }
+}

@@ -1,0 +1,311 @@
+//! What a node tells machines about itself: Prometheus text, made when somebody asks from what the node's thread last
+//! published. What is one number is a row in `rows`; here is how it is shown, and what is more than a number.
+
+mod queues;
+mod rows;
+
+use std::fmt::Error;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use arc_swap::{ArcSwap, ArcSwapOption};
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::text::encode;
+use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::{MetricType, counter::Counter};
+use prometheus_client::registry::Registry;
+
+use crate::cluster_view::admin::{LOST_LINES, LostLines, MetricsSource};
+use crate::cluster_view::{security, upgrade};
+use crate::keyspace::Holdings;
+use crate::net::Moment;
+use crate::net::tls::Keyring;
+use crate::node::control::balance::BalanceStats;
+use crate::node::engine::readiness::NodeReadiness;
+use crate::node::engine::{Engine, HandOvers};
+use crate::node::server::log_thread::{SYNC_BUCKETS, SyncTimes};
+use crate::protocol::internal::control::DatabaseReport;
+use crate::topology::LogTime;
+use rows::{BALANCE_GAUGES, NODE_GAUGES, OfNode, OfReplica, REPLICA_COUNTERS, REPLICA_GAUGES};
+
+type Labels = Vec<(&'static str, String)>;
+
+/// A node's metrics: one writer, any readers.
+#[derive(Debug, Default)]
+pub struct NodeMetrics {
+    /// The log's thread counts here.
+    pub sync_times: SyncTimes,
+    /// What comes of spreading leaders, where this node does it.
+    pub balance: ArcSwapOption<BalanceStats>,
+    /// How many lines of the process's log were lost.
+    pub lost_lines: LostLines,
+    keyring: Keyring,
+    /// Whether other machines can reach the node's port.
+    is_public: bool,
+    published: ArcSwap<Published>,
+}
+
+#[derive(Debug, Default)]
+struct Published {
+    readiness: NodeReadiness,
+    /// A version of the file, and whether it lets clients in without a login.
+    logins: Option<(u64, bool)>,
+    disk_free_bytes: Option<u64>,
+    gauges: Vec<Metric>,
+    replicas: Vec<PublishedReplica>,
+    queues: queues::CountedQueues,
+}
+
+#[derive(Debug)]
+struct PublishedReplica {
+    shard: String,
+    handed_over: HandOvers,
+    gauges: Vec<Metric>,
+    counters: Vec<Metric>,
+    held: Holdings,
+    databases: Vec<DatabaseReport>,
+}
+
+/// A metric's name, its meaning and its value.
+type Metric = (&'static str, &'static str, u64);
+
+fn read<V>(rows: &[(&'static str, &'static str, V)], number: impl Fn(&V) -> u64) -> Vec<Metric> {
+    rows.iter().map(|(name, meaning, value)| (*name, *meaning, number(value))).collect()
+}
+
+impl NodeMetrics {
+    /// Nothing is counted yet but the lines that are lost.
+    pub fn new(lost_lines: LostLines, keyring: Keyring, is_public: bool) -> Self {
+        Self { lost_lines, keyring, is_public, ..Self::default() }
+    }
+
+    /// How far the node was when it last published.
+    pub fn readiness(&self) -> NodeReadiness {
+        self.published.load().readiness.clone()
+    }
+
+    /// Publishes the present state of the node; whether its file is another one than what is accepted.
+    pub fn publish(&self, engine: &Engine, connections: usize, config_refused: bool, now: Moment, wall: LogTime) {
+        let catalog = engine.catalog().map(|catalog| &**catalog);
+        // The users have to be parsed, so once for each version.
+        let logins = catalog.filter(|_| self.is_public).map(|catalog| {
+            let known = self.published.load().logins.filter(|(version, _)| *version == catalog.version);
+            known.unwrap_or_else(|| (catalog.version, catalog.users().is_some_and(|users| users.is_open())))
+        });
+        let is_open = logins.is_some_and(|(_, is_open)| is_open) || self.keyring.load().admits_link(None);
+        let node = OfNode { engine, connections, config_refused, is_exposed: self.is_public && is_open };
+        let replicas = engine.replicas().map(|replica| {
+            let of = OfReplica::new(replica, catalog, now);
+            PublishedReplica {
+                shard: of.record.map_or_else(|| replica.shard.to_string(), |shard| shard.name.to_string()),
+                handed_over: replica.handed_over.clone(),
+                gauges: read(REPLICA_GAUGES, |value| value(&of)),
+                counters: read(REPLICA_COUNTERS, |value| value(&of)),
+                held: of.usage.by_type,
+                databases: replica.machine.databases(),
+            }
+        });
+        self.published.store(Arc::new(Published {
+            readiness: NodeReadiness::of(engine, now),
+            logins,
+            disk_free_bytes: engine.disks().free_bytes(),
+            gauges: read(NODE_GAUGES, |value| value(&node)),
+            replicas: replicas.collect(),
+            queues: self.published.load().queues.renewed(engine, now, wall),
+        }));
+    }
+}
+
+impl MetricsSource for NodeMetrics {
+    fn metrics(&self) -> String {
+        let published = self.published.load();
+        let mut root = Registry::default();
+        holdings(root.sub_registry_with_prefix("pontoon_shard"), &published.replicas);
+        families(
+            root.sub_registry_with_prefix("pontoon_queue"),
+            published.queues.gauges(),
+            |family: &Family<Labels, Gauge>, labels, value| {
+                family.get_or_create(labels).set(i64::try_from(value).unwrap_or(i64::MAX));
+            },
+        );
+        let registry = root.sub_registry_with_prefix("pontoon_node");
+        for (name, help, value) in &published.gauges {
+            gauge(registry, name, help, *value);
+        }
+        security::register_metrics(registry, &self.keyring);
+        upgrade::register_metrics(registry);
+        // Not every file system tells.
+        if let Some(free) = published.disk_free_bytes {
+            gauge(registry, "disk_free_bytes", "Bytes that are free on the node's disk", free);
+        }
+        let balance = self.balance.load();
+        for (name, help, value) in BALANCE_GAUGES {
+            gauge(registry, name, help, value(balance.as_deref()));
+        }
+        let mut gauges = Vec::new();
+        let mut counters = Vec::new();
+        let given = ("leaderships_given", "Leaderships that a leader here gave away", 0);
+        for replica in &published.replicas {
+            counters.extend(replica.handed_over.iter().map(|(why, count)| {
+                let labels: Labels = vec![("shard", replica.shard.clone()), ("reason", why.name().to_owned())];
+                ((given.0, given.1, *count), labels)
+            }));
+            let labels: Labels = vec![("shard", replica.shard.clone())];
+            gauges.extend(replica.gauges.iter().map(|g| (*g, labels.clone())));
+            counters.extend(replica.counters.iter().map(|c| (*c, labels.clone())));
+        }
+        families(registry, gauges, |family: &Family<Labels, Gauge>, labels, value| {
+            family.get_or_create(labels).set(i64::try_from(value).unwrap_or(i64::MAX));
+        });
+        families(registry, counters, |family: &Family<Labels, Counter>, labels, value| {
+            family.get_or_create(labels).inc_by(value);
+        });
+        let lost = Counter::<u64>::default();
+        lost.inc_by(self.lost_lines.get());
+        registry.register(LOST_LINES.0, LOST_LINES.1, lost);
+        registry.register_collector(Box::new(SyncHistogram(self.sync_times.read())));
+        let mut text = String::new();
+        // Only a writer that fails makes an error, and a String does not.
+        encode(&mut text, &root).expect("a String takes all text");
+        text
+    }
+
+    fn not_ready(&self) -> Option<String> {
+        self.readiness().reason().map(str::to_owned)
+    }
+}
+
+/// Every replica tells of its shard; the leader's numbers are the shard's.
+fn holdings(registry: &mut Registry, replicas: &[PublishedReplica]) {
+    let mut gauges = Vec::new();
+    for replica in replicas {
+        for (kind, held) in replica.held.iter() {
+            let labels: Labels = vec![("shard", replica.shard.clone()), ("type", kind.name().to_owned())];
+            gauges.push((("keys", "Keys by type, as this node's replica has them", held.keys), labels.clone()));
+            gauges.push((
+                ("bytes", "Bytes of keys and values by type, as this node's replica has them", held.bytes),
+                labels,
+            ));
+        }
+        for held in &replica.databases {
+            let labels: Labels =
+                vec![("shard", replica.shard.clone()), ("database", held.database.number().to_string())];
+            let help = "1 while an import holds the expiry of this database";
+            gauges.push((("database_expiry_held", help, u64::from(held.is_held)), labels.clone()));
+            gauges.push((("database_keys", "Keys by database, as this node's replica has them", held.keys), labels));
+        }
+    }
+    // A number whose `spread` changed may have keys from before and from after.
+    families(registry, gauges, |family: &Family<Labels, Gauge>, labels, value| {
+        family.get_or_create(labels).inc_by(i64::try_from(value).unwrap_or(i64::MAX));
+    });
+}
+
+fn gauge(registry: &mut Registry, name: &str, help: &str, value: u64) {
+    let gauge: Gauge = Gauge::default();
+    gauge.set(i64::try_from(value).unwrap_or(i64::MAX));
+    registry.register(name, help, gauge);
+}
+
+/// Registers one family for each name, in the order of the names.
+fn families<M>(registry: &mut Registry, values: Vec<(Metric, Labels)>, set: impl Fn(&Family<Labels, M>, &Labels, u64))
+where
+    M: prometheus_client::encoding::EncodeMetric
+        + prometheus_client::metrics::TypedMetric
+        + Default
+        + std::fmt::Debug
+        + Send
+        + Sync
+        + 'static,
+{
+    let mut made: std::collections::BTreeMap<&str, Family<Labels, M>> = std::collections::BTreeMap::new();
+    for ((name, help, value), labels) in values {
+        let family = made.entry(name).or_insert_with(|| {
+            let family = Family::<Labels, M>::default();
+            registry.register(name, help, family.clone());
+            family
+        });
+        set(family, &labels, value);
+    }
+}
+
+/// The times of the log's batches at one moment.
+#[derive(Debug)]
+struct SyncHistogram((Vec<u64>, f64));
+
+impl Collector for SyncHistogram {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), Error> {
+        let (buckets, sum) = &self.0;
+        let help = "From a batch's arrival at the log's thread to its being on disk";
+        let mut metric = encoder.encode_descriptor("log_sync_seconds", help, None, MetricType::Histogram)?;
+        let bounds = SYNC_BUCKETS.iter().map(std::time::Duration::as_secs_f64).chain([f64::INFINITY]);
+        let pairs: Vec<_> = bounds.zip(buckets.iter().copied()).collect();
+        metric.encode_histogram::<NoLabelSet>(*sum, buckets.iter().sum(), &pairs, None)
+    }
+}
+
+impl SyncTimes {
+    fn read(&self) -> (Vec<u64>, f64) {
+        let buckets = self.buckets.iter().map(|b| b.load(Ordering::Relaxed)).collect();
+        (buckets, self.sum_us.load(Ordering::Relaxed) as f64 / 1e6)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::keyspace::ValueType;
+
+    #[test]
+    fn histograms_end_with_all_that_was_counted() {
+        let metrics = NodeMetrics::default();
+        for millis in [1, 60_000] {
+            metrics.sync_times.add(std::time::Duration::from_millis(millis));
+        }
+        metrics.lost_lines.add(3);
+        let text = metrics.metrics();
+        for line in [
+            "pontoon_node_log_sync_seconds_bucket{le=\"+Inf\"} 2",
+            "pontoon_node_log_sync_seconds_count 2",
+            "pontoon_node_log_sync_seconds_sum 60.001",
+            "pontoon_node_log_lines_lost_total 3",
+        ] {
+            assert!(text.lines().any(|found| found == line), "{line} in\n{text}");
+        }
+    }
+
+    #[test]
+    fn keys_and_bytes_are_told_by_shard_and_type() {
+        let mut held = Holdings::default();
+        held.add(ValueType::String, 70);
+        held.add(ValueType::Hash, 500);
+        held.add(ValueType::Hash, 600);
+        let replica = PublishedReplica {
+            shard: "a".to_owned(),
+            handed_over: HandOvers::default(),
+            gauges: vec![("term", "", 1)],
+            counters: vec![("reads", "", 1)],
+            held,
+            databases: vec![DatabaseReport {
+                database: crate::topology::Database::FIRST,
+                keys: 1,
+                bytes: None,
+                is_held: false,
+            }],
+        };
+        let mut root = Registry::default();
+        holdings(root.sub_registry_with_prefix("pontoon_shard"), &[replica]);
+        let mut text = String::new();
+        encode(&mut text, &root).unwrap();
+        for line in [
+            "pontoon_shard_keys{shard=\"a\",type=\"string\"} 1",
+            "pontoon_shard_keys{shard=\"a\",type=\"hash\"} 2",
+            "pontoon_shard_bytes{shard=\"a\",type=\"hash\"} 1100",
+            "pontoon_shard_bytes{shard=\"a\",type=\"zset\"} 0",
+        ] {
+            assert!(text.lines().any(|found| found == line), "{line} in\n{text}");
+        }
+    }
+}

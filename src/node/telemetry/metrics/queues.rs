@@ -1,0 +1,48 @@
+//! The metrics of queues. Counting tasks takes a while, so only leaders do it, and not each time that metrics are published.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{Labels, Metric};
+use crate::net::Moment;
+use crate::node::engine::Engine;
+use crate::protocol::reports::queues::{QueueCounts, QueueReport, summed};
+use crate::topology::LogTime;
+
+const COUNT_INTERVAL: Duration = Duration::from_secs(2);
+/// Of one shard: each is six series.
+const QUEUES_MAX: usize = 200;
+
+/// The queues of the shards that a node leads, and when they were counted.
+#[derive(Clone, Debug, Default)]
+pub struct CountedQueues {
+    at: Moment,
+    queues: Arc<[QueueReport]>,
+}
+
+impl CountedQueues {
+    /// These, or newer ones if they are old.
+    pub fn renewed(&self, engine: &Engine, now: Moment, wall: LogTime) -> Self {
+        if now.since(self.at) < COUNT_INTERVAL {
+            return self.clone();
+        }
+        Self { at: now, queues: engine.replicas().flat_map(|it| it.queue_reports(now, wall, QUEUES_MAX)).collect() }
+    }
+
+    pub fn gauges(&self) -> Vec<(Metric, Labels)> {
+        let of_queue = |queue: &QueueReport| {
+            let labels: Labels = vec![("queue", queue.name.clone()), ("database", queue.database.to_string())];
+            let QueueCounts { waiting, overdue, later, taken, failed, oldest_ms } = queue.counts;
+            let metrics = [
+                ("tasks_waiting", "Tasks that are due, and that nobody has", waiting),
+                ("tasks_overdue", "Tasks that wait, and whose deadline has passed", overdue),
+                ("tasks_later", "Tasks whose time or deadline is still to come", later),
+                ("tasks_taken", "Tasks that a worker has", taken),
+                ("tasks_failed", "Tasks whose tries are used up", failed),
+                ("oldest_seconds", "For how long the oldest task that waits has been due", oldest_ms / 1000),
+            ];
+            metrics.map(|metric| (metric, labels.clone()))
+        };
+        summed(self.queues.iter()).iter().flat_map(of_queue).collect()
+    }
+}

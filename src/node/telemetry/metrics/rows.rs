@@ -1,0 +1,252 @@
+//! The metrics of a node that are one number each. A row here is all that such a metric needs beside the place that counts.
+
+use crate::keyspace::{Keyspace, ReplyCacheUsage, ScriptCounts, Usage};
+use crate::net::Moment;
+use crate::node::control::balance::BalanceStats;
+use crate::node::engine::{Engine, Room};
+use crate::node::replica::Replica;
+use crate::protocol::internal::control::LockReport;
+use crate::protocol::internal::frame::{ReplicaStatus, Role};
+use crate::protocol::reports::verification::Verdict;
+use crate::topology::{Catalog, Level, LogIndex, LogTime, ReplicaId, ReplicaRecord, ShardRecord};
+
+/// A voter that answers is in step if it lacks no more entries than this: one that is far away never has the newest.
+const LAG_MAX: u64 = 1_000;
+
+/// A metric of the whole node: its name, its meaning, and where its value comes from.
+pub type NodeRow = (&'static str, &'static str, fn(&OfNode<'_>) -> u64);
+/// The same of a replica.
+pub type ReplicaRow = (&'static str, &'static str, fn(&OfReplica<'_>) -> u64);
+
+/// The same of how leaders are spread; none where another node does that.
+pub type BalanceRow = (&'static str, &'static str, fn(Option<&BalanceStats>) -> u64);
+
+/// What the values of the whole node come from.
+pub struct OfNode<'a> {
+    pub engine: &'a Engine,
+    pub connections: usize,
+    /// Whether the node's file is another one than what is accepted.
+    pub config_refused: bool,
+    /// Whether other machines get in without a password, or without the secret.
+    pub is_exposed: bool,
+}
+
+/// What the values of a replica come from.
+pub struct OfReplica<'a> {
+    pub replica: &'a Replica,
+    pub status: ReplicaStatus,
+    pub usage: Usage,
+    remembered: ReplyCacheUsage,
+    scripts: ScriptCounts,
+    locks: Vec<LockReport>,
+    catalog: Option<&'a Catalog>,
+    /// What that says of its shard.
+    pub record: Option<&'a ShardRecord>,
+    now: Moment,
+}
+
+impl<'a> OfReplica<'a> {
+    pub fn new(replica: &'a Replica, catalog: Option<&'a Catalog>, now: Moment) -> Self {
+        let remembered = replica.machine.keyspace().map(Keyspace::reply_cache_usage).unwrap_or_default();
+        let (status, usage) = (replica.status(now, LogTime(0)), replica.machine.usage());
+        let scripts = replica.machine.keyspace().map(Keyspace::script_counts).unwrap_or_default();
+        let locks = replica.machine.keyspace().map(|it| it.ledger().report(status.log_time)).unwrap_or_default();
+        let record = catalog.and_then(|catalog| catalog.shard(replica.shard));
+        Self { replica, status, usage, remembered, scripts, locks, catalog, record, now }
+    }
+
+    /// The voters of a leader's group; none of a follower's, which may not know the newest.
+    fn voters(&self) -> &[ReplicaId] {
+        if self.status.role == Role::Leader { &self.replica.group.members().voters } else { &[] }
+    }
+
+    /// Whom the library has heard of it forgets at times, to count again; the pulse remembers.
+    fn voters_in_step(&self) -> u64 {
+        let followers = self.replica.group.matched();
+        let near =
+            followers.iter().filter(|(_, has, is_heard)| *is_heard && has.0 + LAG_MAX >= self.status.committed.0);
+        let in_step: Vec<_> = near.map(|(id, ..)| *id).chain(self.replica.pulse.in_step()).collect();
+        self.voters().iter().filter(|id| **id == self.replica.id || in_step.contains(id)).count() as u64
+    }
+
+    /// Whether it joined a shard that was there before, and has nothing of it yet.
+    fn awaits_state(&self) -> bool {
+        let joined = |record: &ShardRecord| {
+            let is_this = |other: &ReplicaRecord| other.id == self.replica.id;
+            record.all_replicas().any(is_this) && !record.birth.iter().any(is_this)
+        };
+        self.status.applied == LogIndex(0) && self.record.is_some_and(joined)
+    }
+}
+
+#[rustfmt::skip]
+pub const NODE_GAUGES: &[NodeRow] = &[
+    ("catalog_revision", "Revision of the catalog", |of| of.engine.revision().0),
+    ("cluster_nodes", "Nodes that the cluster has", |of| of.engine.catalog().map_or(0, |it| it.nodes.len() as u64)),
+    ("cluster_level", "The level that the cluster uses", |of| of.engine.level().0.into()),
+    ("release_level", "The level that this release understands", |_| Level::NEWEST.0.into()),
+    ("exposed", "Whether other machines get in without a password, or without the secret", |of| u64::from(of.is_exposed)),
+    ("connections", "Open connections of proxies, nodes, clients", |of| of.connections as u64),
+    ("memory_used_bytes", "Bytes of data and of entries on their way, which count against the limit",
+        |of| of.engine.memory().used_bytes()),
+    ("memory_limit_bytes", "The limit; 0: none", |of| of.engine.memory().limit_bytes()),
+    ("memory_is_full", "Whether more is used, and nothing can be evicted", |of| u64::from(of.engine.memory().is_full())),
+    ("memory_evicts", "Whether keys are evicted at the limit", |of| u64::from(of.engine.memory().policy().evicts())),
+    ("disk_hangs", "Whether a sync of the log has not ended after a second", |of| u64::from(of.engine.disk_hangs())),
+    ("disk_wanted_bytes", "Bytes that must be free there for all writes to go on",
+        |of| of.engine.disks().wanted_bytes()),
+    ("disk_is_full", "Whether fewer are, so that the node takes no writes that add",
+        |of| u64::from(of.engine.disks().room() < Room::Enough)),
+    ("clock_off_milliseconds", "How far the node's clock is off the median of those that it hears of",
+        |of| of.engine.clocks().off_ms().unsigned_abs()),
+    ("clock_is_far_off", "Whether that is so far that the node leads no shard",
+        |of| u64::from(of.engine.clocks().is_far())),
+    ("peer_round_trip_microseconds", "The round trip to the most distant node that this one is linked to",
+        |of| of.engine.clocks().farthest().estimate().as_micros() as u64),
+    ("config_refused", "Whether the file that the node watches is another one than what is accepted",
+        |of| u64::from(of.config_refused)),
+    ("moves_rate_bytes",
+        "Bytes per second that leaders here may send of slots that move; less than asked for while nodes or clients wait",
+        |of| of.engine.moves_rate()),
+];
+
+#[rustfmt::skip]
+pub const BALANCE_GAUGES: &[BalanceRow] = &[
+    ("balance_conducts", "Whether this node spreads the cluster's leaders; only one does",
+        |stats| u64::from(stats.is_some())),
+    ("balance_imbalance", "Leaders beyond the shares of their hosts", |stats| stats.map_or(0, |it| it.imbalance)),
+    ("balance_transfers_wanted", "Transfers that would end that", |stats| stats.map_or(0, |it| it.wanted)),
+    ("balance_transfers_done", "Transfers that took effect since this node began",
+        |stats| stats.map_or(0, |it| it.done)),
+    ("balance_transfers_failed", "Transfers that did not", |stats| stats.map_or(0, |it| it.failed)),
+];
+
+#[rustfmt::skip]
+pub const REPLICA_GAUGES: &[ReplicaRow] = &[
+    ("term", "Raft term", |of| of.status.term.0),
+    ("committed_index", "Highest log index known to be committed", |of| of.status.committed.0),
+    ("applied_index", "Highest log index in the state", |of| of.status.applied.0),
+    ("apply_lag", "Committed entries that are not applied",
+        |of| of.status.committed.0.saturating_sub(of.status.applied.0)),
+    ("votes", "Whether the replica is a voter; one that is made anew is not yet",
+        |of| u64::from(of.replica.group.votes())),
+    ("voters", "Voters of the shard; 0 unless the replica leads", |of| of.voters().len() as u64),
+    ("voters_in_step", "Of these, those that answer and have nearly all entries", |of| of.voters_in_step()),
+    ("replicas_wanted", "Replicas that the shard is to have", |of| of.record.map_or(0, |it| it.replicas.len() as u64)),
+    ("replicas", "These, and those that are still to leave", |of| of.record.map_or(0, |it| it.all_replicas().count() as u64)),
+    ("awaits_state", "Whether the replica has joined, and has nothing yet", |of| u64::from(of.awaits_state())),
+    ("stopped", "Whether it does not understand an entry, or ran scripts differently than its leader",
+        |of| u64::from(of.replica.failed.is_some() || of.replica.differs())),
+    ("leaderless_milliseconds", "For how long it has known no leader; 0: it knows one",
+        |of| of.replica.leaderless_since().map_or(0, |since| (of.now.since(since).as_millis() as u64).max(1))),
+    ("keys", "Keys", |of| of.usage.keys),
+    ("data_bytes", "Bytes of keys and values", |of| of.usage.bytes),
+    ("biggest_key_bytes", "Bytes of the biggest key with its value; 0: none has 1 MiB",
+        |of| of.replica.machine.keyspace().map_or(0, Keyspace::biggest_key_bytes)),
+    ("log_window_bytes", "Bytes of log entries in memory", |of| of.replica.group.window_bytes() as u64),
+    ("spool_bytes", "Bytes of older entries that are kept on disk for replicas or backups that are behind",
+        |of| of.replica.group.spool_usage().bytes),
+    ("spool_limit_bytes", "The most that the spool may hold now", |of| of.replica.group.spool_usage().limit_bytes),
+    ("writers_slowed", "Whether this leader slows writers so that a replica catches up",
+        |of| u64::from(of.replica.throttle.is_slowing())),
+    ("replay_milliseconds", "Apply time of the entries since the last snapshot, which a restart would repeat",
+        |of| of.replica.since_snapshot.time.as_millis() as u64),
+    ("backup_until_seconds", "The last moment that a backup has said it can restore, since 1970; 0: none has since the node's start",
+        |of| of.replica.backups.until_ms.unwrap_or(0) / 1000),
+    ("writes_waiting", "Writes that wait for their entries", |of| of.replica.waiting().0 as u64),
+    ("reads_waiting", "Reads that wait for an index", |of| of.replica.waiting().1 as u64),
+    ("last_verification",
+        "How the last comparison of the replicas ended: 0 none yet, 1 identical, 2 different, 3 incomplete",
+        |of| of.replica.verifications.1.map_or(0, verdict_number)),
+    ("clients_blocked", "Clients that wait for a key",
+        |of| of.replica.machine.keyspace().map_or(0, Keyspace::attached_count)),
+    ("clients_detached", "Blocked clients that keep their place but get nothing, because no live proxy holds their request",
+        |of| of.replica.machine.keyspace().map_or(0, Keyspace::detached_count)),
+    ("clients_held", "Requests of blocked clients that this leader holds", |of| of.replica.blocked() as u64),
+    ("clients_listening", "Keys here that clients wait for together with keys of other shards",
+        |of| of.replica.txn.listeners.count() as u64),
+    ("locked_slots", "Slots that transactions over several shards have locked",
+        |of| of.locks.iter().map(|it| it.slots.len() as u64).sum()),
+    ("oldest_lock_milliseconds", "The age of the oldest lock", |of| of.locks.iter().map(|it| it.oldest_ms).max().unwrap_or(0)),
+    ("lock_waiters", "Requests and transactions that wait for a lock", |of| of.replica.txn.waiting() as u64),
+    ("open_decisions", "Committed work that other shards have not confirmed",
+        |of| of.replica.machine.keyspace().map_or(0, |it| it.ledger().decisions().len() as u64)),
+    ("moves_copying", "Batches of slots that are copied from here to other shards", |of| of.replica.move_phases()[0]),
+    ("moves_frozen", "Batches of slots whose requests wait to hear who serves them", |of| of.replica.move_phases()[1]),
+    ("moves_coming", "Batches of slots that come from other shards", |of| of.replica.move_phases()[2]),
+    ("requests_held", "Requests that wait to hear who serves their slots", |of| of.replica.move_phases()[3]),
+    ("move_slots_left", "Slots that are to move from here", |of| of.replica.slots_left(of.catalog)),
+    ("sessions_remembered", "Proxy workers and blocked clients whose writes are remembered",
+        |of| of.remembered.sessions),
+    ("replies_remembered", "Replies to writes that may come again", |of| of.remembered.replies),
+    ("replies_remembered_bytes", "Bytes of those sessions and replies", |of| of.remembered.bytes),
+    ("leads", "Whether the replica leads its shard", |of| u64::from(of.status.role == Role::Leader)),
+    ("readable", "Whether the replica can be read", |of| u64::from(of.status.readable)),
+    ("orphan", "Whether it has no leader and answers level any all the same", |of| u64::from(of.status.orphan)),
+];
+
+#[rustfmt::skip]
+pub const REPLICA_COUNTERS: &[ReplicaRow] = &[
+    ("reads", "Reads answered", |of| of.replica.counts.reads),
+    ("writes", "Writes answered", |of| of.replica.counts.writes),
+    ("writes_repeated", "Of these, writes that had been executed before", |of| of.replica.counts.repeated),
+    ("refusals", "Requests refused", |of| of.replica.counts.refusals),
+    ("lease_reads", "Reads at level strong that were answered by a lease", |of| of.replica.counts.lease_reads),
+    ("orphan_reads", "Reads at level any that were answered from a state of unknown age, without a leader",
+        |of| of.replica.counts.orphan_reads),
+    ("orphan_tasks", "Tasks that were handed out without a leader", |of| of.replica.counts.orphan_tasks),
+    ("orphan_results", "Results of such tasks that this leader has merged", |of| of.replica.counts.orphan_results),
+    ("writes_out_of_memory", "Writes answered with an error because the node's memory was full",
+        |of| of.replica.counts.out_of_memory),
+    ("evicted_keys", "Keys evicted while this replica led", |of| of.replica.counts.evicted),
+    ("eviction_waits", "Writes that were sent back to wait because eviction was behind",
+        |of| of.replica.counts.eviction_waits),
+    ("writes_disk_full", "Writes refused because the disks of the shard were nearly full",
+        |of| of.replica.counts.disk_full),
+    ("moved_slots", "Slots that have gone to other shards while this replica led",
+        |of| of.replica.moving.moved().slots),
+    ("moved_keys", "Their keys", |of| of.replica.moving.moved().keys),
+    ("moved_bytes", "Bytes sent for them, changes included", |of| of.replica.moving.moved().bytes),
+    ("coordinated_requests", "Requests over several shards that this replica has decided",
+        |of| of.replica.txn.counts().decided),
+    ("coordinated_microseconds", "How long they took together", |of| of.replica.txn.counts().took.as_micros() as u64),
+    ("coordinated_restarts", "Attempts at them that began again", |of| of.replica.txn.counts().restarts),
+    ("script_runs", "Calls of scripts and functions that ran here, reads too", |of| of.scripts.runs),
+    ("script_steps", "Steps that they took", |of| of.scripts.steps),
+    ("script_stops_over_budget", "Calls that were stopped for their steps or their memory", |of| of.scripts.over_budget),
+    ("script_stops_foreign_keys", "Calls that were stopped for keys of other shards", |of| of.scripts.foreign_keys),
+    ("script_divergences", "Times that scripts ran differently than on the leader", |of| of.replica.counts.divergences),
+    ("snapshots_written", "Snapshots written to disk", |of| of.replica.counts.snapshots_written),
+    ("snapshots_failed", "Snapshots for which the disk had no space", |of| of.replica.counts.snapshots_failed),
+    ("snapshots_sent", "Snapshots that other replicas received from this one", |of| of.replica.counts.snapshots_sent),
+    ("spool_read_bytes", "Bytes read from the spool for followers", |of| of.replica.group.spool_usage().read_bytes),
+    ("spool_dropped_bytes", "Bytes that were still needed and left the spool, at its limit or after a failure",
+        |of| of.replica.group.spool_usage().dropped_bytes),
+    ("spool_failures", "Times that the spool was dropped because its disk was full, slow or damaged",
+        |of| of.replica.group.spool_usage().failures),
+    ("writes_slowed", "Writes that were held back so that a replica could catch up", |of| of.replica.counts.writes_slowed),
+    ("verifications", "Comparisons with the other replicas", |of| of.replica.verifications.0),
+];
+
+const fn verdict_number(verdict: Verdict) -> u64 {
+    match verdict {
+        Verdict::Identical => 1,
+        Verdict::Different => 2,
+        Verdict::Incomplete => 3,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_metric_is_in_the_documentation() {
+        let of_node = NODE_GAUGES.iter().map(|row| row.0).chain(BALANCE_GAUGES.iter().map(|row| row.0));
+        let gauges = of_node.chain(REPLICA_GAUGES.iter().map(|row| row.0)).map(str::to_owned);
+        let all = gauges.chain(REPLICA_COUNTERS.iter().map(|row| format!("{}_total", row.0)));
+        let text = include_str!("../../../../docs/metrics.md");
+        let missing: Vec<_> = all.filter(|name| !text.contains(&format!("`pontoon_node_{name}`"))).collect();
+        assert!(missing.is_empty(), "{missing:?}");
+    }
+}

@@ -1,0 +1,187 @@
+//! What a node notes for people (`protocol::reports::vitals`). It looks at itself four times a second and compares, so nothing on the path of a
+//! request knows of it. What lasts less than that may be missed.
+//!
+//! Deliberately absent: anything on disk. The other nodes remember what came before a restart.
+
+mod chronicle;
+mod proxies;
+mod syncs;
+mod trend;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::net::Moment;
+use crate::node::engine::{Engine, Room};
+use crate::node::server::Node;
+use crate::protocol::prose::named;
+use crate::protocol::reports::verification::Verdict;
+use crate::protocol::reports::vitals::{CLOCK_OFF_MS, TroubleKind, VitalsReport};
+use crate::topology::{Catalog, NodeName, Release, ShardId};
+use chronicle::{Chronicle, NodeCondition};
+use proxies::KnownProxies;
+use syncs::RecentSyncs;
+use trend::Trend;
+
+/// A node that lives speaks once a second at least.
+const PEER_SPEAKS: Duration = Duration::from_millis(1050);
+const PEER_SILENT_MAX: Duration = Duration::from_secs(2);
+/// So much time between two looks means that the node itself hung.
+const STANDSTILL: Duration = Duration::from_secs(3);
+/// What a node learns so soon after a restart is no news: the proxies were there before, and the catalog has changed meanwhile.
+const CATCHING_UP: Duration = Duration::from_secs(3);
+
+/// See the module.
+#[derive(Debug)]
+pub struct Vitals {
+    /// When the node started.
+    pub started: Moment,
+    /// The proxies that it knows of.
+    pub proxies: KnownProxies,
+    is_exposed: bool,
+    is_restarted: bool,
+    looked: Moment,
+    chronicle: Chronicle,
+    catalog: Option<Arc<Catalog>>,
+    /// What it led at the last look, in order.
+    led: Vec<ShardId>,
+    syncs: RecentSyncs,
+    disk: Trend,
+    memory: Trend,
+}
+
+impl Vitals {
+    /// Of a node that starts now. `is_exposed`: other machines can reach its port.
+    pub fn new(name: &NodeName, engine: &Engine, is_exposed: bool, now: Moment) -> Self {
+        let mut chronicle = Chronicle::default();
+        chronicle.note(now, format!("{name} started, release {}", Release::own().version));
+        let (proxies, catalog, led, syncs, disk, memory) = Default::default();
+        let is_restarted = engine.catalog().is_some();
+        Self {
+            started: now,
+            proxies,
+            is_exposed,
+            is_restarted,
+            looked: now,
+            chronicle,
+            catalog,
+            led,
+            syncs,
+            disk,
+            memory,
+        }
+    }
+
+    fn follow_catalog(&mut self, engine: &Engine, now: Moment) {
+        let Some(new) = engine.catalog() else { return };
+        if let Some(old) = self.catalog.replace(Arc::clone(new)).filter(|old| old.revision != new.revision)
+            && (!self.is_restarted || now.since(self.started) > CATCHING_UP)
+        {
+            self.chronicle.compare(&old, new, now);
+        }
+    }
+
+    fn follow_leaders(&mut self, name: &NodeName, engine: &Engine, now: Moment) {
+        let led = engine.replicas().filter(|replica| replica.group.leader() == Some(replica.id));
+        let mut led: Vec<ShardId> = led.map(|replica| replica.shard).collect();
+        led.sort_unstable();
+        let new = led.iter().filter(|shard| self.led.binary_search(shard).is_err());
+        if let Some(shards) = named(new.map(|shard| shard_name(engine, *shard))) {
+            self.chronicle.note(now, format!("{name} leads {shards}"));
+        }
+        self.led = led;
+    }
+
+    fn follow_room(&mut self, engine: &Engine, now: Moment) {
+        let (disks, memory) = (engine.disks(), engine.memory());
+        self.disk.follow(disks.free_bytes().map(|free| free.saturating_sub(disks.wanted_bytes())), now);
+        // Where keys are evicted, memory is meant to be full.
+        let limit = Some(memory.limit_bytes()).filter(|limit| *limit > 0 && !memory.policy().evicts());
+        self.memory.follow(limit.map(|limit| limit.saturating_sub(memory.used_bytes())), now);
+    }
+}
+
+/// Notes what has changed since the last look.
+pub fn look(node: &mut Node, now: Moment) {
+    let Node { vitals, engine, connections, metrics, name, .. } = node;
+    let pause = now.since(std::mem::replace(&mut vitals.looked, now));
+    if pause >= STANDSTILL {
+        vitals.chronicle.note(now, format!("{name} stood still for {} s", pause.as_secs()));
+    }
+    vitals.follow_catalog(engine, now);
+    vitals.follow_leaders(name, engine, now);
+    vitals.follow_room(engine, now);
+    vitals.syncs.follow(metrics.sync_times.totals(), metrics.sync_times.under_way(now), now);
+    let is_news = now.since(vitals.started) > CATCHING_UP;
+    vitals.proxies.follow(connections.proxies_heard(), (&mut vitals.chronicle, is_news), now);
+    let present = conditions(node, now);
+    node.vitals.chronicle.follow(present, now);
+}
+
+/// The answer to an operator, with so many events at most.
+pub fn report(node: &mut Node, events: usize) -> VitalsReport {
+    let now = node.clock.now();
+    look(node, now);
+    let vitals = &node.vitals;
+    let heard = peers_heard(node).filter(|(_, last)| last.is_some_and(|last| now.since(last) < PEER_SPEAKS));
+    VitalsReport {
+        date_ms: node.clock.wall().get(),
+        events: vitals.chronicle.events(events, now),
+        conditions: vitals.chronicle.conditions(now),
+        heard: heard.map(|(peer, _)| peer.clone()).collect(),
+        proxies: vitals.proxies.signs(now),
+        slow_sync_ms: vitals.syncs.slow().map(millis),
+        disk_full_in_ms: vitals.disk.used_up_in().map(millis),
+        memory_full_in_ms: vitals.memory.used_up_in().map(millis),
+        is_memory_full: node.engine.memory().is_full(),
+        is_exposed: vitals.is_exposed,
+    }
+}
+
+fn conditions(node: &Node, now: Moment) -> BTreeMap<NodeCondition, Moment> {
+    let Node { vitals, engine, .. } = node;
+    let version = engine.catalog().map_or(0, |catalog| catalog.version);
+    let own = [
+        (TroubleKind::DiskFills, engine.disks().room() < Room::Enough || vitals.disk.used_up_in().is_some()),
+        (TroubleKind::MemoryFills, engine.memory().is_full() || vitals.memory.used_up_in().is_some()),
+        (TroubleKind::SlowDisk, vitals.syncs.slow().is_some()),
+        (TroubleKind::ClockOff, engine.clocks().off_ms().unsigned_abs() > CLOCK_OFF_MS),
+        (TroubleKind::FileRefused, node.file_trouble.reason(version).is_some()),
+    ];
+    let mut present: BTreeMap<NodeCondition, Moment> =
+        own.into_iter().filter(|(_, holds)| *holds).map(|(kind, _)| ((kind, node.name.to_string()), now)).collect();
+    for replica in engine.replicas() {
+        let differs = replica.verifications.1 == Some(Verdict::Different) || replica.failed.is_some();
+        let of_shard = [
+            (TroubleKind::ShardWithoutLeader, replica.group.leader().is_none()),
+            (TroubleKind::ReplicasDiffer, differs || replica.differs()),
+        ];
+        for (kind, _) in of_shard.into_iter().filter(|(_, holds)| *holds) {
+            present.insert((kind, shard_name(engine, replica.shard)), now);
+        }
+    }
+    for (peer, last) in peers_heard(node).filter(|(_, last)| last.is_none_or(|last| now.since(last) > PEER_SILENT_MAX))
+    {
+        present.insert((TroubleKind::ProcessGone, peer.to_string()), last.unwrap_or(now));
+    }
+    present
+}
+
+/// When each node that shares a shard with this one was last heard, if it is connected. Who leaves the cluster is not missed.
+fn peers_heard(node: &Node) -> impl Iterator<Item = (&NodeName, Option<Moment>)> {
+    let heard = node.connections.nodes_heard();
+    node.engine.peer_names().filter_map(move |peer| {
+        let record = node.engine.catalog()?.nodes.get(peer)?;
+        let last = record.incarnation.and_then(|incarnation| heard.get(&incarnation).copied());
+        (last.is_some() || !record.leaving).then_some((peer, last))
+    })
+}
+
+fn shard_name(engine: &Engine, shard: ShardId) -> String {
+    engine.catalog().map_or_else(|| shard.to_string(), |catalog| catalog.label_of(shard))
+}
+
+fn millis(span: Duration) -> u64 {
+    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
+}

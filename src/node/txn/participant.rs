@@ -1,0 +1,394 @@
+//! A leader as participant: it grants locks, tries operations, ends locks, and lets wait who needs a locked slot.
+//!
+//! It goes by the locks as they will be at the end of its log. So the next lock follows the end of the last one at once, and no request is
+//! proposed that apply would refuse while it takes its client's next one (docs/internals/consistency.md: in order, R1).
+//!
+//! Invariant: a lock's number is told to nobody before the lock is applied.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::super::answers::Ticket;
+use super::waiting::{Claim, Claimant, HeldRequest, LockWish, WaitingRoom};
+use super::{Addressee, PATIENCE, TxnAction, TxnActions, TxnContext, time_for};
+use crate::keyspace::{Keyspace, Prepared, ScratchKeyspace, Step};
+use crate::net::Moment;
+use crate::planted::{self, Bug};
+use crate::protocol::internal::frame::RefusalReason;
+use crate::protocol::internal::txn::{LockName, SlotList, TxnBody, TxnMessage, TxnStep};
+use crate::topology::{LogIndex, ReplicaId, ShardId, Slot};
+
+/// Locks that a shard may have.
+const LOCKS_MAX: usize = 10_000;
+/// Locks that are asked about in one tick.
+const ASKED_MAX: usize = 256;
+/// A wish that was not repeated for so long, plus a round trip, is of a coordinator that has failed.
+const UNREPEATED_MAX: Duration = Duration::from_millis(300);
+/// Over long links a `Freeze` keeps its place in the line for this many round trips, in addition to [`PATIENCE`]: few locks end in less.
+const FREEZE_ROUND_TRIPS: u32 = 50;
+/// The most that this adds. The move repeats its `Freeze` sooner, which renews the claim.
+const FREEZE_CLAIM_MAX: Duration = Duration::from_secs(2);
+
+#[derive(Debug)]
+struct HeldLock {
+    name: LockName,
+    slots: Vec<Slot>,
+    /// When it should have ended. Its age counts from then.
+    due: Moment,
+    /// When its coordinator is asked next.
+    ask_at: Moment,
+    asker: Addressee,
+    /// What is to be tried when it is applied; none: it is.
+    first: Option<Vec<u8>>,
+    /// None also where an earlier leader has tried something.
+    tried: Option<Tried>,
+}
+
+#[derive(Debug)]
+struct Tried {
+    trial: Prepared,
+    count: u32,
+    /// The last answers, how many operations came before them, and when they have surely arrived.
+    answers: Vec<u8>,
+    from: u32,
+    on_way_until: Moment,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub struct Participant {
+    last_lock: u64,
+    locks: BTreeMap<u64, HeldLock>,
+    by_name: BTreeMap<LockName, u64>,
+    /// The slots of the locks and of the `freezes`, and when each should be open again.
+    closed: BTreeMap<Slot, Moment>,
+    /// Locks whose work is in the log, and who is to hear when it is done.
+    ending: BTreeMap<u64, (ShardId, Addressee)>,
+    /// Slots whose `Freeze` is in the log and not applied, and up to where the log reached when it was proposed.
+    freezes: Vec<(Vec<Slot>, Option<LogIndex>)>,
+    pub waiting: WaitingRoom,
+    /// Whether somebody who waits may be able to go on.
+    has_news: bool,
+    scratch: ScratchKeyspace,
+}
+
+impl Participant {
+    pub fn is_busy(&self) -> bool {
+        !self.closed.is_empty() || self.waiting.len() > 0
+    }
+
+    /// Whether a `Freeze` is in the log and not applied, or waits for locks.
+    pub fn is_freezing(&self) -> bool {
+        let waits = |place| matches!(self.waiting.at(place).by, Claimant::Move(_));
+        !self.freezes.is_empty() || self.waiting.places().into_iter().any(waits)
+    }
+
+    /// Whether these slots could be locked at once.
+    pub fn is_free(&self, slots: &[Slot]) -> bool {
+        !slots.iter().any(|slot| self.closed.contains_key(slot) || self.waiting.claimed.contains(slot))
+    }
+
+    /// Takes over the locks of earlier leaders. Their coordinators are asked at once.
+    pub fn inherit(&mut self, context: &TxnContext<'_>) {
+        let ledger = context.keyspace.ledger();
+        self.last_lock = ledger.last_lock();
+        for (number, lock) in ledger.locks() {
+            let (name, slots, now) = (lock.name, lock.slots.clone(), context.now);
+            let asker = Addressee::All;
+            self.add(*number, HeldLock { name, slots, due: now, ask_at: now, asker, first: None, tried: None });
+        }
+    }
+
+    /// Whether a request is taken now. If not, it waits.
+    pub fn admit(
+        &mut self,
+        keyspace: &Keyspace,
+        (ticket, is_read): (Ticket, bool),
+        slots: Vec<Slot>,
+        held: impl FnOnce(Vec<Slot>) -> HeldRequest,
+        actions: &mut TxnActions,
+    ) -> Result<bool, RefusalReason> {
+        let is_behind = self.waiting.has_line(ticket, actions) && !planted::is(Bug::HeldLineOvertaken);
+        // A read has to be put behind the end of a lock that is not applied yet.
+        let is_closed = |slot: &Slot| self.closed.contains_key(slot) || is_read && keyspace.ledger().closes(*slot);
+        if !is_behind && !slots.iter().any(is_closed) {
+            return Ok(true);
+        }
+        if self.waiting.is_full() {
+            return Err(RefusalReason::Busy);
+        }
+        self.has_news |= !is_behind;
+        self.waiting.hold(held(slots));
+        Ok(false)
+    }
+
+    pub fn admit_freeze(&mut self, step: &Step<'static>, slots: Vec<Slot>, now: Moment, round_trip: Duration) -> bool {
+        if slots.iter().any(|slot| self.closed.contains_key(slot)) {
+            let until = now + PATIENCE + (round_trip * FREEZE_ROUND_TRIPS).min(FREEZE_CLAIM_MAX);
+            match self.waiting.claim_of_move(step) {
+                Some(claim) => claim.until = until,
+                None => self.waiting.add(Claim { by: Claimant::Move(step.clone()), slots, until }),
+            }
+            self.has_news = true;
+            return false;
+        }
+        self.freeze(slots, now + round_trip);
+        true
+    }
+
+    fn freeze(&mut self, slots: Vec<Slot>, due: Moment) {
+        self.closed.extend(slots.iter().map(|slot| (*slot, due)));
+        self.freezes.push((slots, None));
+    }
+
+    /// What was to be proposed is in the log, which ends there.
+    pub fn proposed(&mut self, last: LogIndex) {
+        self.freezes.iter_mut().for_each(|(_, until)| *until = until.or(Some(last)));
+    }
+
+    /// From here on the state says whether such slots are served.
+    pub fn end_freezes(&mut self, applied: LogIndex) {
+        for (slots, _) in self.freezes.extract_if(.., |(_, until)| until.is_some_and(|until| until <= applied)) {
+            slots.iter().for_each(|slot| _ = self.closed.remove(slot));
+            self.has_news = true;
+        }
+    }
+
+    /// Takes what a coordinator says.
+    pub fn hear(&mut self, message: &TxnMessage<'_>, context: &TxnContext<'_>, actions: &mut TxnActions) {
+        let (shard, asker) = (message.from, Addressee::Replica(message.replica));
+        match message.body {
+            TxnBody::Lock { name, operations, .. } if self.by_name.contains_key(&name) => {
+                self.try_operations(self.by_name[&name], asker, (0, operations), context, actions);
+            }
+            TxnBody::Lock { name, slots, patience_ms, operations } => {
+                let patience = Duration::from_millis(patience_ms.into());
+                self.take_wish(name, (message.replica, patience), (slots, operations), context, actions);
+            }
+            TxnBody::Try { name, lock, from, operations } if self.by_name.get(&name) == Some(&lock) => {
+                self.try_operations(lock, asker, (from, operations), context, actions);
+            }
+            TxnBody::Try { name, .. } => actions.send(shard, asker, TxnBody::Refused { name, moved: None }),
+            TxnBody::Finish { lock, work } => self.finish(lock, work, (shard, asker), context, actions),
+            TxnBody::Withdraw { name } => {
+                self.has_news |= self.waiting.withdraw(name);
+                self.by_name.get(&name).copied().into_iter().for_each(|lock| self.abort(lock, actions));
+            }
+            _ => {}
+        }
+    }
+
+    fn take_wish(
+        &mut self,
+        name: LockName,
+        (asker, patience): (ReplicaId, Duration),
+        (slots, operations): (SlotList<'_>, &[u8]),
+        context: &TxnContext<'_>,
+        actions: &mut TxnActions,
+    ) {
+        let (until, to) = (context.now + UNREPEATED_MAX + context.round_trip, Addressee::Replica(asker));
+        if let Some(claim) = self.waiting.claim_of(name) {
+            claim.until = until;
+            return actions.send(name.coordinator, to, TxnBody::Waiting { name });
+        }
+        let (wish, slots) =
+            (LockWish { name, asker, patience, operations: operations.into() }, Vec::from_iter(slots.iter()));
+        if self.is_free(&slots) {
+            self.grant(wish, slots, context, actions);
+        } else if patience.is_zero() || self.waiting.is_full() {
+            actions.send(name.coordinator, to, TxnBody::Refused { name, moved: None });
+        } else {
+            if self.age_of(&slots, context.now) < Some(PATIENCE) {
+                self.waiting.claimed.extend(&slots);
+            }
+            self.waiting.add(Claim { by: Claimant::Attempt(wish), slots, until });
+        }
+    }
+
+    fn grant(&mut self, wish: LockWish, slots: Vec<Slot>, context: &TxnContext<'_>, actions: &mut TxnActions) {
+        let (name, asker, keyspace) = (wish.name, Addressee::Replica(wish.asker), context.keyspace);
+        let foreign = slots.iter().find(|slot| keyspace.owns(**slot).is_none());
+        if foreign.is_none() && context.is_disk_full {
+            return actions.send(name.coordinator, asker, TxnBody::DiskFull { name });
+        }
+        if foreign.is_some() || !context.may_lock || self.locks.len() >= LOCKS_MAX {
+            let moved = foreign.and_then(|slot| keyspace.location(*slot));
+            return actions.send(name.coordinator, asker, TxnBody::Refused { name, moved });
+        }
+        self.last_lock += 1;
+        actions.log(TxnStep::Lock { lock: self.last_lock, name, slots: SlotList::new(&slots, &mut Vec::new()) }, None);
+        let (due, first) = (context.lock_due(), Some(wish.operations));
+        self.add(
+            self.last_lock,
+            HeldLock { name, slots, due, ask_at: context.now + PATIENCE, asker, first, tried: None },
+        );
+    }
+
+    fn add(&mut self, number: u64, lock: HeldLock) {
+        self.closed.extend(lock.slots.iter().map(|slot| (*slot, lock.due)));
+        self.by_name.insert(lock.name, number);
+        self.locks.insert(number, lock);
+    }
+
+    /// The end of a lock is in the log, or about to be.
+    pub fn end(&mut self, number: u64) -> bool {
+        let Some(lock) = self.locks.remove(&number) else { return false };
+        self.by_name.remove(&lock.name);
+        lock.slots.iter().for_each(|slot| _ = self.closed.remove(slot));
+        self.has_news = true;
+        true
+    }
+
+    fn abort(&mut self, lock: u64, actions: &mut TxnActions) {
+        if self.end(lock) {
+            actions.log(TxnStep::Finish { lock, work: &[] }, None);
+        }
+    }
+
+    /// The entry of a lock is applied.
+    pub fn locked(&mut self, number: u64, context: &TxnContext<'_>, actions: &mut TxnActions) {
+        let Some(lock) = self.locks.get_mut(&number) else { return };
+        let (name, asker, first) = (lock.name, lock.asker, lock.first.take().unwrap_or_default());
+        if context.keyspace.ledger().locks().contains_key(&number) {
+            return self.try_operations(number, asker, (0, &first), context, actions);
+        }
+        self.end(number);
+        actions.send(name.coordinator, asker, TxnBody::Refused { name, moved: None });
+    }
+
+    /// Tries the operations behind the first `from`, unless that was done, and answers.
+    fn try_operations(
+        &mut self,
+        number: u64,
+        asker: Addressee,
+        (from, operations): (u32, &[u8]),
+        context: &TxnContext<'_>,
+        actions: &mut TxnActions,
+    ) {
+        let Some(lock) = self.locks.get_mut(&number) else { return };
+        let (name, now) = (lock.name, context.now);
+        (lock.asker, lock.ask_at) = (asker, now + PATIENCE + context.round_trip * 2);
+        if lock.first.is_none() && lock.tried.is_none() && from == 0 {
+            let begin = |trial| Tried { trial, count: 0, answers: Vec::new(), from, on_way_until: now };
+            lock.tried = context.keyspace.trial(number, context.room_bytes).map(begin);
+        }
+        let Some(tried) = &mut lock.tried else {
+            let is_coming = lock.first.is_some();
+            let body = if is_coming { TxnBody::Waiting { name } } else { TxnBody::Refused { name, moved: None } };
+            return actions.send(name.coordinator, asker, body);
+        };
+        if from == tried.count && !operations.is_empty() {
+            (tried.from, tried.answers) = (from, Vec::new());
+            tried.count += self.scratch.try_all(context.keyspace, &mut tried.trial, operations, &mut tried.answers);
+        } else if now < tried.on_way_until {
+            return actions.send(name.coordinator, asker, TxnBody::Waiting { name });
+        }
+        tried.on_way_until = now + time_for(tried.answers.len());
+        let (from, shortage, answers) = (tried.from, context.shortage, &tried.answers[..]);
+        actions.send(name.coordinator, asker, TxnBody::Tried { name, lock: number, from, shortage, answers });
+    }
+
+    fn finish(
+        &mut self,
+        mut lock: u64,
+        work: &[u8],
+        (shard, asker): (ShardId, Addressee),
+        context: &TxnContext<'_>,
+        actions: &mut TxnActions,
+    ) {
+        if planted::is(Bug::LockNumberIgnored) && !self.locks.contains_key(&lock) {
+            lock = self.locks.iter().find(|(_, it)| it.name.coordinator == shard).map_or(lock, |(number, _)| *number);
+        }
+        let ledger = context.keyspace.ledger();
+        let is_known = lock <= ledger.last_lock() || planted::is(Bug::FinishedByWhoIsBehind);
+        if is_known && !ledger.locks().contains_key(&lock) {
+            actions.send(shard, asker, TxnBody::Finished { lock });
+        } else if is_known && self.end(lock) {
+            // Whatever memory and disks say: else a full node could not unlock.
+            actions.log(TxnStep::Finish { lock, work }, None);
+            self.ending.insert(lock, (shard, asker));
+        }
+    }
+
+    /// The end of a lock is applied.
+    pub fn finished(&mut self, lock: u64, actions: &mut TxnActions) {
+        if let Some((shard, asker)) = self.ending.remove(&lock) {
+            actions.send(shard, asker, TxnBody::Finished { lock });
+        }
+    }
+
+    /// Ends all locks of a coordinator, and returns their slots.
+    pub fn release(&mut self, coordinator: ShardId, actions: &mut TxnActions) -> Vec<Slot> {
+        let of_it = self.locks.iter().filter(|(_, lock)| lock.name.coordinator == coordinator);
+        let (numbers, slots): (Vec<u64>, Vec<Vec<Slot>>) =
+            of_it.map(|(number, lock)| (*number, lock.slots.clone())).unzip();
+        numbers.into_iter().for_each(|lock| self.abort(lock, actions));
+        slots.concat()
+    }
+
+    /// Asks about old locks.
+    pub fn tick(&mut self, context: &TxnContext<'_>, actions: &mut TxnActions) {
+        let mut orphans = Vec::new();
+        let due = self.locks.iter_mut().filter(|(_, lock)| lock.first.is_none() && lock.ask_at <= context.now);
+        for (number, lock) in due.take(ASKED_MAX) {
+            lock.ask_at = context.now + PATIENCE + context.round_trip;
+            // A shard retires only without decisions.
+            if context.is_retired(lock.name.coordinator) {
+                orphans.push(*number);
+            } else {
+                actions.send(lock.name.coordinator, Addressee::All, TxnBody::Ask { name: lock.name, lock: *number });
+            }
+        }
+        orphans.into_iter().for_each(|lock| self.abort(lock, actions));
+        self.has_news = true;
+    }
+
+    /// Lets those go on who can, and those go who have waited enough.
+    pub fn review(&mut self, context: &TxnContext<'_>, actions: &mut TxnActions) {
+        if !std::mem::take(&mut self.has_news) {
+            return;
+        }
+        let (now, closed, mut claimed) = (context.now, &self.closed, BTreeSet::new());
+        let must_wait = |held: &HeldRequest| {
+            let age = age_of(closed, &held.slots, now).filter(|_| now < held.deadline);
+            // Who waits for a lock that is in trouble does not pass the trouble on.
+            claimed.extend(held.slots.iter().copied().filter(|_| age.is_some_and(|age| age < PATIENCE)));
+            age.is_some()
+        };
+        self.waiting.resume_lines(must_wait, actions);
+        for place in self.waiting.places() {
+            let claim = self.waiting.at(place);
+            let age = self.age_of(&claim.slots, now);
+            let is_next = age.is_none() && !claim.slots.iter().any(|slot| claimed.contains(slot));
+            let is_impatient = matches!(&claim.by, Claimant::Attempt(wish) if age >= Some(wish.patience));
+            if now < claim.until && !is_next && !is_impatient {
+                claimed.extend(claim.slots.iter().copied().filter(|_| age < Some(PATIENCE)));
+                continue;
+            }
+            match self.waiting.take(place) {
+                Claim { by: Claimant::Attempt(wish), slots, until } if is_next && now < until => {
+                    self.grant(wish, slots, context, actions);
+                }
+                Claim { by: Claimant::Attempt(LockWish { name, asker, .. }), .. } => {
+                    actions.send(name.coordinator, Addressee::Replica(asker), TxnBody::Refused { name, moved: None });
+                }
+                Claim { by: Claimant::Move(step), slots, .. } if is_next => {
+                    self.freeze(slots, now + context.round_trip);
+                    actions.0.push(TxnAction::Freeze(step));
+                }
+                // The move asks again.
+                Claim { by: Claimant::Move(_), .. } => {}
+            }
+        }
+        self.waiting.claimed = claimed;
+    }
+
+    fn age_of(&self, slots: &[Slot], now: Moment) -> Option<Duration> {
+        age_of(&self.closed, slots, now)
+    }
+}
+
+/// For how long one of these slots has been closed beyond the expected time, at most; none: all are open.
+fn age_of(closed: &BTreeMap<Slot, Moment>, slots: &[Slot], now: Moment) -> Option<Duration> {
+    slots.iter().filter_map(|slot| closed.get(slot)).map(|due| now.since(*due)).max()
+}

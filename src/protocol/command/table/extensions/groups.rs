@@ -1,0 +1,33 @@
+//! Commands on groups of workers. They are Pontoon's own.
+
+use crate::protocol::command::table::Category::Blocking as Blocks;
+use crate::protocol::command::table::*;
+
+const READS: &[KeySpec] = &[key(1, &[Ro, Access])];
+const UPDATES: &[KeySpec] = &[key(1, &[Rw, Update])];
+
+const fn row(
+    name: &'static str,
+    arity: i8,
+    flags: &[Flag],
+    keys: &'static [KeySpec],
+    summary: &'static str,
+) -> CommandSpec {
+    let spec = command(name, arity).flags(flags).keys(keys).one_shard().level(Level(1));
+    spec.docs(
+        CommandGroup::Group,
+        "7.2.0",
+        "O(log(N)), and O(N) when members of a group with shares come or go",
+        summary,
+    )
+}
+
+#[rustfmt::skip]
+pub(in crate::protocol::command::table) const GROUPS: &[CommandSpec] = &[
+    row("group.beat", -5, &[Write], UPDATES, "Prolongs a membership, and returns the member's shares."),
+    row("group.join", -4, &[Write, DenyOom, Blocking], UPDATES, "Joins a group, waiting for a place if need be.").categories(&[Blocks]),
+    row("group.leave", 4, &[Write], UPDATES, "Leaves a group."),
+    row("group.members", 2, &[Read], READS, "Lists the members of a group."),
+    row("group.set", 4, &[Write, DenyOom], UPDATES, "Says how many shares are divided among the members."),
+    row("group.wait", 4, &[Read, Blocking], READS, "Waits until members of a group come or go.").categories(&[Blocks]),
+];

@@ -1,0 +1,17 @@
+//! What Pontoon's own processes send to each other: frames, and the payloads of each mechanism.
+
+pub mod backup;
+pub mod control;
+pub mod coverage;
+pub mod export;
+pub mod frame;
+pub mod identity;
+pub mod migration;
+pub mod orphan;
+pub mod pubsub;
+pub mod request_body;
+pub mod request_kind;
+pub mod roster;
+pub mod split;
+pub mod transaction;
+pub mod txn;

@@ -1,0 +1,113 @@
+//! What a proxy's worker and a node's hub say to each other, in frames of [`Kind::Messages`].
+
+use std::time::Duration;
+
+use super::{NoticeKind, TopicKind};
+use crate::protocol::internal::frame::{FrameError, Kind, put_message};
+use crate::protocol::wire::{Wire, wire_enum};
+use crate::topology::{SessionId, ShardId};
+
+/// Names the feed of what a node relays. The catalog has no feed, so its id is free.
+pub const RELAY: ShardId = ShardId::CATALOG;
+/// How many orders a worker publishes in: one for `PUBLISH`, the others for sharded channels.
+pub const LANES: usize = 16;
+
+/// A place in a feed. The default is before all.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct FeedPosition {
+    /// In the shard's log, or among the messages that the node has relayed.
+    pub index: u64,
+    /// Of a pack of entries; in a relay's feed it tells the runs of the node apart.
+    pub part: u32,
+}
+
+wire_enum! {
+    /// From a worker.
+    pub enum ToHub<'a> {
+        /// Before all else. A worker's later connections have higher numbers.
+        Join { session: SessionId, number: u64 } = 0,
+        /// So many of its clients listen to a topic now.
+        Topic { kind: TopicKind, name: &'a [u8], clients: u32 } = 1,
+        /// It wants what a feed has after a position; without one, from now on.
+        Follow { feed: ShardId, after: Option<FeedPosition> } = 2,
+        /// It follows this feed at another node.
+        Unfollow { feed: ShardId } = 3,
+        /// It wants to hear when all before this is in effect.
+        Sync { number: u64 } = 4,
+        /// A client's `PUBLISH`, `SPUBLISH` or `PUBSUB`, which came `age` ago.
+        Relay { lane: u8, sequence: u64, age: Duration, request: &'a [u8] } = 5,
+        /// It has the relay's feed up to here.
+        Confirm { index: u64 } = 6,
+    }
+}
+
+wire_enum! {
+    /// From a node.
+    pub enum FromHub<'a> {
+        /// The notices at a position, of `age` ago. Without any: there is nothing more for this worker up to there.
+        Batch { feed: ShardId, position: FeedPosition, age: Duration, notices: &'a [u8] } = 0,
+        /// Notices of a kind may be missing, the last of them of `age` ago.
+        Gap { kind: NoticeKind, age: Duration } = 1,
+        /// Answers `Sync`.
+        Synced { number: u64 } = 2,
+        /// Answers `Relay`. What is settled need not be sent again when this node goes.
+        Relayed { lane: u8, sequence: u64, is_settled: bool, reply: &'a [u8] } = 3,
+        /// A request that was answered before is settled now.
+        Settled { lane: u8, sequence: u64 } = 4,
+        /// Before the reply to a script: it has read no key, so none is to be tracked.
+        ReadNothing { request: u64 } = 5,
+    }
+}
+
+impl Wire<'_> for FeedPosition {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.index.put(out);
+        self.part.put(out);
+    }
+
+    fn take(rest: &mut &[u8]) -> Option<Self> {
+        Some(Self { index: Wire::take(rest)?, part: Wire::take(rest)? })
+    }
+}
+
+macro_rules! framed {
+    ($($name:ident)*) => {$(
+        impl<'a> $name<'a> {
+            /// Appends it as a frame.
+            pub fn frame(&self, out: &mut Vec<u8>) {
+                put_message(out, Kind::Messages, |out| self.put(out));
+            }
+
+            /// Reads a frame's payload.
+            ///
+            /// # Errors
+            /// [`FrameError::Malformed`].
+            pub fn decode(mut payload: &'a [u8]) -> Result<Self, FrameError> {
+                Self::take(&mut payload).filter(|_| payload.is_empty()).ok_or(FrameError::Malformed("messages"))
+            }
+        }
+    )*};
+}
+framed!(ToHub FromHub);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::internal::frame::HEADER_BYTES;
+
+    #[test]
+    fn a_frame_is_read_whole_or_not_at_all() {
+        for sent in [
+            ToHub::Topic { kind: TopicKind::Pattern, name: b"a*", clients: 2 },
+            ToHub::Follow { feed: ShardId(3), after: Some(FeedPosition { index: 9, part: 4 }) },
+            ToHub::Relay { lane: 1, sequence: 2, age: Duration::from_micros(3), request: b"bytes" },
+        ] {
+            let mut frame = Vec::new();
+            sent.frame(&mut frame);
+            let payload = &frame[HEADER_BYTES..];
+            assert_eq!(ToHub::decode(payload), Ok(sent));
+            assert!((0..payload.len()).all(|length| ToHub::decode(&payload[..length]).is_err()));
+            assert!(ToHub::decode(&[payload, b"x"].concat()).is_err());
+        }
+    }
+}

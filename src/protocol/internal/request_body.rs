@@ -1,0 +1,161 @@
+//! The commands in a request's bytes, and the slots that they are about. Proxy and node ask here, so that they agree.
+
+use super::{coverage, split, transaction};
+use crate::protocol::command::resolve;
+use crate::protocol::resp::request::{Args, Span, parse_array};
+use crate::topology::{Selection, Slot};
+
+/// The bytes of a request, by what they are. `spans` is room to work in, wherever it is asked for.
+#[derive(Clone, Copy, Debug)]
+pub enum RequestBody<'a> {
+    /// One command. The end of a wait has none: it is no array.
+    Command(&'a [u8]),
+    /// A command behind the [slots](coverage) that it is wanted for.
+    Cover(&'a [u8]),
+    /// A [split command](split).
+    Split(&'a [u8]),
+    /// A [transaction].
+    Transaction(&'a [u8]),
+}
+
+impl RequestBody<'_> {
+    /// Whether it can be read to its last byte.
+    pub fn is_whole(self, spans: &mut Vec<Span>) -> bool {
+        match self {
+            Self::Command(request) => parse_array(request, spans).is_ok(),
+            Self::Cover(body) => coverage::split(body).is_ok_and(|(_, request)| parse_array(request, spans).is_ok()),
+            Self::Split(body) => split::check(body, spans).is_ok(),
+            Self::Transaction(body) => transaction::split(body, spans).is_ok(),
+        }
+    }
+
+    /// Whether `is_it` says so of one of the commands. It sees them in their order, and none behind that one.
+    pub fn any_command(self, spans: &mut Vec<Span>, mut is_it: impl FnMut(Args<'_>) -> bool) -> bool {
+        self.any_selected(Selection::DEFAULT, spans, |args, _| is_it(args))
+    }
+
+    /// The same of a request that comes with `selection`. `is_it` is told what is selected for each command.
+    pub fn any_selected(
+        self,
+        selection: Selection,
+        spans: &mut Vec<Span>,
+        mut is_it: impl FnMut(Args<'_>, Selection) -> bool,
+    ) -> bool {
+        match self {
+            Self::Command(request) => {
+                parse_array(request, spans).is_ok() && is_it(Args::new(request, spans), selection)
+            }
+            Self::Cover(body) => {
+                let Ok((_, request)) = coverage::split(body) else { return false };
+                parse_array(request, spans).is_ok() && is_it(Args::new(request, spans), selection)
+            }
+            Self::Split(mut rest) => {
+                while let Some(part) = split::next_part(&mut rest, spans) {
+                    if is_it(Args::new(part.request, spans), selection) {
+                        return true;
+                    }
+                }
+                false
+            }
+            Self::Transaction(body) => {
+                let Ok(sent) = transaction::split(body, spans) else { return false };
+                sent.find_map(selection, spans, |args, selection| is_it(args, selection).then_some(())).is_some()
+            }
+        }
+    }
+
+    /// Appends the slots of its keys, first the one that its record belongs to. One may be there several times.
+    pub fn put_slots(self, selection: Selection, spans: &mut Vec<Span>, slots: &mut Vec<Slot>) {
+        self.find_slot(selection, spans, |slot| {
+            slots.push(*slot);
+            false
+        });
+    }
+
+    /// The first of those slots of which `is_it` says so.
+    pub fn find_slot(
+        self,
+        selection: Selection,
+        spans: &mut Vec<Span>,
+        mut is_it: impl FnMut(&Slot) -> bool,
+    ) -> Option<Slot> {
+        let mut found = None;
+        if let Self::Transaction(body) = self
+            && let Ok(sent) = transaction::split(body, spans)
+        {
+            found = sent.watched().map(|(database, key, _)| database.slot(key)).find(&mut is_it);
+        }
+        let is_about_all = found.is_none()
+            && self.any_selected(selection, spans, |args, selection| {
+                let Ok(spec) = resolve(args) else { return false };
+                found = spec.slots(args, selection).find(&mut is_it);
+                // Alone it is sent for some slots.
+                found.is_some() || matches!(self, Self::Transaction(_)) && spec.is_about_all_slots(selection.database)
+            });
+        found.or_else(|| is_about_all.then(|| Slot::all().find(is_it)).flatten())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::internal::coverage::SlotRuns;
+    use crate::protocol::resp::request::write_array;
+
+    fn request(line: &str) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        write_array(&mut bytes, line.split(' ').map(str::as_bytes).collect::<Vec<_>>().into_iter());
+        bytes
+    }
+
+    fn slots(body: RequestBody<'_>) -> Vec<Slot> {
+        let mut slots = Vec::new();
+        assert!(body.is_whole(&mut Vec::new()));
+        body.put_slots(Selection::DEFAULT, &mut Vec::new(), &mut slots);
+        slots
+    }
+
+    #[test]
+    fn slots_are_found_in_every_kind_of_body() {
+        let [a, b, c] = ["a", "b", "c"].map(|key| Slot::of_key(key.as_bytes()));
+        assert_eq!(slots(RequestBody::Command(&request("RENAME b a"))), [b, a]);
+        let mut parts = Vec::new();
+        for (ordinal, line) in [(0, "DEL c"), (3, "DEL a")] {
+            split::put_ordinal(&mut parts, ordinal);
+            parts.extend(request(line));
+        }
+        assert_eq!(slots(RequestBody::Split(&parts)), [c, a]);
+        let mut flush = Vec::new();
+        coverage::put(&mut flush, &SlotRuns::all());
+        flush.extend(request("FLUSHALL"));
+        assert_eq!(slots(RequestBody::Cover(&flush)), []);
+        let exec = |lines: &[&str]| {
+            let mut body = Vec::new();
+            let requests: Vec<u8> = lines.iter().flat_map(|line| request(line)).collect();
+            transaction::put(&mut body, [(Selection::DEFAULT.database, &b"c"[..], 1)].into_iter(), &requests);
+            slots(RequestBody::Transaction(&body))
+        };
+        assert_eq!(exec(&["GET b", "PING", "SET a 1"]), [c, b, a], "what is watched comes first");
+        assert_eq!(exec(&["GET b", "DBSIZE"]).len(), 2 + Slot::all().count());
+        let [one, two] = ["db1", "db2"].map(|name| Slot::of_key(name.as_bytes()));
+        assert_eq!(exec(&["SELECT 1", "GET b", "DBSIZE", "MOVE a 0"]), [c, one, one, one, a]);
+        assert_eq!(slots(RequestBody::Command(&request("COPY a b DB 1 REPLACE DB 2"))), [a, two]);
+    }
+
+    #[test]
+    fn no_command_is_shown_behind_the_one_that_was_looked_for() {
+        let (mut body, mut seen) = (Vec::new(), 0);
+        transaction::put(
+            &mut body,
+            std::iter::empty(),
+            &[request("GET a"), request("SET a 1"), request("PING")].concat(),
+        );
+        let is_set = |args: Args<'_>| {
+            seen += 1;
+            args.is(0, "set")
+        };
+        assert!(RequestBody::Transaction(&body).any_command(&mut Vec::new(), is_set));
+        assert_eq!(seen, 2);
+        assert!(!RequestBody::Command(b"").any_command(&mut Vec::new(), |_| true), "there is none");
+    }
+}

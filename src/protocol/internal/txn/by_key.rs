@@ -1,0 +1,89 @@
+//! Commands that take something from one or some of their keys. They are asked key by key, so that no list or stream has to travel.
+
+use crate::protocol::command::{CommandId, CommandSpec, KeyPlace, TakeRequest};
+use crate::protocol::numbers::parse_i64;
+use crate::protocol::resp::reply_scan::is_null;
+use crate::protocol::resp::request::{Args, write_array};
+
+/// How a command takes from its keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Taking {
+    /// From the first that has something.
+    First,
+    /// From its first key, and it puts that into its second.
+    Moving,
+    /// From each stream that has something.
+    Streams,
+}
+
+/// How this command does, if it is one of them.
+pub fn taking(spec: &CommandSpec) -> Option<Taking> {
+    match spec.name {
+        "blpop" | "brpop" | "bzpopmin" | "bzpopmax" | "lmpop" | "zmpop" | "blmpop" | "bzmpop" | "task.take" => {
+            Some(Taking::First)
+        }
+        "lmove" | "blmove" | "rpoplpush" | "brpoplpush" => Some(Taking::Moving),
+        "xread" | "xreadgroup" => Some(Taking::Streams),
+        _ => None,
+    }
+}
+
+/// Whether a reply says that there was nothing to take.
+pub fn is_nothing(reply: &[u8]) -> bool {
+    is_null(reply) || reply == b"*0\r\n"
+}
+
+/// A request as it would be with only the key at `position`; none: it has not as many keys or ids as it says, or too few words.
+pub fn for_one_key(spec: &CommandSpec, args: Args<'_>, position: usize) -> Option<Vec<u8>> {
+    let (first, count) = (spec.key_positions(args).next()?, spec.key_positions(args).count());
+    let mut words: Vec<&[u8]> = args.from(0).take(first).chain([args.get(position)]).collect();
+    match spec.keys.first()?.place {
+        _ if spec.id == CommandId::TaskTake => words.extend(TakeRequest::parse(args).ok()?.options(args)),
+        KeyPlace::Streams if args.len() != first + 2 * count => return None,
+        KeyPlace::Streams => words.push(args.get(position + count)),
+        KeyPlace::Counted { .. } if first + count == args.len() => return None,
+        KeyPlace::Counted { .. } if parse_i64(args.get(first - 1)) != Some(count as i64) => return None,
+        KeyPlace::Counted { .. } => {
+            words[first - 1] = b"1";
+            words.extend(args.from(first + count));
+        }
+        _ => words.extend(args.from(first + count)),
+    }
+    let mut request = Vec::new();
+    spec.accepts(words.len()).then(|| {
+        write_array(&mut request, words.into_iter());
+        request
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::command::resolve_with_foreign;
+    use crate::protocol::resp::request::parse_array;
+
+    fn request(line: &str) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        write_array(&mut bytes, line.split(' ').map(str::as_bytes).collect::<Vec<_>>().into_iter());
+        bytes
+    }
+
+    #[test]
+    fn the_other_keys_go_with_their_ids_and_their_number() {
+        for (line, position, expected) in [
+            ("BLPOP a b c 0", 2, Some("BLPOP b 0")),
+            ("BZMPOP 1.5 2 a b MIN COUNT 3", 4, Some("BZMPOP 1.5 1 b MIN COUNT 3")),
+            ("XREAD COUNT 2 STREAMS a b 1 2", 5, Some("XREAD COUNT 2 STREAMS b 2")),
+            ("XREADGROUP a b STREAMS c d 1 2", 4, None),
+            ("LMPOP 3 a b", 2, None),
+            ("LMPOP 2 a b", 2, None),
+            ("XREAD STREAMS a b 1 2 3", 2, None),
+        ] {
+            let (bytes, mut spans) = (request(line), Vec::new());
+            parse_array(&bytes, &mut spans).unwrap();
+            let args = Args::new(&bytes, &spans);
+            let spec = resolve_with_foreign(args).unwrap();
+            assert_eq!(for_one_key(spec, args, position), expected.map(request), "{line}");
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! What a proxy asks nodes about their memory, for `INFO` and `CONFIG`: the JSON of [`Kind::Memory`](crate::protocol::internal::frame::Kind::Memory).
+//!
+//! A question is `null`, or a [change](crate::topology::MemoryChange), which only the catalog's leader acts on. Each is answered at once, so
+//! whoever wants a change asks until the answers show it.
+
+use serde::{Deserialize, Serialize};
+
+use crate::topology::Revision;
+use crate::topology::config::MemoryConfig;
+
+/// The memory of a node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemoryReport {
+    /// What counts against the limit.
+    pub used_bytes: u64,
+    /// The node's own limit (`--max-memory`); zero: none.
+    pub own_limit_bytes: u64,
+    /// The cluster's limit and policy, as far as the node goes by them.
+    pub config: MemoryConfig,
+    /// The revision of the catalog with which those changed last.
+    pub changed: Revision,
+    /// Keys that its leaders evicted since it started.
+    pub evicted_keys: u64,
+}
+
+impl MemoryReport {
+    /// The limit that counts; zero: none.
+    pub fn limit_bytes(&self) -> u64 {
+        lower_limit(self.own_limit_bytes, self.config.limit_bytes)
+    }
+
+    /// Of two nodes as if they were one: the higher use, the lower limit, the newer settings, all evictions.
+    #[must_use]
+    pub fn merge(self, other: Self) -> Self {
+        Self {
+            used_bytes: self.used_bytes.max(other.used_bytes),
+            own_limit_bytes: lower_limit(self.own_limit_bytes, other.own_limit_bytes),
+            evicted_keys: self.evicted_keys.saturating_add(other.evicted_keys),
+            ..if other.changed > self.changed { other } else { self }
+        }
+    }
+}
+
+/// The lower of two limits, where zero is none.
+pub fn lower_limit(one: u64, other: u64) -> u64 {
+    if one == 0 || other == 0 { one.max(other) } else { one.min(other) }
+}

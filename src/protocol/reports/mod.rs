@@ -1,0 +1,11 @@
+//! What nodes and proxies report to operators and to each other about their state and load.
+
+pub mod catch_up;
+pub mod key_counts;
+pub mod measures;
+pub mod memory;
+pub mod queues;
+pub mod tls;
+pub mod users;
+pub mod verification;
+pub mod vitals;

@@ -1,0 +1,367 @@
+//! Clients that wait for keys of several shards (docs/internals/transactions.md).
+//!
+//! No shard keeps such a client. It *looks* at all of its keys, *takes* from one that has something by an ordinary named write, and while
+//! there is nothing it *listens* to all of them. Looking and listening change nothing, so they may be lost, and given up at any time.
+//!
+//! Invariants:
+//! - A time-out ends looking and listening, never a take that was sent. Else the client reads nil, and its element is gone.
+//! - A wait has the requests of one stage at a time.
+
+use std::time::Duration;
+
+use super::RaftShards;
+use super::request::PendingKind;
+use crate::frontend::Frontend;
+use crate::frontend::routing::request::{Answer, RequestKey, State};
+use crate::frontend::stats::metrics::CommandClass;
+use crate::net::Moment;
+use crate::planted::{self, Bug};
+use crate::protocol::command::{CommandId, CommandSpec, KeyPlace, resolve};
+use crate::protocol::internal::frame::ReadLevel;
+use crate::protocol::internal::identity::CancelHow;
+use crate::protocol::internal::transaction;
+use crate::protocol::internal::txn::{NOTHING_CAME, Taking, for_one_key, is_nothing, taking};
+use crate::protocol::queue_parts::PartedName;
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::reply_scan::integer;
+use crate::protocol::resp::request::{Args, Span, parse_array, request_of};
+use crate::protocol::{deadlines, errors};
+
+/// After so many leases without news a client looks again: nobody tells it of a group that was destroyed.
+const LEASES_MAX: usize = 5;
+
+/// What a client waits for, and how far it is.
+#[derive(Debug)]
+pub struct CrossShardWait {
+    /// The request that its client is answered by. Its bytes are the command, in time with what each `$` stands for.
+    whole: RequestKey,
+    until: Option<Moment>,
+    ending: Option<CancelHow>,
+    stage: WaitStage,
+    /// The requests of the stage that are not answered, each with the number of its key.
+    parts: Vec<(RequestKey, usize)>,
+    /// What was seen of each key: whether it is there; the last id of a stream.
+    seen: Vec<Option<Vec<u8>>>,
+    /// Whether it has come to listening once. Until then a time-out waits: what is there from the start is found, however short that is.
+    has_listened: bool,
+    leases: usize,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum WaitStage {
+    Looking,
+    /// From one key, or by a transaction over all.
+    Taking {
+        is_of_one: bool,
+    },
+    Listening,
+}
+
+impl CrossShardWait {
+    /// Whether this is its request, and no take is on its way.
+    pub fn may_be_answered(&self, request: RequestKey) -> bool {
+        self.whole == request && !matches!(self.stage, WaitStage::Taking { .. })
+    }
+}
+
+/// A blocking command.
+struct Command {
+    bytes: Vec<u8>,
+    spans: Vec<Span>,
+    spec: &'static CommandSpec,
+    taking: Option<Taking>,
+    /// Where the keys are that it waits for.
+    positions: Vec<usize>,
+}
+
+impl Command {
+    fn of(bytes: &[u8]) -> Self {
+        let mut spans = Vec::new();
+        parse_array(bytes, &mut spans).expect("it was taken as a request");
+        let args = Args::new(bytes, &spans);
+        let spec = resolve(args).expect("it was taken as a command");
+        let awaited = if taking(spec) == Some(Taking::Moving) { 1 } else { usize::MAX };
+        let positions = spec.key_positions(args).take(awaited).collect();
+        Self { bytes: bytes.into(), spans, spec, taking: taking(spec), positions }
+    }
+
+    fn args(&self) -> Args<'_> {
+        Args::new(&self.bytes, &self.spans)
+    }
+
+    fn key(&self, number: usize) -> &[u8] {
+        self.args().get(self.positions[number])
+    }
+
+    /// The read that says whether a key has something, unless it is a stream.
+    fn look_at(&self, number: usize) -> Vec<u8> {
+        request_of(&[if self.is_of_tasks() { b"TASK.READY" } else { b"EXISTS" }, self.key(number)])
+    }
+
+    fn is_of_tasks(&self) -> bool {
+        self.spec.id == CommandId::TaskTake
+    }
+
+    fn is_of_streams(&self) -> bool {
+        self.taking == Some(Taking::Streams)
+    }
+}
+
+impl Frontend<RaftShards> {
+    /// Lets a blocked client wait for its request, which is in no queue.
+    pub(super) fn wait_cross_shard(&mut self, whole: RequestKey, until: Option<Moment>, ending: Option<CancelHow>) {
+        let request = &mut self.requests[whole];
+        request.state = State::Scattered;
+        let (key, stage, parts, seen) = (request.client, WaitStage::Looking, Vec::new(), Vec::new());
+        let client = &mut self.clients[key as usize];
+        let wait = CrossShardWait { whole, until, ending, stage, parts, seen, has_listened: false, leases: 0 };
+        client.backend.wait_cross_shard = Some(Box::new(wait));
+        self.backend.wait_ends.timeouts.extend(until.map(|until| (until, key, client.id)));
+        let command = self.command_of(key);
+        // A busy queue has something in any part, so looking at all of them would be in vain.
+        let is_likely =
+            command.is_of_tasks() && PartedName::of(command.key(0)).is_some() && self.has_leader(key, &command, 0);
+        if !(is_likely && self.take_from(key, &command, 0)) {
+            self.look(key);
+        }
+    }
+
+    fn has_leader(&mut self, key: u32, command: &Command, number: usize) -> bool {
+        let whole = self.wait_of(key).whole;
+        let (slot, routing) =
+            (self.requests[whole].selection.database.slot(command.key(number)), &self.backend.routing);
+        routing.owner(slot).and_then(|shard| routing.leader_node(shard)).is_some()
+    }
+
+    /// Takes from one key; `false`: the request cannot be made for that alone.
+    fn take_from(&mut self, key: u32, command: &Command, number: usize) -> bool {
+        let Some(request) = for_one_key(command.spec, command.args(), command.positions[number]) else { return false };
+        self.wait_of(key).stage = WaitStage::Taking { is_of_one: true };
+        // In a transaction it does not wait.
+        let mut body = Vec::new();
+        transaction::put(&mut body, std::iter::empty(), &request);
+        self.launch_stage(key, command, number, PendingKind::Transaction, body);
+        true
+    }
+
+    fn wait_of(&mut self, key: u32) -> &mut CrossShardWait {
+        self.clients[key as usize].backend.wait_cross_shard.as_mut().expect("its client waits")
+    }
+
+    fn command_of(&mut self, key: u32) -> Command {
+        let whole = self.wait_of(key).whole;
+        Command::of(self.requests[whole].body())
+    }
+
+    fn look(&mut self, key: u32) {
+        let command = self.command_of(key);
+        let wait = self.wait_of(key);
+        if let Some(how) = wait.ending.filter(|_| wait.has_listened) {
+            return self.end_unserved(key, how);
+        }
+        (wait.stage, wait.seen) = (WaitStage::Looking, vec![None; command.positions.len()]);
+        // Workers go on with the queues that can answer.
+        let mut numbers = Vec::from_iter(0..command.positions.len());
+        numbers.retain(|number| !command.is_of_tasks() || self.has_leader(key, &command, *number));
+        for number in if numbers.is_empty() { vec![0] } else { numbers } {
+            let read = if command.is_of_streams() {
+                request_of(&[b"XREVRANGE", command.key(number), b"+", b"-", b"COUNT", b"1"])
+            } else {
+                command.look_at(number)
+            };
+            self.launch_stage(key, &command, number, PendingKind::Command, read);
+        }
+    }
+
+    /// All keys were looked at.
+    fn choose(&mut self, key: u32) {
+        let mut command = self.command_of(key);
+        if command.is_of_streams() {
+            command = self.fix_ids(key, &command);
+        }
+        let wait = self.wait_of(key);
+        let found = wait.seen.iter().position(Option::is_some);
+        // Only a shard knows what is wrong with the options of these.
+        let has_options = command.spec.keys.iter().any(|keys| matches!(keys.place, KeyPlace::Counted { .. }));
+        let has_listened = wait.has_listened;
+        if found.is_some_and(|number| command.taking == Some(Taking::First) && self.take_from(key, &command, number)) {
+            return;
+        }
+        if found.is_some() || command.is_of_streams() || has_options && !has_listened {
+            self.wait_of(key).stage = WaitStage::Taking { is_of_one: false };
+            self.launch_stage(
+                key,
+                &command,
+                0,
+                PendingKind::CrossShard { is_transaction: false },
+                command.bytes.clone(),
+            );
+        } else {
+            self.listen(key);
+        }
+    }
+
+    /// Puts the last id of its stream in the place of each `$`, or what comes while it is not listening would be missed.
+    fn fix_ids(&mut self, key: u32, command: &Command) -> Command {
+        let wait = self.wait_of(key);
+        let mut words: Vec<&[u8]> = command.args().from(0).collect();
+        for (position, seen) in command.positions.iter().zip(&wait.seen) {
+            if let (Some(id @ &mut b"$"), Some(last)) = (words.get_mut(position + command.positions.len()), seen)
+                && !command.spec.is_write()
+            {
+                *id = last;
+            }
+        }
+        let (fixed, whole) = (request_of(&words), wait.whole);
+        let command = Command::of(&fixed);
+        self.requests[whole].fill_with(fixed);
+        command
+    }
+
+    fn listen(&mut self, key: u32) {
+        let command = self.command_of(key);
+        let wait = self.wait_of(key);
+        if let Some(how) = wait.ending {
+            return self.end_unserved(key, how);
+        }
+        (wait.stage, wait.has_listened, wait.leases) = (WaitStage::Listening, true, 0);
+        (0..command.positions.len()).for_each(|number| self.listen_to(key, &command, number));
+    }
+
+    fn listen_to(&mut self, key: u32, command: &Command, number: usize) {
+        let read = if command.is_of_streams() {
+            let last = self.wait_of(key).seen[number].as_deref().unwrap_or(b"0");
+            request_of(&[b"XREAD", b"COUNT", b"1", b"STREAMS", command.key(number), last])
+        } else {
+            command.look_at(number)
+        };
+        self.launch_stage(key, command, number, PendingKind::Listen, read);
+    }
+
+    /// Sends one request of a stage to the shard of a key.
+    fn launch_stage(&mut self, key: u32, command: &Command, number: usize, kind: PendingKind, body: Vec<u8>) {
+        let whole = self.wait_of(key).whole;
+        // A pop outlasts a failover: an unknown outcome would be a lost element.
+        let is_take = !matches!(kind, PendingKind::Command | PendingKind::Listen);
+        let is_pop = is_take && command.spec.is_write();
+        let patience =
+            if is_pop { deadlines::LONGEST - Duration::from_secs(5) } else { self.settings.limits.request_deadline };
+        let part = self.requests.claim(key, self.now, self.now + patience);
+        let whole = &self.requests[whole];
+        let (selection, resp3, known) = (whole.selection, whole.resp3, whole.shard);
+        let slot = selection.database.slot(command.key(number));
+        let request = &mut self.requests[part];
+        (request.shard, request.slot) = (self.backend.routing.owner(slot).unwrap_or(known), Some(slot));
+        (request.answer, request.class, request.command) =
+            (Answer::Backend, CommandClass::Blocking, command.spec.row());
+        (request.write, request.selection, request.resp3) = (is_take, selection, resp3 && is_take);
+        request.level = if kind == PendingKind::Listen { ReadLevel::Any } else { ReadLevel::Strong };
+        (request.backend.kind, request.backend.leader_only) = (kind, kind == PendingKind::Listen);
+        request.fill_with(body);
+        self.wait_of(key).parts.push((part, number));
+        self.enter_queue(part);
+    }
+
+    /// A request of a stage has its answer.
+    pub(super) fn stage_answered(&mut self, part: RequestKey, answer: &[u8]) {
+        let key = self.requests[part].client;
+        self.requests.free(part);
+        let wait = self.wait_of(key);
+        let Some((_, number)) = wait.parts.extract_if(.., |(other, _)| *other == part).next() else { return };
+        match wait.stage {
+            WaitStage::Looking => {
+                wait.seen[number] = seen_in(answer);
+                if wait.parts.is_empty() {
+                    self.choose(key);
+                }
+            }
+            WaitStage::Listening if answer == NOTHING_CAME && wait.leases < LEASES_MAX * wait.seen.len() => {
+                wait.leases += 1;
+                let command = self.command_of(key);
+                self.listen_to(key, &command, number);
+            }
+            WaitStage::Listening => {
+                self.withdraw_stage(key);
+                self.look(key);
+            }
+            WaitStage::Taking { is_of_one } => {
+                let reply = answer.strip_prefix(b"*1\r\n").filter(|_| is_of_one).unwrap_or(answer);
+                // A blocked client waits through an outage.
+                let is_unsent = reply.strip_prefix(b"-").is_some_and(errors::is_not_executed);
+                if is_unsent || is_of_one && is_nothing(reply) {
+                    wait.has_listened |= is_unsent;
+                    self.look(key);
+                } else if is_nothing(reply) {
+                    self.listen(key);
+                } else {
+                    self.end_wait_cross_shard(key, reply);
+                }
+            }
+        }
+    }
+
+    /// A client's time is over, or it is unblocked.
+    pub(super) fn cancel_wait_cross_shard(&mut self, key: u32, how: CancelHow) {
+        let Some(wait) = self.clients[key as usize].backend.wait_cross_shard.as_mut() else { return };
+        wait.ending = Some(how);
+        let is_taking = matches!(wait.stage, WaitStage::Taking { .. }) && !planted::is(Bug::PopTimedOutEarly);
+        if wait.has_listened && !is_taking {
+            self.end_unserved(key, how);
+        }
+    }
+
+    fn end_unserved(&mut self, key: u32, how: CancelHow) {
+        let (whole, mut reply) = (self.wait_of(key).whole, Vec::new());
+        let mut writer = ReplyWriter::new(&mut reply, self.requests[whole].resp3);
+        if how == CancelHow::Unblocked {
+            writer.error(errors::UNBLOCKED)
+        } else {
+            writer.null_array()
+        }
+        self.end_wait_cross_shard(key, &reply);
+    }
+
+    pub(super) fn end_wait_cross_shard(&mut self, key: u32, reply: &[u8]) {
+        let whole = self.wait_of(key).whole;
+        self.forget_wait_cross_shard(key);
+        self.doubt_floors(key);
+        self.answer(whole, reply, None);
+    }
+
+    /// Nothing is left of a client's wait, if it has one.
+    pub(super) fn forget_wait_cross_shard(&mut self, key: u32) {
+        let Some(until) = self.clients[key as usize].backend.wait_cross_shard.as_ref().map(|wait| wait.until) else {
+            return;
+        };
+        self.withdraw_stage(key);
+        let client = &mut self.clients[key as usize];
+        client.backend.wait_cross_shard = None;
+        until.into_iter().for_each(|until| _ = self.backend.wait_ends.timeouts.remove(&(until, key, client.id)));
+    }
+
+    fn withdraw_stage(&mut self, key: u32) {
+        let mut shards = Vec::new();
+        for (part, _) in std::mem::take(&mut self.wait_of(key).parts) {
+            let request = &self.requests[part];
+            if !shards.contains(&request.shard) {
+                shards.push(request.shard);
+                // It would be told in the place of one who listens.
+                if request.backend.kind == PendingKind::Listen && request.state == State::Handed {
+                    self.stop_listening_at(part);
+                }
+            }
+            self.forget_request(part);
+        }
+        shards.into_iter().for_each(|shard| self.reopen_queue(key, shard));
+    }
+}
+
+/// What a look says: nothing of a list or a sorted set that is there; the last id of a stream. None: it is not there, or nobody said.
+fn seen_in(answer: &[u8]) -> Option<Vec<u8>> {
+    match answer {
+        b"*0\r\n" => Some(b"0-0".into()),
+        // `*1 *2 $length id`
+        [b'*', ..] => answer.split(|byte| *byte == b'\n').nth(3)?.strip_suffix(b"\r").map(Vec::from),
+        _ => (integer(answer)? > 0).then(Vec::new),
+    }
+}

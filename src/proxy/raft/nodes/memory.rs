@@ -1,0 +1,150 @@
+//! `INFO` and `CONFIG` about memory: the nodes are asked first, and their client waits.
+//!
+//! `CONFIG SET` is answered when all nodes that answer go by the new values, so the client's next write meets them wherever it goes. The
+//! command itself is then answered as any other: it sets what is there already.
+
+use std::time::Duration;
+
+use super::link::Stage;
+use crate::cluster_view::routing::NodeIndex;
+use crate::frontend::{Frontend, MemoryRequest, Taken};
+use crate::net::Moment;
+use crate::protocol::command::{CommandId, CommandSpec};
+use crate::protocol::errors;
+use crate::protocol::internal::frame::{FrameError, Kind, put_numbered, split_numbered};
+use crate::protocol::reports::memory::MemoryReport;
+use crate::protocol::resp::request::Args;
+use crate::proxy::raft::RaftShards;
+use crate::topology::MemoryChange;
+use crate::topology::config::MemoryConfig;
+
+/// How long a node that is connected and silent is waited for, plus a round trip for each exchange.
+const PATIENCE: Duration = Duration::from_millis(500);
+/// Between two questions whether a change has arrived.
+const ASK_AGAIN: Duration = Duration::from_millis(10);
+
+/// The question that a client waits for.
+#[derive(Clone, Copy, Debug)]
+pub struct MemoryPoll {
+    number: u64,
+    asked: Moment,
+    deadline: Moment,
+}
+
+impl RaftShards {
+    /// The memory of all nodes together, as they told it last.
+    pub(in crate::proxy::raft) fn memory(&self) -> MemoryReport {
+        let record = self.catalog.as_ref().map(|(catalog, _)| catalog.memory).unwrap_or_default();
+        let known = MemoryReport { config: record.config, changed: record.changed, ..MemoryReport::default() };
+        let told = self.links.iter().map(|link| match link.stage {
+            Stage::Open => link.memory.1,
+            Stage::Closed | Stage::Greeting => MemoryReport { used_bytes: 0, own_limit_bytes: 0, ..link.memory.1 },
+        });
+        told.fold(known, MemoryReport::merge)
+    }
+
+    /// What each connected node answered to this question or a later one.
+    fn answers(&self, number: u64) -> impl Iterator<Item = Option<&MemoryReport>> {
+        let open = self.links.iter().filter(|link| link.stage == Stage::Open);
+        open.map(move |link| (link.memory.0 >= number).then_some(&link.memory.1))
+    }
+}
+
+impl Frontend<RaftShards> {
+    /// Lets a command of the connection wait for the nodes, if it is about memory. None: it may be answered now.
+    pub(in crate::proxy::raft) fn await_memory(
+        &mut self,
+        key: u32,
+        spec: &CommandSpec,
+        args: Args<'_>,
+    ) -> Option<Taken> {
+        let question = self.clients[key as usize].backend.memory_question.take();
+        let request = MemoryRequest::of(spec, args, &self.server_state.parameters)?;
+        if self.backend.level().is_first() {
+            return (spec.id == CommandId::Config && self.awaits_catalog(key)).then(|| self.postpone(key));
+        }
+        let Some(question) = question.map(|question| *question) else {
+            if self.must_drain(key) {
+                return Some(Taken::Later);
+            }
+            return Some(self.ask_for_memory(key, None, self.now + self.settings.limits.request_deadline));
+        };
+        let lacks_answers = self.backend.answers(question.number).any(|answer| answer.is_none());
+        if lacks_answers && self.now.since(question.asked) < PATIENCE + self.backend.round_trip() {
+            return Some(self.wait_for_answers(key, question));
+        }
+        if request.sets() { self.change_memory(key, request, question) } else { None }
+    }
+
+    /// Whether a client is to wait a little for a catalog that may have a higher level, as when the proxy has just started.
+    fn awaits_catalog(&mut self, key: u32) -> bool {
+        let revision = self.backend.routing.revision();
+        let is_behind = self.backend.catalog.is_none() || self.backend.links.iter().any(|link| link.has > revision);
+        is_behind
+            && self.now.since(*self.clients[key as usize].waits_since.get_or_insert(self.now))
+                < PATIENCE + self.backend.round_trip() * 2
+    }
+
+    /// The next step of a change. None: it is done.
+    fn change_memory(&mut self, key: u32, request: MemoryRequest, question: MemoryPoll) -> Option<Taken> {
+        let present = self.backend.memory();
+        let Some(config) = wanted(request, &present) else {
+            return Some(self.refuse_known(key, &errors::above_own_limit(present.own_limit_bytes)));
+        };
+        let answers = || self.backend.answers(question.number).flatten();
+        if present.config == config && answers().next().is_some() && answers().all(|report| report.config == config) {
+            return None;
+        }
+        if self.now >= question.deadline {
+            return Some(self.refuse_known(key, errors::CONFIG_TIMEOUT));
+        }
+        if self.now.since(question.asked) < ASK_AGAIN {
+            return Some(self.wait_for_answers(key, question));
+        }
+        Some(self.ask_for_memory(key, Some(MemoryChange { config, base: present.changed }), question.deadline))
+    }
+
+    fn ask_for_memory(&mut self, key: u32, change: Option<MemoryChange>, deadline: Moment) -> Taken {
+        // Questions of one turn leave together, so they may have one number.
+        let number = self.now.since(Moment::default()).as_nanos() as u64 + 1;
+        let json = serde_json::to_vec(&change).expect("a change is plain data");
+        for node in (0..self.backend.links.len() as u32).map(NodeIndex) {
+            let link = &mut self.backend.links[node.at()];
+            if link.stage == Stage::Open {
+                link.outbox.put_with(|out| put_numbered(out, Kind::Memory, number, &json));
+                self.mark_node(node);
+            }
+        }
+        self.wait_for_answers(key, MemoryPoll { number, asked: self.now, deadline })
+    }
+
+    fn wait_for_answers(&mut self, key: u32, question: MemoryPoll) -> Taken {
+        self.clients[key as usize].backend.memory_question = Some(Box::new(question));
+        self.postpone(key)
+    }
+
+    /// Takes a node's answer.
+    pub(super) fn take_memory(&mut self, node: NodeIndex, payload: &[u8]) -> Result<(), FrameError> {
+        let (number, json) = split_numbered(payload)?;
+        let report = serde_json::from_slice(json).map_err(|_| FrameError::Malformed("memory"))?;
+        self.backend.links[node.at()].memory = (number, report);
+        if self.backend.answers(number).all(|answer| answer.is_some()) {
+            self.resumable.append(&mut self.postponed);
+        }
+        Ok(())
+    }
+}
+
+/// What the cluster has to go by. None: a node's own limit is lower than what is asked for, which would have no effect.
+fn wanted(request: MemoryRequest, present: &MemoryReport) -> Option<MemoryConfig> {
+    let limit_bytes = match request.limit_bytes {
+        None => present.config.limit_bytes,
+        Some(asked) if asked == present.limit_bytes() => present.config.limit_bytes,
+        // Who sets back what `CONFIG GET` said leaves the nodes with their own limits.
+        Some(asked) if asked == present.own_limit_bytes => 0,
+        Some(asked) => asked,
+    };
+    let config = MemoryConfig { limit_bytes, policy: request.policy.unwrap_or(present.config.policy) };
+    let after = MemoryReport { config, ..*present };
+    request.limit_bytes.is_none_or(|asked| asked == after.limit_bytes()).then_some(config)
+}

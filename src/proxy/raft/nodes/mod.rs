@@ -1,0 +1,468 @@
+//! The node side: handshake, heartbeats, statuses, catalogs, and the frames that answer requests.
+
+pub(super) mod addresses;
+pub(super) mod catalog_sync;
+pub(super) mod link;
+pub(super) mod memory;
+pub(super) mod report;
+mod roster;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tracing::{error, info, warn};
+
+use super::RaftShards;
+use crate::cluster_view::health::Due;
+use crate::cluster_view::routing::{NodeChange, NodeIndex, Standing};
+use crate::frontend::connection::outbox::{COPY_BYTES_MAX, Outbox};
+use crate::frontend::routing::request::{RequestKey, State};
+use crate::frontend::stats::metrics::ShardStats;
+use crate::frontend::{Action, Frontend};
+use crate::protocol::internal::control::{Hello, PeerRole, Welcome};
+use crate::protocol::internal::frame::{
+    FrameError, Heartbeat, Kind, NodeStatus, PREAMBLE, RawFrame, Refusal, ReplyHead, put_message, split_frame,
+    split_numbered,
+};
+use crate::topology::{Catalog, CatalogError, Level, NodeName, Release, Revision};
+use link::{FRAME_BYTES_MAX, Stage};
+
+/// What a node that is short of time at least gets done of a large request. It is silent meanwhile.
+const WORK_BYTES_PER_MS: usize = 16 * 1024;
+
+/// Why a node connection was given up.
+#[derive(Debug, thiserror::Error)]
+pub enum LinkError {
+    /// What it sent makes no sense.
+    #[error(transparent)]
+    Frame(#[from] FrameError),
+    /// It sent a catalog that cannot be read.
+    #[error(transparent)]
+    Catalog(#[from] CatalogError),
+    /// It said who it is in a way that cannot be read.
+    #[error("malformed handshake: {0}")]
+    Handshake(serde_json::Error),
+    /// It closed the connection and said why.
+    #[error("refused: {0}")]
+    Goodbye(String),
+    /// It belongs to another cluster.
+    #[error("it belongs to cluster {theirs}, this proxy to {ours}")]
+    WrongCluster {
+        /// The node's.
+        theirs: String,
+        /// The proxy's.
+        ours: String,
+    },
+    /// Another node answered at the address.
+    #[error("node {0} answered at its address")]
+    WrongNode(NodeName),
+    /// It has the node's name and is not it.
+    #[error("{0}")]
+    Stranger(&'static str),
+    /// It does not understand the cluster's level.
+    #[error("{0}")]
+    Older(String),
+    /// A frame that a node may not send to a proxy, or not yet.
+    #[error("unexpected {0:?} frame")]
+    Unexpected(Kind),
+    /// It was silent for too long.
+    #[error("no sign of life")]
+    Silent,
+    /// The connection broke or could not be made.
+    #[error("{0}")]
+    Socket(String),
+    /// The catalog says that it is somewhere else, or no longer there.
+    #[error("its address changed or it was removed")]
+    Moved,
+}
+
+impl RaftShards {
+    /// The cluster's level, as far as is known.
+    pub(super) fn level(&self) -> Level {
+        self.catalog.as_ref().map_or(Level::FIRST, |(catalog, _)| catalog.level)
+    }
+
+    /// Offers clients what came with the cluster's level, once all nodes that this proxy talks to know that: whoever leads then logs by it.
+    /// It is never taken back, since a node that connects has not said yet what it knows.
+    pub(super) fn offer_level(&mut self) {
+        let Some((catalog, _)) = self.catalog.as_ref().filter(|(catalog, _)| catalog.level > self.offered) else {
+            return;
+        };
+        let open = self.links.iter().filter(|link| link.stage == Stage::Open);
+        if open.map(|link| link.has).min().is_some_and(|has| has >= catalog.raised) {
+            self.offered = catalog.level;
+        }
+    }
+
+    /// Whether clients may use what came with a level; none: that is not known yet, or is about to be so.
+    pub(super) fn offers(&self, level: Level) -> Option<bool> {
+        let is_below = self.catalog.is_some() && self.level() < level;
+        if self.offered >= level { Some(true) } else { is_below.then_some(false) }
+    }
+}
+
+impl Frontend<RaftShards> {
+    /// Takes over a catalog that came some other way than from a node.
+    pub fn learn_catalog(&mut self, catalog: &Arc<Catalog>) {
+        let known = self.backend.routing.cluster();
+        if known.is_some_and(|c| c != catalog.cluster) || catalog.revision <= self.backend.routing.revision() {
+            return;
+        }
+        let json = catalog.encode();
+        let changes = self.backend.routing.adopt(catalog);
+        self.backend.catalog = Some((catalog.clone(), json));
+        self.leave_older(catalog.level);
+        self.count_new_shards();
+        self.follow(changes);
+        self.follow_users(catalog.version, || catalog.users());
+        self.recheck = true;
+        self.resumable.append(&mut self.postponed);
+        self.actions.push(Action::CatalogLearned(catalog.clone()));
+    }
+
+    /// Parts with nodes that do not understand a level: they must not be given the catalog.
+    fn leave_older(&mut self, level: Level) {
+        for index in 0..self.backend.links.len() as u32 {
+            let link = &self.backend.links[index as usize];
+            if link.stage == Stage::Open && link.level < level {
+                let reason = format!("the cluster is at level {level} now, which it does not understand");
+                self.give_up_link(NodeIndex(index), &LinkError::Older(reason));
+            }
+        }
+    }
+
+    /// Has counters for every shard; those of which nothing but the id is known are not in the metrics.
+    pub(super) fn count_new_shards(&mut self) {
+        for (at, shard) in self.backend.routing.shards().iter().enumerate() {
+            if at == self.backend.shard_stats.len() {
+                self.backend.shard_stats.push(Arc::new(ShardStats::new(shard.name.clone())));
+                self.backend.read_stats.push(Vec::new());
+                self.backend.shown.push(false);
+            }
+            if shard.standing != Standing::Unconfirmed && !std::mem::replace(&mut self.backend.shown[at], true) {
+                self.backend.shard_stats[at] = self.stats.add_shard(shard.name.clone());
+            }
+        }
+    }
+
+    pub(super) fn follow(&mut self, changes: Vec<NodeChange>) {
+        for change in changes {
+            match change {
+                NodeChange::Added(node) if node.at() == self.backend.links.len() => self.new_link(node),
+                NodeChange::Added(node) => self.leave(node),
+                NodeChange::Moved(node) if self.backend.links[node.at()].stage == Stage::Open => self.sound_out(node),
+                NodeChange::Moved(node) | NodeChange::Removed(node) => self.part_with(node),
+            }
+        }
+    }
+
+    /// Leaves a connection, at once or as soon as may be.
+    pub(super) fn part_with(&mut self, node: NodeIndex) {
+        if self.handed_to(node).iter().any(|key| self.requests[*key].write && !self.requests[*key].is_idle()) {
+            // An edit must cause no error (docs/internals/consistency.md: quiet edits, P5): what the node has is answered over the old
+            // connection. Reads and blocked clients alone are asked again.
+            self.backend.links[node.at()].leaving = true;
+            self.backend.routing.node_mut(node).up = false;
+        } else {
+            self.leave(node);
+        }
+    }
+
+    fn leave(&mut self, node: NodeIndex) {
+        self.give_up_link(node, &LinkError::Moved);
+        self.backend.links[node.at()].health.moved(self.now);
+        self.backend.links[node.at()].place.reset();
+    }
+
+    /// A connection to a node was made: says who we are.
+    pub fn node_connected(&mut self, node: NodeIndex) {
+        let hello = Hello {
+            role: PeerRole::Proxy,
+            cluster: self.backend.routing.cluster(),
+            name: self.settings.name.clone(),
+            incarnation: None,
+            to: Some(self.backend.routing.node(node).name.clone()),
+            release: Release::own(),
+        };
+        let hello = serde_json::to_vec(&hello).expect("a Hello can be written as JSON");
+        let link = &mut self.backend.links[node.at()];
+        link.reset();
+        link.stage = Stage::Greeting;
+        link.outbox.put(&PREAMBLE);
+        link.outbox.put_with(|out| put_message(out, Kind::Hello, |out| out.extend_from_slice(&hello)));
+        self.mark_node(node);
+    }
+
+    /// A connection to a node broke or could not be made.
+    pub fn node_lost(&mut self, node: NodeIndex, reason: &LinkError) {
+        let jitter = self.backend.rng.next();
+        let link = &mut self.backend.links[node.at()];
+        let was_up = link.stage == Stage::Open;
+        self.backend.node_stats[node.at()].failures.add(1);
+        self.backend.node_stats[node.at()].up.set(0);
+        let name = &self.backend.routing.node(node).name;
+        match reason {
+            LinkError::WrongCluster { .. }
+            | LinkError::WrongNode(_)
+            | LinkError::Stranger(_)
+            | LinkError::Goodbye(_)
+            | LinkError::Older(_)
+                if !link.complained =>
+            {
+                link.complained = true;
+                error!(node = %name, %reason, "node connection not used");
+            }
+            _ if was_up && !matches!(reason, LinkError::Moved) => warn!(node = %name, %reason, "node connection lost"),
+            _ => {}
+        }
+        self.backend.routing.node_mut(node).up = false;
+        if was_up {
+            if matches!(reason, LinkError::Silent) {
+                self.give_up_deadly_reads(node);
+            }
+            self.recall(node);
+        }
+        let link = &mut self.backend.links[node.at()];
+        link.reset();
+        link.health.disconnected(self.now, jitter);
+    }
+
+    fn give_up_link(&mut self, node: NodeIndex, reason: &LinkError) {
+        self.node_lost(node, reason);
+        self.actions.push(Action::Disconnect(node));
+    }
+
+    /// Bytes from a node. After an error the connection is closed; the engine counts it as lost already.
+    pub fn node_data(&mut self, node: NodeIndex, bytes: &[u8]) {
+        if self.backend.links[node.at()].stage == Stage::Closed {
+            return;
+        }
+        self.backend.links[node.at()].health.heard(self.now);
+        let mut kept = self.backend.links[node.at()].take_input();
+        let taken = if kept.is_empty() {
+            self.take_frames(node, bytes)
+        } else {
+            kept.extend_from_slice(bytes);
+            self.take_frames(node, &kept)
+        };
+        match taken {
+            Ok(taken) => {
+                let rest = if kept.is_empty() {
+                    bytes[taken..].to_vec()
+                } else {
+                    kept.drain(..taken);
+                    kept
+                };
+                debug_assert!(rest.len() < FRAME_BYTES_MAX);
+                let link = &mut self.backend.links[node.at()];
+                if !rest.is_empty() {
+                    link.flow.note_received(self.now);
+                }
+                link.keep_input(rest);
+            }
+            Err(reason) => self.give_up_link(node, &reason),
+        }
+    }
+
+    fn take_frames(&mut self, node: NodeIndex, buffer: &[u8]) -> Result<usize, LinkError> {
+        let mut taken = 0;
+        while let Some(frame) = split_frame(&buffer[taken..])? {
+            taken += frame.consumed;
+            self.take_frame(node, frame)?;
+        }
+        self.confirm_to_hub(node);
+        Ok(taken)
+    }
+
+    fn take_frame(&mut self, node: NodeIndex, frame: RawFrame<'_>) -> Result<(), LinkError> {
+        let link = &mut self.backend.links[node.at()];
+        if frame.kind.is_urgent() || (!frame.more && !link.is_cut()) {
+            return self.take_message(node, frame.kind, frame.payload, None);
+        }
+        link.flow.note_received(self.now);
+        let Some(whole) = link.gather(frame, self.settings.limits.reply_bytes_max)? else { return Ok(()) };
+        self.take_message(node, frame.kind, &whole, Some(&whole))
+    }
+
+    fn take_message(
+        &mut self,
+        node: NodeIndex,
+        kind: Kind,
+        payload: &[u8],
+        whole: Option<&Bytes>,
+    ) -> Result<(), LinkError> {
+        let open = self.backend.links[node.at()].stage == Stage::Open;
+        match kind {
+            Kind::Reply if open => {
+                let (head, body) = ReplyHead::decode(payload)?;
+                let large = match whole {
+                    Some(whole) => Some(whole.slice(payload.len() - body.len()..)),
+                    None if body.len() > COPY_BYTES_MAX => Some(Bytes::copy_from_slice(body)),
+                    None => None,
+                };
+                self.take_reply(node, head, body, large);
+            }
+            Kind::Refusal if open => self.take_refusal(node, Refusal::decode(payload)?),
+            Kind::Status if open => {
+                let status = NodeStatus::decode(payload)?;
+                self.recognize_again(node, status.revision)?;
+                self.take_status(node, &status);
+            }
+            Kind::Memory if open => self.take_memory(node, payload)?,
+            Kind::Messages if open => self.take_from_hub(node, payload)?,
+            Kind::Orphan if open => self.take_orphan_answer(payload)?,
+            Kind::Roster if open => self.take_roster(node, payload)?,
+            Kind::Catalog if open => self.take_catalog(node, payload)?,
+            Kind::Welcome => self.take_welcome(node, payload)?,
+            Kind::Goodbye => {
+                return Err(LinkError::Goodbye(String::from_utf8_lossy(payload).chars().take(300).collect()));
+            }
+            other => return Err(LinkError::Unexpected(other)),
+        }
+        Ok(())
+    }
+
+    fn take_welcome(&mut self, node: NodeIndex, payload: &[u8]) -> Result<(), LinkError> {
+        let welcome: Welcome = serde_json::from_slice(payload).map_err(LinkError::Handshake)?;
+        if let (Some(theirs), Some(ours)) = (welcome.cluster, self.backend.routing.cluster())
+            && theirs != ours
+        {
+            return Err(LinkError::WrongCluster { theirs: theirs.to_string(), ours: ours.to_string() });
+        }
+        if welcome.node != self.backend.routing.node(node).name {
+            return Err(LinkError::WrongNode(welcome.node));
+        }
+        welcome.release.check(self.backend.level()).map_err(LinkError::Older)?;
+        self.recognize(node, &welcome)?;
+        let link = &mut self.backend.links[node.at()];
+        if link.stage != Stage::Greeting {
+            return Err(LinkError::Unexpected(Kind::Welcome));
+        }
+        link.level = welcome.release.level;
+        link.stage = Stage::Open;
+        link.complained = false;
+        if link.health.failures() > 0 {
+            info!(node = %welcome.node, failures = link.health.failures(), "node connection is back");
+        }
+        link.health.connected(self.now);
+        self.backend.routing.node_mut(node).up = true;
+        self.backend.node_stats[node.at()].up.set(1);
+        self.recheck = true;
+        self.introduce(node);
+        self.greet_hub(node);
+        self.tick_node(node);
+        Ok(())
+    }
+
+    fn take_status(&mut self, node: NodeIndex, status: &NodeStatus) {
+        let link = &mut self.backend.links[node.at()];
+        link.health.answered(status.sequence, self.now);
+        link.flow.note_status(status.sequence);
+        if let Some(round_trip) = link.health.round_trip() {
+            self.backend.node_stats[node.at()].round_trip_us.set(round_trip.as_micros() as u64);
+        }
+        self.backend.links[node.at()].has = status.revision;
+        self.backend.offer_level();
+        self.compare_revisions(node, status);
+        let (link, doubts) = (&mut self.backend.links[node.at()], self.backend.routing.doubts());
+        if !link.last_status.take(status) {
+            // The next heartbeat asks for everything.
+            return;
+        }
+        // What is not told again is as it was told before, and the table may have come to believe something else.
+        self.recheck |= if link.merged_at.replace(doubts) == Some(doubts) {
+            self.backend.routing.merge_status(node, link.last_status.replicas_of(status))
+        } else {
+            self.backend.routing.merge_status(node, link.last_status.replicas())
+        };
+    }
+
+    fn take_catalog(&mut self, node: NodeIndex, payload: &[u8]) -> Result<(), LinkError> {
+        let (revision, json) = split_numbered(payload)?;
+        if Revision(revision) <= self.backend.routing.revision() {
+            return Ok(());
+        }
+        let catalog = Catalog::decode(json)?;
+        if let Some(ours) = self.backend.routing.cluster().filter(|c| *c != catalog.cluster) {
+            return Err(LinkError::WrongCluster { theirs: catalog.cluster.to_string(), ours: ours.to_string() });
+        }
+        tracing::debug!(node = %self.backend.routing.node(node).name, revision, "learned a catalog");
+        self.learn_catalog(&Arc::new(catalog));
+        Ok(())
+    }
+
+    /// Asks a node for news before it is due.
+    pub(super) fn ask_at_once(&mut self, node: NodeIndex) {
+        self.backend.links[node.at()].health.hurry(self.now);
+        self.tick_node(node);
+    }
+
+    pub(super) fn tick_nodes(&mut self) {
+        for index in 0..self.backend.links.len() as u32 {
+            self.tick_node(NodeIndex(index));
+        }
+    }
+
+    fn tick_node(&mut self, node: NodeIndex) {
+        if self.backend.links[node.at()].leaving && self.backend.routing.node(node).in_flight == 0 {
+            self.leave(node);
+        }
+        if !self.backend.routing.node(node).listed && !self.backend.links[node.at()].leaving {
+            return;
+        }
+        self.sound_out(node);
+        let due = self.backend.links[node.at()].health.due(self.now);
+        match due {
+            Due::Nothing => {}
+            Due::Connect => {
+                let addr = self.next_addr(node);
+                self.actions.push(Action::Connect(node, addr));
+            }
+            Due::GiveUp if self.is_at_work(node) => {}
+            Due::GiveUp => self.give_up_link(node, &LinkError::Silent),
+            Due::Heartbeat(sequence) => {
+                let mut frame = Vec::with_capacity(40);
+                let (revision, known) =
+                    (self.revision_to_tell(node), self.backend.links[node.at()].last_status.version());
+                Heartbeat { sequence, revision, known }.put(&mut frame);
+                self.backend.links[node.at()].flow.note_heartbeat(sequence, self.now);
+                self.backend.links[node.at()].outbox.put_urgent(&frame);
+                self.mark_node(node);
+            }
+        }
+    }
+
+    fn handed_to(&self, node: NodeIndex) -> Vec<RequestKey> {
+        self.requests.select(|f| f.state == State::Handed && f.backend.node == node)
+    }
+
+    /// Whether a silent node may be busy with the large requests that it has.
+    fn is_at_work(&self, node: NodeIndex) -> bool {
+        let bytes: usize = self.handed_to(node).into_iter().map(|key| self.requests[key].body().len()).sum();
+        self.backend.links[node.at()].health.overdue(self.now)
+            < Duration::from_millis((bytes / WORK_BYTES_PER_MS) as u64)
+    }
+
+    pub(super) fn mark_node(&mut self, node: NodeIndex) {
+        let link = &mut self.backend.links[node.at()];
+        if !link.dirty {
+            link.dirty = true;
+            self.backend.dirty_nodes.push(node);
+        }
+    }
+
+    /// What is to be sent to a node.
+    pub fn node_output(&self, node: NodeIndex) -> &Outbox {
+        &self.backend.links[node.at()].outbox
+    }
+
+    /// Notes that bytes were sent to a node.
+    pub fn node_sent(&mut self, node: NodeIndex, count: usize) {
+        let link = &mut self.backend.links[node.at()];
+        link.outbox.advance(count);
+        if !link.outbox.is_empty() && count > 0 {
+            link.flow.note_sent(self.now);
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! Replies that wait for nodes: the count of a `PUBLISH` in a transaction, or the word of all that they know of a subscription.
+//!
+//! Commands of the connection write their replies at once, and leave a blank for what they cannot know. The client gets the reply when all
+//! its blanks are filled.
+
+use std::collections::VecDeque;
+
+use slab::Slab;
+
+use crate::frontend::Frontend;
+use crate::frontend::routing::request::{RequestKey, State};
+use crate::protocol::command::resolve;
+use crate::protocol::resp::request::{Args, parse_array};
+use crate::proxy::raft::RaftShards;
+use crate::topology::Slot;
+
+/// What fills a blank.
+#[derive(Debug)]
+pub enum Errand {
+    /// Nothing, once all nodes know what this worker listens to.
+    Sync,
+    /// A relay's reply to this request, which has a slot if its channel is sharded.
+    Relay(Option<Slot>, Vec<u8>),
+    /// The reply to this change of subscriptions, which is carried out when all earlier blanks are filled.
+    Change(Vec<u8>),
+}
+
+/// Who waits for a node's word.
+#[derive(Clone, Copy, Debug)]
+pub enum Recipient {
+    /// The request of this id, whose whole reply it is.
+    Request(u64),
+    /// A held reply, and which of its blanks.
+    Blank(usize, usize),
+    /// The client with this place and ID, whose next request [waits](super::barriers).
+    Barrier(u32, u64),
+}
+
+#[derive(Debug)]
+struct HeldReply {
+    request: u64,
+    bytes: Vec<u8>,
+    /// Where in `bytes` each belongs, and what fills it.
+    blanks: Vec<(usize, Vec<u8>)>,
+    /// The errands that have not begun, with the numbers of their blanks.
+    errands: VecDeque<(usize, Errand)>,
+    /// How many have begun and are not answered.
+    missing: usize,
+    /// An errand may be answered while it is begun.
+    is_advancing: bool,
+}
+
+/// All replies with blanks.
+#[derive(Debug, Default)]
+pub struct Blanks {
+    /// Those of the reply that is being written.
+    open: Vec<(usize, Errand)>,
+    held: Slab<HeldReply>,
+}
+
+impl Blanks {
+    pub fn leave(&mut self, offset: usize, errand: Errand) {
+        self.open.push((offset, errand));
+    }
+
+    pub const fn are_open(&self) -> bool {
+        !self.open.is_empty()
+    }
+
+    /// Whether an earlier command of the reply that is being written has not taken effect yet.
+    pub fn have_pending_effects(&self) -> bool {
+        self.open.iter().rev().any(|(_, errand)| !matches!(errand, Errand::Sync))
+    }
+}
+
+impl Frontend<RaftShards> {
+    /// Keeps the reply that was just written, and asks for what it lacks.
+    pub(in crate::proxy::raft) fn hold_reply(&mut self, request: RequestKey, bytes: Vec<u8>) {
+        self.requests[request].state = State::Scattered;
+        let all = &mut self.backend.messages.blanks;
+        let open = std::mem::take(&mut all.open);
+        let blanks = open.iter().map(|(offset, _)| (*offset, Vec::new())).collect();
+        let (request, errands) = (self.requests.id(request), open.into_iter().map(|(_, it)| it).enumerate().collect());
+        let held = all.held.insert(HeldReply { request, bytes, blanks, errands, missing: 0, is_advancing: false });
+        self.advance_reply(held);
+    }
+
+    /// Gives a recipient what it waits for. Its client may be gone.
+    pub(super) fn fill(&mut self, recipient: Recipient, bytes: &[u8]) {
+        let (held, number) = match recipient {
+            Recipient::Request(id) => {
+                return self.requests.find(id).into_iter().for_each(|it| self.answer(it, bytes, None));
+            }
+            Recipient::Barrier(key, id) => {
+                self.backend.messages.barriers.pass(key, id);
+                return self.resumable.push((key, id));
+            }
+            Recipient::Blank(held, number) => (held, number),
+        };
+        let all = &mut self.backend.messages.blanks.held;
+        all[held].blanks[number].1 = bytes.to_vec();
+        all[held].missing -= 1;
+        if !all[held].is_advancing {
+            self.advance_reply(held);
+        }
+    }
+
+    /// Begins the errands whose turn it is, and answers the client if none is left.
+    fn advance_reply(&mut self, held: usize) {
+        loop {
+            let reply = &mut self.backend.messages.blanks.held[held];
+            let is_due =
+                reply.errands.front().is_some_and(|(_, it)| reply.missing == 0 || !matches!(it, Errand::Change(_)));
+            reply.is_advancing = is_due;
+            let Some((number, errand)) = is_due.then(|| reply.errands.pop_front()).flatten() else { break };
+            reply.missing += 1;
+            let (request, recipient) = (reply.request, Recipient::Blank(held, number));
+            match errand {
+                Errand::Sync => self.sync_hubs(recipient),
+                Errand::Relay(slot, command) => self.relay(slot, command, recipient),
+                Errand::Change(command) => {
+                    let lines = self.change_for(request, &command).unwrap_or_default();
+                    self.fill(recipient, &lines);
+                }
+            }
+        }
+        if self.backend.messages.blanks.held[held].missing == 0 {
+            self.finish_reply(held);
+        }
+    }
+
+    /// Carries out a deferred change of subscriptions. None: the client is gone.
+    fn change_for(&mut self, request: u64, command: &[u8]) -> Option<Vec<u8>> {
+        let (key, mut spans, mut lines) = (self.requests[self.requests.find(request)?].client, Vec::new(), Vec::new());
+        parse_array(command, &mut spans).ok()?;
+        let args = Args::new(command, &spans);
+        self.change_subscriptions(key, resolve(args).ok()?, args, &mut lines);
+        Some(lines)
+    }
+
+    fn finish_reply(&mut self, held: usize) {
+        let HeldReply { request, bytes, blanks, .. } = self.backend.messages.blanks.held.remove(held);
+        let Some(request) = self.requests.find(request) else { return };
+        let (mut reply, mut from) = (self.pooled_buffer(), 0);
+        for (offset, filling) in blanks {
+            reply.extend_from_slice(&bytes[std::mem::replace(&mut from, offset)..offset]);
+            reply.extend_from_slice(&filling);
+        }
+        reply.extend_from_slice(&bytes[from..]);
+        self.answer_with(request, reply);
+    }
+}

@@ -1,0 +1,205 @@
+//! `SUBSCRIBE` and its relatives, and messages on their way to clients.
+//!
+//! A client listens from the moment at which its request is taken. Messages queue behind the replies that it is owed, so none comes before
+//! the confirmation.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::barriers::UNSUBSCRIBES;
+use crate::cluster_view::routing::NodeIndex;
+use crate::frontend::Frontend;
+use crate::frontend::connection::outbox::COPY_BYTES_MAX;
+use crate::frontend::connection::subscription_quota::Subscription;
+use crate::frontend::connection::subscriptions::write_change;
+use crate::net::Moment;
+use crate::protocol::access::Rights;
+use crate::protocol::command::CommandSpec;
+use crate::protocol::internal::pubsub::{Notice, NoticeKind, ToHub, TopicKind, event_messages, notices};
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::request::Args;
+use crate::proxy::raft::RaftShards;
+
+/// How the channels of keyspace events begin. Who asks for them by name gets them without `notify-keyspace-events`.
+const EVENTS_START: &[u8] = b"__key";
+const ALL_EVENTS: &str = "AKE";
+
+/// A message, and who may get it.
+#[derive(Clone, Copy)]
+struct Delivery<'a> {
+    is_sharded: bool,
+    channel: &'a [u8],
+    body: &'a [u8],
+    /// Those who subscribed later do not.
+    published: Moment,
+    /// Only patterns that begin so do.
+    patterns_start: &'a [u8],
+}
+
+impl Frontend<RaftShards> {
+    /// Begins or ends what a request names, or ends all of its kind, and writes a line for each.
+    pub(super) fn change_subscriptions(&mut self, key: u32, spec: &CommandSpec, args: Args<'_>, out: &mut Vec<u8>) {
+        let kind = match spec.name {
+            "subscribe" | "unsubscribe" => TopicKind::Channel,
+            "psubscribe" | "punsubscribe" => TopicKind::Pattern,
+            _ => TopicKind::Sharded,
+        };
+        let (listens, messages) = (!UNSUBSCRIBES.contains(&spec.id), &self.backend.messages);
+        let new = args.from(1).filter(|name| listens && !messages.topics.has(kind, name, key)).map(|name| {
+            let is_shared = messages.topics.listeners(kind, name).is_some();
+            Subscription { name, is_pattern: kind == TopicKind::Pattern, is_shared }
+        });
+        if let Err(error) = messages.quota.admit(key, new) {
+            return ReplyWriter::new(out, false).error(&error);
+        }
+        let all = if args.len() == 1 { self.backend.messages.topics.names_of(kind, key) } else { Vec::new() };
+        let nothing = (args.len() == 1 && all.is_empty()).then_some(None);
+        let mut reply = ReplyWriter::new(out, self.clients[key as usize].session.resp3());
+        for name in args.from(1).chain(all.iter().map(Arc::as_ref)).map(Some).chain(nothing) {
+            name.into_iter().for_each(|name| self.set_topic(key, kind, name, listens));
+            let counts @ [channels, patterns, sharded] =
+                TopicKind::SUBSCRIBED.map(|kind| self.backend.messages.topics.count_of(kind, key));
+            write_change(
+                &mut reply,
+                spec.name,
+                name,
+                if kind == TopicKind::Sharded { sharded } else { channels + patterns },
+            );
+            self.clients[key as usize].session.listen(|listening| listening.counts = counts);
+        }
+        self.review_events(key);
+    }
+
+    /// Lets a client listen to a topic or not, and tells all nodes if that is a change.
+    pub(super) fn set_topic(&mut self, key: u32, kind: TopicKind, name: &[u8], listens: bool) {
+        let topics = &mut self.backend.messages.topics;
+        match (topics.has(kind, name, key), listens) {
+            (false, true) => topics.insert(kind, name, key, self.now),
+            (true, false) => topics.remove(kind, name, key),
+            _ => return,
+        }
+        let clients = topics.listeners(kind, name).map_or(0, |clients| clients.len() as u32);
+        if TopicKind::SUBSCRIBED.contains(&kind) {
+            let (is_pattern, is_shared) = (kind == TopicKind::Pattern, clients > u32::from(listens));
+            self.backend.messages.quota.count(key, Subscription { name, is_pattern, is_shared }, listens);
+        }
+        self.tell_hubs(ToHub::Topic { kind, name, clients });
+        self.count_listeners();
+    }
+
+    pub(super) fn end_topics(&mut self, key: u32, kind: TopicKind) {
+        self.backend.messages.topics.names_of(kind, key).iter().for_each(|name| self.set_topic(key, kind, name, false));
+    }
+
+    /// Has nodes record keyspace events while this client may want some.
+    pub(super) fn review_events(&mut self, key: u32) {
+        let topics = &self.backend.messages.topics;
+        let wants = topics.has_name_starting(TopicKind::Channel, EVENTS_START, key)
+            || topics.has_name_starting(TopicKind::Pattern, self.event_filter().1, key);
+        self.set_topic(key, TopicKind::Events, b"", wants);
+    }
+
+    /// Which events are passed on, and how the patterns begin that get them.
+    fn event_filter(&self) -> (&str, &'static [u8]) {
+        match self.backend.messages.event_letters.as_str() {
+            "" => (ALL_EVENTS, EVENTS_START),
+            letters => (letters, b""),
+        }
+    }
+
+    /// A client listens to nothing any more.
+    pub(in crate::proxy::raft) fn stop_listening(&mut self, key: u32) {
+        if self.clients[key as usize].session.listens() {
+            self.backend.messages.barriers.remove(key);
+            self.clients[key as usize].session.listen(|listening| *listening = Default::default());
+            TopicKind::ALL.into_iter().for_each(|kind| self.end_topics(key, kind));
+            self.follow_tracking(key);
+        }
+    }
+
+    pub(in crate::proxy::raft) fn has_rights_to_topics(&self, key: u32, rights: &Rights) -> bool {
+        TopicKind::SUBSCRIBED.into_iter().all(|kind| {
+            let names = self.backend.messages.topics.names_of(kind, key);
+            names.iter().all(|name| rights.allows_channel(name, kind == TopicKind::Pattern))
+        })
+    }
+
+    /// Passes on the messages and events of a batch.
+    pub(super) fn deliver_messages(&mut self, node: NodeIndex, batch: &[u8], age: Duration) {
+        let (mut scratch, published) = (self.pooled_buffer(), self.latest_moment_of(age));
+        for notice in notices(batch) {
+            match notice {
+                Notice::Message { is_sharded, channel, body } => {
+                    self.deliver_message(Delivery { is_sharded, channel, body, published, patterns_start: b"" });
+                }
+                Notice::Event { class, database, name, key } if class.is_among(self.event_filter().0) => {
+                    event_messages((database, name, key), &mut scratch, |letter, channel, body| {
+                        let (letters, patterns_start) = self.event_filter();
+                        if letters.contains(letter) {
+                            self.deliver_message(Delivery {
+                                is_sharded: false,
+                                channel,
+                                body,
+                                published,
+                                patterns_start,
+                            });
+                        }
+                    });
+                }
+                Notice::EventsLost => self.take_gap(node, NoticeKind::Events, age),
+                _ => {}
+            }
+        }
+        self.pool_buffer(scratch);
+    }
+
+    fn deliver_message(&mut self, Delivery { is_sharded, channel, body, published, patterns_start }: Delivery<'_>) {
+        let topics = std::mem::take(&mut self.backend.messages.topics);
+        let mut bytes = self.pooled_buffer();
+        for (pattern, clients) in topics.matching(is_sharded, channel) {
+            let word: &[u8] = match pattern {
+                Some(pattern) if !pattern.starts_with(patterns_start) => continue,
+                Some(_) => b"pmessage",
+                None if is_sharded => b"smessage",
+                None => b"message",
+            };
+            bytes.clear();
+            let mut writer = ReplyWriter::new(&mut bytes, false);
+            writer.array(3 + usize::from(pattern.is_some()));
+            [word].into_iter().chain(pattern).chain([channel, body]).for_each(|part| writer.bulk(part));
+            let shared = (bytes.len() > COPY_BYTES_MAX).then(|| Bytes::from(std::mem::take(&mut bytes)));
+            for (key, _) in clients.iter().filter(|(_, since)| **since <= published) {
+                self.push_in_order(*key, shared.as_deref().unwrap_or(&bytes), shared.as_ref());
+                self.stats.messages.add(1);
+            }
+        }
+        self.pool_buffer(bytes);
+        self.backend.messages.topics = topics;
+    }
+
+    /// Notices are missing. Subscribers who may have wanted them are disconnected, as by a Redis that went away, and caches are emptied.
+    pub(super) fn take_gap(&mut self, node: NodeIndex, lost: NoticeKind, age: Duration) {
+        let kinds: &[TopicKind] = match lost {
+            NoticeKind::Messages => &TopicKind::SUBSCRIBED,
+            NoticeKind::Events => &[TopicKind::Events],
+            NoticeKind::Changes => &[TopicKind::Reads, TopicKind::Prefix],
+        };
+        let all =
+            kinds.iter().flat_map(|kind| self.backend.messages.topics.all(*kind)).flat_map(|(_, clients)| clients);
+        let keys: BTreeSet<u32> =
+            all.filter(|(_, since)| **since <= self.latest_moment_of(age)).map(|(key, _)| *key).collect();
+        if keys.is_empty() {
+            return;
+        }
+        let node = &self.backend.routing.node(node).name;
+        tracing::warn!(%node, ?lost, clients = keys.len(), "listeners have missed more than nodes keep");
+        self.stats.message_gaps.add(1);
+        match lost {
+            NoticeKind::Changes => self.invalidate_all(),
+            _ => keys.into_iter().for_each(|key| self.dismiss_listener(key)),
+        }
+    }
+}

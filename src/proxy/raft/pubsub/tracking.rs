@@ -1,0 +1,342 @@
+//! Client-side caching: which client has read which key, and the invalidations.
+//!
+//! A worker with such clients hears of all keys that change, and keeps the table itself. So the table outlives failovers and moves.
+//! Tracked reads are `strong` and go to the leader, whose replies and changes come over one connection.
+//!
+//! Invariant: a change that a read did not see is told behind the reply to that read. A key is noted when the reply comes; a change that
+//! has overtaken the reply is found among the recent ones.
+
+use std::collections::{BTreeSet, HashMap};
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::feeds::BatchSource;
+use crate::cluster_view::routing::NodeIndex;
+use crate::frontend::connection::subscriptions::{Invalidation, Redirected, TrackingMode};
+use crate::frontend::routing::request::{Answer, RequestKey};
+use crate::frontend::{Action, Frontend};
+use crate::net::Moment;
+use crate::planted::{self, Bug};
+use crate::protocol::command::{CommandSpec, Flag, Route, resolve};
+use crate::protocol::internal::frame::{ReadLevel, ReplyHead};
+use crate::protocol::internal::pubsub::{Notice, TopicKind, notices};
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::request::Args;
+use crate::protocol::script::listed_keys;
+use crate::proxy::raft::RaftShards;
+use crate::topology::{ShardId, WriteId};
+
+/// Places for recent changes. Two that meet in one during a read cost an invalidation too many.
+const RECENT_CHANGES: usize = 4096;
+/// Where a client of RESP2 hears invalidations.
+const CHANNEL: &[u8] = b"__redis__:invalidate";
+
+/// The last change among the keys that share a place.
+#[derive(Clone, Copy, Debug, Default)]
+struct RecentChange {
+    hash: u64,
+    /// Indexes of another origin cannot be compared with this one.
+    origin: Option<(NodeIndex, ShardId)>,
+    index: u64,
+    came: Option<Moment>,
+    /// When the last one came that had to make room.
+    displaced: Option<Moment>,
+}
+
+/// The node and shard that answered a read, and the log index at which they did.
+type ReadPosition = ((NodeIndex, ShardId), u64);
+
+/// The keys that clients of a worker have read.
+#[derive(Debug, Default)]
+pub struct TrackedKeys {
+    /// Place and id of each reader, in order. One that has gone stays until its place is another's.
+    readers: HashMap<Box<[u8]>, Vec<(u32, u64)>>,
+    items: usize,
+    recent: Vec<RecentChange>,
+    flushed: Option<Moment>,
+    /// The last answered write of a client that does not want to hear of its own, and that client's id.
+    own_write: Option<(WriteId, u64)>,
+    /// The ID of the last tracked request that was answered.
+    last_reply: Option<(u64, ReadPosition)>,
+    /// The places of clients that invalidations were redirected to, by id.
+    redirected: HashMap<u64, u32>,
+    /// The script whose reply comes next, if it has read no key.
+    pub read_nothing: Option<u64>,
+    /// `tracking-table-max-keys`.
+    pub keys_max: Option<usize>,
+}
+
+impl TrackedKeys {
+    /// Keys, and pairs of key and reader.
+    pub fn size(&self) -> (usize, usize) {
+        (self.readers.len(), self.items)
+    }
+
+    fn add(&mut self, key: &[u8], reader: (u32, u64)) {
+        let readers = match self.readers.get_mut(key) {
+            Some(readers) => readers,
+            None => self.readers.entry(key.into()).or_insert(Vec::with_capacity(1)),
+        };
+        match readers.binary_search_by_key(&reader.0, |(place, _)| *place) {
+            Ok(at) => readers[at] = reader,
+            Err(at) => {
+                readers.insert(at, reader);
+                self.items += 1;
+            }
+        }
+    }
+
+    fn take(&mut self, key: &[u8]) -> Vec<(u32, u64)> {
+        let readers = self.readers.remove(key).unwrap_or_default();
+        self.items -= readers.len();
+        readers
+    }
+
+    fn clear(&mut self) {
+        (self.readers, self.items) = (HashMap::new(), 0);
+    }
+
+    fn note_change(&mut self, key: &[u8], (node, shard, position): BatchSource, now: Moment) {
+        self.recent.resize(RECENT_CHANGES, RecentChange::default());
+        let (hash, origin) = (xxh3_64(key), Some((node, shard)));
+        let place = &mut self.recent[hash as usize % RECENT_CHANGES];
+        let displaced = if (place.hash, place.origin) == (hash, origin) { place.displaced } else { place.came };
+        *place = RecentChange { hash, origin, index: position.index, came: Some(now), displaced };
+    }
+
+    /// Whether a change may have come already that a read has not seen, which began at `born` and was answered at `position`.
+    fn is_overtaken(&self, key: &[u8], born: Moment, position: Option<ReadPosition>) -> bool {
+        let hash = xxh3_64(key);
+        let last = self.recent.get(hash as usize % RECENT_CHANGES).copied().unwrap_or_default();
+        let is_unseen = last.hash == hash
+            && position.is_none_or(|(origin, index)| last.origin != Some(origin) || last.index > index);
+        let latest = self.flushed.max(last.displaced).max(last.came.filter(|_| is_unseen));
+        latest >= Some(born) && !planted::is(Bug::InvalidationBeforeValue)
+    }
+}
+
+impl Frontend<RaftShards> {
+    /// Brings a client's topics in line with its options.
+    pub(super) fn follow_tracking(&mut self, key: u32) {
+        let tracking = self.clients[key as usize].session.tracking();
+        let tracks_reads = tracking.is_some_and(|it| it.mode != TrackingMode::Broadcast);
+        match tracking.map(|it| it.prefixes.clone()) {
+            Some(prefixes) => prefixes.iter().for_each(|prefix| self.set_topic(key, TopicKind::Prefix, prefix, true)),
+            None => self.end_topics(key, TopicKind::Prefix),
+        }
+        self.set_topic(key, TopicKind::Reads, b"", tracks_reads);
+        if self.backend.messages.topics.listener_count(TopicKind::Reads) == 0 {
+            self.backend.messages.tracked.clear();
+            self.count_listeners();
+        }
+    }
+
+    /// A request of a client that listens is about to leave.
+    #[cold]
+    pub(in crate::proxy::raft) fn mark_tracked(&mut self, key: RequestKey) {
+        let request = &mut self.requests[key];
+        // A queued `CLIENT CACHING` is carried out after the reads that it is about. Tracking too many keys does no harm.
+        let is_caching = |spec: &CommandSpec, _: Args<'_>| spec.name == "client|caching";
+        let may_cache = matches!(&request.answer, Answer::Exec(plan) if plan.any_here(is_caching));
+        if self.clients[request.client as usize].session.tracking().is_some_and(|it| it.tracks_next() || may_cache) {
+            (request.backend.is_tracked, request.backend.leader_only, request.level) = (true, true, ReadLevel::Strong);
+        }
+    }
+
+    /// The reply to such a request has come, and is about to be passed on.
+    #[cold]
+    pub(in crate::proxy::raft) fn track(&mut self, key: RequestKey, node: NodeIndex, head: ReplyHead) {
+        let request = &self.requests[key];
+        let (client, tracked) = (&self.clients[request.client as usize], &mut self.backend.messages.tracked);
+        let Some(tracking) = client.session.tracking() else { return };
+        if let Some(identity) = request.backend.identity.filter(|_| tracking.no_loop) {
+            tracked.own_write = Some((identity.id, client.id));
+        }
+        let has_read = tracked.read_nothing.take() != Some(head.id) || request.is_transaction();
+        if !request.backend.is_tracked || !has_read {
+            return;
+        }
+        let (reader, origin) = ((request.client, client.id), (node, self.backend.routing.shard(request.shard).id));
+        // A write that was sent again may have a reply from an earlier index.
+        let index = if request.backend.hands > 1 { 0 } else { head.index.0 };
+        tracked.last_reply = Some((head.id, (origin, index)));
+        let mut overtaken = Vec::new();
+        request.parsed_body().any_command(&mut Vec::new(), |args| {
+            let spec = resolve(args).ok().filter(|spec| spec.flags.has(Flag::Read) || spec.route == Route::Script);
+            for key in spec.into_iter().flat_map(|spec| spec.key_positions(args)).map(|at| args.get(at)) {
+                match tracked.is_overtaken(key, request.born, Some((origin, index))) {
+                    true => overtaken.push(key.into()),
+                    false => tracked.add(key, reader),
+                }
+            }
+            false
+        });
+        if !overtaken.is_empty() {
+            self.tell_tracker(reader.0, Invalidation::Keys(overtaken));
+        }
+        self.count_listeners();
+    }
+
+    /// Tracks the keys that the scripts of a request have read, declared or not. The reply is about to be passed on.
+    #[cold]
+    pub(in crate::proxy::raft) fn track_keys_read(&mut self, key: RequestKey, list: &[u8]) {
+        let request = &self.requests[key];
+        let (place, client) = (request.client, &self.clients[request.client as usize]);
+        if !request.backend.is_tracked || client.session.tracking().is_none() {
+            return;
+        }
+        let Some(keys) = listed_keys(list) else { return self.tell_tracker(place, Invalidation::All) };
+        let (id, tracked) = (self.requests.id(key), &mut self.backend.messages.tracked);
+        let position = tracked.last_reply.filter(|(answered, _)| *answered == id).map(|(_, position)| position);
+        let mut overtaken = Vec::new();
+        for key in keys {
+            match tracked.is_overtaken(key, request.born, position) {
+                true => overtaken.push(key.into()),
+                false => tracked.add(key, (place, client.id)),
+            }
+        }
+        if !overtaken.is_empty() {
+            self.tell_tracker(place, Invalidation::Keys(overtaken));
+        }
+        self.count_listeners();
+    }
+
+    /// Tells clients of the changes in a batch.
+    pub(super) fn invalidate(&mut self, source: BatchSource, batch: &[u8]) {
+        let has_prefixes = self.backend.messages.topics.listener_count(TopicKind::Prefix) > 0;
+        let (mut writer, mut changes) = (None, Vec::new());
+        for notice in notices(batch) {
+            let tracked = &mut self.backend.messages.tracked;
+            match notice {
+                Notice::Writer { session, sequence } => {
+                    writer = tracked.own_write.filter(|(id, _)| *id == WriteId { session, sequence }).map(|(_, id)| id);
+                }
+                Notice::Changed { key, by_writer } => {
+                    tracked.note_change(key, source, self.now);
+                    let spared = writer.filter(|_| by_writer);
+                    self.tell_readers(key, spared);
+                    changes.extend(has_prefixes.then_some((key, spared)));
+                }
+                Notice::Flushed => self.invalidate_all(),
+                _ => {}
+            }
+        }
+        if !changes.is_empty() {
+            self.broadcast(&changes);
+        }
+    }
+
+    /// `spared`: the id of a client that is not told. It goes on tracking the key, which it may have read in the same transaction.
+    fn tell_readers(&mut self, key: &[u8], spared: Option<u64>) {
+        for (place, id) in self.backend.messages.tracked.take(key) {
+            if spared == Some(id) {
+                self.backend.messages.tracked.add(key, (place, id));
+            } else if self.backend.messages.topics.has(TopicKind::Reads, b"", place)
+                && self.clients[place as usize].id == id
+            {
+                self.tell_tracker(place, Invalidation::Keys(vec![key.into()]));
+            }
+            self.count_listeners();
+        }
+    }
+
+    /// One invalidation for each prefix and client.
+    fn broadcast(&mut self, changes: &[(&[u8], Option<u64>)]) {
+        let topics = std::mem::take(&mut self.backend.messages.topics);
+        for (prefix, clients) in topics.all(TopicKind::Prefix) {
+            let fitting: Vec<_> = changes.iter().filter(|(key, _)| key.starts_with(prefix)).collect();
+            for place in clients.keys().take_while(|_| !fitting.is_empty()) {
+                let id = Some(self.clients[*place as usize].id);
+                let keys: BTreeSet<&[u8]> =
+                    fitting.iter().filter(|(_, spared)| *spared != id).map(|(key, _)| *key).collect();
+                if !keys.is_empty() {
+                    self.tell_tracker(*place, Invalidation::Keys(keys.into_iter().map(Box::from).collect()));
+                }
+            }
+        }
+        self.backend.messages.topics = topics;
+    }
+
+    pub(super) fn invalidate_all(&mut self) {
+        let messages = &mut self.backend.messages;
+        messages.tracked.clear();
+        messages.tracked.flushed = Some(self.now);
+        let all = messages.topics.all(TopicKind::Reads).chain(messages.topics.all(TopicKind::Prefix));
+        let places: BTreeSet<u32> = all.flat_map(|(_, clients)| clients.keys().copied()).collect();
+        places.into_iter().for_each(|place| self.tell_tracker(place, Invalidation::All));
+        self.count_listeners();
+    }
+
+    /// Invalidates keys while there are too many.
+    pub(super) fn evict_tracked(&mut self) {
+        let TrackedKeys { readers, keys_max, .. } = &self.backend.messages.tracked;
+        let excess = keys_max.map_or(0, |most| readers.len().saturating_sub(most));
+        let keys: Vec<Box<[u8]>> = readers.keys().take(excess).cloned().collect();
+        keys.iter().for_each(|key| self.tell_readers(key, None));
+    }
+
+    fn tell_tracker(&mut self, place: u32, news: Invalidation) {
+        let client = &self.clients[place as usize];
+        self.stats.invalidations.add(1);
+        match client.session.tracking().and_then(|tracking| tracking.redirect) {
+            Some(to) => self.actions.push(Action::Redirect(Redirected { to, from: client.id, news })),
+            None if client.session.resp3() => self.push_invalidation(place, &news),
+            None => {}
+        }
+    }
+
+    /// An invalidation comes for a client that would be this worker's.
+    pub(in crate::proxy::raft) fn take_redirected(&mut self, Redirected { to, from, news }: Redirected) {
+        let is_it = |place: &u32| self.clients.get(*place as usize).is_some_and(|it| it.id == to && !it.closing);
+        let places = &mut self.backend.messages.tracked.redirected;
+        let found = places.get(&to).copied().filter(is_it).or_else(|| {
+            places.retain(|id, place| self.clients.get(*place as usize).is_some_and(|client| client.id == *id));
+            self.clients
+                .iter()
+                .map(|(place, _)| place as u32)
+                .find(is_it)
+                .inspect(|place| _ = places.insert(to, *place))
+        });
+        match (found, news) {
+            (None, Invalidation::Undeliverable) => {}
+            (None, _) => {
+                self.actions.push(Action::Redirect(Redirected {
+                    to: from,
+                    from: to,
+                    news: Invalidation::Undeliverable,
+                }));
+            }
+            (Some(place), news @ Invalidation::Undeliverable) => {
+                let session = &mut self.clients[place as usize].session;
+                let Some(tracking) = session.tracking_mut().filter(|it| it.redirect == Some(from)) else { return };
+                tracking.is_broken = true;
+                self.push_invalidation(place, &news);
+            }
+            (Some(place), news) => self.push_invalidation(place, &news),
+        }
+    }
+
+    fn push_invalidation(&mut self, place: u32, news: &Invalidation) {
+        let mut bytes = self.pooled_buffer();
+        let session = &self.clients[place as usize].session;
+        let words: &[&[u8]] = match (news, session.resp3()) {
+            (Invalidation::Undeliverable, true) => &[b"tracking-redir-broken"],
+            (_, true) => &[b"invalidate"],
+            (Invalidation::Keys(_) | Invalidation::All, _) if session.only_listens() => &[b"message", CHANNEL],
+            _ => return self.pool_buffer(bytes),
+        };
+        let mut writer = ReplyWriter::new(&mut bytes, session.resp3());
+        writer.array(words.len() + 1);
+        words.iter().for_each(|word| writer.bulk(word));
+        match news {
+            Invalidation::Keys(keys) => {
+                writer.array(keys.len());
+                keys.iter().for_each(|key| writer.bulk(key));
+            }
+            Invalidation::All => writer.null(),
+            Invalidation::Undeliverable => writer.integer(session.redirect()),
+        }
+        self.push_in_order(place, &bytes, None);
+        self.pool_buffer(bytes);
+    }
+}

@@ -1,0 +1,30 @@
+//! The cluster's last backup, for `status`.
+
+use serde::Serialize;
+
+use super::gather::Gathered;
+use crate::net::Clock;
+
+/// The last moment that a backup has told the nodes it can restore.
+#[derive(Debug, Serialize)]
+pub struct BackupStatus {
+    until_ms: u64,
+    age_ms: u64,
+}
+
+impl BackupStatus {
+    /// None: no node has heard of a backup since its start.
+    pub fn of(gathered: &Gathered) -> Option<Self> {
+        let replicas = gathered.answers.iter().flat_map(|answer| &answer.report).flat_map(|report| &report.replicas);
+        let until_ms = replicas.filter_map(|replica| replica.activity.backup_until_ms).max()?;
+        Some(Self { until_ms, age_ms: Clock::system().wall().get().saturating_sub(until_ms) })
+    }
+
+    pub fn line(&self) -> String {
+        format!(
+            "backup: up to {}, {} ago",
+            crate::backup::times::date(self.until_ms),
+            crate::protocol::prose::duration(self.age_ms)
+        )
+    }
+}

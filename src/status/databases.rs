@@ -1,0 +1,103 @@
+//! What `status` and `plan` say of databases: pure, made of the reports of the shards' leaders.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+
+use super::gather::Gathered;
+use crate::protocol::prose::size;
+use crate::topology::{Database, ShardName};
+
+/// From so many keys on a whole database is too large: its slot stands still for a noticeable time when it moves.
+const WHOLE_KEYS_MAX: u64 = 10_000_000;
+/// Or from this part of its leader's memory limit on.
+const WHOLE_MEMORY_PART: u64 = 4;
+
+/// A database that has keys.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct DatabaseStatus {
+    number: u8,
+    /// The shard that has all of it; none: it is spread.
+    shard: Option<ShardName>,
+    keys: u64,
+    /// Of one that is whole.
+    bytes: Option<u64>,
+    /// Whether an import holds its expiry.
+    expiry_held: bool,
+    /// What is wrong with it.
+    pub warning: Option<String>,
+}
+
+impl DatabaseStatus {
+    /// All that have keys in shards with a leader, by their numbers.
+    pub fn all(gathered: &Gathered) -> Vec<Self> {
+        let Some(catalog) = &gathered.catalog else { return Vec::new() };
+        let mut all: BTreeMap<(u8, Database), Self> = BTreeMap::new();
+        for shard in catalog.data_shards() {
+            let Some((node, leader)) = gathered.leader(shard.id) else { continue };
+            let answer = gathered.answers.iter().find(|answer| answer.target.node == *node);
+            let limit_bytes =
+                answer.and_then(|answer| answer.report.as_ref().ok()).map_or(0, |it| it.memory_limit_bytes);
+            for held in &leader.databases {
+                let (number, shard) = (held.database.number(), held.database.is_whole().then(|| shard.name.clone()));
+                let status = Self { number, shard, keys: 0, bytes: held.bytes, expiry_held: false, warning: None };
+                let status = all.entry((number, held.database)).or_insert(status);
+                status.keys += held.keys;
+                status.expiry_held |= held.is_held;
+                status.warning = status.trouble(catalog.spread.shows(held.database), limit_bytes);
+            }
+        }
+        all.into_values().collect()
+    }
+
+    /// A line for each; none where clients use only number 0, as the table of shards shows it.
+    pub fn lines(all: &[Self]) -> Vec<String> {
+        let line = |Self { number, shard, keys, bytes, .. }: &Self| match shard {
+            Some(shard) => {
+                format!("database {number}: {keys} keys, {}, all in shard {shard}", size(bytes.unwrap_or(0)))
+            }
+            None => format!("database {number}: {keys} keys, spread"),
+        };
+        if matches!(all, [Self { number: 0, shard: None, .. }]) { Vec::new() } else { all.iter().map(line).collect() }
+    }
+
+    fn trouble(&self, is_shown: bool, limit_bytes: u64) -> Option<String> {
+        let Self { number, keys, .. } = self;
+        if !is_shown {
+            return Some(format!(
+                "database {number} has {keys} keys from before `spread` changed, which no client sees: change it back to see them; FLUSHALL removes them"
+            ));
+        }
+        if self.expiry_held {
+            return Some(format!(
+                "database {number}: nothing expires until its import ends; `pontoon import --release --db {number} --to PROXY` gives that up"
+            ));
+        }
+        let (shard, bytes) = (self.shard.as_ref()?, self.bytes?);
+        let is_large = *keys >= WHOLE_KEYS_MAX || limit_bytes > 0 && bytes >= limit_bytes / WHOLE_MEMORY_PART;
+        is_large.then(|| {
+            format!("database {number} has {keys} keys ({}) in one slot of shard {shard}: more shards do not help it, unless it is spread", size(bytes))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_database_is_warned_of_when_it_outgrows_its_slot_or_nobody_sees_it() {
+        let whole = |keys| DatabaseStatus {
+            number: 1,
+            shard: Some(ShardName::new("a")),
+            keys,
+            bytes: Some(1000),
+            expiry_held: false,
+            warning: None,
+        };
+        assert_eq!([0, 4004, 4000].map(|limit| whole(5).trouble(true, limit).is_some()), [false, false, true]);
+        assert!(whole(WHOLE_KEYS_MAX).trouble(true, 0).unwrap().contains("in one slot of shard a"));
+        assert_eq!(DatabaseStatus { shard: None, ..whole(WHOLE_KEYS_MAX) }.trouble(true, 1), None);
+        assert!(whole(5).trouble(false, 0).unwrap().starts_with("database 1 has 5 keys from before"));
+    }
+}

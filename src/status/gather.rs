@@ -1,0 +1,255 @@
+//! Asks every node of a cluster at once for its report, for the commands of operators.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::bail;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::plan::SlotUsages;
+use crate::cluster_view::operator::{Operator, OperatorConnection, OperatorError, Target};
+use crate::cluster_view::security::TlsSurvey;
+use crate::net::Clock;
+use crate::protocol::internal::control::{ControlReply, ControlRequest, NodeReport, ReplicaReport};
+use crate::protocol::internal::frame::Role;
+use crate::protocol::reports::measures::MeasuresReport;
+use crate::protocol::reports::vitals::VitalsReport;
+use crate::topology::{Catalog, ClusterId, NodeName, Revision, ShardId, ShardRecord, ShardsConfig};
+
+/// A node that takes longer to accept a connection, or to report its status, counts as not alive.
+const NODE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The report of one node, or why there is none.
+#[derive(Clone, Debug)]
+pub struct NodeAnswer {
+    /// The node.
+    pub target: Target,
+    /// Its report.
+    pub report: Result<NodeReport, String>,
+}
+
+/// The reports of all nodes.
+#[derive(Clone, Debug)]
+pub struct Gathered {
+    /// The newest catalog that any of them has.
+    pub catalog: Option<Catalog>,
+    /// One answer of each node of that catalog; of the file, where there is none.
+    pub answers: Vec<NodeAnswer>,
+}
+
+impl Gathered {
+    /// Whether no node answered.
+    pub fn is_silent(&self) -> bool {
+        self.answers.iter().all(|answer| answer.report.is_err())
+    }
+
+    /// The nodes, where they are to be found.
+    pub fn targets(&self) -> Vec<Target> {
+        self.answers.iter().map(|answer| answer.target.clone()).collect()
+    }
+
+    /// What was told of the replicas of a shard, with their nodes.
+    pub fn replicas(&self, shard: ShardId) -> impl Iterator<Item = (&NodeName, &ReplicaReport)> {
+        let reports =
+            self.answers.iter().filter_map(|answer| Some((&answer.target.node, answer.report.as_ref().ok()?)));
+        let all = reports.flat_map(|(node, report)| report.replicas.iter().map(move |replica| (node, replica)));
+        all.filter(move |(_, replica)| replica.shard == shard)
+    }
+
+    /// The leader of a shard, by the reports, with its node. If several say that they lead, the one with the highest term.
+    pub fn leader(&self, shard: ShardId) -> Option<(&NodeName, &ReplicaReport)> {
+        self.replicas(shard).filter(|(_, replica)| replica.role == Role::Leader).max_by_key(|(_, replica)| replica.term)
+    }
+
+    /// Whether the shard's replica on this node may lead it: there is one, and no other node is known to lead.
+    pub fn may_lead(&self, shard: &ShardRecord, node: &NodeName) -> bool {
+        let leads_elsewhere = self.leader(shard.id).is_some_and(|(leader, _)| leader != node);
+        shard.all_replicas().any(|replica| replica.node == *node) && !leads_elsewhere
+    }
+
+    /// Asks the leaders of these shards what each of their slots holds. Who does not answer is left out.
+    pub async fn usage(&self, operator: &Operator, shards: impl Iterator<Item = ShardId>) -> SlotUsages {
+        let mut usage = SlotUsages::new();
+        for shard in shards {
+            let leader = self.leader(shard).map(|(node, _)| node);
+            let target = self.answers.iter().map(|answer| &answer.target).find(|target| Some(&target.node) == leader);
+            let (Some(target), false) = (target, usage.contains_key(&shard)) else { continue };
+            if let Ok(ControlReply::SlotUsage(slots)) = operator.ask(target, &ControlRequest::SlotUsage { shard }).await
+            {
+                usage.insert(shard, slots);
+            }
+        }
+        usage
+    }
+
+    /// What was told of secrets, certificates and links.
+    pub fn tls_survey(&self) -> TlsSurvey {
+        let access = self.catalog.as_ref().map(|catalog| catalog.access).unwrap_or_default();
+        TlsSurvey::of(
+            access,
+            self.answers.iter().map(|answer| (&answer.target.node, answer.report.as_ref().map_err(String::as_str))),
+        )
+    }
+
+    /// The reason of the first node that did not answer.
+    pub fn first_problem(&self) -> Option<&str> {
+        self.answers.iter().find_map(|answer| answer.report.as_ref().err()).map(String::as_str)
+    }
+}
+
+/// What a node knows beyond its report: its past, and the load.
+#[derive(Clone, Debug, Default)]
+pub struct Insight {
+    /// When it told, by the clock here, in milliseconds since 1970.
+    pub at_ms: u64,
+    /// How long that took, which is how far `at_ms` may be off.
+    pub took_ms: u64,
+    /// Its past.
+    pub vitals: VitalsReport,
+    /// The load.
+    pub measures: MeasuresReport,
+}
+
+impl Insight {
+    /// How far the node's clock is ahead of the one here.
+    pub const fn clock_ahead_ms(&self) -> i64 {
+        self.vitals.date_ms.wrapping_sub(self.at_ms) as i64
+    }
+}
+
+/// Of the nodes that told: older releases do not.
+pub type Insights = BTreeMap<NodeName, Insight>;
+
+/// One round of questions.
+#[derive(Clone, Copy)]
+pub struct Inquiry<'a> {
+    /// Who asks.
+    pub operator: &'a Operator,
+    /// The catalog of an earlier round. Only a newer one is fetched, and it stays while no node answers.
+    pub known: Option<&'a Catalog>,
+    /// How many events each node is to tell; none: no [`Insight`] is wanted.
+    pub events: Option<usize>,
+}
+
+/// Asks all nodes for their reports.
+pub async fn gather(operator: &Operator, config: &ShardsConfig) -> Gathered {
+    Inquiry { operator, known: None, events: None }.gather(config).await.0
+}
+
+impl Inquiry<'_> {
+    /// Asks the nodes of the file, then those that only the catalog knows, or knows at another address.
+    pub async fn gather(self, config: &ShardsConfig) -> (Gathered, Insights) {
+        let mut insights = Insights::new();
+        let (reports, catalog) = self.ask(Target::of_config(config), &mut insights).await;
+        // A cluster that was created anew has another past.
+        let clusters: Vec<ClusterId> =
+            reports.iter().filter_map(|answer| answer.report.as_ref().ok()?.cluster).collect();
+        let earlier = self.known.filter(|known| clusters.is_empty() || clusters.contains(&known.cluster));
+        let Some(known) = newest(earlier.cloned(), catalog) else {
+            return (Gathered { catalog: None, answers: reports }, insights);
+        };
+        let (mut answers, mut unasked) = (Vec::new(), Vec::new());
+        for target in Target::of_catalog(&known, config) {
+            match reports.iter().find(|answer| answer.target.node == target.node && settles(answer, &target, &known)) {
+                Some(answer) => answers.push(NodeAnswer { target, report: answer.report.clone() }),
+                None => unasked.push(target),
+            }
+        }
+        insights.retain(|node, _| answers.iter().any(|answer| answer.target.node == *node));
+        let (later, newer) = Inquiry { known: Some(&known), ..self }.ask(unasked, &mut insights).await;
+        answers.extend(later);
+        answers.sort_by(|a, b| a.target.node.cmp(&b.target.node));
+        (Gathered { catalog: newest(Some(known), newer), answers }, insights)
+    }
+
+    async fn ask(self, targets: Vec<Target>, insights: &mut Insights) -> (Vec<NodeAnswer>, Option<Catalog>) {
+        let (mut tasks, known) = (JoinSet::new(), self.known.map(|catalog| (catalog.cluster, catalog.revision)));
+        for (i, target) in targets.iter().enumerate() {
+            let (operator, target) = (self.operator.clone(), target.clone());
+            tasks.spawn(async move { (i, ask_node(&operator, &target, known).await) });
+        }
+        let silent = |target| NodeAnswer { target, report: Err("no answer within 1 s".to_owned()) };
+        let mut answers: Vec<NodeAnswer> = targets.into_iter().map(silent).collect();
+        let (mut catalog, mut connections) = (None, Vec::new());
+        while let Some(joined) = tasks.join_next().await {
+            match joined {
+                Ok((i, Ok((connection, report, its_catalog)))) => {
+                    connections.extend(self.events.map(|events| (answers[i].target.node.clone(), connection, events)));
+                    answers[i].report = Ok(report);
+                    catalog = newest(catalog, its_catalog);
+                }
+                Ok((i, Err(error))) => answers[i].report = Err(error.reason().to_owned()),
+                Err(_) => {}
+            }
+        }
+        // Only now, so that they can say whether they have heard those meanwhile who were silent here.
+        let mut tasks = JoinSet::new();
+        for (node, mut connection, events) in connections {
+            tasks.spawn(async move {
+                Some((node, timeout(NODE_TIMEOUT, ask_insight(&mut connection, events)).await.ok()??))
+            });
+        }
+        insights.extend(tasks.join_all().await.into_iter().flatten());
+        (answers, catalog)
+    }
+}
+
+/// Whether what came of asking at the file's address says how the node is. Elsewhere than the cluster has it, only the node itself does.
+fn settles(answer: &NodeAnswer, target: &Target, catalog: &Catalog) -> bool {
+    let is_it = |report: &NodeReport| {
+        report.cluster == Some(catalog.cluster)
+            && (target.incarnation.is_none() || report.incarnation == target.incarnation)
+    };
+    target.elsewhere.is_none() || answer.report.as_ref().is_ok_and(is_it)
+}
+
+/// The report of a node, and its catalog unless that is known.
+async fn ask_node(
+    operator: &Operator,
+    target: &Target,
+    known: Option<(ClusterId, Revision)>,
+) -> Result<(OperatorConnection, NodeReport, Option<Catalog>), OperatorError> {
+    let mut connection = target.within(NODE_TIMEOUT, operator.connect(target)).await?;
+    let ControlReply::Status(report) = target.within(NODE_TIMEOUT, connection.ask(&ControlRequest::Status)).await?
+    else {
+        return Err(target.refused("an answer to another question"));
+    };
+    if known.is_some_and(|(cluster, revision)| report.cluster == Some(cluster) && report.revision <= revision) {
+        return Ok((connection, *report, None));
+    }
+    let ControlReply::Catalog(catalog) = connection.ask(&ControlRequest::Catalog).await? else {
+        return Err(target.refused("an answer to another question"));
+    };
+    Ok((connection, *report, catalog.map(|catalog| *catalog)))
+}
+
+async fn ask_insight(connection: &mut OperatorConnection, events: usize) -> Option<Insight> {
+    let clock = Clock::system();
+    let before_ms = clock.wall().get();
+    let Ok(ControlReply::Vitals(vitals)) = connection.ask(&ControlRequest::Vitals { events }).await else {
+        return None;
+    };
+    let took_ms = clock.wall().get().saturating_sub(before_ms);
+    let Ok(ControlReply::Measures(measures)) = connection.ask(&ControlRequest::Measures).await else { return None };
+    Some(Insight { at_ms: before_ms + took_ms / 2, took_ms, vitals, measures })
+}
+
+fn newest(one: Option<Catalog>, other: Option<Catalog>) -> Option<Catalog> {
+    match (one, other) {
+        (Some(one), Some(other)) => Some(if other.revision > one.revision { other } else { one }),
+        (one, other) => one.or(other),
+    }
+}
+
+/// The newest catalog.
+///
+/// # Errors
+/// There is none: nobody answered, or there is no cluster.
+pub fn catalog_of(gathered: &Gathered) -> anyhow::Result<&Catalog> {
+    match (&gathered.catalog, gathered.first_problem()) {
+        (Some(catalog), _) => Ok(catalog),
+        (None, Some(problem)) if gathered.is_silent() => bail!("no node answered: {problem}"),
+        (None, _) => bail!("there is no cluster yet: `pontoon init` creates it"),
+    }
+}

@@ -1,0 +1,20 @@
+//! The status model: gathers the reports of all nodes, and derives from them what operator commands and the dashboard show.
+//!
+//! `gather` and `redis` do the I/O. The other modules are pure.
+
+pub mod backup;
+pub mod balance;
+pub mod databases;
+pub mod gather;
+pub mod locks;
+pub mod membership;
+pub mod memory;
+pub mod plan;
+pub mod progress;
+mod queues;
+pub mod redis;
+pub mod report;
+pub mod secret;
+mod subscribers;
+pub mod upgrade;
+pub mod users;

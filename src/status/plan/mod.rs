@@ -1,0 +1,363 @@
+//! A plan with what it costs, as `plan` and `reshard` show it: pure, made of the plan and of the nodes' reports.
+//!
+//! Keys and bytes are exact if the leader of the source has said what each of its slots holds. Otherwise they are estimated from what the whole
+//! shard holds, and marked with `about`.
+
+pub mod access;
+pub mod edit;
+
+use std::collections::BTreeMap;
+use std::fmt::Write;
+
+use serde::Serialize;
+
+use super::databases::DatabaseStatus;
+use super::gather::Gathered;
+use super::users::{self, UsersPlan};
+use crate::cluster_view::operator::Operator;
+use crate::protocol::internal::control::{Hindrance, SlotUsage};
+use crate::protocol::internal::txn::ACROSS_FROM;
+use crate::protocol::prose::size;
+use crate::topology::plan::{Fate, Plan, PlannedMove, PlannedNode, PlannedShard};
+use crate::topology::{Catalog, CatalogOutcome, NodeName, ShardId, ShardName, ShardsConfig};
+use access::AccessPlan;
+
+/// What each slot of some shards holds.
+pub type SlotUsages = BTreeMap<ShardId, Vec<SlotUsage>>;
+
+/// `pontoon plan --json`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct PlanEstimate {
+    /// What would change.
+    #[serde(flatten)]
+    pub plan: Plan,
+    /// What would change about users.
+    #[serde(skip_serializing_if = "UsersPlan::is_empty")]
+    pub users: UsersPlan,
+    /// And about `[access]`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub access: Option<AccessPlan>,
+    /// Hosts that would have several replicas of a shard.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub crowded_hosts: Vec<String>,
+    /// Keys and bytes of each of the plan's moves.
+    load: Vec<Load>,
+    /// Slots, keys and bytes that would move.
+    total: Load,
+    /// Whether keys and bytes are estimates.
+    estimated: bool,
+    /// Bytes that new replicas of shards with data have to copy.
+    replica_bytes: u64,
+    /// How long the slots take at the speed that the nodes are limited to; none: they are not.
+    seconds_min: Option<u64>,
+    /// Leaders that would have to move, since their replicas go.
+    leaders: Vec<MovingLeader>,
+    /// What the whole file would wait for, as the nodes are now; none: nobody could say.
+    waits: Option<Vec<Hindrance>>,
+    /// Why nobody could.
+    unforeseen: Option<String>,
+    /// Shards whose slots would stand still until they have a leader.
+    stalls: Vec<Hindrance>,
+    /// What is wrong with databases.
+    databases: Vec<String>,
+    /// Whether the cluster's level has no requests over several shards.
+    #[serde(skip)]
+    parting_breaks: bool,
+}
+
+/// Keys and their bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Load {
+    keys: u64,
+    bytes: u64,
+}
+
+/// A leader whose replica goes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+struct MovingLeader {
+    shard: ShardName,
+    node: NodeName,
+}
+
+impl PlanEstimate {
+    /// Adds the costs, and what the catalog's leader says of nodes that are missing.
+    pub fn of(plan: Plan, gathered: &Gathered, usage: &SlotUsages, foreseen: Result<Vec<Hindrance>, String>) -> Self {
+        let load: Vec<Load> = plan.moves.iter().map(|planned| load(planned, gathered, usage)).collect();
+        let total = load.iter().fold(Load::default(), |sum, load| sum.plus(*load));
+        let copies = |shard: &&PlannedShard| shard.fate == Fate::Changes;
+        let copied = |shard: &PlannedShard| {
+            let bytes = gathered.leader(shard.id).map_or(0, |(_, replica)| replica.bytes);
+            bytes * shard.replicas_added.len() as u64
+        };
+        let leaving = plan.shards.iter().filter(|shard| shard.fate == Fate::Changes).filter_map(|shard| {
+            let (node, _) = gathered.leader(shard.id)?;
+            let leaves = shard.replicas_removed.contains(node);
+            leaves.then(|| MovingLeader { shard: shard.name.clone(), node: node.clone() })
+        });
+        Self {
+            replica_bytes: plan.shards.iter().filter(copies).map(copied).sum(),
+            seconds_min: seconds(&plan, &load, gathered),
+            leaders: leaving.collect(),
+            estimated: total.keys > 0 && plan.moves.iter().any(|planned| !usage.contains_key(&planned.from_id)),
+            unforeseen: foreseen.as_ref().err().cloned(),
+            waits: foreseen.ok(),
+            stalls: stalls(&plan, gathered),
+            parting_breaks: gathered.catalog.as_ref().is_some_and(|catalog| catalog.level < ACROSS_FROM),
+            users: UsersPlan::default(),
+            access: None,
+            crowded_hosts: Vec::new(),
+            databases: DatabaseStatus::all(gathered).into_iter().filter_map(|database| database.warning).collect(),
+            load,
+            total,
+            plan,
+        }
+    }
+
+    /// Whether the catalog would say no, and why.
+    pub fn refusal(&self) -> Option<String> {
+        let Plan { version, accepted, outcome, .. } = &self.plan;
+        match outcome {
+            CatalogOutcome::Accepted { .. } | CatalogOutcome::Same { .. } => None,
+            CatalogOutcome::Stale { .. } => Some(format!("version {version} is older than the accepted {accepted}")),
+            CatalogOutcome::Conflict { reason, .. } => {
+                Some(format!("the accepted file has version {version}, too, and another meaning: {reason}"))
+            }
+            CatalogOutcome::Refused { reason, .. } => Some(reason.clone()),
+            CatalogOutcome::Unready { reason, .. } => Some(format!("not as things are now: {reason}")),
+        }
+    }
+
+    /// What the file would wait for, as the nodes are now.
+    pub fn waits(&self) -> &[Hindrance] {
+        self.waits.as_deref().unwrap_or_default()
+    }
+
+    /// For people.
+    pub fn text(&self) -> String {
+        let mut out = String::new();
+        let plan = &self.plan;
+        let mut line = |text: String| writeln!(out, "{text}").expect("a String takes all text");
+        match self.refusal() {
+            Some(reason) => {
+                line(format!("version {} would be refused: {reason}", plan.version));
+                return out;
+            }
+            None if plan.version == plan.accepted => line(format!("version {} is what is accepted", plan.accepted)),
+            None => line(format!("version {} -> {}", plan.accepted, plan.version)),
+        }
+        if !self.waits().is_empty() {
+            line("not as things are now: nothing of it would begin before all of this is otherwise:".to_owned());
+        }
+        self.waits().iter().for_each(|hindrance| line(format!("waits: {hindrance}")));
+        if let Some(reason) = &self.unforeseen {
+            line(format!("nobody could say whether it would wait for nodes that are down: {reason}"));
+        }
+        if plan.is_empty() {
+            line("nothing moves".to_owned());
+        }
+        plan.nodes.iter().for_each(|node| line(node_text(node)));
+        plan.shards.iter().for_each(|shard| line(shard_text(shard)));
+        self.access.iter().flat_map(AccessPlan::lines).for_each(&mut line);
+        self.users.lines().into_iter().for_each(&mut line);
+        for leader in &self.leaders {
+            line(format!("leader of {}: leaves {}", leader.shard, leader.node));
+        }
+        if self.replica_bytes > 0 {
+            line(format!("replicas copy {}", size(self.replica_bytes)));
+        }
+        let about = if self.estimated { "about " } else { "" };
+        for (planned, load) in plan.moves.iter().zip(&self.load) {
+            let PlannedMove { from, to, slots, .. } = planned;
+            line(format!("slots {from} -> {to}: {slots} with {about}{}", load.text()));
+        }
+        if !plan.moves.is_empty() {
+            let least =
+                self.seconds_min.map_or_else(String::new, |s| format!(", in at least {s} s at the nodes' limits"));
+            line(format!("{} of 16384 slots move, {about}{}{least}", plan.slots(), self.total.text()));
+        }
+        plan.memory.iter().for_each(|config| line(format!("memory changes: {config}")));
+        self.stalls.iter().for_each(|hindrance| line(format!("stands still: {hindrance}")));
+        self.databases.iter().chain(&self.crowded_hosts).for_each(|warning| line(format!("warning: {warning}")));
+        for parting in plan.parting.iter().filter(|_| self.parting_breaks) {
+            let parts = parting.parts.iter().map(|(shard, slots)| format!("{slots} in {shard}"));
+            line(format!(
+                "warning: the slots of shard {} part ({}): what works over several of its slots now, like MULTI or SMOVE with keys \
+                 without a common {{hash tag}}, fails with CROSSSLOT once they are apart, until `pontoon upgrade` has raised the level",
+                parting.shard,
+                parts.collect::<Vec<_>>().join(", ")
+            ));
+        }
+        out
+    }
+}
+
+impl Load {
+    const fn plus(self, other: Self) -> Self {
+        Self { keys: self.keys + other.keys, bytes: self.bytes + other.bytes }
+    }
+
+    fn text(self) -> String {
+        format!("{} keys, {}", self.keys, size(self.bytes))
+    }
+}
+
+fn node_text(node: &PlannedNode) -> String {
+    let PlannedNode { name, addr, replicas_added, replicas_removed, .. } = node;
+    match node.fate {
+        Fate::Comes => format!("node {name}: new, at {addr}, with {replicas_added} replicas"),
+        Fate::Changes => format!("node {name}: at {addr} from then on, or with another zone, host or weight"),
+        Fate::Goes => format!("node {name}: goes, once its {replicas_removed} replicas have left"),
+    }
+}
+
+fn shard_text(shard: &PlannedShard) -> String {
+    let what = if shard.is_catalog() { "catalog".to_owned() } else { format!("shard {}", shard.name) };
+    let names = |nodes: &[NodeName]| nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+    let mut parts = Vec::new();
+    match shard.fate {
+        Fate::Comes => parts.push(format!("new, on {}", names(&shard.nodes))),
+        Fate::Goes => {
+            parts.push("gives its slots away and closes".to_owned());
+            return format!("{what}: {}", parts.join("; "));
+        }
+        Fate::Changes => {
+            if !shard.replicas_added.is_empty() {
+                parts.push(format!("replicas join on {}", names(&shard.replicas_added)));
+            }
+            if !shard.replicas_removed.is_empty() {
+                parts.push(format!("replicas leave {}", names(&shard.replicas_removed)));
+            }
+        }
+    }
+    if let Some(weight) = shard.weight_before.filter(|weight| *weight != shard.weight_after) {
+        parts.push(format!("weight {weight} -> {}", shard.weight_after));
+    }
+    if shard.slots_before != shard.slots_after {
+        parts.push(format!("slots {} -> {}", shard.slots_before, shard.slots_after));
+    }
+    format!("{what}: {}", parts.join("; "))
+}
+
+fn load(planned: &PlannedMove, gathered: &Gathered, usage: &SlotUsages) -> Load {
+    if let Some(slots) = usage.get(&planned.from_id) {
+        let moves = |slot: &&SlotUsage| planned.runs.iter().any(|run| (run.0..=run.1).contains(&slot.slot.number()));
+        let of = |slot: &SlotUsage| Load { keys: slot.keys, bytes: slot.bytes };
+        return slots.iter().filter(moves).map(of).fold(Load::default(), Load::plus);
+    }
+    let Some((_, source)) = gathered.leader(planned.from_id) else { return Load::default() };
+    let share = |all: u64| (u128::from(all) * u128::from(planned.slots) / u128::from(source.slots.max(1))) as u64;
+    Load { keys: share(source.keys), bytes: share(source.bytes) }
+}
+
+/// The shards that slots would leave or come to, and that nobody leads as far as the nodes told.
+fn stalls(plan: &Plan, gathered: &Gathered) -> Vec<Hindrance> {
+    let is_new = |id| plan.shards.iter().any(|shard| shard.id == id && shard.fate == Fate::Comes);
+    let ends = plan.moves.iter().flat_map(|m| [(m.from_id, &m.from), (m.to_id, &m.to)]);
+    let stuck: BTreeMap<ShardId, &ShardName> =
+        ends.filter(|(id, _)| !is_new(*id) && gathered.leader(*id).is_none()).collect();
+    let reason = "no node that answers leads it, so its slots neither leave nor come until one does";
+    stuck.into_values().map(|shard| Hindrance { shard: shard.clone(), node: None, reason: reason.to_owned() }).collect()
+}
+
+/// How long the moves take if every node sends at its limit: as long as the node that has most to send.
+fn seconds(plan: &Plan, load: &[Load], gathered: &Gathered) -> Option<u64> {
+    let mut sent: BTreeMap<&NodeName, (u64, u64)> = BTreeMap::new();
+    for (planned, load) in plan.moves.iter().zip(load) {
+        let (node, _) = gathered.leader(planned.from_id)?;
+        let report = gathered.answers.iter().find(|answer| answer.target.node == *node)?.report.as_ref().ok()?;
+        let limit = report.move_bytes_per_second;
+        let node = sent.entry(node).or_insert((limit, 0));
+        node.1 += load.bytes;
+    }
+    let needed = sent.values().filter(|(limit, _)| *limit > 0).map(|(limit, bytes)| bytes.div_ceil(*limit));
+    needed.max()
+}
+
+/// What the file would change, what that costs, and what it would wait for.
+pub async fn look_ahead(
+    operator: &Operator,
+    gathered: &Gathered,
+    catalog: &Catalog,
+    file: &ShardsConfig,
+) -> PlanEstimate {
+    let plan = Plan::of(catalog, file);
+    let sources: Vec<_> = plan.moves.iter().map(|planned| planned.from_id).collect();
+    let usage = gathered.usage(operator, sources.into_iter()).await;
+    let foreseen = match plan.outcome {
+        CatalogOutcome::Accepted { .. } => operator.foresee(&gathered.targets(), &file.text).await,
+        _ => Ok(Vec::new()),
+    };
+    let mut estimate = PlanEstimate::of(plan, gathered, &usage, foreseen.map_err(|error| error.to_string()));
+    estimate.users = UsersPlan::of(&catalog.users().unwrap_or_default(), &file.users, users::usage(gathered));
+    estimate.access = AccessPlan::of(catalog.access, file.access, Some(gathered.tls_survey().without_tls()));
+    estimate.crowded_hosts = file.crowded_hosts(&catalog.catalog_nodes(file));
+    estimate
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::topology::{Catalog, ClusterId, ShardsConfig, Slot};
+
+    fn file(version: u64, shards: &str) -> ShardsConfig {
+        let mut text = format!("version = {version}\n");
+        for node in ["n1", "n2"] {
+            writeln!(text, "[[node]]\nname = \"{node}\"\naddr = \"{node}:1\"").unwrap();
+        }
+        for name in shards.chars() {
+            writeln!(text, "[[shard]]\nname = \"{name}\"\nnodes = [\"n1\"]").unwrap();
+        }
+        ShardsConfig::parse(&text, "f").unwrap()
+    }
+
+    #[test]
+    fn moves_are_weighed_by_the_slots_that_move() {
+        let catalog = Catalog::found(ClusterId(1), 2, &file(1, "a"), &BTreeMap::new());
+        let (source, gathered) = (catalog.data_shards()[0].id, Gathered { catalog: None, answers: Vec::new() });
+        let slot = |number, keys| SlotUsage { slot: Slot::new(number).unwrap(), keys, bytes: keys * 1024 };
+        let usage = SlotUsages::from([(source, vec![slot(0, 5), slot(8191, 7), slot(8192, 20), slot(16383, 30)])]);
+        let estimate = PlanEstimate::of(Plan::of(&catalog, &file(2, "ab")), &gathered, &usage, Ok(Vec::new()));
+        let text = estimate.text();
+        let expected = "\
+version 1 -> 2
+shard a: slots 16384 -> 8193
+shard b: new, on n1; slots 0 -> 8191
+slots a -> b: 8191 with 30 keys, 30.0 KiB
+8191 of 16384 slots move, 30 keys, 30.0 KiB
+stands still: shard `a`: no node that answers leads it, so its slots neither leave nor come until one does
+";
+        assert_eq!(text, expected);
+        let at_first_level = PlanEstimate { parting_breaks: true, ..estimate.clone() }.text();
+        assert!(at_first_level.contains("warning: the slots of shard a part (8193 in a, 8191 in b)"));
+        assert_eq!(estimate.refusal(), None);
+    }
+
+    #[test]
+    fn a_refusal_is_all_there_is_to_say() {
+        let catalog = Catalog::found(ClusterId(1), 2, &file(3, "a"), &BTreeMap::new());
+        let gathered = Gathered { catalog: None, answers: Vec::new() };
+        let estimate =
+            PlanEstimate::of(Plan::of(&catalog, &file(2, "ab")), &gathered, &SlotUsages::new(), Ok(Vec::new()));
+        assert_eq!(estimate.text(), "version 2 would be refused: version 2 is older than the accepted 3\n");
+    }
+
+    #[test]
+    fn what_waits_is_said_first_and_that_nobody_knows_too() {
+        let catalog = Catalog::found(ClusterId(1), 2, &file(1, "a"), &BTreeMap::new());
+        let gathered = Gathered { catalog: None, answers: Vec::new() };
+        let estimate =
+            |foreseen| PlanEstimate::of(Plan::of(&catalog, &file(2, "ab")), &gathered, &SlotUsages::new(), foreseen);
+        let hindrance = Hindrance { shard: ShardName::new("b"), node: None, reason: "node `n1` is gone".to_owned() };
+        let waiting = estimate(Ok(vec![hindrance]));
+        let begin = "\
+version 1 -> 2
+not as things are now: nothing of it would begin before all of this is otherwise:
+waits: shard `b`: node `n1` is gone
+shard a: slots";
+        assert!(waiting.text().starts_with(begin), "{}", waiting.text());
+        assert_eq!((waiting.refusal(), waiting.waits().len()), (None, 1));
+        let unknown = estimate(Err("no leader".to_owned()));
+        assert!(unknown.text().contains("nobody could say whether it would wait for nodes that are down: no leader"));
+        assert_eq!(serde_json::to_value(&unknown).unwrap()["waits"], serde_json::Value::Null);
+    }
+}

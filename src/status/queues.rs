@@ -1,0 +1,32 @@
+//! Queues of tasks in `pontoon status`.
+
+use super::gather::Gathered;
+use crate::protocol::prose::rows_aligned;
+use crate::protocol::reports::queues::{QueueCounts, QueueReport, summed};
+
+/// Rows of the table; `--json` has all that nodes tell.
+const SHOWN_MAX: usize = 20;
+
+/// What the leaders say, the queue with most tasks that wait first.
+pub fn all(gathered: &Gathered) -> Vec<QueueReport> {
+    let shards = gathered.catalog.iter().flat_map(|catalog| catalog.data_shards());
+    let mut all = summed(shards.filter_map(|shard| gathered.leader(shard.id)).flat_map(|(_, it)| &it.activity.queues));
+    all.sort_by_key(|queue| std::cmp::Reverse(queue.counts.waiting));
+    all
+}
+
+/// The table; nothing where there is no queue.
+pub fn lines(queues: &[QueueReport]) -> Vec<String> {
+    let head = ["QUEUE", "DB", "WAITING", "OVERDUE", "LATER", "TAKEN", "FAILED", "OLDEST"].map(str::to_owned).to_vec();
+    let row = |queue: &QueueReport| {
+        let QueueCounts { waiting, overdue, later, taken, failed, oldest_ms } = queue.counts;
+        let numbers =
+            [queue.database.into(), waiting, overdue, later, taken, failed].map(|number: u64| number.to_string());
+        let oldest = if waiting == 0 { "-".to_owned() } else { format!("{} s", oldest_ms / 1000) };
+        [&[queue.name.clone()][..], &numbers, &[oldest]].concat()
+    };
+    let rows: Vec<_> =
+        (!queues.is_empty()).then_some(head).into_iter().chain(queues.iter().take(SHOWN_MAX).map(row)).collect();
+    let more = queues.len().checked_sub(SHOWN_MAX + 1).map(|more| format!("and {} more: --json has them", more + 1));
+    if rows.is_empty() { Vec::new() } else { rows_aligned(&rows).into_iter().chain(more).collect() }
+}

@@ -1,0 +1,385 @@
+//! What commands say of a file whose shards are groups of Redis servers: there is no catalog to ask, only the file and the servers.
+
+use std::str::FromStr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::Serialize;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::plan::access::AccessPlan;
+use super::users::{UsersOverview, UsersPlan};
+use crate::cluster_view::os_reason;
+use crate::protocol::prose::rows_aligned;
+use crate::protocol::resp::reply_scan::{array_elements, integer, is_error, reply_end};
+use crate::protocol::resp::request::write_array;
+use crate::proxy::redis::group::roles::{Choice, NamedServer, Seen, ServerRole, choose, run_of_info};
+use crate::proxy::redis::refusal::refuses_connection;
+use crate::topology::config::{Login, listed};
+use crate::topology::{HostPort, RedisConfig, RedisShard, ShardName};
+
+/// How long a server may take to say what it is.
+const ANSWER_MAX: Duration = Duration::from_secs(1);
+/// More is no answer to what is asked here.
+const ANSWER_BYTES_MAX: usize = 64 * 1024;
+pub const PROMISE: &str = "Redis servers replicate asynchronously: a write that was acknowledged can be lost when its leader fails, \
+    and a replica may be read that is behind. A write whose connection breaks is answered as of unknown outcome, and \
+    never sent again";
+
+/// What a file says: `pontoon check`.
+#[derive(Serialize)]
+pub struct Valid<'a> {
+    valid: bool,
+    kind: &'static str,
+    file: &'a str,
+    version: u64,
+    base: Option<u64>,
+    remap: bool,
+    shards: Vec<GroupShare>,
+}
+
+/// A shard and its slots.
+#[derive(Serialize)]
+pub struct GroupShare {
+    pub name: ShardName,
+    weight: u32,
+    servers: Vec<String>,
+    pub first_slot: Option<u16>,
+    pub last_slot: Option<u16>,
+}
+
+/// `pontoon status --json`.
+#[derive(Serialize)]
+pub struct RedisStatus {
+    pub kind: &'static str,
+    pub version: u64,
+    /// Why the file itself is not what proxies follow.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub refused: Option<String>,
+    pub promise: &'static str,
+    pub shards: Vec<GroupStatus>,
+    pub logins: UsersOverview,
+}
+
+#[derive(Serialize)]
+pub struct GroupStatus {
+    #[serde(flatten)]
+    pub share: GroupShare,
+    pub leader: Option<String>,
+    pub problem: Option<String>,
+    pub servers_seen: Vec<ServerStatus>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub sentinels: Vec<SentinelStatus>,
+}
+
+#[derive(Serialize)]
+pub struct SentinelStatus {
+    pub addr: String,
+    names: Option<String>,
+    pub problem: Option<String>,
+    #[serde(skip)]
+    named: Option<NamedServer>,
+}
+
+#[derive(Serialize)]
+pub struct ServerStatus {
+    pub addr: String,
+    pub role: Option<&'static str>,
+    pub offset: Option<i64>,
+    pub problem: Option<String>,
+    #[serde(skip)]
+    pub seen: Option<ServerRole>,
+    #[serde(skip)]
+    run: Option<String>,
+}
+
+/// `pontoon plan --json`.
+#[derive(Serialize)]
+pub struct RedisPlan {
+    /// For people, if it is not refused.
+    #[serde(skip)]
+    pub text: String,
+    kind: &'static str,
+    version: u64,
+    pub refused: Option<String>,
+    remapped: Vec<Move>,
+    #[serde(skip_serializing_if = "UsersPlan::is_empty")]
+    users: UsersPlan,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    access: Option<AccessPlan>,
+}
+
+#[derive(Serialize)]
+struct Move {
+    from: ShardName,
+    to: ShardName,
+    slots: u32,
+}
+
+/// What a valid file says, for `pontoon check`.
+pub fn valid<'a>(file: &'a str, config: &RedisConfig) -> Valid<'a> {
+    let (version, base, remap) = (config.version, config.base, config.remap);
+    Valid { valid: true, kind: "redis", file, version, base, remap, shards: shares(config) }
+}
+
+/// The same for people.
+pub fn summary(file: &str, config: &RedisConfig) -> String {
+    let shares: Vec<String> = shares(config).iter().map(|share| format!("{} {}", share.name, share.slots())).collect();
+    let servers: usize = config.shards.iter().map(|shard| shard.servers.len()).sum();
+    let mut text = format!(
+        "{file}: valid, version {}: {} shards of {servers} Redis servers; slots: {}",
+        config.version,
+        config.shards.len(),
+        shares.join(", ")
+    );
+    if config.remap {
+        text.push_str("\nremap = true: this edit may give slots to other servers, which do not have their keys");
+    }
+    text
+}
+
+impl RedisPlan {
+    /// What a proxy that follows `current` would make of this file.
+    pub fn of(file: &RedisConfig, current: Option<&RedisConfig>) -> Self {
+        let judged = current.map_or(Ok(Vec::new()), |current| file.may_follow(current));
+        let users = current.map(|current| UsersPlan::of(&current.users, &file.users, None)).unwrap_or_default();
+        let access = current.and_then(|current| AccessPlan::of(current.access, file.access, None));
+        let (refused, remapped) = (judged.as_ref().err().cloned(), judged.unwrap_or_default());
+        let shares: Vec<String> =
+            shares(file).iter().map(|share| format!("{} {}", share.name, share.slots())).collect();
+        let effect = match (current, &remapped[..]) {
+            (None, _) => "nothing to compare it with: name the file that proxies follow now by --config".to_owned(),
+            (Some(_), []) => "no slot gets other servers".to_owned(),
+            (Some(_), remapped) => {
+                format!("re-maps {}: their keys are not found any more unless somebody moved them", listed(remapped))
+            }
+        };
+        let mut lines = vec![format!("version {}: slots {}", file.version, shares.join(", ")), effect];
+        lines.extend(access.iter().flat_map(AccessPlan::lines).chain(users.lines()));
+        let remapped = remapped.into_iter().map(|it| Move { from: it.from, to: it.to, slots: it.slots }).collect();
+        Self { text: lines.join("\n"), kind: "redis", version: file.version, refused, remapped, users, access }
+    }
+}
+
+impl GroupShare {
+    fn slots(&self) -> String {
+        match (self.first_slot, self.last_slot) {
+            (Some(first), Some(last)) => format!("{first}-{last}"),
+            _ => "none".to_owned(),
+        }
+    }
+}
+
+fn shares(config: &RedisConfig) -> Vec<GroupShare> {
+    let runs = config.slots();
+    let share = |(at, shard): (usize, &RedisShard)| {
+        let run = runs.iter().find(|run| run.shard == at);
+        GroupShare {
+            name: shard.name.clone(),
+            weight: shard.weight,
+            servers: shard.servers.iter().map(ToString::to_string).collect(),
+            first_slot: run.map(|run| run.first),
+            last_slot: run.map(|run| run.last),
+        }
+    };
+    config.shards.iter().enumerate().map(share).collect()
+}
+
+impl RedisStatus {
+    pub fn table(&self) -> String {
+        let mut text = format!("version {}: {} shards of Redis servers\n", self.version, self.shards.len());
+        let heading = ["shard", "slots", "server", "role", "offset", "remark"].map(str::to_owned).to_vec();
+        let mut rows = vec![heading];
+        for shard in &self.shards {
+            for server in &shard.servers_seen {
+                let leads = shard.leader.as_ref() == Some(&server.addr);
+                let role = if leads { "leader" } else { server.role.unwrap_or("?") };
+                let remark = match &server.problem {
+                    Some(problem) => problem.clone(),
+                    None if server.role == Some("leader") && !leads => "claims to lead".to_owned(),
+                    None => String::new(),
+                };
+                let offset = server.offset.map_or_else(|| "?".to_owned(), |offset| offset.to_string());
+                let name = shard.share.name.to_string();
+                rows.push(vec![name, shard.share.slots(), server.addr.clone(), role.to_owned(), offset, remark]);
+            }
+            for sentinel in &shard.sentinels {
+                let says = sentinel.names.iter().map(|addr| format!("names {addr}")).chain(sentinel.problem.clone());
+                let (name, slots) = (shard.share.name.to_string(), shard.share.slots());
+                let role = "sentinel".to_owned();
+                rows.push(vec![name, slots, sentinel.addr.clone(), role, String::new(), says.collect()]);
+            }
+        }
+        rows_aligned(&rows).iter().for_each(|row| text.push_str(&format!("{row}\n")));
+        if let Some(reason) = &self.refused {
+            text.push_str(&format!(
+                "the file has an edit that is refused, and version {} is followed: {reason}\n",
+                self.version
+            ));
+        }
+        for shard in &self.shards {
+            if let Some(problem) = &shard.problem {
+                text.push_str(&format!("shard {}: {problem}\n", shard.share.name));
+            }
+        }
+        text + PROMISE
+    }
+}
+
+/// Asks everybody at once: one that hangs delays no other.
+pub async fn look(config: &RedisConfig) -> RedisStatus {
+    let shards = shares(config).into_iter().zip(config.shards.iter().cloned());
+    let looks: Vec<_> = shards.map(|(share, shard)| tokio::spawn(look_at(share, Arc::new(shard)))).collect();
+    let mut shards = Vec::new();
+    for look in looks {
+        shards.push(look.await.expect("asking does not panic"));
+    }
+    RedisStatus {
+        kind: "redis",
+        version: config.version,
+        refused: None,
+        promise: PROMISE,
+        shards,
+        logins: UsersOverview::of(&config.users, None),
+    }
+}
+
+async fn look_at(share: GroupShare, shard: Arc<RedisShard>) -> GroupStatus {
+    let addrs = shard.sentinels.iter().flat_map(|sentinels| sentinels.addrs.clone());
+    let asked: Vec<_> = addrs.map(|addr| tokio::spawn(ask_sentinel(shard.clone(), addr))).collect();
+    let mut servers_seen = ask_all(&shard, shard.servers.clone()).await;
+    let mut sentinels = Vec::new();
+    for answer in asked {
+        sentinels.push(answer.await.expect("asking does not panic"));
+    }
+    let named: Vec<&NamedServer> = sentinels.iter().filter_map(|sentinel| sentinel.named.as_ref()).collect();
+    let is_meant = |named: &NamedServer, it: &ServerStatus| named.means(&it.addr, it.run.as_deref());
+    // Proxies use what sentinels name, whether the file has it or not.
+    let unknown = named.iter().filter(|named| !servers_seen.iter().any(|it| is_meant(named, it)));
+    let mut unknown: Vec<HostPort> = unknown.filter_map(|named| HostPort::from_str(&named.addr).ok()).collect();
+    unknown.dedup();
+    let unknown = ask_all(&shard, unknown).await;
+    servers_seen.extend(unknown);
+    // One that is there under two addresses counts once.
+    let is_same = |one: &ServerStatus, other: &ServerStatus| one.run.is_some() && one.run == other.run;
+    let first_of = |it: &ServerStatus| servers_seen.iter().position(|other| is_same(other, it));
+    let seen = servers_seen.iter().enumerate().filter(|(at, it)| first_of(it).is_none_or(|first| first == *at));
+    let seen = seen.map(|(server, it)| {
+        let means = |named: &&&NamedServer| {
+            servers_seen.iter().any(|other| (other.addr == it.addr || is_same(other, it)) && is_meant(named, other))
+        };
+        let votes = (!named.is_empty()).then(|| named.iter().filter(means).count());
+        Seen { server, role: it.seen, silent: false, votes }
+    });
+    let choice = choose(&seen.collect::<Vec<_>>(), None);
+    let leader = if let Choice::Leader(leader) = choice { Some(servers_seen[leader].addr.clone()) } else { None };
+    let problem = match choice {
+        Choice::Leader(_) => None,
+        Choice::None => Some("no server is known to lead: requests wait".to_owned()),
+        Choice::Several(_) => Some("several servers claim to lead, and none is used".to_owned()),
+    };
+    GroupStatus { share, leader, problem, servers_seen, sentinels }
+}
+
+async fn ask_all(shard: &Arc<RedisShard>, addrs: Vec<HostPort>) -> Vec<ServerStatus> {
+    let asked: Vec<_> = addrs.into_iter().map(|addr| tokio::spawn(ask(shard.clone(), addr))).collect();
+    let mut seen = Vec::new();
+    for answer in asked {
+        seen.push(answer.await.expect("asking does not panic"));
+    }
+    seen
+}
+
+async fn ask(shard: Arc<RedisShard>, addr: HostPort) -> ServerStatus {
+    let addr_text = addr.to_string();
+    let mut status = ServerStatus { addr: addr_text, role: None, offset: None, problem: None, seen: None, run: None };
+    match exchange(&addr, shard.login.as_ref(), [&["INFO", "server"], &["ROLE"]]).await {
+        Err(problem) => status.problem = Some(problem),
+        Ok([info, reply]) => match ServerRole::parse(&reply) {
+            Some(role) => {
+                let is_leader = matches!(role, ServerRole::Leader { .. });
+                let following = if role == (ServerRole::Replica { connected: true }) {
+                    "replica"
+                } else {
+                    "replica, not connected"
+                };
+                status.role = Some(if is_leader { "leader" } else { following });
+                status.offset = element(&reply, if is_leader { 1 } else { 4 });
+                (status.seen, status.run) = (Some(role), run_of_info(&info));
+            }
+            None => status.problem = Some(text_of(&reply)),
+        },
+    }
+    status
+}
+
+async fn ask_sentinel(shard: Arc<RedisShard>, addr: HostPort) -> SentinelStatus {
+    let addr_text = addr.to_string();
+    let sentinels = shard.sentinels.as_ref().expect("it is one of them");
+    let master = sentinels.master.as_str();
+    let questions: [&[&str]; 2] = [&["SENTINEL", "MASTER", master], &["SENTINEL", "GET-MASTER-ADDR-BY-NAME", master]];
+    let (named, problem) = match exchange(&addr, sentinels.login.as_ref(), questions).await {
+        Err(problem) => (None, Some(problem)),
+        Ok([_, leads]) if is_error(&leads) => (None, Some(text_of(&leads))),
+        Ok([known, leads]) => match NamedServer::parse(&leads, &known) {
+            None => (None, Some(format!("it knows no group `{master}`"))),
+            named => (named, None),
+        },
+    };
+    SentinelStatus { addr: addr_text, names: named.as_ref().map(|named| named.addr.clone()), problem, named }
+}
+
+/// Logs in and asks two questions. An error that refuses the login or the connection is the reason of failure.
+async fn exchange(addr: &HostPort, login: Option<&Login>, questions: [&[&str]; 2]) -> Result<[Vec<u8>; 2], String> {
+    let talk = async {
+        let mut stream = TcpStream::connect((addr.host(), addr.port())).await.map_err(|error| os_reason(&error))?;
+        let mut bytes = Vec::new();
+        let login = login.map(Login::words);
+        for words in login.iter().map(Vec::as_slice).chain(questions) {
+            write_array(&mut bytes, words.iter().map(|word| word.as_bytes()).collect::<Vec<_>>().into_iter());
+        }
+        // Who refuses the connection says so before it is asked, and may have closed it by now.
+        let written = stream.write_all(&bytes).await;
+        let mut input = Vec::new();
+        if login.is_some() {
+            let reply = next_reply(&mut stream, &mut input).await?;
+            if is_error(&reply) {
+                return Err(text_of(&reply));
+            }
+        }
+        let first = next_reply(&mut stream, &mut input).await?;
+        if refuses_connection(&first) {
+            return Err(text_of(&first));
+        }
+        written.map_err(|error| os_reason(&error))?;
+        Ok([first, next_reply(&mut stream, &mut input).await?])
+    };
+    timeout(ANSWER_MAX, talk).await.unwrap_or_else(|_| Err("it does not answer".to_owned()))
+}
+
+async fn next_reply(stream: &mut TcpStream, input: &mut Vec<u8>) -> Result<Vec<u8>, String> {
+    loop {
+        match reply_end(input) {
+            Ok(Some(end)) => return Ok(input.drain(..end).collect()),
+            Ok(None) if input.len() < ANSWER_BYTES_MAX => match stream.read_buf(input).await {
+                Ok(0) => return Err(os_reason(&std::io::ErrorKind::UnexpectedEof.into())),
+                Ok(_) => {}
+                Err(error) => return Err(os_reason(&error)),
+            },
+            _ => return Err(os_reason(&std::io::ErrorKind::InvalidData.into())),
+        }
+    }
+}
+
+fn element(reply: &[u8], at: usize) -> Option<i64> {
+    let mut spans = Vec::new();
+    array_elements(reply, &mut spans).ok()??;
+    let span = spans.get(at)?;
+    integer(&reply[span.start as usize..span.end as usize])
+}
+
+fn text_of(reply: &[u8]) -> String {
+    String::from_utf8_lossy(reply.split(|byte| *byte == b'\r').next().unwrap_or_default()).into_owned()
+}

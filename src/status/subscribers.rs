@@ -1,0 +1,42 @@
+//! What `status` says of subscribers, and of clients that track keys.
+
+use std::fmt;
+
+use serde::Serialize;
+
+use super::gather::Gathered;
+use super::report::proxies;
+use crate::protocol::internal::control::ProxyReport;
+use crate::topology::NodeName;
+
+/// A proxy with listeners that is not connected to a node which answers.
+#[derive(Debug, Serialize)]
+pub struct Unheard {
+    proxy: String,
+    node: NodeName,
+}
+
+impl fmt::Display for Unheard {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} does not reach node {}: its listeners lack the messages that go by it", self.proxy, self.node)
+    }
+}
+
+/// All such pairs.
+pub fn unheard(gathered: &Gathered) -> Vec<Unheard> {
+    let mut pairs = Vec::new();
+    for proxy in proxies(gathered).iter().filter(|proxy| proxy.listeners.is_some()) {
+        let reports = gathered.answers.iter().filter_map(|answer| answer.report.as_ref().ok());
+        let lacking = reports.filter(|report| report.proxies.iter().all(|known| known.run_id != proxy.run_id));
+        let proxy = format!("{} at {}:{}", proxy.name, proxy.from.as_deref().unwrap_or_default(), proxy.port);
+        pairs.extend(lacking.map(|report| Unheard { proxy: proxy.clone(), node: report.node.clone() }));
+    }
+    pairs
+}
+
+/// How many listen, if anybody does.
+pub fn line(proxies: &[ProxyReport]) -> Option<String> {
+    let counts = proxies.iter().filter_map(|proxy| proxy.listeners);
+    let (sum, some, all) = (counts.clone().sum::<u64>(), counts.count(), proxies.len());
+    (sum > 0).then(|| format!("listeners: {sum} subscriptions and tracking clients at {some} of {all} proxies"))
+}

@@ -1,0 +1,123 @@
+//! The state of a rolling upgrade: which processes lag, what to do next, and which nodes may be stopped.
+
+use super::gather::Gathered;
+use crate::cluster_view::upgrade::hindrances;
+use crate::topology::config::CATALOG_NAME;
+use crate::topology::{Catalog, Level, NodeName, Release, ShardRecord};
+
+/// A replica is in step if it lacks no more entries than this: nodes report at slightly different moments.
+const LAG_MAX: u64 = 1_000;
+
+/// How long after the last start of a node somebody is reminded to finish an upgrade.
+const OPEN_LONG_MS: u64 = 3 * 24 * 60 * 60 * 1_000;
+
+/// The processes that do not understand a level, or do not answer; none: the cluster may use it.
+pub fn lagging(gathered: &Gathered, level: Level) -> Option<String> {
+    let reports = gathered.answers.iter().map(|a| (&a.target.node, a.report.as_ref().map_err(String::as_str)));
+    let found = hindrances(level, reports);
+    (!found.is_empty()).then(|| found.join("; "))
+}
+
+/// What `status` says of an upgrade that is under way: at once where releases differ, after a while where only its end is missing.
+pub fn remark(gathered: &Gathered, catalog: &Catalog) -> Option<String> {
+    let reports = || gathered.answers.iter().filter_map(|answer| answer.report.as_ref().ok());
+    let (oldest, newest) = (reports().map(|r| r.release.level).min()?, reports().map(|r| r.release.level).max()?);
+    if oldest < newest {
+        return Some("nodes run different releases: `pontoon upgrade` says what to do next".to_owned());
+    }
+    let is_open = catalog.level < newest && reports().all(|report| report.up_ms >= OPEN_LONG_MS);
+    is_open.then(|| "the last upgrade was not finished: `pontoon upgrade` says what is missing".to_owned())
+}
+
+/// Why a node should not be stopped.
+pub enum Needed {
+    /// For now.
+    Lagging(String),
+    /// It never can without a pause.
+    Alone(String),
+}
+
+impl Needed {
+    pub fn into_text(self) -> String {
+        match self {
+            Self::Lagging(text) | Self::Alone(text) => text,
+        }
+    }
+}
+
+pub fn needed(gathered: &Gathered, catalog: &Catalog, node: &NodeName) -> Option<Needed> {
+    let mut reasons = catalog.shards.iter().filter_map(|shard| needed_by(gathered, shard, node));
+    // Of what passes and what does not, the first is said.
+    reasons.next().map(|first| match first {
+        Needed::Alone(_) => reasons.find(|reason| matches!(reason, Needed::Lagging(_))).unwrap_or(first),
+        lagging @ Needed::Lagging(_) => lagging,
+    })
+}
+
+/// Why a shard cannot do without its replica on a node.
+fn needed_by(gathered: &Gathered, shard: &ShardRecord, node: &NodeName) -> Option<Needed> {
+    let here = shard.any_replica_on(node)?;
+    let what =
+        if shard.name.as_str() == CATALOG_NAME { "the catalog".to_owned() } else { format!("shard {}", shard.name) };
+    let Some((_, leader)) = gathered.leader(shard.id) else {
+        return Some(Needed::Lagging(format!("{what} has no leader")));
+    };
+    if !leader.voters.contains(&here.id) {
+        return None;
+    }
+    let is_in_step = |applied: u64| applied + LAG_MAX >= leader.committed.0;
+    // A replica on a full disk takes no writes that add, however near it is now.
+    let reports =
+        gathered.answers.iter().filter_map(|answer| answer.report.as_ref().ok()).filter(|it| !it.disk.is_full);
+    let reports = reports.flat_map(|report| &report.replicas).filter(|replica| replica.shard == shard.id);
+    let others = reports.filter(|r| r.replica != here.id && leader.voters.contains(&r.replica) && r.failed.is_none());
+    let in_step = others.filter(|replica| is_in_step(replica.applied.0)).count();
+    match leader.voters.len() {
+        voters if in_step * 2 > voters => None,
+        1 | 2 => Some(Needed::Alone(format!("{what} has too few replicas to be served without it"))),
+        voters => Some(Needed::Lagging(format!(
+            "of the {voters} replicas of {what} only {in_step} others are in step and have room"
+        ))),
+    }
+}
+
+/// What to do next; none: all is done.
+pub fn next_step(gathered: &Gathered, catalog: &Catalog) -> Option<String> {
+    let (own, newest) = (Release::own().version, Level::NEWEST);
+    if catalog.level >= newest {
+        return None;
+    }
+    let silent = gathered.answers.iter().find(|answer| answer.report.is_err());
+    if let Some(node) = silent.map(|answer| &answer.target.node) {
+        return Some(format!("start node {node} with release {own}, or take it out of shards.toml"));
+    }
+    let reports = || gathered.answers.iter().filter_map(|answer| answer.report.as_ref().ok());
+    let older: Vec<_> = reports().filter(|report| report.release.level < newest).collect();
+    let (free, needed): (Vec<_>, Vec<_>) =
+        older.iter().map(|report| (*report, needed(gathered, catalog, &report.node))).partition(|(_, n)| n.is_none());
+    if let Some((report, _)) = free.first() {
+        return Some(format!("{}: all shards are in step without it", replace(&report.node, &report.release, &own)));
+    }
+    if let Some((_, Some(Needed::Lagging(reason)))) = needed.iter().find(|(_, n)| matches!(n, Some(Needed::Lagging(_))))
+    {
+        return Some(format!("wait: {reason}"));
+    }
+    if let Some((report, Some(reason))) = needed.into_iter().next() {
+        return Some(format!("{}; {}", replace(&report.node, &report.release, &own), reason.into_text()));
+    }
+    Some(match lagging(gathered, newest) {
+        Some(proxies) => format!("start the proxies with release {own}: {proxies}"),
+        None => "`pontoon upgrade --finish`; until then each process can go back to the release before".to_owned(),
+    })
+}
+
+/// The first release does not hand its leaderships over when it is stopped.
+fn replace(node: &NodeName, runs: &Release, own: &str) -> String {
+    if runs.level.is_first() {
+        format!(
+            "`pontoon evict-leaders {node}`, stop node {node}, start it with release {own}, `pontoon evict-leaders {node} --undo`"
+        )
+    } else {
+        format!("stop node {node} and start it with release {own}")
+    }
+}

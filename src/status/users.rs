@@ -1,0 +1,205 @@
+//! Users as operators see them: who there is and who is connected (`status`, `user list`), and whom a file would shut out (`plan`).
+//!
+//! Invariant: no value here holds a whole hash.
+
+use serde::Serialize;
+
+use super::gather::Gathered;
+use super::report::proxies;
+use crate::protocol::prose::rows_aligned;
+use crate::protocol::reports::users::{LastSeen, UserUsage, UsersReport};
+use crate::topology::Catalog;
+use crate::topology::config::{UserConfig, UserList};
+use crate::topology::password::masked;
+
+/// The users, and who uses them.
+#[derive(Debug, Default, Serialize)]
+pub struct UsersOverview {
+    /// Whether clients get in without a login.
+    open: bool,
+    users: Vec<UserRow>,
+    /// Who did in the last hour.
+    without_login: LastSeen,
+}
+
+#[derive(Debug, Serialize)]
+struct UserRow {
+    name: String,
+    rules: String,
+    connections_max: Option<u64>,
+    requests_per_second_max: Option<u64>,
+    /// Of all processes together; none where they cannot be asked.
+    #[serde(flatten)]
+    usage: Option<UserUsage>,
+}
+
+/// What all proxies and nodes tell together; none without a cluster.
+pub fn usage(gathered: &Gathered) -> Option<UsersReport> {
+    let catalog = gathered.catalog.as_ref()?;
+    let (users, mut sum) = (catalog.users().unwrap_or_default(), UsersReport::default());
+    let mut add = |mut report: UsersReport| {
+        if report.version < catalog.version {
+            assume_old_passwords(&mut report, &users);
+        }
+        sum.add(&report);
+    };
+    proxies(gathered).iter().for_each(|proxy| add(proxy.users.clone()));
+    gathered.answers.iter().filter_map(|answer| answer.report.as_ref().ok()).for_each(|node| add(node.users.clone()));
+    Some(sum)
+}
+
+/// A report from before the last edit may not know the newest password. An operator who read 0 would drop one that is in use.
+fn assume_old_passwords(report: &mut UsersReport, users: &UserList) {
+    for (name, usage) in &mut report.usage {
+        if users.get(name).is_some_and(|user| user.rules.passwords.len() > 1) {
+            usage.old_password = usage.connections;
+        }
+    }
+}
+
+impl UsersOverview {
+    /// Of a file's users.
+    pub fn of(users: &UserList, report: Option<UsersReport>) -> Self {
+        let row = |user: &UserConfig| UserRow {
+            name: user.name.clone(),
+            rules: masked(&user.rules.reveal_briefly()),
+            connections_max: user.connections,
+            requests_per_second_max: user.requests_per_second,
+            usage: report.as_ref().map(|report| report.usage.get(&user.name).copied().unwrap_or_default()),
+        };
+        Self {
+            open: users.is_open(),
+            users: users.iter().map(row).collect(),
+            without_login: report.unwrap_or_default().without_login,
+        }
+    }
+
+    /// Of the users that a cluster accepted.
+    pub fn accepted(gathered: &Gathered) -> Option<Self> {
+        gathered.catalog.as_ref().and_then(Catalog::users).map(|users| Self::of(&users, usage(gathered)))
+    }
+
+    /// For people.
+    pub fn lines(&self) -> Vec<String> {
+        let head = ["USER", "CONNECTIONS", "OLD PASSWORD", "REJECTED", "THROTTLED", "DENIED", "RULES"];
+        let rows = self.users.iter().map(|user| {
+            let counts = user.usage.unwrap_or_default().fields();
+            let counts = counts.map(|(_, count)| user.usage.map_or_else(|| "-".to_owned(), |_| count.to_string()));
+            let rules = format!("{}{}", user.rules, limits(user.connections_max, user.requests_per_second_max));
+            [user.name.clone()].into_iter().chain(counts).chain([rules]).collect()
+        });
+        let rows: Vec<Vec<String>> = [head.map(str::to_owned).to_vec()].into_iter().chain(rows).collect();
+        let mut lines = if self.users.is_empty() { Vec::new() } else { rows_aligned(&rows) };
+        lines.extend(self.notice());
+        lines
+    }
+
+    /// That clients get in without a login, and the next step.
+    pub fn notice(&self) -> Option<String> {
+        let next = match (self.users.is_empty(), self.without_login.is_empty()) {
+            (true, _) => "; `pontoon user add` makes the first user".to_owned(),
+            (false, true) => "; `pontoon user set default off` ends that".to_owned(),
+            (false, false) => format!(", and these did in the last hour: {}", listed(&self.without_login)),
+        };
+        self.open.then(|| format!("open: clients get in without a login{next}"))
+    }
+}
+
+/// What a file would change about users.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct UsersPlan {
+    changes: Vec<UserChange>,
+    /// Whether clients would need a login that need none now.
+    closes: bool,
+    /// The other way round.
+    opens: bool,
+    /// Who came without a login in the last hour, if it closes; none where the processes cannot be asked.
+    shut_out: Option<LastSeen>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+struct UserChange {
+    name: String,
+    change: &'static str,
+    /// What the user would be.
+    becomes: Option<String>,
+    /// How many connections would be closed at most.
+    closed: u64,
+}
+
+impl UsersPlan {
+    /// Compares the users of two files.
+    pub fn of(before: &UserList, after: &UserList, report: Option<UsersReport>) -> Self {
+        let closes = before.is_open() && !after.is_open();
+        let added = after.iter().filter(|user| before.get(&user.name).is_none());
+        let changes = before.iter().chain(added).filter_map(|UserConfig { name, .. }| {
+            let usage = report.as_ref().and_then(|report| report.usage.get(name).copied()).unwrap_or_default();
+            let (change, closed) = match (before.get(name), after.get(name)) {
+                (Some(old), Some(new)) if old == new => return None,
+                (Some(old), Some(new)) => ("changed", closed(old, new, usage)),
+                (Some(_), None) => ("removed", usage.connections),
+                (None, _) => ("added", 0),
+            };
+            let becomes = after.get(name).map(|user| {
+                format!(
+                    "{}{}",
+                    masked(&user.rules.reveal_briefly()),
+                    limits(user.connections, user.requests_per_second)
+                )
+            });
+            Some(UserChange { name: name.clone(), change, becomes, closed })
+        });
+        let changes = changes.collect();
+        let shut_out = report.map(|report| if closes { report.without_login } else { LastSeen::new() });
+        Self { changes, closes, opens: after.is_open() && !before.is_open(), shut_out }
+    }
+
+    /// Whether the users stay as they are.
+    pub const fn is_empty(&self) -> bool {
+        self.changes.is_empty()
+    }
+
+    /// For people.
+    pub fn lines(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        for UserChange { name, change, becomes, closed } in &self.changes {
+            lines.push(format!(
+                "user {name}: {change}{}",
+                becomes.as_ref().map(|rules| format!(": {rules}")).unwrap_or_default()
+            ));
+            lines.extend((*closed > 0).then(|| format!("warning: closes connections of user {name}: up to {closed}")));
+        }
+        lines.extend(self.opens.then(|| "warning: clients need no login any more".to_owned()));
+        lines.extend(self.closes.then(|| match &self.shut_out {
+            None => "warning: shuts out clients without a login; `INFO pontoon` of each proxy names them".to_owned(),
+            Some(seen) if seen.is_empty() => "clients need a login; nobody came without one in the last hour".to_owned(),
+            Some(seen) => format!(
+                "warning: shuts out who came without a login in the last hour: {}; a load balancer that checks by PING has to ask /readyz",
+                listed(seen)
+            ),
+        }));
+        lines
+    }
+}
+
+fn closed(old: &UserConfig, new: &UserConfig, usage: UserUsage) -> u64 {
+    let passwords = &old.rules.passwords;
+    if !new.rules.admits(passwords.last()) {
+        return usage.connections;
+    }
+    if passwords.iter().all(|hash| new.rules.admits(Some(hash))) { 0 } else { usage.old_password }
+}
+
+fn limits(connections: Option<u64>, requests_per_second: Option<u64>) -> String {
+    let limits = [(connections, "connections"), (requests_per_second, "requests a second")];
+    limits.into_iter().filter_map(|(limit, what)| Some(format!("; at most {} {what}", limit?))).collect()
+}
+
+/// Addresses and when they were seen, on one line.
+pub fn listed(seen: &LastSeen) -> String {
+    let each = seen.iter().map(|(address, minutes)| match minutes {
+        0 => format!("{address} (just now)"),
+        _ => format!("{address} ({minutes} min ago)"),
+    });
+    each.collect::<Vec<_>>().join(", ")
+}

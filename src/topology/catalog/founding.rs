@@ -1,0 +1,102 @@
+//! The first catalog of a cluster: what `pontoon init` makes of a `shards.toml`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::memory::MemoryRecord;
+use crate::topology::assignment::apportion;
+use crate::topology::config::CATALOG_NAME;
+use crate::topology::{
+    Catalog, ClusterId, Epoch, Incarnation, LogIndex, NodeName, NodeRecord, ReplicaId, ReplicaRecord, Revision,
+    SLOT_COUNT, ShardConfig, ShardId, ShardName, ShardRecord, ShardSettings, ShardsConfig, SlotRange,
+};
+
+/// The epoch under which slots are owned from the beginning.
+const FIRST_EPOCH: Epoch = Epoch(1);
+
+impl Catalog {
+    /// The catalog of a new cluster: ids given out, slots divided by weight in the order of the file.
+    ///
+    /// The catalog's own group is born with one voter, so that forming it is an act of one node; its other members join
+    /// later. Every other shard is born with all of its replicas.
+    ///
+    /// It has the level that the file needs: a process that would overlook a key of the file must never take part.
+    pub fn found(
+        cluster: ClusterId,
+        seed: u64,
+        config: &ShardsConfig,
+        incarnations: &BTreeMap<NodeName, Incarnation>,
+    ) -> Self {
+        let mut catalog = Self {
+            cluster,
+            revision: Revision(1),
+            version: config.version,
+            config_text: config.text.to_string(),
+            seed,
+            nodes: BTreeMap::new(),
+            shards: Vec::new(),
+            slots: Vec::new(),
+            targets: Vec::new(),
+            next_shard: ShardId::CATALOG,
+            next_replica: ReplicaId(1),
+            retired: BTreeSet::new(),
+            access: config.access,
+            balance: config.balance,
+            spread: config.spread,
+            level: config.level,
+            raised: Revision(0),
+            memory: MemoryRecord::of_file(config.memory, Revision(0)),
+            restored_from: None,
+        };
+        for node in &config.nodes {
+            let incarnation = incarnations.get(&node.name).copied();
+            catalog.nodes.insert(node.name.clone(), NodeRecord { incarnation, ..NodeRecord::of(node) });
+        }
+        catalog.add_shard(ShardName::new(CATALOG_NAME), ShardSettings::CATALOG, &config.first_catalog_members());
+        catalog.shards[0].birth.truncate(1);
+        for ShardConfig { name, nodes, settings } in &config.shards {
+            catalog.add_shard(name.clone(), settings.clone(), nodes);
+        }
+        catalog.divide_slots();
+        catalog
+    }
+
+    /// Adds a shard without slots: a fresh id, and a fresh replica on each of the nodes.
+    pub(in crate::topology) fn add_shard(&mut self, name: ShardName, settings: ShardSettings, nodes: &[NodeName]) {
+        let replicas: Vec<_> = nodes.iter().map(|node| self.new_replica(node)).collect();
+        self.shards.push(ShardRecord {
+            id: self.next_shard,
+            name,
+            settings,
+            birth: replicas.clone(),
+            replicas,
+            birth_slots: Vec::new(),
+            closing: false,
+            leaving: Vec::new(),
+            leaving_since: Revision(0),
+            members_at: LogIndex(0),
+        });
+        self.next_shard = self.next_shard.next();
+    }
+
+    /// A replica with an id that was never used.
+    pub(super) fn new_replica(&mut self, node: &NodeName) -> ReplicaRecord {
+        let id = self.next_replica;
+        self.next_replica = id.next();
+        ReplicaRecord { id, node: node.clone() }
+    }
+
+    fn divide_slots(&mut self) {
+        let weights: Vec<u32> = self.shards.iter().map(|s| s.settings.weight).collect();
+        let mut first = 0;
+        for (shard, count) in self.shards.iter_mut().zip(apportion(SLOT_COUNT as u32, &weights)) {
+            if count == 0 {
+                continue;
+            }
+            let range = SlotRange { first, last: first + (count - 1) as u16, owner: shard.id, epoch: FIRST_EPOCH };
+            first += count as u16;
+            shard.birth_slots.push(range);
+            self.slots.push(range);
+            self.targets.push(range.as_target());
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! The cluster's memory limit and eviction policy, as the catalog keeps them.
+//!
+//! They have two sources, `[memory]` of the file and `CONFIG SET`, and the later change counts: an edit of another part of the file leaves
+//! alone what a client set.
+
+use serde::{Deserialize, Serialize};
+
+use crate::topology::config::MemoryConfig;
+use crate::topology::{Catalog, CatalogOutcome, Revision};
+
+/// See the module.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemoryRecord {
+    /// What counts.
+    pub config: MemoryConfig,
+    /// What the accepted file says.
+    pub filed: MemoryConfig,
+    /// The revision of the last change; zero: there was none.
+    pub changed: Revision,
+}
+
+/// What a client sets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemoryChange {
+    /// What is to count.
+    pub config: MemoryConfig,
+    /// The last change that its sender knew: a late copy must not undo what came after it.
+    pub base: Revision,
+}
+
+impl MemoryRecord {
+    /// As a file says.
+    pub const fn of_file(filed: MemoryConfig, changed: Revision) -> Self {
+        Self { config: filed, filed, changed }
+    }
+
+    /// Whether nobody ever said anything, so that nothing is written down.
+    pub fn is_unset(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+impl Catalog {
+    /// Takes `[memory]` of a file that is being accepted.
+    pub(super) fn accept_memory(&mut self, filed: MemoryConfig) {
+        if filed != self.memory.filed {
+            self.memory = MemoryRecord::of_file(filed, self.revision);
+        }
+    }
+
+    pub(super) fn apply_memory(&mut self, change: MemoryChange) -> CatalogOutcome {
+        let version = self.version;
+        if change.config == self.memory.config {
+            return CatalogOutcome::Same { version };
+        }
+        if change.base != self.memory.changed {
+            return CatalogOutcome::Stale { version };
+        }
+        self.revision = self.revision.next();
+        (self.memory.config, self.memory.changed) = (change.config, self.revision);
+        CatalogOutcome::Accepted { version }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::topology::{CatalogCommand, ClusterId, EvictionPolicy, Level, ShardsConfig};
+
+    fn file(version: u64, memory: &str) -> Result<ShardsConfig, String> {
+        let nodes = "[[node]]\nname = 'n1'\naddr = 'h:1'\n[[shard]]\nname = 'a'\nnodes = ['n1']\n";
+        ShardsConfig::parse(&format!("version = {version}\n{memory}\n{nodes}"), "f").map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn the_later_change_counts_and_a_late_copy_does_not() {
+        let mut catalog = Catalog::found(ClusterId(1), 0, &file(1, "").unwrap(), &Default::default());
+        assert!(!String::from_utf8(catalog.encode()).unwrap().contains("memory"));
+        let filed = file(3, "[memory]\nlimit = '2kb'\npolicy = 'volatile-ttl'").unwrap();
+        assert_eq!(catalog.after(&filed), None, "not at level 0");
+        catalog.level = Level(1);
+
+        let set = |limit_bytes, base| {
+            let config = MemoryConfig { limit_bytes, policy: EvictionPolicy::AllkeysLru };
+            CatalogCommand::SetMemory { change: MemoryChange { config, base } }
+        };
+        let first = set(100, catalog.memory.changed);
+        catalog.apply(&first);
+        catalog.apply(&set(200, catalog.memory.changed));
+        catalog.apply(&first);
+        let catalog = catalog.after(&file(2, "").unwrap()).unwrap();
+        assert_eq!(catalog.memory.config.to_string(), "policy allkeys-lru, limit 200 bytes a node");
+        let catalog = catalog.after(&filed).unwrap();
+        assert_eq!(catalog.memory.config.to_string(), "policy volatile-ttl, limit 2048 bytes a node");
+        assert_eq!(catalog.conflict(&file(3, "").unwrap()).unwrap(), "[memory] differs");
+    }
+
+    #[test]
+    fn what_is_wrong_in_the_file_is_named_with_its_place() {
+        assert_eq!(file(1, "[memory]\nlimit = 1_000").unwrap().memory.limit_bytes, 1000);
+        for (text, expected) in [
+            ("[memory]\npolicy = 'lru'", "f:3:10: a policy is one of noeviction, allkeys-lru, "),
+            ("[memory]\nlimit = '4 apples'", "f:3:9: `limit` is a number of bytes"),
+            ("[memory]\nlimit = 1.5", "f:3:9: `limit` is a number of bytes"),
+            ("[memory]\nlimit = -1", "f:3:9: `limit` is an integer from 0"),
+            ("[memory]\nmaxmemory-policy = 'allkeys-lru'", "f:3:1: "),
+            ("memory = '4gb'", "f:2:10: "),
+        ] {
+            let error = file(1, text).unwrap_err();
+            assert!(error.starts_with(expected), "{error}");
+        }
+    }
+}

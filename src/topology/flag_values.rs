@@ -1,0 +1,34 @@
+//! Parsers for flag values that name parts of a cluster or amounts of data.
+
+use crate::topology::config::{check_name, parse_bytes};
+use crate::topology::{HostPort, NodeName, ShardName};
+
+/// As in `maxmemory` of a redis.conf.
+pub fn bytes(text: &str) -> Result<u64, String> {
+    parse_bytes(text).ok_or_else(|| "a number of bytes is like 1000000, 512mb or 4gb".to_owned())
+}
+
+/// A number of bytes above zero.
+pub fn rate(text: &str) -> Result<u64, String> {
+    bytes(text).and_then(|rate| if rate > 0 { Ok(rate) } else { Err("nothing would ever move".to_owned()) })
+}
+
+/// A name of the kind that nodes and shards have.
+pub fn name(text: &str) -> Result<&str, String> {
+    check_name(text).map(|()| text).map_err(str::to_owned)
+}
+
+/// The name of a node.
+pub fn node_name(text: &str) -> Result<NodeName, String> {
+    name(text).map(NodeName::new)
+}
+
+/// The name of a shard.
+pub fn shard_name(text: &str) -> Result<ShardName, String> {
+    name(text).map(ShardName::new)
+}
+
+/// The address of a node.
+pub fn host_port(text: &str) -> Result<HostPort, String> {
+    text.parse().map_err(|error: crate::topology::address::InvalidAddress| error.to_string())
+}

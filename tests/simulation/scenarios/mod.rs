@@ -1,0 +1,5 @@
+//! Runs that are about one mechanism, and the rules that they add to all runs.
+
+pub mod catch_up;
+pub mod distance;
+pub mod handoff;

@@ -1,0 +1,57 @@
+//! Runs in which the cluster is a cache.
+//!
+//! While clients are at work the policy is a volatile one and memory is often tight: values that expire may go at any moment, and all others
+//! are judged as strictly as ever. When the histories are judged, all keys may go, and one node has room for none.
+
+use std::sync::Arc;
+
+use pontoon::node::replica::Replica;
+use pontoon::topology::config::MemoryConfig;
+use pontoon::topology::{CatalogCommand, EvictionPolicy, Level, MemoryChange};
+
+use crate::clients::Clients;
+use crate::setting::Setting;
+use crate::world::World;
+use crate::{agreed, compare_states, standing, step};
+
+const CACHES_ONE_IN: u64 = 4;
+const EMPTIED_WITHIN_US: u64 = 10_000_000;
+
+/// Makes caches of some runs; not of those that are about when keys expire.
+pub fn choose_policy(seed: u64, setting: &mut Setting) {
+    if seed.is_multiple_of(CACHES_ONE_IN) && !setting.counts_elapsed {
+        let mut policies = EvictionPolicy::ALL.into_iter().filter(|policy| policy.is_volatile());
+        let catalog = Arc::make_mut(&mut setting.catalog);
+        catalog.memory.config.policy = policies.nth((seed / CACHES_ONE_IN % 4) as usize).expect("there are four");
+        catalog.level = Level::NEWEST;
+    }
+}
+
+/// Keys that all nodes have evicted, also before they were restarted.
+pub fn evicted_keys(world: &World) -> u64 {
+    let running = world.members.iter().filter_map(|member| member.running.as_ref());
+    let before: u64 = world.members.iter().map(|member| member.evicted_before).sum();
+    before + running.map(|running| running.engine.memory().report().evicted_keys).sum::<u64>()
+}
+
+/// Takes all memory from one node: its shards have to lose all keys on all replicas, whoever leads them.
+pub fn squeeze(world: &mut World, clients: &mut Clients) {
+    let policies = [EvictionPolicy::AllkeysLru, EvictionPolicy::AllkeysLfu, EvictionPolicy::AllkeysRandom];
+    let config = MemoryConfig { limit_bytes: 0, policy: policies[world.random.below(policies.len())] };
+    world.decide(&CatalogCommand::SetMemory { change: MemoryChange { config, base: world.catalog.memory.changed } });
+    let (node, until_us) = (world.random.below(world.members.len()), world.now_us + EMPTIED_WITHIN_US);
+    // Faults that were planned earlier may still end, and lift the limit.
+    let is_empty = |world: &World| {
+        world.members[node].running.as_ref().is_some_and(|running| {
+            running.engine.memory().limit(1);
+            // Queues and groups stay.
+            let queues = |replica: &Replica| replica.machine.keyspace().map_or(0, |it| it.queues().count() as u64);
+            running.engine.replicas().all(|replica| replica.machine.usage().keys == queues(replica))
+        })
+    };
+    while !(is_empty(world) && agreed(world)) {
+        assert!(world.now_us < until_us, "node {node} stays above its memory limit: {:#?}", standing(world));
+        step(world, clients, None);
+    }
+    compare_states(world);
+}
