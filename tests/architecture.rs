@@ -152,7 +152,7 @@ fn named_paths(text: &str) -> Vec<&str> {
 fn pages() -> Vec<(PathBuf, String)> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut paths = vec![root.join("README.md")];
-    for folder in ["docs", "docs/alerts", "docs/internals"] {
+    for folder in ["docs", "docs/alerts", "docs/guides", "docs/internals", "docs/operations", "docs/reference"] {
         let entries = fs::read_dir(root.join(folder)).unwrap().map(|entry| entry.unwrap().path());
         paths.extend(entries.filter(|path| path.extension().is_some_and(|ext| ext == "md")));
     }
@@ -325,7 +325,7 @@ fn every_error_for_clients_has_its_line() {
             if !documented.contains(start.trim_end())
                 && !IMPOSSIBLE_ERRORS.iter().any(|known| known.starts_with(&start))
             {
-                missing.push(format!("{}:{line}: `{error}...` is not in docs/errors.md", path.display()));
+                missing.push(format!("{}:{line}: `{error}...` is not in docs/reference/errors.md", path.display()));
             }
         }
     }

@@ -1,6 +1,6 @@
 //! What all threads of one import share: the flags, the cluster, the databases that it has claimed, the meter and the account.
 //!
-//! A database is *claimed* before the first write to it: it was empty, and its expiry is held until the import ends (docs/import.md). So all
+//! A database is *claimed* before the first write to it: it was empty, and its expiry is held until the import ends (docs/guides/import.md). So all
 //! that it has is the import's, which may empty it and begin anew. `--merge` claims nothing.
 
 use std::collections::BTreeSet;

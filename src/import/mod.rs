@@ -1,4 +1,4 @@
-//! `pontoon import`: brings the data of a Redis, a file or a cache into the cluster, through a proxy (docs/import.md).
+//! `pontoon import`: brings the data of a Redis, a file or a cache into the cluster, through a proxy (docs/guides/import.md).
 //!
 //! | file | job |
 //! | --- | --- |

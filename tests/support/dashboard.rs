@@ -1,4 +1,4 @@
-//! A running dashboard (`pontoon page`), and problems that are provoked in front of it.
+//! A running dashboard (`pontoon dashboard`), and problems that are provoked in front of it.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::{Cluster, Process, Stop, connect, until};
 
-/// A running `pontoon page`.
+/// A running `pontoon dashboard`.
 pub struct Page {
     pub process: Process,
     pub key: String,

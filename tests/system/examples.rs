@@ -136,7 +136,7 @@ fn pages(terminal: &mut Terminal) {
     let connection = &mut connect(&terminal.address);
     cmd("SELECT").arg(1).exec(connection).unwrap();
     let mut said = Vec::new();
-    for page in ["docs/tasks.md", "docs/groups.md"] {
+    for page in ["docs/guides/tasks.md", "docs/guides/groups.md"] {
         let text = std::fs::read_to_string(format!("{ROOT}/{page}")).unwrap();
         for (language, code) in text.split("```").skip(1).step_by(2).filter_map(|block| block.split_once('\n')) {
             if language == "python" {

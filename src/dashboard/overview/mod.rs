@@ -1,4 +1,4 @@
-//! A cluster at one moment, as `pontoon page` and `pontoon top` show it. It answers five questions: can clients work, is data in danger,
+//! A cluster at one moment, as `pontoon dashboard` and `pontoon top` show it. It answers five questions: can clients work, is data in danger,
 //! what is to be done, since when, and who makes the load.
 //!
 //! `poller` asks; all else here is pure. The page and the terminal draw the same `tables`, so that they cannot differ.

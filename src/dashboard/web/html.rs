@@ -48,7 +48,7 @@ fn frame(title: &str, top: &str, head: &Markup, main: &Markup) -> Markup {
                     a href=(top) { "Now" }
                     a href={ (top) "history" } { "History" }
                     a href={ (top) "edit" } { "File" }
-                    a href={ (top) "page" } { "Help" }
+                    a href={ (top) "operations/dashboard" } { "Help" }
                 }
                 (main)
             }

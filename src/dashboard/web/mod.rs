@@ -1,4 +1,4 @@
-//! `pontoon page`: one live page for the whole cluster, served where the operator is and by the operator's right, the secret. So nodes
+//! `pontoon dashboard`: one live page for the whole cluster, served where the operator is and by the operator's right, the secret. So nodes
 //! and proxies have no door more.
 //!
 //! Invariants: nothing is answered without the key; nothing can be changed from here; nothing is loaded from elsewhere.

@@ -22,14 +22,19 @@ const PAGES: &[ManualPage] = pages! {
     "alerts/requests-fail" "alerts/one-failure-left" "alerts/disk-fills" "alerts/memory-fills" "alerts/slow-disk"
     "alerts/slow-answers" "alerts/clock-off" "alerts/file-refused" "alerts/moves-stand" "alerts/certificate-ends"
     "alerts/upgrade-open" "alerts/open-to-all"
-    "backup" "errors" "eviction" "guarantees" "load" "page" "recovery" "redis-shards" "resharding" "security" "transactions"
-    "upgrade" "users"
+    "guarantees" "guides/eviction" "guides/redis-shards" "guides/transactions" "reference/errors"
+    "operations/backup" "operations/dashboard" "operations/load" "operations/recovery" "operations/resharding"
+    "operations/security" "operations/upgrade" "operations/users"
 };
 
-/// The page at a path, with or without `.md`.
+/// The page at a path, with or without `.md`. Release 0.2.0 served the manual without its folders, and those paths work too.
 pub fn find(path: &str) -> Option<&'static ManualPage> {
     let name = path.strip_prefix('/')?.trim_end_matches(".md");
-    PAGES.iter().find(|page| page.name == name)
+    let name = if name == "page" { "dashboard" } else { name };
+    let is_it = |page: &&ManualPage| {
+        page.name == name || page.name.split_once('/').is_some_and(|(folder, file)| folder != "alerts" && file == name)
+    };
+    PAGES.iter().find(is_it)
 }
 
 impl ManualPage {
@@ -105,6 +110,9 @@ mod tests {
                 let Event::Start(Tag::Link { dest_url, .. }) = event else { continue };
                 assert!(page.leads_to_page(&dest_url), "{name}: {dest_url}");
             }
+        }
+        for (released, today) in [("/page", "/operations/dashboard"), ("/errors.md", "/reference/errors.md")] {
+            assert_eq!(find(released).map(|page| page.name), Some(find(today).expect("it is served").name));
         }
         assert!(
             find("/recovery.md").expect("it is linked to").markup().0.contains(r#"<h2 id="a-disk-that-fills-up">"#)

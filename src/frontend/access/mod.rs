@@ -1,4 +1,4 @@
-//! Who a client is, and whether its request may be taken (docs/users.md).
+//! Who a client is, and whether its request may be taken (docs/operations/users.md).
 //!
 //! [`AccessControl`] is what all workers of a process share: the newest [`Users`], what was refused (`audit`), who came without a login
 //! (`visitors`). Each worker has a `guard`, which judges its clients by the users that it has heard of.

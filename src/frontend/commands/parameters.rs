@@ -269,7 +269,7 @@ mod tests {
 
     #[test]
     fn the_manual_has_every_parameter() {
-        let manual = include_str!("../../../docs/parameters.md");
+        let manual = include_str!("../../../docs/reference/parameters.md");
         for (name, ..) in TABLE {
             assert!(manual.contains(&format!("`{name}`")), "{name}");
         }

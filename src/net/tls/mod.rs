@@ -35,7 +35,10 @@ pub const REFUSAL: [u8; 7] = [21, 3, 3, 0, 2, 2, 40];
 pub const NO_CERTIFICATE: &str = "this process has no certificate: start it with --tls DIR";
 
 /// Who does the cryptography.
-#[allow(deprecated, reason = "ring has no post-quantum key exchange, which docs/security.md says; see Cargo.toml")]
+#[allow(
+    deprecated,
+    reason = "ring has no post-quantum key exchange, which docs/operations/security.md says; see Cargo.toml"
+)]
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }

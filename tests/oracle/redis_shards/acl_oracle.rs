@@ -23,7 +23,7 @@ const OTHER_RULES: &str = "allkeys ~* %R~* %W~* resetkeys allchannels &* resetch
     clearselectors reset +select|1 +get|a %X~a (";
 /// They come last: a name that a later rule makes void is not looked up.
 const UNKNOWN_NAMES: [&str; 4] = [" -get|a", " +nosuch", " +@nosuch", " +config|nosuch"];
-/// They need rights to keys that they do not name: docs/users.md.
+/// They need rights to keys that they do not name: docs/operations/users.md.
 const STRICTER: [&str; 7] = ["keys", "scan", "randomkey", "sync", "flushall", "flushdb", "swapdb"];
 /// They are not queued in a transaction, or Redis refuses them before it looks at the user.
 const DRY_ONLY: [&str; 7] = ["exec", "discard", "quit", "reset", "debug", "save", "shutdown"];

@@ -1,4 +1,4 @@
-//! The Debian package, from its installation to its purge, with the steps of `docs/install.md`.
+//! The Debian package, from its installation to its purge, with the steps of `docs/operations/install.md`.
 
 use std::fs;
 use std::os::unix::net::UnixDatagram;

@@ -1,4 +1,4 @@
-//! What the clients of a process did in its last second, for people (docs/load.md).
+//! What the clients of a process did in its last second, for people (docs/operations/load.md).
 //!
 //! A [`LoadMeter`] looks at what the workers count anyway, and tells the difference to its last look. It runs beside them, so a request
 //! pays nothing for that. Keys are counted from samples (`sampling`, `hot_keys`). `slow` keeps slow requests, with what they waited for.

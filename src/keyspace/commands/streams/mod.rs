@@ -1,4 +1,4 @@
-//! Commands on streams (docs/streams.md). The value is in `value/stream`; who waits for entries, in `blocking`.
+//! Commands on streams (docs/guides/streams.md). The value is in `value/stream`; who waits for entries, in `blocking`.
 //!
 //! The times in ids and deliveries are dates, by what the log says of the wall clock. So they mean the same in every slot and shard.
 

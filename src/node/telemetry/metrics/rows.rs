@@ -245,7 +245,7 @@ mod tests {
         let of_node = NODE_GAUGES.iter().map(|row| row.0).chain(BALANCE_GAUGES.iter().map(|row| row.0));
         let gauges = of_node.chain(REPLICA_GAUGES.iter().map(|row| row.0)).map(str::to_owned);
         let all = gauges.chain(REPLICA_COUNTERS.iter().map(|row| format!("{}_total", row.0)));
-        let text = include_str!("../../../../docs/metrics.md");
+        let text = include_str!("../../../../docs/reference/metrics.md");
         let missing: Vec<_> = all.filter(|name| !text.contains(&format!("`pontoon_node_{name}`"))).collect();
         assert!(missing.is_empty(), "{missing:?}");
     }
