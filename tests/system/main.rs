@@ -23,4 +23,5 @@ mod problems;
 mod releases;
 mod tls;
 mod tls_memcached;
+mod tutorial;
 mod upgrade;
