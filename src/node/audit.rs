@@ -1,10 +1,11 @@
-//! The audit of ownership: a line for every change of who serves slots, as each replica applies it.
+//! The slot ownership audit log: each replica logs a line for every ownership change that it applies.
 //!
-//! `--log-level warn,pontoon=info,pontoon::audit=debug` turns it on. A line names shard, replica, the index of the entry and the slots with their
-//! epochs: `slots lost` (from here on the shard does not serve them), `slots gained` (from here on it does), `slots kept` (served all
-//! the time, under a later epoch). All replicas of a shard write the same line for an index, and again when they start over from an
-//! older state; of a slot that the shard was founded with, or that came with a whole state, there is no line. What must be true of all
-//! lines together: under an epoch a slot is gained by one shard, and lost by the one before it first.
+//! Enable it with `--log-level warn,pontoon=info,pontoon::audit=debug`. A line has the shard, the replica, the entry's index, and the slots
+//! with their epochs: `slots lost` (the shard stops serving them), `slots gained` (it starts to), or `slots kept` (it serves them without
+//! interruption, under a later epoch). All replicas of a shard log the same line for an index, and log it again when they replay from an
+//! older snapshot. A shard's initial slots, and slots that arrive in a snapshot, get no line.
+//!
+//! Invariant over all lines: under each epoch, one shard gains a slot, and only after the previous owner has lost it.
 
 use std::fmt::Write;
 
@@ -12,13 +13,13 @@ use super::machine::Machine;
 use crate::keyspace::{Entry, Step};
 use crate::topology::{Epoch, LogIndex, ReplicaId, ShardId, Slot, SlotEpoch};
 
-/// What lines are logged under.
+/// The `tracing` target of audit lines.
 const TARGET: &str = "pontoon::audit";
 
-/// The owned slots that an entry may change, as they were before it.
+/// The slots whose ownership an entry may change, with their epochs before it is applied.
 pub struct Before(Vec<(Slot, Option<Epoch>)>);
 
-/// Looks at what an entry may change; nothing, if nobody wants to know.
+/// Captures the ownership that `entry` may change. `None` if it can change none, or the audit log is off.
 pub fn before(machine: &Machine, entry: &[u8]) -> Option<Before> {
     let keyspace = machine.keyspace().filter(|_| Entry::is_move(entry) && is_wanted())?;
     let Ok(Entry::Move { step, .. }) = Entry::decode(entry) else { return None };
@@ -35,7 +36,7 @@ fn is_wanted() -> bool {
 }
 
 impl Before {
-    /// Says what the entry changed.
+    /// Logs the ownership changes that the entry made.
     pub fn tell(self, machine: &Machine, (shard, replica): (ShardId, ReplicaId), index: LogIndex) {
         let Some(keyspace) = machine.keyspace() else { return };
         let [mut lost, mut gained, mut kept] = [const { Vec::new() }; 3];
@@ -55,7 +56,7 @@ impl Before {
     }
 }
 
-/// Slots in order with their epochs, as `7@3,9-12@4`.
+/// Formats sorted slots with their epochs, as `7@3,9-12@4`.
 struct Runs<'a>(&'a [(Slot, Epoch)]);
 
 impl std::fmt::Display for Runs<'_> {

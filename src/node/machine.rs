@@ -1,4 +1,4 @@
-//! The state machine of a group: a data shard's keyspace, or the catalog.
+//! The replicated state machine of a Raft group: a data shard's keyspace, or the catalog.
 
 use std::sync::Arc;
 
@@ -11,12 +11,12 @@ use crate::protocol::reports::verification::MarkId;
 use crate::protocol::resp::request::Args;
 use crate::topology::{Catalog, CatalogCommand, CatalogOutcome, Level, LogIndex, LogTime, ShardId, Slot, WriteId};
 
-/// Bytes of one piece of a snapshot.
+/// The size of one snapshot chunk.
 const PIECE_BYTES: usize = 128 * 1024;
 
-/// What a group's log is about.
+/// The state that a group's log entries are applied to.
 pub enum Machine {
-    /// A newcomer that has not received any state.
+    /// A new replica that has not received a snapshot yet.
     Empty,
     /// A data shard.
     Data(Box<Keyspace>),
@@ -24,31 +24,31 @@ pub enum Machine {
     Catalog(Arc<Catalog>),
 }
 
-/// What an entry did.
+/// The result of applying an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EntryOutcome {
     /// The reply was written.
     Reply,
-    /// It was executed before; the reply that it got then was written.
+    /// The write is a duplicate. Its cached reply was written.
     Repeated,
-    /// The reply comes with a later entry, under this name.
+    /// The client blocks. A later entry produces the reply, under this write ID.
     Waits(WriteId),
     /// Nothing was changed.
     Refused(RefusalReason),
     /// This slot is not served here; nothing was changed.
     NotOwner(Slot),
-    /// A step of a slot's move: there is nobody to answer.
+    /// A slot migration step, which has no client to reply to.
     Moved,
-    /// There is nobody to answer.
+    /// There is no client to reply to.
     Nothing,
-    /// The state as it is now is to be compared with that of the other replicas.
+    /// The current state is to be compared with that of the other replicas.
     Mark(MarkId),
 }
 
-/// State that cannot be read or an entry that cannot be understood: the replica must stop.
+/// An unreadable snapshot or entry. The replica must stop.
 #[derive(Debug, thiserror::Error)]
 pub enum MachineError {
-    /// An entry of a format that this version does not know, or damaged.
+    /// An entry is corrupt, or has a format that this release does not know.
     #[error("an entry cannot be understood: {0}")]
     Entry(String),
     /// A snapshot that cannot be read.
@@ -60,7 +60,7 @@ impl Machine {
     /// Applies one entry; the reply is appended to `out`.
     ///
     /// # Errors
-    /// The entry cannot be understood; nothing was changed.
+    /// The entry cannot be decoded. Nothing was changed.
     pub fn apply(&mut self, data: &[u8], out: &mut Vec<u8>) -> Result<EntryOutcome, MachineError> {
         let unreadable = |e: &dyn std::fmt::Display| MachineError::Entry(e.to_string());
         match self {
@@ -95,14 +95,14 @@ impl Machine {
         }
     }
 
-    /// Fetches from memory what entries that are about to be applied will change.
+    /// Prefetches into the CPU cache the data that these entries are about to change.
     pub fn prefetch<'a>(&self, entries: impl Iterator<Item = &'a [u8]>) {
         if let Self::Data(keyspace) = self {
             keyspace.prefetch(entries);
         }
     }
 
-    /// Executes a read of a data shard. `wanted`: the slots that a request over all keys is for.
+    /// Executes a read on a data shard. `wanted` lists the slots that a request over all keys must cover.
     pub fn read(&self, wanted: Option<&SlotRuns>, args: Args<'_>, at: ReadAt, out: &mut Vec<u8>) -> Option<Read> {
         match (self, wanted) {
             (Self::Data(keyspace), None) => Some(keyspace.read(args, at, out)),
@@ -111,7 +111,7 @@ impl Machine {
         }
     }
 
-    /// What blocked clients got by the entries applied since the last call.
+    /// Takes the replies for blocked clients that were served by the entries applied since the last call.
     pub fn take_served(&mut self) -> Vec<Served> {
         match self {
             Self::Data(keyspace) => keyspace.take_served(),
@@ -119,7 +119,7 @@ impl Machine {
         }
     }
 
-    /// Blocked clients that were let go by the entries applied since the last call, with a slot of each that is elsewhere.
+    /// Takes the blocked clients that were detached since the last call, or released because the given slot has moved away.
     pub fn take_parted(&mut self) -> Vec<(WriteId, Slot)> {
         match self {
             Self::Data(keyspace) => keyspace.take_parted(),
@@ -135,22 +135,22 @@ impl Machine {
         }
     }
 
-    /// The same, for what is no part of the replicated state.
+    /// Mutable access to the keyspace, only for its non-replicated parts.
     pub const fn keyspace_mut(&mut self) -> Option<&mut Keyspace> {
         if let Self::Data(keyspace) = self { Some(keyspace) } else { None }
     }
 
-    /// What it takes in memory, roughly: data that is served and what is remembered of writes.
+    /// The approximate memory usage of the served data and the reply cache.
     pub fn bytes(&self) -> u64 {
         self.usage().bytes + self.keyspace().map_or(0, |keyspace| keyspace.reply_cache_usage().bytes)
     }
 
-    /// What data takes that is not served. Costs a look at each slot that moves.
+    /// The size of the data that is held but not served. Visits every migrating slot.
     pub fn aside_bytes(&self) -> u64 {
         self.keyspace().map_or(0, Keyspace::aside_bytes)
     }
 
-    /// By which level its log was applied last; the catalog has its own.
+    /// The feature level at which the log was last applied. The catalog stores its own.
     pub fn level(&self) -> Level {
         match self {
             Self::Data(keyspace) => keyspace.level(),
@@ -159,7 +159,7 @@ impl Machine {
         }
     }
 
-    /// Its clock; zero for the catalog, which has none.
+    /// The shard's log time. Zero for the catalog, which has none.
     pub fn log_time(&self) -> LogTime {
         match self {
             Self::Data(keyspace) => keyspace.log_time(),
@@ -167,7 +167,7 @@ impl Machine {
         }
     }
 
-    /// What was dropped from the state and is expensive to free.
+    /// Takes the deleted data that is expensive to free.
     pub fn take_garbage(&mut self) -> Option<Garbage> {
         match self {
             Self::Data(keyspace) => keyspace.take_garbage(),
@@ -175,7 +175,7 @@ impl Machine {
         }
     }
 
-    /// How much data there is; none in the catalog.
+    /// The amount of data. Zero for the catalog.
     pub fn usage(&self) -> Usage {
         match self {
             Self::Data(keyspace) => keyspace.usage(),
@@ -201,7 +201,7 @@ impl Machine {
         !matches!(self, Self::Empty)
     }
 
-    /// The state as it is now, to be written elsewhere while this one goes on. `None`: there is none.
+    /// Takes a copy-on-write snapshot, which another thread can write while this state changes. `None` if there is no state.
     pub fn freeze(&self) -> Option<FrozenMachine> {
         match self {
             Self::Empty => None,
@@ -211,16 +211,16 @@ impl Machine {
     }
 }
 
-/// A state at one index, readable from another thread.
+/// An in-memory snapshot at one log index, readable from another thread.
 pub enum FrozenMachine {
-    /// A data shard's.
+    /// A data shard's keyspace.
     Data(Box<Frozen>),
-    /// The catalog's.
+    /// The catalog.
     Catalog(Arc<Catalog>),
 }
 
 impl FrozenMachine {
-    /// The state in pieces of bounded size.
+    /// Serializes the snapshot in chunks of bounded size.
     pub fn pieces(self) -> Box<dyn Iterator<Item = Vec<u8>> + Send> {
         match self {
             Self::Data(frozen) => Box::new(frozen.pieces(PIECE_BYTES)),
@@ -233,24 +233,24 @@ impl FrozenMachine {
     }
 }
 
-/// Puts a state together from pieces.
+/// Rebuilds a state machine from snapshot chunks.
 pub enum MachineLoader {
-    /// A data shard's.
+    /// Loads a data shard's keyspace.
     Data(Box<Loader>),
-    /// The catalog's.
+    /// Collects the catalog's JSON.
     Catalog(Vec<u8>),
 }
 
 impl MachineLoader {
-    /// For the state of this group.
+    /// Creates the loader for this shard's kind of state.
     pub fn new(shard: ShardId) -> Self {
         if shard == ShardId::CATALOG { Self::Catalog(Vec::new()) } else { Self::Data(Box::new(Loader::new())) }
     }
 
-    /// Takes the next piece.
+    /// Adds the next chunk.
     ///
     /// # Errors
-    /// The pieces are damaged or of an unknown format.
+    /// The chunks are corrupt or have an unknown format.
     pub fn push(&mut self, piece: &[u8]) -> Result<(), MachineError> {
         match self {
             Self::Data(loader) => loader.push(piece).map_err(|e| MachineError::Snapshot(e.to_string())),
@@ -261,10 +261,10 @@ impl MachineLoader {
         }
     }
 
-    /// The whole state.
+    /// Returns the loaded state machine.
     ///
     /// # Errors
-    /// Pieces are damaged or missing.
+    /// Chunks are corrupt or missing.
     pub fn finish(self) -> Result<Machine, MachineError> {
         match self {
             Self::Data(loader) => {
@@ -279,13 +279,13 @@ impl MachineLoader {
     }
 }
 
-/// A state as it was just after a mark.
+/// A snapshot taken right after a mark was applied.
 #[derive(Debug)]
 pub struct Marked {
-    /// The mark.
+    /// The mark's ID.
     pub id: MarkId,
-    /// Where it stands.
+    /// The mark's log index.
     pub index: LogIndex,
-    /// The state.
+    /// The keyspace at that index.
     pub state: Frozen,
 }

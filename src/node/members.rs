@@ -1,13 +1,14 @@
-//! A leader brings its group's members to what the catalog says, one safe step at a time (docs/internals/membership.md).
+//! Raft membership changes: a leader reconciles its group's members with the catalog, one safe step at a time
+//! (docs/internals/membership.md).
 //!
-//! Which step is `consensus::next_step`'s to say. Here is only which catalog it is asked about.
+//! `consensus::next_step` chooses the step. This module decides whether the local copy of the catalog is recent enough to act on.
 
 use super::replica::Replica;
 use crate::consensus::{LagStage, MemberChange, MembershipStep, Standstill};
 use crate::topology::{Catalog, ReplicaId, ReplicaRecord, ShardRecord};
 
 impl Replica {
-    /// Takes the next step towards the members that the catalog names, if this replica leads and none is under way.
+    /// Takes the next step towards the catalog's membership, if this replica leads and no change is in progress.
     pub fn reconcile_members(&mut self, catalog: &Catalog) {
         if !self.group.leads() {
             return;
@@ -16,21 +17,21 @@ impl Replica {
         self.group.settle_members();
         let wanted: Vec<_> = record.replicas.iter().map(|replica| replica.id).collect();
         let step = self.group.next_step(&wanted);
-        // Whatever is wanted, a joint change is left, and who is no voter leads no longer than it must.
+        // Regardless of the catalog, leave joint consensus, and transfer leadership away from a leader that is not a voter.
         let is_due_anyway = match step {
             Some(MembershipStep::Change(MemberChange::LeaveJoint)) => true,
             Some(MembershipStep::Transfer(_)) => !self.group.members().voters.contains(&self.id),
             _ => false,
         };
-        // This copy of the catalog is older than the members are: what it wants may have been given up since, and what was
-        // a replica then may be destroyed by now.
+        // This copy of the catalog is older than the membership. Its target may have been abandoned since, and the replicas that it
+        // lists may have been destroyed.
         if self.is_older_than_members(catalog) && !is_due_anyway {
             return;
         }
         match step {
             None if self.may_be_brought_in(record) => self.confirm_members(catalog),
             None => {}
-            // A few entries may be gigabytes, for which commits would wait.
+            // Promote only a caught-up learner: a lag of a few entries may be gigabytes, and commits would wait for them.
             Some(MembershipStep::Change(MemberChange::AddVoter(add) | MemberChange::Exchange { add, .. }))
                 if self.group.lags().any(|lag| lag.replica == add && lag.stage != LagStage::CaughtUp) => {}
             Some(MembershipStep::Transfer(to)) => {
@@ -44,23 +45,23 @@ impl Replica {
         }
     }
 
-    /// By the revision that the members name, or, where an earlier release changed them and named none, by a member that it knows nothing of.
+    /// Compares revisions. Earlier releases recorded none with a change, so a member that `catalog` does not know counts too.
     fn is_older_than_members(&self, catalog: &Catalog) -> bool {
         let members = self.group.members();
         catalog.revision < members.revision || members.all().any(|id| id >= catalog.next_replica)
     }
 
-    /// Whether a leader that knows an older catalog might still make somebody a member who is to leave and is none.
+    /// Whether a leader with a stale catalog could still add a departing replica that is not a member.
     pub fn may_be_brought_in(&self, record: &ShardRecord) -> bool {
         let members = self.group.members();
         let is_out = |replica: &ReplicaRecord| !members.contains(replica.id);
         members.revision < record.leaving_since && record.leaving.iter().any(is_out)
     }
 
-    /// Who left before it came was taken out by no change, which would have named the revision. So this does.
+    /// Records the catalog revision in the membership. A replica that was removed before it joined causes no change that would do so.
     fn confirm_members(&mut self, catalog: &Catalog) {
         let members = self.group.members();
-        // For anybody else it would be a change, and while one is under way there is a step to take.
+        // `Confirm` is a no-op only for a current voter. During joint consensus there is another step to take first.
         let is_plain = members.voters.contains(&self.id) && members.voters_outgoing.is_empty();
         if !is_plain || !self.group.leads_surely() {
             return;
@@ -71,7 +72,7 @@ impl Replica {
         }
     }
 
-    /// What this leader is doing about its group's members, or waits for, in words; nothing where they are as they should be.
+    /// Describes the membership change that this leader is making or waiting for. `None` if the members match the catalog.
     pub fn describe_change(&self, catalog: &Catalog) -> Option<String> {
         let record = catalog.shard(self.shard)?;
         let wanted: Vec<_> = record.replicas.iter().map(|replica| replica.id).collect();

@@ -5,7 +5,7 @@
 //!            |   ^                          |   ^                  |   ^              |   ^
 //!   frames / RESP answers            Raft messages            batches synced      snapshots written
 //!            v   |                          v   |                  v   |              v   |
-//!   +---------------------------- one thread, one turn after the other ------------------------------+
+//!   +------------------------------------ single-threaded event loop -----------------------------------+
 //!   |  server (sockets, ticks) -> engine (all groups) -> replica (waiting requests) -> machine (state)  |
 //!   +---------------------------------------------------------------------------------------------------+
 //! ```

@@ -1,14 +1,14 @@
-//! What the leaders on this node tell the catalog of their shards: which slots they have under new epochs, who the members are
-//! once somebody has left, and that a shard that was removed is not needed any more.
+//! Reports from this node's shard leaders to the catalog: slots owned under new epochs, the membership after a replica has left, and
+//! that a removed shard can be retired.
 //!
-//! It is told again until the catalog shows it, at most every `PERIOD`; so nothing need be remembered of what was told, and a report
-//! that is lost, doubled or late does no harm.
+//! A report is repeated, at most once per `PERIOD`, until the catalog reflects it. So the sender keeps no record of what it sent, and a
+//! lost, duplicated or delayed report is harmless.
 
 use super::migration::failpoints::{Point, reached};
 use super::replica::Replica;
 use crate::topology::{Catalog, CatalogCommand, ReplicaId};
 
-/// What a replica has to say that this catalog does not know.
+/// The reports of `replica` that `catalog` does not reflect yet.
 pub fn due(replica: &Replica, catalog: &Catalog) -> Vec<CatalogCommand> {
     if !replica.group.leads_surely() || replica.failed.is_some() {
         return Vec::new();
@@ -22,12 +22,12 @@ pub fn due(replica: &Replica, catalog: &Catalog) -> Vec<CatalogCommand> {
     members(replica, catalog).into_iter().chain(owners).chain(retired).collect()
 }
 
-/// The members of the group, where somebody who was to leave has left.
+/// Reports the group's membership once a departing replica has left.
 fn members(replica: &Replica, catalog: &Catalog) -> Option<CatalogCommand> {
     let record = catalog.shard(replica.shard)?;
     let (members, point) = (replica.group.members(), replica.group.applied());
     let left = record.leaving.iter().any(|leaving| !members.contains(leaving.id));
-    // Who left may be destroyed by this: nobody may need it any more, whoever restarts, nor bring it in, whoever leads.
+    // This report may destroy the departed replica. So no restarted member may still need it, and no leader may be able to add it.
     if !left || !replica.group.members_are_settled() || replica.may_be_brought_in(record) {
         return None;
     }

@@ -1,7 +1,7 @@
-//! The file work of spools (`consensus/spool.rs`), done off the node's thread.
+//! File I/O for spools (`consensus/spool.rs`), which runs off the node's thread.
 //!
-//! The content of a block is its entries, each as `u64 term | u32 kind | u32 length | data`. Its name has the shard, the replica and the
-//! first index. Only the process that wrote a block reads it, so the format may change with any release.
+//! A block is a sequence of entries, each `u64 term | u32 kind | u32 length | data`. Its file name has the shard, the replica and the
+//! first index. Only the process that wrote a block reads it, so the format may change in any release.
 
 use std::sync::Arc;
 
@@ -16,11 +16,11 @@ const ENTRY_HEAD_BYTES: usize = 16;
 /// A task of one replica's spool.
 #[derive(Debug)]
 pub struct SpoolJob {
-    /// The group.
+    /// The shard whose log is spooled.
     pub shard: ShardId,
-    /// The replica.
+    /// The replica that owns the spool.
     pub replica: ReplicaId,
-    /// What to do.
+    /// The file operation.
     pub task: SpoolTask,
     /// Bytes that a write must leave free on the disk.
     pub keep_free: u64,
@@ -29,18 +29,18 @@ pub struct SpoolJob {
 /// The result of a job, for [`Engine::spool_job_done`](super::engine::Engine::spool_job_done).
 #[derive(Debug)]
 pub struct SpoolJobDone {
-    /// The group.
+    /// The job's shard.
     pub shard: ShardId,
-    /// The replica.
+    /// The job's replica.
     pub replica: ReplicaId,
-    /// How it ended.
+    /// The result to pass to the spool.
     pub outcome: SpoolOutcome,
     /// Why it failed, if it did.
     pub error: Option<StorageError>,
 }
 
 impl SpoolJob {
-    /// Does the work. Blocks on the disk.
+    /// Runs the job. Blocks on disk I/O.
     pub fn run(self, dir: &SpoolDir) -> SpoolJobDone {
         let Self { shard, replica, task, keep_free } = self;
         let name = |block: SpoolBlock| format!("{shard}-{replica}-{}", block.first);

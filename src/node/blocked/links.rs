@@ -18,15 +18,15 @@ use crate::topology::Term;
 pub struct BlockedLinks {
     /// The term in which this leader has detached the waiters of its predecessors.
     term: Option<Term>,
-    /// Any ticket of each connection.
+    /// A representative ticket for each connection.
     links: BTreeMap<WaiterLink, Ticket>,
-    /// When all were last found alive, and how many connections the node had closed by then.
+    /// When all connections were last found alive, and how many the node had closed by then.
     checked: Option<(Moment, u64)>,
 }
 
 impl BlockedLinks {
-    /// Registers the connection of a blocking command that is about to be proposed. Clients of the node's own port have none: they
-    /// cannot ask again, so their waits are cancelled when they close.
+    /// Registers the connection of a blocking command that is about to be proposed. Clients of the node's own port get no link: they
+    /// cannot retry, so their waits are cancelled when they disconnect.
     pub fn register(&mut self, ticket: Ticket) -> WaiterLink {
         if !ticket.is_of_proxy() {
             return WaiterLink::UNKNOWN;
@@ -51,7 +51,7 @@ impl BlockedLinks {
         lost
     }
 
-    /// The entry that detaches a connection, or all connections, is in the log.
+    /// Called when the entry that detaches a connection, or all connections, is in the log.
     pub fn detached(&mut self, term: Term, link: Option<WaiterLink>) {
         match link {
             Some(link) => drop(self.links.remove(&link)),

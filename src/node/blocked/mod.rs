@@ -1,11 +1,12 @@
-//! The requests of blocked clients that a leader holds: whom to answer once the state says what became of them.
+//! The leader's side of blocking commands: maps each blocked client's write ID to the ticket that its reply goes to.
 //!
-//! Who waits is in the state, on every replica; this is only the way back. When leadership goes, all are refused and their
-//! proxies ask the next leader under the same names. The leader detaches the waiters of a proxy that has died or stalled, and refuses their
-//! requests so that a proxy that recovers sends them again. A waiter whose request nobody holds for a while is cancelled.
+//! The waiters themselves are replicated state, and this module holds only their return addresses. On losing leadership, a replica refuses
+//! them all, and their proxies retry at the next leader with the same write IDs. The leader detaches the waiters of a dead or stalled
+//! proxy, and refuses their requests so that the proxy resends them if it recovers. A waiter that has no live request for a while is
+//! cancelled.
 //!
-//! Invariant: every name here waits in the state. One that has no ticket, or whose ticket nobody awaits, has a moment from
-//! which on it counts as gone.
+//! Invariant: every write ID here is a waiter in the keyspace. One without a ticket, or whose ticket is no longer awaited, has a deadline
+//! after which it counts as gone.
 
 mod links;
 mod returning;
@@ -29,19 +30,19 @@ use crate::topology::{LogIndex, LogTime, WriteId};
 const LOST_MAX: Duration = Duration::from_secs(1);
 /// How long a waiter keeps its place after an election, or after it was detached.
 const PLACE_KEPT: Duration = Duration::from_secs(10);
-/// How many waits are ended in one go.
+/// The most waiters cancelled in one batch.
 const GONE_MAX: usize = 1024;
 
-/// Who holds the requests of blocked clients.
+/// A leader's table of blocked requests.
 #[derive(Debug, Default)]
 pub struct Blocked {
     requests: BTreeMap<WriteId, Request>,
-    /// The connections that they came over.
+    /// The connections that the requests arrived on.
     pub links: BlockedLinks,
     returning: Returning,
     /// How many connections the node had closed when the requests were last checked.
     closed: u64,
-    /// When those who wait for tasks are to be tried.
+    /// The timers that wake clients waiting for tasks.
     pub alarms: super::replica::waking::Alarms,
 }
 
@@ -49,7 +50,7 @@ pub struct Blocked {
 struct Request {
     ticket: Option<Ticket>,
     gone_at: Option<Moment>,
-    /// Whether it came back, and has waited for the others.
+    /// Whether the request was resent, and has already been held for reordering with the others.
     has_returned: bool,
 }
 
@@ -60,18 +61,18 @@ impl Request {
 }
 
 impl Blocked {
-    /// How many requests are known of.
+    /// The number of blocked requests.
     pub fn len(&self) -> usize {
         self.requests.len()
     }
 
-    /// A request waits. Returns the ticket that it had before: it was sent again.
+    /// Records a blocked request's ticket. Returns its previous ticket if the request is a retry.
     pub fn hold(&mut self, id: WriteId, ticket: Ticket) -> Option<Ticket> {
         let held = Request { ticket: Some(ticket), gone_at: None, has_returned: false };
         self.requests.insert(id, held).and_then(|before| before.ticket)
     }
 
-    /// A request waits that nobody here may have asked for.
+    /// Tracks a waiter whose request this leader may not have received.
     pub fn without_ticket(&mut self, id: WriteId, now: Moment) {
         self.requests.entry(id).or_insert(Request {
             ticket: None,
@@ -87,24 +88,24 @@ impl Blocked {
         request.ticket.take()
     }
 
-    /// The request has its answer.
+    /// Removes a request that has completed, and returns its ticket.
     pub fn end(&mut self, id: WriteId) -> Option<Ticket> {
         self.requests.remove(&id)?.ticket
     }
 
-    /// This replica leads from now on: all who wait have to be asked for again.
+    /// Tracks the waiters that a new leader inherits, whose requests must all be resent.
     pub fn lead(&mut self, waiters: impl Iterator<Item = WriteId>, now: Moment) {
         waiters.for_each(|id| self.without_ticket(id, now));
     }
 
-    /// This replica does not lead any more.
+    /// Removes all requests on losing leadership, and returns their tickets.
     pub fn release(&mut self) -> Vec<Ticket> {
         self.links = BlockedLinks::default();
         let held = std::mem::take(&mut self.requests).into_values().filter_map(|request| request.ticket);
         held.chain(self.returning.take().map(|request| request.ticket)).collect()
     }
 
-    /// Those who are taken for gone now. They stay until the end of their wait is logged.
+    /// The waiters that now count as gone. They stay in the table until their cancellation is applied.
     pub fn gone(&mut self, now: Moment, is_awaited: impl Fn(Ticket) -> bool) -> Vec<WriteId> {
         let mut gone = Vec::new();
         for (id, request) in &mut self.requests {
@@ -117,7 +118,7 @@ impl Blocked {
                 (false, None) => request.gone_at = Some(now + LOST_MAX),
                 (false, Some(at)) if at <= now && gone.len() < GONE_MAX => {
                     gone.push(*id);
-                    // Should that be lost, it is said again.
+                    // Retry later, in case the cancellation is lost.
                     request.gone_at = Some(now + LOST_MAX);
                 }
                 (false, Some(_)) => {}
@@ -128,24 +129,24 @@ impl Blocked {
 }
 
 impl Replica {
-    /// Requests of blocked clients that are held here.
+    /// The number of blocked requests held here.
     pub fn blocked(&self) -> usize {
         self.blocked.len()
     }
 
-    /// Whether a request has a name that the state knows: it is asked for again, and gets what it got or waits on.
+    /// Whether the keyspace knows the request's write ID. Such a retry gets its cached reply, or keeps waiting.
     pub(super) fn was_taken(&self, kind: &WriteKind) -> bool {
         let keyspace = self.machine.keyspace();
         kind.named().is_some_and(|named| keyspace.is_some_and(|keyspace| keyspace.knows_write(named.identity.id)))
     }
 
-    /// Whether a write is of so long ago that it would not be executed at `time`.
+    /// Whether a write is too old to be executed at `time`.
     pub(super) fn is_forgotten(&self, kind: &WriteKind, time: LogTime) -> bool {
         let keyspace = self.machine.keyspace();
         kind.named().is_some_and(|named| keyspace.is_some_and(|keyspace| keyspace.would_refuse(named.identity, time)))
     }
 
-    /// Answers the blocked clients that the last entry served or let go.
+    /// Answers the blocked clients that the last entry served or cancelled.
     pub(super) fn answer_blocked(&mut self, index: LogIndex, outcome: EntryOutcome, turn: &mut Turn<'_>) {
         if let EntryOutcome::Waits(id) = outcome
             && self.leading.is_some()
@@ -164,7 +165,8 @@ impl Replica {
         }
     }
 
-    /// Answers the blocked clients that the last entry detached or let go: their proxies ask the slot's owner, with the same write IDs.
+    /// Answers the blocked clients that the last entry detached or released. Their proxies retry at the slot's owner with the same write
+    /// IDs.
     pub(super) fn answer_parted(&mut self, turn: &mut Turn<'_>) {
         for (id, slot) in self.machine.take_parted() {
             if self.machine.keyspace().is_some_and(|keyspace| keyspace.waiter_slot(id).is_some()) {
@@ -175,7 +177,7 @@ impl Replica {
         }
     }
 
-    /// A waiter was detached. Its proxy is made to send the request again; for a client of the node's own port, the leader does.
+    /// Makes a detached waiter's proxy resend its request. For a client of the node's own port, the leader reattaches the waiter itself.
     fn ask_for_return(&mut self, id: WriteId, turn: &mut Turn<'_>) {
         let ticket = self.blocked.requests.get(&id).and_then(|request| request.ticket);
         if ticket.is_some_and(|ticket| !ticket.is_of_proxy()) {
@@ -186,10 +188,10 @@ impl Replica {
         }
     }
 
-    /// A client's request waits from now on.
+    /// Holds the ticket of a request that has started to block.
     pub(super) fn hold_blocked(&mut self, id: WriteId, ticket: Ticket, turn: &mut Turn<'_>) {
         if self.leading.is_none() {
-            // The next leader knows who waits; the proxy asks it.
+            // The next leader knows the waiter, and the proxy retries there.
             return self.refuse(ticket, RefusalReason::NotLeader, turn);
         }
         if let Some(before) = self.blocked.hold(id, ticket) {
@@ -197,21 +199,21 @@ impl Replica {
         }
     }
 
-    /// This replica leads from now on: who waits has to be asked for again.
+    /// Starts tracking all waiters in the keyspace, whose proxies must resend their requests to this leader.
     pub(super) fn await_blocked(&mut self, now: Moment) {
         let waiters = self.machine.keyspace().into_iter().flat_map(Keyspace::waiters).map(|(id, _)| id);
         self.blocked.lead(waiters, now);
     }
 
-    /// Refuses what is held for blocked clients: another leader knows of them.
+    /// Refuses all blocked requests, to be retried at the new leader.
     pub fn release_blocked(&mut self, turn: &mut Turn<'_>) {
         for ticket in self.blocked.release() {
             self.refuse(ticket, RefusalReason::NotLeader, turn);
         }
     }
 
-    /// As leader: holds back the request of a waiter that nobody holds, until the other such waiters have come back too. `false`: it is
-    /// not held back.
+    /// On a leader: holds back the resent request of a waiter without a ticket, until the other such waiters have returned too. Returns
+    /// whether it was held back.
     pub(super) fn gather_returning(
         &mut self,
         id: WriteId,
@@ -233,7 +235,7 @@ impl Replica {
         true
     }
 
-    /// As leader, before a turn's entries are proposed: brings the log up to date on which waiters live proxies hold.
+    /// On a leader, before a turn's entries are proposed: updates the log on which waiters belong to live proxies.
     pub(super) fn follow_proxies(&mut self, turn: &mut Turn<'_>) {
         self.detach_unheld(turn);
         if self.blocked.requests.is_empty() && self.blocked.returning.is_empty() {
@@ -249,7 +251,7 @@ impl Replica {
         }
     }
 
-    /// Before the end of a wait is logged: its request must not be overtaken, or a timeout would miss an element that came in time.
+    /// Releases a held-back request before its cancellation is logged. Otherwise a timeout could miss an element that arrived in time.
     pub(super) fn release_before_cancel(&mut self, id: WriteId, turn: &mut Turn<'_>) {
         let place = self.machine.keyspace().and_then(|keyspace| keyspace.waiter_place(id));
         if place.is_some_and(|place| self.blocked.returning.has(place)) {
@@ -264,11 +266,11 @@ impl Replica {
         }
     }
 
-    /// Detaches the waiters that no live proxy holds. The entry goes ahead of those
-    /// entries, which may push, and again behind them, since they may have blocking commands of the same connection.
+    /// Detaches the waiters that no live proxy holds. The entry is logged before this turn's proposals, which may push elements, and again
+    /// after them, since they may include blocking commands from the same connection.
     fn detach_unheld(&mut self, turn: &Turn<'_>) {
         let Some(keyspace) = self.machine.keyspace().filter(|_| self.entry_level() >= DETACHING_FROM) else { return };
-        // It leaves log time alone: the first entry that raises it tells how long leases were paused.
+        // Do not advance log time: the first entry that does determines how long task leases were paused.
         let (time, term) = (keyspace.log_time(), self.group.term());
         for link in self.blocked.links.due(term, turn.now, &*turn.answers) {
             let (entry, mut data) = (Entry::Detach { time, link }, Vec::new());
@@ -283,7 +285,7 @@ impl Replica {
         }
     }
 
-    /// As leader: ends the waits of clients that are gone.
+    /// On a leader: cancels the waiters whose clients are gone.
     pub fn cancel_gone(&mut self, turn: &Turn<'_>) {
         let (Some(leading), Some(keyspace)) = (self.leading, self.machine.keyspace()) else { return };
         if self.is_full() {

@@ -1,7 +1,7 @@
-//! Requests of detached waiters that have come back, held for a moment so that they are logged in their original order.
+//! Resent requests of detached waiters, held briefly so that they are logged in their original order.
 //!
-//! Proxies resend them in any order. Logged as they arrive, the first one would take an element that an earlier waiter, whose request is a
-//! millisecond behind, has waited for longer.
+//! Proxies resend them in any order. If they were logged on arrival, the first could take an element from an older waiter whose request is
+//! a millisecond behind.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::topology::WriteId;
 /// How long the first request waits for those of the other detached waiters, whose proxies may be dead.
 const GATHER_MAX: Duration = Duration::from_millis(100);
 
-/// A request that was sent again.
+/// A resent blocking request.
 #[derive(Debug)]
 pub struct Resent {
     pub id: WriteId,
@@ -26,13 +26,13 @@ pub struct Resent {
 /// The held requests: at most one for each waiter.
 #[derive(Debug, Default)]
 pub struct Returning {
-    /// By their places in the queues.
+    /// Keyed by the waiter's position in the wait order.
     requests: BTreeMap<u64, Resent>,
     until: Moment,
 }
 
 impl Returning {
-    /// Holds the request of the waiter at a place. Returns the ticket of an earlier copy.
+    /// Holds the request of the waiter at `place`. Returns the ticket of an earlier copy, if there is one.
     pub fn hold(&mut self, place: u64, request: Resent, now: Moment) -> Option<Ticket> {
         if self.requests.is_empty() {
             self.until = now + GATHER_MAX;
@@ -40,22 +40,22 @@ impl Returning {
         self.requests.insert(place, request).map(|earlier| earlier.ticket)
     }
 
-    /// Whether the request of the waiter at a place is held.
+    /// Whether the request of the waiter at `place` is held.
     pub fn has(&self, place: u64) -> bool {
         self.requests.contains_key(&place)
     }
 
-    /// Whether none is held.
+    /// Whether no request is held.
     pub fn is_empty(&self) -> bool {
         self.requests.is_empty()
     }
 
-    /// Whether requests are held, and all that are `expected` have come or the time is over.
+    /// Whether to release the held requests: all that are `expected` have arrived, or the timeout has passed.
     pub fn is_due(&self, now: Moment, expected: impl FnOnce() -> usize) -> bool {
         !self.requests.is_empty() && (now >= self.until || self.requests.len() >= expected())
     }
 
-    /// All of them, the earliest waiter first.
+    /// Takes all held requests, oldest waiter first.
     pub fn take(&mut self) -> impl Iterator<Item = Resent> + use<> {
         std::mem::take(&mut self.requests).into_values()
     }

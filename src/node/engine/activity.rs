@@ -1,14 +1,14 @@
-//! Whether a node has anything to do, for one that sleeps while it has not (`node::server::idle_sleep`), and what it makes up for when it wakes.
+//! Idle detection for a node that sleeps when it has no work (`node::server::idle_sleep`), and the ticks that it makes up on waking.
 
 use std::collections::BTreeSet;
 
 use super::Engine;
 use crate::topology::NodeName;
 
-/// The ticks of its groups in one sleep, however long: a heartbeat is due with each, so that they stay in proportion to elections.
+/// The Raft ticks counted for one sleep, however long. Each wakeup then sends a heartbeat, and heartbeats stay in proportion to elections.
 pub(super) const TICKS_OF_SLEEP: u64 = 2;
 
-/// What came since that was asked.
+/// Activity and skipped ticks since they were last taken.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Activity {
     came: bool,
@@ -16,7 +16,7 @@ pub(super) struct Activity {
 }
 
 impl Activity {
-    /// There is something to do.
+    /// Records that there is work.
     pub const fn note(&mut self) {
         self.came = true;
     }
@@ -27,12 +27,12 @@ impl Activity {
 }
 
 impl Engine {
-    /// Before a tick: so many others were slept through.
+    /// Call before a tick, with the number of ticks that the node slept through.
     pub const fn sleep_through(&mut self, ticks: u64) {
         self.activity.slept_ticks = ticks;
     }
 
-    /// There is something to do that the engine does not see.
+    /// Records work that the engine cannot see itself.
     pub const fn note_activity(&mut self) {
         self.activity.note();
     }
@@ -47,17 +47,17 @@ impl Engine {
         others.filter_map(|id| self.homes.get(&id)).collect()
     }
 
-    /// Whether somebody wanted something since that was last asked.
+    /// Whether there was any activity since the last call.
     pub fn take_activity(&mut self) -> bool {
         std::mem::take(&mut self.activity.came)
     }
 
-    /// Whether something is unfinished: a shard without a leader, members or slots that change, a transaction, a node that is away.
+    /// Whether anything is unsettled: a leaderless shard, a membership change, a slot migration, a transaction, or a disconnected peer.
     pub fn is_restless(&self) -> bool {
         let is_restless = |replica: &super::Replica| {
             replica.group.leader().is_none()
                 || replica.group.changes_members()
-                // So followers are awake while clients write.
+                // Keeps followers awake while clients write.
                 || replica.pulse.is_written()
                 || replica.txn.is_busy()
                 || replica.has_near_alarm()

@@ -1,11 +1,11 @@
-//! What may go into a log: an entry that apply cannot understand stops every replica of its shard (and again after each
-//! start), so a frame of which that would be made is an error of its sender.
+//! Validation of writes before they are logged. An entry that apply cannot decode stops every replica of its shard, again after each
+//! restart, so a frame that would produce one is treated as its sender's error.
 
 use crate::protocol::command::resolve;
 use crate::protocol::internal::request_kind::{RequestKind, WriteKind};
 use crate::protocol::resp::request::{Args, Span, parse_array};
 
-/// Whether a request, if it is a write, makes an entry that can be applied. `spans` is room to work in.
+/// Whether a request is a read, or produces an entry that can be applied. `spans` is a scratch buffer.
 pub fn can_be_logged(kind: &RequestKind, body: &[u8], spans: &mut Vec<Span>) -> bool {
     let kind = match kind {
         RequestKind::Read(_) | RequestKind::Listen => return true,
@@ -16,7 +16,7 @@ pub fn can_be_logged(kind: &RequestKind, body: &[u8], spans: &mut Vec<Span>) -> 
         WriteKind::Command(_) | WriteKind::Transaction(_) | WriteKind::Cover(_) | WriteKind::Split(_) => {
             kind.body(body).is_whole(spans)
         }
-        // What no table knows is answered by an error, like anywhere else.
+        // An unknown command gets an error reply, as it does anywhere else.
         WriteKind::Block(_) => {
             parse_array(body, spans).is_ok() && resolve(Args::new(body, spans)).map_or(true, |spec| spec.is_blocking())
         }

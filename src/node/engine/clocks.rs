@@ -1,13 +1,12 @@
-//! The wall clocks of the nodes: whose clock is far off the median does not lead (docs/internals/consistency.md: log time, R8).
+//! Clock skew detection: a node whose wall clock is far from the median does not lead (docs/internals/consistency.md: log time, R8).
 //!
-//! A leader's clock tells dates, and log time follows it, if slowly. Nodes that share a shard tell each other theirs once a second. Who
-//! finds its own far off, for a while, gives its leaderships to voters whose clocks are right and does not stand for
-//! election. A shard that finds no leader for five seconds (`leaders`) takes one with a wrong clock: what that does to expiries is
-//! bounded (`leader_time`), and no data is ever written without a leader. The catalog has no log time and is left alone.
+//! A leader's wall clock determines dates, and log time slowly follows it. Nodes that share a shard exchange their clocks once a second. A
+//! node whose clock stays far off transfers its leaderships to voters with good clocks, and stops campaigning. A shard that has no leader
+//! for five seconds (`leaders`) accepts one with a bad clock: the effect on expiries is bounded (`leader_time`), and without a leader
+//! nothing can be written. The catalog has no log time and is exempt.
 //!
-//! Only a median counts: of two clocks nobody can tell which is wrong, so at least three must be heard of. A clock is told over
-//! the stream that carries everything else, so what is heard may be late, which makes the teller look slow: of the last
-//! few tellings the one that was least late is believed.
+//! A median needs at least three clocks, since with two it is impossible to tell which is wrong. Clock messages share the connection with
+//! all other traffic, so they may be delayed, which makes the sender's clock look slow. The least delayed of the last few samples is used.
 //!
 //! The same messages measure the round trip to each node, for the timeouts that depend on it (docs/internals/timeouts.md). Each carries
 //! its sender's monotonic time, and echoes the last one from its receiver, advanced by how long the sender has held it.
@@ -21,15 +20,15 @@ use crate::node::replica::Replica;
 use crate::protocol::internal::frame::{Kind, put_message};
 use crate::topology::{Level, LogTime, NodeName, ReplicaId, ShardId};
 
-/// Ticks between two tellings.
+/// Ticks between two clock messages.
 pub(super) const TELL_TICKS: u64 = 40;
-/// How long what was told counts.
+/// How long a clock sample stays valid.
 const FRESH: Duration = Duration::from_secs(5);
-/// Tellings of which the least late is believed.
+/// The number of samples from which the least delayed is used.
 const TELLINGS: usize = 3;
 /// How long a clock must be far off before that has consequences.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// Fewer clocks than that, the own one included, have no median.
+/// The fewest clocks, including this node's, that give a median.
 const CLOCKS_MIN: usize = 3;
 /// The feature level from which a node understands [`Stamps`].
 const STAMPS_FROM: Level = Level(2);
@@ -39,7 +38,7 @@ const STAMPS_FROM: Level = Level(2);
 struct Stamps {
     /// By the sender's clock.
     sent_us: u64,
-    /// By the receiver's clock: when it would have sent the message that this one answers without delay. Zero: there is none.
+    /// The echoed time on the receiver's clock, plus the time that the sender held it. Zero if there is nothing to echo.
     echo_us: u64,
 }
 
@@ -60,13 +59,13 @@ fn micros(now: Moment) -> u64 {
     now.since(Moment::default()).as_micros() as u64
 }
 
-/// What one node told.
+/// The clock samples from one node.
 #[derive(Debug)]
 struct Told {
     at: Moment,
-    /// How far its clock was ahead of the own one, the newest first.
+    /// How far its clock was ahead of this node's, newest first.
     ahead_ms: [i64; TELLINGS],
-    /// The `sent_us` of the message that came `at`, until it is echoed.
+    /// The `sent_us` of the latest message, until it is echoed.
     unechoed_us: Option<u64>,
     round_trip: RoundTrip,
 }
@@ -77,18 +76,18 @@ impl Told {
     }
 }
 
-/// What is known of the nodes' clocks.
+/// The clock offsets and round-trip times of the peers.
 #[derive(Debug, Default)]
 pub struct Clocks {
     told: BTreeMap<NodeName, Told>,
-    /// How far the median is ahead of the own clock.
+    /// How far the median is ahead of this node's clock.
     median_ms: i64,
     far_since: Option<Moment>,
     is_far: bool,
 }
 
 impl Clocks {
-    /// A node said what its clock shows.
+    /// Records a clock sample from a node.
     pub fn hear(&mut self, node: NodeName, clock: LogTime, now: Moment, wall: LogTime) {
         let ahead =
             i64::try_from(clock.0).unwrap_or(i64::MAX).saturating_sub(i64::try_from(wall.0).unwrap_or(i64::MAX));
@@ -102,7 +101,7 @@ impl Clocks {
         told.at = now;
     }
 
-    /// Takes the stamps of the message that was just heard.
+    /// Records the stamps of the message that was just passed to `hear`.
     fn hear_stamps(&mut self, node: &NodeName, stamps: Stamps, now: Moment) {
         let Some(told) = self.told.get_mut(node) else { return };
         told.unechoed_us = Some(stamps.sent_us);
@@ -118,17 +117,17 @@ impl Clocks {
         Stamps { sent_us: micros(now), echo_us: self.told.get_mut(node).and_then(echo).unwrap_or(0) }
     }
 
-    /// The round trip to the most distant node that was heard recently.
+    /// The round trip to the most distant node that reported recently.
     pub fn farthest(&self) -> RoundTrip {
         self.told.values().map(|told| told.round_trip).max_by_key(RoundTrip::estimate).unwrap_or_default()
     }
 
-    /// Looks whether the own clock is far off. `limit`: what is far; zero: nothing.
+    /// Checks whether this node's clock is more than `limit` off the median. A zero `limit` disables the check.
     pub fn judge(&mut self, limit: Duration, now: Moment) {
         self.told.retain(|_, told| now.since(told.at) <= FRESH);
         let mut ahead: Vec<i64> = self.told.values().map(Told::ahead_ms).chain([0]).collect();
         ahead.sort_unstable();
-        // Between the two in the middle every clock is right.
+        // With an even count, any clock between the two middle ones counts as correct.
         let (low, high) = (ahead[(ahead.len() - 1) / 2], ahead[ahead.len() / 2]);
         self.median_ms = if ahead.len() < CLOCKS_MIN { 0 } else { 0.clamp(low, high) };
         let is_off = !limit.is_zero() && u128::from(self.median_ms.unsigned_abs()) > limit.as_millis();
@@ -146,12 +145,12 @@ impl Clocks {
         }
     }
 
-    /// How far the own clock is ahead of the median.
+    /// How far this node's clock is ahead of the median.
     pub const fn off_ms(&self) -> i64 {
         -self.median_ms
     }
 
-    /// Whether that is too far to lead.
+    /// Whether this node's clock is too far off to lead.
     pub const fn is_far(&self) -> bool {
         self.is_far
     }
@@ -164,12 +163,12 @@ impl Clocks {
 }
 
 impl Engine {
-    /// What is known of the nodes' clocks.
+    /// The clock offsets and round-trip times of the peers.
     pub const fn clocks(&self) -> &Clocks {
         &self.clocks
     }
 
-    /// Another node says what its clock shows.
+    /// Handles a clock message from another node.
     pub fn peer_clock(&mut self, payload: &[u8], now: Moment, wall: LogTime) {
         let Some((clock, rest)) = payload.split_first_chunk::<8>() else { return };
         let (name, stamps) = rest.split_at(memchr::memchr(0, rest).unwrap_or(rest.len()));
@@ -183,7 +182,7 @@ impl Engine {
         }
     }
 
-    /// Tells the others what time it is here, and gives up what a node with a wrong clock must not have.
+    /// Sends this node's clock to its peers, and transfers its leaderships if that clock is far off.
     pub(super) fn follow_clocks(&mut self, now: Moment, wall: LogTime) {
         let limit = self.options.clock_off_max;
         for (node, outbox) in self.peers.iter_mut().filter(|(_, outbox)| outbox.connected) {

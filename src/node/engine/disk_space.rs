@@ -1,12 +1,12 @@
-//! How much room the node's disk has, and what that allows.
+//! Disk space monitoring, and which writes the free space allows.
 //!
-//! A disk that runs full would end its node, and disks are equal as a rule: all nodes at once. So while there is still enough for the next
-//! state of the largest shard, which lets go of the log behind it, and for the log of what makes room, leaders turn away what adds (before the
-//! log: apply knows nothing of disks: pure apply, R6). Deletions go on. With less than [`LEAST_BYTES`] followers take no entries, as if they had been
-//! lost, and leaders no writes.
+//! A full disk would stop its node, and since disks are usually the same size, all nodes at once. So leaders start rejecting writes that
+//! add data while there is still space for the largest shard's next snapshot, which lets the log be truncated, and for logging deletions.
+//! They do so before proposing, because apply must not depend on disks (pure apply, R6). Deletions continue. Below [`LEAST_BYTES`],
+//! followers drop incoming entries as if they had been lost, and leaders accept no writes.
 //!
-//! What counts for a shard is what a majority of its voters has. Nodes tell each other (`Kind::Room`) when it changes and once in a while. One full
-//! disk among others with room falls behind alone; where its node leads, a voter with room takes over.
+//! A shard's space is what a majority of its voters has. Nodes send theirs (`Kind::Room`) on each change and periodically. If only one disk
+//! is full, only its replicas fall behind, and voters with more space take over its leaderships.
 
 use std::collections::BTreeMap;
 
@@ -16,32 +16,32 @@ use crate::protocol::internal::frame::{Kind, RefusalReason, RequestHead, put_mes
 use crate::protocol::internal::request_kind::RequestKind;
 use crate::topology::{Level, NodeName, ReplicaId, ShardId};
 
-/// Ticks between two looks at the disk.
+/// Ticks between two checks of the free space.
 pub const LOOK_TICKS: u64 = 4;
-/// Ticks between two tellings.
+/// Ticks between two reports to peers.
 const TELL_TICKS: u64 = 40;
-/// Ticks between two states that are written to make room.
+/// Ticks between two snapshots that are written to reclaim space.
 const SNAPSHOT_TICKS: u64 = 40;
-/// With less than this nothing is written but what the node itself needs.
+/// With less free space than this, only the node's own records are written.
 pub const LEAST_BYTES: u64 = 8 << 20;
-/// What is kept, beside a state, for the log of deletions and of what was under way.
+/// Space reserved, in addition to a snapshot, for logging deletions and writes in flight.
 const KEPT_BYTES: u64 = 32 << 20;
-/// So much more must be free before there is room for all writes again: one that is refused now and taken then helps nobody.
+/// Hysteresis: this much extra space must be free before all writes are accepted again.
 const AGAIN_BYTES: u64 = 8 << 20;
-/// The same for what makes room: a state that came and found no place may have left little more than was there before.
+/// The hysteresis for accepting deletions again. Discarding a received snapshot that did not fit may free only a little.
 const LITTLE_AGAIN_BYTES: u64 = 1 << 20;
-/// A state is written to make room if so much goes.
+/// A snapshot is written to reclaim space only if it frees this much.
 const WORTH_BYTES: u64 = 4 << 20;
 
-/// What a disk has room for.
+/// Which writes a disk has space for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Room {
-    /// For nothing but the node's own records.
+    /// Only the node's own records.
     Nothing = 0,
-    /// For what makes room.
+    /// Only writes that add no data, such as deletions.
     Little = 1,
-    /// For everything.
+    /// All writes.
     #[default]
     Enough = 2,
 }
@@ -68,46 +68,46 @@ impl Room {
     }
 }
 
-/// What a shard's leader may take.
+/// Which writes a shard's leader may accept.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ShardRoom {
-    /// What there is room for on the disks that a write needs.
+    /// The space on the disks that a commit needs.
     pub room: Room,
-    /// Whether another voter has more, and is to lead.
+    /// Whether another voter has more space and should lead.
     pub is_elsewhere: bool,
 }
 
-/// The disks, as this node knows them.
+/// The free space of this node's disk and its peers' disks.
 #[derive(Debug, Default)]
 pub struct Disks {
-    /// What was free at the last look; nothing where nobody looks.
+    /// The free space at the last check. `None` if the disk is not monitored.
     free_bytes: Option<u64>,
     looked_tick: u64,
-    /// What has been taken in since.
+    /// Bytes accepted for writing since then.
     taken_bytes: u64,
-    /// With less there is little room.
+    /// Below this much free space, the state is `Room::Little`.
     wanted_bytes: u64,
     room: Room,
     told: BTreeMap<NodeName, Room>,
 }
 
 impl Disks {
-    /// What the node's own disk has room for.
+    /// Which writes this node's disk has space for.
     pub const fn room(&self) -> Room {
         self.room
     }
 
-    /// What is free there, as far as is known.
+    /// The free space at the last check, if known.
     pub const fn free_bytes(&self) -> Option<u64> {
         self.free_bytes
     }
 
-    /// What must be free for all writes to go on.
+    /// The free space needed to accept all writes.
     pub const fn wanted_bytes(&self) -> u64 {
         self.wanted_bytes
     }
 
-    /// Whether another node's disk has more.
+    /// Whether another node's disk has more space than this one's.
     pub(super) fn has_more_room(&self, node: &NodeName) -> bool {
         self.told.get(node).is_none_or(|room| *room > self.room)
     }
@@ -132,18 +132,18 @@ impl Disks {
 }
 
 impl Engine {
-    /// What is known of disks.
+    /// The free space of this node's disk and its peers' disks.
     pub const fn disks(&self) -> &Disks {
         &self.disks
     }
 
-    /// So many bytes are free on the node's disk. To be told every [`LOOK_TICKS`].
+    /// Records the free space on the node's disk. Call it every [`LOOK_TICKS`].
     pub fn disk_has(&mut self, free_bytes: u64) {
         let largest = self.replicas.values().map(|replica| state_bytes(replica)).max().unwrap_or_default();
         (self.disks.free_bytes, self.disks.taken_bytes) = (Some(free_bytes), 0);
         self.disks.wanted_bytes = largest + KEPT_BYTES;
         let changes = self.disks.judge();
-        // A node that sleeps looks less often.
+        // A sleeping node checks less often.
         let (before, ticks) = (std::mem::replace(&mut self.disks.looked_tick, self.ticks), self.ticks);
         let is_due = |every: u64| ticks / every != before / every;
         if changes || is_due(TELL_TICKS) {
@@ -155,10 +155,10 @@ impl Engine {
         }
     }
 
-    /// So much is about to be written.
+    /// Accounts for bytes that are about to be written.
     pub(super) fn take_room(&mut self, bytes: usize) {
         self.disks.taken_bytes += bytes as u64;
-        // Between two looks at the disk nobody knows what of it goes into files that are there already.
+        // Between two checks it is unknown how much of this goes into existing files.
         if self.disks.free_bytes.is_some_and(|free| free < self.disks.wanted_bytes + self.disks.taken_bytes)
             && self.disks.judge()
         {
@@ -167,12 +167,13 @@ impl Engine {
         }
     }
 
-    /// Whether entries of a shard find no room here. The catalog's are few, and it may be what makes room.
+    /// Whether a shard's entries must be dropped for lack of space. The catalog is exempt: its entries are few, and may be what frees
+    /// space.
     pub(super) fn has_no_room_for(&self, shard: ShardId) -> bool {
         self.disks.room == Room::Nothing && shard != ShardId::CATALOG
     }
 
-    /// Whether a write would be refused by its shard's leader here for want of room on disk.
+    /// Whether the shard's leader on this node would refuse a write for lack of disk space.
     pub fn is_full_for(&mut self, head: &RequestHead, body: &[u8]) -> bool {
         let RequestKind::Write(kind) = &head.kind else { return false };
         let replica = self.replicas.get(&head.shard).filter(|replica| replica.room.room < Room::Enough);
@@ -180,7 +181,7 @@ impl Engine {
         reason == Some(RefusalReason::DiskFull)
     }
 
-    /// Another node says what its disk has room for.
+    /// Handles another node's disk space report.
     pub fn peer_room(&mut self, payload: &[u8]) {
         let Some((&byte, name)) = payload.split_first() else { return };
         let (Some(room), Ok(name)) = (Room::from_byte(byte), std::str::from_utf8(name)) else { return };
@@ -200,14 +201,14 @@ impl Engine {
         }
     }
 
-    /// Sees what each shard has room for, by all that is known.
+    /// Recomputes which writes each shard has space for.
     fn judge_room(&mut self) {
         let (own, told) = (self.disks.room, &self.disks.told);
         if own == Room::Enough && told.values().all(|room| *room == Room::Enough) {
             return self.replicas.values_mut().for_each(|replica| replica.room = ShardRoom::default());
         }
         let (node, homes, peers) = (&self.node, &self.homes, &self.peers);
-        // Who is away takes part in no write, whatever room there is.
+        // A disconnected node cannot acknowledge writes, however much space it has.
         let of = |id: ReplicaId| match homes.get(&id) {
             Some(home) if home == node => own,
             Some(home) if peers.get(home).is_some_and(|peer| peer.connected) => {
@@ -219,13 +220,14 @@ impl Engine {
             let of_majority = |voters: &[ReplicaId]| {
                 let mut rooms: Vec<Room> = voters.iter().copied().map(of).collect();
                 rooms.sort_unstable();
-                // As many have as much, or more, as a majority is.
+                // The highest value that a majority has or exceeds.
                 rooms.len().checked_sub(rooms.len() / 2 + 1).map_or(Room::Enough, |at| rooms[at])
             };
             // While members change a write needs a majority of both sets.
             let members = replica.group.members();
             let majority = of_majority(&members.voters).min(of_majority(&members.voters_outgoing));
-            // A leader gives way to who is in step, now or, if most have more, in a moment; who does not lead lets the others stand.
+            // A leader yields to a caught-up voter with more space, or waits for one if a majority has more. A follower lets such voters
+            // campaign.
             let has_more = |id| of(id) > own;
             let leads = replica.group.leads_surely();
             let is_elsewhere = if leads {
@@ -237,7 +239,7 @@ impl Engine {
         }
     }
 
-    /// Writes the state that lets go of most.
+    /// Writes the snapshot that reclaims the most space.
     fn make_room(&mut self) {
         let gain = |replica: &Replica| replica.snapshot_bytes + replica.since_snapshot.bytes - state_bytes(replica);
         let gains = self.replicas.values().map(|replica| (gain(replica), replica.shard));
@@ -247,7 +249,7 @@ impl Engine {
     }
 }
 
-/// What a replica's state takes on disk at most.
+/// An upper bound on the size of a replica's next snapshot.
 fn state_bytes(replica: &Replica) -> u64 {
     (replica.snapshot_bytes + replica.since_snapshot.bytes).min(replica.machine.bytes())
 }

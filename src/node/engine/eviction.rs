@@ -1,10 +1,11 @@
-//! Which shards make room when a node is above its memory limit, and what replicas tell each other for that.
+//! Node-level eviction: which shards evict keys when a node exceeds its memory limit, and the messages that replicas exchange for it.
 //!
-//! The limit is a node's, keys are a shard's. So the node divides its excess into debts of its replicas, by where the keys are that the policy
-//! wants to go first. A leader pays its debt by [evicting](Replica::evict); a follower tells its leader (`Kind::Debt`). Replicas also tell
-//! each other which keys were read (`Kind::Reads`), so that each of them knows what is in use, whoever leads next.
+//! The limit is per node, but keys belong to shards. So the node splits its excess into an eviction target ("debt") for each replica,
+//! according to where the policy's best victims are. A leader meets its target by [evicting](Replica::evict), and a follower sends its
+//! target to the leader (`Kind::Debt`). Replicas also report which keys were read (`Kind::Reads`), so that any future leader knows what is
+//! in use.
 //!
-//! Both messages are advice: one that is lost or late makes a worse choice, and never makes replicas differ.
+//! Both messages are advisory. A lost or late one leads to worse victims, but never makes replicas diverge.
 
 use super::{Engine, PeerOutbox};
 use crate::keyspace::{Holding, SAMPLES_MIN, SAMPLES_PER_VICTIM, SampledKey};
@@ -14,13 +15,13 @@ use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::{Kind, put_numbered, split_numbered};
 use crate::topology::{LogIndex, LogTime, MemoryRecord, ReplicaId, ShardId};
 
-/// Keys for each shard that are looked at to divide an excess, at most.
+/// The most keys sampled per shard to split an excess.
 const SAMPLES_PER_SHARD_MAX: u64 = 128;
-/// A node for which more waits gets no advice.
+/// Advisory messages to a peer are dropped while more than this is queued for it.
 const BACKLOG_BYTES_MAX: usize = 16 << 20;
 
 impl Engine {
-    /// Goes by the catalog's limit and policy.
+    /// Applies the catalog's memory limit and eviction policy.
     pub(super) fn configure_memory(&mut self) {
         let catalog = self.catalog.as_ref().filter(|_| !self.level.is_first());
         let record = catalog.map_or_else(MemoryRecord::default, |catalog| catalog.memory);
@@ -31,7 +32,7 @@ impl Engine {
         self.weigh_memory();
     }
 
-    /// Has leaders log what there is to evict. Returns whether one did.
+    /// Lets leaders propose eviction rounds. Returns whether any did.
     pub(super) fn evict(&mut self, now: Moment, wall: LogTime) -> bool {
         if !self.memory.policy().evicts() {
             return false;
@@ -50,7 +51,7 @@ impl Engine {
         !self.dirty.is_empty()
     }
 
-    /// With each tick: tells what was read, and again what is owed.
+    /// At each tick, sends the keys that were read and resends the eviction targets.
     pub(super) fn tick_eviction(&mut self) {
         if self.memory.policy().evicts() {
             self.replicas.values_mut().for_each(|replica| replica.share.tick());
@@ -59,7 +60,7 @@ impl Engine {
         }
     }
 
-    /// Another replica says which keys were read there.
+    /// Handles another replica's report of the keys that it read.
     pub fn peer_reads(&mut self, payload: &[u8], now: Moment, wall: LogTime) {
         let Ok((shard, reads)) = split_numbered(payload) else { return };
         if let Some(replica) = self.replicas.get(&ShardId(shard))
@@ -69,7 +70,7 @@ impl Engine {
         }
     }
 
-    /// A follower says what its node needs freed.
+    /// Handles a follower's eviction target.
     pub fn peer_debt(&mut self, payload: &[u8]) {
         let (&[shard, bytes, held_bytes, index], []) = payload.as_chunks() else { return };
         let [shard, bytes, held_bytes, index] = [shard, bytes, held_bytes, index].map(u64::from_le_bytes);
@@ -78,13 +79,13 @@ impl Engine {
         }
     }
 
-    /// Sees that no more is owed than is needed and can be paid. Returns what of the excess nobody owes yet.
+    /// Caps the eviction targets at what is needed and evictable. Returns the part of the excess that is not assigned yet.
     fn weigh_memory(&mut self) -> u64 {
-        // What a replica holds that is still catching up may have been deleted long ago: no other shard pays for that.
+        // A replica that is still catching up may hold data that was deleted long ago. Other shards must not evict for that.
         let starting = self.replicas().filter(|replica| replica.starts());
         let mut stuck_bytes: u64 = starting.map(|replica| replica.share.accounted_bytes).sum();
         let excess = self.memory.excess_bytes().saturating_sub(stuck_bytes);
-        // A large excess goes in steps: nodes divide it a little differently, and each shard pays the most that any of them asks.
+        // Evict a large excess in steps: nodes split it slightly differently, and each shard evicts the most that any node asks for.
         let (mut undivided, mut evictable_bytes) =
             (excess - excess.saturating_sub(self.memory.limit_bytes() / 4) / 4, 0);
         for replica in self.replicas.values_mut() {
@@ -92,14 +93,14 @@ impl Engine {
             share.debt_bytes = share.debt_bytes.min(undivided).min(evictable.bytes);
             undivided -= share.debt_bytes;
             evictable_bytes += evictable.bytes;
-            // It keeps its debt, or an election would cost the other shards their keys.
+            // A stalled shard keeps its target, or an election would cost the other shards their keys.
             stuck_bytes += if share.is_stalled() { share.debt_bytes } else { 0 };
         }
         self.memory.expect(evictable_bytes, stuck_bytes);
         if evictable_bytes == 0 { 0 } else { undivided }
     }
 
-    /// Adds so much to the debts: to each shard by its part of the worst keys in a sample over all of them.
+    /// Adds `bytes` to the eviction targets, in proportion to each shard's share of the best victims in a sample across all shards.
     fn divide(&mut self, bytes: u64, now: Moment, wall: LogTime) {
         let can_pay = |replica: &&mut Replica| {
             !replica.starts() && !replica.share.is_stalled() && evictable(replica).bytes > replica.share.debt_bytes
@@ -119,7 +120,7 @@ impl Engine {
             let Some(keyspace) = replica.machine.keyspace() else { continue };
             let mut sample = keyspace.sample(part, clock, &mut self.random);
             sample.sort_unstable_by_key(|candidate| candidate.worth);
-            // The worst are about to go for what is owed already.
+            // Skip the victims that the existing target will already evict.
             let mut owed = replica.share.debt_bytes as f64 * part;
             let stays = sample.into_iter().skip_while(|candidate| {
                 owed -= candidate.bytes() as f64;
@@ -156,7 +157,7 @@ impl Engine {
         }
     }
 
-    /// Sends a message to a replica on another node, if that is within reach.
+    /// Sends a best-effort message to a replica on another node.
     fn advise(&mut self, to: ReplicaId, kind: Kind, shard: ShardId, body: &[u8]) {
         let takes =
             |peer: &&mut PeerOutbox| peer.connected && !peer.level.is_first() && peer.frames.len() < BACKLOG_BYTES_MAX;

@@ -1,9 +1,10 @@
-//! Where leaders are not wanted: on a node whose clock is wrong (`clocks`), on one whose disk hangs or is fuller than others (`room`), on one that is about to end, and on one
-//! that an operator is about to work on (`pontoon evict-leaders`). And how one is asked to give way, so that leaders are spread evenly (`node::control::balance`).
+//! Leader placement and leadership transfer. A node avoids leading when its clock is off (`clocks`), its disk hangs or is fuller than
+//! others (`disk_space`), it is shutting down, or an operator has drained it (`pontoon evict-leaders`). The balancer also requests
+//! transfers, to spread leaders evenly (`node::control::balance`).
 //!
-//! Where it is not wanted a replica hands over what it leads, and does not stand for election, as long as its shard has a leader: after
-//! [`LEADERLESS_MAX`] without one, one in the wrong place will do. A leader that nobody could follow stays. Who is asked to give way
-//! does so only if nothing else is going on with its shard, and only to one who is in step.
+//! On such a node a replica transfers its leadership and does not campaign, unless its shard has had no leader for [`LEADERLESS_MAX`]. A
+//! leader with no possible successor stays. A transfer for balance happens only if the shard has no other operation in progress, and only
+//! to a caught-up voter.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,22 +16,22 @@ use crate::node::replica::Replica;
 use crate::protocol::internal::control::{LeaderReport, LeadersReport};
 use crate::topology::{Catalog, NodeName, ReplicaId, ShardId, Term};
 
-/// How long a shard may be without a leader before one in the wrong place will do.
+/// After this long without a leader, a shard accepts one on an unsuitable node.
 const LEADERLESS_MAX: Duration = Duration::from_secs(5);
 
-/// Ticks that writing a batch may take before the disk hangs. A leader goes on without its disk as far as others can see, and answers
-/// no write.
+/// The disk counts as hung when a batch takes this many ticks to write. A leader with a hung disk looks healthy to its followers, but
+/// answers no write.
 const HANGS_TICKS: u64 = 40;
 
-/// The same for a batch of this length: a disk that writes 40 MiB in a second does not hang.
+/// The hang threshold in ticks for a batch of this size. A disk that writes 40 MiB per second does not count as hung.
 pub(super) const fn hangs_after(batch_bytes: usize) -> u64 {
     HANGS_TICKS + (batch_bytes >> 20) as u64
 }
 
-/// Why a leader gave its leadership away.
+/// The reason for a leadership transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum HandOver {
-    /// Leaders are spread evenly.
+    /// The balancer requested it, to spread leaders evenly.
     Balance,
     /// An operator wants leaders to leave the node.
     Eviction,
@@ -38,9 +39,9 @@ pub enum HandOver {
     Clock,
     /// The node's disk hangs or is nearly full.
     Disk,
-    /// The node is about to end.
+    /// The node is shutting down.
     Stop,
-    /// Its scripts ran differently than those of the leader before it.
+    /// The replica's scripts ran differently than the previous leader's.
     Divergence,
 }
 
@@ -58,7 +59,7 @@ impl HandOver {
     }
 }
 
-/// How often a leader gave its leadership away since the start, by reason.
+/// The number of leadership transfers since startup, by reason.
 pub type HandOvers = BTreeMap<HandOver, u64>;
 
 impl Engine {
@@ -67,7 +68,7 @@ impl Engine {
         self.in_flight.as_ref().is_some_and(|(_, hangs_at)| self.ticks >= *hangs_at)
     }
 
-    /// Who is not wanted as a leader here stands back, and hands over what it leads.
+    /// Makes the replicas that should not lead on this node stop campaigning and transfer their leadership.
     pub(super) fn place_leaders(&mut self, now: Moment) {
         let catalog = self.catalog.as_deref();
         let is_evicted = |node: &NodeName| catalog.and_then(|c| c.nodes.get(node)).is_some_and(|record| record.evicted);
@@ -75,13 +76,13 @@ impl Engine {
         let hangs = self.disk_hangs();
         for replica in self.replicas.values_mut() {
             replica.feel_pulse(now);
-            // The catalog has no log time.
+            // The catalog has no log time, so it is exempt from the clock check below.
             let lacks_room = replica.room.is_elsewhere;
             let is_unfit = hangs || self.stops || lacks_room || replica.differs();
             let is_wrong = is_unfit || is_far && replica.shard != ShardId::CATALOG;
             let spares = replica.misses_leader(now);
             replica.group.stand_back((evicted || is_wrong) && !spares);
-            // Who gives the leadership away to an evicted node knows more than this one.
+            // An evicted node still accepts a transfer, since the sender has better information.
             replica.group.decline(is_wrong && !spares);
             if !evicted && !is_unfit {
                 continue;
@@ -111,7 +112,7 @@ impl Engine {
         }
     }
 
-    /// The node is about to end: others are to lead what it does.
+    /// Transfers all leaderships because the node is shutting down.
     pub fn stop_leading(&mut self, now: Moment) {
         self.stops = true;
         self.place_leaders(now);
@@ -123,17 +124,17 @@ impl Engine {
         &self.node
     }
 
-    /// Whether the node is about to end.
+    /// Whether the node is shutting down.
     pub const fn stops(&self) -> bool {
         self.stops
     }
 
-    /// Whether it leads anything still that another could take over.
+    /// Whether the node still leads a group that has a possible successor.
     pub fn has_heirs(&self) -> bool {
         self.replicas().any(|replica| replica.group.leads_surely() && replica.heirs().next().is_some())
     }
 
-    /// Who leads here, and who could take over.
+    /// Reports this node's leaders and their possible successors.
     pub fn leaders_report(&self) -> LeadersReport {
         let replicas = self.replicas().filter(|replica| replica.shard != ShardId::CATALOG);
         let leading = replicas.filter(|replica| replica.group.leads_surely() && replica.failed.is_none());
@@ -152,11 +153,10 @@ impl Engine {
         }
     }
 
-    /// Gives the leadership of a shard to another voter, if it is this node's to give in this term. It is seen in the heartbeats whether
-    /// that came about.
+    /// Starts a leadership transfer to another voter, if this node leads the shard in `term`. Heartbeats show whether it succeeded.
     ///
     /// # Errors
-    /// Why not, for people.
+    /// A human-readable reason why the transfer was not started.
     pub fn give_leadership(&mut self, shard: ShardId, to: ReplicaId, term: Term, why: &str) -> Result<(), String> {
         let (catalog, node) = (self.catalog.clone(), self.homes.get(&to).cloned());
         let Some(replica) = self.replicas.get_mut(&shard) else {
@@ -183,19 +183,19 @@ impl Engine {
     }
 }
 
-/// Whether a replica is not about to leave its group: one that is would give the leadership back, without end.
+/// Whether a replica is staying in its group. A departing one would transfer the leadership back, endlessly.
 pub(super) fn stays(catalog: Option<&Catalog>, shard: ShardId, id: ReplicaId) -> bool {
     let record = catalog.and_then(|catalog| catalog.shard(shard));
     record.is_none_or(|record| record.replicas.iter().any(|replica| replica.id == id))
 }
 
 impl Replica {
-    /// Whether the shard has been without a leader for so long that one in the wrong place will do.
+    /// Whether the shard has been leaderless for so long that a leader on an unsuitable node is acceptable.
     fn misses_leader(&self, now: Moment) -> bool {
         self.leaderless_since().is_some_and(|since| now.since(since) >= LEADERLESS_MAX)
     }
 
-    /// Notes that it began to give its leadership away.
+    /// Counts the start of a leadership transfer.
     pub(super) fn count_hand_over(&mut self, why: HandOver) {
         *self.handed_over.entry(why).or_default() += 1;
     }
@@ -213,7 +213,7 @@ impl Replica {
         self.pulse.in_step().filter(move |id| *id != self.id && voters.contains(id))
     }
 
-    /// Why the leader is to stay where it is, if it is: its shard is in the middle of something that would begin anew.
+    /// The reason not to transfer leadership now, if any: an operation in progress would have to restart.
     fn holds_leader(&self, catalog: Option<&Catalog>) -> Option<String> {
         let Some(catalog) = catalog else { return Some("the catalog is not known".to_owned()) };
         if let Some(change) = self.describe_change(catalog).or_else(|| self.group.changes_members().then(String::new)) {

@@ -1,8 +1,8 @@
-//! Long messages of groups on their way to another node: in pieces, between which everything else passes.
+//! Chunking of large Raft messages, so that other traffic to the same node can be interleaved (no head-of-line blocking).
 //!
-//! All groups share one connection to each node. A value of 64 MiB in one message would hold up the heartbeats of all of them, and copying it
-//! for each follower the whole node. So its bytes stay where they are until their piece is due, and pieces follow only as fast as the socket
-//! takes them. Appends of the same group wait behind it: a follower refuses what does not follow its log, and would be sent all of it again.
+//! All groups share one connection to each node. A 64 MiB value in one message would delay all their heartbeats, and copying it for each
+//! follower would stall the whole node. So a chunk is copied only when it is due, and only as fast as the socket accepts it. Later appends
+//! of the same group wait behind it, because a follower rejects an append that leaves a gap, and everything would be resent.
 
 use std::collections::VecDeque;
 
@@ -12,12 +12,12 @@ use crate::consensus::{Message, appends, encode_in_parts};
 use crate::protocol::internal::frame::{FrameError, Kind, PIECE_BYTES_MAX, append_piece, put_message};
 use crate::topology::ShardId;
 
-/// A message with more entries' bytes than this is long: it takes as long to copy as a heartbeat to arrive.
+/// A message with more entry bytes than this is chunked: copying it takes as long as delivering a heartbeat.
 const LONG_BYTES: usize = 1 << 20;
-/// A piece, with the byte before it, fits one frame.
+/// A chunk and its flag byte fit in one frame.
 const LONG_PIECE_BYTES: usize = PIECE_BYTES_MAX / 2;
 
-/// Those for one node, in order.
+/// The queue of chunked messages for one node.
 #[derive(Debug, Default)]
 pub struct LongMessages {
     waiting: VecDeque<Waiting>,
@@ -27,23 +27,23 @@ pub struct LongMessages {
 #[derive(Debug)]
 struct Waiting {
     shard: ShardId,
-    /// After which entry its own come, if it has any.
+    /// The log index before its entries, if it has any.
     after: Option<u64>,
     parts: VecDeque<Bytes>,
 }
 
 impl LongMessages {
-    /// Whether there is none.
+    /// Whether the queue is empty.
     pub fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
 
-    /// What they take.
+    /// The queued bytes.
     pub const fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Whether a message belongs here: it is long, or follows one of its group.
+    /// Whether a message must go through this queue: it is a large append, or an append that follows one of its group.
     pub(super) fn want(&self, shard: ShardId, message: &Message) -> bool {
         let is_long = || message.entries.iter().map(|entry| entry.data.len()).sum::<usize>() > LONG_BYTES;
         appends(message) && (self.waiting.iter().any(|waiting| waiting.shard == shard) || is_long())
@@ -51,7 +51,7 @@ impl LongMessages {
 
     pub(super) fn put(&mut self, shard: ShardId, message: &Message) {
         let after = (!message.entries.is_empty()).then_some(message.index);
-        // A leader that has heard nothing of the first sends it again with each heartbeat.
+        // Skip duplicates: until the append is acknowledged, the leader resends it with each heartbeat.
         if after.is_some() && self.waiting.iter().any(|waiting| (waiting.shard, waiting.after) == (shard, after)) {
             return;
         }
@@ -60,7 +60,7 @@ impl LongMessages {
         self.waiting.push_back(Waiting { shard, after, parts });
     }
 
-    /// Appends the next piece, in a frame of its own. `false`: there is none.
+    /// Appends the next chunk as a frame of its own. Returns `false` if there is none.
     pub fn take_piece(&mut self, out: &mut Vec<u8>) -> bool {
         let Some(Waiting { parts, .. }) = self.waiting.front_mut() else { return false };
         put_message(out, Kind::LongRaft, |out| {
@@ -87,10 +87,10 @@ impl LongMessages {
     }
 }
 
-/// Puts such a message together again. Returns it when it is whole.
+/// Adds a received chunk to `kept`. Returns the message once it is complete.
 ///
 /// # Errors
-/// It is longer than `bytes_max`, or no piece.
+/// The message exceeds `bytes_max`, or the chunk is malformed.
 pub fn join_piece(kept: &mut Vec<u8>, payload: &[u8], bytes_max: usize) -> Result<Option<Bytes>, FrameError> {
     let (&is_last, piece) = payload.split_first().ok_or(FrameError::Malformed("long message"))?;
     if kept.len() + piece.len() > bytes_max {

@@ -1,18 +1,18 @@
-//! The memory limit of a node (`--max-memory`, or the cluster's if that is lower), as its replicas share it.
+//! Memory accounting against the node's limit (`--max-memory`, or the cluster's if that is lower), which all its replicas share.
 //!
-//! What counts is what the node can know exactly and at once: the bytes that the keyspaces of all its replicas account for,
-//! and the entries that its leaders proposed and have not applied. The process's real memory is more than that (the log's
-//! window, buffers, copies that a snapshot holds), and too noisy to decide by.
+//! Only what the node knows exactly and immediately is counted: the bytes that its keyspaces account for, and the entries that its leaders
+//! have proposed but not applied. The process uses more than that (the log window, buffers, copies held by a snapshot), but that figure is
+//! too noisy to base decisions on.
 //!
-//! A shard's leader decides, by the memory of its own node, before anything is proposed: apply never looks at memory
-//! (docs/internals/consistency.md: pure apply, R6), so replicas that follow take every entry, whatever their nodes' limits are.
+//! A shard's leader checks its own node's memory before proposing. Apply never depends on memory
+//! (docs/internals/consistency.md: pure apply, R6), so followers accept every entry, whatever their nodes' limits.
 //!
-//! A command is taken while no more than the limit is used, however much it adds: one command may go over it. So that many at once
-//! do not, a short one that makes a long value ([`Reach`]) counts as far as it reaches until it is applied, once for each key;
-//! and a transaction is taken if each of its requests would be, one after the other.
+//! A command is accepted while usage is within the limit, however much it adds, so one command may exceed it. To keep many concurrent ones
+//! from doing so, a short command that creates a large value ([`Reach`]) is charged that value's size until it is applied, once per key.
+//! A transaction is accepted if each of its commands would be, in sequence.
 //!
-//! Under a policy that evicts, memory is full only when nothing is left to evict. Keys go for what writes turned out to add, not for what is in
-//! flight, which may only replace something. So a node is above its limit for a moment, and writers wait when that gets too much.
+//! Under an eviction policy, memory is full only when nothing is left to evict. Eviction is driven by applied writes, not by those in
+//! flight, which may only replace data. So a node can briefly exceed its limit, and writers wait if the overshoot gets too large.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -27,14 +27,14 @@ use crate::protocol::reports::memory::{MemoryReport, lower_limit};
 use crate::protocol::resp::request::{Args, Span};
 use crate::topology::{EvictionPolicy, MemoryRecord, Selection, Slot};
 
-/// A request's name begins after the number of its arguments.
+/// The command name's header starts within this many bytes, after the argument count.
 const NAME_AT_MAX: usize = 16;
 /// How far writes may be ahead of eviction. Those in flight have a limit of their own.
 const OVERSHOOT_BYTES_MAX: u64 = 32 << 20;
-/// Under a volatile policy one part in so many of the limit may be in flight, however little there is to evict: or pipelines would crawl.
+/// Under a volatile policy, 1/N of the limit may be in flight however little is evictable. Otherwise pipelines would crawl.
 const IN_FLIGHT_ONE_IN: u64 = 64;
 
-/// The memory of a node. Clones share it.
+/// A node's memory accounting. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub struct Memory(Rc<Shared>);
 
@@ -46,38 +46,39 @@ struct Shared {
     limit_bytes: Cell<u64>,
     /// What eviction could free, roughly.
     evictable_bytes: Cell<u64>,
-    /// What the keyspaces held when that was nothing; else zero.
+    /// The size of the keyspaces when nothing was evictable. Zero while something is.
     pinned_bytes: Cell<u64>,
-    /// What the overshoot counts from: the limit, or how near eviction has come to one that was lowered. Writes go on meanwhile.
+    /// The base for measuring overshoot: the limit, or the lowest usage reached since the limit was lowered, so that writes continue
+    /// meanwhile.
     baseline_bytes: Cell<u64>,
     evicted_keys: Cell<u64>,
     data_bytes: Cell<u64>,
     in_flight_bytes: Cell<u64>,
-    /// Keys that entries which are not applied make long.
+    /// Keys that unapplied entries will make large.
     growing: RefCell<BTreeMap<Box<[u8]>, Growing>>,
 }
 
 #[derive(Debug, Default)]
 struct Growing {
-    /// What the longest makes of it.
+    /// The largest size that one of these entries gives the key.
     bytes: u64,
-    /// How many there are.
+    /// The number of such entries.
     entries: u32,
 }
 
-/// What a write adds beyond its own length, in the order of its requests: each key, what it will take, and what of it is new.
+/// What a write adds beyond its own length. For each command in order: the key, its resulting size, and how much of that is new.
 #[derive(Debug, Default)]
 pub struct Growth(Vec<(Box<[u8]>, u64, u64)>);
 
 impl Memory {
-    /// Nothing is used. `limit_bytes`: zero is no limit.
+    /// Starts with no usage. A `limit_bytes` of zero means no limit.
     pub fn new(limit_bytes: u64) -> Self {
         let memory = Self::default();
         memory.limit(limit_bytes);
         memory
     }
 
-    /// Sets another limit of the node's own; zero is none.
+    /// Sets the node's own limit. Zero means no limit.
     pub fn limit(&self, limit_bytes: u64) {
         if self.0.own_limit_bytes.replace(limit_bytes) != limit_bytes {
             self.renew_limit();
@@ -99,24 +100,24 @@ impl Memory {
         self.0.baseline_bytes.set(limit.max(self.0.data_bytes.get()));
     }
 
-    /// What is evicted at the limit.
+    /// The eviction policy.
     pub fn policy(&self) -> EvictionPolicy {
         self.0.cluster.get().config.policy
     }
 
-    /// What others are told.
+    /// The memory status that the node reports.
     pub fn report(&self) -> MemoryReport {
         let MemoryRecord { config, changed, .. } = self.0.cluster.get();
         let (own_limit_bytes, evicted_keys) = (self.0.own_limit_bytes.get(), self.0.evicted_keys.get());
         MemoryReport { used_bytes: self.used_bytes(), own_limit_bytes, config, changed, evicted_keys }
     }
 
-    /// A leader here evicted so many keys.
+    /// Counts keys evicted by a leader on this node.
     pub fn count_evicted(&self, keys: u64) {
         self.0.evicted_keys.set(self.0.evicted_keys.get() + keys);
     }
 
-    /// How much more the keyspaces hold than they may.
+    /// How far the keyspaces exceed the limit.
     pub fn excess_bytes(&self) -> u64 {
         match self.limit_bytes() {
             0 => 0,
@@ -124,7 +125,7 @@ impl Memory {
         }
     }
 
-    /// Eviction could free so much, and so much above the limit will stay for now, which no writer is to wait for.
+    /// Records how much eviction could free, and how much excess cannot be freed for now, which writers must not wait for.
     pub fn expect(&self, evictable_bytes: u64, stuck_bytes: u64) {
         self.0.evictable_bytes.set(evictable_bytes);
         self.0.pinned_bytes.set(if evictable_bytes == 0 { self.0.data_bytes.get() } else { 0 });
@@ -132,34 +133,34 @@ impl Memory {
         self.0.baseline_bytes.set(reached.max(self.limit_bytes().saturating_add(stuck_bytes)));
     }
 
-    /// Whether a write that adds has to wait until keys are evicted, or until it is known what those in flight leave to evict.
+    /// Whether a write that adds data must wait for eviction, or for in-flight writes to show what remains evictable.
     pub fn is_eviction_behind(&self) -> bool {
         if self.limit_bytes() == 0 || !self.policy().evicts() || self.is_full() {
             return false;
         }
         let above = |bytes: u64| bytes.saturating_sub(self.0.baseline_bytes.get());
-        // What is written without an expiry could not be made up for.
+        // Keys written without an expiry cannot be evicted later.
         let risked = self.0.evictable_bytes.get().max(self.limit_bytes() / IN_FLIGHT_ONE_IN);
         above(self.0.data_bytes.get()) > OVERSHOOT_BYTES_MAX
             || (self.policy().is_volatile() && above(self.used_bytes()) > risked)
     }
 
-    /// The limit; zero: none.
+    /// The effective limit, or zero if there is none.
     pub fn limit_bytes(&self) -> u64 {
         self.0.limit_bytes.get()
     }
 
-    /// What counts as used.
+    /// The usage that counts against the limit: data and in-flight entries.
     pub fn used_bytes(&self) -> u64 {
         self.0.data_bytes.get() + self.0.in_flight_bytes.get()
     }
 
-    /// Whether more is used than may be, and eviction cannot help.
+    /// Whether usage exceeds the limit and eviction cannot help.
     pub fn is_full(&self) -> bool {
         self.is_full_for(&Growth::default())
     }
 
-    /// The same, or it would be so before the last request that adds much.
+    /// Whether memory is full, or would be before the last command in `growth` runs.
     pub fn is_full_for(&self, growth: &Growth) -> bool {
         let limit = self.limit_bytes();
         if limit == 0 {
@@ -179,7 +180,7 @@ impl Memory {
         if self.policy().evicts() { self.0.pinned_bytes.get() } else { self.used_bytes() }
     }
 
-    /// What is new of what a request reaches, after those that are in flight and those before it in `growth`.
+    /// Adds a command's growth to `growth`, less what in-flight entries and earlier commands already charge for its key.
     fn add_reach(&self, reach: Reach<'_>, growth: &mut Growth) {
         let in_flight = self.0.growing.borrow().get(reach.key).map_or(0, |growing| growing.bytes);
         let before = growth.0.iter().filter(|(key, ..)| **key == *reach.key).map(|(_, bytes, _)| *bytes).max();
@@ -187,12 +188,12 @@ impl Memory {
         growth.0.push((reach.key.into(), reach.bytes, reach.bytes.saturating_sub(known)));
     }
 
-    /// A keyspace that had `before` bytes has `after`.
+    /// Records that a keyspace's size changed from `before` to `after`.
     pub fn account(&self, before: u64, after: u64) {
         self.0.data_bytes.set(self.0.data_bytes.get() - before + after);
     }
 
-    /// Counts an entry, and what it adds beyond its length, as used for as long as what this returns lives.
+    /// Counts an entry and its growth as used until the returned guard is dropped.
     pub fn carry(&self, bytes: usize, growth: Growth) -> InFlight {
         let bytes = bytes as u64 + growth.0.iter().map(|(.., new)| new).sum::<u64>();
         self.0.in_flight_bytes.set(self.0.in_flight_bytes.get() + bytes);
@@ -206,7 +207,7 @@ impl Memory {
     }
 }
 
-/// An entry that is proposed and not yet applied.
+/// A guard that counts a proposed but unapplied entry as used memory.
 #[derive(Debug)]
 pub struct InFlight {
     memory: Memory,
@@ -230,7 +231,7 @@ impl Drop for InFlight {
     }
 }
 
-/// What a write adds beyond its own length, by the state as it is. Nothing is looked at where there is no limit.
+/// Estimates from the current state what a write adds beyond its own length. Skipped if there is no limit.
 pub fn growth(
     memory: &Memory,
     keyspace: &Keyspace,
@@ -255,7 +256,7 @@ pub fn growth(
     growth
 }
 
-/// Whether a request's name may be one of those that [`Keyspace::reach`] knows: most are ruled out by length and first letter.
+/// A fast filter, by name length and first letter, for the commands that [`Keyspace::reach`] handles.
 fn may_reach_far(request: &[u8]) -> bool {
     let Some(at) = request.iter().take(NAME_AT_MAX).position(|byte| *byte == b'$') else { return true };
     let name = match &request[at + 1..] {
@@ -266,11 +267,11 @@ fn may_reach_far(request: &[u8]) -> bool {
     matches!(name, (b'4', b'C') | (b'5', b'B') | (b'6', b'S') | (b'8', b'S' | b'B') | (b'+', b'S' | b'Z'))
 }
 
-/// Whether a write is refused while memory is full. `spans` is room to work in.
+/// Whether a write adds data, and so is rejected while memory is full. `spans` is a scratch buffer.
 pub fn request_adds(kind: &WriteKind, body: &[u8], spans: &mut Vec<Span>) -> bool {
     let adds = |args: Args<'_>| resolve(args).is_ok_and(|spec| spec.flags.has(Flag::DenyOom));
     match kind.body(body) {
-        // Its parts are all alike.
+        // All parts are the same command, so the first one decides.
         RequestBody::Split(mut rest) => {
             next_part(&mut rest, spans).is_some_and(|part| adds(Args::new(part.request, spans)))
         }
@@ -278,8 +279,8 @@ pub fn request_adds(kind: &WriteKind, body: &[u8], spans: &mut Vec<Span>) -> boo
     }
 }
 
-/// The parts of a write that has a name, each with the slot that its answer belongs to: what rejects it in the log. `slot`: that of its
-/// first key.
+/// Encodes the parts of a `Reject` entry for a write with a write ID, each with the slot that caches its reply. `slot` is the slot of the
+/// write's first key.
 pub fn rejected_parts(
     kind: &WriteKind,
     slot: Option<Slot>,

@@ -1,4 +1,4 @@
-//! Slots that move between the shards of this node and others: who talks to whom, and over which links.
+//! Node-level slot migration: routes migration messages between shards, and opens the links that they need.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,31 +13,31 @@ use crate::protocol::internal::frame::{Kind, put_message};
 use crate::protocol::internal::migration::{MoveBody, MoveMessage};
 use crate::topology::{LogTime, NodeName, ShardId};
 
-/// Bytes that may wait for a peer before nothing of a move or a transaction is added: what keeps groups alive goes over the same link.
+/// Migration and transaction messages are dropped while more than this is queued for a peer, since Raft heartbeats share the link.
 const MOVE_BYTES_MAX: usize = PEER_BYTES_MAX / 16;
-/// Messages between two leaders of this node that are handled in one go.
+/// The most messages between two leaders on this node that are delivered in one batch.
 const LETTERS_MAX: usize = 64;
-/// Ticks between two looks at how moves go on.
+/// Ticks between two checks of migration progress.
 pub(super) const LOOK_TICKS: u64 = 10;
 
 impl Engine {
-    /// How this node moves slots.
+    /// This node's migration options.
     pub const fn move_options(&self) -> MoveOptions {
         self.options.moves
     }
 
-    /// What its leaders may send in a second as things are, in bytes.
+    /// The current migration rate limit of this node, in bytes per second.
     pub fn moves_rate(&self) -> u64 {
         self.bucket.rate()
     }
 
-    /// A tick came so late: there is less to send for a node that is late or whose clients wait.
+    /// Adapts the migration rate at each tick. It drops when the tick is `late` or clients see high latency.
     pub(super) fn pace_moves(&mut self, late: Duration, now: Moment) {
         let clients_wait = self.waits.tick(self.slots_move || self.bucket.is_used(now));
         self.bucket.tick(late, clients_wait, now);
     }
 
-    /// Takes one message about a move from another node.
+    /// Handles a migration message from another node.
     pub fn peer_move(&mut self, payload: &[u8], now: Moment, wall: LogTime, answers: &mut dyn Answers) {
         self.activity.note();
         let message = match MoveMessage::decode(payload) {
@@ -46,7 +46,7 @@ impl Engine {
         };
         let (shard, Some(catalog)) = (message.to, self.catalog.clone()) else { return };
         let Some(replica) = self.replicas.get_mut(&shard).filter(|r| r.failed.is_none()) else { return };
-        // Asked again. What has begun to come goes on.
+        // Start no import on a nearly full disk: the source retries. Imports in progress continue.
         if replica.room.room < Room::Enough && matches!(message.body, MoveBody::Start { .. }) {
             return;
         }
@@ -57,7 +57,7 @@ impl Engine {
         self.mark(shard);
     }
 
-    /// Lets the leaders of one node talk to each other. Returns whether they did.
+    /// Delivers messages between leaders on this node. Returns whether there were any.
     pub(super) fn deliver_letters(&mut self, now: Moment, wall: LogTime, answers: &mut dyn Answers) -> bool {
         let count = self.letters.len().min(LETTERS_MAX);
         for _ in 0..count {
@@ -70,7 +70,7 @@ impl Engine {
         count > 0
     }
 
-    /// Lets a replica do its part, if it leads.
+    /// Drives a replica's migrations, if it leads.
     pub(super) fn drive_moves(&mut self, replica: &mut Replica, turn: &mut Turn<'_>) {
         if replica.shard == ShardId::CATALOG || replica.failed.is_some() {
             return;
@@ -80,7 +80,7 @@ impl Engine {
         self.post(Kind::Move, letters);
     }
 
-    /// Once in a while: counts, and makes sure that there are links to those whom slots are moved with.
+    /// Called periodically: updates statistics, and ensures that there are links to all migration peers.
     pub(super) fn look_at_moves(&mut self, now: Moment, wall: LogTime, answers: &mut dyn Answers) {
         let Some(catalog) = self.catalog.clone() else { return };
         let shards: Vec<ShardId> = self.replicas.keys().copied().filter(|shard| *shard != ShardId::CATALOG).collect();
@@ -94,7 +94,7 @@ impl Engine {
         self.meet_movers();
     }
 
-    /// Makes the nodes known with whose shards slots are exchanged, by the catalog's will or by what is under way.
+    /// Adds as peers the nodes of all shards that this node's shards exchange slots with, in planned or running migrations.
     pub(super) fn meet_movers(&mut self) {
         let Some(catalog) = &self.catalog else { return };
         let is_here =

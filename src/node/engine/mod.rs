@@ -1,11 +1,11 @@
-//! All replicas of a node in one loop, without sockets, files or clock: requests, messages and ticks go in; messages,
-//! records for the log, answers and [`NodeAction`]s come out. The shell drives it, and so does the simulation.
+//! The multi-Raft engine: all replicas of a node in one loop, without sockets, files or clocks. It takes requests, messages and ticks, and
+//! produces messages, log records, replies and [`NodeAction`]s. The I/O shell drives it, and so does the simulation.
 //!
-//! One turn: every replica with something to do proposes what came in as one piece and asks one question for all its
-//! `strong` reads; what the groups want written goes into one batch for the log, so that one fsync serves all groups;
-//! what is committed is applied and answered. Messages that acknowledge or vote leave only after their batch is on disk.
+//! In one turn, every replica with work proposes its new writes as one batch and sends one ReadIndex request for all its `strong` reads.
+//! The log records of all groups go into one write batch, so that one fsync serves them all (group commit). Committed entries are applied
+//! and answered. Acknowledgements and votes are sent only after their batch is on disk.
 //!
-//! Invariant: at most one batch is with the log; the next one gathers meanwhile.
+//! Invariant: at most one batch is being written. The next one accumulates meanwhile.
 
 mod activity;
 mod admission;
@@ -60,55 +60,55 @@ pub use options::{CLOCK_OFF_MAX, EngineOptions};
 use peers::Hurry;
 pub use peers::PeerOutbox;
 
-/// How long a tick is.
+/// The timer interval.
 pub const TICK: Duration = Duration::from_millis(25);
-/// Ticks between two looks at what is expired.
+/// Ticks between two checks for expired keys.
 const EXPIRED_TICKS: u64 = 4;
-/// Ticks between two looks for requests past their deadline.
+/// Ticks between two checks for requests past their deadline.
 const EXPIRE_TICKS: u64 = 4;
-/// Ticks between two looks for `strong` reads that wait for long at a follower.
+/// Ticks between two checks for `strong` reads that have waited too long at a follower.
 const HAND_BACK_TICKS: u64 = 4;
-/// Ticks between two steps of a membership change, and two looks for leaders in the wrong place.
+/// Ticks between two steps of a membership change, and between two checks of leader placement.
 const MEMBERS_TICKS: u64 = 4;
 /// How long an operator's request may wait for its entry.
 const CONTROL_PATIENCE: Duration = Duration::from_secs(5);
-/// Bytes that may wait for a peer; a peer that takes none of them is out of reach.
+/// The most bytes queued for a peer. A peer that lets this much accumulate is effectively unreachable.
 const PEER_BYTES_MAX: usize = 256 * 1024 * 1024;
 
-/// What the engine cannot do itself.
+/// Work that the engine delegates to the I/O shell.
 pub enum NodeAction {
-    /// Send a state and then its message to a replica that is too far behind.
+    /// Send a snapshot, and then its Raft message, to a replica that is too far behind.
     SendSnapshot {
-        /// The group.
+        /// The shard.
         shard: ShardId,
         /// The receiver.
         to: ReplicaId,
         /// The node of the receiver.
         node: NodeName,
-        /// The message that goes with it.
+        /// The Raft snapshot message.
         message: Message,
-        /// The state.
+        /// The snapshot.
         state: FrozenMachine,
     },
-    /// Write a state to disk, then call [`Engine::snapshot_written`].
+    /// Write a snapshot to disk, then call [`Engine::snapshot_written`].
     WriteSnapshot {
-        /// The group.
+        /// The shard.
         shard: ShardId,
-        /// What it stands for.
+        /// The snapshot's log position.
         point: SnapshotPoint,
-        /// The state.
+        /// The snapshot.
         state: FrozenMachine,
     },
-    /// Read the state that a replica had at a mark.
+    /// Process the snapshot that a replica took at a mark.
     Marked {
-        /// The group.
+        /// The shard.
         shard: ShardId,
-        /// The state.
+        /// The mark and its snapshot.
         marked: Marked,
     },
     /// Free this on another thread.
     Garbage(Garbage),
-    /// The same for a state that a snapshot has replaced.
+    /// Free a discarded state machine on another thread.
     Discard(Machine),
     /// Run this on another thread, then call [`Engine::spool_job_done`].
     Spool(SpoolJob),
@@ -116,11 +116,11 @@ pub enum NodeAction {
     CatalogChanged(Arc<Catalog>),
     /// Tell the proxies: a replica's role changed.
     StatusChanged,
-    /// There is a node to talk to that there was no need to talk to before.
+    /// There is a new peer to connect to.
     PeersChanged,
-    /// The log has durably forgotten a shard whose replica was removed.
+    /// The log has durably dropped the entries of a shard whose replica was removed.
     LogForgotten(ShardId),
-    /// The node's data is an old copy, and it must end.
+    /// The node's data directory was rolled back, and the node must exit.
     OldCopy(OldCopy),
 }
 
@@ -128,30 +128,30 @@ pub enum NodeAction {
 pub struct Engine {
     options: EngineOptions,
     node: NodeName,
-    /// In boxes: a turn takes a replica out and puts it back, and the map would move it and those beside it each time.
+    /// Boxed, because each turn removes and reinserts a replica, which would otherwise move it and its neighbours in the map.
     replicas: BTreeMap<ShardId, Box<Replica>>,
     dirty: Vec<ShardId>,
-    /// Shards whose leaders here can read ahead.
+    /// Shards whose leaders here can execute reads speculatively.
     asking: Vec<ShardId>,
     spares_messages: bool,
-    /// Whether the node is about to end.
+    /// Whether the node is shutting down.
     stops: bool,
-    /// The cluster's level, as far as this node has taken it on.
+    /// The cluster's feature level, as adopted by this node.
     level: Level,
     catalog: Option<Arc<Catalog>>,
     homes: BTreeMap<ReplicaId, NodeName>,
     peers: BTreeMap<NodeName, PeerOutbox>,
     lost_peers: BTreeMap<NodeName, Hurry>,
-    /// The connected nodes that keep leases.
+    /// The connected nodes that have leader leases enabled.
     lease_keepers: BTreeSet<NodeName>,
     clocks: Clocks,
     disks: Disks,
     acknowledged: old_copy::Acknowledged,
-    /// What this node may send of slots that move.
+    /// The rate limiter for outgoing slot migrations.
     bucket: Bucket,
-    /// How long clients wait for writes.
+    /// The write latency that clients see.
     waits: Waits,
-    /// Whether slots come to or go from shards here, when that was looked at.
+    /// Whether a shard here had a migration in progress at the last check.
     slots_move: bool,
     /// When the last tick came.
     ticked: Option<Moment>,
@@ -159,10 +159,10 @@ pub struct Engine {
     letters: VecDeque<(Kind, Vec<u8>)>,
     memory: Memory,
     batch: WriteBatch,
-    /// Requests that came since the last batch was taken.
+    /// Requests received since the last batch was taken.
     requests: usize,
     parts: Vec<(ShardId, PendingMessages)>,
-    /// Those of the batch under way, and the tick in which the disk hangs if that is not written.
+    /// The messages that wait for the batch being written, and the tick at which the disk counts as hung.
     in_flight: Option<(Vec<(ShardId, PendingMessages)>, u64)>,
     script_pace: ScriptPace,
     forgetting: removal::Forgetting,
@@ -172,13 +172,13 @@ pub struct Engine {
     spans: Vec<Span>,
     ticks: u64,
     activity: activity::Activity,
-    /// Which shards' states are to be written, and which is.
+    /// The snapshot scheduler.
     snapshots: Snapshots,
     random: Random,
 }
 
 impl Engine {
-    /// A node without replicas. `seed`: where the random bits of entries start.
+    /// Creates an engine without replicas. `seed` seeds the random bits of entries.
     pub fn new(node: NodeName, options: EngineOptions, seed: u64) -> Self {
         Self {
             options,
@@ -220,7 +220,7 @@ impl Engine {
         }
     }
 
-    /// Adds a replica. Its state and its group stand at the same index.
+    /// Adds a replica. Its state machine and its Raft group must be at the same index.
     pub fn add_replica(&mut self, mut replica: Replica) {
         let shard = replica.shard;
         replica.memory = self.memory.clone();
@@ -250,7 +250,7 @@ impl Engine {
         self.replicas.get(&shard).map(Box::as_ref)
     }
 
-    /// The replica of a shard, to change it; it gets its turn afterwards.
+    /// Mutable access to a shard's replica. Also schedules it to run.
     pub fn replica_mut(&mut self, shard: ShardId) -> Option<&mut Replica> {
         self.mark(shard);
         self.replicas.get_mut(&shard).map(Box::as_mut)
@@ -266,34 +266,34 @@ impl Engine {
         &self.memory
     }
 
-    /// What the cluster has agreed on, as far as this node knows.
+    /// The latest catalog that this node knows.
     pub const fn catalog(&self) -> Option<&Arc<Catalog>> {
         self.catalog.as_ref()
     }
 
-    /// The revision of that; zero: nothing is known.
+    /// The revision of that catalog, or zero if there is none.
     pub fn revision(&self) -> Revision {
         self.catalog.as_ref().map_or(Revision(0), |c| c.revision)
     }
 
-    /// The cluster's level, as far as this node has taken it on: what it logs and sends keeps to it.
+    /// The cluster's feature level, as adopted by this node. It limits what the node logs and sends.
     pub const fn level(&self) -> Level {
         self.level
     }
 
-    /// Logs and sends by this level from here on, which is durably known here.
+    /// Raises the feature level for logging and sending. The level must already be durable on this node.
     pub fn take_on(&mut self, level: Level) {
         self.level = self.level.max(level);
         self.replicas.values_mut().for_each(|replica| replica.level = self.level);
         self.configure_memory();
     }
 
-    /// Whether a proxy's request may be taken, by what `admission` says.
+    /// Whether a proxy's request passes the validation in `admission`.
     pub fn can_be_logged(&mut self, head: &RequestHead, body: &[u8]) -> bool {
         can_be_logged(&head.kind, body, &mut self.spans)
     }
 
-    /// Takes a request of a proxy or a client.
+    /// Handles a request from a proxy or a client.
     pub fn request(
         &mut self,
         head: &RequestHead,
@@ -320,7 +320,7 @@ impl Engine {
         self.mark(head.shard);
     }
 
-    /// Takes commands for the catalog; all tickets are answered with what became of the last.
+    /// Proposes commands to the catalog. All tickets get the outcome of the last command.
     pub fn catalog_commands(
         &mut self,
         commands: &[CatalogCommand],
@@ -339,7 +339,7 @@ impl Engine {
         self.mark(ShardId::CATALOG);
     }
 
-    /// Takes an operator's wish to compare the replicas of a shard.
+    /// Proposes a mark, at which an operator wants to compare a shard's replicas.
     pub fn log_mark(
         &mut self,
         (shard, id): (ShardId, MarkId),
@@ -356,7 +356,7 @@ impl Engine {
         self.mark(shard);
     }
 
-    /// Lets one tick pass.
+    /// Advances all timers by one tick.
     pub fn tick(&mut self, now: Moment, wall: LogTime, answers: &mut dyn Answers) {
         let (before, passed) = (self.ticks, 1 + self.activity.take_slept());
         self.ticks += passed;
@@ -431,7 +431,7 @@ impl Engine {
         }
         if scripts_wait {
             self.activity.note();
-            // The last of the list has the first turn: the one whose scripts have waited longest.
+            // The list is popped from the end, so the replica whose scripts have waited longest runs first.
             self.dirty.sort_by_key(|shard| std::cmp::Reverse(self.replicas.get(shard).map(|it| it.backlog.ran_at())));
         }
         if due(migration::LOOK_TICKS) {
@@ -439,12 +439,12 @@ impl Engine {
         }
     }
 
-    /// Whether processors are short: messages are saved then, though an answer may come later when another node stops.
+    /// Sends fewer messages while CPU is scarce, at the cost of slower replies when another node fails.
     pub const fn spare_messages(&mut self, spares: bool) {
         self.spares_messages = spares;
     }
 
-    /// Does what there is to do.
+    /// Runs all replicas that have work, until none has.
     pub fn turn(&mut self, now: Moment, wall: LogTime, answers: &mut dyn Answers) {
         let mut may_evict = true;
         loop {
@@ -457,13 +457,13 @@ impl Engine {
             if self.in_flight.is_some() || !self.batch.is_empty() || self.parts.is_empty() {
                 return;
             }
-            // Nothing to write: what the parts hold need not wait.
+            // There is nothing to write, so the pending messages need not wait for a sync.
             let parts = std::mem::take(&mut self.parts);
             self.complete(parts);
         }
     }
 
-    /// Makes replies to reads whose leaders are being confirmed; to be called when the questions have left.
+    /// Speculatively executes the reads that wait for a ReadIndex response. Call it after the requests have been sent.
     pub fn read_ahead(&mut self, now: Moment, wall: LogTime, answers: &mut dyn Answers) {
         let (scratch, spans) = (&mut self.scratch, &mut self.spans);
         let mut turn = Turn { now, wall, answers, scratch, spans, seed: 0 };
@@ -472,7 +472,7 @@ impl Engine {
         }
     }
 
-    /// The batch to write and sync now, if there is one and none is under way.
+    /// Takes the next batch to write and sync, unless it is empty or another is in flight.
     pub fn take_batch(&mut self) -> Option<WriteBatch> {
         if self.in_flight.is_some() || self.batch.is_empty() {
             return None;
@@ -490,12 +490,12 @@ impl Engine {
         Some(std::mem::take(&mut self.batch))
     }
 
-    /// How many requests came since the last batch was taken: others like them come while this one is written.
+    /// The number of requests since the last batch was taken, which predicts how many will arrive while this one is written.
     pub const fn requests_since_batch(&self) -> usize {
         self.requests
     }
 
-    /// The batch under way is on disk.
+    /// Called when the in-flight batch is durable.
     pub fn batch_written(&mut self, mut batch: WriteBatch) {
         if self.batch.is_empty() {
             batch.clear();
@@ -507,12 +507,12 @@ impl Engine {
         }
     }
 
-    /// What the shell has to do.
+    /// Takes the actions for the I/O shell.
     pub fn take_actions(&mut self) -> Vec<NodeAction> {
         std::mem::take(&mut self.actions)
     }
 
-    /// How the replicas are that proxies route to.
+    /// The status of each data replica, which proxies use for routing.
     pub fn statuses(&self, now: Moment, wall: LogTime) -> impl Iterator<Item = ReplicaStatus> + '_ {
         self.replicas.values().filter(|r| r.shard != ShardId::CATALOG).map(move |r| r.status(now, wall))
     }
@@ -608,7 +608,7 @@ impl Engine {
         self.catalog_applied(replica);
     }
 
-    /// A higher commit index alone is not worth a sync; it goes along with the next entries.
+    /// A higher commit index alone is not worth a sync, so it is written with the next entries.
     fn write_hard_state(&mut self, replica: &mut Replica, state: HardState, has_entries: bool) {
         let vote = |s: HardState| (s.term, s.vote);
         let voted = replica.written.map(vote) != Some(vote(state)) && !planted::is(Bug::VoteNotSynced);
@@ -638,7 +638,7 @@ impl Engine {
         let Some(node) = self.homes.get(&to) else { return };
         if let Some(point) = snapshot_point(&message) {
             let (shard, node) = (replica.shard, node.clone());
-            // A message that waited for the disk, or was made while entries were applied, names another state.
+            // A message that waited for the disk, or was created during apply, may refer to a different index than the state's.
             match replica.machine.freeze().filter(|_| replica.state_index == point.index && replica.backlog.is_empty())
             {
                 Some(state) => self.actions.push(NodeAction::SendSnapshot { shard, to, node, message, state }),

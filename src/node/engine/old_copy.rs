@@ -1,12 +1,12 @@
-//! Whether this node's data is what it was: its machine may have been rolled back, or its directory restored from a backup.
+//! Rollback detection: finds out that this node has lost data because its machine was rolled back or its directory restored from a backup.
 //!
-//! What a replica acknowledged is on its disk for ever, and its term too. A leader knows both of its followers, and every node remembers what it
-//! knew as a leader. The first that a node hears over each connection is what the other one remembers of it ([`Kind::Acknowledged`]), before
-//! any message of a group. Who has less must not take part: a majority that counts on it may elect a leader without what was acknowledged, and it
-//! may vote twice in a term.
+//! Raft assumes that a replica never loses its term or an entry that it acknowledged. A leader knows both for each follower, and every node
+//! remembers what it knew as leader. The first message on each connection ([`Kind::Acknowledged`]), before any Raft message, tells the
+//! receiver what the sender remembers of it. A node that has less must not take part: a majority that includes it could elect a leader that
+//! lacks acknowledged entries, and it could vote twice in a term.
 //!
-//! Nothing of this is on disk. So a cluster whose nodes were all restored from one backup starts as it was, and a copy that comes back
-//! after all others were started anew is taken for a slow follower.
+//! None of this is persisted. So a cluster whose nodes were all restored from one backup starts normally, and a rolled-back node that
+//! returns after all others have restarted is treated as a slow follower.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ use crate::topology::{Level, LogIndex, NodeName, ReplicaId, ShardId, Term};
 
 const RECORD_BYTES: usize = 24;
 
-/// How far a replica's log goes, durably and for good.
+/// A replica's durable progress, which must never regress.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Extent {
     /// A term that it has reached.
@@ -27,16 +27,16 @@ pub struct Extent {
     pub index: LogIndex,
 }
 
-/// A replica that has less than it had.
+/// A replica that has lost data that it acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OldCopy {
     /// Its shard.
     pub shard: ShardId,
-    /// The member of the group.
+    /// Its ID in the Raft group.
     pub replica: ReplicaId,
     /// What it had acknowledged.
     pub had: Extent,
-    /// What it has.
+    /// What it has now.
     pub has: Extent,
 }
 
@@ -44,11 +44,11 @@ pub struct OldCopy {
 pub type Acknowledged = BTreeMap<ReplicaId, Extent>;
 
 impl Engine {
-    /// Notes what the followers of this node's leaders have. To be called now and then.
+    /// Records the progress of the followers of this node's leaders. Call it periodically.
     pub(super) fn note_acknowledged(&mut self) {
         for replica in self.replicas.values().filter(|replica| replica.group.leads_surely()) {
             let (term, committed) = (replica.group.term(), replica.group.committed());
-            // What is not committed may be replaced. Who has confirmed nothing in this term may not have heard of it.
+            // Uncommitted entries may be overwritten. A follower that has acknowledged nothing in this term may not know the term.
             let followers = replica.group.matched().into_iter().filter(|(id, ..)| *id != replica.id);
             for (id, matched, _) in followers.filter(|(_, matched, _)| *matched > LogIndex(0)) {
                 let extent = self.acknowledged.entry(id).or_default();
@@ -57,7 +57,7 @@ impl Engine {
         }
     }
 
-    /// Tells a node to which a connection was made what it acknowledged.
+    /// Tells a newly connected node what its replicas have acknowledged.
     pub(super) fn remind(&mut self, node: &NodeName) {
         let Some(outbox) = self.peers.get_mut(node).filter(|outbox| outbox.level > Level::FIRST) else { return };
         self.acknowledged.retain(|id, _| self.homes.contains_key(id));
@@ -71,7 +71,7 @@ impl Engine {
         });
     }
 
-    /// Another node says what this one acknowledged.
+    /// Handles another node's record of what this node acknowledged.
     pub fn peer_reminds(&mut self, payload: &[u8]) {
         for record in payload.chunks_exact(RECORD_BYTES) {
             let number = |at: usize| u64::from_le_bytes(record[at..at + 8].try_into().expect("eight bytes"));
@@ -80,13 +80,13 @@ impl Engine {
         }
     }
 
-    /// A replica here had acknowledged so much, says who counts on it.
+    /// Checks that a local replica still has what a peer says that it acknowledged.
     pub(super) fn is_reminded(&mut self, id: ReplicaId, had: Extent) {
         let Some(replica) = self.replicas.values().find(|replica| replica.id == id) else { return };
         let has = Extent { term: replica.group.term(), index: replica.group.last_index() };
         if has.term < had.term || has.index < had.index {
             self.actions.push(NodeAction::OldCopy(OldCopy { shard: replica.shard, replica: id, had, has }));
-            // Nobody hears of this node any more.
+            // Stop sending to all peers.
             self.peers.clear();
         }
     }

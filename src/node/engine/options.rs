@@ -1,4 +1,4 @@
-//! How an engine behaves.
+//! The engine's configuration.
 
 use std::time::Duration;
 
@@ -6,38 +6,37 @@ use super::TICK;
 use crate::node::migration::MoveOptions;
 use crate::node::replica::ReadOptions;
 
-/// The most ticks between two questions for freshness.
+/// The most ticks between two ReadIndex probes for staleness.
 const PROBE_TICKS_MAX: u64 = 40;
 
-/// How far a leader's clock may be off, unless the node is told otherwise.
+/// The default limit on a leader's clock offset.
 pub const CLOCK_OFF_MAX: Duration = Duration::from_secs(5);
 
-/// How the engine behaves.
+/// The engine's limits and settings.
 #[derive(Clone, Copy, Debug)]
 pub struct EngineOptions {
     /// Bytes of entries that a group keeps in memory for slow followers.
     pub window_bytes_max: usize,
     /// Bytes of older entries that it keeps for them in its spool, or a quarter of its data, if that is more.
     pub spool_bytes: u64,
-    /// Bytes of applied entries after which a replica's state is written as a snapshot, or the size of the last one, if
-    /// that is larger.
+    /// A snapshot is written after this many bytes of applied entries, or after the size of the last snapshot, if that is larger.
     pub snapshot_bytes: u64,
-    /// Entries after which it is written in any case.
+    /// A snapshot is also written after this many entries.
     pub snapshot_entries: u64,
-    /// Bytes above which writes that add are refused; zero: no limit. See [`Memory`](super::memory::Memory).
+    /// The memory limit, above which writes that add data are rejected. Zero means no limit. See [`Memory`](super::memory::Memory).
     pub memory_bytes_max: u64,
-    /// Bytes gathered for the log while a batch is written above which no more are taken: a disk may be slower than what comes.
+    /// Backpressure for a slow disk: no more entries are accepted while the next log batch is larger than this.
     pub gathered_bytes_max: usize,
-    /// How replicas are read.
+    /// The read options.
     pub reads: ReadOptions,
-    /// How far the node's clock may be off the median of those that it hears of before it leads no more; zero: any way.
+    /// The node stops leading when its clock is this far off the median. Zero disables the check.
     pub clock_off_max: Duration,
-    /// How slots are moved.
+    /// The slot migration options.
     pub moves: MoveOptions,
 }
 
 impl EngineOptions {
-    /// Ticks between two questions for freshness: several fit the time for which an answer counts.
+    /// Ticks between two ReadIndex probes, chosen so that several fit within the staleness bound.
     pub(super) fn probe_ticks(&self) -> u64 {
         let ticks = self.reads.max_staleness.as_millis() / 5 / TICK.as_millis();
         (ticks as u64).clamp(1, PROBE_TICKS_MAX)

@@ -1,4 +1,4 @@
-//! The other nodes, as a node's engine knows them: what waits to be sent to each, which are gone, and what they promised.
+//! The engine's view of other nodes: their outgoing queues, connection state, feature levels and lease support.
 
 use std::sync::Arc;
 
@@ -9,21 +9,21 @@ use super::{Engine, Extent, NodeAction};
 use crate::consensus::{counted_on, decode_message, snapshot_point};
 use crate::topology::{Catalog, Level, NodeName, ReplicaId, ShardId, Term};
 
-/// Ticks between the elections of two replicas that saw their leader's node go away.
+/// Ticks by which the elections of two replicas are staggered after their leader's node has gone down.
 const STAGGER_TICKS: usize = 2;
-/// Ticks until an election that was brought forward is tried again, while the leader's node stays away.
+/// Ticks until an early election is retried, while the leader's node stays down.
 const HURRY_AGAIN_TICKS: u64 = 6;
 
-/// What waits to be sent to one node.
+/// The outgoing queue for one node.
 #[derive(Debug, Default)]
 pub struct PeerOutbox {
-    /// Frames.
+    /// Encoded frames.
     pub frames: Vec<u8>,
-    /// Whether there is a connection. Without one, messages are dropped: Raft sends again.
+    /// Whether there is a connection. Without one, messages are dropped, and Raft resends them.
     pub connected: bool,
-    /// What the node understands.
+    /// The node's feature level.
     pub level: Level,
-    /// What goes between frames, a little at a time.
+    /// Large messages, whose chunks are interleaved with `frames`.
     pub long: LongMessages,
 }
 
@@ -33,12 +33,12 @@ pub(super) struct Hurry {
 }
 
 impl Engine {
-    /// Takes a catalog from elsewhere, if it is newer.
+    /// Adopts a catalog if it is newer than the current one.
     pub fn adopt_catalog(&mut self, catalog: Arc<Catalog>) {
         if catalog.revision <= self.revision() {
             return;
         }
-        // Those that leave are members until they have left.
+        // Departing replicas are members until they have been removed.
         let all = catalog.shards.iter().flat_map(|shard| shard.all_replicas());
         self.homes = all.map(|r| (r.id, r.node.clone())).collect();
         let mine = |node: &NodeName| *node == self.node;
@@ -53,12 +53,12 @@ impl Engine {
         self.actions.push(NodeAction::CatalogChanged(catalog));
     }
 
-    /// Takes one message of a replica on another node.
+    /// Handles a Raft message from another node.
     pub fn peer_message(&mut self, payload: &[u8]) {
         self.peer_message_whole(Bytes::copy_from_slice(payload));
     }
 
-    /// The same without a copy.
+    /// Like `peer_message`, without copying the payload.
     pub fn peer_message_whole(&mut self, payload: Bytes) {
         let Some((shard, _)) = payload.split_first_chunk::<8>() else { return };
         let (shard, bytes) = (ShardId(u64::from_le_bytes(*shard)), payload.slice(8..));
@@ -66,15 +66,15 @@ impl Engine {
         let (is_slow, is_full) = (self.batch.len() > self.options.gathered_bytes_max, self.has_no_room_for(shard));
         let id = self.replicas.get(&shard).map_or(ReplicaId(0), |replica| replica.id);
         match (decode_message(bytes), self.replicas.get_mut(&shard)) {
-            // A snapshot comes with its state, on a connection of its own.
-            // What was meant for an earlier replica of this node must not be answered by the one that replaces it.
+            // Snapshots arrive on their own connection, together with their data.
+            // A replica must not answer messages addressed to the one that it replaced on this node.
             (Ok(message), Some(_)) if ReplicaId(message.to) != id => {}
-            // The disk is slower than they come, or full. They will be sent again.
+            // Drop entries while the disk is too slow or full. The leader will resend them.
             (Ok(message), _) if !message.entries.is_empty() && (is_slow || is_full) => {}
-            // The same where scripts are applied more slowly than they come.
+            // Also drop them while the apply backlog is full.
             (Ok(message), Some(replica)) if replica.backlog.is_full() && !message.entries.is_empty() => {}
             (Ok(message), Some(replica)) if replica.failed.is_none() && snapshot_point(&message).is_none() => {
-                // The library takes it for impossible.
+                // The Raft library assumes that a leader never counts on an entry that the follower lacks.
                 let counted_on = counted_on(&message).filter(|index| *index > replica.group.last_index());
                 if let Some(index) = counted_on {
                     return self.is_reminded(id, Extent { term: Term(0), index });
@@ -97,17 +97,17 @@ impl Engine {
         self.peers.keys()
     }
 
-    /// What is to be sent to a node.
+    /// A node's outgoing queue.
     pub fn peer(&mut self, node: &NodeName) -> Option<&mut PeerOutbox> {
         self.peers.get_mut(node)
     }
 
-    /// All that is to be sent.
+    /// The outgoing queues of all peers.
     pub fn peers_mut(&mut self) -> impl Iterator<Item = (&NodeName, &mut PeerOutbox)> {
         self.peers.iter_mut()
     }
 
-    /// A connection to a node was made.
+    /// Called when a connection to a node is established.
     pub fn peer_connected(&mut self, node: &NodeName) {
         self.lost_peers.remove(node);
         if let Some(outbox) = self.peers.get_mut(node) {
@@ -117,13 +117,13 @@ impl Engine {
         }
     }
 
-    /// What a node said of itself when the connection to it was made: what it understands.
+    /// Records the feature level that a node reported in its handshake.
     pub fn peer_understands(&mut self, node: &NodeName, level: Level) {
         self.peers.entry(node.clone()).and_modify(|outbox| outbox.level = level);
         self.remind(node);
     }
 
-    /// The same: whether leaders here may count on its replicas.
+    /// Records whether a node reported in its handshake that it honours leader leases.
     pub fn peer_keeps_leases(&mut self, node: &NodeName, keeps: bool) {
         if keeps {
             self.lease_keepers.insert(node.clone());
@@ -132,8 +132,8 @@ impl Engine {
         }
     }
 
-    /// The connection to a node broke. `refused`: nobody listens there any more, so its leaders are gone for sure and
-    /// their followers need not wait for the election time.
+    /// Called when the connection to a node breaks. `refused` means that nothing listens there any more, so its leaders are certainly gone
+    /// and their followers need not wait for the election timeout.
     pub fn peer_lost(&mut self, node: &NodeName, refused: bool) {
         let Some(outbox) = self.peers.get_mut(node) else { return };
         self.lease_keepers.remove(node);
@@ -145,7 +145,7 @@ impl Engine {
                 let there = replica.group.members().all().find(|id| homes.get(id) == Some(node));
                 if let Some(id) = there {
                     replica.group.report_unreachable(id);
-                    // What was asked of it alone is asked of the others now.
+                    // Run the replica, so that requests sent only to that node go to the others.
                     if !std::mem::replace(&mut replica.dirty, true) {
                         self.dirty.push(replica.shard);
                     }
@@ -158,7 +158,7 @@ impl Engine {
         }
     }
 
-    /// Brings the election forward where the leader's node is known to be gone: one replica after the other.
+    /// Starts elections early, staggered by replica, in groups whose leader's node is known to be down.
     pub(super) fn hurry_elections(&mut self) {
         let ticks = self.ticks;
         for (node, hurry) in &mut self.lost_peers {

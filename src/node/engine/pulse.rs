@@ -1,9 +1,8 @@
-//! What a replica knows of its group from looking at it again and again: how much is written to it, and, as its leader, which
-//! followers are in step, so that one of them could take over now.
+//! Periodic sampling of a Raft group: its write rate and, on the leader, which followers are caught up enough to take over leadership.
 //!
-//! A follower is in step that has, at one look, what was committed up to [`LAG_MAX`] earlier, and was heard of. The library forgets at times
-//! whom it heard of, to count again; so who was in step counts as that for [`IN_STEP`]. Writes are counted where they are applied, so
-//! that a new leader knows the rate as well as the old one.
+//! A follower is caught up ("in step") if it is active and has what was committed up to [`LAG_MAX`] earlier. The Raft library periodically
+//! resets its activity flags, so a follower keeps that status for [`IN_STEP`]. Writes are counted at apply, so that a new leader knows the
+//! rate as well as the old one.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -11,25 +10,25 @@ use std::time::Duration;
 use crate::net::Moment;
 use crate::topology::{LogIndex, ReplicaId, Term};
 
-/// How long a follower counts as in step after it was seen to be.
+/// How long a follower counts as caught up after a sample showed that it was.
 const IN_STEP: Duration = Duration::from_millis(700);
 /// The acknowledgments of a distant follower are a round trip old, so it may lag by this much.
 const LAG_MAX: Duration = Duration::from_millis(350);
 /// The time over which writes are averaged.
 const AVERAGED: Duration = Duration::from_secs(10);
 
-/// What a replica remembers between two looks.
+/// The state kept between two samples.
 #[derive(Debug, Default)]
 pub struct Pulse {
     looked: Option<Moment>,
-    /// Since then.
+    /// Requests applied since the last sample.
     applied: u32,
     writes_per_second: f64,
-    /// The term that followers were looked at in.
+    /// The term in which the followers were last sampled.
     reign: Option<Term>,
-    /// What was committed at its recent looks, the oldest first.
+    /// The commit index at recent samples, oldest first.
     commits: VecDeque<(Moment, LogIndex)>,
-    /// Whether it was looked at twice: only then does it mean something who is in step.
+    /// Whether there were two samples in this term. Only then is `in_step` meaningful.
     knows: bool,
     in_step: BTreeMap<ReplicaId, Moment>,
 }
@@ -39,24 +38,24 @@ pub struct Pulse {
 pub struct Reigning<'a> {
     /// Its term.
     pub term: Term,
-    /// What is committed.
+    /// Its commit index.
     pub committed: LogIndex,
-    /// The followers: how far their logs match, and whether they were heard of.
+    /// Each follower's match index, and whether it was recently active.
     pub followers: &'a [(ReplicaId, LogIndex, bool)],
 }
 
 impl Pulse {
-    /// Counts a request that was applied. Indexes of the log do not tell how many there were: requests that come together share one.
+    /// Counts an applied request. Log indexes cannot be used for this, since batched requests share one.
     pub const fn count_write(&mut self) {
         self.applied = self.applied.saturating_add(1);
     }
 
-    /// Whether several were applied since the last look. One alone may be the time, which a leader logs now and then.
+    /// Whether several requests were applied since the last sample. A single one may be the leader's periodic tick entry.
     pub const fn is_written(&self) -> bool {
         self.applied > 1
     }
 
-    /// One look.
+    /// Takes a sample.
     pub fn look(&mut self, now: Moment, reigning: Option<Reigning<'_>>) {
         let count = f64::from(std::mem::take(&mut self.applied));
         if let Some(before) = self.looked.replace(now) {
@@ -89,12 +88,12 @@ impl Pulse {
         self.in_step.retain(|_, seen| now.since(*seen) <= IN_STEP);
     }
 
-    /// The followers that have everything, or nearly.
+    /// The followers that are caught up.
     pub fn in_step(&self) -> impl Iterator<Item = ReplicaId> + '_ {
         self.in_step.keys().copied()
     }
 
-    /// Whether it leads for long enough to know that.
+    /// Whether this replica has led for long enough to know which followers are caught up.
     pub const fn knows(&self) -> bool {
         self.knows
     }

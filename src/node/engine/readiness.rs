@@ -1,7 +1,7 @@
-//! Whether a node is ready: its shards could do without another node now. Who replaces nodes one at a time waits for that.
+//! Node readiness: whether this node's shards could now tolerate losing another node. A rolling restart waits for it.
 //!
-//! A leader alone does not show it: a replica hears of one long before it has what it missed. It is *in step* once it has applied an index
-//! that the leader confirmed after the node's start.
+//! Knowing a leader is not enough, since a replica learns of one long before it has what it missed. It is *caught up* once it has applied
+//! an index that the leader confirmed after the node started.
 
 use std::time::Duration;
 
@@ -10,25 +10,25 @@ use crate::net::Moment;
 use crate::node::replica::Replica;
 use crate::topology::{Catalog, ShardId};
 
-/// How long a replica that starts may take to hear of a leader that there is.
+/// How long a starting replica may take to discover an existing leader.
 const LEADER_HEARD_MAX: Duration = Duration::from_secs(5);
 
-/// How far a node is.
+/// A node's progress towards readiness.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum NodeReadiness {
-    /// It has not looked at its replicas yet.
+    /// It has not checked its replicas yet.
     #[default]
     Starts,
-    /// It will be ready without anybody's help.
+    /// It will become ready without outside help.
     CatchesUp(String),
-    /// It needs others first: an operator, or nodes that are down.
+    /// It is waiting for an operator, or for nodes that are down.
     Waits(String),
-    /// All its replicas are in step.
+    /// All its replicas are caught up.
     Ready,
 }
 
 impl NodeReadiness {
-    /// Of the node with this engine.
+    /// Computes the readiness of the node that runs this engine.
     pub fn of(engine: &Engine, now: Moment) -> Self {
         let Some(catalog) = engine.catalog() else {
             return Self::Waits("the node belongs to no cluster yet".to_owned());
@@ -76,7 +76,7 @@ impl NodeReadiness {
         }
     }
 
-    /// Whether it has done what it can alone. Who starts nodes one after the other may go on: the next one may be what it waits for.
+    /// Whether it has done all that it can alone. A sequential startup may then continue, since this node may be waiting for the next one.
     pub const fn has_started(&self) -> bool {
         matches!(self, Self::Waits(_) | Self::Ready)
     }

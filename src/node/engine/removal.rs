@@ -1,7 +1,7 @@
-//! How a replica goes from the engine: whoever waits is told, and its log is forgotten with the next batch.
+//! Removing a replica from the engine: its pending requests are refused, and its log is dropped with the next batch.
 //!
-//! Invariant: another replica of the same shard may come only after [`NodeAction::LogForgotten`]: by then nothing of the old one is on its
-//! way to the disk.
+//! Invariant: a new replica of the same shard may be added only after [`NodeAction::LogForgotten`], when no write of the old one is still
+//! in flight.
 
 use super::{Engine, NodeAction};
 use crate::net::Moment;
@@ -9,17 +9,17 @@ use crate::node::answers::Answers;
 use crate::node::replica::Turn;
 use crate::topology::{LogTime, ShardId};
 
-/// Shards whose logs are being forgotten.
+/// Shards whose logs are being dropped.
 #[derive(Debug, Default)]
 pub(super) struct Forgetting {
-    /// In the batch that gathers.
+    /// Those in the batch that is accumulating.
     gathering: Vec<ShardId>,
-    /// In the one that is being written.
+    /// Those in the batch that is being written.
     in_flight: Vec<ShardId>,
 }
 
 impl Engine {
-    /// Lets go of a shard's replica, unless one of its states is on its way to the disk; returns whether it is gone.
+    /// Removes a shard's replica, unless a snapshot of it is being written or received. Returns whether it is gone.
     pub fn remove_replica(&mut self, shard: ShardId, now: Moment, wall: LogTime, answers: &mut dyn Answers) -> bool {
         let Some(replica) = self.replicas.get(&shard) else { return true };
         if self.snapshots.is_writing(shard) || replica.receiving {
@@ -38,7 +38,7 @@ impl Engine {
         true
     }
 
-    /// Has the log forget a shard; [`NodeAction::LogForgotten`] tells when that is durable.
+    /// Drops a shard's log. [`NodeAction::LogForgotten`] reports when that is durable.
     pub fn forget_log(&mut self, shard: ShardId) {
         self.batch.forget(shard.0);
         self.forgetting.gathering.push(shard);

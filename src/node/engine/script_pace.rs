@@ -1,7 +1,7 @@
-//! How much of a node's time scripts may take, so that no run of long ones keeps its leaders from sending heartbeats.
+//! The node's CPU budget for scripts, which keeps a run of long scripts from delaying its leaders' heartbeats.
 //!
-//! All replicas of a node share a number of steps for each tick. A script that has begun runs to its end; the next one waits for the next
-//! tick. If that tick comes late, scripts rest until heartbeats have left.
+//! All replicas of a node share a number of script steps per tick. A running script always finishes. Once the budget is spent, the next
+//! script waits for the next tick. If that tick is late, scripts pause until heartbeats have been sent.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use super::TICK;
 
-/// Steps between two ticks after which no script begins: 80 ms at worst, and thousands of usual scripts.
+/// The budget per tick, after which no script starts. It allows thousands of typical scripts, and takes 80 ms at worst.
 const TICK_STEPS: u64 = 4_000_000;
 /// A heartbeat is due with every other tick.
 const REST_TICKS: u8 = 2;
 
-/// See the module. Clones share it.
+/// The script budget of a node. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub struct ScriptPace(Rc<Shared>);
 
@@ -22,7 +22,7 @@ pub struct ScriptPace(Rc<Shared>);
 struct Shared {
     /// Steps of all scripts so far.
     steps: Cell<u64>,
-    /// The same at the tick from which they count.
+    /// The value of `steps` when the budget was last refilled.
     counted_from: Cell<u64>,
     rest_ticks: Cell<Option<u8>>,
 }
@@ -34,7 +34,7 @@ impl ScriptPace {
         self.0.steps.get() - self.0.counted_from.get() < TICK_STEPS
     }
 
-    /// Scripts took these steps. Returns those of all scripts so far, which tell who ran last.
+    /// Charges steps to the budget. Returns the running total, which orders replicas by when they last ran a script.
     pub fn spend(&self, steps: u64) -> u64 {
         self.0.steps.set(self.0.steps.get() + steps);
         self.0.steps.get()
@@ -46,7 +46,7 @@ impl ScriptPace {
         self.0.steps.get()
     }
 
-    /// The least time that the steps after the first `steps` take at this pace.
+    /// The minimum time that the budget allows for the steps executed since the total was `steps`.
     #[inline]
     pub fn time_since(&self, steps: u64) -> Duration {
         match self.steps() - steps {
@@ -55,7 +55,7 @@ impl ScriptPace {
         }
     }
 
-    /// A tick comes, so much later than it was due.
+    /// Refills the budget at a tick, or pauses scripts if the budget is spent and the tick is `late`.
     pub fn tick(&self, late: Duration) {
         let rest = if self.has_room() || late < TICK { 0 } else { REST_TICKS };
         let left = self.0.rest_ticks.get().unwrap_or(rest).checked_sub(1);

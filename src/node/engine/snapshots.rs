@@ -1,8 +1,8 @@
-//! When a shard's state is written to disk, its own or one from another node: one at a time.
+//! Snapshot scheduling: when a shard's snapshot is written to disk or received from another node, one at a time.
 //!
-//! The shards of a node share a log, so they come due together, and so do those of all nodes whose shards are the same.
-//! Written all at once they would take the processors and the disk from the requests; one after the other they take what
-//! the requests leave (see `background.rs`), and the log grows a little further meanwhile.
+//! The shards of a node share a log, so their snapshots come due together, as do those of all nodes with the same shards. Written
+//! concurrently, they would take CPU and disk bandwidth from requests. Written sequentially, they use only what requests leave (see
+//! `background.rs`), and the log grows a little meanwhile.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -15,38 +15,38 @@ use crate::node::replica::SinceSnapshot;
 use crate::planted::{self, Bug};
 use crate::topology::{LogIndex, ReplicaId, ShardId};
 
-/// For so long after one that found no room on the disk, no snapshot of that shard is written, nor taken from another node.
+/// After a snapshot ran out of disk space, none is written or received for that shard for this many ticks.
 const PAUSE_TICKS: u64 = 400;
 
-/// No batch gets longer by entries that are in the log already: half of what one can hold.
+/// Rewritten entries never grow a batch beyond this size, which is half of its capacity.
 const LOGGED_AGAIN_BYTES_MAX: usize = 512 << 20;
 
-/// Which states are to be written, and which is.
+/// The queue of snapshots to write, and the one being written.
 #[derive(Debug, Default)]
 pub(super) struct Snapshots {
     /// In the order in which they came due.
     due: VecDeque<ShardId>,
     writing: Option<ShardId>,
-    /// Until which tick there is no room for a shard's.
+    /// For each shard that ran out of space, the tick until which its snapshots are paused.
     pauses: BTreeMap<ShardId, u64>,
-    /// The position of each shard's last one.
+    /// The log index of each shard's last snapshot.
     written: BTreeMap<ShardId, LogIndex>,
     /// Measures how long entries take to apply. Without it only the steps of scripts count.
     clock: Option<Clock>,
 }
 
 impl Snapshots {
-    /// Whether the state of this shard is on its way to the disk.
+    /// Whether this shard's snapshot is being written.
     pub(super) fn is_writing(&self, shard: ShardId) -> bool {
         self.writing == Some(shard)
     }
 
-    /// Whether one of this shard has found no room on the disk a moment ago.
+    /// Whether a snapshot of this shard recently ran out of disk space.
     pub(super) fn finds_no_room(&self, shard: ShardId, ticks: u64) -> bool {
         self.pauses.get(&shard).is_some_and(|until| ticks < *until)
     }
 
-    /// The replica is gone.
+    /// Drops the state of a removed replica.
     pub(super) fn forget(&mut self, shard: ShardId) {
         self.due.retain(|due| *due != shard);
         self.pauses.remove(&shard);
@@ -55,7 +55,7 @@ impl Snapshots {
 }
 
 impl Engine {
-    /// Lets slow entries of any kind make a snapshot due. The clock decides nothing else.
+    /// Measures apply time with `clock`, so that slow entries of any kind can trigger a snapshot. The clock is used for nothing else.
     pub fn measure_apply_with(&mut self, clock: Clock) {
         self.snapshots.clock = Some(clock);
     }
@@ -66,14 +66,15 @@ impl Engine {
         (self.snapshots.clock.as_ref().map(Clock::now), self.script_pace.steps())
     }
 
-    /// How long a replay of what was applied since then would take. Scripts are paced, and may take longer than they compute.
+    /// Estimates the replay time of what was applied since `apply_begins`. Scripts are throttled, so they may take longer than their CPU
+    /// time.
     #[inline]
     pub(super) fn apply_time_since(&self, (began, steps): (Option<Moment>, u64)) -> Duration {
         let measured = self.snapshots.clock.as_ref().zip(began).map(|(clock, began)| clock.now().since(began));
         measured.unwrap_or_default().max(self.script_pace.time_since(steps))
     }
 
-    /// After a replica's turn: starts its snapshot if that is due, and one that waited for the end of an entry.
+    /// After a replica's turn: starts its snapshot if due, or one that was waiting for an entry boundary.
     #[inline]
     pub(super) fn follow_snapshots(&mut self, shard: ShardId, is_due: bool) {
         // In the middle of the first entry after a snapshot there is nothing new to write.
@@ -86,13 +87,13 @@ impl Engine {
         }
     }
 
-    /// Writes the state of a shard as a snapshot when its turn comes, if it is not due already.
+    /// Queues a snapshot of a shard, unless one is already queued or being written.
     pub fn snapshot(&mut self, shard: ShardId) {
         let waits = self.snapshots.is_writing(shard) || self.snapshots.due.contains(&shard);
         if waits || self.snapshots.finds_no_room(shard, self.ticks) {
             return;
         }
-        // The same state once more would let go of nothing.
+        // Writing the same snapshot again would free no log segment.
         let written = self.snapshots.written.get(&shard);
         if self.replicas.get(&shard).is_some_and(|replica| written >= Some(&replica.applied())) {
             return self.log_again(shard);
@@ -101,12 +102,12 @@ impl Engine {
         self.write_next_snapshot();
     }
 
-    /// What needs old segments though the state is on disk was never committed, as when the shard has lost its majority. It is written again
-    /// at the log's end, all in one batch: an entry replaces those after it.
+    /// Rewrites a shard's uncommitted entries at the end of the log, so that they stop pinning old segments, as they do after a loss of
+    /// quorum. They must all go into one batch, since writing an entry truncates those after it.
     fn log_again(&mut self, shard: ShardId) {
         let Some(replica) = self.replicas.get(&shard) else { return };
         let bytes: usize = replica.group.unapplied().map(|entry| entry.data.len()).sum();
-        // Asked again after the next batch.
+        // The request is repeated after the next batch.
         if self.batch.len() + bytes > LOGGED_AGAIN_BYTES_MAX {
             return;
         }
@@ -115,22 +116,22 @@ impl Engine {
         }
     }
 
-    /// Whether a state with this message is meant for the replica that is here, not for an earlier one of this node.
+    /// Whether a snapshot message is addressed to the current replica, rather than an earlier one on this node.
     pub fn is_for(&self, shard: ShardId, message: &Message) -> bool {
         self.replicas.get(&shard).is_some_and(|replica| replica.id == ReplicaId(message.to))
     }
 
-    /// Whether a state that stands for `point` is of use to a shard's replica. Returns the replica, if so.
+    /// Starts receiving a snapshot at `point`, if the shard's replica can use it. Returns the replica's ID.
     ///
     /// # Errors
-    /// It is of no use, and why.
+    /// The reason why the snapshot is declined.
     pub fn begin_receiving(&mut self, shard: ShardId, point: &SnapshotPoint) -> Result<ReplicaId, &'static str> {
         let replica = self.replicas.get_mut(&shard).ok_or("no replica of that shard here")?;
         let is_news = replica.group.applied().index < point.index || replica.group.has_requested(point.index);
         if !is_news || replica.failed.is_some() {
             return Err("the replica has no use for it");
         }
-        // Two of the same index would be written to one file.
+        // Two snapshots at the same index would be written to the same file.
         if replica.receiving || self.snapshots.is_writing(shard) {
             return Err("the replica is writing another state");
         }
@@ -141,20 +142,20 @@ impl Engine {
         Ok(replica.id)
     }
 
-    /// A state that [`begin_receiving`](Self::begin_receiving) let in did not come to its end.
+    /// Cancels a transfer that [`begin_receiving`](Self::begin_receiving) accepted but that did not complete.
     pub fn stop_receiving(&mut self, shard: ShardId) {
         if let Some(replica) = self.replicas.get_mut(&shard) {
             replica.receiving = false;
         }
     }
 
-    /// A state from another node is on disk and in memory; the message says where it stands.
+    /// Called when a received snapshot is on disk and loaded. `message` has its log position.
     pub fn snapshot_received(&mut self, shard: ShardId, message: Message, state: Machine, bytes: u64) {
         let Some(replica) = self.replicas.get_mut(&shard) else { return };
         replica.receiving = false;
         let point = snapshot_point(&message);
         replica.group.step(message);
-        // The group may have no use for it any more; it is on disk for the next start all the same.
+        // The group may no longer need it. It stays on disk for the next start either way.
         if let Some(point) = point.filter(|p| replica.group.takes_snapshot(p.index)) {
             replica.staged = Some((point.index, state));
             replica.snapshot_bytes = bytes;
@@ -164,7 +165,7 @@ impl Engine {
         self.mark(shard);
     }
 
-    /// A snapshot on its way to a replica arrived, or did not.
+    /// Reports whether a snapshot sent to a replica arrived.
     pub fn snapshot_sent(&mut self, shard: ShardId, to: ReplicaId, arrived: bool) {
         if let Some(replica) = self.replicas.get_mut(&shard) {
             replica.group.report_snapshot(to, arrived);
@@ -173,7 +174,7 @@ impl Engine {
         }
     }
 
-    /// A snapshot of a shard is durable: its log need not go back further.
+    /// Called when a shard's snapshot is durable, so that its log can be compacted up to `point`.
     pub fn snapshot_written(&mut self, shard: ShardId, point: &SnapshotPoint, bytes: u64) {
         if let Some(replica) = self.replicas.get_mut(&shard) {
             replica.counts.snapshots_written += 1;
@@ -185,14 +186,14 @@ impl Engine {
         self.write_next_snapshot();
     }
 
-    /// Writing a snapshot failed for want of space; it may be tried again after a while.
+    /// Called when writing a snapshot failed for lack of space. It can be retried after a pause.
     pub fn snapshot_failed(&mut self, shard: ShardId) {
         self.found_no_room(shard);
         self.snapshots.writing = None;
         self.write_next_snapshot();
     }
 
-    /// A state that [`begin_receiving`](Self::begin_receiving) let in found no room on the disk; none is let in for a while.
+    /// Cancels a transfer accepted by [`begin_receiving`](Self::begin_receiving) that ran out of disk space, and pauses further ones.
     pub fn no_room_to_receive(&mut self, shard: ShardId) {
         self.stop_receiving(shard);
         self.found_no_room(shard);
@@ -210,7 +211,7 @@ impl Engine {
             && let Some(shard) = self.snapshots.due.pop_front()
         {
             let Some(replica) = self.replicas.get_mut(&shard) else { continue };
-            // One that is receiving a state is about to have a newer one on disk. One that is left out comes due again.
+            // A replica that is receiving a snapshot is about to have a newer one on disk. A skipped snapshot comes due again.
             let is_fit = !replica.receiving && replica.failed.is_none() && !replica.differs();
             let ignores_backlog = planted::is(Bug::SnapshotBesideBacklog);
             if is_fit && replica.backlog.is_within_entry() && !ignores_backlog {

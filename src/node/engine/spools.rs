@@ -1,4 +1,4 @@
-//! How large the replicas' spools may be, and the way of their file work to the shell and back.
+//! Size limits for the replicas' spools, and dispatch of their file I/O to the shell.
 
 use super::{Disks, Engine, EngineOptions, NodeAction};
 use crate::consensus::{SpoolOutcome, SpoolTask};
@@ -10,9 +10,9 @@ use crate::topology::{Level, ReplicaId, ShardId};
 const DATA_SHARE: u64 = 4;
 /// While writers are slowed, a spool may be this many times larger: with many requests in flight they cannot be slowed enough.
 const SLOWED_FACTOR: u64 = 4;
-/// Spools shrink when less than this is free beyond what the disk needs for all writes to go on.
+/// Spools shrink when less than this is free beyond the space needed to accept all writes.
 const SPARE_BYTES: u64 = 64 << 20;
-/// The same for a single write, which may come before the next look at the disk.
+/// The margin that a single spool write must leave, since it may happen before the next disk check.
 const SPARE_BYTES_MIN: u64 = 16 << 20;
 
 /// Sets the limit of a replica's spool, by its data and the free space. Returns the size that writers are paced by.
@@ -31,7 +31,7 @@ pub(super) fn limit_spool(replica: &mut Replica, options: &EngineOptions, disks:
 }
 
 impl Engine {
-    /// Passes on the file work of a replica's spool.
+    /// Dispatches the file tasks of a replica's spool.
     #[inline]
     pub(super) fn start_spool_jobs(&mut self, replica: &mut Replica) {
         while let Some(task) = replica.group.next_spool_task() {
@@ -46,7 +46,7 @@ impl Engine {
         self.actions.push(NodeAction::Spool(SpoolJob { shard, replica, task, keep_free }));
     }
 
-    /// Takes the result of a [`NodeAction::Spool`].
+    /// Handles the result of a [`NodeAction::Spool`].
     pub fn spool_job_done(&mut self, done: SpoolJobDone) {
         let SpoolJobDone { shard, replica: id, outcome, error } = done;
         let Some(replica) = self.replicas.get_mut(&shard).filter(|replica| replica.id == id) else {

@@ -1,4 +1,4 @@
-//! Transactions between the shards of this node and others: their messages, and the links that these go over.
+//! Node-level cross-shard transactions: routes their messages between shards, and opens the links that they need.
 
 use super::{Engine, NodeAction, PeerOutbox, Replica, Turn};
 use crate::net::Moment;
@@ -11,7 +11,7 @@ use crate::protocol::wire::Wire;
 use crate::topology::{LogTime, ShardId, Slot, Term};
 
 impl Engine {
-    /// Takes one message about a transaction from another node.
+    /// Handles a transaction message from another node.
     pub fn peer_cross_shard(&mut self, payload: &[u8], now: Moment, wall: LogTime, answers: &mut dyn Answers) {
         self.activity.note();
         let Some(message) = TxnMessage::decoded(payload) else {
@@ -21,12 +21,12 @@ impl Engine {
         if replica.failed.is_none() {
             let (scratch, spans) = (&mut self.scratch, &mut self.spans);
             replica.hear_cross_shard(&message, catalog, &mut Turn { now, wall, answers, scratch, spans, seed: 0 });
-            // Its turn sends what it has to say.
+            // The replica's next turn sends its responses.
             self.mark(message.to);
         }
     }
 
-    /// Ends the locks that a lost coordinator has in a shard that is led here. Returns their slots; none: it is not.
+    /// Aborts a lost coordinator's locks in a shard. Returns their slots, or `None` if this node does not lead the shard.
     pub fn release_locks(
         &mut self,
         (shard, coordinator): (ShardId, ShardId),
@@ -40,7 +40,7 @@ impl Engine {
         replica.release_locks(coordinator, catalog, &mut Turn { now, wall, answers, scratch, spans, seed: 0 })
     }
 
-    /// Lets a leader begin nothing that spans shards. Returns its term once all is over that had begun; the outer none: it cannot.
+    /// Pauses new cross-shard work on a leader. Returns `Some(None)` while work is draining, then its term. `None` if it cannot pause.
     pub fn stand_still(&mut self, shard: ShardId, id: MarkId, now: Moment) -> Option<Option<Term>> {
         self.activity.note();
         let replica = self.replicas.get_mut(&shard)?;
@@ -49,14 +49,14 @@ impl Engine {
         Some(is_still.then(|| replica.group.term()))
     }
 
-    /// Lets it go on. Returns its term if it has stood still until now.
+    /// Ends the pause. Returns the leader's term if the pause was still in effect.
     pub fn go_on(&mut self, shard: ShardId, id: MarkId, now: Moment) -> Option<Term> {
         self.mark(shard);
         let replica = self.replicas.get_mut(&shard)?;
         replica.txn.go_on(id, now).then(|| replica.group.term())
     }
 
-    /// Lets a replica do its part, if it leads.
+    /// Drives a replica's transactions, if it leads, and sends their messages.
     #[inline]
     pub(super) fn drive_cross_shard(&mut self, replica: &mut Replica, turn: &mut Turn<'_>) {
         if let Some(catalog) = self.catalog.as_ref().filter(|_| replica.failed.is_none()) {
@@ -69,7 +69,7 @@ impl Engine {
         }
     }
 
-    /// Nodes are linked from the first transaction that their shards share. Its messages are lost until then, and sent again.
+    /// Links to nodes on demand, at the first transaction that involves their shards. Messages are dropped until then, and resent.
     fn meet(&mut self, letters: &[MoveEnvelope]) {
         for node in letters.iter().filter_map(|(to, _)| self.homes.get(to)) {
             if *node != self.node && !self.peers.contains_key(node) {

@@ -1,9 +1,9 @@
 //! Named points in a slot move at which the simulation injects faults. They are recorded only on threads that call [`arm`], and release
 //! builds do not contain them.
 //!
-//! A point is passed where it is decided, on the thread that decides, before anything of that turn has left the process: what is told
-//! to others or handed to the disk leaves after the turn. So a test that ends the process when it hears of a point, before or after it
-//! let the turn's output go, has all that a crash at that point can leave behind.
+//! A point is recorded on the thread that makes the decision, before any output of that turn has left the process, since messages and disk
+//! writes leave after the turn. So by killing the process at a point, either before or after flushing the turn's output, a test covers
+//! every state that a crash at that point can leave behind.
 
 use std::cell::RefCell;
 
@@ -13,52 +13,52 @@ use crate::node::machine::EntryOutcome;
 use crate::node::replica::Replica;
 use crate::protocol::internal::migration::{ImportState, MoveBody, MoveMessage};
 
-/// A step of a handoff; the leader passes it, of the shard that is named.
+/// A step of a handoff. It is reached by the leader of the source or the target, as noted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Point {
-    /// Source: the entry by which slots begin to be copied is applied.
+    /// Source: `ExportStart`, which starts the copy, is applied.
     ExportStartLogged,
-    /// Source: the target's leader is told to begin.
+    /// Source: `Start` is sent to the target's leader.
     StartSent,
-    /// Target: the beginning is applied.
+    /// Target: `ImportStart` is applied.
     ImportStartLogged,
-    /// Source: a piece leaves.
+    /// Source: a piece is sent.
     PieceSent,
     /// Target: a piece is applied.
     PieceLogged,
-    /// Source: what changed meanwhile is sent in another round.
+    /// Source: `ExportRound` is applied, which starts another round for the keys that changed.
     RoundLogged,
     /// Source: the freeze is proposed.
     FreezeProposed,
-    /// Source: the slots are served no more.
+    /// Source: the freeze is applied, and the slots are no longer served.
     FreezeLogged,
-    /// Source: the last piece leaves.
+    /// Source: `Finish` is sent, with the last piece.
     FinishSent,
-    /// Target: the decision is proposed.
+    /// Target: `ImportFinish`, the decision, is proposed.
     FinishProposed,
-    /// Target: the slots are served from here on.
+    /// Target: `ImportFinish` is applied, and the slots are served from now on.
     FinishLogged,
-    /// Source: the target says that it has the slots.
+    /// Source: the target reports that it owns the slots.
     TakenHeard,
-    /// Source: the end is proposed.
+    /// Source: `ExportEnd`, which gives up the slots, is proposed.
     GoneProposed,
-    /// Source: the slots are given away.
+    /// Source: that `ExportEnd` is applied.
     GoneLogged,
-    /// Source: that the slots stay, before they were frozen, is proposed.
+    /// Source: a rollback before the freeze is proposed.
     UndoProposed,
-    /// Source: they stay.
+    /// Source: that rollback is applied, and the slots stay.
     UndoLogged,
-    /// Source: the target is told that an attempt is not wanted any more.
+    /// Source: the target is asked to abort an attempt.
     RefuseSent,
-    /// Target: the attempt is refused for ever.
+    /// Target: the attempt is refused permanently.
     RefuseLogged,
-    /// Source: the target says that it refused.
+    /// Source: the target reports that it refused.
     RefusedHeard,
-    /// Source: the slots stay, for the target refused them.
+    /// Source: the rollback after the target's refusal is applied, and the slots stay.
     UndoRefusedLogged,
-    /// Target: the shard takes no more slots.
+    /// Target: `Closing` is applied, and the shard accepts no more slots.
     ClosingLogged,
-    /// The catalog is told that a shard is not needed any more.
+    /// A shard reports to the catalog that it can be retired.
     RetireReported,
 }
 
@@ -78,7 +78,7 @@ pub fn is_armed() -> bool {
     cfg!(debug_assertions) && REACHED.with_borrow(Option::is_some)
 }
 
-/// A point is passed.
+/// Records that a point was reached.
 #[inline(always)]
 pub fn reached(point: Point) {
     if is_armed() {
@@ -91,7 +91,7 @@ pub fn take() -> Vec<Point> {
     REACHED.with_borrow_mut(|reached| reached.as_mut().map(std::mem::take).unwrap_or_default())
 }
 
-/// Something of a move is about to be proposed or sent.
+/// Records the point for a step or message that is about to be proposed or sent.
 pub fn decided(action: &MoveAction) {
     if !is_armed() {
         return;
@@ -112,7 +112,7 @@ pub fn decided(action: &MoveAction) {
     }
 }
 
-/// The leader of a source hears from a target.
+/// Records the point for a message that a source's leader received from a target.
 pub fn heard(message: &MoveMessage<'_>) {
     match &message.body {
         MoveBody::State { state: ImportState::Taken, .. } => reached(Point::TakenHeard),
@@ -121,7 +121,7 @@ pub fn heard(message: &MoveMessage<'_>) {
     }
 }
 
-/// A replica has applied an entry.
+/// Records the point for an entry that a leader has applied.
 pub fn applied(replica: &Replica, entry: &[u8], outcome: EntryOutcome) {
     if !is_armed() || outcome != EntryOutcome::Moved || !replica.group.leads() {
         return;

@@ -1,25 +1,26 @@
-//! Moving slots from shard to shard (docs/internals/slot-moves.md): what the leaders of both ends do, step by step.
+//! Live slot migration between shards (docs/internals/slot-moves.md): the state machines of the source's and the target's leaders.
 //!
 //! ```text
 //!   source's leader                                   target's leader
 //!   logs ExportStart          --- Start --->          logs ImportStart
 //!   reads its state           --- Piece --->          logs each as it comes, in order
-//!   logs ExportRound while    <-- State ----          says what it has applied
-//!   much changes meanwhile
+//!   logs ExportRound while    <-- State ----          reports what it has applied
+//!   many keys keep changing
 //!   logs Freeze: requests are held from here on
-//!   reads what is left        --- Finish -->          logs ImportFinish: the decision
-//!   redirects what it held    <-- Taken ----
+//!   reads the remainder       --- Finish -->          logs ImportFinish: the commit point
+//!   redirects held requests   <-- Taken ----
 //!   logs ExportEnd: gone
 //! ```
 //!
-//! [`Source`] and [`MoveTarget`] are pure: the shard's [`Keyspace`](crate::keyspace::Keyspace), messages and the time come in, [`MoveAction`]s
-//! come out. All that decides is in the logs of the two shards and is judged where it is applied: `keyspace/migration/`. What is in here may be
-//! lost with its process or its leadership at any moment: the next leader asks the target what it has, and goes on there.
+//! [`Source`] and [`MoveTarget`] do no I/O: they take the shard's [`Keyspace`](crate::keyspace::Keyspace), messages and the time, and
+//! return [`MoveAction`]s. Everything that determines the outcome is in the two shards' logs and is validated at apply
+//! (`keyspace/migration/`). The state in this module may be lost at any time, in a crash or a leader change. The next leader asks the
+//! target what it has, and resumes there.
 //!
 //! Invariants:
-//! - Of a move that was frozen only the target's applied state says how it ends. Silence ends nothing.
-//! - A piece that may have been taken is sent again with the same bytes, as long as this leader leads.
-//! - What a target has proposed it does not propose again before it knows what became of it, or has waited for long.
+//! - After the freeze, only the target's applied state determines the outcome. A timeout never does.
+//! - A piece that may have been received is resent with identical bytes, for as long as this leader leads.
+//! - A target does not propose a step again until it knows the first proposal's outcome, or a long timeout has passed.
 
 pub mod failpoints;
 mod pace;
@@ -47,12 +48,12 @@ pub use waits::Waits;
 /// as long, and moves were slower.
 pub const PIECE_BYTES: usize = 16 * 1024;
 
-/// How slots are moved.
+/// Slot migration settings.
 #[derive(Clone, Copy, Debug)]
 pub struct MoveOptions {
-    /// Bytes that a node's leaders send to other shards in a second.
+    /// The most bytes per second that a node's leaders together send to other shards.
     pub bytes_per_second: u64,
-    /// Batches of slots that a leader moves at one time.
+    /// The most batches of slots that a leader moves concurrently.
     pub parallel: usize,
 }
 
@@ -62,21 +63,21 @@ impl Default for MoveOptions {
     }
 }
 
-/// What is to be done.
+/// An action for the replica to perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MoveAction {
-    /// Put this into the log of the own shard.
+    /// Propose this step to the replica's own shard.
     Log(Step<'static>),
     /// Send this to a replica of another shard.
     Send {
-        /// The replica.
+        /// The recipient.
         to: ReplicaId,
         /// An encoded [`MoveMessage`].
         message: Vec<u8>,
     },
 }
 
-/// An encoded message.
+/// Encodes a migration message.
 pub(super) fn encoded(to: ShardId, from: (ShardId, ReplicaId), id: MoveId, body: MoveBody<'_>) -> Vec<u8> {
     let mut out = Vec::new();
     MoveMessage { to, from: from.0, replica: from.1, id, body }.encode(&mut out);

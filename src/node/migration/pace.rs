@@ -1,4 +1,4 @@
-//! How fast: the bytes per second that a node may send, and the writes that have to wait because they outrun a copy.
+//! Migration rate limiting: the node's adaptive token bucket, flow control windows, and throttling of writes that outpace a copy.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -7,49 +7,49 @@ use std::time::Duration;
 use super::PIECE_BYTES;
 use crate::net::Moment;
 
-/// How much may be sent at once after a pause, as a share of a second.
+/// The burst size is the rate per second divided by this.
 const BURST_SHARE: u64 = 100;
-/// At least that, or a slow rate would never let a piece through.
+/// The minimum burst size, without which a low rate would never let a piece through.
 const BURST_BYTES_MIN: u64 = 64 * 1024;
 
-/// A node that gets to its ticks later than this has no processor time to spare: clients wait for it, and moves give way.
+/// A node whose ticks are later than this has no CPU time to spare. Clients are waiting, so migrations back off.
 const LATE_MAX: Duration = Duration::from_millis(8);
-/// The whole of the rate, in parts.
+/// The full configured rate, in parts.
 const PARTS: u64 = 1024;
-/// What is left of it however late the node is, so that a move ends.
+/// The minimum rate however late the node is, so that a migration always finishes.
 const PARTS_MIN: u64 = PARTS / 32;
-/// What is left of it however long clients wait, while the node itself is in time: they may wait for something else.
+/// The minimum rate when clients see high latency but ticks are on time, since the cause may be something else.
 const PARTS_WAITED_FOR_MIN: u64 = PARTS / 4;
-/// What there is of it when slots begin to move: whether more is too much is seen from then on.
+/// The initial rate of a migration. Feedback then shows whether it can rise.
 const PARTS_AT_FIRST: u64 = PARTS * 3 / 4;
-/// What comes back with each tick in time.
+/// The additive increase for each tick that is on time.
 const PARTS_BACK: u64 = PARTS / 64;
 
-/// After so long without anybody who sends or would nothing is on the move.
+/// The bucket counts as idle after this long without an attempt to send.
 const USED_FOR: Duration = Duration::from_secs(1);
 
-/// A rate that all movers of a node share, less of it while the node has too much to do. Clones are the same bucket.
+/// The token bucket that all migrations of a node share. Its rate drops while the node is overloaded. Clones share the same state.
 #[derive(Clone, Debug)]
 pub struct Bucket(Rc<Cell<Level>>);
 
 #[derive(Clone, Copy, Debug)]
 struct Level {
     bytes_per_second: u64,
-    /// How much of that rate there is now.
+    /// The current fraction of that rate.
     parts: u64,
-    /// What may be sent now; below zero after a large piece.
+    /// The available tokens. Negative after a large piece.
     bytes: i64,
     at: Moment,
-    /// Whether one who takes what is sent was late since the last tick.
+    /// Whether a target reported overload since the last tick.
     gives_way: bool,
-    /// Whether somebody could have sent more since then.
+    /// Whether the bucket has limited a sender since the last tick.
     limits: bool,
-    /// When something was sent last, or would have been.
+    /// The time of the last send, or attempt to send.
     used: Option<Moment>,
 }
 
 impl Bucket {
-    /// One that is full.
+    /// Creates a full bucket.
     pub fn new(bytes_per_second: u64) -> Self {
         let (bytes, at) = (burst(bytes_per_second), Moment::default());
         let level =
@@ -73,23 +73,23 @@ impl Bucket {
         level.bytes > 0
     }
 
-    /// What may be sent in a second as things are, in bytes.
+    /// The current rate in bytes per second.
     pub fn rate(&self) -> u64 {
         self.0.get().rate()
     }
 
-    /// Whether something was sent of late, or would have been.
+    /// Whether there was a recent send, or attempt to send.
     pub fn is_used(&self, now: Moment) -> bool {
         self.0.get().used.is_some_and(|used| now.since(used) < USED_FOR)
     }
 
-    /// One who takes what is sent has too much to do: there is less from the next tick on.
+    /// Lowers the rate at the next tick, because a target is overloaded.
     pub fn give_way(&self) {
         self.0.set(Level { gives_way: true, ..self.0.get() });
     }
 
-    /// The node came to a tick so much later than it wanted; too many clients wait for long, or not. What nobody would use does not
-    /// come back: it would be a stretch at full speed as soon as somebody does.
+    /// Adapts the rate to how `late` the tick is and whether too many clients see high latency. The rate rises only while it limits a
+    /// sender. Otherwise the next sender would start with a burst at full speed.
     pub fn tick(&self, late: Duration, clients_wait: bool, now: Moment) {
         let mut level = self.0.get();
         let limits = std::mem::take(&mut level.limits);
@@ -107,7 +107,7 @@ impl Bucket {
         self.0.set(level);
     }
 
-    /// So many bytes were sent.
+    /// Charges the bytes that were sent.
     pub fn take(&self, bytes: usize, now: Moment) {
         let mut level = self.0.get();
         level.used = Some(now);
@@ -132,18 +132,18 @@ fn bytes_in(bytes_per_second: u64, time: Duration) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
 }
 
-/// What was quick longer ago than twice this says nothing of now.
+/// The sampling window. Samples older than twice this are discarded.
 const OF_LATE: Duration = Duration::from_secs(60);
 
-/// The least time that something took of late.
+/// A windowed minimum of recent latencies.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Quickest {
-    /// Since a moment, and in the time before.
+    /// The minimum of the current window, that of the previous one, and the current window's start.
     known: Option<(Duration, Duration, Moment)>,
 }
 
 impl Quickest {
-    /// It took so long this time. Returns the least.
+    /// Adds a sample, and returns the minimum.
     pub fn note(&mut self, took: Duration, now: Moment) -> Duration {
         let (least, before, since) = self.known.unwrap_or((took, took, now));
         let known = if now.since(since) > OF_LATE { (took, least, now) } else { (least.min(took), before, since) };
@@ -151,30 +151,30 @@ impl Quickest {
         known.0.min(known.1)
     }
 
-    /// The least; nothing, if it was never seen.
+    /// The minimum, or zero without samples.
     pub fn least(&self) -> Duration {
         self.known.map_or(Duration::ZERO, |(least, before, _)| least.min(before))
     }
 }
 
-/// What may be in a target's log and not applied, however quick it is: three pieces, so that one is written while others come. A
-/// batch of them is small enough to be written by the node's own thread.
+/// The minimum window of unapplied bytes in a target's log: three pieces, so that one is written while others arrive. A batch of that
+/// size is small enough to be written by the node's own thread.
 const IN_LOG_BYTES_MIN: usize = 2 * PIECE_BYTES + PIECE_BYTES / 4;
-/// What one attempt may have on its way to a target, however near that is.
+/// The minimum window of bytes that one attempt may have in flight to its target.
 const ON_WAY_BYTES_MIN: usize = 6 * PIECE_BYTES;
-/// Where it takes long there may be so much more, or the pace would be that of the way.
+/// Windows grow by the bandwidth-delay product at this bandwidth. Otherwise latency would limit the throughput.
 const LONG_WAY_BYTES_PER_SECOND: u128 = 16 << 20;
-/// But no more than that: clients' entries queue behind it.
+/// The maximum window, since clients' entries queue behind it.
 const LONG_WAY_BYTES_MAX: usize = 1 << 20;
 
-/// Bytes of pieces at which a target proposes no more, where one takes so long to be applied when little else is under way. What
-/// is beyond would only wait, in batches that clients' writes wait for as well.
+/// The window of proposed but unapplied pieces on a target, given the minimum time to apply one. Anything more would only queue, in
+/// batches that client writes also wait for.
 pub fn in_log_bytes_max(quickest: Duration) -> usize {
     with_long_way(IN_LOG_BYTES_MIN, quickest)
 }
 
-/// Bytes at which a source sends no more of an attempt, where one takes so long to be confirmed. What is beyond would wait at the
-/// target, which looks as if it were late.
+/// The window of unacknowledged bytes per attempt, given the minimum time to acknowledge a piece. Anything more would queue at the target
+/// and make it look overloaded.
 pub fn on_way_bytes_max(quickest: Duration) -> usize {
     with_long_way(ON_WAY_BYTES_MIN, quickest)
 }
@@ -184,22 +184,22 @@ fn with_long_way(least: usize, quickest: Duration) -> usize {
     usize::try_from(more).map_or(LONG_WAY_BYTES_MAX, |more| (least + more).min(LONG_WAY_BYTES_MAX))
 }
 
-/// Rounds after which a copy that does not get nearer to its end slows the writes that it runs after.
+/// After this many rounds, a copy that is not converging throttles the writes to its slots.
 const ROUNDS_FREE: u32 = 2;
-/// What a round must leave of the bytes of the one before, in quarters, or less.
+/// A round converges if it leaves at most this many quarters of the previous round's bytes.
 const SHRINKS_TO_QUARTERS: u64 = 3;
-/// Each stubborn round halves what writers get; after so many they get nothing until the copy has ended.
+/// Each round that does not converge halves the write rate. After this many, writes are blocked until the copy ends.
 const HALVINGS_MAX: u32 = 8;
 
-/// The rounds of one copy, and the writes that it lets through.
+/// Tracks whether a copy's rounds converge, and throttles writes if they do not.
 #[derive(Debug, Default)]
 pub struct Rounds {
     count: u32,
     before: u64,
     began: Option<Moment>,
-    /// How often a round left as much as the one before.
+    /// The number of rounds that did not converge.
     stubborn: u32,
-    /// What a write costs: the whole key is sent again.
+    /// The cost of one write, for which the whole key is resent.
     write_bytes: u64,
     bytes_per_second: u64,
     bytes: i64,
@@ -207,7 +207,7 @@ pub struct Rounds {
 }
 
 impl Rounds {
-    /// A round has ended, in which these keys were changed.
+    /// Records the end of a round, and how much changed during it.
     pub fn ended(&mut self, changed_bytes: u64, changed_keys: u64, now: Moment) {
         let took = self.began.map_or(Duration::from_secs(1), |began| now.since(began)).max(Duration::from_millis(1));
         if self.count >= ROUNDS_FREE && changed_bytes * 4 > self.before * SHRINKS_TO_QUARTERS {
@@ -220,12 +220,12 @@ impl Rounds {
         (self.count, self.before, self.began) = (self.count + 1, changed_bytes, Some(now));
     }
 
-    /// Whether writers wait.
+    /// Whether writes are being throttled.
     pub const fn slows(&self) -> bool {
         self.stubborn > 0
     }
 
-    /// Whether a write of so many bytes may be taken now.
+    /// Whether a write of this size may be accepted now.
     pub fn admit(&mut self, bytes: usize, now: Moment) -> bool {
         if !self.slows() {
             return true;

@@ -1,22 +1,22 @@
-//! Requests for slots that are being decided about elsewhere: they wait here until it is known who serves them.
+//! Requests for frozen slots, which are held until the migration's outcome determines the owner.
 //!
-//! Invariant: each ticket that comes in goes out once, with what became of its slot.
+//! Invariant: each ticket is released exactly once, with its slot's outcome.
 
 use crate::net::Moment;
 use crate::node::answers::Ticket;
 use crate::topology::Slot;
 
-/// Requests that may wait in one shard.
+/// The most held requests per shard.
 const HELD_MAX: usize = 200_000;
 
-/// A request that waits.
+/// A request that waits for a frozen slot.
 #[derive(Clone, Copy, Debug)]
 pub struct PendingRequest {
-    /// Whom to answer.
+    /// Where the reply goes.
     pub ticket: Ticket,
     /// The slot that it needs.
     pub slot: Slot,
-    /// When the answer is of no use any more.
+    /// When the request times out.
     pub deadline: Moment,
 }
 
@@ -27,7 +27,7 @@ pub struct PendingRequests {
 }
 
 impl PendingRequests {
-    /// Takes a request. `false`: too many wait.
+    /// Holds a request. Returns `false` if the queue is full.
     pub fn hold(&mut self, request: PendingRequest) -> bool {
         let has_room = self.requests.len() < HELD_MAX;
         if has_room {
@@ -36,17 +36,17 @@ impl PendingRequests {
         has_room
     }
 
-    /// How many wait.
+    /// The number of held requests.
     pub const fn len(&self) -> usize {
         self.requests.len()
     }
 
-    /// Whether none waits.
+    /// Whether no request is held.
     pub const fn is_empty(&self) -> bool {
         self.requests.is_empty()
     }
 
-    /// Takes out, in the order in which they came, those whose slot this says something about, with what it says.
+    /// Removes, in arrival order, the requests for whose slot `fate` returns a value, and pairs each with that value.
     pub fn release<T>(&mut self, mut fate: impl FnMut(Slot) -> Option<T>) -> Vec<(PendingRequest, T)> {
         let mut released = Vec::new();
         self.requests.retain(|request| match fate(request.slot) {
@@ -59,12 +59,12 @@ impl PendingRequests {
         released
     }
 
-    /// Takes out those whose deadline has passed.
+    /// Removes the requests whose deadline has passed.
     pub fn expired(&mut self, now: Moment) -> Vec<PendingRequest> {
         self.requests.extract_if(.., |request| request.deadline <= now).collect()
     }
 
-    /// Takes out all.
+    /// Removes all requests.
     pub fn take(&mut self) -> Vec<PendingRequest> {
         std::mem::take(&mut self.requests)
     }

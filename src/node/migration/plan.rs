@@ -1,8 +1,8 @@
-//! Which slots to begin with next: of those that this shard owns and the catalog gives to others, a batch for the target that has
-//! the fewest on the way.
+//! Chooses the next batch of slots to migrate, from those that this shard owns and the catalog assigns to others. The batch goes to the
+//! target with the fewest batches in progress.
 //!
-//! A slot is given away only once the catalog knows this shard as its owner, under its present epoch. So a shard that is behind does
-//! not send back what it was just given by a revision that it has not heard of.
+//! A slot is moved only once the catalog records this shard as its owner under the current epoch. So a shard with a stale catalog does not
+//! send back a slot that it just received under a newer revision.
 
 use std::collections::BTreeMap;
 
@@ -10,21 +10,21 @@ use crate::keyspace::Keyspace;
 use crate::protocol::internal::migration::MOVE_SLOTS_MAX;
 use crate::topology::{Catalog, Epoch, Revision, ShardId, Slot};
 
-/// Bytes of a batch, unless one slot has more.
+/// The size limit of a batch, unless a single slot is larger.
 const BATCH_BYTES_MAX: u64 = 2 << 20;
 
-/// A slot that is to go.
+/// A slot that must move to another shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WantedSlot {
     /// The slot.
     pub slot: Slot,
     /// Its epoch here.
     pub epoch: Epoch,
-    /// Where it is to go.
+    /// The target shard.
     pub to: ShardId,
 }
 
-/// What one revision of the catalog wants of a shard.
+/// The outgoing migrations that one catalog revision requires of a shard.
 #[derive(Debug, Default)]
 pub struct MovePlan {
     revision: Revision,
@@ -32,7 +32,7 @@ pub struct MovePlan {
 }
 
 impl MovePlan {
-    /// Makes it the plan of this catalog. Returns whether that is a newer one.
+    /// Rebuilds the plan if `catalog` is newer. Returns whether it was.
     pub fn follow(&mut self, shard: ShardId, catalog: &Catalog) -> bool {
         if catalog.revision <= self.revision {
             return false;
@@ -46,17 +46,18 @@ impl MovePlan {
         true
     }
 
-    /// The revision that it is of.
+    /// The catalog revision that the plan is based on.
     pub const fn revision(&self) -> Revision {
         self.revision
     }
 
-    /// The slots that are still here and to go.
+    /// The planned slots that this shard still owns.
     pub fn left<'a>(&'a self, keyspace: &'a Keyspace) -> impl Iterator<Item = WantedSlot> + 'a {
         self.wanted.iter().copied().filter(|wanted| keyspace.owns(wanted.slot).is_some())
     }
 
-    /// The next batch. `is_busy`: slots that are under way; `is_free`: shards that may get more; `under_way`: batches for each.
+    /// Chooses the next batch. `is_busy` excludes migrating slots, `is_free` selects eligible targets, and `under_way` counts their
+    /// batches.
     pub fn next_batch(
         &self,
         keyspace: &Keyspace,

@@ -1,4 +1,4 @@
-//! How far the moves with one other shard have come, for people: counted since the rebalancing began that is under way.
+//! Migration progress and stall reports for operators, per pair of shards, counted from the start of the current rebalancing.
 
 use std::time::Duration;
 
@@ -6,21 +6,21 @@ use crate::keyspace::DataSize;
 use crate::net::Moment;
 use crate::protocol::internal::control::StallReport;
 
-/// Between two looks at the speed.
+/// The interval between two throughput samples.
 const SAMPLE: Duration = Duration::from_millis(500);
 
 /// What has moved in one direction between two shards.
 #[derive(Debug, Default)]
 pub struct TransferStats {
-    /// Since when something moves, if it does.
+    /// When the current rebalancing began, if there is one.
     began: Option<Moment>,
     /// Slots that have moved.
     pub slots: u32,
     /// Keys of slots that have moved.
     pub keys: u64,
-    /// Bytes that were sent, or came.
+    /// Bytes sent or received.
     pub bytes: u64,
-    /// Their speed.
+    /// The current throughput.
     speed: Speed,
 }
 
@@ -35,7 +35,7 @@ struct Speed {
 }
 
 impl TransferStats {
-    /// Something moves from now on, if nothing did before: what was counted for an earlier rebalancing is forgotten.
+    /// Starts a rebalancing, unless one is running, and resets the counts of the previous one.
     pub fn begin(&mut self, now: Moment) {
         if self.began.is_none() {
             *self = Self { began: Some(now), ..Self::default() };
@@ -43,24 +43,24 @@ impl TransferStats {
         }
     }
 
-    /// Nothing moves any more. Returns for how long something did.
+    /// Ends the rebalancing, and returns its duration.
     pub fn end(&mut self, now: Moment) -> Option<Duration> {
         self.speed = Speed::default();
         self.began.take().map(|began| now.since(began))
     }
 
-    /// Whether something moves.
+    /// Whether a rebalancing is running.
     pub const fn is_running(&self) -> bool {
         self.began.is_some()
     }
 
-    /// Slots have moved that hold this much.
+    /// Counts slots that have moved, and their keys.
     pub fn moved(&mut self, slots: usize, size: DataSize) {
         self.slots += slots as u32;
         self.keys += size.keys;
     }
 
-    /// Looks at the speed, if the last look was long enough ago.
+    /// Samples the throughput, if a sample is due.
     pub fn sample(&mut self, now: Moment) {
         let Some(at) = self.speed.at else {
             self.speed.at = Some(now);
@@ -92,27 +92,27 @@ impl TransferStats {
         self.speed.keys_per_second
     }
 
-    /// How long so many slots take at the speed since the beginning.
+    /// Estimates the time for the remaining slots from the average speed so far.
     pub fn eta(&self, slots_left: u32, now: Moment) -> Option<Duration> {
         let took = now.since(self.began?);
         (self.slots > 0).then(|| took * slots_left / self.slots)
     }
 }
 
-/// A reason for which nothing goes on, and since when.
+/// Why a migration is stalled, and since when.
 #[derive(Clone, Debug, Default)]
 pub struct Stall {
     reason: Option<(&'static str, Moment)>,
     told: Option<Moment>,
 }
 
-/// How long nothing must go on before it is told.
+/// How long a stall must last before it is reported.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// Between two warnings of the same.
+/// The interval between two warnings about the same stall.
 const TELL_AGAIN: Duration = Duration::from_secs(30);
 
 impl Stall {
-    /// Takes note of why nothing goes on, and since when; none: all goes well. Returns whether it is time to warn.
+    /// Records the reason and start of a stall, or `None` if there is progress. Returns whether a warning is due.
     pub fn note(&mut self, reason: Option<(&'static str, Moment)>, now: Moment) -> bool {
         self.reason = reason.filter(|(_, since)| now.since(*since) >= PATIENCE);
         match (self.reason, self.told) {
@@ -128,7 +128,7 @@ impl Stall {
         }
     }
 
-    /// What there is to say of it.
+    /// The current stall, if there is one.
     pub fn report(&self, now: Moment) -> Option<StallReport> {
         self.reason.map(|(reason, since)| StallReport {
             reason: reason.to_owned(),
@@ -136,7 +136,7 @@ impl Stall {
         })
     }
 
-    /// The reason alone.
+    /// The reason for the current stall, if there is one.
     pub fn reason(&self) -> Option<&'static str> {
         self.reason.map(|(reason, _)| reason)
     }

@@ -1,4 +1,4 @@
-//! The taking end: what the leader of a shard logs of what others send it, and what any replica says of it.
+//! The target side of slot migration: the leader logs the pieces that it receives, and any replica reports the state of an import.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -13,57 +13,57 @@ use crate::protocol::internal::control::{MoveDirection, MovesReport, StallReport
 use crate::protocol::internal::migration::{ImportState, MoveBody, MoveMessage};
 use crate::topology::{Catalog, MoveId, ReplicaId, ShardId, Slot, SlotEpoch};
 
-/// Bytes of pieces that wait for that; more are dropped, and come again.
+/// The most bytes of pieces queued for proposing. More are dropped, and the source resends them.
 const WAITING_BYTES_MAX: usize = 16 << 20;
-/// How long after it was proposed a step is taken for lost.
+/// A proposed step that is not applied after this long is presumed lost.
 const LOST_AFTER: Duration = Duration::from_secs(2);
-/// After that long without a word of its source an import is given up; the source, should it come back, gets a refusal and begins anew.
+/// An import is aborted after this long without a message from its source. If the source returns, it is refused and starts over.
 const ABANDONED_AFTER: Duration = Duration::from_secs(300);
-/// After that long without a word of a source its slots have come.
+/// After this long without a message from a source, its migration is reported as finished.
 const QUIET: Duration = Duration::from_secs(3);
-/// How long after the last word of its source a move is forgotten here (its state is not).
+/// After this long without a message from its source, a move's in-memory record is dropped. Its replicated state stays.
 const FORGET_AFTER: Duration = Duration::from_secs(30);
 
-/// What a target knows of its shard and its node.
+/// The inputs of the target's state machine.
 pub struct TargetContext<'a> {
     /// Its shard, and this replica of it.
     pub me: (ShardId, ReplicaId),
-    /// Whether this replica leads, surely; who does, otherwise.
+    /// Whether this replica is the confirmed leader.
     pub leads: bool,
     /// The leader, as far as it is known.
     pub leader: Option<ReplicaId>,
     /// The applied state.
     pub keyspace: &'a Keyspace,
-    /// The moment.
+    /// The monotonic clock.
     pub now: Moment,
 }
 
-/// The moves of other shards' slots to this one, as one replica hears of them.
+/// A replica's in-memory state for incoming slot migrations.
 #[derive(Default)]
 pub struct MoveTarget {
     incoming: BTreeMap<MoveId, Incoming>,
-    /// Pieces that are not proposed yet; those that requests wait for first.
+    /// Pieces that are not proposed yet. Those of frozen slots come first, since requests wait for them.
     waiting: VecDeque<(MoveId, Proposal)>,
     waiting_bytes: usize,
-    /// When a running import was first seen.
+    /// When each running import was first seen, or its source was last heard from.
     found: BTreeMap<MoveId, Moment>,
-    /// Moves by source, for people.
+    /// Progress statistics by source.
     stats: BTreeMap<ShardId, TransferStats>,
-    /// The least time from a piece's proposal until it was applied.
+    /// The minimum time from proposing a piece to applying it.
     quickest: Quickest,
 }
 
 struct Incoming {
     slots: Vec<SlotEpoch>,
-    /// Who asks.
+    /// The source's shard and the replica that last sent a message.
     source: (ShardId, ReplicaId),
     heard: Moment,
     told: Option<ImportState>,
-    /// The sequence after the highest piece that waits or was proposed.
+    /// The sequence number after the highest queued or proposed piece.
     taken: u64,
     /// Pieces that were proposed and not applied: sequence, bytes, and when.
     proposed: VecDeque<(u64, usize, Moment)>,
-    /// When its beginning was proposed, and when its refusal.
+    /// When its start was proposed, and when its refusal was.
     decided: [Option<Moment>; 2],
 }
 
@@ -75,20 +75,20 @@ struct Proposal {
 }
 
 impl MoveTarget {
-    /// This replica leads no more, or does anew: what was proposed may be lost.
+    /// Discards all in-memory state after a leader change, in which proposals may have been lost.
     pub fn forget(&mut self) {
         *self = Self::default();
     }
 
-    /// Whether there is nothing to look after.
+    /// Whether there are no incoming migrations.
     pub fn is_idle(&self) -> bool {
         self.incoming.is_empty()
     }
 
-    /// Takes what the leader of another shard says.
+    /// Handles a message from a source's leader.
     pub fn hear(&mut self, message: &MoveMessage<'_>, context: &TargetContext<'_>, actions: &mut Vec<MoveAction>) {
         let (id, from) = (message.id, (message.from, message.replica));
-        // Moves are named by their source.
+        // A move's ID contains its source, which must be the sender.
         if id.source != message.from {
             return;
         }
@@ -129,7 +129,7 @@ impl MoveTarget {
         (incoming.source, incoming.heard) = (source, now);
     }
 
-    /// Proposes that a move begins, or is refused, unless that was decided.
+    /// Proposes to start or refuse an import, unless that is already decided.
     fn decide(&mut self, message: &MoveMessage<'_>, context: &TargetContext<'_>, actions: &mut Vec<MoveAction>) {
         let (id, refuses) = (message.id, matches!(message.body, MoveBody::Refuse { .. }));
         let Some(incoming) = self.incoming.get_mut(&id) else { return };
@@ -148,7 +148,7 @@ impl MoveTarget {
         }
     }
 
-    /// Takes a piece, if it is the next.
+    /// Queues a piece if it is the next in sequence.
     fn take(
         &mut self,
         message: &MoveMessage<'_>,
@@ -157,7 +157,7 @@ impl MoveTarget {
         actions: &mut Vec<MoveAction>,
     ) {
         let id = message.id;
-        // Of one whose slots are not known nothing can be said: its source asks soon.
+        // Without its slots, the import's state cannot be looked up. The source will send a query soon.
         let Some(incoming) = self.incoming.get_mut(&id) else { return };
         (incoming.source, incoming.heard) = ((message.from, message.replica), context.now);
         let ImportState::Importing { next, .. } = context.keyspace.import_state(id, &incoming.slots) else {
@@ -170,26 +170,26 @@ impl MoveTarget {
             incoming.taken = next;
         }
         if sequence < incoming.taken {
-            // It is on its way into the log; what comes of it is told.
+            // A duplicate. If it is not applied yet, the source gets a report once it is.
             return if sequence < next {
                 self.tell(id, context, true, actions)
             };
         }
-        // One piece may go over it: what does not fit now would be sent again without end.
+        // One piece may exceed the limit, or a piece that never fits would be resent forever.
         if sequence > incoming.taken || self.waiting_bytes > WAITING_BYTES_MAX {
             return;
         }
         let Some(step) = step_of(message) else { return };
         incoming.taken += 1;
         let proposal = Proposal { urgent, sequence, bytes, step };
-        // Pieces of one move keep their order, since none that is not urgent follows one that is.
+        // Pieces of one move keep their order, since a non-urgent piece never follows an urgent one.
         let place =
             if urgent { self.waiting.partition_point(|(_, waiting)| waiting.urgent) } else { self.waiting.len() };
         self.waiting.insert(place, (id, proposal));
         self.waiting_bytes += bytes;
     }
 
-    /// Proposes what there is room for and tells the sources what has changed.
+    /// Proposes queued pieces as the window allows, and reports changes to the sources.
     pub fn work(&mut self, context: &TargetContext<'_>, actions: &mut Vec<MoveAction>) {
         if self.incoming.is_empty() {
             return;
@@ -200,7 +200,7 @@ impl MoveTarget {
             self.tell(*id, context, false, actions);
         }
         self.waiting_bytes = self.waiting.iter().map(|(_, proposal)| proposal.bytes).sum();
-        // What was lost takes no room, though its source may never send it again.
+        // Lost proposals do not count against the window, since their source may never resend them.
         let in_log = self.incoming.values().flat_map(|incoming| &incoming.proposed);
         let in_log = in_log.filter(|(_, _, at)| context.now.since(*at) < LOST_AFTER);
         let mut proposed: usize = in_log.map(|(_, bytes, _)| bytes).sum();
@@ -221,14 +221,14 @@ impl MoveTarget {
         self.incoming.retain(|_, incoming| !is_old(incoming));
     }
 
-    /// Once in a while: counts, and drops imports that nobody goes on with.
+    /// Called periodically: updates statistics, and aborts abandoned imports.
     pub fn look(&mut self, context: &TargetContext<'_>, catalog: &Catalog, actions: &mut Vec<MoveAction>) {
         self.found.retain(|id, _| context.keyspace.imports().any(|import| import.id == *id));
         for import in context.keyspace.imports() {
-            // What was last heard of it stays known when the rest is forgotten.
+            // Keep the time of the last message even after the `incoming` record is dropped.
             let heard = self.found.entry(import.id).or_insert(context.now);
             *heard = self.incoming.get(&import.id).map_or(*heard, |incoming| incoming.heard.max(*heard));
-            // The epochs of a slot only rise: what the catalog knows of is later than this attempt.
+            // A slot's epoch only rises, so a higher epoch in the catalog supersedes this attempt.
             let is_over = import.slots().any(|s| catalog.range_of(s.slot).epoch > s.epoch);
             if is_over || context.now.since(*heard) >= ABANDONED_AFTER {
                 actions.push(MoveAction::Log(Step::ImportRefuse { slots: import.slots().collect() }));
@@ -246,7 +246,7 @@ impl MoveTarget {
         }
     }
 
-    /// What there is to say to people.
+    /// The progress reports for operators.
     pub fn report(&self, context: &TargetContext<'_>, catalog: &Catalog) -> Vec<MovesReport> {
         let mut left: BTreeMap<ShardId, u32> = BTreeMap::new();
         for target in catalog.targets.iter().filter(|target| target.shard == context.me.0) {
@@ -278,7 +278,7 @@ impl MoveTarget {
         running.map(of_source).collect()
     }
 
-    /// Why nothing comes of a shard from which slots are coming, and since when.
+    /// Why the migration from `source` is stalled, and since when.
     fn stall(&self, source: ShardId, now: Moment) -> Option<StallReport> {
         let moves = || self.incoming.values().filter(|incoming| incoming.source.0 == source);
         let proposed = moves().filter_map(|incoming| incoming.proposed.front().map(|(_, _, at)| *at)).min();
@@ -295,7 +295,7 @@ impl MoveTarget {
         stall.report(now)
     }
 
-    /// Tells a source what is known of its move, if that is news or was asked for.
+    /// Reports an import's state to its source, if it has changed or the source asked.
     fn tell(&mut self, id: MoveId, context: &TargetContext<'_>, asked: bool, actions: &mut Vec<MoveAction>) {
         let Some(incoming) = self.incoming.get_mut(&id) else { return };
         let state = context.keyspace.import_state(id, &incoming.slots);
@@ -324,7 +324,7 @@ impl MoveTarget {
     }
 }
 
-/// What a message has this shard log; nothing, if it only asks or tells.
+/// The step to log for a message. `None` for queries and reports.
 fn step_of(message: &MoveMessage<'_>) -> Option<Step<'static>> {
     let id = message.id;
     Some(match &message.body {

@@ -1,44 +1,44 @@
-//! How long clients wait for their writes at a node while no slots move, and whether more of them wait for long while some do.
+//! Write latency feedback for migration throttling: compares a node's latency during a migration with its baseline without one.
 //!
-//! What a move costs those who did not ask for it depends on the machine: where processors are quick or idle nobody notices what makes
-//! others queue. So sources do not ask how fast the machine is, but how many writes take longer than one in a hundred took before.
+//! A migration's cost to clients depends on the machine: load that goes unnoticed on fast or idle CPUs causes queueing on others. So
+//! instead of measuring the machine, a source counts how many writes are slower than the baseline's 99th percentile (p99).
 
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Buckets to each doubling of a wait: what is found is right to an eighth.
+/// Histogram buckets per power of two, which gives a precision of one eighth.
 const BUCKETS_PER_DOUBLING: usize = 1 << BUCKET_BITS;
 const BUCKET_BITS: usize = 3;
-/// The last one has all above 14 s.
+/// The last bucket holds everything above 14 s.
 const BUCKETS: usize = 24 * BUCKETS_PER_DOUBLING;
-/// After so many calm waits each of them counts half: what was hours ago says nothing of now.
+/// At this many baseline samples all counts are halved, so that old samples decay.
 const CALM_MAX: u32 = 4_000;
-/// So few say nothing of the slowest of a hundred.
+/// The fewest baseline samples that give a meaningful p99.
 const CALM_MIN: u32 = 500;
-/// Slow is what one write in so many, or fewer, waited for.
+/// A write is slow if at most one baseline write in this many took as long.
 const SLOW_ONE_IN: u32 = 100;
-/// While slots move this part of all writes may be slow, in hundredths. Most of these are hardly slow: measured, the slowest of a hundred
-/// takes about twice as long then. With 20 it took as long and the move a third longer, with 45 up to 2.9 times as long.
+/// The percentage of writes that may be slow during a migration. Most are only slightly slow: the measured p99 about doubles. With 20,
+/// the p99 was the same and the migration took a third longer. With 45, the p99 was up to 2.9 times the baseline.
 const SLOW_HUNDREDTHS: u32 = 35;
-/// What a wait weighs at first; an eighth less with each tick.
+/// The initial weight of a sample, which decays by an eighth with each tick.
 const WEIGHT: u32 = 64;
-/// So few waits of late say nothing.
+/// The least total weight of recent samples that is meaningful.
 const LATE_MIN: u32 = 16 * WEIGHT;
 
-/// The waits of a node's clients for their writes. Clones share them.
+/// A node's write latency statistics. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub struct Waits(Rc<RefCell<Level>>);
 
 #[derive(Debug)]
 struct Level {
-    /// How many took how long while nothing moved.
+    /// The baseline histogram, collected while no slots move.
     calm: [u32; BUCKETS],
     calm_count: u32,
     moves: bool,
-    /// While slots move: what is slow, if that is known.
+    /// During a migration, the latency above which a write is slow, if there is a baseline.
     slow_from: Option<Duration>,
-    /// What all writes of late weigh, and the slow ones of these.
+    /// The total weight of recent writes, and of the slow ones among them.
     all: u32,
     slow: u32,
 }
@@ -50,7 +50,7 @@ impl Default for Level {
 }
 
 impl Waits {
-    /// A write was answered after so long.
+    /// Records a write's latency.
     pub fn note(&self, wait: Duration) {
         let mut level = self.0.borrow_mut();
         if level.moves {
@@ -68,7 +68,7 @@ impl Waits {
         }
     }
 
-    /// A tick has passed; slots are on the move here, or not. Returns whether too many writes are slow since they are.
+    /// Called at each tick, with whether slots are moving. Returns whether too many recent writes were slow during the migration.
     pub fn tick(&self, moves: bool) -> bool {
         let mut level = self.0.borrow_mut();
         if moves != level.moves {
@@ -98,7 +98,7 @@ impl Level {
     }
 }
 
-/// The doubling of a wait in microseconds, and the eighth of it.
+/// The bucket for a latency: its power of two in microseconds, and the eighth within that.
 fn bucket_of(wait: Duration) -> usize {
     let us = u64::try_from(wait.as_micros()).unwrap_or(u64::MAX).max(BUCKETS_PER_DOUBLING as u64);
     let doubling = us.ilog2() as usize;
@@ -106,7 +106,7 @@ fn bucket_of(wait: Duration) -> usize {
     (doubling * BUCKETS_PER_DOUBLING + eighth).min(BUCKETS - 1)
 }
 
-/// The waits of a bucket are shorter than this.
+/// A bucket's exclusive upper bound.
 fn longest_in(bucket: usize) -> Duration {
     let (doubling, eighth) = (bucket / BUCKETS_PER_DOUBLING, bucket % BUCKETS_PER_DOUBLING);
     Duration::from_micros(((BUCKETS_PER_DOUBLING + eighth + 1) as u64) << doubling >> BUCKET_BITS)

@@ -1,6 +1,6 @@
-//! The recent notices of one source, for workers that come to it late: after a change of leaders, or a broken connection.
+//! A feed's replay buffer: its recent notifications, for workers that resume after a leader change or a broken connection.
 //!
-//! Invariant: of each kind, all notices after `lost` are kept.
+//! Invariant: for each kind, all notifications after `lost` are retained.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -9,30 +9,30 @@ use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::pubsub::{FeedPosition, FromHub, NoticeKind, notices};
 
-/// How long notices are kept: longer than it takes a proxy to give a node up and to find the next.
+/// The retention time, which is longer than a proxy needs to fail over to another node.
 pub const KEPT: Duration = Duration::from_secs(10);
-/// What they may take in one feed.
+/// The most bytes retained per feed.
 const KEPT_BYTES_MAX: usize = 8 << 20;
 
-/// The notices at one position.
+/// The notifications at one feed position.
 pub struct KeptBatch {
     pub position: FeedPosition,
-    /// When they came here, and how old they were then.
+    /// When they arrived here. `age_then` is their age at that time.
     pub came: Moment,
     pub age_then: Duration,
     pub notices: Vec<u8>,
 }
 
-/// One source of notices: a shard's log, or the node as a relay.
+/// One source of notifications: a shard's log, or the node's relay.
 #[derive(Default)]
 pub struct NodeFeed {
-    /// How far it has come.
+    /// The feed's current position.
     pub end: FeedPosition,
-    /// Who follows it, and how far each was told.
+    /// The workers that follow it, each with the last position sent to it.
     pub followers: BTreeMap<u32, FeedPosition>,
     kept: VecDeque<KeptBatch>,
     kept_bytes: usize,
-    /// By kind: up to where and when notices may be missing.
+    /// For each kind, the position and time up to which notifications may be missing.
     lost: [Option<(FeedPosition, Moment)>; NoticeKind::ALL.len()],
 }
 
@@ -50,7 +50,7 @@ impl NodeFeed {
         self.trim(now);
     }
 
-    /// Drops what is too old or too much.
+    /// Drops batches that exceed the time or size limit.
     pub fn trim(&mut self, now: Moment) {
         while self.kept.front().is_some_and(|first| self.kept_bytes > KEPT_BYTES_MAX || now.since(first.came) > KEPT)
             && let Some(first) = self.kept.pop_front()
@@ -64,19 +64,19 @@ impl NodeFeed {
         self.lost[kind as usize] = self.lost[kind as usize].max(Some((position, when)));
     }
 
-    /// The index up to which messages cannot be sent again.
+    /// The index up to which messages can no longer be replayed.
     pub fn dropped_index(&self) -> u64 {
         self.lost[NoticeKind::Messages as usize].map_or(0, |(position, _)| position.index)
     }
 
-    /// What is missing after a position.
+    /// A gap frame for each kind of notification that may be missing after a position.
     pub fn gaps(&self, after: FeedPosition, now: Moment) -> impl Iterator<Item = FromHub<'static>> {
         NoticeKind::ALL.into_iter().zip(self.lost).filter_map(move |(kind, lost)| {
             lost.filter(|(position, _)| *position > after).map(|(_, when)| FromHub::Gap { kind, age: now.since(when) })
         })
     }
 
-    /// What is kept after a position.
+    /// The retained batches after a position.
     pub fn after(&self, after: FeedPosition) -> impl Iterator<Item = &KeptBatch> {
         self.kept.range(self.kept.partition_point(|it| it.position <= after || planted::is(Bug::FeedNotReplayed))..)
     }

@@ -1,9 +1,10 @@
-//! Where messages meet their listeners (docs/internals/messages.md). Free of sockets and clocks.
+//! The node's pub/sub hub, which routes messages and notifications to subscribers (docs/internals/messages.md). It uses no sockets or
+//! clocks.
 //!
-//! Workers of proxies join, say what their clients listen to, and follow feeds: one for each shard here, with what its log has to tell,
-//! and one with the messages that this node relays (`relay`). Nothing of it is replicated or stored.
+//! Proxy workers join, register their clients' subscriptions, and follow feeds: one per local shard, with the notifications from its log,
+//! and one with the messages that this node relays (`relay`). None of this is replicated or persisted.
 //!
-//! Invariant: a follower is sent all notices of its topics in the feed's order, or is told that there is a gap.
+//! Invariant: a worker that follows a feed receives all notifications for its topics in feed order, or is told that there is a gap.
 
 mod feed;
 mod relay;
@@ -23,49 +24,49 @@ use crate::protocol::internal::pubsub::{
 };
 use crate::topology::{LogIndex, LogTime, SessionId, ShardId};
 
-/// For so long after its last word a worker without a connection is expected back.
+/// How long after its last heartbeat a disconnected worker is still expected to reconnect.
 const AWAY_MAX: Duration = Duration::from_secs(30);
-/// Between two looks at what is too old.
+/// The interval for discarding expired data.
 const TRIM_EVERY: Duration = Duration::from_secs(1);
 
-/// The connections of workers, by their places.
+/// The workers' connections, addressed by their keys in the shell's table.
 pub trait Outlets {
     /// Appends a frame.
     fn send(&mut self, key: u32, frame: FromHub<'_>);
-    /// Whether so much waits there that nothing long may be added.
+    /// Whether the connection's send queue is too full for large frames (backpressure).
     fn is_clogged(&self, key: u32) -> bool;
 }
 
 /// How far a replica has applied its log.
 #[derive(Clone, Copy, Debug)]
 pub struct LogProgress {
-    /// Its shard.
+    /// The replica's shard.
     pub shard: ShardId,
-    /// The last entry that is applied whole.
+    /// The last fully applied entry.
     pub applied: LogIndex,
-    /// Whether the shard has had nothing to tell up to there.
+    /// Whether the shard cannot have produced any notification up to there.
     pub is_unused: bool,
 }
 
-/// A worker of a proxy.
+/// A proxy worker that has joined the hub.
 struct Listener {
     session: SessionId,
-    /// Of its connection.
+    /// The sequence number of the worker's connection. A higher one replaces a lower one.
     number: u64,
     heard: Moment,
     unconfirmed: Option<Unconfirmed>,
-    /// Whether something was left out because it does not read.
+    /// Whether a batch was dropped because the worker was not reading.
     has_missed: bool,
 }
 
-/// All that a node has for messages.
+/// A node's pub/sub state.
 #[derive(Default)]
 pub struct Hub {
-    /// By the places of their connections.
+    /// The connected workers, by connection key.
     listeners: BTreeMap<u32, Listener>,
-    /// Those whose connections have ended, and what goes on being recorded for each.
+    /// Disconnected workers, each with the kinds of notification still recorded for it.
     away: Vec<(Listener, Recording)>,
-    /// With how many clients of the worker listen.
+    /// Each worker's subscriptions, with the number of its subscribed clients.
     topics: Topics<u32>,
     feeds: BTreeMap<ShardId, NodeFeed>,
     relay: Relay,
@@ -74,7 +75,7 @@ pub struct Hub {
     audience: Audience,
 }
 
-/// Who wants a batch. It is kept for its memory.
+/// The workers that subscribe to a batch. Kept to reuse its allocations.
 #[derive(Default)]
 struct Audience {
     keys: Vec<u32>,
@@ -88,7 +89,7 @@ impl LogProgress {
 }
 
 impl Audience {
-    /// Finds the workers that want any of a batch; returns how many clients get its messages.
+    /// Finds the workers that subscribe to anything in a batch. Returns how many clients receive its messages.
     fn find(&mut self, topics: &Topics<u32>, batch: &[u8]) -> u64 {
         let (keys, mut clients) = (&mut self.keys, 0);
         keys.clear();
@@ -125,14 +126,14 @@ impl Audience {
 }
 
 impl Hub {
-    /// Takes a frame from the connection at a place.
+    /// Handles a frame from the connection with this key.
     ///
     /// # Errors
-    /// It makes no sense.
+    /// The frame is malformed.
     pub fn take(&mut self, key: u32, frame: ToHub<'_>, now: Moment, out: &mut dyn Outlets) -> Result<(), FrameError> {
         match frame {
             ToHub::Join { session, number } => self.join(key, session, number, now),
-            // Its worker has a newer connection.
+            // The worker has since opened a newer connection.
             _ if !self.listeners.contains_key(&key) => {}
             ToHub::Topic { kind, name, clients } => {
                 match clients {
@@ -155,7 +156,7 @@ impl Hub {
         Ok(())
     }
 
-    /// A worker is alive. It hears how far its feeds are, so that it can go on elsewhere from there.
+    /// Handles a worker's heartbeat. Sends it the positions of its feeds, from which it can resume on another node.
     pub fn heartbeat(&mut self, key: u32, now: Moment, out: &mut dyn Outlets) {
         let Some(listener) = self.listeners.get_mut(&key) else { return };
         listener.heard = now;
@@ -163,7 +164,7 @@ impl Hub {
         self.feeds.iter_mut().for_each(|(id, feed)| tell_end(*id, feed, key, out));
     }
 
-    /// A connection has ended.
+    /// Called when a worker's connection has closed.
     pub fn leave(&mut self, key: u32) {
         let Some(listener) = self.listeners.remove(&key) else { return };
         self.away.push((listener, recording_for(|kind| self.topics.count_of(kind, key) > 0)));
@@ -174,7 +175,7 @@ impl Hub {
         self.relay.forget_sender(key);
     }
 
-    /// Once a turn: answers publishers, and lets go of what is old.
+    /// Called once per turn: answers publishers, and discards expired data.
     pub fn turn(&mut self, now: Moment, wall: LogTime, out: &mut dyn Outlets) {
         self.start_relay(now, wall);
         if now.since(self.trimmed) >= TRIM_EVERY {
@@ -186,11 +187,11 @@ impl Hub {
         self.answer_publishers(now, out);
     }
 
-    /// A replica stands here, and may go on applying. Returns what it is to record.
+    /// Called with a replica's position before it applies entries. Returns which notifications it must record.
     pub fn resume(&mut self, progress: LogProgress, now: Moment) -> Recording {
         let feed = self.feeds.entry(progress.shard).or_default();
         if feed.end != progress.end() {
-            // The state comes from a snapshot. Who followed it has another leader by now, and goes on there.
+            // The state came from a snapshot. The feed's followers have moved to another leader by now, and resume there.
             *feed = NodeFeed::default();
             feed.end = progress.end();
             let kinds = NoticeKind::ALL.into_iter().filter(|_| !progress.is_unused);
@@ -199,7 +200,7 @@ impl Hub {
         self.recording
     }
 
-    /// A replica has applied so far, and has told all notices up to there.
+    /// Advances a shard's feed after its replica has applied entries and published their notifications.
     pub fn advance(&mut self, progress: LogProgress, now: Moment) {
         let feed = self.feeds.entry(progress.shard).or_default();
         feed.end = progress.end();
@@ -211,17 +212,18 @@ impl Hub {
         }
     }
 
-    /// Takes the notices of an entry.
+    /// Publishes the notifications of a log entry.
     pub fn tell(&mut self, shard: ShardId, position: FeedPosition, batch: &[u8], now: Moment, out: &mut dyn Outlets) {
         self.spread(shard, KeptBatch { position, came: now, age_then: Duration::ZERO, notices: batch.into() }, out);
     }
 
-    /// Whether the worker at a place tracks the keys that its clients read.
+    /// Whether the worker on this connection tracks the keys that its clients read, for client-side caching.
     pub fn tracks_reads(&self, key: u32) -> bool {
         self.topics.count_of(TopicKind::Reads, key) > 0
     }
 
-    /// Sends a batch to the followers that want it, and keeps it. Returns how many clients listen; their workers are in `audience`.
+    /// Sends a batch to its subscribed followers, and retains it. Returns the number of subscribed clients; their workers are in
+    /// `audience`.
     fn spread(&mut self, id: ShardId, batch: KeptBatch, out: &mut dyn Outlets) -> u64 {
         let feed = self.feeds.entry(id).or_default();
         let clients = self.audience.find(&self.topics, if feed.followers.is_empty() { &[] } else { &batch.notices });
@@ -247,7 +249,7 @@ impl Hub {
             Some((older, _)) => self.leave(*older),
             None => {}
         }
-        // Its record among those who are away stays: its topics may come in a later turn than this.
+        // Keep its entry in `away`, since its subscriptions may arrive in a later turn.
         let before = self.away.iter_mut().filter(|(listener, _)| listener.session == session);
         let unconfirmed = before.filter_map(|(listener, _)| listener.unconfirmed.take()).min();
         self.listeners.insert(key, Listener { session, number, heard: now, unconfirmed, has_missed: false });
@@ -255,7 +257,7 @@ impl Hub {
 
     fn follow(&mut self, key: u32, id: ShardId, after: Option<FeedPosition>, now: Moment, out: &mut dyn Outlets) {
         if id == RELAY {
-            // It has told all its topics by now.
+            // The worker has sent all its subscriptions by now.
             let session = self.listeners[&key].session;
             self.away.retain(|(listener, _)| listener.session != session);
         }
@@ -308,7 +310,7 @@ fn frame_of(feed: ShardId, batch: &KeptBatch, now: Moment) -> FromHub<'_> {
     }
 }
 
-/// Tells a follower how far a feed has come, unless it knows.
+/// Sends a follower the feed's current position, unless it already has it.
 fn tell_end(id: ShardId, feed: &mut NodeFeed, key: u32, out: &mut dyn Outlets) {
     if let Some(told) = feed.followers.get_mut(&key).filter(|told| **told < feed.end) {
         *told = feed.end;

@@ -1,7 +1,8 @@
 //! `PUBLISH` and `PUBSUB` at the node that relays them.
 //!
-//! A publisher is *answered* when the workers that listen have its message, so that it cannot outrun them; one that hangs is not waited
-//! for. A message is *settled* when nobody can lack it any more. Until then its sender keeps it, so this node may die at any moment.
+//! A publisher is *answered* once the subscribed workers have its message, so that it cannot outrun them (backpressure). A hung worker is
+//! not waited for. A message is *settled* once no worker can still miss it. Until then its sender keeps it, so this node may crash at any
+//! time.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -18,26 +19,26 @@ use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::topology::LogTime;
 
-/// Publishers wait so long for a worker that confirms nothing.
+/// How long publishers wait for a worker that acknowledges nothing.
 const PATIENCE: Duration = Duration::from_millis(100);
-/// A worker that is silent for longer than between two heartbeats may have topics by now that are not known here.
+/// A worker that is silent for longer than a heartbeat interval may have subscriptions that this node does not know yet.
 const QUIET: Duration = Duration::from_millis(800);
-/// After its start a node cannot know which workers it lacks. So it settles nothing while it would wait for one that is away.
+/// After startup a node cannot know which workers are missing, so it settles nothing for as long as it would wait for a disconnected one.
 const YOUNG: Duration = KEPT;
 
-/// The messages that a worker may lack.
+/// The range of messages that a worker has not acknowledged.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Unconfirmed {
     first: u64,
     last: u64,
-    /// Since when it has confirmed nothing.
+    /// Since when the worker has acknowledged nothing.
     since: Moment,
 }
 
-/// Who sent a request: connection, lane and sequence.
+/// A request's origin: connection, lane and sequence number.
 type Origin = (u32, u8, u64);
 
-/// Requests on their way through this node, each with the index of the last message that it waits for.
+/// The relay's pending requests, each with the index of the last message that it waits for.
 #[derive(Default)]
 pub struct Relay {
     started: Option<Moment>,
@@ -66,7 +67,7 @@ impl Listener {
 }
 
 impl Hub {
-    /// Opens the relay's feed, unless that is done. The wall clock tells this run of the node from others.
+    /// Opens the relay's feed, unless it is open. The wall clock distinguishes this run of the node from others.
     pub fn start_relay(&mut self, now: Moment, wall: LogTime) {
         if self.relay.started.is_none() {
             self.relay.started = Some(now);

@@ -1,18 +1,18 @@
-//! A leader's lease: for how long a leader may answer `strong` reads without asking whether it still leads.
+//! The leader lease: a period in which a leader may serve `strong` reads without a ReadIndex round trip.
 //!
-//! Whoever confirmed a leader's question heard it after the question left, and votes for nobody else for an election time.
-//! Any majority that elects another has one of these in it; so until then there is no other leader. Why nothing shortens
-//! that time, where all nodes of a shard keep leases:
-//! - The lease counts from the moment before the question left, and is 0.7 of the shortest election time: clocks that run
-//!   at rates up to a quarter apart are allowed for, clocks that stop (a suspended machine) are not.
-//! - A leadership that is given away, a change of members and a change of the term end the [`Reign`], and with it the lease.
-//! - A voter that restarts votes for nobody for an election time, and so does a node that kept leases until its last start.
-//! - No follower stands early because its leader's node refuses connections.
-//! - A follower that hears its leader takes no higher term from late answers to votes and the like
-//!   (`Group::step`), which would free it to vote.
+//! A follower that acknowledges a ReadIndex request received it after it was sent, and then votes for no other candidate for one election
+//! timeout. Every majority includes such a follower, so no other leader can be elected in that time. Provided that all nodes of the shard
+//! have leases enabled, nothing shortens that time:
+//! - The lease starts just before the request was sent, and lasts 0.7 of the minimum election timeout. This tolerates clock rates that
+//!   differ by up to a quarter, but not clocks that stop (a suspended machine).
+//! - A leadership transfer, a membership change or a new term ends the [`Reign`], and with it the lease.
+//! - A restarted voter grants no vote for one election timeout. Neither does a node that had leases enabled before its last start.
+//! - No follower campaigns early because its leader's node refuses connections.
+//! - A follower in contact with its leader ignores higher terms in late vote responses and similar messages
+//!   (`Group::step`), which would otherwise free it to vote.
 //!
-//! A pause of the process only makes the lease run out; all the same it ends where the node's turns had a gap, or where the
-//! wall clock says that more time went by.
+//! A process pause only makes the lease expire. As a precaution, the lease is also dropped after a gap between ticks, or when the wall
+//! clock shows that more time has passed than the monotonic clock does.
 
 use std::time::Duration;
 
@@ -22,30 +22,30 @@ use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::topology::LogTime;
 
-/// Between two ticks of the node; more is a gap.
+/// A longer interval between two ticks counts as a gap.
 const TICKS_APART_MAX: Duration = Duration::from_millis(100);
-/// How far the two clocks may drift apart in that time: more is a machine that was asleep, or a wall clock that was set.
+/// How far the wall and monotonic clocks may diverge between two ticks. More means a suspended machine or a clock step.
 const WALL_DRIFT_MAX: Duration = Duration::from_millis(100);
 
-/// A replica's lease; it has one while it leads and was heard.
+/// A replica's leader lease, which is granted when a majority confirms its leadership.
 #[derive(Debug)]
 pub struct Lease {
     span: Duration,
     allowed: bool,
     given: Option<(Reign, Moment)>,
     ticked: Option<(Moment, LogTime)>,
-    /// Questions from before do not count.
+    /// ReadIndex requests sent before this time grant no lease.
     not_before: Moment,
 }
 
 impl Lease {
-    /// `election`: the shortest time for which whoever hears a leader votes for nobody else.
+    /// `election` is the minimum time for which a follower that has heard from its leader votes for no other candidate.
     pub fn new(election: Duration) -> Self {
         let (span, not_before) = (election * 7 / 10, Moment::default());
         Self { span, allowed: false, given: None, ticked: None, not_before }
     }
 
-    /// A tick of the node. `allowed`: all voters' nodes keep leases.
+    /// Checks the clocks at each tick. `allowed` is whether all voters' nodes have leases enabled.
     pub fn tick(&mut self, allowed: bool, now: Moment, wall: LogTime) {
         let steady = self.ticked.is_some_and(|(then, wall_then)| {
             let (monotonic, walls) = (now.since(then), Duration::from_millis(wall.0.abs_diff(wall_then.0)));
@@ -62,19 +62,19 @@ impl Lease {
         self.ticked = Some((now, wall));
     }
 
-    /// Whether a lease would be given and kept, so that it is worth while to read here.
+    /// Whether leases are in use, so that reading at the leader pays off.
     pub fn is_allowed(&self) -> bool {
         self.allowed
     }
 
-    /// A question was answered.
+    /// Renews the lease from a confirmed ReadIndex request.
     pub fn confirmed(&mut self, confirmed: Confirmed) {
         if let Some(reign) = confirmed.reign.filter(|_| self.allowed && confirmed.asked >= self.not_before) {
             self.given = Some((reign, confirmed.asked));
         }
     }
 
-    /// Whether nobody else can have been elected by `now`. `reign`: what the replica leads as.
+    /// Whether no other leader can have been elected by `now`. `reign` is the replica's current leadership.
     pub fn holds(&self, reign: Option<Reign>, now: Moment) -> bool {
         let runs = self.ticked.is_some_and(|(then, _)| now >= then && now.since(then) <= TICKS_APART_MAX);
         let is_held =
@@ -83,7 +83,7 @@ impl Lease {
             || self.given.is_some() && planted::is(Bug::LeaseForEver)
     }
 
-    /// Whether it is time to ask again, lest it run out.
+    /// Whether it is time to renew the lease.
     pub fn is_half_spent(&self, now: Moment) -> bool {
         self.given.is_none_or(|(_, asked)| now.since(asked) > self.span / 2)
     }

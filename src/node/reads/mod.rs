@@ -1,14 +1,14 @@
-//! Reads that wait: for a confirmed index (`strong`), or for an index to be applied.
+//! Pending reads: `strong` reads that wait for a ReadIndex response, and reads that wait for a log index to be applied.
 //!
 //! Invariants:
-//! - A batch of `strong` reads holds only requests that came before its question left: an older answer may miss a later write.
-//! - No context is used twice, in this life of the process or another. So an answer, however late, is that of a leader
-//!   whom a majority heard after its question left: the index serves every read that came before, and none that came after.
-//! - A question that stays without an answer is asked again under a new context; the old answer still counts, or else no
-//!   read would be answered where a round trip takes longer than the patience.
-//! - A leader reads ahead while its question is on its way. Such a reply is of use if the state that it is from has what is confirmed
-//!   then. Where one of them is not, none of a later read is either: answered from an older state, it would take its client back.
-//! - Every read leaves by its deadline.
+//! - A ReadIndex request serves only the reads that arrived before it was sent. An older response could miss a later write.
+//! - No request context is ever reused, even across restarts. So a response, however late, comes from a leader that a majority confirmed
+//!   after the request was sent. Its index is valid for every read that arrived before that, and for none that arrived after.
+//! - An unanswered request is retried under a new context. A response to the old one still counts, or no read would complete when the
+//!   round trip is longer than the retry timeout.
+//! - A leader executes reads speculatively while its request is in flight. Such a reply is used only if its state includes the confirmed
+//!   index. Once one is discarded, so are those of all later reads: coming from an older state, they would break monotonic reads.
+//! - Every read is removed by its deadline.
 
 pub(super) mod lease;
 
@@ -21,20 +21,20 @@ use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::topology::{LogIndex, Selection, SlotEpoch};
 
-/// How long an unanswered question stands before it is asked again, plus two round trips.
+/// An unanswered ReadIndex request is retried after this time plus two round trips.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
-/// Young questions on their way at one time; each costs a round of heartbeats.
+/// The most recent ("young") ReadIndex requests in flight at once. Each costs a round of heartbeats.
 const YOUNG_QUESTIONS_MAX: usize = 2;
-/// On a local network a question is young until it is asked again. Over a long link it is young for this fraction of a round trip, or a
-/// read would wait for the answer to an earlier question before its own could leave.
+/// On a local network a request is young until it is retried. On a slow link it is young for this fraction of a round trip. Otherwise a
+/// read would wait for an earlier response before its own request could be sent.
 const YOUNG_PART_OF_ROUND_TRIP: u32 = 8;
-/// Questions whose answers are still of use; beyond that, the reads of the oldest wait for the answer to the next.
+/// The most outstanding ReadIndex requests. Beyond that, the oldest is dropped and its reads join the next one.
 const QUESTIONS_MAX: usize = 64;
 
 /// A read that could not be answered at once.
 #[derive(Debug)]
 pub struct WaitingRead {
-    /// Whom to answer.
+    /// Where the reply goes.
     pub ticket: Ticket,
     /// The RESP bytes.
     pub request: Vec<u8>,
@@ -42,17 +42,17 @@ pub struct WaitingRead {
     pub resp3: bool,
     /// The client's database.
     pub selection: Selection,
-    /// Whether it is about all keys, and the slots that it is for come first.
+    /// Whether the read is over all keys. If so, `request` starts with the slots that it must cover.
     pub covers: bool,
-    /// The slot of its first key, under the epoch that its proxy knows, where it knows one.
+    /// The slot of its first key, with the epoch that its proxy knows, if any.
     pub at: Option<SlotEpoch>,
-    /// Whether it follows writes of its client that this leader took: of no use once it does not lead.
+    /// Whether it follows writes of its client that this leader accepted. If so, it is invalid after a leader change.
     pub after_writes: bool,
-    /// The lowest index to answer at.
+    /// The minimum read index.
     pub floor: LogIndex,
-    /// When it came.
+    /// When the read arrived.
     pub came: Moment,
-    /// When the answer is of no use any more.
+    /// When the read times out.
     pub deadline: Moment,
 }
 
@@ -60,20 +60,20 @@ pub struct WaitingRead {
 struct ReadIndexRequest {
     context: u64,
     asked: Moment,
-    /// As what kind of leader, if as one.
+    /// This replica's leadership when the request was sent, if it led.
     reign: Option<Reign>,
     reads: Vec<WaitingRead>,
     ahead: Option<Ahead>,
 }
 
-/// Replies to the first reads of a question, made while it was on its way.
+/// Speculative replies to the first reads of a ReadIndex request, computed while it was in flight.
 #[derive(Debug)]
 pub struct Ahead {
-    /// The index of the state that they are from.
+    /// The applied index at which they were computed.
     pub index: LogIndex,
-    /// One after the other.
+    /// The replies, concatenated.
     pub replies: Vec<u8>,
-    /// Where each ends.
+    /// The end offset of each reply.
     pub ends: Vec<usize>,
 }
 
@@ -84,12 +84,12 @@ impl Ahead {
     }
 }
 
-/// An answered question.
+/// A confirmed ReadIndex request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Confirmed {
-    /// When it was asked.
+    /// When the request was sent.
     pub asked: Moment,
-    /// What this replica was then, if it led.
+    /// This replica's leadership at that time, if it led.
     pub reign: Option<Reign>,
 }
 
@@ -106,7 +106,7 @@ pub struct Reads {
 }
 
 impl Reads {
-    /// Takes a read that needs a confirmed index.
+    /// Queues a read for the next ReadIndex request.
     pub fn ask(&mut self, read: WaitingRead) {
         match self.questions.back_mut().filter(|_| planted::is(Bug::ReadIndexJoinedLate)) {
             Some(question) => question.reads.push(read),
@@ -114,25 +114,25 @@ impl Reads {
         }
     }
 
-    /// Wants a confirmed index for its own sake, to know how fresh this replica is.
+    /// Schedules a ReadIndex request even if no read waits, to measure this replica's staleness.
     pub fn probe(&mut self) {
         self.probe_wanted = true;
     }
 
-    /// Takes a read that waits until `index` is applied, and is answered before anything after it is. Of those that
-    /// wait for the same index, the first comes first.
+    /// Queues a read until `index` is applied. It is answered before any later entry is applied. Reads that wait for the same index keep
+    /// their order.
     pub fn wait_for(&mut self, index: LogIndex, read: WaitingRead) {
         let place = self.applied.partition_point(|(other, _)| *other <= index);
         self.applied.insert(place, (index, read));
     }
 
-    /// Lets contexts begin at a random number: a replica that is made anew in the same process must not be told what was
-    /// an answer to the one before it.
+    /// Sets the first context, which should be random: a replica that is recreated in the same process must not accept a response meant
+    /// for its predecessor.
     pub fn begin_at(&mut self, context: u64) {
         self.next_context = context;
     }
 
-    /// The context of the next question to ask, if one is due. `reign`: what this replica is now, if it leads.
+    /// Returns the context of the next ReadIndex request, if one is due. `reign` is this replica's current leadership, if it leads.
     pub fn next_question(&mut self, now: Moment, reign: Option<Reign>) -> Option<u64> {
         let is_due = if !self.unasked.is_empty() || self.probe_wanted {
             let mut newest_first = self.questions.iter().rev();
@@ -168,20 +168,20 @@ impl Reads {
         if self.round_trip.is_zero() || is_backed_up { RETRY_AFTER } else { self.round_trip / YOUNG_PART_OF_ROUND_TRIP }
     }
 
-    /// The reads of the newest question, if none of them was read ahead.
+    /// The reads of the newest ReadIndex request, unless it already has speculative replies.
     pub fn newest_asked(&self) -> Option<&[WaitingRead]> {
         self.questions.back().filter(|question| question.ahead.is_none()).map(|question| &question.reads[..])
     }
 
-    /// Keeps the replies to the first reads of the newest question.
+    /// Stores speculative replies to the first reads of the newest ReadIndex request.
     pub fn keep_ahead(&mut self, ahead: Ahead) {
         if let Some(question) = self.questions.back_mut() {
             question.ahead = Some(ahead);
         }
     }
 
-    /// The question of this context was answered: its reads, and those of all questions before it, wait for `index` now, but for
-    /// those to whom `answer` gives the reply that is there.
+    /// Handles the ReadIndex response for `context`. The reads of that request, and of all earlier ones, now wait for `index`. Those with a
+    /// valid speculative reply are passed to `answer` instead.
     pub fn confirmed(
         &mut self,
         context: u64,
@@ -210,7 +210,7 @@ impl Reads {
         Some(confirmed)
     }
 
-    /// Lets no reply be used that is there already.
+    /// Discards all speculative replies.
     pub fn forget_ahead(&mut self) {
         self.questions.iter_mut().for_each(|question| question.ahead = None);
     }
@@ -220,12 +220,12 @@ impl Reads {
         self.applied.front().is_some_and(|(index, _)| *index <= applied).then(|| self.applied.pop_front())?.map(|r| r.1)
     }
 
-    /// Puts back what [`pop_ready`](Self::pop_ready) gave, to be the next again.
+    /// Returns a read from [`pop_ready`](Self::pop_ready) to the front of the queue.
     pub fn put_back(&mut self, read: WaitingRead) {
         self.applied.push_front((LogIndex(0), read));
     }
 
-    /// Takes out the reads that `gone` names.
+    /// Removes and returns the reads for which `gone` is true.
     pub fn remove(&mut self, mut gone: impl FnMut(&WaitingRead) -> bool) -> Vec<WaitingRead> {
         let mut removed: Vec<WaitingRead> = self.unasked.extract_if(.., |r| gone(r)).collect();
         for question in &mut self.questions {
@@ -240,23 +240,23 @@ impl Reads {
         removed
     }
 
-    /// Whether some of them follow writes.
+    /// Whether any waiting read follows writes of its client.
     pub fn follow_writes(&self) -> bool {
         self.any(|read| read.after_writes)
     }
 
-    /// Whether one of them is like this.
+    /// Whether any waiting read matches the predicate.
     pub fn any(&self, is_it: impl FnMut(&WaitingRead) -> bool) -> bool {
         let asked = self.questions.iter().flat_map(|q| &q.reads);
         self.unasked.iter().chain(asked).chain(self.applied.iter().map(|(_, read)| read)).any(is_it)
     }
 
-    /// Whether none waits.
+    /// Whether no read is waiting.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// How many wait.
+    /// The number of waiting reads.
     pub fn len(&self) -> usize {
         self.unasked.len() + self.applied.len() + self.questions.iter().map(|q| q.reads.len()).sum::<usize>()
     }

@@ -1,10 +1,12 @@
-//! Applying what is committed, and what is left of it when scripts have used up their [time](ScriptPace).
+//! The apply loop, and the backlog of committed entries that builds up when scripts exhaust their [time](ScriptPace) budget.
 //!
-//! Only a script waits, with all that follows it in its shard's log. The group counts these entries as applied, the state does not.
+//! Only a script is deferred, along with everything behind it in its shard's log. The Raft group counts these entries as applied, although
+//! the state machine has not applied them.
 //!
 //! Invariants, while there is a backlog:
-//! - No reply is made ahead, and a snapshot waits for the end of an entry: the state may stand in the middle of a pack.
-//! - A new leader takes nothing before it has applied all entries of earlier terms.
+//! - No read is executed speculatively, and a snapshot waits for an entry boundary: the state may be in the middle of a pack (a batched
+//!   entry).
+//! - A new leader accepts no request before it has applied all entries of earlier terms.
 //! - No more scripts are proposed.
 
 use std::cell::Cell;
@@ -21,36 +23,36 @@ use crate::topology::{LogIndex, Term};
 /// A follower whose backlog is larger accepts no more entries.
 const BYTES_MAX: usize = 64 << 20;
 
-/// Entries that are committed and wait.
+/// Committed entries that have not been applied yet.
 #[derive(Debug, Default)]
 pub struct Backlog {
-    /// The node's.
+    /// The node's shared time budget for scripts.
     pub pace: ScriptPace,
     entries: Vec<Committed>,
-    /// Of the first of them.
+    /// How many parts of the first entry have been applied.
     parts_applied: usize,
     bytes: usize,
-    /// The term of the last entry that is wholly applied; none before the first.
+    /// The term of the last fully applied entry, if any.
     applied_term: Option<Term>,
     /// Whether apply stops at the end of the current entry, for a snapshot.
     pauses: bool,
-    /// The steps of this replica's scripts that the node knows of.
+    /// The script steps of this replica that have been charged to the node's budget.
     told_steps: Cell<u64>,
     ran_at: Cell<u64>,
 }
 
 impl Backlog {
-    /// Whether nothing waits.
+    /// Whether all committed entries have been applied.
     pub const fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    /// Whether so much waits that no more is accepted.
+    /// Whether the backlog is too large to accept more entries.
     pub const fn is_full(&self) -> bool {
         self.bytes > BYTES_MAX
     }
 
-    /// Whether the state stands in the middle of a pack.
+    /// Whether a pack is partly applied.
     pub const fn is_within_entry(&self) -> bool {
         self.parts_applied > 0
     }
@@ -65,24 +67,24 @@ impl Backlog {
         std::mem::replace(&mut self.pauses, false)
     }
 
-    /// Index and term of the first entry of which something waits.
+    /// The index and term of the first entry that is not fully applied.
     pub(super) fn first(&self) -> Option<(LogIndex, Term)> {
         self.entries.first().map(|entry| (entry.index, entry.term))
     }
 
-    /// A number that is higher for the replica that ran a script last.
+    /// Orders the node's replicas by when they last ran a script. Higher is more recent.
     pub const fn ran_at(&self) -> u64 {
         self.ran_at.get()
     }
 
-    /// Another state has come, which has all of it.
+    /// Drops the backlog after a snapshot that includes it was installed.
     pub(super) fn clear(&mut self) {
         *self = Self { pace: self.pace.clone(), ..Self::default() };
     }
 }
 
 impl Replica {
-    /// Applies the backlog and then `committed`, as far as scripts may run, and answers who waits. `committed` is empty afterwards.
+    /// Applies the backlog and then `committed`, as far as the script budget allows, and sends the replies. Leaves `committed` empty.
     pub fn apply(&mut self, committed: &mut Vec<Committed>, turn: &mut Turn<'_>) {
         self.resume_feed(turn);
         let had_backlog = !self.backlog.is_empty();
@@ -110,7 +112,7 @@ impl Replica {
         self.note_evicted();
     }
 
-    /// The point in the log that the state stands for; none in the middle of a pack, or while a change of members is in the backlog.
+    /// The log position of the current state. `None` in the middle of a pack, or while a membership change is in the backlog.
     pub fn state_point(&self) -> Option<SnapshotPoint> {
         if self.backlog.is_empty() {
             return Some(self.point());
@@ -120,7 +122,7 @@ impl Replica {
         is_known.then(|| SnapshotPoint { index, term, members: self.group.members().clone() })
     }
 
-    /// Returns index and number of the first part that has to wait.
+    /// Returns the log index and number of the first part that was deferred.
     fn apply_parts<'a>(
         &mut self,
         mut parts: impl Iterator<Item = Part<'a>>,
@@ -146,7 +148,7 @@ impl Replica {
         }
     }
 
-    /// Tells the node what scripts have taken since the last call.
+    /// Charges the script steps since the last call to the node's budget.
     #[inline]
     pub(super) fn tell_steps(&self) {
         let steps = self.machine.keyspace().map_or(0, |keyspace| keyspace.script_counts().steps);

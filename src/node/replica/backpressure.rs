@@ -36,9 +36,9 @@ const BURST_SHARE: u64 = 32;
 /// The sizes of a shard at its leader.
 #[derive(Clone, Copy, Debug)]
 pub struct ShardSizes {
-    /// Its data.
+    /// The size of the shard's data.
     pub data_bytes: u64,
-    /// Its log window.
+    /// The size of its in-memory log window.
     pub window_bytes: u64,
     /// The limit of its spool.
     pub spool_limit_bytes: u64,
@@ -52,7 +52,7 @@ struct Pursuer {
     progressed_at: Moment,
     /// Its lag in entries when it last gained an eighth, and when that was.
     best: (u64, Moment),
-    /// Bytes that writers may still propose; none: it does not slow them.
+    /// Bytes that writers may still propose. `None` if this follower does not slow them.
     credit: Option<i64>,
 }
 
@@ -79,7 +79,7 @@ impl Throttle {
         self.hold.is_some()
     }
 
-    /// Follows the followers' progress; to be called at each tick. `log_bytes` gives the bytes of the log between two positions.
+    /// Tracks the followers' progress. Call it at each tick. `log_bytes` returns the size of the log between two indexes.
     pub fn update(
         &mut self,
         lags: impl Iterator<Item = FollowerLag>,
@@ -110,7 +110,7 @@ impl Throttle {
         self.hold = self.hold.filter(|_| self.is_slowing);
     }
 
-    /// Whether the leader's proposals of so many bytes must wait, for `longest` at most. If not, they are paid for. `deadlines` are those
+    /// Whether proposals of this size must wait, for `longest` at most. If not, they are charged to the credit. `deadlines` are those
     /// of their requests, in order of arrival.
     pub fn holds(
         &mut self,
@@ -134,7 +134,7 @@ impl Throttle {
         false
     }
 
-    /// There is nothing to hold.
+    /// Ends the hold, when there are no proposals left to hold.
     pub const fn end_hold(&mut self) {
         self.hold = None;
     }
@@ -165,7 +165,7 @@ impl Pursuer {
             self.best = (lag.entries, now);
         }
         let is_losing = lag.spooled_bytes > sizes.spool_limit_bytes / 2 || now.since(self.best.1) > GAIN_WITHIN;
-        // Nothing helps a snapshot whose following entries are gone: it must be sent again.
+        // Slowing writers cannot help if the entries after the snapshot are gone: a new snapshot must be sent.
         let is_futile = receives && lag.spooled_bytes == 0;
         if stalls || is_futile || lag.stage == LagStage::CaughtUp {
             self.credit = None;
@@ -183,7 +183,7 @@ impl Pursuer {
         } else {
             acknowledged() / 2
         };
-        // Without a spool, as on a nearly full disk, the window is what a follower can lack.
+        // Without a spool, as on a nearly full disk, a follower can lag by at most the log window.
         let burst = (sizes.spool_limit_bytes.max(sizes.window_bytes) / BURST_SHARE).cast_signed();
         *credit = (*credit).max(-HELD_BYTES_MAX.cast_signed()).saturating_add_unsigned(earned).min(burst);
     }

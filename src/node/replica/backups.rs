@@ -1,7 +1,7 @@
-//! What a replica does for backups: it keeps the entries that they have not stored, and says which state and entries it has.
+//! Log retention for backups: a replica keeps the entries that a backup has not stored yet, and reports which state and entries it has.
 //!
-//! Entries are kept in the group's window and, for a backup that runs, in its spool. Both have their bounds. A backup that falls further
-//! behind finds them gone, and takes a new state.
+//! Entries are retained in the group's log window and, for a running backup, in its spool. Both are bounded. A backup that falls further
+//! behind finds them gone, and takes a new snapshot.
 
 use std::time::Duration;
 
@@ -11,54 +11,54 @@ use crate::net::Moment;
 use crate::protocol::internal::backup::BackupProgress;
 use crate::topology::LogIndex;
 
-/// How long entries are kept for a backup that is not heard of: it may be starting again.
+/// How long entries are retained for a backup that has stopped reporting, since it may be restarting.
 const KEPT: Duration = Duration::from_secs(15 * 60);
-/// How long a shard that is added keeps its log from its birth on, for backups that do not know it yet.
+/// How long a new shard retains its whole log, for backups that have not discovered it yet.
 const KEPT_FROM_BIRTH: Duration = Duration::from_secs(30);
-/// A backup that was heard of so lately runs: more is kept for it, and a shard that is removed waits for it.
+/// A backup that reported within this time counts as running: more is retained for it, and shard removal waits for it.
 const AWAITED: Duration = Duration::from_secs(5);
-/// For so many backups at a time; the oldest goes first.
+/// The most retention holds at a time. The oldest is dropped first.
 const HOLDS_MAX: usize = 8;
 
-/// What a replica knows of backups.
+/// A replica's retention state for backups.
 #[derive(Debug, Default)]
 pub struct Backups {
     holds: Vec<Hold>,
-    /// The last moment that a backup has said it can restore, in milliseconds since 1970.
+    /// The latest point in time that a backup has reported as restorable, in Unix milliseconds.
     pub until_ms: Option<u64>,
     is_awaited: bool,
 }
 
-/// Entries that a backup wants.
+/// A retention hold on the entries after an index.
 #[derive(Clone, Copy, Debug)]
 struct Hold {
-    /// None: any.
+    /// The backup's ID. `None` stands for any backup.
     backup: Option<u64>,
     after: LogIndex,
     heard: Moment,
 }
 
 impl Backups {
-    /// Whether a backup that runs has not stored the log to its end.
+    /// Whether a running backup has yet to store the end of the log.
     pub const fn is_awaited(&self) -> bool {
         self.is_awaited
     }
 }
 
 impl Replica {
-    /// Keeps the log from its beginning for a while.
+    /// Retains a new shard's log from its first entry, for a limited time.
     pub fn hold_from_birth(&mut self, now: Moment) {
         self.hold(Hold { backup: None, after: LogIndex(0), heard: now });
     }
 
-    /// Keeps what follows an entry for a backup, unless something is kept for it already.
+    /// Retains the entries after `after` for a backup, unless it already has a hold.
     pub fn hold_for(&mut self, backup: u64, after: LogIndex, now: Moment) {
         if !self.backups.holds.iter().any(|hold| hold.backup == Some(backup)) {
             self.hold(Hold { backup: Some(backup), after, heard: now });
         }
     }
 
-    /// Takes what a backup says of itself.
+    /// Handles a backup's progress report.
     pub fn hear_backup(&mut self, progress: &BackupProgress, now: Moment) {
         self.backups.until_ms = self.backups.until_ms.max(progress.until_ms);
         let backup = Some(progress.backup);
@@ -72,7 +72,7 @@ impl Replica {
         }
     }
 
-    /// Lets go of what nobody came back for.
+    /// Expires the holds that were not renewed, and updates the group's log retention.
     pub fn follow_holds(&mut self, now: Moment) {
         let holds = &mut self.backups.holds;
         holds.retain(|hold| now.since(hold.heard) < if hold.backup.is_some() { KEPT } else { KEPT_FROM_BIRTH });
@@ -82,16 +82,16 @@ impl Replica {
         self.backups.is_awaited = read.is_some();
     }
 
-    /// Its state, if that can be trusted.
+    /// The keyspace, if it is safe to read.
     ///
     /// # Errors
-    /// It cannot.
+    /// The replica has no keyspace, has failed, or has diverged.
     pub fn trusted_state(&self) -> Result<&Keyspace, &'static str> {
         let keyspace = self.machine.keyspace().filter(|_| self.failed.is_none() && self.is_trusted());
         keyspace.ok_or("its replica has no state that can be read")
     }
 
-    /// How long ago all that was acknowledged was in what is applied here.
+    /// The replica's staleness: the time since its applied state was last known to include every acknowledged write.
     pub fn age(&self, now: Moment) -> Option<Duration> {
         self.fresh.map(|asked| now.since(asked))
     }

@@ -1,4 +1,4 @@
-//! What a leader does about followers that are behind: it slows its writers for them, and reports them.
+//! Lagging followers: the leader applies backpressure to writers while they catch up, and reports their progress.
 
 use std::time::Duration;
 

@@ -1,10 +1,10 @@
-//! Finding out that scripts ran differently here than on the leader, and taking the leader's state then.
+//! Detects that scripts ran differently on this replica than on the leader, and repairs the replica with a snapshot.
 //!
-//! Each replica notes the [sum](crate::keyspace::Keyspace::script_sum) of its state at each [`Entry::ScriptSum`]. The next such entry says
-//! what the leader had there. The leader's is the truth, since clients were answered by it.
+//! Each replica records the [sum](crate::keyspace::Keyspace::script_sum), a checksum, at each [`Entry::ScriptSum`]. The next such entry
+//! carries the leader's checksum for that index. The leader's state is authoritative, because clients got their replies from it.
 //!
-//! A replica that differs answers no reads, writes no snapshot, leads only if nobody else does, and asks the leader for a snapshot. Its log
-//! is as good as any, so it keeps its vote.
+//! A diverged replica serves no reads, writes no snapshot, leads only if no other replica does, and requests a snapshot from the leader.
+//! Its log is intact, so it keeps its vote.
 
 use std::time::Duration;
 
@@ -13,20 +13,20 @@ use crate::keyspace::{Entry, Keyspace};
 use crate::net::Moment;
 use crate::topology::{LogIndex, Term};
 
-/// Between two comparisons, while scripts run.
+/// The interval between comparisons while scripts are running.
 const PERIOD: Duration = Duration::from_millis(500);
-/// A leader that differs and finds no successor for so long has the only state that is left.
+/// If a diverged leader finds no successor in this time, its state is the only one left and becomes authoritative.
 const LEADS_MAX: Duration = Duration::from_secs(5);
 
-/// What a replica knows of the comparisons.
+/// A replica's state for checksum comparisons.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Divergence {
-    /// The index of the last such entry, and the own sum there.
+    /// The index of the last `ScriptSum` entry, and this replica's checksum at that index.
     own: (LogIndex, u64),
-    /// The sum that this entry told, and its term.
+    /// The checksum in that entry, and the entry's term.
     told: Option<(u64, Term)>,
     proposed: Option<Moment>,
-    /// Since when it is known that the state differs.
+    /// When the divergence was detected.
     found: Option<Moment>,
 }
 
@@ -36,13 +36,13 @@ impl Replica {
         self.divergence.found.is_some()
     }
 
-    /// Whether its state may be read: that of a leader is, whatever an earlier one had.
+    /// Whether the state may be read. A leader's always may, even if it differs from an earlier leader's.
     #[inline]
     pub(super) const fn is_trusted(&self) -> bool {
         !self.differs() || self.leading.is_some()
     }
 
-    /// Looks whether the entry at this index and term says which sum the leader had at an earlier one.
+    /// If `entry` is a `ScriptSum`, compares the leader's checksum in it with this replica's at the same earlier index.
     pub(super) fn compare_sums(&mut self, entry: &[u8], (at, term): (LogIndex, Term), now: Moment) {
         let Ok(Entry::ScriptSum { index, sum, .. }) = Entry::decode(entry) else { return };
         let (own_sum, it) = (self.script_sum(), &mut self.divergence);
@@ -57,7 +57,7 @@ impl Replica {
         (it.own, it.told) = ((at, own_sum), Some((sum, term)));
     }
 
-    /// Now and then: a leader logs its sum, and a follower that differs asks for a state.
+    /// Called periodically. A leader logs its checksum, and a diverged follower requests a snapshot.
     pub fn follow_sums(&mut self, turn: &Turn<'_>) {
         match (self.leading, self.divergence.found) {
             (None, None) => {}

@@ -1,7 +1,7 @@
-//! A replica's part in eviction: what it owes to its node's memory, and as leader the entries that pay for it.
+//! Per-replica eviction: the replica's eviction target (its "debt"), and the `Evict` entries that a leader logs to meet it.
 //!
-//! A leader logs one round of victims, and the next when that is applied: so no key is chosen twice, and none for bytes that are about to be
-//! free anyway.
+//! A leader logs one round of victims at a time, and the next only after that is applied. So no key is chosen twice, and none is evicted
+//! for bytes that are about to be freed anyway.
 
 use std::collections::VecDeque;
 
@@ -10,69 +10,69 @@ use crate::keyspace::{Entry, Random};
 use crate::net::Moment;
 use crate::topology::{LogIndex, LogTime};
 
-/// Keys of a round, beside those that make up for new ones: a millisecond to choose them.
+/// Keys per round, in addition to those that offset new keys. Choosing them takes about a millisecond.
 const ROUND_KEYS_MIN: u64 = 1024;
-/// Keys of a round at most, however many are new.
+/// The most keys per round, however many are new.
 const ROUND_KEYS_MAX: u64 = 32 << 10;
-/// Ticks that a debt may wait for a round before its shard counts as stalled.
+/// A shard counts as stalled after this many ticks with an eviction target but no round.
 const STALLED_TICKS: u32 = 40;
-/// Rounds that are remembered. A follower that is further behind is not listened to.
+/// The number of rounds remembered. Eviction requests from a follower that lags further are ignored.
 const ROUNDS_KEPT: usize = 256;
 
-/// What a replica has of its node's memory, and has to give back.
+/// A replica's share of its node's memory, and its eviction target.
 #[derive(Debug, Default)]
 pub struct MemoryShare {
-    /// What the state accounts for.
+    /// The memory attributed to this replica's state.
     pub accounted_bytes: u64,
-    /// What it is to free for this node.
+    /// The eviction target: bytes to free for this node.
     pub debt_bytes: u64,
-    /// As leader: what it is to free for the node of a follower.
+    /// On a leader: bytes to free for a follower's node.
     asked_bytes: u64,
-    /// For how long there has been a debt and no round.
+    /// Ticks spent with an eviction target but no round.
     waited_ticks: u32,
-    /// The last round is applied when this is.
+    /// The last round is applied once this index is.
     until: LogIndex,
-    /// The candidates that the last round left.
+    /// The number of evictable keys left after the last round.
     keys_left: u64,
-    /// By which index the last rounds were applied, and what they freed.
+    /// For each recent round: the index by which it was applied, and the bytes that it freed.
     rounds: VecDeque<(LogIndex, u64)>,
 }
 
 impl MemoryShare {
-    /// Whether the shard does not pay, as when it has no leader.
+    /// Whether eviction makes no progress, for example because the shard has no leader.
     pub const fn is_stalled(&self) -> bool {
         self.waited_ticks >= STALLED_TICKS
     }
 
-    /// Lets a tick pass.
+    /// Advances the stall timer by one tick.
     pub const fn tick(&mut self) {
         self.waited_ticks = if self.debt_bytes == 0 { 0 } else { self.waited_ticks.saturating_add(1) };
     }
 }
 
-/// What a follower asks its leader to free.
+/// An eviction target, which a follower sends to its leader.
 #[derive(Clone, Copy, Debug)]
 pub struct Debt {
-    /// So much.
+    /// The bytes to free.
     pub bytes: u64,
-    /// Of a state that holds so much: what was freed since is not freed again.
+    /// The data size that the target was computed from, so that bytes freed since then are deducted.
     pub held_bytes: u64,
-    /// The index of that state.
+    /// The applied index at that time.
     pub index: LogIndex,
 }
 
 impl Replica {
-    /// Lets the state go by the node's policy.
+    /// Applies the node's eviction policy to the keyspace.
     pub fn follow_policy(&mut self) {
         self.machine.keyspace_mut().into_iter().for_each(|keyspace| keyspace.set_policy(self.memory.policy()));
     }
 
-    /// What it owes to this node.
+    /// This replica's eviction target.
     pub fn debt(&self) -> Debt {
         Debt { bytes: self.share.debt_bytes, held_bytes: self.machine.usage().bytes, index: self.state_index }
     }
 
-    /// As leader: takes on what a follower owes.
+    /// On a leader: adopts a follower's eviction target.
     pub fn take_debt(&mut self, debt: Debt) {
         let since = self.share.rounds.iter().rev().take_while(|(index, _)| *index > debt.index);
         if self.leading.is_some() && since.clone().count() < ROUNDS_KEPT {
@@ -82,7 +82,7 @@ impl Replica {
         }
     }
 
-    /// Takes note of the rounds that were applied.
+    /// Accounts for the eviction rounds that were applied.
     pub(super) fn note_evicted(&mut self) {
         let Some(evicted) = self.machine.keyspace_mut().and_then(|keyspace| keyspace.take_evicted()) else { return };
         let share = &mut self.share;
@@ -99,7 +99,7 @@ impl Replica {
         }
     }
 
-    /// As leader: logs a round, if something is owed and the last one is applied. Returns whether it did.
+    /// On a leader: proposes a round if there is an eviction target and the previous round is applied. Returns whether it did.
     pub fn evict(&mut self, now: Moment, wall: LogTime, random: &mut Random) -> bool {
         let Some(leading) = self.leading.filter(|_| self.group.leads()) else {
             self.share.asked_bytes = 0;

@@ -1,7 +1,7 @@
-//! How a replica takes part in moving slots: it shows its state to the movers, logs what they want, and holds the requests for
-//! slots that are decided about elsewhere.
+//! A replica's part in slot migration: it feeds its state to the source and target state machines, proposes their steps, and holds the
+//! requests for frozen slots, whose owner the target shard decides.
 //!
-//! Invariant: a request for a frozen slot is answered when it is known who serves the slot; by nobody's guess before that.
+//! Invariant: a request for a frozen slot is answered once the slot's owner is known, never from a guess.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -23,39 +23,39 @@ use crate::protocol::internal::frame::RefusalReason;
 use crate::protocol::internal::migration::{MoveMessage, set_finish_time};
 use crate::topology::{Catalog, Epoch, ReplicaId, Revision, ShardId, Slot, SlotEpoch, SlotLocation, SlotRange};
 
-/// How often the node is told how much it holds, until what is not served is summed up anew though no step of a move was applied.
+/// The size of unserved data is recomputed after this many queries, even if no migration step was applied.
 const ASIDE_AGAIN: u32 = 64;
-/// After so many steps too: each brings a piece at most, and all slots of all moves are looked at.
+/// It is also recomputed after this many steps. Each adds at most one piece, and recomputing visits every migrating slot.
 const ASIDE_STEPS: u64 = 16;
-/// After that long, what was proposed and has not come is proposed again.
+/// A proposed step that has not been applied after this long is proposed again.
 const LOG_AGAIN: Duration = Duration::from_secs(1);
 
-/// The moves that a replica takes part in.
+/// A replica's slot migration state, as source and as target.
 #[derive(Default)]
 pub struct Moving {
     source: Source,
     target: MoveTarget,
     held: PendingRequests,
-    /// The slots that are decided about elsewhere, as of the last step that was applied.
+    /// The frozen slots, as of the last applied step.
     frozen: BTreeSet<Slot>,
-    /// Steps applied since the start, and states installed.
+    /// The number of steps applied and snapshots installed since startup.
     steps: u64,
-    /// How many slots were gained, as of the last of them.
+    /// The number of slots gained, as of the last step or snapshot.
     ownership: u64,
-    /// When the end of taking slots was proposed.
+    /// When the `Closing` step was proposed.
     closing: Option<Moment>,
-    /// The catalog and the step as of which all that is owned was known.
+    /// The catalog revision and step count at which the catalog last reflected all owned slots.
     reported: Cell<Option<(Revision, u64)>>,
-    /// What data takes that is not served, as of which step, and how often it was said since.
+    /// The cached size of unserved data, the step count when it was computed, and the number of queries since.
     aside: (u64, u64, u32),
     actions: Vec<MoveAction>,
 }
 
-/// What is to be sent, and to which replica.
+/// An outgoing message with its recipient.
 pub type MoveEnvelope = (ReplicaId, Vec<u8>);
 
 impl Moving {
-    /// Takes note of how slots are to be moved.
+    /// Sets the migration options.
     pub fn configure(&mut self, options: MoveOptions) {
         self.source = Source::new(options);
     }
@@ -65,23 +65,23 @@ impl Moving {
         self.source.round_trip = round_trip;
     }
 
-    /// Whether the slot is decided about elsewhere.
+    /// Whether the slot is frozen, so that the target decides who owns it.
     pub fn is_frozen(&self, slot: Slot) -> bool {
         !self.frozen.is_empty() && self.frozen.contains(&slot)
     }
 
-    /// Whether slots may have come or gone since the start, or are about to: a proxy may know less.
+    /// Whether slots may have moved since startup, or are about to, so that a proxy's routing may be stale.
     pub fn may_have_moved(&self) -> bool {
         self.steps > 1 || !self.frozen.is_empty()
     }
 
-    /// Whether a write may be taken now, or outruns the copy of its slot.
+    /// Whether to accept a write now. Writes are throttled when they outpace the copy of their slot.
     pub fn admits(&mut self, slot: Slot, bytes: usize, now: Moment) -> bool {
         !self.source.slows() || self.source.admits(slot, bytes, now)
     }
 
-    /// What data takes that is not served, as of the last slots that came or went; what pieces and clients' writes change is seen somewhat
-    /// later.
+    /// The size of the data that is held but not served. It is exact after an ownership change, and reflects pieces and client writes with
+    /// a short delay.
     pub fn aside_bytes(&mut self, machine: &Machine) -> u64 {
         let (bytes, as_of, said) = &mut self.aside;
         *said += 1;
@@ -91,52 +91,52 @@ impl Moving {
         *bytes
     }
 
-    /// What was found out as leader, or before, does not count any more.
+    /// Discards the in-memory migration state, which is invalid after a leader change.
     pub fn leadership_changed(&mut self) {
         self.source.forget();
         self.target.forget();
         self.closing = None;
     }
 
-    /// What has gone from here while this replica led.
+    /// Totals of the data moved away while this replica led.
     pub const fn moved(&self) -> Moved {
         self.source.moved()
     }
 
-    /// Requests that wait until it is known who serves their slots.
+    /// The number of requests that wait for a frozen slot.
     pub const fn held(&self) -> usize {
         self.held.len()
     }
 }
 
 impl Replica {
-    /// Whether what a proxy knows of a slot is newer than this state: an answer from here might be older than what its client
-    /// has seen.
+    /// Whether the proxy knows a newer epoch of the slot than this replica. If so, a reply from here could be older than what the client
+    /// has already seen.
     pub(super) fn is_behind(&self, at: SlotEpoch) -> bool {
         let Some(keyspace) = self.machine.keyspace() else { return false };
         let known = keyspace.owns(at.slot).or_else(|| self.location(at.slot).map(|w| w.epoch));
-        // While the slot is frozen its epoch here is not told, and requests wait anyway.
+        // A frozen slot's epoch is not available here, and its requests wait anyway.
         !self.moving.is_frozen(at.slot) && known.is_none_or(|known| known < at.epoch)
     }
 
-    /// Where a slot is that is not served here.
+    /// The known location of a slot that is not served here.
     pub(in crate::node) fn location(&self, slot: Slot) -> Option<SlotLocation> {
         let keyspace = self.machine.keyspace()?;
         self.moving.source.taken(slot).or_else(|| keyspace.location(slot))
     }
 
-    /// Answers a request that was not executed because a slot of it is not served here: says where the slot is, or lets it
-    /// wait until that is decided.
+    /// Handles a request that was not executed because one of its slots is not served here. Redirects it, or holds it until the slot's
+    /// owner is decided.
     pub(super) fn answer_elsewhere(&mut self, ticket: Ticket, slot: Slot, deadline: Moment, turn: &mut Turn<'_>) {
         let Some(keyspace) = self.machine.keyspace() else {
             return self.refuse(ticket, RefusalReason::Loading, turn);
         };
         if keyspace.ledger().closes(slot) {
-            // It will wait for the lock at the leader.
+            // The retry will wait for the lock at the leader.
             return self.refuse(ticket, RefusalReason::Behind, turn);
         }
         if let Some(epoch) = keyspace.owns(slot) {
-            // It came back after the entry was proposed.
+            // The slot moved back here after the entry was proposed.
             let here = SlotLocation { slot, owner: self.shard, epoch };
             return self.redirect(ticket, Some(here), turn);
         }
@@ -159,7 +159,7 @@ impl Replica {
         turn.answers.redirect(ticket, went);
     }
 
-    /// Sees which slots are frozen. Returns whether others were gained.
+    /// Refreshes the set of frozen slots. Returns whether the shard has gained slots.
     pub(in crate::node) fn look_at_slots(&mut self) -> bool {
         let Some(keyspace) = self.machine.keyspace() else { return false };
         self.moving.steps += 1;
@@ -168,22 +168,22 @@ impl Replica {
         let ownership = keyspace.ownership();
         let changed = std::mem::replace(&mut self.moving.ownership, ownership) != ownership;
         if changed {
-            // What was not served is, or is not here any more.
+            // Force a recount: unserved data is now served, or gone.
             self.moving.aside.2 = ASIDE_AGAIN;
         }
         changed
     }
 
-    /// A step of a move was applied, or a whole state came.
+    /// Called when a migration step was applied or a snapshot was installed.
     pub(super) fn step_applied(&mut self, turn: &mut Turn<'_>) {
         if self.look_at_slots() && self.leading.is_some() {
-            // Who waits for keys of the slots that came has to be asked for here.
+            // Clients that are blocked on keys of the new slots must now be tracked here.
             self.await_blocked(turn.now);
         }
         self.release_decided(turn);
     }
 
-    /// Answers the requests that waited for slots of which it is known by now who serves them.
+    /// Redirects the held requests whose slot's owner is now known.
     fn release_decided(&mut self, turn: &mut Turn<'_>) {
         if self.moving.held.is_empty() {
             return;
@@ -203,7 +203,7 @@ impl Replica {
         }
     }
 
-    /// Lets go of all requests that wait: another leader knows more.
+    /// Refuses all held requests, to be retried at the new leader.
     pub(super) fn release_held(&mut self, turn: &mut Turn<'_>) {
         for request in self.moving.held.take() {
             self.refuse(request.ticket, RefusalReason::NotLeader, turn);
@@ -216,7 +216,7 @@ impl Replica {
         }
     }
 
-    /// As leader: drives the moves that this shard takes part in. Returns what is to be sent.
+    /// On a leader: drives this shard's migrations. Returns the messages to send.
     pub fn drive_moves(&mut self, catalog: &Catalog, bucket: &Bucket, turn: &mut Turn<'_>) -> Vec<MoveEnvelope> {
         let Some(keyspace) = self.machine.keyspace().filter(|_| self.leading.is_some() && self.group.leads()) else {
             return Vec::new();
@@ -239,7 +239,7 @@ impl Replica {
         self.carry_out(actions, turn)
     }
 
-    /// Takes what a replica of another shard says about a move. Returns what is to be sent.
+    /// Handles a migration message from another shard. Returns the messages to send.
     pub fn hear_of_move(
         &mut self,
         message: &MoveMessage<'_>,
@@ -265,7 +265,7 @@ impl Replica {
         self.carry_out(actions, turn)
     }
 
-    /// Once in a while, as leader: counts, and tells of beginnings, ends and stalls.
+    /// Called periodically on a leader: updates statistics, and logs migrations that start, end or stall.
     pub fn look_at_moves(&mut self, catalog: &Catalog, bucket: &Bucket, turn: &mut Turn<'_>) -> Vec<MoveEnvelope> {
         let Some(keyspace) = self.machine.keyspace().filter(|_| self.leading.is_some()) else { return Vec::new() };
         let (me, now, moving) = ((self.shard, self.id), turn.now, &mut self.moving);
@@ -276,7 +276,7 @@ impl Replica {
         self.carry_out(actions, turn)
     }
 
-    /// What there is to say of the moves, to people.
+    /// The migration progress reports for operators.
     pub fn moves(&self, catalog: &Catalog, now: Moment) -> Vec<MovesReport> {
         let Some(keyspace) = self.machine.keyspace().filter(|_| self.leading.is_some()) else { return Vec::new() };
         let (me, bucket) = ((self.shard, self.id), Bucket::new(0));
@@ -287,7 +287,7 @@ impl Replica {
         reports
     }
 
-    /// As leader: slots that are to move from here.
+    /// On a leader: the number of slots that still have to move away.
     pub fn slots_left(&self, catalog: Option<&Catalog>) -> u64 {
         let Some(keyspace) = self.machine.keyspace().filter(|_| self.leading.is_some()) else { return 0 };
         let wanted = catalog.map(|catalog| catalog.moves_wanted(self.shard)).unwrap_or_default();
@@ -295,20 +295,20 @@ impl Replica {
         slots.filter(|slot| keyspace.owns(*slot).is_some()).count() as u64
     }
 
-    /// Batches that are copied from here, batches from here whose requests wait, batches that come, requests that wait.
+    /// The numbers of outgoing batches being copied, frozen outgoing batches, incoming batches, and held requests.
     pub fn move_phases(&self) -> [u64; 4] {
         let (copying, frozen) = self.moving.source.phases();
         let coming = self.machine.keyspace().map_or(0, |keyspace| keyspace.imports().count());
         [copying, frozen, coming, self.moving.held()].map(|count| count as u64)
     }
 
-    /// The shards that slots move to from here, or come from.
+    /// The other shards of all migrations in progress.
     pub fn moves_with(&self) -> impl Iterator<Item = ShardId> + '_ {
         let keyspace = self.machine.keyspace().into_iter();
         keyspace.flat_map(|k| k.exports().map(|export| export.to).chain(k.imports().map(|import| import.id.source)))
     }
 
-    /// The slots that are owned here under epochs of which the catalog does not know yet.
+    /// The slots owned here under epochs that the catalog does not know yet.
     pub fn unreported_slots(&self, catalog: &Catalog) -> Vec<SlotRange> {
         let now = Some((catalog.revision, self.moving.steps));
         let Some(keyspace) = self.machine.keyspace().filter(|_| self.moving.reported.get() != now) else {
@@ -333,8 +333,8 @@ impl Replica {
         unreported
     }
 
-    /// Whether nothing of the shard is needed any more: it takes no slots, has none, gives none away, has no decisions, and the catalog knows of
-    /// every slot that it gave away who has it since (docs/internals/consistency.md: closing shards, R14).
+    /// Whether the shard can be retired: it is closing, has no slots, migrations or commit decisions, and the catalog knows the new owner
+    /// of every slot that it gave away (docs/internals/consistency.md: closing shards, R14).
     pub fn may_retire(&self, catalog: &Catalog) -> bool {
         let Some(keyspace) = self.machine.keyspace().filter(|_| self.leading.is_some()) else { return false };
         let is_known = |slot: Slot, epoch: Epoch| catalog.range_of(slot).epoch >= epoch;

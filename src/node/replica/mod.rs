@@ -1,13 +1,13 @@
-//! One replica: a Raft group, the state machine it feeds, and the requests that wait for it.
+//! One replica: a Raft group, its state machine, and the requests that wait for them.
 //!
 //! Invariants:
-//! - Every ticket that comes in is answered exactly once, by the replica or by whoever removes it.
-//! - A write is answered with success only from apply, at its own (index, term); one whose index was overwritten surely did
-//!   not happen; one whose fate is out of sight is `Unknown`, never a guess.
-//! - A read of a client that wrote is answered at its own place in the log: after the writes that came before it, before
-//!   those that came after it (docs/internals/consistency.md: in order, R1; reads follow writes, R2).
-//! - When a write is refused, every later write of the same client in the log is refused as well (in order, R1): overwriting
-//!   an index overwrites all that follow it.
+//! - Every ticket is answered exactly once, by the replica or by the code that removes the replica.
+//! - A write succeeds only when it is applied at its own (index, term). If another entry is committed at its index, it definitely did not
+//!   happen. If its outcome cannot be observed, it is refused as `Unknown`, never guessed.
+//! - A read from a client that also writes is answered at its own position in the log: after that client's earlier writes and before
+//!   its later ones (docs/internals/consistency.md: in order, R1; reads follow writes, R2).
+//! - When a write is refused, so is every later write of the same client in the log (in order, R1), because overwriting an index
+//!   truncates everything after it.
 
 mod backlog;
 mod backpressure;
@@ -67,20 +67,20 @@ pub use reading::{MAX_STALENESS, ReadOptions};
 pub use restart::SinceSnapshot;
 pub use sweeping::REMOVALS_MAX;
 
-/// Writes that may wait for their entries in one shard; more are refused as `Busy`.
+/// The most writes that may await commit in one shard. More are refused as `Busy`.
 const WRITES_WAITING_MAX: usize = 200_000;
 
-/// What the replica borrows while it works.
+/// The context that a replica borrows for one turn of the event loop.
 pub struct Turn<'a> {
     /// The monotonic clock.
     pub now: Moment,
     /// The wall clock.
     pub wall: LogTime,
-    /// Where answers go.
+    /// The sink for replies and refusals.
     pub answers: &'a mut dyn Answers,
-    /// For replies.
+    /// A reusable buffer for replies.
     pub scratch: &'a mut Vec<u8>,
-    /// For the arguments of requests.
+    /// A reusable buffer for parsed request arguments.
     pub spans: &'a mut Vec<Span>,
     /// Random bits for the next entry.
     pub seed: u64,
@@ -89,26 +89,26 @@ pub struct Turn<'a> {
 struct WaitingWrite {
     index: LogIndex,
     term: Term,
-    /// Which of the entries that are packed into that one of the log.
+    /// Its position in the pack (the batched log entry).
     part: u32,
     /// When it was proposed.
     since: Moment,
     waiting: EntryWaiter,
 }
 
-/// What an applied entry tells about a write.
+/// What an applied entry implies for a pending write.
 enum Fate {
-    /// It is the write.
+    /// The entry is this write.
     Applied,
     /// The write cannot take effect any more.
     Dropped,
-    /// Nothing.
+    /// The write is still undecided.
     Open,
 }
 
 impl WaitingWrite {
-    /// A write can no longer be committed once its index is taken, or an earlier one by a later term. Where a pack cannot be read, that
-    /// is what all the rest of it gets.
+    /// A write can no longer commit once another entry is applied at its index, or an entry of a later term at an earlier index. If a pack
+    /// cannot be decoded, all its remaining writes share that outcome.
     fn fate_after(&self, applied: &Part<'_>) -> Fate {
         if (self.index, self.term) == (applied.index, applied.term) {
             return if self.part == applied.number || applied.data.is_err() { Fate::Applied } else { Fate::Open };
@@ -117,7 +117,7 @@ impl WaitingWrite {
     }
 }
 
-/// One of the entries that are packed into one of the log.
+/// One entry of a pack, which is a Raft log entry that batches several.
 struct Part<'a> {
     index: LogIndex,
     term: Term,
@@ -134,92 +134,92 @@ impl<'a> Part<'a> {
 
 /// A replica on this node.
 pub struct Replica {
-    /// The group.
+    /// The shard that it replicates.
     pub shard: ShardId,
-    /// The member of the group that this is.
+    /// Its ID in the Raft group.
     pub id: ReplicaId,
-    /// The consensus part.
+    /// The Raft state.
     pub group: Group,
-    /// The state.
+    /// The state machine.
     pub machine: Machine,
-    /// Why the replica stopped for good, if it did.
+    /// Why the replica stopped permanently, if it did.
     pub failed: Option<String>,
-    /// A received state whose snapshot message is in the group's hands, and the index that it stands for.
+    /// A received snapshot and its index, kept until the Raft group has processed its snapshot message.
     pub staged: Option<(LogIndex, Machine)>,
-    /// The index that the state stands at: behind the group's applied index while entries are being carried out.
+    /// The state machine's index. It trails the group's applied index while entries are being applied.
     pub state_index: LogIndex,
-    /// Whether a state for this replica is on its way from another node.
+    /// Whether a snapshot is being received from another node.
     pub receiving: bool,
     /// What was applied since the last snapshot on disk.
     pub since_snapshot: SinceSnapshot,
     /// The size of the last snapshot on disk.
     pub snapshot_bytes: u64,
-    /// What is committed and waits for its turn.
+    /// Committed entries that have not been applied yet.
     pub backlog: backlog::Backlog,
-    /// What is kept for backups.
+    /// Log retention for backups.
     pub backups: backups::Backups,
     divergence: divergence::Divergence,
-    /// What happened since the start.
+    /// Counters since startup.
     pub counts: ReplicaCounts,
     /// The node's memory.
     pub memory: Memory,
-    /// How long the node's clients wait for writes.
+    /// The write latency that the node's clients see.
     pub waits: Waits,
-    /// What the disks of the shard have room for.
+    /// Which writes the shard's disks have space for.
     pub room: ShardRoom,
-    /// What it has of the node's memory.
+    /// Its share of the node's memory.
     pub share: MemoryShare,
-    /// Comparisons with the other replicas since the start, and how the last one ended.
+    /// The number of comparisons with the other replicas since startup, and the last one's result.
     pub verifications: (u64, Option<Verdict>),
-    /// States at marks that the engine has not taken yet.
+    /// Snapshots taken at marks, which the engine has not collected yet.
     pub marked: Vec<Marked>,
-    /// Whether the log has nothing of the group that fits its state, and must be told where it starts.
+    /// Whether the log has no entries that continue this state, and must be reset to the state's index.
     pub log_starts_afresh: bool,
-    /// Whether the replica is in the engine's list of those with something to do.
+    /// Whether the replica is in the engine's run queue.
     pub dirty: bool,
-    /// The hard state as last given to the log.
+    /// The Raft hard state last written to the log.
     pub written: Option<crate::consensus::HardState>,
-    /// A newer one that goes to the log with the next entries.
+    /// A newer hard state, to be written with the next entries.
     pub unwritten: Option<crate::consensus::HardState>,
     proposals: Proposals,
     /// Holds the proposals back while a follower catches up.
     pub throttle: Throttle,
     writes: VecDeque<WaitingWrite>,
-    /// Writes whose entries are no longer in this replica's log. They may be in another's, and still be committed.
+    /// Writes whose entries were truncated from this replica's log. Another replica may still have and commit them.
     displaced: Vec<WaitingWrite>,
     reads: Reads,
-    /// Reads that follow writes, and how many of the log's entries that are about to be proposed came before each.
+    /// Reads that follow writes, each with the number of not yet proposed log entries before it.
     reads_after_proposals: Vec<(usize, WaitingRead)>,
     pub(super) leading: Option<LeaderTime>,
-    /// What time the log said it was.
+    /// The estimate of log time from the entries applied.
     heard: HeardTime,
-    /// When the index was asked for that proves how fresh the state is, and that index.
+    /// The send time of the latest ReadIndex request whose index is applied. The state is at least that fresh.
     fresh: Option<Moment>,
     fresh_when_applied: VecDeque<(LogIndex, Moment)>,
-    /// Clients of whom a read waits for a tick: their later reads wait behind it, or they would go back in time (in order, R1).
+    /// Clients with a read that waits for a tick entry. Their later reads wait behind it, to keep reads monotonic (in order, R1).
     deferred: BTreeSet<reading::Line>,
-    /// How it is read.
+    /// The node's read options.
     pub reading: ReadOptions,
-    /// The cluster's level, as far as this node has taken it on.
+    /// The cluster's feature level, as adopted by this node.
     pub level: Level,
     pub(super) lease: Lease,
     /// Since when no leader has been known.
     leaderless: Option<Moment>,
     sweeping: sweeping::Sweeping,
-    /// Transactions over several shards.
+    /// Cross-shard transactions.
     pub txn: Box<TwoPhaseCommit>,
     /// The requests of blocked clients that this replica holds as leader.
     pub(super) blocked: Blocked,
-    /// Slots on their way from here and to here.
+    /// Slot migrations from and to this shard.
     pub moving: migration::Moving,
-    /// How much is written, and who could take over.
+    /// The write rate, and which followers are caught up.
     pub pulse: Pulse,
-    /// How often this leader gave its leadership away, and why.
+    /// Leadership transfers started by this replica, by reason.
     pub handed_over: HandOvers,
 }
 
 impl Replica {
-    /// A replica that starts with this state at the group's applied point.
+    /// Creates a replica. `machine` must be at the group's applied index.
     pub fn new(shard: ShardId, id: ReplicaId, group: Group, machine: Machine, snapshot_bytes: u64) -> Self {
         Self {
             shard,
@@ -270,22 +270,22 @@ impl Replica {
         }
     }
 
-    /// The highest index whose whole effect is in the state.
+    /// The highest fully applied index.
     pub fn applied(&self) -> LogIndex {
         self.backlog.first().map_or(self.group.applied().index, |(index, _)| LogIndex(index.0 - 1))
     }
 
-    /// The level by which an entry that is proposed now is applied. The state may know of a higher one than the node's catalog.
+    /// The feature level at which an entry proposed now will be applied. The state's may be higher than that of the node's catalog.
     pub(super) fn entry_level(&self) -> Level {
         self.level.max(self.machine.level())
     }
 
-    /// Whether no more writes may wait.
+    /// Whether the limit on pending writes is reached.
     pub(super) fn is_full(&self) -> bool {
         self.writes.len() + self.proposals.waiting() >= WRITES_WAITING_MAX
     }
 
-    /// Requests that wait: writes, reads.
+    /// The numbers of pending writes and reads.
     pub fn waiting(&self) -> (usize, usize) {
         (
             self.writes.len() + self.displaced.len() + self.proposals.waiting(),
@@ -293,7 +293,7 @@ impl Replica {
         )
     }
 
-    /// Takes a request of a proxy or a client.
+    /// Handles a request from a proxy or a client.
     pub fn request(&mut self, head: &RequestHead, body: &[u8], ticket: Ticket, turn: &mut Turn<'_>) {
         if self.failed.is_some() || !self.machine.is_readable() || !self.is_trusted() {
             return self.refuse(ticket, RefusalReason::Loading, turn);
@@ -317,7 +317,7 @@ impl Replica {
         }
     }
 
-    /// Takes commands for the catalog's log; only shard 0 gets any. All who sent them hear what became of the last.
+    /// Proposes commands to the catalog (shard 0 only). All tickets get the outcome of the last command.
     pub fn catalog_commands(
         &mut self,
         commands: &[CatalogCommand],
@@ -337,7 +337,7 @@ impl Replica {
         }
     }
 
-    /// Takes an operator's wish to compare the replicas.
+    /// Proposes a mark, at which an operator wants to compare the replicas.
     pub fn mark(&mut self, id: MarkId, ticket: Ticket, deadline: Moment, turn: &mut Turn<'_>) {
         if self.failed.is_some() || !matches!(self.machine, Machine::Data(_)) {
             return self.refuse(ticket, RefusalReason::Loading, turn);
@@ -351,19 +351,19 @@ impl Replica {
         self.proposals.push(data, Some(EntryWaiter { ticket, deadline, _in_flight: None }));
     }
 
-    /// Tells the node how much the state holds by now.
+    /// Updates the node's memory accounting with the state's current size.
     pub fn account(&mut self) {
         let bytes = self.machine.bytes() + self.moving.aside_bytes(&self.machine);
         self.memory.account(std::mem::replace(&mut self.share.accounted_bytes, bytes), bytes);
     }
 
-    /// Whether something came in that has not been proposed or asked, and need not wait.
+    /// Whether there are writes or reads ready for the next `propose`.
     pub fn has_unproposed(&self) -> bool {
         (!self.proposals.is_empty() || !self.reads_after_proposals.is_empty()) && !self.throttle.is_holding()
     }
 
-    /// Gives what came in since the last turn to the group: writes in one piece, then the question for `strong` reads, which may be
-    /// [asked of fewer](crate::consensus::Group::read_index).
+    /// Submits what arrived since the last turn to the Raft group: the writes as one batch, then the ReadIndex request for `strong` reads,
+    /// which may go to [fewer followers](crate::consensus::Group::read_index).
     pub fn propose(&mut self, spares: bool, turn: &mut Turn<'_>) {
         if self.leading.is_some() {
             self.follow_proxies(turn);
@@ -387,7 +387,7 @@ impl Replica {
         self.proposals.push(data, None);
     }
 
-    /// `false`: nothing was proposed, and all are refused, the reads that follow them as well.
+    /// Returns `false` if the group rejected the batch. Its writes, and the reads that follow them, are then refused.
     fn propose_writes(&mut self, turn: &mut Turn<'_>) -> bool {
         let (entries, waiting) = self.proposals.take();
         let (first, term) = match self.group.propose(entries) {
@@ -400,7 +400,7 @@ impl Replica {
                 let refused: Vec<Ticket> = waiting.map(|(_, waiting)| waiting.ticket).collect();
                 self.proposals.sources = scripts::LoggedSources::default();
                 refused.into_iter().for_each(|ticket| self.refuse(ticket, reason, turn));
-                // What was to follow those writes must not be answered without them (in order, R1).
+                // Reads that follow those writes must not be answered without them (in order, R1).
                 for (_, read) in std::mem::take(&mut self.reads_after_proposals) {
                     self.refuse(read.ticket, reason, turn);
                 }
@@ -418,8 +418,8 @@ impl Replica {
         true
     }
 
-    /// Entries from `first` on were replaced by others of `term`. That alone promises nothing: the new leader may fall
-    /// before it commits, and one of five that still has the old entries may lead next. What is committed decides.
+    /// Called when the entries from `first` on were overwritten by entries of `term`. Their writes stay undecided until an entry is
+    /// committed: the new leader may fail first, and in a group of five a replica that still has the old entries may be elected next.
     pub fn overwritten(&mut self, first: LogIndex, term: Term) {
         while self.writes.back().is_some_and(|w| w.index >= first && w.term != term) {
             self.displaced.extend(self.writes.pop_back());
@@ -474,7 +474,7 @@ impl Replica {
         outcome
     }
 
-    /// Freezes the state just after a mark. A replica that starts comes by marks that nobody asks about any more.
+    /// Takes a snapshot right after a mark. A starting replica skips this, since it replays marks that are no longer of interest.
     fn marked_at(&mut self, id: MarkId, part: &Part<'_>, turn: &mut Turn<'_>) -> EntryOutcome {
         if let Machine::Data(keyspace) = &self.machine
             && !self.starts()
@@ -528,7 +528,7 @@ impl Replica {
         }
     }
 
-    /// The state was replaced by the staged one at `point`: nobody can tell what became of the writes up to there (whole states, R12).
+    /// Installs the staged snapshot at `point`. The outcome of pending writes up to there becomes unknown (whole states, R12).
     /// Returns the old state.
     pub fn installed(&mut self, point: &SnapshotPoint, turn: &mut Turn<'_>) -> Option<Machine> {
         let mut staged = self.staged.take_if(|(index, _)| *index == point.index);
@@ -553,13 +553,13 @@ impl Replica {
             };
             self.refuse(write.waiting.ticket, reason, turn);
         }
-        // Whatever became of them by then is in the new state: they ask again (whole states, R12).
+        // The snapshot includes whatever happened to blocked clients, so they must retry (whole states, R12).
         self.release_blocked(turn);
         self.step_applied(turn);
         staged.map(|(_, old)| old)
     }
 
-    /// Notices that leadership came or went. Returns whether it did.
+    /// Handles gaining or losing leadership. Returns whether either happened.
     pub fn follow_leadership(&mut self, turn: &mut Turn<'_>) -> bool {
         let leads = self.group.leads_surely() && self.backlog.first().is_none_or(|(_, term)| term == self.group.term());
         if leads == self.leading.is_some() {
@@ -587,14 +587,13 @@ impl Replica {
         true
     }
 
-    /// The replica is no more.
+    /// Shuts down a replica that is being removed.
     pub fn dissolve(&mut self, turn: &mut Turn<'_>) {
         self.abandon(RefusalReason::NoReplica, turn);
         self.memory.account(std::mem::take(&mut self.share.accounted_bytes), 0);
     }
 
-    /// Tells whoever waits that the replica does nothing more for them, those who read for this reason. What was proposed may still
-    /// take effect.
+    /// Refuses all pending requests, giving reads this `reason`. Writes that were already proposed may still take effect.
     pub fn abandon(&mut self, reason: RefusalReason, turn: &mut Turn<'_>) {
         self.reset_cross_shard(false, turn);
         self.release_blocked(turn);
@@ -610,14 +609,14 @@ impl Replica {
         }
     }
 
-    /// What was not proposed surely takes no effect.
+    /// Refuses the writes that were not proposed yet, which definitely take no effect.
     fn refuse_proposals(&mut self, turn: &mut Turn<'_>) {
         self.proposals.sources = scripts::LoggedSources::default();
         let refused: Vec<Ticket> = self.proposals.take().1.map(|(_, waiting)| waiting.ticket).collect();
         refused.into_iter().for_each(|ticket| self.refuse(ticket, RefusalReason::NotLeader, turn));
     }
 
-    /// Lets go of requests whose deadline has passed. A proposed write may still take effect.
+    /// Refuses requests whose deadline has passed. A proposed write may still take effect.
     pub fn expire_waiting(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now;
         self.expire_held(turn);
@@ -635,7 +634,7 @@ impl Replica {
         }
     }
 
-    /// What heartbeats say of this replica.
+    /// The replica's status, as sent in heartbeats.
     pub fn status(&self, now: Moment, wall: LogTime) -> ReplicaStatus {
         let role = if self.group.leads_surely() {
             Role::Leader
@@ -660,7 +659,7 @@ impl Replica {
         }
     }
 
-    /// Stops the replica for good; the node's other replicas go on.
+    /// Stops the replica permanently. The node's other replicas keep running.
     pub fn fail(&mut self, reason: String) {
         tracing::error!(shard = %self.shard, replica = %self.id, "replica stopped: {reason}");
         self.failed = Some(reason);
@@ -674,7 +673,7 @@ impl Replica {
         }
     }
 
-    /// The point that a snapshot taken now stands for.
+    /// The log position of a snapshot taken now.
     pub fn point(&self) -> SnapshotPoint {
         self.group.applied().clone()
     }

@@ -1,4 +1,4 @@
-//! What a replica tells its node's [hub](crate::node::pubsub): how far the log is applied, and what each entry has for listeners.
+//! What a replica reports to its node's pub/sub [hub](crate::node::pubsub): its applied index, and each entry's notifications.
 
 use super::{Part, Replica, Turn};
 use crate::keyspace::Keyspace;
@@ -8,7 +8,7 @@ use crate::protocol::internal::pubsub::FeedPosition;
 use crate::topology::{LogIndex, LogTime};
 
 impl Replica {
-    /// How far the state is; none: there are no keys here, or the replica has stopped.
+    /// The apply progress. `None` if the replica has no keyspace or has stopped.
     pub fn log_progress(&self) -> Option<LogProgress> {
         let keyspace = self.machine.keyspace().filter(|_| self.failed.is_none())?;
         let applied = if self.backlog.is_empty() { self.state_index } else { self.applied() };
@@ -30,7 +30,7 @@ impl Replica {
         }
     }
 
-    /// After the replies of an entry: an invalidation must not overtake them.
+    /// Publishes an entry's notifications. Call it after sending the entry's replies, which an invalidation must not overtake.
     #[inline]
     pub(super) fn tell_notices(&mut self, part: &Part<'_>, turn: &mut Turn<'_>) {
         if let Some(keyspace) = self.machine.keyspace_mut() {
@@ -39,13 +39,13 @@ impl Replica {
         }
     }
 
-    /// Asked before a request too, so that the answer is about that one.
+    /// Takes the flag for a script that read no key. It is also called before a request, to clear the flag.
     #[inline]
     pub(super) fn take_read_nothing(&self) -> bool {
         self.machine.keyspace().is_some_and(Keyspace::take_read_nothing)
     }
 
-    /// Answers the request that was just carried out.
+    /// Sends the reply to the request that was just executed.
     #[inline]
     pub(super) fn reply(&self, ticket: Ticket, index: LogIndex, turn: &mut Turn<'_>) {
         if self.take_read_nothing() {

@@ -1,7 +1,7 @@
-//! What came in since the last turn and is about to be proposed, as it goes into the log.
+//! The batch of entries that arrived since the last turn and are about to be proposed.
 //!
-//! Requests that come together go together: see [`Pack`]. A read that follows writes has its place between two entries of the log,
-//! so what came before it and what came after it are not packed together.
+//! Requests that arrive together share one log entry: see [`Pack`]. A read that follows writes is positioned between two log entries, so
+//! the requests before and after it never share a pack.
 
 use bytes::Bytes;
 
@@ -11,54 +11,54 @@ use crate::node::answers::Ticket;
 use crate::node::engine::memory::InFlight;
 use crate::topology::Level;
 
-/// A longer request goes alone, which saves a copy of it.
+/// A larger request gets its own log entry, which saves copying it.
 pub const PACKED_BYTES_MAX: usize = 4 << 10;
-/// A pack that is longer takes no more: what is sent and written is cut between entries of the log.
+/// A pack is sealed above this size, because messages and disk writes can be split only between log entries.
 const PACK_BYTES_MAX: usize = 64 << 10;
 
-/// Who waits for an entry.
+/// A request that waits for its entry to be applied.
 #[derive(Debug)]
 pub struct EntryWaiter {
-    /// Who is answered.
+    /// Where the reply goes.
     pub ticket: Ticket,
-    /// Until when.
+    /// When the request times out.
     pub deadline: Moment,
-    /// Counts as used memory until then.
+    /// Counts the entry as used memory while the request waits.
     pub _in_flight: Option<InFlight>,
 }
 
-/// Where an entry is among those of a turn.
+/// An entry's position in the batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Position {
-    /// Entries of the log before the one that it is, or is packed in.
+    /// The offset of its log entry in the batch.
     pub entry: usize,
-    /// Entries before it in that pack.
+    /// Its offset within that log entry's pack.
     pub part: u32,
 }
 
-/// Entries in the order in which they came.
+/// The entries to propose, in arrival order.
 #[derive(Debug, Default)]
 pub struct Proposals {
     sealed: Vec<Bytes>,
     pack: Pack,
     waiting: Vec<(Position, EntryWaiter)>,
-    /// Whether one of them is a tick.
+    /// Whether the batch contains a tick entry.
     pub(super) has_tick: bool,
-    /// Whether one of them says how far the wall clock is off.
+    /// Whether the batch contains an entry with the wall clock's offset.
     pub(super) has_distance: bool,
-    /// Void when entries are taken and not proposed.
+    /// The script sources logged so far. Must be reset if a batch is dropped instead of proposed.
     pub(super) sources: super::scripts::LoggedSources,
 }
 
 impl Proposals {
-    /// Takes an entry that is an entry of the log by itself, and all who wait for it.
+    /// Adds an unpacked log entry, with the requests that wait for it.
     pub fn push(&mut self, entry: impl Into<Bytes>, waiting: impl IntoIterator<Item = EntryWaiter>) {
         let position = Position { entry: self.seal(), part: 0 };
         self.sealed.push(entry.into());
         self.waiting.extend(waiting.into_iter().map(|waiting| (position, waiting)));
     }
 
-    /// Takes an entry that may share one of the log with others. `waiting` is told its length in bytes.
+    /// Adds an entry to the current pack. `waiting` is called with its length in bytes.
     pub fn pack(&mut self, entry: &Entry<'_>, level: Level, waiting: impl FnOnce(usize) -> Option<EntryWaiter>) {
         let position = Position { entry: self.sealed.len(), part: self.pack.entries() };
         let bytes = self.pack.push(entry, level);
@@ -68,7 +68,7 @@ impl Proposals {
         }
     }
 
-    /// Sees that what comes from now on is in other entries of the log. Returns how many there are by now.
+    /// Closes the current pack, so that later entries go into a new one. Returns the number of log entries so far.
     pub fn seal(&mut self) -> usize {
         self.sealed.extend(self.pack.take());
         self.sealed.len()
@@ -79,7 +79,7 @@ impl Proposals {
         self.sealed.is_empty() && self.pack.entries() == 0
     }
 
-    /// How many wait.
+    /// The number of waiting requests.
     pub fn waiting(&self) -> usize {
         self.waiting.len()
     }
@@ -94,7 +94,7 @@ impl Proposals {
         (self.sealed.iter().map(Bytes::len).sum::<usize>() + self.pack.bytes()) as u64
     }
 
-    /// The entries for the log, and who waits for them.
+    /// Takes the log entries and their waiting requests.
     pub fn take(&mut self) -> (Vec<Bytes>, impl Iterator<Item = (Position, EntryWaiter)>) {
         self.seal();
         (self.has_tick, self.has_distance) = (false, false);

@@ -1,11 +1,11 @@
-//! The reading half of a replica: which reads are answered at once, which wait and for what, which are refused, and how
-//! fresh the state is known to be.
+//! A replica's read path: it serves, queues or refuses each read according to its read level, and tracks the state's staleness.
 //!
 //! Invariants:
-//! - A follower that cannot answer soon hands `strong` reads back, and with them all later reads of the same clients: their
-//!   proxies ask the leader, in order (docs/internals/consistency.md: in order, R1).
-//! - A read is answered from a state that has what its level promises, or it is refused: the proxy asks another replica.
-//! - Proven freshness, R4: a state is as fresh as the moment at which that question was asked whose answer is applied; never fresh at start.
+//! - A follower that cannot answer soon refuses its `strong` reads, along with all later reads of the same clients. Their proxies retry
+//!   them at the leader, in order (docs/internals/consistency.md: in order, R1).
+//! - A read is served from a state that satisfies its read level, or it is refused and the proxy tries another replica.
+//! - Proven freshness, R4: a state is as fresh as the send time of the last ReadIndex request whose index is applied. It is never fresh at
+//!   startup.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,25 +23,25 @@ use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::protocol::script::may_have_calls;
 use crate::topology::{LogIndex, LogTime, Selection, SlotEpoch};
 
-/// How far `any` reads may be behind (read levels, P3), unless the node is told otherwise.
+/// The default staleness bound for `any` reads (read levels, P3).
 pub const MAX_STALENESS: Duration = Duration::from_secs(5);
-/// How long a replica is without a leader before it counts as orphaned: an election takes less.
+/// A replica counts as orphaned after this long without a leader. An election takes less.
 const ORPHANED_AFTER: Duration = Duration::from_secs(2);
-/// Reads that may wait in one shard; more are refused as `Busy`.
+/// The most reads that may wait in one shard. More are refused as `Busy`.
 const READS_WAITING_MAX: usize = 200_000;
-/// How long a `strong` read may wait at a follower, plus two round trips: one that is cut off does not know it, and the leader could answer.
+/// How long a `strong` read may wait at a follower, plus two round trips. The follower may be partitioned while the leader could answer.
 const FOLLOWER_PATIENCE: Duration = Duration::from_millis(400);
-/// Once replies that were made ahead are so long, the others wait for the confirmation.
+/// The size limit for speculative replies. Further reads wait for the ReadIndex response.
 const AHEAD_BYTES_MAX: usize = 64 << 10;
 
-/// How a node's replicas are read.
+/// The read options of a node's replicas.
 #[derive(Clone, Copy, Debug)]
 pub struct ReadOptions {
-    /// How far `any` reads may be behind.
+    /// The staleness bound for `any` reads.
     pub max_staleness: Duration,
-    /// Whether leaders answer `strong` reads by a lease (`node/reads/lease.rs`), where all nodes of the shard keep it.
+    /// Whether leaders serve `strong` reads under a lease (`node/reads/lease.rs`), provided that all nodes of the shard enable it.
     pub lease: bool,
-    /// Whether they go on, however old the state, where no leader is left to ask.
+    /// Whether `any` reads are served regardless of staleness when the shard has no leader.
     pub orphan_reads: bool,
 }
 
@@ -51,14 +51,14 @@ impl Default for ReadOptions {
     }
 }
 
-/// The requests of one client that keep their order.
+/// Identifies one ordered stream of requests: a connection, a client and a generation.
 pub(super) type Line = (u32, u32, u64, u32);
 
 pub(super) const fn line_of(ticket: &Ticket) -> Line {
     (ticket.connection, ticket.connection_generation, ticket.client, ticket.generation)
 }
 
-/// A read that is to be answered.
+/// A read to execute.
 #[derive(Clone, Copy)]
 struct Asked<'a> {
     body: &'a [u8],
@@ -70,7 +70,7 @@ struct Asked<'a> {
     deadline: Moment,
 }
 
-/// The slot and the epoch that a proxy knows.
+/// The request's slot, with the epoch that its proxy knows.
 fn known(head: &RequestHead) -> Option<SlotEpoch> {
     head.slot
         .filter(|_| head.epoch.0 > 0 && !planted::is(Bug::EpochNotCompared))
@@ -94,7 +94,7 @@ impl Replica {
         }
         let wait = match head.level {
             _ if after_writes => true,
-            // Without a leader there is nobody to ask; the proxy may know of one.
+            // ReadIndex needs a leader. The proxy may know one.
             ReadLevel::Strong if self.group.leader().is_none() => {
                 return self.refuse(ticket, RefusalReason::Behind, turn);
             }
@@ -104,9 +104,9 @@ impl Replica {
             }
             ReadLevel::Strong => !(planted::is(Bug::StrongReadUnasked) && leads),
             ReadLevel::Session if planted::is(Bug::SessionBelowFloor) => false,
-            // After a start the state may be as old as its snapshot, and a client without a floor would not notice.
+            // After a restart the state may be as old as its snapshot, which a client without a minimum read index would not notice.
             ReadLevel::Session if self.applied() >= head.floor && (leads || !self.starts()) => false,
-            // What an earlier leader acknowledged is in a leader's log, and about to be applied.
+            // Everything that an earlier leader acknowledged is in this leader's log, and about to be applied.
             ReadLevel::Session if leads => true,
             ReadLevel::Any if self.is_fresh(turn.now) => false,
             // The proof of freshness would expire on its way, so the leader treats the read as a `strong` one.
@@ -136,7 +136,8 @@ impl Replica {
         let read = WaitingRead { ticket, request, resp3, selection, covers, at, after_writes, floor, came, deadline };
         match head.level {
             level if after_writes => {
-                // The entry before it is proposed after it came, which proves as much as a question, and a later write has another.
+                // The entry before this read is proposed after the read arrived, so its commit confirms leadership as ReadIndex would.
+                // Later writes go into a separate entry.
                 if level == ReadLevel::Strong && self.proposals.is_empty() {
                     self.propose_tick(self.clock(turn));
                 }
@@ -147,8 +148,8 @@ impl Replica {
         }
     }
 
-    /// Whether a `strong` read may be answered at once: nobody else leads, and nothing is committed that is not applied. Not
-    /// while others wait, whom it would overtake: one may be of the same client.
+    /// Whether a `strong` read may be served immediately: the lease holds and everything committed is applied. It may not overtake waiting
+    /// reads, since one of them could be from the same client.
     fn has_lease(&mut self, floor: LogIndex, now: Moment) -> bool {
         if !self.lease.holds(self.group.reign(), now) {
             return false;
@@ -159,7 +160,7 @@ impl Replica {
         self.reads.is_empty() && self.applied() >= self.group.committed().max(floor)
     }
 
-    /// `false`: it was refused, or is held.
+    /// Executes a read. Returns `false` if it was refused, redirected or held.
     fn answer_read(&mut self, asked: Asked<'_>, clock: LogTime, turn: &mut Turn<'_>) -> bool {
         let Asked { body, resp3, selection, covers, ticket, deadline, .. } = asked;
         if asked.at.is_some_and(|at| self.is_behind(at)) {
@@ -182,7 +183,7 @@ impl Replica {
                 return false;
             }
             Some(Read::Unsettled) if self.leading.is_some() && self.group.leads_surely() => {
-                // The tick goes into the log first; the read then follows it.
+                // Log a tick to settle expiries, and run the read after it.
                 self.propose_tick(clock);
                 self.deferred.insert(line_of(&ticket));
                 self.defer_read(asked, turn);
@@ -194,7 +195,7 @@ impl Replica {
         true
     }
 
-    /// Appends the reply to a read; none: it makes no sense.
+    /// Executes a read and appends its reply. `None` if it is malformed or there is no keyspace.
     fn execute(&self, body: &[u8], covers: bool, at: ReadAt, spans: &mut Vec<Span>, out: &mut Vec<u8>) -> Option<Read> {
         spans.clear();
         let (wanted, body) = if covers {
@@ -210,13 +211,13 @@ impl Replica {
         read
     }
 
-    /// Whether a read is a script for which the node has no time now.
+    /// Whether the read is a script and the node's script budget is exhausted.
     #[inline]
     fn must_wait(&self, request: &[u8]) -> bool {
         !self.backlog.pace.has_room() && may_have_calls(request)
     }
 
-    /// Lets a read follow what is about to be proposed.
+    /// Queues a read behind the entries that are about to be proposed.
     fn defer_read(&mut self, asked: Asked<'_>, turn: &Turn<'_>) {
         let Asked { body, resp3, selection, covers, at, ticket, deadline } = asked;
         let (request, floor, came) = (body.to_vec(), self.applied(), turn.now);
@@ -230,7 +231,7 @@ impl Replica {
         false
     }
 
-    /// Answers the reads that what was applied makes possible.
+    /// Answers the reads whose index has been applied.
     pub fn answer_reads(&mut self, turn: &mut Turn<'_>) {
         let applied = self.applied();
         while self.fresh_when_applied.front().is_some_and(|(index, _)| *index <= applied) {
@@ -242,14 +243,14 @@ impl Replica {
         }
     }
 
-    /// `false`: a script is left that has to run before anything more is applied.
+    /// Returns `false` if a deferred script must run before any further entry is applied.
     pub(super) fn answer_reads_at(&mut self, applied: LogIndex, turn: &mut Turn<'_>) -> bool {
         // The state of a failed replica lacks an entry, which others may have acknowledged.
         if self.failed.is_some() {
             return true;
         }
         while let Some(read) = self.reads.pop_ready(applied) {
-            // Refused, it would come again behind later writes of its client.
+            // If it were refused, its retry would run after later writes of its client.
             if read.after_writes && self.must_wait(&read.request) {
                 self.reads.put_back(read);
                 return false;
@@ -267,7 +268,8 @@ impl Replica {
                 self.defer_read(asked, turn);
                 continue;
             }
-            // What it follows carried the time; to settle more would take it behind later writes of its client.
+            // Use the log time of the preceding writes. Logging a tick to settle more expiries would put it after its client's later
+            // writes.
             let clock = if read.after_writes { self.machine.log_time() } else { self.clock(turn) };
             if !self.answer_read(asked, clock, turn) {
                 self.refuse_behind(&[read.ticket], turn);
@@ -276,8 +278,8 @@ impl Replica {
         true
     }
 
-    /// Refuses the waiting reads of the clients of whom others were refused. They would be answered at once and those others
-    /// later, from a newer state: the client, who gets its answers in its own order, would go back in time (in order, R1).
+    /// Refuses the other waiting reads of clients that had a read refused. Otherwise the retried read would see a newer state than the
+    /// reads after it, which breaks monotonic reads (in order, R1).
     pub(super) fn refuse_behind(&mut self, refused: &[Ticket], turn: &mut Turn<'_>) {
         let lines: BTreeSet<Line> = refused.iter().map(line_of).collect();
         for read in self.reads.remove(|r| lines.contains(&line_of(&r.ticket))) {
@@ -285,7 +287,7 @@ impl Replica {
         }
     }
 
-    /// As a follower: lets go of reads that have waited for long.
+    /// On a follower: refuses the reads that have waited too long.
     pub fn hand_back_reads(&mut self, turn: &mut Turn<'_>) {
         if self.leading.is_some() || self.reads.is_empty() {
             return;
@@ -297,13 +299,13 @@ impl Replica {
         self.refuse_behind(&tickets, turn);
     }
 
-    /// Whether there is something to read while a question is on its way.
+    /// Whether there are reads to execute speculatively while a ReadIndex request is in flight.
     pub fn may_read_ahead(&self) -> bool {
         let is_steady = self.leading.is_some() && self.failed.is_none() && self.deferred.is_empty();
         is_steady && self.backlog.is_empty() && self.reads.newest_asked().is_some_and(|reads| !reads.is_empty())
     }
 
-    /// Makes the replies to what the newest question is about, while that is on its way.
+    /// Speculatively executes the reads of the newest ReadIndex request while it is in flight.
     pub fn read_ahead(&mut self, turn: &mut Turn<'_>) {
         let Some(reads) = self.reads.newest_asked().filter(|_| self.may_read_ahead()) else { return };
         let (clock, mut ends) = (self.clock(turn), Vec::with_capacity(reads.len()));
@@ -317,7 +319,7 @@ impl Replica {
             if !is_here || self.execute(&read.request, read.covers, at, spans, &mut replies) != Some(Read::Answered) {
                 break;
             }
-            // Its proxy has to be told so.
+            // A script that read no key must be flagged to its proxy, which a speculative reply cannot do.
             if self.take_read_nothing() {
                 break;
             }
@@ -329,7 +331,7 @@ impl Replica {
         self.reads.keep_ahead(Ahead { index: self.state_index, replies, ends });
     }
 
-    /// The group confirmed `index` for the question of this context.
+    /// Handles the ReadIndex response for `context`.
     pub fn confirmed(&mut self, context: u64, index: LogIndex, turn: &mut Turn<'_>) {
         if !self.deferred.is_empty() || self.failed.is_some() {
             self.reads.forget_ahead();
@@ -355,7 +357,7 @@ impl Replica {
         self.reads.round_trip
     }
 
-    /// Where the contexts of its questions begin.
+    /// Sets the first context of its ReadIndex requests.
     pub fn begin_questions_at(&mut self, context: u64) {
         self.reads.begin_at(context);
     }
@@ -365,19 +367,19 @@ impl Replica {
         self.failed.is_none() && self.machine.is_readable() && self.is_trusted()
     }
 
-    /// Whether the replica does not know yet how much it missed while it was away.
+    /// Whether the replica is still starting: it has not yet applied an index that ReadIndex confirmed, so its staleness is unknown.
     pub fn starts(&self) -> bool {
         self.fresh.is_none()
     }
 
-    /// Asks for a confirmed index, so that the replica knows how fresh it is.
+    /// Schedules a ReadIndex request to measure the replica's staleness.
     pub fn probe(&mut self) {
         if self.machine.is_readable() && self.group.leader().is_some() {
             self.reads.probe();
         }
     }
 
-    /// Whether the replica can go on answering `any` for as long as what is told of it is believed.
+    /// Whether the replica is fresh enough to serve `any` reads for as long as proxies rely on its reported status.
     pub(super) fn is_fresh_for_long(&self, now: Moment) -> bool {
         self.is_fresh_within(self.reading.max_staleness / 2, now)
     }
@@ -390,7 +392,7 @@ impl Replica {
         self.fresh.is_some_and(|asked| now.since(asked) <= span) || planted::is(Bug::AnyHoweverOld)
     }
 
-    /// Whether `any` is answered here though nobody can say how old the state is.
+    /// Whether `any` reads are served here although the staleness is unknown.
     pub fn is_orphan(&self, now: Moment) -> bool {
         self.reading.orphan_reads
             && !self.is_fresh(now)
@@ -407,7 +409,7 @@ impl Replica {
         self.leaderless
     }
 
-    /// Notes since when there has been no leader.
+    /// Records when the replica lost its leader.
     pub fn note_leader(&mut self, now: Moment) {
         self.leaderless = match self.group.leader() {
             Some(_) => None,

@@ -1,4 +1,4 @@
-//! What a restart would have to replay, and when that makes a snapshot due.
+//! Bounds recovery time: tracks what a restart would have to replay, and decides when a snapshot is due.
 //!
 //! Bytes alone do not bound the time: a short script or `SORT ... STORE` can take a thousand times as long as a `SET`.
 
@@ -7,28 +7,28 @@ use std::time::Duration;
 use super::Replica;
 use crate::node::engine::EngineOptions;
 
-/// Apply time that all replicas of a node may leave to a restart together, since they replay on one thread.
+/// The replay time budget for all replicas of a node together, since they replay on one thread.
 const NODE_TIME_MAX: Duration = Duration::from_secs(3);
 /// The bounds of one replica's share of that.
 const REPLICA_TIME_MIN: Duration = Duration::from_millis(100);
 const REPLICA_TIME_MAX: Duration = Duration::from_secs(1);
-/// A large shard may leave a second for so many bytes of data. That is twice the time that its snapshot takes to write, so slow entries
-/// never keep it writing snapshots more than half of the time.
+/// A large shard gets one second of replay time per this many bytes of data. That is twice the time that its snapshot takes to write, so
+/// slow entries never keep it writing snapshots more than half of the time.
 const DATA_BYTES_PER_SECOND: u64 = 32 << 20;
 
-/// What was applied since the last snapshot, the replay at the start included.
+/// What was applied since the last snapshot, including the replay at startup.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SinceSnapshot {
     /// Bytes of entries.
     pub bytes: u64,
-    /// Entries.
+    /// The number of entries.
     pub entries: u64,
-    /// The time that they took.
+    /// The time spent applying them.
     pub time: Duration,
 }
 
 impl Replica {
-    /// Whether a snapshot is due, on a node with so many replicas.
+    /// Whether a snapshot is due. `replicas` is the number of replicas on the node.
     #[inline]
     pub fn is_snapshot_due(&self, options: &EngineOptions, replicas: usize) -> bool {
         let SinceSnapshot { bytes, entries, time } = self.since_snapshot;

@@ -1,7 +1,7 @@
-//! What a leader does to the calls of scripts before it proposes them (docs/internals/scripts.md).
+//! How a leader rewrites script calls before it proposes them (docs/internals/scripts.md).
 //!
-//! Apply must never lack a source: a refusal there would come too late, since the client's next writes are in the log by then
-//! (docs/internals/consistency.md: in order, R1). So a leader relies only on sources that it has logged itself, in its present term.
+//! A script's source must never be missing at apply. A refusal there would be too late, since the client's next writes are already in the
+//! log (docs/internals/consistency.md: in order, R1). So a leader relies only on sources that it has logged itself, in its current term.
 
 use std::collections::BTreeSet;
 
@@ -15,10 +15,10 @@ use crate::protocol::resp::request::{Args, Span};
 use crate::protocol::script::{CallHead, SHORT_SOURCE_BYTES_MAX, Sha, Shortage, is_call, may_have_calls};
 use crate::topology::{LogTime, Term};
 
-/// When the sources in a shard's state are more than this, it begins anew with the next one.
+/// When a shard's logged sources exceed this size, the next source replaces them all.
 const SOURCES_BYTES_MAX: usize = 16 << 20;
 
-/// The sources that the state will have when all that is proposed is applied.
+/// The script sources that the state will have once all proposed entries are applied.
 #[derive(Debug, Default)]
 pub struct LoggedSources {
     term: Term,
@@ -37,8 +37,8 @@ pub fn may_call(kind: &WriteKind, body: &[u8]) -> bool {
 }
 
 impl Replica {
-    /// Logs the long sources that a write needs, and returns the write as it goes into the log, if that is different: without them, and
-    /// with the verdict on memory and disks.
+    /// Logs the long script sources that a write needs. Returns the write's logged form, if that differs: without those sources, and with
+    /// any memory or disk shortage recorded.
     #[inline(never)]
     pub(super) fn prepare_calls(
         &mut self,

@@ -1,32 +1,32 @@
-//! Expired keys are removed by entries in the log, as fast as they expire and without a long turn of any replica.
+//! Active expiry: log entries remove expired keys as fast as they expire, without stalling any replica's event loop.
 //!
-//! A leader logs one go, and the next when that is applied here: so no replica has more than two to apply at once. What goes in a tenth of a
-//! second is bounded, so that requests get the processor.
+//! A leader logs one batch (a "go"), and the next once it has applied that one, so no replica has more than two to apply at once. The
+//! work per 100 ms is bounded, to leave CPU time for requests.
 
 use super::{Replica, Turn};
 use crate::keyspace::Entry;
 use crate::topology::LogIndex;
 
-/// Keys and fields that all shards of a node together remove in one go, roughly: half a millisecond.
+/// Roughly how many keys and fields all shards of a node together remove per batch. That takes half a millisecond.
 pub const REMOVALS_MAX: usize = 256;
-/// Goes of a shard between two looks at the time.
+/// The most batches per shard between two periodic expiry checks.
 const GOES_MAX: u32 = 64;
 
-/// Where a leader is with removing what is expired.
+/// A leader's progress in removing expired keys.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Sweeping {
-    /// Goes that are left until the next look.
+    /// Batches left until the next periodic check.
     goes: u32,
-    /// Keys and fields of one.
+    /// Keys and fields per batch.
     removals_max: usize,
-    /// Whether one of the proposals belongs to a go.
+    /// Whether the pending proposals include a batch.
     is_proposed: bool,
-    /// The last go is applied when this is.
+    /// The last batch is applied once this index is.
     until: LogIndex,
 }
 
 impl Sweeping {
-    /// What was to be proposed is in the log, which ends there.
+    /// Called when the proposals were appended to the log, whose last index is now `last`.
     pub const fn proposed(&mut self, last: LogIndex) {
         if self.is_proposed {
             (self.is_proposed, self.until) = (false, last);
@@ -35,19 +35,19 @@ impl Sweeping {
 }
 
 impl Replica {
-    /// Whether something is expired here that is not removed.
+    /// Whether there is expired data that has not been removed.
     pub fn has_expired(&self) -> bool {
         let keyspace = self.machine.keyspace();
         keyspace.is_some_and(|keyspace| keyspace.next_expiry().is_some_and(|at| at <= keyspace.log_time()))
     }
 
-    /// As leader: begins to remove what is expired, or goes on with fresh strength.
+    /// On a leader: refills the batch budget and starts removing expired data.
     pub(super) fn begin_sweeping(&mut self, removals_max: usize, turn: &Turn<'_>) {
         (self.sweeping.goes, self.sweeping.removals_max) = (GOES_MAX, removals_max);
         self.go_on_sweeping(turn);
     }
 
-    /// As leader: logs the next go, if the last one is applied and something is left.
+    /// On a leader: logs the next batch, if the previous one is applied and expired data remains.
     pub fn go_on_sweeping(&mut self, turn: &Turn<'_>) {
         let Sweeping { goes, removals_max, is_proposed, until } = self.sweeping;
         if goes == 0 || is_proposed || self.state_index < until || self.is_full() {

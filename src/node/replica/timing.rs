@@ -1,4 +1,4 @@
-//! A replica's share in log time: which time it is here, and what the log has to hear of it.
+//! A replica's view of log time, and the tick and clock entries with which a leader advances it.
 
 use super::leader_time::{LeaderTime, counts_elapsed, distance_to_log};
 use super::{Replica, Turn};
@@ -8,13 +8,13 @@ use crate::node::machine::Machine;
 use crate::protocol::wire::Wire;
 use crate::topology::LogTime;
 
-/// A leader whose clock is this far ahead of log time logs it, so that proxies can be told what time it is.
+/// A leader logs a tick when its clock is this far ahead of log time, so that it can report the time to proxies.
 const SILENCE_MAX_MS: u64 = 20_000;
-/// The same where there are queues: the next leader takes all of that silence for an outage, and leases are so much longer.
+/// The limit for a shard with queues. The next leader treats the whole idle period as an outage, and extends task leases by as much.
 const SILENCE_WITH_QUEUES_MAX_MS: u64 = 2_000;
 
 impl Replica {
-    /// The clock of a leader that begins.
+    /// Creates a new leader's clock.
     pub(super) fn begin_time(&self, turn: &Turn<'_>) -> LeaderTime {
         let last = self.machine.log_time();
         match counts_elapsed(self.entry_level()) {
@@ -24,12 +24,12 @@ impl Replica {
         }
     }
 
-    /// A shard that never had a slot gets its time with the first: writes that follow their slots are dated by that.
+    /// Whether the shard has ever had a slot. Its first slot sets its log time, by which writes that follow a moved slot are dated.
     fn has_time(&self) -> bool {
         self.machine.keyspace().is_some_and(|keyspace| keyspace.past().next().is_some())
     }
 
-    /// As a leader that begins: lets the others hear what time it is. The catalog has no time.
+    /// On a new leader: logs the time, so that followers learn it. The catalog has no log time.
     pub(super) fn log_first_clock(&mut self, turn: &Turn<'_>) {
         match self.leading {
             Some(leading) if leading.is_elapsed() && self.machine.keyspace().is_some_and(Keyspace::has_queues) => {
@@ -37,7 +37,7 @@ impl Replica {
             }
             Some(leading) if leading.is_elapsed() && self.machine.keyspace().is_some() => {
                 self.propose_tick(self.clock(turn));
-                // Its first slot may come at once and set log time forward. A distance that was never logged would then be off by as much.
+                // The first slot may arrive at once and advance log time. An offset that was never logged would then be wrong by as much.
                 if !self.has_time() {
                     self.log_distance(self.clock(turn), turn);
                 }
@@ -46,13 +46,13 @@ impl Replica {
         }
     }
 
-    /// Log time now, as far as it is known here.
+    /// This replica's estimate of the current log time.
     fn heard_time(&self, now: Moment, wall: LogTime) -> LogTime {
         let distance_ms = self.machine.keyspace().map_or(0, Keyspace::wall_distance_ms);
         self.heard.at(now, wall, distance_ms).max(self.machine.log_time())
     }
 
-    /// Entries were applied.
+    /// Updates the estimate of log time after entries were applied.
     pub(super) fn hear_time(&mut self, turn: &Turn<'_>) {
         if counts_elapsed(self.machine.level()) && !self.starts() {
             self.heard.hear(self.machine.log_time(), turn.now);
@@ -64,12 +64,12 @@ impl Replica {
         }
     }
 
-    /// A leader's clock is what its next entry would say, so that a tick settles every expiry up to it.
+    /// The current time. On a leader it is the next entry's timestamp, so that a tick settles every expiry up to it.
     pub(super) fn clock(&self, turn: &Turn<'_>) -> LogTime {
         self.clock_at(turn.now, turn.wall)
     }
 
-    /// The same outside of a turn.
+    /// Like `clock`, for callers without a `Turn`.
     pub fn clock_at(&self, now: Moment, wall: LogTime) -> LogTime {
         match self.leading {
             Some(leading) => leading.at(now, wall, self.machine.log_time()),
@@ -84,8 +84,7 @@ impl Replica {
         }
     }
 
-    /// As leader: says in the log how far the wall clock is ahead of log time, which is `time`, if that has changed. What follows in the log
-    /// has its dates told by it.
+    /// On a leader: logs the wall clock's offset from log time `time`, if it has changed. Later entries use the offset to convert dates.
     pub(super) fn log_distance(&mut self, time: LogTime, turn: &Turn<'_>) {
         let (Some(leading), Some(keyspace)) = (self.leading, self.machine.keyspace()) else { return };
         if !leading.is_elapsed() || self.proposals.has_distance {
@@ -97,7 +96,7 @@ impl Replica {
         }
     }
 
-    /// As leader: goes on with log time, and removes what is expired, so much in one go.
+    /// Advances the replica's clock. A leader also removes expired data, `removals_max` items per batch.
     pub fn follow_time(&mut self, removals_max: usize, turn: &Turn<'_>) {
         self.go_on_with_time(turn);
         if counts_elapsed(self.machine.level()) && !self.starts() {
@@ -127,7 +126,7 @@ impl Replica {
         leading.go_on(turn.now, turn.wall, last);
     }
 
-    /// As leader: logs the time if log time has stood still for long.
+    /// On a leader: logs a tick if log time has not advanced for long.
     pub(super) fn log_clock(&mut self, turn: &Turn<'_>) {
         let (Some(leading), Some(keyspace)) = (self.leading, self.machine.keyspace()) else { return };
         let time = leading.at(turn.now, turn.wall, keyspace.log_time());
@@ -137,9 +136,9 @@ impl Replica {
         }
     }
 
-    /// What time it is for those who send writes: what the next entry would say, since nothing may have been written for
-    /// long; but never far ahead of what is committed (docs/internals/consistency.md: named writes, R9). Zero: it is about to be logged,
-    /// and told then, or comes with the first slot.
+    /// The log time to report to senders of writes. It is the next entry's timestamp, since the shard may have been idle, but never far
+    /// ahead of committed time (docs/internals/consistency.md: named writes, R9). Zero means not available yet: it is about to be logged,
+    /// or will arrive with the first slot.
     pub(super) fn told_time(&self, now: Moment, wall: LogTime) -> LogTime {
         if counts_elapsed(self.entry_level()) && !self.has_time() {
             return LogTime(0);

@@ -1,5 +1,5 @@
-//! How a replica takes part in transactions over several shards: it shows its state to [`TwoPhaseCommit`], logs and sends what that wants, and
-//! lets requests wait that need a locked slot.
+//! A replica's part in cross-shard transactions: it feeds its state to [`TwoPhaseCommit`], performs the resulting actions, and queues
+//! requests that need a locked slot.
 
 use std::time::Duration;
 
@@ -21,11 +21,11 @@ use crate::protocol::script::Shortage;
 use crate::protocol::wire::Wire;
 use crate::topology::{Catalog, ShardId, Slot};
 
-/// A command over all keys passes locked slots by. When it asks again for so few, it waits for them.
+/// A command over all keys skips locked slots. When it retries at most this many slots, it waits for their locks.
 const AWAITED_SLOTS_MAX: usize = 256;
 
 impl Replica {
-    /// Takes a request that this shard is to coordinate.
+    /// Accepts a transaction for this shard to coordinate.
     pub(super) fn coordinate(
         &mut self,
         head: &RequestHead,
@@ -48,7 +48,7 @@ impl Replica {
         self.txn.coordinate(TxnRequest { identity: named.identity, ticket, came: turn.now, deadline, start });
     }
 
-    /// Takes a listener, or the word that a client has none any more.
+    /// Registers a listener. A request without a slot or a read removes the client's listeners.
     pub(super) fn listen(&mut self, head: &RequestHead, read: &[u8], ticket: Ticket, turn: &mut Turn<'_>) {
         let Some(slot) = head.slot.filter(|_| !read.is_empty()) else {
             self.txn.listeners.withdraw(ticket);
@@ -61,7 +61,7 @@ impl Replica {
         }
     }
 
-    /// Whether a read or a write is taken now. If not, it waits for a lock, or is refused.
+    /// Whether a read or write can proceed now. If not, it has been queued behind a lock, or refused.
     #[inline(never)]
     pub(super) fn passes_locks(
         &mut self,
@@ -79,7 +79,7 @@ impl Replica {
         admitted.inspect_err(|reason| self.refuse(ticket, *reason, turn)).unwrap_or(false)
     }
 
-    /// Whether a step of a move is logged now: a `Freeze` waits for the locks of its slots.
+    /// Whether a migration step may be proposed now. A `Freeze` waits for the locks on its slots.
     pub(super) fn may_log(&mut self, step: &Step<'static>, now: Moment) -> bool {
         let (Step::Freeze { number, .. }, Some(keyspace)) = (step, self.machine.keyspace()) else { return true };
         let slots = keyspace.export(*number).into_iter().flat_map(|export| &export.slots).map(|it| it.slot);
@@ -90,7 +90,7 @@ impl Replica {
         may
     }
 
-    /// Leadership has come or gone, or the replica does nothing more.
+    /// Resets the transaction state after a leader change, or when the replica stops.
     pub(super) fn reset_cross_shard(&mut self, leads: bool, turn: &mut Turn<'_>) {
         let may_have_locks = self.machine.keyspace().is_some_and(|keyspace| keyspace.ledger().last_lock() > 0);
         self.txn.reset(leads.then(|| self.group.committed()), may_have_locks);
@@ -98,7 +98,7 @@ impl Replica {
         self.carry_out_cross_shard(None, turn);
     }
 
-    /// Does what has become possible in this turn.
+    /// Advances transactions and wakes listeners, once per turn.
     #[inline]
     pub fn drive_cross_shard(&mut self, catalog: &Catalog, turn: &mut Turn<'_>) {
         if self.txn.has_work() {
@@ -110,7 +110,7 @@ impl Replica {
         }
     }
 
-    /// Does what is due by the clock.
+    /// Handles the timers of transactions and listeners.
     pub fn tick_cross_shard(&mut self, catalog: &Catalog, turn: &mut Turn<'_>) {
         if self.txn.is_busy() {
             self.with_cross_shard(catalog, turn, |txn, context| txn.tick(context));
@@ -118,14 +118,14 @@ impl Replica {
         self.answer_listeners(Some(turn.now), turn);
     }
 
-    /// Takes what the leader of a shard says.
+    /// Handles a transaction message from a shard's leader.
     pub fn hear_cross_shard(&mut self, message: &TxnMessage<'_>, catalog: &Catalog, turn: &mut Turn<'_>) {
         if self.entry_level() >= ACROSS_FROM {
             self.with_cross_shard(catalog, turn, |txn, context| txn.hear(message, context));
         }
     }
 
-    /// Ends the locks of a coordinator that is lost. Returns their slots; none: this is not the replica that can.
+    /// Aborts the locks of a lost coordinator. Returns their slots, or `None` if this replica is not a ready leader.
     pub fn release_locks(&mut self, coordinator: ShardId, catalog: &Catalog, turn: &mut Turn<'_>) -> Option<Vec<Slot>> {
         self.with_cross_shard(catalog, turn, |txn, context| txn.release(coordinator, context))?
     }
@@ -139,7 +139,7 @@ impl Replica {
         }
     }
 
-    /// Nothing is done while the leadership is being given away: it could not be logged.
+    /// Runs `work` and performs its actions. Does nothing during a leadership transfer, when nothing could be logged.
     fn with_cross_shard<R>(
         &mut self,
         catalog: &Catalog,
@@ -171,7 +171,7 @@ impl Replica {
         Some(result)
     }
 
-    /// Only what was given the catalog sends anything.
+    /// Performs the queued transaction actions. Only callers that pass `catalog` can have messages to send.
     pub(super) fn carry_out_cross_shard(&mut self, catalog: Option<&Catalog>, turn: &mut Turn<'_>) {
         let mut actions = std::mem::take(&mut self.txn.actions.0);
         for action in actions.drain(..) {
@@ -221,14 +221,14 @@ impl Replica {
         }
     }
 
-    /// Takes a request that has waited. A read gets its place in the log, before the next lock.
+    /// Processes a request that waited for a lock. A read gets a position in the log, before the next lock.
     fn resume(&mut self, HeldRequest { mut head, body, ticket, deadline, .. }: HeldRequest, turn: &mut Turn<'_>) {
         if turn.answers.is_refused(ticket) {
             return self.refuse(ticket, RefusalReason::Superseded, turn);
         }
         if let RequestKind::Read(kind) = &mut head.kind {
             let line = line_of(&ticket);
-            // It would overtake that one (docs/internals/consistency.md: in order, R1).
+            // It would overtake its client's waiting read (docs/internals/consistency.md: in order, R1).
             if self.reads.any(|read| !read.after_writes && line_of(&read.ticket) == line) {
                 return self.refuse(ticket, RefusalReason::Behind, turn);
             }
@@ -238,13 +238,13 @@ impl Replica {
         if deadline.since(turn.now) < Duration::from_millis(1) {
             return self.refuse(ticket, RefusalReason::Locked, turn);
         }
-        // The turn's own bits may be those of no request, or of the one before.
+        // Derive a new seed: the turn's may be unset, or belong to the previous request.
         turn.seed = xxhash_rust::xxh3::xxh3_64_with_seed(&ticket.id.to_le_bytes(), turn.seed ^ self.clock(turn).get());
         self.take(&head, &body, ticket, deadline, turn);
     }
 }
 
-/// The slots that a request may have to wait for; none: it is not one that does.
+/// The slots whose locks a request must wait for. `None` for kinds of request that never wait.
 fn slots_of(head: &RequestHead, body: &[u8], spans: &mut Vec<Span>) -> Option<Vec<Slot>> {
     let mut slots = Vec::from_iter(head.slot);
     match &head.kind {

@@ -1,7 +1,8 @@
-//! What a leader does for queues by the clock: it wakes those who wait when a task comes due, works off backlogs of due tasks, and says when
-//! `CRON` tasks run next.
+//! A leader's timers for task queues: it wakes blocked clients when a task becomes due, drains backlogs of due tasks, and schedules the
+//! next run of `CRON` tasks.
 //!
-//! Invariant: every queue that needs it has an alarm, or is among the state's news. An alarm may be early: the state is asked again then.
+//! Invariant: every queue that needs attention has an alarm, or is in the keyspace's list of changed queues. An alarm may fire early, in
+//! which case the queue is simply checked again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,28 +18,28 @@ use crate::protocol::reports::queues::QueueReport;
 use crate::protocol::wire::Wire;
 use crate::topology::{LogTime, Selection};
 
-/// A step that has changed nothing by then was lost, or met a lock.
+/// The retry interval. A step that has had no effect by then was lost or hit a lock.
 const AGAIN_MS: u64 = 200;
-/// Queues that are looked at in one tick.
+/// The most queues checked in one tick.
 const LOOKS_MAX: usize = 2048;
-/// A node that sleeps may be so late.
+/// How late a sleeping node may be.
 const SLEEP_MAX_MS: u64 = 2000;
 
 /// A leader's alarms.
 #[derive(Debug, Default)]
 pub struct Alarms {
-    /// The ownership and the distance of the wall clock that they were set by.
+    /// The ownership counter and wall clock offset that the alarms were computed from.
     basis: Option<(u64, i64)>,
     by_key: BTreeMap<OwnedKey, LogTime>,
     by_time: BTreeSet<(LogTime, OwnedKey)>,
     is_one_near: bool,
-    /// When queues get a backlog of due tasks, and the earliest of these times.
+    /// When each queue will have a backlog of due tasks, and the earliest of these times.
     backlogs: BTreeMap<OwnedKey, LogTime>,
     first_backlog: Option<LogTime>,
 }
 
 impl Alarms {
-    /// Whether one is so near that the node must not sleep.
+    /// Whether an alarm is so close that the node must not sleep.
     pub const fn is_one_near(&self) -> bool {
         self.is_one_near
     }
@@ -58,7 +59,7 @@ impl Alarms {
         }
     }
 
-    /// What is to be logged at this time.
+    /// Fires the due alarms, and returns the steps to log.
     fn ring(&mut self, keyspace: &mut Keyspace, time: LogTime) -> Vec<Vec<u8>> {
         let basis = Some((keyspace.ownership(), keyspace.wall_distance_ms()));
         let news = keyspace.take_queue_news().filter(|_| std::mem::replace(&mut self.basis, basis) == basis);
@@ -82,7 +83,7 @@ impl Alarms {
     }
 }
 
-/// Adds what is to be logged for a queue. Returns when to look again.
+/// Appends the steps to log for a queue. Returns the delay until its next check.
 fn look_at(attention: &QueueAttention, key: &OwnedKey, steps: &mut Vec<Vec<u8>>) -> Option<u64> {
     let before = steps.len();
     let (database, key) = (key.as_key().database, key.as_key().bytes);
@@ -109,7 +110,7 @@ fn look_at(attention: &QueueAttention, key: &OwnedKey, steps: &mut Vec<Vec<u8>>)
 }
 
 impl Replica {
-    /// As leader: logs what queues need by now.
+    /// On a leader: logs the queue steps that are due.
     pub fn tend_queues(&mut self, turn: &Turn<'_>) {
         let has_queues = self.machine.keyspace().is_some_and(Keyspace::has_queues);
         if self.leading.is_none() || !has_queues {
@@ -140,7 +141,7 @@ impl Replica {
         })
     }
 
-    /// As leader: logs the results that would change something, and says of each whether nothing is left to do.
+    /// On a leader: logs the results of orphaned tasks that would change something. Returns, for each, whether it needs no further work.
     pub fn merge_results(&mut self, results: &[OrphanResult], now: Moment, wall: LogTime) -> Option<Vec<bool>> {
         let keyspace = self.machine.keyspace().filter(|_| self.leading.is_some())?;
         let (time, level) = (self.clock_at(now, wall), self.entry_level());
@@ -156,13 +157,13 @@ impl Replica {
         Some(wanted.into_iter().map(|is_wanted| is_wanted == Some(false)).collect())
     }
 
-    /// As leader: what so many queues at most hold now.
+    /// On a leader: reports the current contents of up to `most` queues.
     pub fn queue_reports(&self, now: Moment, wall: LogTime, most: usize) -> Vec<QueueReport> {
         let keyspace = self.machine.keyspace().filter(|_| self.leading.is_some());
         keyspace.map_or_else(Vec::new, |keyspace| keyspace.queue_reports(self.clock_at(now, wall), most))
     }
 
-    /// Whether the node must not sleep, since somebody waits for a task that is nearly due.
+    /// Whether the node must stay awake because a client waits for a task that is nearly due.
     pub const fn has_near_alarm(&self) -> bool {
         self.blocked.alarms.is_one_near()
     }

@@ -1,8 +1,7 @@
-//! The writing half of a replica: which writes are proposed, and which are turned away before that.
+//! A replica's write path: admission control, which proposes a write or rejects it before it reaches the log.
 //!
-//! Whether a write is executed is decided where its entry is applied (docs/internals/consistency.md: judged at apply, R5). What is decided
-//! here is only what apply must not look at: memory, the pace of a copy; and that the requests for slots which are decided about elsewhere
-//! wait.
+//! Whether a write executes is decided at apply (docs/internals/consistency.md: judged at apply, R5). This module checks only what apply
+//! must not depend on, such as memory and migration throttling, and holds the requests for frozen slots.
 
 use super::leader_time::LeaderTime;
 use super::proposals::{EntryWaiter, PACKED_BYTES_MAX};
@@ -47,7 +46,7 @@ impl Replica {
             if let Some(foreign) = self.foreign_on_arrival(slot, kind, head.selection, body, turn.spans) {
                 return self.turn_away(ticket, foreign, deadline, turn);
             }
-            // One that blocks asks for little and may wait for long.
+            // Blocking commands are not throttled: they write little, and may wait for long.
             if !kind.is_blocking() && !self.moving.admits(slot, body.len(), turn.now) {
                 return self.refuse(ticket, RefusalReason::Busy, turn);
             }
@@ -61,7 +60,7 @@ impl Replica {
         let growth =
             keyspace.map(|keyspace| memory::growth(&self.memory, keyspace, kind, head.selection, body, turn.spans));
         let growth = growth.unwrap_or_default();
-        // One that comes again may have been taken: it must not be told that it was not.
+        // A retry may already have been executed, so it must not be told that it was not.
         let is_sure = !kind.is_retried() && !self.was_taken(kind);
         if self.memory.is_full_for(&growth) && is_sure && memory::request_adds(kind, body, turn.spans) {
             let waiting = EntryWaiter { ticket, deadline, _in_flight: None };
@@ -79,7 +78,7 @@ impl Replica {
             return self.refuse(ticket, RefusalReason::Busy, turn);
         }
         self.log_distance(time, turn);
-        // Apply decides (judged at apply, R5). But what it refuses, later writes of the client would have overtaken (in order, R1).
+        // Apply decides (judged at apply, R5), but the client's later writes would overtake one that apply refuses (in order, R1).
         if !kind.is_blocking() && !kind.is_retried() && self.is_forgotten(kind, time) {
             self.propose_tick(time);
             return self.refuse(ticket, RefusalReason::Forgotten, turn);
@@ -120,7 +119,7 @@ impl Replica {
         }
     }
 
-    /// Proposes an entry for which nobody waits, if there is one.
+    /// Proposes an encoded entry, if there is one, without a waiting request.
     pub(in crate::node) fn propose_encoded(&mut self, entry: Option<Vec<u8>>) {
         entry.into_iter().for_each(|entry| self.proposals.push(entry, None));
     }
@@ -130,8 +129,8 @@ impl Replica {
         self.proposals.waiting()
     }
 
-    /// Why a write is not taken for want of room on the shard's disks, if it is not. One that may have been taken before must not be told
-    /// that nothing was changed; it waits while there is no room at all.
+    /// The reason to refuse a write for lack of disk space on the shard, if any. A write that may already have been executed must not be
+    /// told that nothing changed, so it is retried while the disks are completely full.
     pub fn lacks_room_for(&self, kind: &WriteKind, body: &[u8], spans: &mut Vec<Span>) -> Option<RefusalReason> {
         let is_lacking = match self.room.room {
             Room::Enough => false,
@@ -149,9 +148,9 @@ impl Replica {
         }
     }
 
-    /// A slot of a write that is not served here as far as is applied. Whatever apply would say of the write, it is turned away now: apply
-    /// would refuse this one and take the next one of its client, and this one would be carried out behind it, elsewhere or when the slot
-    /// has come (in order, R1). A write of several slots that was taken, or may have been, is for apply alone: there its record is looked up.
+    /// Finds a slot of the write that the applied state does not own. Such a write is redirected now, whatever apply would decide.
+    /// Otherwise apply could refuse it and accept its client's next write, and the retry would execute out of order, here or elsewhere (in
+    /// order, R1). A multi-slot write that was or may have been executed is left to apply, which looks up its cached reply.
     fn foreign_on_arrival(
         &self,
         first: Slot,
@@ -175,14 +174,14 @@ impl Replica {
 
     fn turn_away(&mut self, ticket: Ticket, slot: Slot, deadline: Moment, turn: &mut Turn<'_>) {
         if !self.moving.is_frozen(slot) && self.location(slot).is_none() {
-            // It never was here, and its import is not applied yet.
+            // The slot was never here, and its import is not applied yet.
             return self.refuse(ticket, RefusalReason::Behind, turn);
         }
         self.answer_elsewhere(ticket, slot, deadline, turn);
     }
 
-    /// Refuses a write for want of memory. One that has a name gets this answer through the log, in its place among the
-    /// others of its client: if it comes again when there is room, it is not executed behind them.
+    /// Rejects a write for lack of memory. If it has a write ID, the rejection goes through the log, in order with its client's other
+    /// writes. So a retry after memory is freed does not execute behind them.
     fn reject(
         &mut self,
         kind: &WriteKind,
@@ -207,7 +206,7 @@ impl Replica {
         self.answer_out_of_memory(transaction, waiting.ticket, turn);
     }
 
-    /// An answer like any other: what the client sends after it is taken.
+    /// Sends the error as an ordinary reply, not a refusal, so the client's later requests are still accepted.
     fn answer_out_of_memory(&mut self, transaction: bool, ticket: Ticket, turn: &mut Turn<'_>) {
         turn.scratch.clear();
         let text = errors::OUT_OF_MEMORY;

@@ -1,9 +1,9 @@
-//! One try to carry a request out: which locks are asked for when, until there is a reply to be logged.
+//! One attempt at a cross-shard transaction: the prepare phase of two-phase commit, which acquires locks until there is a reply to log.
 //!
-//! The first attempt asks for all locks at once, and waits for none. After a refusal the next one begins with the shard that refused, and
-//! goes on by the ids of the shards.
+//! The first attempt requests all locks in parallel and waits for none. After a refusal, the next attempt starts with the shard that
+//! refused, and continues in shard ID order.
 //!
-//! Invariant: an attempt waits for a lock only if all that it holds or has asked for are in shards with lower ids. So nobody waits in a circle.
+//! Invariant (deadlock freedom): an attempt waits for a lock only if all locks that it holds or has requested are in shards with lower IDs.
 
 use std::time::Duration;
 
@@ -19,32 +19,32 @@ use crate::protocol::script::{Shortage, may_have_calls};
 use crate::protocol::wire::Wire;
 use crate::topology::{ShardId, Slot};
 
-/// Operations up to this length go with the wish for a lock, which is repeated while it waits.
+/// Operations up to this size are piggybacked on the lock request, which is resent while it waits.
 const FIRST_BYTES_MAX: usize = 16 << 10;
-/// A question is repeated at least this often however long the round trip is: a participant drops a waiting wish that is not repeated.
+/// The longest resend interval, whatever the round-trip time: a participant drops a queued lock request that is not renewed.
 const REPEAT_MAX: Duration = Duration::from_millis(200);
 
 /// A client's request, over all its attempts.
 #[derive(Debug)]
 pub struct TxnRequest {
-    /// Its name.
+    /// The request's identity, which stays the same in every retry.
     pub identity: Identity,
-    /// Who is answered.
+    /// Where the reply goes.
     pub ticket: Ticket,
-    /// When it came.
+    /// When the request arrived.
     pub came: Moment,
-    /// After this it is not decided any more.
+    /// No commit decision is made after this time.
     pub deadline: Moment,
-    /// What it is. Slots that an attempt has found out about are added.
+    /// The input of the execution. Slots that an attempt discovers are added to it.
     pub start: ExecutionStart,
 }
 
-/// How the next attempt is to go about it.
+/// The locking strategy of an attempt.
 #[derive(Clone, Copy, Debug)]
 pub struct Approach {
-    /// The shard to begin with; none: all at once.
+    /// The shard to lock first. `None` locks all shards in parallel.
     pub first: Option<ShardId>,
-    /// How long it holds locks for a shard that is silent, or for an old lock.
+    /// How long the attempt keeps its locks while it waits for an unresponsive shard or an overdue lock.
     pub patience: Duration,
 }
 
@@ -52,7 +52,7 @@ impl Approach {
     pub const AT_ONCE: Self = Self { first: None, patience: PATIENCE };
 }
 
-/// How far a part is.
+/// The progress of one part of the transaction.
 #[derive(Clone, Copy, Debug, Default)]
 struct PartProgress {
     lock: Option<u64>,
@@ -60,21 +60,21 @@ struct PartProgress {
     question: Option<Question>,
 }
 
-/// A message that is not answered.
+/// An unanswered message to a participant.
 #[derive(Clone, Copy, Debug)]
 struct Question {
     patience_ms: u32,
     repeat_at: Moment,
-    /// Since when the shard should have said something.
+    /// When a response from the shard became due.
     silent_since: Option<Moment>,
 }
 
-/// See the module.
+/// The coordinator's state for one attempt.
 #[derive(Debug)]
 pub struct TxnAttempt {
     pub request: TxnRequest,
     pub approach: Approach,
-    /// Whether its decision is in the log. It is never given up then.
+    /// Whether its commit decision has been proposed. From then on it is never aborted.
     pub is_deciding: bool,
     name: LockName,
     execution: Execution,
@@ -87,11 +87,11 @@ pub struct TxnAttempt {
     reply: Option<Vec<u8>>,
 }
 
-/// What has become of an attempt.
+/// Whether an attempt can continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AttemptFate {
     GoesOn,
-    /// Another has to be made, which begins with this shard.
+    /// The attempt failed. The next one starts with this shard.
     Fails(ShardId),
 }
 
@@ -118,13 +118,13 @@ impl TxnAttempt {
         self.execution.parts().iter().map(|part| (part.shard, &part.slots[..]))
     }
 
-    /// The locks that it has, and the names that it has or wants them under.
+    /// The locks that it holds or has requested: the shard, the lock's name, and the lock's number once granted.
     pub fn locks(&self) -> impl Iterator<Item = (ShardId, LockName, Option<u64>)> {
         let asked = self.parts.iter().enumerate().filter(|(_, it)| it.lock.is_some() || it.question.is_some());
         asked.map(|(part, it)| (self.execution.parts()[part].shard, self.name_of(part), it.lock))
     }
 
-    /// Whether a part has asked for its lock and may wait for it, so that a refusal is not for the order's sake.
+    /// Whether a part's lock request may wait without limit, so that a refusal cannot be due to lock ordering.
     pub fn could_wait(&self, part: usize) -> bool {
         self.parts.get(part).and_then(|it| it.question).is_some_and(|question| question.patience_ms == u32::MAX)
     }
@@ -148,7 +148,7 @@ impl TxnAttempt {
         LockName { part: part as u32, ..self.name }
     }
 
-    /// Asks for what it needs next. When that is nothing, it logs its decision.
+    /// Sends the next lock or prepare requests. When none are left, logs the commit decision.
     pub fn advance(&mut self, context: &TxnContext<'_>, owner: &dyn Fn(Slot) -> ShardId, actions: &mut TxnActions) {
         while !self.is_deciding && self.parts.iter().all(|part| part.question.is_none()) {
             if self.has_run && self.ask_next(context, actions) {
@@ -163,7 +163,7 @@ impl TxnAttempt {
             (self.reply, self.has_run) = (self.execution.run(context.keyspace, owner), true);
             self.parts.resize(self.execution.parts().len(), PartProgress::default());
             if self.reply.is_none() && !(0..self.parts.len()).any(|part| self.is_wanting(part)) {
-                // An answer is not of the kind that was asked for. The deadline ends it.
+                // A participant's result has the wrong type. The deadline will end the attempt.
                 return;
             }
         }
@@ -173,7 +173,7 @@ impl TxnAttempt {
         self.parts[part].lock.is_none() || self.reply.is_none() && !self.execution.parts()[part].untried().is_empty()
     }
 
-    /// Returns whether something was to be asked.
+    /// Returns whether it sent a request.
     fn ask_next(&mut self, context: &TxnContext<'_>, actions: &mut TxnActions) -> bool {
         let shard_of = |part: usize| self.execution.parts()[part].shard;
         let unlocked = (0..self.declared).filter(|part| self.parts[*part].lock.is_none());
@@ -220,7 +220,7 @@ impl TxnAttempt {
         progress.question = Some(Question { patience_ms, repeat_at, silent_since });
     }
 
-    /// Takes what the leader of a shard says about a part.
+    /// Handles a participant's response for one part.
     pub fn hear(&mut self, shard: ShardId, part: usize, body: TxnBody<'_>) -> AttemptFate {
         let Some(progress) = self.parts.get_mut(part).filter(|_| !self.is_deciding) else { return AttemptFate::GoesOn };
         let Some(question) = &mut progress.question else { return AttemptFate::GoesOn };
@@ -239,7 +239,7 @@ impl TxnAttempt {
         AttemptFate::GoesOn
     }
 
-    /// Asks again what is not answered.
+    /// Resends unanswered requests.
     pub fn repeat(
         &mut self,
         context: &TxnContext<'_>,
@@ -253,7 +253,7 @@ impl TxnAttempt {
             };
             let of = &self.execution.parts()[part];
             let is_silent = question.silent_since.is_some_and(|since| now.since(since) >= self.approach.patience);
-            // Else clients that need the other slots would wait for a shard that they have nothing to do with.
+            // Release the locks, or clients of the other slots would wait for a shard that they do not use.
             if is_silent && holds_others || owner(of.slots[0]) != of.shard {
                 return AttemptFate::Fails(of.shard);
             }

@@ -1,8 +1,9 @@
-//! A leader as coordinator: it makes attempts until a request is decided, and tells participants until they have done their work.
+//! The two-phase commit coordinator. It retries a transaction until it is decided, and resends the commit until every participant has
+//! applied its write set.
 //!
 //! Invariants:
-//! - Only an applied `Decide` commits, and an attempt whose `Decide` is in the log is never given up.
-//! - A lock is withdrawn only if no decision for it is in the state, or can still come there.
+//! - Only an applied `Decide` commits, and an attempt whose `Decide` is in the log is never aborted.
+//! - A lock is aborted (`Withdraw`) only if the state has no commit decision for it, and none can still be applied.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,34 +18,34 @@ use crate::protocol::script::calls_max;
 use crate::protocol::wire::Wire;
 use crate::topology::{ShardId, Slot, SlotLocation};
 
-/// Requests that a shard may coordinate at one time.
+/// The most transactions that a shard coordinates concurrently.
 const REQUESTS_MAX: usize = 200_000;
-/// Decisions that it may have, and their bytes.
+/// Limits on the number and total size of a shard's stored commit decisions.
 const DECISIONS_MAX: usize = 10_000;
 const DECISION_BYTES_MAX: usize = 256 << 20;
 
-/// See the module.
+/// A shard leader's in-memory state as coordinator.
 #[derive(Debug, Default)]
 pub struct Coordinator {
     pub counts: TxnCounts,
     arrivals: Vec<TxnRequest>,
     attempts: BTreeMap<u64, TxnAttempt>,
     last_attempt: u64,
-    /// Requests that begin again with the next tick.
+    /// Transactions that restart at the next tick.
     paused: Vec<(TxnRequest, Approach)>,
-    /// When participants are told of decisions again.
+    /// When each unacknowledged commit is resent, by participant and lock.
     unfinished: BTreeMap<(ShardId, u64), Moment>,
-    /// Decisions that are to be forgotten, as an entry has them.
+    /// Acknowledged decisions, encoded for the next `Forget` entry.
     finished: Vec<u8>,
-    /// Where slots are of which the catalog does not know it yet.
+    /// Slot locations that are newer than the catalog.
     moved: BTreeMap<Slot, SlotLocation>,
-    /// Shards that have let an attempt fail, and have said nothing since.
+    /// Shards that made an attempt time out and have sent nothing since.
     silent: BTreeSet<ShardId>,
-    /// Every date that a script was told is before this.
+    /// An upper bound (exclusive) on all timestamps given to scripts.
     date_us: u64,
 }
 
-/// The shard of a slot, as far as is known here.
+/// The latest known owner of a slot.
 fn owner_of(slot: Slot, moved: &BTreeMap<Slot, SlotLocation>, context: &TxnContext<'_>) -> ShardId {
     if context.keyspace.owns(slot).is_some() {
         return context.shard;
@@ -63,7 +64,7 @@ impl Coordinator {
         self.has_begun_any() || !self.finished.is_empty()
     }
 
-    /// Whether a request is under way, or its work not done everywhere.
+    /// Whether a transaction is in progress, or a participant has not acknowledged its commit yet.
     pub fn has_begun_any(&self) -> bool {
         !(self.attempts.is_empty() && self.paused.is_empty() && self.unfinished.is_empty())
     }
@@ -72,7 +73,7 @@ impl Coordinator {
         self.silent.remove(&shard);
     }
 
-    /// Forgets all but its numbers. What is in the log is answered from there.
+    /// Drops all state except the counters. Transactions whose decision is in the log are answered when it is applied.
     pub fn reset(&mut self, actions: &mut TxnActions) {
         let Self { counts, last_attempt, date_us, arrivals, attempts, paused, .. } = std::mem::take(self);
         *self = Self { counts, last_attempt, date_us, ..Self::default() };
@@ -119,14 +120,14 @@ impl Coordinator {
         if context.keyspace.owns(record).is_none() {
             return actions.0.push(TxnAction::Elsewhere(request.ticket, record, request.deadline));
         }
-        // Rate limiters take the time for a unique member, so each script has a microsecond of its own.
+        // Rate limiters use the time as a unique member, so each script gets its own microsecond.
         request.start.date_us = self.date_us.max(context.date_ms * 1000);
         self.date_us = request.start.date_us + calls_max(&request.start.body) as u64;
         self.last_attempt += 1;
         let name = LockName { coordinator: context.shard, term: context.term, attempt: self.last_attempt, part: 0 };
         let mut attempt = TxnAttempt::new(name, request, approach, &|slot| owner_of(slot, &self.moved, context));
         let silent = attempt.needs().map(|(shard, _)| shard).find(|shard| self.silent.contains(shard));
-        // To lock the others would be in vain.
+        // Start with a shard that is likely to block, since locking the others first would be wasted.
         let contended = attempt.needs().next().filter(|(_, slots)| !own.is_free(slots)).map(|(shard, _)| shard);
         attempt.approach.first = silent.or(approach.first).or(contended);
         self.attempts.insert(name.attempt, attempt);
@@ -152,18 +153,18 @@ impl Coordinator {
         attempt
     }
 
-    /// Gives an attempt up. Returns its request, with all slots that it has found out about, and how to go about the next.
+    /// Aborts an attempt. Returns its request, including the slots that it discovered, and the strategy for the retry.
     fn fail(&mut self, number: u64, first: ShardId, actions: &mut TxnActions) -> (TxnRequest, Approach) {
         let attempt = self.give_up(number, actions);
         let slots = attempt.needs().flat_map(|(_, slots)| slots).copied().collect();
         let TxnAttempt { mut request, approach, .. } = attempt;
         request.start.slots = slots;
         self.counts.restarts += 1;
-        // Where links or disks are slow, all locks are old and all shards seem silent.
+        // Raise the timeout: with slow links or disks, every lock looks overdue and every shard unresponsive.
         (request, Approach { first: Some(first), patience: approach.patience + PATIENCE / 2 })
     }
 
-    /// Takes what a participant says.
+    /// Handles a message from a participant.
     pub fn hear(
         &mut self,
         message: &TxnMessage<'_>,
@@ -198,7 +199,7 @@ impl Coordinator {
         }
         let (request, approach) = self.fail(name.attempt, shard, actions);
         if could_wait && !is_news {
-            // A slot is on its way, or the shard has no room.
+            // A slot is migrating, or the shard is at capacity.
             self.paused.push((request, approach));
         } else {
             self.begin(request, approach, context, own, actions);
@@ -210,7 +211,7 @@ impl Coordinator {
         attempt.is_some_and(|attempt| !(attempt.is_deciding && planted::is(Bug::AbortedWhileDeciding)))
     }
 
-    /// A participant has a lock of an attempt that does not run here.
+    /// Resolves a participant's in-doubt lock, whose attempt is not running here. Without a decision, it is aborted (presumed abort).
     fn answer_about(
         &mut self,
         name: LockName,
@@ -222,13 +223,13 @@ impl Coordinator {
         let (shard, asker) = (message.from, Addressee::Replica(message.replica));
         // A later leader may be running it, or have decided it.
         let is_later = name.term > context.term && !planted::is(Bug::AbortedByStaleLeader);
-        // Who has a decision is told again and again.
+        // If there is a commit decision, `tick` keeps resending it.
         if !is_later && !context.keyspace.ledger().decisions().contains_key(&(shard, lock)) {
             actions.send(shard, asker, TxnBody::Withdraw { name });
         }
     }
 
-    /// The `Decide` of an attempt is applied, whatever came of it.
+    /// Called when an attempt's `Decide` has been applied, whatever its outcome.
     pub fn decided(&mut self, number: u64, context: &TxnContext<'_>, actions: &mut TxnActions) {
         let Some(attempt) = self.attempts.remove(&number) else { return };
         self.counts.decided += 1;
@@ -240,7 +241,7 @@ impl Coordinator {
         }
     }
 
-    /// Sends the work of a lock; `false`: there is none.
+    /// Sends the commit for a lock, with its write set. Returns `false` if there is no decision for the lock.
     fn tell(
         &mut self,
         shard: ShardId,

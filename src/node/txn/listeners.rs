@@ -1,8 +1,9 @@
-//! Clients that wait for keys of several shards, as one of these shards knows them: each by a read of one key that has found nothing yet.
+//! Clients that block on keys of several shards. Each shard knows such a client as a listener: a single-key read that has found nothing
+//! yet.
 //!
-//! A listener takes nothing and is in no log. It is told to look again when its read finds something, and then pops as anybody does. So
-//! whatever becomes of it, no element is lost. For a list or a sorted set only as many are told as it has items, the oldest first; if items
-//! are left at the next tick, the next ones are.
+//! A listener consumes nothing and is not logged. When its read finds something, it is woken and pops like any other client. So no element
+//! is lost, whatever happens to the listener. A list or sorted set wakes only as many listeners as it has items, oldest first. If items
+//! remain at the next tick, the next listeners are woken.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -17,34 +18,34 @@ use crate::protocol::resp::reply_scan::{integer, is_null};
 use crate::protocol::resp::request::{Args, parse_array};
 use crate::topology::{Database, LogTime, Selection, Slot};
 
-/// How long a listener is kept. Its proxy comes again, or is gone.
+/// How long a listener is kept. By then its proxy has renewed it or is gone.
 const LEASE: Duration = Duration::from_secs(1);
-/// Listeners that a shard may have.
+/// The most listeners per shard.
 const LISTENERS_MAX: usize = 200_000;
-/// More reads than this are looked at with each tick, and not with each change.
+/// With more distinct reads than this, they are checked at each tick instead of after each change.
 const WATCHED_MAX: usize = 1024;
 
 /// A read, and the database that it is for.
 type Question = (Database, Arc<[u8]>);
-/// One client at one connection.
+/// Identifies one client on one connection.
 type Client = (u32, u32, u64);
 
 #[derive(Debug)]
 struct Audience {
     selection: Selection,
     slot: Slot,
-    /// Of the slot when the read was last tried.
+    /// The slot's version when the read last ran.
     version: Option<u64>,
     /// Whether it found something then.
     has_found: bool,
     listeners: VecDeque<(Ticket, Moment)>,
 }
 
-/// See the module.
+/// A shard's listeners, grouped by the read that they wait on.
 #[derive(Debug, Default)]
 pub struct Listeners {
     audiences: BTreeMap<Question, Audience>,
-    /// What each listener asks, by its client and its request.
+    /// Each listener's read, by client and request ID.
     questions: BTreeMap<(Client, u64), Question>,
 }
 
@@ -53,13 +54,13 @@ const fn place_of(ticket: &Ticket) -> (Client, u64) {
 }
 
 impl Listeners {
-    /// How many there are.
+    /// The number of listeners.
     #[inline]
     pub fn count(&self) -> usize {
         self.questions.len()
     }
 
-    /// Takes a listener. It is answered by a later [`look`](Self::look). `false`: there are too many.
+    /// Registers a listener, which a later [`look`](Self::look) answers. Returns `false` if there are too many.
     pub fn add(&mut self, head: &RequestHead, slot: Slot, read: &[u8], ticket: Ticket, now: Moment) -> bool {
         if self.count() >= LISTENERS_MAX {
             return false;
@@ -73,7 +74,7 @@ impl Listeners {
         true
     }
 
-    /// Forgets the listeners of a client, which its proxy has forgotten already.
+    /// Removes a client's listeners without a reply. Its proxy has already dropped them.
     pub fn withdraw(&mut self, of: Ticket) {
         let (client, _) = place_of(&of);
         for place in self.questions.range((client, 0)..=(client, u64::MAX)).map(|(place, _)| *place).collect::<Vec<_>>()
@@ -83,7 +84,7 @@ impl Listeners {
         }
     }
 
-    /// Answers those whose reads find something now. With a tick, also those whose time is over.
+    /// Wakes the listeners whose reads now find something. At a tick, also answers those that have expired.
     pub fn look(
         &mut self,
         keyspace: &Keyspace,
@@ -112,19 +113,19 @@ impl Listeners {
         });
     }
 
-    /// All are to look elsewhere.
+    /// Wakes all listeners, so that they retry elsewhere.
     pub fn dismiss(&mut self, mut answer: impl FnMut(Ticket, &[u8])) {
         let audiences = std::mem::take(self).audiences.into_values();
         audiences.flat_map(|audience| audience.listeners).for_each(|(ticket, _)| answer(ticket, LOOK_AGAIN));
     }
 }
 
-/// Tasks come due though nothing changes.
+/// Whether the read polls for tasks, which can become due without any write.
 fn is_of_tasks(read: &[u8]) -> bool {
     read.starts_with(b"*2\r\n$10\r\nTASK.READY")
 }
 
-/// For how many listeners of a read there may be something.
+/// How many listeners of this read could be served now.
 fn offered(keyspace: &Keyspace, selection: Selection, clock: LogTime, read: &[u8]) -> usize {
     let (mut spans, mut reply) = (Vec::new(), Vec::new());
     if parse_array(read, &mut spans).is_err() {

@@ -1,20 +1,21 @@
-//! Transactions over several shards (docs/internals/transactions.md): what the leaders do, step by step.
+//! Cross-shard transactions: two-phase commit between shard leaders (docs/internals/transactions.md).
 //!
 //! ```text
-//!   coordinator's leader                         each participant's leader, the coordinator's own too
-//!   takes the request          --- Lock --->     logs Lock
-//!                              <-- Tried ---     tries the operations on a copy
-//!   needs more answers         --- Try ---->
+//!   coordinator's leader                         each participant's leader, including the coordinator's
+//!   accepts the request        --- Lock --->     logs Lock
+//!                              <-- Tried ---     prepares: runs the operations on a scratch keyspace
+//!   needs more results         --- Try ---->
 //!                              <-- Tried ---
-//!   logs Decide, which ends
-//!   its own locks; replies     -- Finish --->    logs Finish, which does the work
+//!   logs Decide (commit point),
+//!   unlocks its slots, replies -- Finish --->    commits: logs Finish, which applies the write set
 //!   logs Forget                <- Finished --
 //! ```
 //!
-//! [`TwoPhaseCommit`] is pure: the shard's [`Keyspace`], messages and the time come in, [`TxnAction`]s come out. All that decides is in the logs
-//! (`keyspace/txn/`). What is in here is lost with the leadership: proxies ask again by name, and participants ask the next leader.
+//! [`TwoPhaseCommit`] does no I/O: it takes the shard's [`Keyspace`], messages and the time, and returns [`TxnAction`]s. Everything that
+//! determines an outcome is replicated (`keyspace/txn/`). The state in this module is lost on a leader change: proxies then retry with the
+//! same write ID, and participants query the new leader.
 //!
-//! Invariant: a leader takes part only when it has applied all that was in its log before. So it knows every lock and decision that there is.
+//! Invariant: a new leader takes part only after it has applied all earlier entries of its log, so it knows every lock and decision.
 
 mod attempt;
 mod coordinator;
@@ -45,92 +46,92 @@ use crate::protocol::script::Shortage;
 use crate::protocol::wire::Wire;
 use crate::topology::{Catalog, LogIndex, ReplicaId, ShardId, Slot, Term};
 
-/// How long after a message it is sent again, unless it was answered.
+/// The base interval for resending an unanswered message.
 const REPEAT: Duration = Duration::from_millis(50);
-/// On a local network a lock lasts a millisecond or two. One that is overdue by this much is in trouble, and so is a shard whose answer is.
+/// A lock or a response that is overdue by this much counts as stuck. On a local network a lock is held for a millisecond or two.
 const PATIENCE: Duration = Duration::from_millis(100);
 
-/// How much longer a message of this length may take.
+/// The extra time allowed for transmitting a message of this size.
 const fn time_for(bytes: usize) -> Duration {
     Duration::from_micros(bytes as u64 / 16)
 }
 
-/// What a leader knows while it works.
+/// The inputs of a leader's transaction logic.
 pub struct TxnContext<'a> {
-    /// Its shard.
+    /// The leader's shard.
     pub shard: ShardId,
-    /// Its term.
+    /// The leader's Raft term.
     pub term: Term,
-    /// Its state.
+    /// The shard's applied state.
     pub keyspace: &'a Keyspace,
-    /// The cluster.
+    /// The node's copy of the catalog.
     pub catalog: &'a Catalog,
     /// The monotonic clock.
     pub now: Moment,
     /// The allowance for one round trip to another node.
     pub round_trip: Duration,
-    /// The wall clock, as the log would tell it.
+    /// The wall-clock time, as derived from log time.
     pub date_ms: u64,
-    /// What it lacks for writes that add data.
+    /// The resource shortage that rejects writes that add data, if any.
     pub shortage: Option<Shortage>,
-    /// What its node has left of its memory.
+    /// The node's free memory.
     pub room_bytes: u64,
-    /// Whether there is room in the log for new locks.
+    /// Whether the log has capacity for new locks.
     pub may_lock: bool,
-    /// Whether the disks of a majority have no room for anything.
+    /// Whether the disks of a majority are too full for any write.
     pub is_disk_full: bool,
-    /// Whether the node has time for scripts.
+    /// Whether the node's time budget for scripts allows running one.
     pub may_run_scripts: bool,
 }
 
 impl TxnContext<'_> {
-    /// When a message that is sent now is sent again. Its answer takes a commit and the way there and back.
+    /// When to resend a message that is sent now. Its response takes one commit and one round trip.
     fn repeat_at(&self) -> Moment {
         self.now + REPEAT + self.round_trip * 2
     }
 
-    /// When a lock that is granted now should have ended. Its own commit, the decision and their messages take three round trips, and a
+    /// When a lock granted now should have been released. Its own commit, the decision and their messages take three round trips, and a
     /// second participant that is locked after it takes two more.
     fn lock_due(&self) -> Moment {
         self.now + self.round_trip * 6
     }
 
-    /// Whether a shard is gone for good. One that the catalog does not know yet is not.
+    /// Whether a shard has been removed permanently. A shard that is too new for this catalog has not.
     fn is_retired(&self, shard: ShardId) -> bool {
         let was_known = shard < self.catalog.next_shard || planted::is(Bug::UnknownShardRetired);
         was_known && self.catalog.shard(shard).is_none()
     }
 }
 
-/// Who of a shard is sent a message.
+/// Which replicas of a shard a message goes to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Addressee {
     /// This replica.
     Replica(ReplicaId),
-    /// The one that spoke for it last; without one, all.
+    /// The replica that last sent a message for the shard, or all replicas if there is none.
     Leader,
     /// All replicas: the leader is among them.
     All,
 }
 
-/// What is to be done, in this order.
+/// An action for the replica to perform. Actions must be performed in order.
 #[derive(Debug)]
 pub enum TxnAction {
-    /// Put this [`TxnStep`] into the log; its outcome answers the ticket, until then.
+    /// Propose this [`TxnStep`]. Its outcome is the reply to the ticket, if there is one, until the given deadline.
     Log(Vec<u8>, Option<(Ticket, Moment)>),
-    /// Put the `Freeze` of a move into the log.
+    /// Propose the `Freeze` step of a slot migration.
     Freeze(Step<'static>),
     /// Send this [`TxnBody`] to a shard.
     Send(ShardId, Addressee, Vec<u8>),
-    /// Nothing was changed by this request.
+    /// Refuse this request, which changed nothing.
     Refuse(Ticket, RefusalReason),
-    /// The slot of this request's record is not served here.
+    /// Redirect this request: the slot that stores its outcome is not served here.
     Elsewhere(Ticket, Slot, Moment),
-    /// These requests of one client have waited for a lock, and are taken now.
+    /// Process these requests of one client, which were waiting for a lock.
     Resume(Vec<HeldRequest>),
 }
 
-/// The actions so far.
+/// The queue of actions to perform.
 #[derive(Debug, Default)]
 pub struct TxnActions(pub Vec<TxnAction>);
 
@@ -148,14 +149,14 @@ impl TxnActions {
     }
 }
 
-/// What a leader counts.
+/// A coordinator's transaction statistics.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TxnCounts {
-    /// Requests that it has decided as coordinator.
+    /// Transactions decided.
     pub decided: u64,
-    /// How long they took together.
+    /// Their total duration.
     pub took: Duration,
-    /// Attempts that it gave up to begin again.
+    /// Attempts that were aborted and retried.
     pub restarts: u64,
 }
 
@@ -163,14 +164,14 @@ pub struct TxnCounts {
 enum Phase {
     #[default]
     Following,
-    /// It leads, and takes part when this is applied.
+    /// Elected leader, but takes part only once `until` is applied.
     Settling {
         until: LogIndex,
     },
     Leading,
 }
 
-/// A step of this leader that is applied.
+/// A step that this leader proposed and that has been applied.
 #[derive(Clone, Copy, Debug)]
 enum Effect {
     Locked(u64),
@@ -178,31 +179,31 @@ enum Effect {
     Finished(u64),
 }
 
-/// The transactions that a replica takes part in.
+/// A replica's two-phase commit state, as coordinator and as participant.
 #[derive(Debug, Default)]
 pub struct TwoPhaseCommit {
     phase: Phase,
     coordinator: Coordinator,
     participant: Participant,
     effects: Vec<Effect>,
-    /// Who spoke for each other shard last.
+    /// The last known leader of each other shard.
     leaders: BTreeMap<ShardId, ReplicaId>,
-    /// Whether requests have to be shown to [`Self::admit`].
+    /// Whether requests must go through [`Self::admit`].
     guards: bool,
-    /// Whether something is among the entries that are about to be proposed.
+    /// Whether the next batch of proposals contains a transaction step.
     has_unproposed: bool,
-    /// The last one.
+    /// The most recent transaction pause.
     standstill: Option<LeaderStandstill>,
-    /// What is to be done.
+    /// Actions for the replica to perform.
     pub actions: TxnActions,
-    /// What is to be sent, and to which replica.
+    /// Outgoing messages, each with its recipient.
     pub letters: Vec<(ReplicaId, Vec<u8>)>,
-    /// Clients that wait for keys of several shards.
+    /// Clients that block on keys of several shards.
     pub listeners: Listeners,
 }
 
 impl TwoPhaseCommit {
-    /// Whether requests have to be shown to [`Self::admit`].
+    /// Whether requests must go through [`Self::admit`].
     #[inline]
     pub const fn guards(&self) -> bool {
         self.guards
@@ -217,12 +218,12 @@ impl TwoPhaseCommit {
             || matches!(self.phase, Phase::Settling { .. })
     }
 
-    /// Whether something waits for a moment.
+    /// Whether anything is in progress that needs ticks.
     pub fn is_busy(&self) -> bool {
         self.guards || self.coordinator.is_busy() || self.stands_still()
     }
 
-    /// What it has counted.
+    /// The coordinator's statistics.
     pub const fn counts(&self) -> TxnCounts {
         self.coordinator.counts
     }
@@ -232,13 +233,13 @@ impl TwoPhaseCommit {
         self.participant.waiting.len()
     }
 
-    /// Who spoke for a shard last.
+    /// The replica that last sent a message as leader of `shard`.
     pub fn leader_of(&self, shard: ShardId) -> Option<ReplicaId> {
         self.leaders.get(&shard).copied()
     }
 
-    /// Forgets all. `until`: it leads, and goes on when that is applied. If it `may_have_locks`, it takes no requests until then:
-    /// nobody can say which of them have to wait.
+    /// Drops all in-memory state. A leader passes `until`, and resumes once that index is applied. If it `may_have_locks`, it accepts no
+    /// requests until then, because it cannot tell which of them must wait.
     pub fn reset(&mut self, until: Option<LogIndex>, may_have_locks: bool) {
         self.coordinator.reset(&mut self.actions);
         std::mem::take(&mut self.participant).waiting.refuse_all(&mut self.actions);
@@ -248,23 +249,23 @@ impl TwoPhaseCommit {
         (self.guards, self.has_unproposed) = (until.is_some() && may_have_locks, false);
     }
 
-    /// An entry of its own is about to be proposed.
+    /// Notes that the next batch of proposals contains a transaction step.
     pub const fn note_unproposed(&mut self) {
         self.has_unproposed = true;
     }
 
-    /// What was to be proposed is in the log, which ends there, or it was dropped.
+    /// Called when the batch of proposals was appended to the log, or dropped. `last` is the log's last index.
     #[inline]
     pub fn proposed(&mut self, last: LogIndex, is_in_log: bool) {
         match std::mem::take(&mut self.has_unproposed) {
             true if is_in_log => self.participant.proposed(last),
-            // Its view of the locks is wrong by these entries.
+            // The in-memory lock table includes the dropped entries, so it must be rebuilt.
             true => self.reset(Some(last), true),
             false => {}
         }
     }
 
-    /// A step was applied.
+    /// Called when a transaction step has been applied.
     pub fn applied(&mut self, step: &[u8]) {
         let effect = match TxnStep::decoded(step).filter(|_| self.phase == Phase::Leading) {
             Some(TxnStep::Lock { lock, .. }) => Effect::Locked(lock),
@@ -275,15 +276,15 @@ impl TwoPhaseCommit {
         self.effects.push(effect);
     }
 
-    /// Takes a request that this shard is to coordinate.
+    /// Queues a transaction for this shard to coordinate.
     pub fn coordinate(&mut self, request: TxnRequest) {
         self.coordinator.arrive(request);
     }
 
-    /// Whether a request about these slots is taken now. If not, it waits for a lock, as `held` makes it.
+    /// Whether a request for these slots can proceed now. If not, `held` builds the request that is queued behind the lock.
     ///
     /// # Errors
-    /// It can neither be taken nor wait.
+    /// The request can neither proceed nor be queued.
     pub fn admit(
         &mut self,
         keyspace: &Keyspace,
@@ -297,7 +298,7 @@ impl TwoPhaseCommit {
         self.participant.admit(keyspace, (ticket, is_read), slots, held, &mut self.actions)
     }
 
-    /// Whether the `Freeze` of these slots is logged now. If not, it comes back as an action when their locks have ended, or not at all.
+    /// Whether the `Freeze` of these slots may be proposed now. If not, it may come back as an action once their locks are released.
     pub fn admit_freeze(&mut self, step: &Step<'static>, slots: Vec<Slot>, now: Moment, round_trip: Duration) -> bool {
         if self.phase != Phase::Leading {
             return true;
@@ -306,12 +307,12 @@ impl TwoPhaseCommit {
         !self.stands_still() && self.participant.admit_freeze(step, slots, now, round_trip)
     }
 
-    /// Takes what the leader of a shard says.
+    /// Handles a message from a shard's leader.
     pub fn hear(&mut self, message: &TxnMessage<'_>, context: &TxnContext<'_>) {
         if self.phase != Phase::Leading {
             return;
         }
-        // What is applied may be what it asks about.
+        // The message may refer to a step that was just applied.
         self.take_effects(context);
         self.leaders.insert(message.from, message.replica);
         self.coordinator.note_heard(message.from);
@@ -324,7 +325,7 @@ impl TwoPhaseCommit {
         self.review(context);
     }
 
-    /// Does what has become possible. The state has all up to `applied`.
+    /// Makes whatever progress is possible now that the log is applied up to `applied`.
     pub fn work(&mut self, applied: LogIndex, context: &TxnContext<'_>) {
         match self.phase {
             Phase::Settling { until } if applied >= until => {
@@ -341,7 +342,7 @@ impl TwoPhaseCommit {
         self.review(context);
     }
 
-    /// Says again what was not answered, and ends waits.
+    /// Resends unanswered messages and handles timeouts.
     pub fn tick(&mut self, context: &TxnContext<'_>) {
         if self.phase == Phase::Leading {
             self.take_effects(context);
@@ -354,7 +355,7 @@ impl TwoPhaseCommit {
         }
     }
 
-    /// Ends all locks of a coordinator that is lost, without their work. Returns their slots; none: it cannot tell yet.
+    /// Aborts all locks of a lost coordinator. Returns their slots, or `None` if this replica is not a ready leader.
     pub fn release(&mut self, coordinator: ShardId, context: &TxnContext<'_>) -> Option<Vec<Slot>> {
         let slots = (self.phase == Phase::Leading).then(|| self.participant.release(coordinator, &mut self.actions))?;
         self.review(context);

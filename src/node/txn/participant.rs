@@ -1,9 +1,10 @@
-//! A leader as participant: it grants locks, tries operations, ends locks, and lets wait who needs a locked slot.
+//! The two-phase commit participant. It grants locks, prepares operations, commits or aborts, and queues requests for locked slots.
 //!
-//! It goes by the locks as they will be at the end of its log. So the next lock follows the end of the last one at once, and no request is
-//! proposed that apply would refuse while it takes its client's next one (docs/internals/consistency.md: in order, R1).
+//! Its lock table reflects the end of the log, including unapplied entries. So a lock can be granted right behind the previous release, and
+//! the leader never proposes a request that apply would refuse while accepting that client's next one
+//! (docs/internals/consistency.md: in order, R1).
 //!
-//! Invariant: a lock's number is told to nobody before the lock is applied.
+//! Invariant: a lock's number is not disclosed before the lock is applied.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,29 +19,29 @@ use crate::protocol::internal::frame::RefusalReason;
 use crate::protocol::internal::txn::{LockName, SlotList, TxnBody, TxnMessage, TxnStep};
 use crate::topology::{LogIndex, ReplicaId, ShardId, Slot};
 
-/// Locks that a shard may have.
+/// The most locks per shard.
 const LOCKS_MAX: usize = 10_000;
-/// Locks that are asked about in one tick.
+/// The most locks whose coordinators are queried in one tick.
 const ASKED_MAX: usize = 256;
-/// A wish that was not repeated for so long, plus a round trip, is of a coordinator that has failed.
+/// If a queued lock request is not renewed for this long, plus a round trip, its coordinator is presumed to have failed.
 const UNREPEATED_MAX: Duration = Duration::from_millis(300);
-/// Over long links a `Freeze` keeps its place in the line for this many round trips, in addition to [`PATIENCE`]: few locks end in less.
+/// On slow links a `Freeze` stays queued for this many round trips, in addition to [`PATIENCE`]. Few locks are released sooner.
 const FREEZE_ROUND_TRIPS: u32 = 50;
-/// The most that this adds. The move repeats its `Freeze` sooner, which renews the claim.
+/// The cap on that extra time. The migration resends its `Freeze` sooner, which renews the claim.
 const FREEZE_CLAIM_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 struct HeldLock {
     name: LockName,
     slots: Vec<Slot>,
-    /// When it should have ended. Its age counts from then.
+    /// When the lock should have been released. Its age counts from then.
     due: Moment,
-    /// When its coordinator is asked next.
+    /// When to query its coordinator next.
     ask_at: Moment,
     asker: Addressee,
-    /// What is to be tried when it is applied; none: it is.
+    /// The operations to prepare once the lock is applied. `None` after it has been applied.
     first: Option<Vec<u8>>,
-    /// None also where an earlier leader has tried something.
+    /// The prepared state. Also `None` for a lock that an earlier leader prepared.
     tried: Option<Tried>,
 }
 
@@ -48,26 +49,26 @@ struct HeldLock {
 struct Tried {
     trial: Prepared,
     count: u32,
-    /// The last answers, how many operations came before them, and when they have surely arrived.
+    /// The latest results, the number of operations before them, and the time by which they should have arrived.
     answers: Vec<u8>,
     from: u32,
     on_way_until: Moment,
 }
 
-/// See the module.
+/// A shard leader's in-memory state as participant: its lock table and wait queue.
 #[derive(Debug, Default)]
 pub struct Participant {
     last_lock: u64,
     locks: BTreeMap<u64, HeldLock>,
     by_name: BTreeMap<LockName, u64>,
-    /// The slots of the locks and of the `freezes`, and when each should be open again.
+    /// The slots blocked by locks and `freezes`, and when each is expected to be released.
     closed: BTreeMap<Slot, Moment>,
-    /// Locks whose work is in the log, and who is to hear when it is done.
+    /// Locks whose commit is in the log, and where to send the acknowledgement once it is applied.
     ending: BTreeMap<u64, (ShardId, Addressee)>,
-    /// Slots whose `Freeze` is in the log and not applied, and up to where the log reached when it was proposed.
+    /// Slots whose `Freeze` is in the log but not applied, with the log's last index when it was proposed.
     freezes: Vec<(Vec<Slot>, Option<LogIndex>)>,
     pub waiting: WaitingRoom,
-    /// Whether somebody who waits may be able to go on.
+    /// Whether a waiter may be able to proceed.
     has_news: bool,
     scratch: ScratchKeyspace,
 }
@@ -99,7 +100,7 @@ impl Participant {
         }
     }
 
-    /// Whether a request is taken now. If not, it waits.
+    /// Whether a request can proceed now. If not, it is queued.
     pub fn admit(
         &mut self,
         keyspace: &Keyspace,
@@ -109,7 +110,7 @@ impl Participant {
         actions: &mut TxnActions,
     ) -> Result<bool, RefusalReason> {
         let is_behind = self.waiting.has_line(ticket, actions) && !planted::is(Bug::HeldLineOvertaken);
-        // A read has to be put behind the end of a lock that is not applied yet.
+        // A read must also wait for a lock whose release is logged but not applied yet.
         let is_closed = |slot: &Slot| self.closed.contains_key(slot) || is_read && keyspace.ledger().closes(*slot);
         if !is_behind && !slots.iter().any(is_closed) {
             return Ok(true);
@@ -141,12 +142,12 @@ impl Participant {
         self.freezes.push((slots, None));
     }
 
-    /// What was to be proposed is in the log, which ends there.
+    /// Called when the batch of proposals was appended to the log, whose last index is now `last`.
     pub fn proposed(&mut self, last: LogIndex) {
         self.freezes.iter_mut().for_each(|(_, until)| *until = until.or(Some(last)));
     }
 
-    /// From here on the state says whether such slots are served.
+    /// Drops the freezes that have been applied. From now on the keyspace determines whether their slots are served.
     pub fn end_freezes(&mut self, applied: LogIndex) {
         for (slots, _) in self.freezes.extract_if(.., |(_, until)| until.is_some_and(|until| until <= applied)) {
             slots.iter().for_each(|slot| _ = self.closed.remove(slot));
@@ -154,7 +155,7 @@ impl Participant {
         }
     }
 
-    /// Takes what a coordinator says.
+    /// Handles a message from a coordinator.
     pub fn hear(&mut self, message: &TxnMessage<'_>, context: &TxnContext<'_>, actions: &mut TxnActions) {
         let (shard, asker) = (message.from, Addressee::Replica(message.replica));
         match message.body {
@@ -230,7 +231,7 @@ impl Participant {
         self.locks.insert(number, lock);
     }
 
-    /// The end of a lock is in the log, or about to be.
+    /// Removes a lock whose release is in the log, or about to be. Returns whether it was held.
     pub fn end(&mut self, number: u64) -> bool {
         let Some(lock) = self.locks.remove(&number) else { return false };
         self.by_name.remove(&lock.name);
@@ -245,7 +246,7 @@ impl Participant {
         }
     }
 
-    /// The entry of a lock is applied.
+    /// Called when a `Lock` entry has been applied.
     pub fn locked(&mut self, number: u64, context: &TxnContext<'_>, actions: &mut TxnActions) {
         let Some(lock) = self.locks.get_mut(&number) else { return };
         let (name, asker, first) = (lock.name, lock.asker, lock.first.take().unwrap_or_default());
@@ -256,7 +257,7 @@ impl Participant {
         actions.send(name.coordinator, asker, TxnBody::Refused { name, moved: None });
     }
 
-    /// Tries the operations behind the first `from`, unless that was done, and answers.
+    /// Prepares the operations that follow the first `from`, unless they are duplicates, and sends the results.
     fn try_operations(
         &mut self,
         number: u64,
@@ -304,20 +305,20 @@ impl Participant {
         if is_known && !ledger.locks().contains_key(&lock) {
             actions.send(shard, asker, TxnBody::Finished { lock });
         } else if is_known && self.end(lock) {
-            // Whatever memory and disks say: else a full node could not unlock.
+            // Commit regardless of memory and disk limits, or a full node could never release its locks.
             actions.log(TxnStep::Finish { lock, work }, None);
             self.ending.insert(lock, (shard, asker));
         }
     }
 
-    /// The end of a lock is applied.
+    /// Called when a `Finish` entry has been applied. Acknowledges the commit.
     pub fn finished(&mut self, lock: u64, actions: &mut TxnActions) {
         if let Some((shard, asker)) = self.ending.remove(&lock) {
             actions.send(shard, asker, TxnBody::Finished { lock });
         }
     }
 
-    /// Ends all locks of a coordinator, and returns their slots.
+    /// Aborts all locks of a coordinator, and returns their slots.
     pub fn release(&mut self, coordinator: ShardId, actions: &mut TxnActions) -> Vec<Slot> {
         let of_it = self.locks.iter().filter(|(_, lock)| lock.name.coordinator == coordinator);
         let (numbers, slots): (Vec<u64>, Vec<Vec<Slot>>) =
@@ -326,13 +327,13 @@ impl Participant {
         slots.concat()
     }
 
-    /// Asks about old locks.
+    /// Queries the coordinators of locks that have been held for long.
     pub fn tick(&mut self, context: &TxnContext<'_>, actions: &mut TxnActions) {
         let mut orphans = Vec::new();
         let due = self.locks.iter_mut().filter(|(_, lock)| lock.first.is_none() && lock.ask_at <= context.now);
         for (number, lock) in due.take(ASKED_MAX) {
             lock.ask_at = context.now + PATIENCE + context.round_trip;
-            // A shard retires only without decisions.
+            // A shard is retired only when it has no decisions left, so it is safe to abort.
             if context.is_retired(lock.name.coordinator) {
                 orphans.push(*number);
             } else {
@@ -343,7 +344,7 @@ impl Participant {
         self.has_news = true;
     }
 
-    /// Lets those go on who can, and those go who have waited enough.
+    /// Resumes the waiters that can proceed, and drops those that have timed out.
     pub fn review(&mut self, context: &TxnContext<'_>, actions: &mut TxnActions) {
         if !std::mem::take(&mut self.has_news) {
             return;
@@ -351,7 +352,7 @@ impl Participant {
         let (now, closed, mut claimed) = (context.now, &self.closed, BTreeSet::new());
         let must_wait = |held: &HeldRequest| {
             let age = age_of(closed, &held.slots, now).filter(|_| now < held.deadline);
-            // Who waits for a lock that is in trouble does not pass the trouble on.
+            // A request that waits for a stuck lock claims no slots, so that the stall does not spread.
             claimed.extend(held.slots.iter().copied().filter(|_| age.is_some_and(|age| age < PATIENCE)));
             age.is_some()
         };
@@ -376,7 +377,7 @@ impl Participant {
                     self.freeze(slots, now + context.round_trip);
                     actions.0.push(TxnAction::Freeze(step));
                 }
-                // The move asks again.
+                // The migration will retry.
                 Claim { by: Claimant::Move(_), .. } => {}
             }
         }
@@ -388,7 +389,7 @@ impl Participant {
     }
 }
 
-/// For how long one of these slots has been closed beyond the expected time, at most; none: all are open.
+/// The longest time for which one of these slots has been blocked past its expected release. `None` if none is blocked.
 fn age_of(closed: &BTreeMap<Slot, Moment>, slots: &[Slot], now: Moment) -> Option<Duration> {
     slots.iter().filter_map(|slot| closed.get(slot)).map(|due| now.since(*due)).max()
 }

@@ -1,6 +1,7 @@
-//! A moment in which a leader begins nothing that spans shards, so that the marks of all shards make one cut (`cluster_view/export/cut.rs`).
+//! A short pause in which a leader starts no cross-shard work, so that the marks of all shards form a consistent cut
+//! (`cluster_view/export/cut.rs`).
 //!
-//! Invariant: it ends by itself, and with the leadership.
+//! Invariant: the pause ends on a timeout, and on a leader change.
 
 use std::time::Duration;
 
@@ -9,12 +10,12 @@ use crate::keyspace::Keyspace;
 use crate::net::Moment;
 use crate::protocol::reports::verification::MarkId;
 
-/// On a local network transactions wait so long at most, which is well within their deadline.
+/// The longest pause on a local network, which is well within a transaction's deadline.
 const STANDSTILL_MAX: Duration = Duration::from_secs(1);
-/// Round trips that are added: a transaction that has begun takes five to end, and the exporter takes four for its steps.
+/// Round trips added to that limit: a running transaction needs five to finish, and the exporter needs four for its steps.
 const STANDSTILL_ROUND_TRIPS: u32 = 10;
 
-/// For whom the leader stands still, and until when.
+/// The mark that the leader pauses for, and the pause's deadline.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LeaderStandstill {
     id: MarkId,
@@ -23,7 +24,8 @@ pub(super) struct LeaderStandstill {
 }
 
 impl TwoPhaseCommit {
-    /// Stands still. Returns whether all is over that had begun; none: it does not lead, stands still for another, or has done so for too long.
+    /// Starts or continues the pause. Returns whether all work in progress has drained, or `None` if this replica does not lead, is
+    /// paused for another mark, or the pause has expired.
     pub fn stand_still(&mut self, id: MarkId, keyspace: &Keyspace, now: Moment, round_trip: Duration) -> Option<bool> {
         let until = now + STANDSTILL_MAX + round_trip * STANDSTILL_ROUND_TRIPS;
         self.end_standstill_by(now);
@@ -36,7 +38,7 @@ impl TwoPhaseCommit {
         (standstill.id == id && !standstill.is_over).then(|| !self.coordinator.has_begun_any() && !is_moving)
     }
 
-    /// Returns whether it has stood still until now.
+    /// Ends the pause. Returns whether it was still in effect.
     pub fn go_on(&mut self, id: MarkId, now: Moment) -> bool {
         self.end_standstill_by(now);
         self.standstill.as_mut().is_some_and(|it| it.id == id && !std::mem::replace(&mut it.is_over, true))

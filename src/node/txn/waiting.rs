@@ -1,7 +1,7 @@
-//! Who waits at a leader for slots to be free: requests of clients, attempts, and moves.
+//! A leader's lock wait queue, which holds client requests, transaction attempts and slot migrations.
 //!
-//! Requests go first, since they take no lock. The others go in the order in which they came. Who waits *claims* its slots, so that nobody
-//! who came later locks them: else one who needs two busy slots would never find both free.
+//! Client requests go first, since they take no lock. The others are served in arrival order. A waiter *claims* its slots, so that no later
+//! arrival locks them. Otherwise a transaction that needs two busy slots could starve.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -14,70 +14,70 @@ use crate::protocol::internal::frame::{RefusalReason, RequestHead};
 use crate::protocol::internal::txn::LockName;
 use crate::topology::{ReplicaId, Slot};
 
-/// How many may wait in one shard, and with how many bytes.
+/// Limits on the number and total size of a shard's waiters.
 const WAITING_MAX: usize = 200_000;
 const WAITING_BYTES_MAX: usize = 256 << 20;
 
-/// A client's request that waits.
+/// A client request that waits for a lock.
 #[derive(Debug)]
 pub struct HeldRequest {
-    /// As it came.
+    /// The request's header, as received.
     pub head: RequestHead,
-    /// As it came.
+    /// The request's body, as received.
     pub body: Vec<u8>,
-    /// Who is answered.
+    /// Where the reply goes.
     pub ticket: Ticket,
-    /// Until when.
+    /// When the request times out.
     pub deadline: Moment,
-    /// What it is about.
+    /// The slots that it accesses.
     pub slots: Vec<Slot>,
 }
 
-/// An attempt's wish for a lock.
+/// An attempt's lock request.
 #[derive(Debug)]
 pub struct LockWish {
     pub name: LockName,
     pub asker: ReplicaId,
-    /// It does not wait for a lock of this age.
+    /// The request is refused instead of waiting for a lock that is overdue by this much.
     pub patience: Duration,
-    /// What is to be tried at once.
+    /// The operations to prepare as soon as the lock is granted.
     pub operations: Vec<u8>,
 }
 
-/// Who wants slots for itself.
+/// A waiter that needs exclusive access to slots.
 #[derive(Debug)]
 pub enum Claimant {
     Attempt(LockWish),
     Move(Step<'static>),
 }
 
-/// One of those, and what it waits for.
+/// A queued request for exclusive access.
 #[derive(Debug)]
 pub struct Claim {
     pub by: Claimant,
     pub slots: Vec<Slot>,
-    /// It is dropped then, unless it is repeated.
+    /// When the claim expires, unless it is renewed.
     pub until: Moment,
 }
 
-/// One client at one connection.
+/// Identifies one client on one connection.
 type Line = (u32, u32, u64);
 
 const fn line_of(ticket: &Ticket) -> Line {
     (ticket.connection, ticket.connection_generation, ticket.client)
 }
 
-/// See the module.
+/// The waiters of one shard.
 #[derive(Debug, Default)]
 pub struct WaitingRoom {
-    /// Behind one that waits, all requests of its client do (docs/internals/consistency.md: in order, R1).
+    /// A queue per client: once a request waits, so do its client's later ones (docs/internals/consistency.md: in order, R1).
     lines: BTreeMap<Line, VecDeque<HeldRequest>>,
     held: usize,
     held_bytes: usize,
     claims: BTreeMap<u64, Claim>,
     places: BTreeMap<LockName, u64>,
     last_place: u64,
-    /// The slots that somebody has claimed.
+    /// The slots that waiters have claimed.
     pub claimed: BTreeSet<Slot>,
 }
 
@@ -90,7 +90,7 @@ impl WaitingRoom {
         self.len() >= WAITING_MAX || self.held_bytes >= WAITING_BYTES_MAX
     }
 
-    /// Whether requests of this client wait. Those of an earlier generation are sent again, and wait no longer.
+    /// Whether this client has queued requests. Those of an earlier generation are refused and dropped, since the proxy resends them.
     pub fn has_line(&mut self, ticket: Ticket, actions: &mut TxnActions) -> bool {
         let first = self.lines.get(&line_of(&ticket)).and_then(VecDeque::front);
         let Some(generation) = first.map(|held| held.ticket.generation) else { return false };
@@ -109,7 +109,7 @@ impl WaitingRoom {
         self.lines.entry(line_of(&held.ticket)).or_default().push_back(held);
     }
 
-    /// Lets each line go on up to its first request that `must_wait`.
+    /// Resumes each client's queue up to its first request that `must_wait`.
     pub fn resume_lines(&mut self, mut must_wait: impl FnMut(&HeldRequest) -> bool, actions: &mut TxnActions) {
         self.lines.retain(|_, line| {
             let free = line.iter().position(&mut must_wait).unwrap_or(line.len());
@@ -145,7 +145,7 @@ impl WaitingRoom {
         self.places.remove(&name).and_then(|place| self.claims.remove(&place)).is_some()
     }
 
-    /// The places of all claims, the oldest first.
+    /// The queue positions of all claims, oldest first.
     pub fn places(&self) -> Vec<u64> {
         self.claims.keys().copied().collect()
     }
@@ -162,7 +162,7 @@ impl WaitingRoom {
         claim
     }
 
-    /// Another leader has to be asked.
+    /// Refuses all queued requests, to be retried at the new leader.
     pub fn refuse_all(self, actions: &mut TxnActions) {
         self.lines.into_values().flatten().for_each(|held| actions.refuse(held.ticket, RefusalReason::NotLeader));
     }

@@ -1,9 +1,9 @@
-//! One attempt to bring slots to another shard, as the source's leader drives it.
+//! One attempt to migrate a batch of slots, driven by the source's leader: copy in rounds, freeze, then send the remainder.
 //!
 //! Invariants:
-//! - What was sent and not confirmed is kept, and sent again with the same bytes.
-//! - Pieces go out in sequence from where the target stands; what the target says of an earlier place is ignored as old.
-//! - An attempt that is frozen ends only by what the target, or the catalog's record of the slots, says.
+//! - An unacknowledged piece is kept, and resent with identical bytes.
+//! - Pieces are sent in sequence from the target's position. A report of an earlier position is ignored as stale.
+//! - After the freeze, only the target's report or the catalog's record of the slots can end the attempt.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -18,70 +18,71 @@ use crate::node::migration::failpoints;
 use crate::protocol::internal::migration::{ImportState, MoveBody};
 use crate::topology::{MoveId, ReplicaId, ShardId, Slot, SlotEpoch, SlotLocation};
 
-/// What may have changed so that the rest is sent while requests wait.
+/// The slots are frozen once at most this much changed data remains, which is then sent while requests wait.
 const FREEZE_BYTES_MAX: u64 = 64 * 1024;
-/// The same while failpoints are armed, so that the few writes of a simulation cause further rounds.
+/// The threshold while failpoints are armed, so that the few writes of a simulation cause further rounds.
 const FREEZE_BYTES_ARMED: u64 = 16;
-/// The same for each millisecond of a round trip, in addition. More changes during a round over a long link, and writers would be slowed
-/// for bytes that take no longer to send than the round trip itself.
+/// Added to the threshold per millisecond of round trip. More data changes during a round on a slow link, and writers would otherwise be
+/// throttled for bytes that take no longer to send than the round trip itself.
 const FREEZE_BYTES_PER_MS: u64 = 2 * 1024;
-/// How long after a question it is asked again, plus two round trips.
+/// A query to the target is repeated after this time plus two round trips.
 const ASK_AGAIN: Duration = Duration::from_millis(150);
-/// How long the target must say that it has never heard of a frozen attempt until that is believed: two questions' time, so
+/// How long the target must keep reporting a frozen attempt as unknown before the source believes it. This covers two queries, so
 /// four round trips are added.
 const DOUBT_MIN: Duration = Duration::from_millis(250);
-/// How long nothing may be confirmed before the target is asked what it has, plus three round trips.
+/// Without an acknowledgement for this long, plus three round trips, the source asks the target for its position.
 const CONFIRM_MAX: Duration = Duration::from_millis(300);
-/// Changed keys that are counted of one export.
+/// The most changed keys that are counted per export.
 const CHANGED_KEYS_MAX: usize = 100_000;
-/// Pieces without data that are read in one go.
+/// The most empty pieces that are read in one call.
 const EMPTY_PIECES_MAX: usize = 64;
-/// A copy is stalled if nothing of it was confirmed for this long, plus three round trips.
+/// A copy is stalled if nothing was acknowledged for this long, plus three round trips.
 const STANDSTILL: Duration = Duration::from_secs(1);
 
-/// An export of this shard, and how far its target has it.
+/// An export of this shard, and its progress at the target.
 pub struct Attempt {
     me: (ShardId, ReplicaId),
-    /// As it was after the last step that was applied.
+    /// The export as of the last applied step.
     export: Export,
-    /// How far the time of its slots was ahead of log time then.
+    /// How far its slots' time was ahead of log time at that step.
     shift_ms: i64,
-    /// How much was in its slots when it began.
+    /// The size of its slots at the start.
     size: DataSize,
-    /// Where reading goes on; none: it is not known where the target stands.
+    /// The read cursor. `None` while the target's position is unknown.
     reader: Option<ExportReader>,
-    /// The sequence of the next piece that is read.
+    /// The sequence number of the next piece to read.
     sequence: u64,
-    /// The sequence that the target waits for.
+    /// The sequence number that the target expects next.
     next: u64,
     unconfirmed: VecDeque<Sent>,
     unconfirmed_bytes: usize,
-    /// The round that was read to its end.
+    /// The last round that was read completely.
     round_read: Option<u32>,
     finish_read: bool,
-    /// The target's leader has never heard of it.
+    /// Whether the target's leader does not know this attempt.
     unknown: bool,
-    /// Since when that is said of one that is frozen: it may be an old answer, so it is asked again before anything is ended.
+    /// Since when the target has reported this frozen attempt as unknown. The report may be stale, so the source asks again before
+    /// aborting.
     doubted: Option<Moment>,
-    /// Whether it could be frozen, but others are.
+    /// Whether it is ready to freeze, but too many other attempts are frozen.
     waits_for_turn: bool,
-    /// How it is to end by what the target says.
+    /// The outcome that the target has reported.
     fate: Option<ExportEndHow>,
-    /// When the target was last asked, and whether it has answered since.
+    /// When the target was last queried. `answered` is whether it has responded since.
     asked: Option<Moment>,
     answered: bool,
-    /// Whether the last question told a leader what to do.
+    /// Whether the last query was a command (`Start` or `Refuse`) rather than an `Ask`.
     told: bool,
-    /// How long it took to answer the last time.
+    /// The latency of the target's last response.
     answer_took: Option<Duration>,
-    /// When something last went on.
+    /// When the attempt last made progress.
     moved: Moment,
-    /// What was proposed last, and when.
+    /// The last step proposed, and when.
     logged: Option<(Step<'static>, Moment)>,
-    /// Whether what is not confirmed is to be sent again when the target says where it stands.
+    /// Whether to resend unacknowledged pieces when the target reports its position.
     resend: bool,
     rounds: Rounds,
-    /// Bytes sent that nobody has counted yet.
+    /// Bytes sent that are not in the statistics yet.
     sent_bytes: u64,
 }
 
@@ -90,7 +91,7 @@ struct Sent {
     cursor: Vec<u8>,
     message: Vec<u8>,
     at: Moment,
-    /// Whether it was sent again: then nobody knows which of them was confirmed.
+    /// Whether the piece was resent. Its acknowledgement is then ambiguous, and gives no latency sample.
     again: bool,
 }
 
@@ -156,7 +157,7 @@ impl Attempt {
         self.rounds.slows() && !self.is_frozen()
     }
 
-    /// Whether a write may be taken now. Nobody waits for a copy that stands still.
+    /// Whether a write may be accepted now. A stalled copy throttles no writes.
     pub fn admit(&mut self, bytes: usize, now: Moment) -> bool {
         now.since(self.moved) > STANDSTILL || self.rounds.admit(bytes, now)
     }
@@ -165,17 +166,17 @@ impl Attempt {
         std::mem::replace(&mut self.sent_bytes, 0)
     }
 
-    /// Where a slot of it has gone, once that is known.
+    /// The new location of one of its slots, once the target has reported owning it.
     pub fn taken(&self, slot: Slot) -> Option<SlotLocation> {
         let epoch = self.export.epoch_of(slot).filter(|_| self.is_taken())?;
         Some(SlotLocation { slot, owner: self.export.to, epoch })
     }
 
-    /// Takes the export as it is now.
+    /// Updates the attempt from the export's current state.
     pub fn follow(&mut self, export: &Export, context: &SourceContext<'_>) {
         let shift_ms = context.keyspace.export_shift_ms(export);
         if shift_ms != self.shift_ms && self.finish_read {
-            // Log time was set forward, and the last piece says how it was before: it is read anew from where the target stands.
+            // Log time jumped forward, and the final piece carries the old time. Read it again from the target's position.
             (self.reader, self.finish_read) = (None, false);
             self.forget_unconfirmed();
         }
@@ -193,7 +194,7 @@ impl Attempt {
         encoded(self.export.to, self.me, self.id(), body)
     }
 
-    /// Does what there is to do. Returns whether requests wait from now on.
+    /// Advances the attempt. Returns whether it is freezing its slots.
     pub fn work(
         &mut self,
         context: &SourceContext<'_>,
@@ -221,13 +222,13 @@ impl Attempt {
         self.end_round(context, contact, may_freeze, actions)
     }
 
-    /// How it ends, once that is certain.
+    /// The attempt's outcome, once that is certain.
     fn end(&self, context: &SourceContext<'_>) -> Option<ExportEndHow> {
         if self.fate.is_some() {
-            // This replica may not have applied yet that it is frozen.
+            // This replica may not have applied the freeze yet.
             return self.fate.filter(|how| *how != ExportEndHow::Gone || self.is_frozen());
         }
-        // A catalog from before the export says nothing about it.
+        // A catalog older than the export has no information about it.
         let catalog = context.catalog;
         if catalog.revision < self.export.revision {
             return None;
@@ -261,7 +262,7 @@ impl Attempt {
         self.logged.as_ref().is_some_and(|(_, at)| now.since(*at) < LOG_AGAIN)
     }
 
-    /// Whether the round that is to begin was proposed a moment ago, and if so whether it is the last.
+    /// `Some` if the start of round `next` was proposed recently, with `true` if that step is the freeze.
     fn logged_lately(&self, next: u32, now: Moment) -> Option<bool> {
         match self.logged.as_ref()? {
             (Step::ExportRound { round, .. }, at) if *round == next && now.since(*at) < LOG_AGAIN => Some(false),
@@ -279,7 +280,7 @@ impl Attempt {
         true
     }
 
-    /// Asks the target what it has, or tells it to begin, once in a while.
+    /// Queries the target's state, or tells it to start or refuse the import. Rate-limited.
     fn ask(&mut self, context: &SourceContext<'_>, contact: &mut Contact, actions: &mut Vec<MoveAction>) {
         if self.asked.is_some_and(|asked| context.now.since(asked) < ASK_AGAIN + contact.round_trip * 2) {
             return;
@@ -300,7 +301,7 @@ impl Attempt {
         actions.extend(to.into_iter().map(|to| MoveAction::Send { to, message: message.clone() }));
     }
 
-    /// Takes what the target says.
+    /// Handles the target's report of its import state.
     pub fn hear(
         &mut self,
         leads: bool,
@@ -321,7 +322,7 @@ impl Attempt {
                 if self.is_frozen() && !self.is_doubted_enough(context.now, contact.round_trip) {
                     return;
                 }
-                // One who leads has applied all that was decided before.
+                // A leader has applied every earlier decision, so its report is authoritative.
                 (self.reader, self.unknown) = (None, true);
                 self.forget_unconfirmed();
                 if !self.told {
@@ -340,8 +341,8 @@ impl Attempt {
         }
     }
 
-    /// Whether it was said for long enough that the target has never heard of the attempt: messages may be late, so an answer may be
-    /// from before the import began. One that is frozen is asked about again; what is said then is no older than the question.
+    /// Whether the target has reported the attempt as unknown for long enough. A delayed response may predate the import, so the source
+    /// repeats the query for a frozen attempt: the response is then no older than that query.
     fn is_doubted_enough(&mut self, now: Moment, round_trip: Duration) -> bool {
         now.since(*self.doubted.get_or_insert(now)) >= DOUBT_MIN + round_trip * 4
     }
@@ -378,14 +379,14 @@ impl Attempt {
             context.bucket.give_way();
         }
         if last.cursor != cursor {
-            // It took what an earlier leader of this shard had sent, which was cut elsewhere.
+            // The target accepted a piece from an earlier leader of this shard, which had different boundaries.
             self.go_on_at(next, cursor, context);
         }
     }
 
     fn go_on_at(&mut self, next: u64, cursor: &[u8], context: &SourceContext<'_>) {
         self.reader = if next == 0 { Some(ExportReader::default()) } else { ExportReader::resume(cursor).ok() };
-        // A cursor that makes no sense: the target has to refuse, and all begins anew.
+        // The cursor is invalid: the target must refuse the attempt, and the migration restarts.
         self.unknown = self.reader.is_none();
         (self.sequence, self.next, self.moved) = (next, next, context.now);
         (self.round_read, self.finish_read) = (None, false);
@@ -414,7 +415,7 @@ impl Attempt {
         }
     }
 
-    /// Reads and sends as much as may be on its way.
+    /// Reads and sends pieces until the window is full.
     fn read(
         &mut self,
         context: &SourceContext<'_>,
@@ -444,7 +445,7 @@ impl Attempt {
         }
     }
 
-    /// The message that a piece makes, if it makes one.
+    /// Encodes a piece as a message. `None` if there is nothing to send.
     fn message_of(&mut self, piece: &Piece, context: &SourceContext<'_>) -> Option<Vec<u8>> {
         let (sequence, Piece { body, cursor, next }) = (self.sequence, piece);
         match next {
@@ -471,7 +472,7 @@ impl Attempt {
         self.sequence += 1;
     }
 
-    /// When the target has all of a round: begins the next, or the last. Returns whether requests wait from now on.
+    /// Once the target has a whole round, starts the next round or the freeze. Returns whether the slots are being frozen.
     fn end_round(
         &mut self,
         context: &SourceContext<'_>,
@@ -506,8 +507,8 @@ impl Attempt {
         may_freeze
     }
 
-    /// Whether it is its target that holds it up: then it does not take the place of one to another shard. What waits for its share of
-    /// the bytes that may be sent is held up by nobody.
+    /// Whether the attempt is stalled by its target. It then does not count against attempts to other shards. Waiting for the rate limiter
+    /// is not a stall.
     pub fn stands_still(&self, now: Moment, round_trip: Duration) -> bool {
         let is_read = self.finish_read || self.round_read == Some(self.export.round);
         let waits_for_target = !self.unconfirmed.is_empty() || self.reader.is_none() || is_read;
@@ -518,7 +519,7 @@ impl Attempt {
             && !self.rounds.slows()
     }
 
-    /// Why it does not go on, and since when, for people.
+    /// A human-readable reason why the attempt is making no progress, and since when.
     pub fn stall(&self, context: &SourceContext<'_>, contact: Option<&Contact>) -> Option<(&'static str, Moment)> {
         let was_heard = contact.is_some_and(|contact| contact.was_heard_since(self.moved));
         let has_leader = contact.is_some_and(Contact::has_leader);

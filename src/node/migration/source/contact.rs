@@ -1,4 +1,4 @@
-//! Whom to talk to at another shard: its leader, once that is found. Until then all of its replicas are asked.
+//! Leader discovery and latency tracking for a target shard. Until its leader is known, queries go to all its replicas.
 
 use std::time::Duration;
 
@@ -6,12 +6,12 @@ use super::super::pace::{Quickest, on_way_bytes_max};
 use crate::net::Moment;
 use crate::topology::{Catalog, ReplicaId, ShardId};
 
-/// How long a leader may say nothing to what it is asked before all are asked again, plus three round trips.
+/// If the leader does not respond for this long, plus three round trips, all replicas are queried again.
 const SILENCE_MAX: Duration = Duration::from_millis(500);
-/// A leader that confirms a piece so much later than it could has more to do than it can: its clients wait too. A quarter of a round trip
-/// is added, because long links have more jitter.
+/// An acknowledgement this much slower than the minimum means that the leader is overloaded, so its clients wait too. A quarter of a round
+/// trip is added, because long links have more jitter.
 const LATE_MAX: Duration = Duration::from_millis(12);
-/// How soon the leader must have answered lately before requests are made to wait for it, plus three round trips.
+/// Slots are frozen only if the leader's last response took at most this long, plus three round trips.
 const FREEZE_ANSWER_MAX: Duration = Duration::from_millis(100);
 /// Each slower answer in a row raises that limit by this much, so that a target which is always slow still gets its slots.
 const FREEZE_ANSWER_STEP: Duration = Duration::from_millis(25);
@@ -25,16 +25,16 @@ pub struct Contact {
     pub round_trip: Duration,
     leader: Option<ReplicaId>,
     heard: Option<Moment>,
-    /// When the leader was asked what it has not answered.
+    /// When the oldest unanswered query was sent to the leader.
     asked: Option<Moment>,
-    /// The least time that the leader took to confirm a piece of late: what the way to it and its log cost.
+    /// The minimum recent latency of acknowledging a piece, which is the cost of the network and the leader's log.
     quickest: Quickest,
     /// Answers in a row that were too slow for a freeze.
     slow_answers: u32,
 }
 
 impl Contact {
-    /// A replica says that it leads.
+    /// Records that a replica reported being the leader.
     pub fn leads(&mut self, replica: ReplicaId, now: Moment) {
         if !matches!(self.leader, Some(leader) if leader.0 == replica.0) {
             self.quickest = Quickest::default();
@@ -44,28 +44,28 @@ impl Contact {
         self.asked = None;
     }
 
-    /// The leader confirmed a piece, which was sent once, after so long. Returns whether it is late.
+    /// Records the acknowledgement latency of a piece that was sent only once. Returns whether it indicates overload.
     pub fn confirmed(&mut self, took: Duration, now: Moment) -> bool {
         took > self.quickest.note(took, now) + LATE_MAX + self.round_trip / 4
     }
 
-    /// The leader answered a question after so long.
+    /// Records the latency of the leader's response to a query.
     pub fn answered(&mut self, took: Duration) {
         let is_slow = took > FREEZE_ANSWER_MAX + self.round_trip * 3;
         self.slow_answers = if is_slow { (self.slow_answers + 1).min(FREEZE_ANSWER_STEPS_MAX) } else { 0 };
     }
 
-    /// Whether slots may be frozen for a leader whose last answer took so long.
+    /// Whether slots may be frozen, given the latency of the leader's last response.
     pub fn is_quick_enough(&self, took: Duration) -> bool {
         took <= FREEZE_ANSWER_MAX + self.round_trip * 3 + FREEZE_ANSWER_STEP * self.slow_answers
     }
 
-    /// Bytes of one attempt that may be on their way to the leader.
+    /// The most bytes that one attempt may have in flight to the leader.
     pub fn on_way_bytes_max(&self) -> usize {
         on_way_bytes_max(self.quickest.least())
     }
 
-    /// A replica says that it does not lead, and maybe who does.
+    /// Records that a replica is not the leader, with its leader hint.
     pub fn not_leader(&mut self, replica: ReplicaId, leader: Option<ReplicaId>, now: Moment) {
         if self.leader == Some(replica) {
             self.leader = leader.filter(|leader| *leader != replica);
@@ -76,7 +76,7 @@ impl Contact {
         self.heard = Some(now);
     }
 
-    /// Something is sent that is to be answered.
+    /// Records that a query was sent, and forgets a leader that has stopped responding.
     pub fn asks(&mut self, now: Moment) {
         if self.leader.is_some() && self.asked.is_none() {
             self.asked = Some(now);
@@ -86,17 +86,17 @@ impl Contact {
         }
     }
 
-    /// Who leads, as far as is known, among the replicas that the catalog names.
+    /// The known leader, if the catalog lists it as a replica of the shard.
     pub fn leader(&self, shard: ShardId, catalog: &Catalog) -> Option<ReplicaId> {
         self.leader.filter(|leader| replicas(shard, catalog).any(|replica| replica == *leader))
     }
 
-    /// To whom to send a question.
+    /// The recipients of a query: the leader if it is known, otherwise all replicas.
     pub fn to(&self, shard: ShardId, catalog: &Catalog) -> Vec<ReplicaId> {
         self.leader(shard, catalog).map_or_else(|| replicas(shard, catalog).collect(), |leader| vec![leader])
     }
 
-    /// Whether anybody has said anything since a moment.
+    /// Whether any replica has responded since the given time.
     pub fn was_heard_since(&self, since: Moment) -> bool {
         self.heard.is_some_and(|heard| heard >= since)
     }

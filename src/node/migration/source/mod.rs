@@ -1,4 +1,4 @@
-//! The giving end: what the leader of a shard does so that its slots get where the catalog wants them.
+//! The source side of slot migration: a shard's leader starts and drives attempts until its slots are where the catalog assigns them.
 
 mod attempt;
 mod contact;
@@ -19,49 +19,49 @@ use crate::topology::{Catalog, ReplicaId, ShardId, Slot, SlotLocation};
 use attempt::Attempt;
 use contact::Contact;
 
-/// Bytes that one turn reads of the state at most, so that requests do not wait for long.
+/// The most bytes read from the keyspace in one turn, which bounds the delay for requests.
 const TURN_BYTES_MAX: usize = 64 * 1024;
-/// Batches whose requests wait at one time.
+/// The most batches frozen at once.
 const FROZEN_MAX: usize = 2;
-/// The same, with those that a target which fell silent has left frozen.
+/// The limit including batches that are stuck frozen because their target is unresponsive.
 const FROZEN_IN_ALL_MAX: usize = 2 * FROZEN_MAX;
-/// How long after an entry was proposed it is proposed again: it was lost, or does not commit.
+/// A step that is not applied after this long is proposed again, since it was lost or is not committing.
 const LOG_AGAIN: Duration = Duration::from_secs(1);
 
-/// What a source knows of its shard and its node.
+/// The inputs of the source's state machine.
 pub struct SourceContext<'a> {
     /// Its shard, and the replica that leads it.
     pub me: (ShardId, ReplicaId),
     /// The applied state.
     pub keyspace: &'a Keyspace,
-    /// Rises with every step of a move that is applied to it.
+    /// Counts the migration steps applied to the keyspace.
     pub steps: u64,
     /// The newest catalog.
     pub catalog: &'a Catalog,
-    /// The moment.
+    /// The monotonic clock.
     pub now: Moment,
-    /// What the node may send.
+    /// The node's migration rate limiter.
     pub bucket: &'a Bucket,
 }
 
-/// The moves of a shard's slots to others, while this replica leads it.
+/// A leader's outgoing slot migrations.
 pub struct Source {
     /// The allowance for one round trip to another node.
     pub round_trip: Duration,
     options: MoveOptions,
     plan: MovePlan,
-    /// As of how many steps the state was followed: between them the exports are what they are.
+    /// The step count at which `attempts` was last synchronized with the keyspace. Exports change only with a step.
     followed: Option<u64>,
     attempts: BTreeMap<u64, Attempt>,
     contacts: BTreeMap<ShardId, Contact>,
-    /// Batches whose beginning was proposed.
+    /// Batches whose `ExportStart` has been proposed but not applied.
     starting: Vec<(ShardId, Vec<Slot>, Moment)>,
     progress: BTreeMap<ShardId, Progress>,
     idle_since: Moment,
     moved: Moved,
-    /// Whether something changed since no batch was found to begin with.
+    /// Whether anything has changed since the last search that found no batch to start.
     may_start: bool,
-    /// The shards that did not go on when that was looked at.
+    /// The targets that were stalled at the last check.
     stuck_before: BTreeSet<ShardId>,
 }
 
@@ -71,18 +71,18 @@ impl Default for Source {
     }
 }
 
-/// What has gone from a shard while one replica led it.
+/// Totals of the data moved away from a shard while this replica led it.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Moved {
-    /// Slots.
+    /// Slots moved.
     pub slots: u64,
-    /// Keys of these.
+    /// Keys in those slots.
     pub keys: u64,
     /// Bytes that were sent.
     pub bytes: u64,
 }
 
-/// What there is to say of the moves to one shard.
+/// The progress of migrations to one shard.
 #[derive(Default)]
 struct Progress {
     stats: TransferStats,
@@ -90,7 +90,7 @@ struct Progress {
 }
 
 impl Source {
-    /// Nothing is under way.
+    /// Creates an idle source.
     pub fn new(options: MoveOptions) -> Self {
         Self {
             round_trip: Duration::ZERO,
@@ -108,17 +108,17 @@ impl Source {
         }
     }
 
-    /// This replica does not lead any more, or does anew: nothing that was found out counts.
+    /// Discards all in-memory state except the totals, after a leader change.
     pub fn forget(&mut self) {
         *self = Self { moved: self.moved, round_trip: self.round_trip, ..Self::new(self.options) };
     }
 
-    /// What has gone since the start.
+    /// The totals since startup.
     pub const fn moved(&self) -> Moved {
         self.moved
     }
 
-    /// Does what there is to do.
+    /// Advances all attempts, and starts new ones.
     pub fn work(&mut self, context: &SourceContext<'_>, actions: &mut Vec<MoveAction>) {
         self.may_start |= self.plan.follow(context.me.0, context.catalog);
         self.follow_state(context);
@@ -129,7 +129,7 @@ impl Source {
         let (left, going): (Vec<_>, Vec<_>) = all.partition(|attempt| stuck.contains(&attempt.to()));
         let (left, mut frozen) = (left.len(), going.len());
         let mut order: Vec<u64> = self.attempts.keys().copied().collect();
-        // What requests wait for goes first.
+        // Frozen attempts go first, since requests wait for them.
         order.sort_by_key(|number| (!self.attempts[number].is_frozen(), *number));
         for number in order {
             let Some(attempt) = self.attempts.get_mut(&number) else { continue };
@@ -141,7 +141,7 @@ impl Source {
         self.start(context, &stuck, actions);
     }
 
-    /// Takes what a replica of another shard says.
+    /// Handles a message from a target's replica.
     pub fn hear(&mut self, message: &MoveMessage<'_>, context: &SourceContext<'_>, actions: &mut Vec<MoveAction>) {
         self.follow_state(context);
         let contact = self.contacts.entry(message.from).or_default();
@@ -160,33 +160,33 @@ impl Source {
         }
     }
 
-    /// Where a slot is known to have gone, though this shard's log does not say it yet.
+    /// A slot's new location, if the target has reported owning it but this shard has not applied that yet.
     pub fn taken(&self, slot: Slot) -> Option<SlotLocation> {
         self.attempts.values().find_map(|attempt| attempt.taken(slot))
     }
 
-    /// Whether any slot is known to have gone in that way.
+    /// Whether `taken` would return a location for any slot.
     pub fn has_taken(&self) -> bool {
         self.attempts.values().any(Attempt::is_taken)
     }
 
-    /// Whether a write of so many bytes to a slot may be taken now; not, if it outruns the copy of the slot.
+    /// Whether a write of this size to a slot may be accepted now. It is throttled if writes outpace the slot's copy.
     pub fn admits(&mut self, slot: Slot, bytes: usize, now: Moment) -> bool {
         let mut slowing = self.attempts.values_mut().filter(|attempt| attempt.slows());
         slowing.find(|attempt| attempt.has(slot)).is_none_or(|attempt| attempt.admit(bytes, now))
     }
 
-    /// Whether some writes have to wait.
+    /// Whether any writes are being throttled.
     pub fn slows(&self) -> bool {
         self.attempts.values().any(Attempt::slows)
     }
 
-    /// Whether nothing is under way or wanted.
+    /// Whether no migration is running or planned.
     pub fn is_idle(&self) -> bool {
         self.attempts.is_empty() && self.starting.is_empty() && self.progress.values().all(|p| !p.stats.is_running())
     }
 
-    /// Batches that are copied and batches whose requests wait.
+    /// The numbers of batches that are being copied, and that are frozen.
     pub fn phases(&self) -> (usize, usize) {
         let frozen = self.attempts.values().filter(|attempt| attempt.is_frozen()).count();
         (self.attempts.len() - frozen, frozen)
@@ -214,7 +214,7 @@ impl Source {
             let sent = ended.take_sent();
             progress.stats.bytes += sent;
             self.moved.bytes += sent;
-            // A slot that is still here was given up.
+            // If a slot is still owned here, the attempt was aborted.
             if !ended.slots().any(|slot| context.keyspace.owns(slot).is_some()) {
                 progress.stats.moved(ended.slots().count(), ended.size());
                 self.moved.slots += ended.slots().count() as u64;
@@ -223,7 +223,7 @@ impl Source {
         }
     }
 
-    /// The shards that do not go on with what they are given: they take no places of others, and get no more.
+    /// The stalled targets. They get no new batches, and theirs do not count against the concurrency limit.
     fn stuck(&self, now: Moment) -> BTreeSet<ShardId> {
         self.attempts.values().filter(|attempt| attempt.stands_still(now, self.round_trip)).map(Attempt::to).collect()
     }
@@ -257,7 +257,7 @@ impl Source {
         }
     }
 
-    /// Once in a while: counts, and tells of beginnings, ends and stalls.
+    /// Called periodically: updates statistics, and logs migrations that start, end or stall.
     pub fn look(&mut self, context: &SourceContext<'_>) {
         self.may_start = true;
         let mut left: BTreeMap<ShardId, u32> = BTreeMap::new();
@@ -308,7 +308,7 @@ impl Source {
         self.progress.retain(|to, progress| left.contains_key(to) || progress.stats.slots > 0);
     }
 
-    /// What there is to say to people.
+    /// The progress reports for operators.
     pub fn report(&self, context: &SourceContext<'_>) -> Vec<MovesReport> {
         let of_target = |(to, progress): (&ShardId, &Progress)| {
             let left = self.plan.left(context.keyspace).filter(|wanted| wanted.to == *to).count();

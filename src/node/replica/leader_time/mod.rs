@@ -1,41 +1,41 @@
-//! What a leader stamps its entries with: log time, the clock of a shard (docs/internals/consistency.md: log time, R8). It never goes back.
+//! Log time: the shard's clock, with which a leader stamps its entries (docs/internals/consistency.md: log time, R8). It never goes back.
 //!
-//! It counts elapsed time: a leader goes on by its monotonic clock, whatever happens to its wall clock, and who leads next by how long
-//! ago it heard the time from the log ([`HeardTime`]). Only where no replica knows how much time has gone by, since all of them started
-//! anew, the wall clock tells it. So log time may come to lie apart from the wall clock, when that was wrong and is set right. Then the
-//! leader logs how far ([`distance_to_log`]), so that dates can be told from durations, and log time goes a hundredth faster or slower
-//! until the two agree again.
+//! Log time counts elapsed time. A leader advances it by its monotonic clock, whatever its wall clock does. The next leader continues from
+//! the last timestamp that it saw in the log, plus the time since ([`HeardTime`]). The wall clock is used only when no replica knows how
+//! much time has passed, because all have restarted. So log time can be offset from the wall clock, after a wrong wall clock is corrected.
+//! The leader then logs the offset ([`distance_to_log`]), so that dates can be told from durations, and slews log time by 1% until the two
+//! agree again.
 //!
-//! Below the [level](Level) at which that came, log time is the leader's wall clock, held to elapsed time and one second more.
+//! Below the feature [level](Level) that introduced this, log time is the leader's wall clock, capped at elapsed time plus one second.
 
 use std::time::Duration;
 
 use crate::net::Moment;
 use crate::topology::{Level, LogTime};
 
-/// The level from which on log time counts elapsed time.
+/// The first feature level at which log time counts elapsed time.
 const ELAPSED_FROM: Level = Level(1);
-/// Below it: how far the leader's clock may run ahead of elapsed monotonic time.
+/// Below that feature level: how far the leader's clock may run ahead of elapsed monotonic time.
 const AHEAD_MAX: Duration = Duration::from_secs(1);
-/// Log time is faster or slower than the monotonic clock by one part of so many at most.
+/// The maximum slew rate: log time deviates from the monotonic clock by at most one part in this many.
 const BEND_PARTS: u32 = 100;
-/// What was heard counts for so long at least, and for twice as long at most where more is heard.
+/// An observed timestamp is kept for at least this long, and for at most twice as long while newer ones arrive.
 const HEARD_SPAN: Duration = Duration::from_secs(10);
-/// Clocks that are less apart are taken to agree, unless they were known not to.
+/// Clocks with a smaller offset count as agreeing, unless an offset is already logged.
 const AGREEING_MS: u64 = 1000;
-/// What a state says may be so old, as long as somebody leads: a leader does not keep silent for longer.
+/// The maximum age of a state's log time while the shard has a leader, which never goes longer without logging an entry.
 const STATE_AGE_MAX_MS: u64 = 25_000;
-/// How exactly the distance is known while there is one.
+/// The precision of the logged offset, while there is one.
 const DISTANCE_STEP_MS: u64 = 500;
-/// How old the time of a shard's first slot may be when it is applied. A wall clock that is further ahead disagrees with the slot's source.
+/// The maximum age of the timestamp of a shard's first slot when it is applied. A wall clock further ahead disagrees with the source.
 const TRANSIT_MAX_MS: u64 = 500;
 
-/// Whether log time counts elapsed time at this level.
+/// Whether log time counts elapsed time at this feature level.
 pub fn counts_elapsed(level: Level) -> bool {
     level >= ELAPSED_FROM
 }
 
-/// A leader's clock for as long as it leads.
+/// A leader's source of log time, for the duration of its leadership.
 #[derive(Clone, Copy, Debug)]
 pub struct LeaderTime {
     since: Moment,
@@ -45,17 +45,17 @@ pub struct LeaderTime {
 }
 
 impl LeaderTime {
-    /// Starts to lead at `now`, by the clock of the first release.
+    /// Starts a clock at `now` that follows the wall clock, as in the first release.
     pub fn of_wall_clock(now: Moment, wall: LogTime, last: LogTime) -> Self {
         Self { since: now, anchor: Duration::from_millis(wall.max(last).0), is_elapsed: false, is_provisional: false }
     }
 
-    /// Starts to lead at `now`, when log time is `time`.
+    /// Starts a clock that counts elapsed time, from log time `time` at `now`.
     pub const fn of_elapsed_time(now: Moment, time: LogTime) -> Self {
         Self { since: now, anchor: Duration::from_millis(time.0), is_elapsed: true, is_provisional: false }
     }
 
-    /// The same for a shard that never had a slot. Its first slot sets log time; see [`settle`](Self::settle).
+    /// Starts a provisional clock for a shard that never had a slot. Its first slot sets log time; see [`settle`](Self::settle).
     pub const fn until_first_slot(now: Moment, time: LogTime) -> Self {
         Self { is_provisional: true, ..Self::of_elapsed_time(now, time) }
     }
@@ -65,8 +65,8 @@ impl LeaderTime {
         self.is_provisional
     }
 
-    /// The first slot has set log time to `last`, the time at which its source sent it. The wall clock adds the time in transit and in the
-    /// log, by which every key would expire late otherwise.
+    /// Called when the first slot has set log time to `last`, the time at which its source sent it. The wall clock supplies the time spent
+    /// in transit and in the log. Without that, every key would expire late.
     pub fn settle(&mut self, now: Moment, wall: LogTime, last: LogTime) {
         let agrees = (last.0..last.0 + TRANSIT_MAX_MS).contains(&wall.0);
         *self = Self::of_elapsed_time(now, self.at(now, wall, if agrees { wall } else { last }));
@@ -88,14 +88,14 @@ impl LeaderTime {
         log_time(time).max(last)
     }
 
-    /// Goes on from here: the wall clock is followed by so little a second, whenever it jumped.
+    /// Re-anchors the clock at `now`, so that the slew limit applies per second, no matter when the wall clock jumped.
     pub fn go_on(&mut self, now: Moment, wall: LogTime, last: LogTime) {
         if self.is_elapsed {
             (self.anchor, self.since) = (self.bent(now, wall).max(Duration::from_millis(last.0)), now);
         }
     }
 
-    /// Elapsed time, bent towards the wall clock.
+    /// Elapsed time, slewed towards the wall clock.
     fn bent(&self, now: Moment, wall: LogTime) -> Duration {
         let elapsed = now.since(self.since);
         let bend = elapsed / BEND_PARTS;
@@ -103,14 +103,14 @@ impl LeaderTime {
     }
 }
 
-/// What a replica knows of log time without leading: what the log said, and how long ago by its own monotonic clock. An entry may come
-/// late, which makes it look as if less time had gone by: the best of the last ones counts.
+/// A follower's estimate of log time: a timestamp from the log, plus the monotonic time since it arrived. A delayed entry makes the
+/// estimate too low, so the highest recent estimate is used.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct HeardTime {
     best: Option<Heard>,
     before: Option<Heard>,
     begun: Moment,
-    /// Whether it is all from a state, and no entry came since.
+    /// Whether the estimate comes from the state's log time alone, with no entry seen since.
     is_of_state: bool,
 }
 
@@ -127,14 +127,14 @@ impl Heard {
 }
 
 impl HeardTime {
-    /// Nothing was heard, and this is the state's time, which has all that was committed a moment ago.
+    /// Seeds an empty estimate with the log time of a state that was up to date a moment ago.
     pub fn begin(&mut self, time: LogTime, now: Moment) {
         if self.best.is_none() && time > LogTime(0) {
             (self.best, self.begun, self.is_of_state) = (Some(Heard { at: now, time }), now, true);
         }
     }
 
-    /// The log says what time it is. Not what it said before the replica started: nobody knows how long ago that was.
+    /// Records a timestamp from the log. Do not pass entries from before the replica started, whose age is unknown.
     pub fn hear(&mut self, time: LogTime, now: Moment) {
         let heard = Heard { at: now, time };
         self.is_of_state = false;
@@ -148,9 +148,9 @@ impl HeardTime {
         }
     }
 
-    /// Log time now. Where the log has said nothing since the replica started, the wall clock tells it, which was `distance_ms` ahead of it
-    /// when the log last said so, if that fits the state. Otherwise no wall clock has a say: those of two nodes may be seconds apart, and
-    /// each change of leaders would set log time forward by that.
+    /// The current log time. If no entry has arrived since the replica started, this is the wall clock minus the last logged offset
+    /// `distance_ms`, provided that the result is plausible for the state. Otherwise the wall clock is ignored: those of two nodes may be
+    /// seconds apart, and every leader change would advance log time by that much.
     pub fn at(&self, now: Moment, wall: LogTime, distance_ms: i64) -> LogTime {
         let by_wall = LogTime(wall.0.saturating_add_signed(distance_ms.saturating_neg()));
         let fits = |state: &LogTime| by_wall.0 + AGREEING_MS > state.0 && by_wall.0 < state.0 + STATE_AGE_MAX_MS;
@@ -159,7 +159,7 @@ impl HeardTime {
     }
 }
 
-/// How far the wall clock is ahead of log time, if the log is to say so: it says `known_ms`.
+/// The wall clock's offset from log time, if it differs enough from the logged offset `known_ms` to need a new entry.
 pub fn distance_to_log(known_ms: i64, wall: LogTime, time: LogTime) -> Option<i64> {
     let distance_ms = wall.0.cast_signed().saturating_sub(time.0.cast_signed());
     let agreeing_ms = if known_ms == 0 { AGREEING_MS } else { DISTANCE_STEP_MS / 2 };
