@@ -1,7 +1,7 @@
-//! What a kind of shards brings to the side that faces clients: who owns a slot, how requests are sent, what becomes of their answers.
+//! The interface between the frontend and a kind of shard: slot ownership, sending requests, and handling their answers.
 //!
-//! A backend is a type, and [`Frontend`] is compiled for each. Most calls get the whole of both as `side`: what a request needs is on the one
-//! and the other, and an answer may come at once.
+//! [`Frontend`] is monomorphized for each backend type. Most methods receive the frontend, which contains the backend, as `side`: a request
+//! needs state from both, and may be answered immediately.
 
 use std::fmt::Debug;
 
@@ -22,76 +22,76 @@ use crate::protocol::internal::roster::RosterEntry;
 use crate::protocol::resp::request::Args;
 use crate::topology::{Level, ShardName, Slot, Spread};
 
-/// Whether a request was taken.
+/// Whether a request was accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Taken {
-    /// It was, and is answered or will be.
+    /// Accepted: it has been answered, or will be.
     Yes,
-    /// Not yet: its client is not read until it can be.
+    /// Not yet: the client is not read until the request can be accepted.
     Later,
 }
 
-/// The shards behind the clients.
+/// The shards that serve a frontend's requests.
 pub trait Backend: Sized + Debug + 'static {
-    /// What it keeps of a client.
+    /// Per-client backend state.
     type Client: Debug;
-    /// What it keeps of a request; by default as of one that just came.
+    /// Per-request backend state. The default is that of a new request.
     type Request: Debug + Default;
 
-    /// Whether the owner of a slot may be heard of later, so that requests wait for that.
+    /// Whether a slot's unknown owner may be learned later, so that requests should wait for it.
     const HEARS_OF_OWNERS: bool;
-    /// Whether it tells clients that watch or wait apart by their connections, so that all before such a request has to be answered first.
+    /// Whether watching and blocked clients are identified by their backend connection, so that such a request must wait for all earlier ones.
     const TELLS_CLIENTS_APART: bool;
-    /// Whether a request with keys of several shards is cut, and the parts sent to each.
+    /// Whether a request with keys on several shards is split into one part per shard.
     const CUTS_REQUESTS: bool = true;
-    /// Whether what a script calls is held to the rules of its caller.
+    /// Whether the commands that a script calls are checked against the caller's ACL rules.
     const CHECKS_SCRIPTS: bool = true;
-    /// Whether it sends a request again that was refused, so that a call may go without its source at first.
+    /// Whether refused requests are retried, so that a script call can first be sent without its source.
     const SENDS_AGAIN: bool = false;
 
-    /// One that knows nothing yet.
+    /// Creates a backend with no knowledge of the cluster.
     fn new(settings: &Settings, now: Moment) -> Self;
-    /// What it keeps of a client that just came.
+    /// The state for a new client.
     fn new_client(&self) -> Self::Client;
 
-    /// The shard of a slot, as far as is known.
+    /// The shard that owns a slot, if known.
     fn owner(&self, slot: Slot) -> Option<ShardIndex>;
     /// The shards that have slots.
     fn shards(&self) -> impl Iterator<Item = ShardIndex>;
-    /// The shard for a request that names no keys, so that any will do.
+    /// The shard for a request without keys, which any shard can serve.
     fn any_shard(&self, _spec: &CommandSpec, _args: Args<'_>) -> Option<ShardIndex> {
         self.shards().next()
     }
-    /// Whether a call without keys may have to be sent on to another shard, and can be.
+    /// Whether a script call without keys may need to be forwarded to another shard, and can be.
     fn forwards_calls(&self) -> bool {
         false
     }
-    /// Whether a shard can coordinate a request whose keys are of several; none: that is not known yet.
+    /// Whether a shard can coordinate a cross-shard transaction. `None` if not known yet.
     fn coordinates(&self) -> Option<bool> {
         Some(false)
     }
-    /// What a shard is called.
+    /// The name of a shard.
     fn shard_name(&self, shard: ShardIndex) -> &ShardName;
     /// Which databases are spread.
     fn spread(&self) -> Spread {
         Spread::ALL
     }
-    /// Whether a request can name another database than number 0 to its shard; none: that is not known yet.
+    /// Whether the shards support databases other than 0. `None` if not known yet.
     fn has_databases(&self) -> Option<bool> {
         Some(false)
     }
-    /// Whether the shards can say now how many keys they have.
+    /// Whether the shards can currently report their key counts.
     fn can_count_keys(&self) -> bool;
-    /// The command that a request is for.
+    /// Looks up the command of a request.
     ///
     /// # Errors
-    /// None is known, or it has the wrong number of arguments.
+    /// The command is unknown, or has the wrong number of arguments.
     fn resolve(&self, args: Args<'_>) -> Result<&'static CommandSpec, CommandError>;
 
-    /// The requests that a client has sent are about to be parsed, one after the other.
+    /// Called before a batch of one client's requests is parsed.
     fn begin_intake(_client: &mut Self::Client) {}
 
-    /// No more of them follow for now.
+    /// Called after the last request of that batch.
     fn end_intake(_side: &mut Frontend<Self>, _client: u32) {}
 
     /// Whether a command has to wait until its client's earlier requests are answered, because it could overtake one of them.
@@ -99,10 +99,10 @@ pub trait Backend: Sized + Debug + 'static {
         false
     }
 
-    /// A client has read some of its replies, or may have been given more room for them.
+    /// Called when a client has read some replies, or its output limit may have grown.
     fn output_sent(_side: &mut Frontend<Self>, _client: u32) {}
 
-    /// A request that could not be resolved: its command after all, or what became of it.
+    /// Handles a request that failed to resolve. Returns a command to use after all, or the request's outcome.
     fn take_unresolved(
         side: &mut Frontend<Self>,
         client: u32,
@@ -112,10 +112,10 @@ pub trait Backend: Sized + Debug + 'static {
         Err(side.refuse_unresolved(client, args, error))
     }
 
-    /// Takes a request whose command each backend treats in its own way: those over all keys, cursors, and those that may block.
+    /// Accepts a command with backend-specific handling: commands over all keys, cursors, and commands that may block.
     fn take(side: &mut Frontend<Self>, client: u32, spec: &'static CommandSpec, args: Args<'_>) -> Taken;
 
-    /// Takes a command of the connection, if it treats that in its own way too.
+    /// Accepts a connection command, if the backend has its own handling for it.
     fn take_connection(
         _side: &mut Frontend<Self>,
         _client: u32,
@@ -125,27 +125,27 @@ pub trait Backend: Sized + Debug + 'static {
         None
     }
 
-    /// Puts what it knows into the numbers of the process, for `INFO` and its like.
+    /// Adds the backend's figures to the process statistics, for `INFO` and similar commands.
     fn complete(&self, stats: ServerStats) -> ServerStats {
         stats
     }
 
-    /// The proxies that share the slots for clients of Redis Cluster, as far as is known. None: the cluster's level has no such clients.
+    /// The known proxies that share the slots for Redis Cluster clients. `None` if the feature level does not support such clients.
     fn roster(&self, _now: Moment) -> Option<&[RosterEntry]> {
         Some(&[])
     }
 
-    /// Whether a command of the connection is one that servers carry out here, so that it cannot be queued.
+    /// Whether this backend's servers execute a connection command, so that it cannot be queued in a transaction.
     fn is_of_servers(_spec: &CommandSpec) -> bool {
         false
     }
 
-    /// Whether a request over several slots has to wait, since earlier ones of its client for one of them are on their way elsewhere.
+    /// Whether a multi-slot request must wait, because its client's earlier requests for one of the slots are in flight to another shard.
     fn must_wait_for(_side: &mut Frontend<Self>, _client: u32, _slots: impl Iterator<Item = Slot>) -> bool {
         false
     }
 
-    /// Fills the request for one shard's part of a command that is cut.
+    /// Encodes one shard's part of a split command.
     fn fill_part(_request: &mut Request<Self>, _args: Args<'_>, _cut: &Cut, _part: usize, _merge: Merge) {
         unreachable!("nothing is cut: `CUTS_REQUESTS`");
     }
@@ -153,15 +153,15 @@ pub trait Backend: Sized + Debug + 'static {
     /// Fills the request for a [transaction](crate::protocol::internal::transaction).
     fn fill_transaction(request: &mut Request<Self>, transaction: Vec<u8>);
 
-    /// Sends a request on its way to its shard. `many`: it has keys of several slots.
+    /// Dispatches a request to its shard. `many` means that it has keys in several slots.
     fn launch(side: &mut Frontend<Self>, request: RequestKey, many: bool);
 
-    /// Sends a command or a transaction on its way to the shard that coordinates it.
+    /// Dispatches a cross-shard command or transaction to its coordinator.
     fn launch_cross_shard(_side: &mut Frontend<Self>, _request: RequestKey) {
         unreachable!("no shard does: `coordinates`");
     }
 
-    /// Lets every shard answer `command`; `whole` is the request whose parts those are.
+    /// Sends `command` to every shard, as parts of the request `whole`.
     fn ask_all(_side: &mut Frontend<Self>, _whole: RequestKey, _spec: &'static CommandSpec, _command: &[u8]) {
         unreachable!("shards are not asked for their keys: `can_count_keys`");
     }
@@ -172,7 +172,7 @@ pub trait Backend: Sized + Debug + 'static {
         side.answer_with(whole, merged.bytes);
     }
 
-    /// A request has an answer that [it has to look at first](super::routing::request::Answer::Backend).
+    /// Handles an answer that [the backend must process first](super::routing::request::Answer::Backend).
     fn answered(_side: &mut Frontend<Self>, _request: RequestKey, _body: &[u8], _large: Option<Bytes>) {
         unreachable!("the backend gave no request such an answer");
     }
@@ -185,7 +185,7 @@ pub trait Backend: Sized + Debug + 'static {
         false
     }
 
-    /// What a client watches or queued may have changed.
+    /// Called when a client's watched keys or queued commands may have changed.
     fn session_changed(_side: &mut Frontend<Self>, _client: u32) {}
 
     /// Whether a client subscribes to something.
@@ -193,18 +193,18 @@ pub trait Backend: Sized + Debug + 'static {
         side.clients[client as usize].session.is_subscriber()
     }
 
-    /// Whether these rights allow all channels that a client listens to.
+    /// Whether these rights allow all channels that a client subscribes to.
     fn may_listen(_side: &Frontend<Self>, _client: u32, _rights: &Rights) -> bool {
         true
     }
 
-    /// Whether it takes [what commands of the connection mean for messages](Self::carry_out_messages).
+    /// Whether the backend handles [the pub/sub effects of connection commands](Self::carry_out_messages).
     fn has_messages(&self) -> bool {
         false
     }
 
-    /// Carries out a command about messages, or follows one that has changed what a client tracks. It appends to the reply, and may
-    /// leave blanks in it.
+    /// Executes a pub/sub command, or applies a change to a client's key tracking. It appends to the reply, and may leave blanks in it to be
+    /// filled in later.
     fn carry_out_messages(_side: &mut Frontend<Self>, _client: u32, _: &CommandSpec, _: Args<'_>, _out: &mut Vec<u8>) {}
 
     /// Whether the reply that is being written has blanks, so that it goes to [`Self::hold_reply`].
@@ -212,7 +212,7 @@ pub trait Backend: Sized + Debug + 'static {
         false
     }
 
-    /// Answers a request by this reply when its blanks are filled.
+    /// Holds this reply until its blanks are filled in, then answers the request with it.
     fn hold_reply(_side: &mut Frontend<Self>, _request: RequestKey, _reply: Vec<u8>) {
         unreachable!("no blanks are left: `has_blanks`");
     }
@@ -228,7 +228,7 @@ pub trait Backend: Sized + Debug + 'static {
     /// Passes on an invalidation that a worker has sent by [`Action::Redirect`](super::Action::Redirect).
     fn take_redirected(_side: &mut Frontend<Self>, _redirected: Redirected) {}
 
-    /// What a slow request waited for whose reply has so many bytes, 0 if there is none, and at which shard.
+    /// What a slow request waited for, and at which shard. `reply_bytes` is 0 if there is no reply.
     fn waited_for(
         side: &Frontend<Self>,
         request: &Request<Self>,
@@ -237,30 +237,30 @@ pub trait Backend: Sized + Debug + 'static {
         (WaitedFor::by_kind(request, reply_bytes), Some(side.backend.shard_name(request.shard).clone()))
     }
 
-    /// Nobody waits for the answer to a request any more.
+    /// Cancels a request whose answer is no longer needed.
     fn withdraw(side: &mut Frontend<Self>, request: RequestKey);
 
-    /// A client goes away. None of its requests is left.
+    /// Called when a client disconnects, after all of its requests are freed.
     fn client_leaves(side: &mut Frontend<Self>, client: u32);
 
-    /// Catches up on what became possible in this turn.
+    /// Does the work that this turn has unblocked.
     fn settle(side: &mut Frontend<Self>);
-    /// Does what is due by the clock.
+    /// Runs the backend's timers.
     fn tick(side: &mut Frontend<Self>);
-    /// Gives up requests that waited for too long; called ten times a second.
+    /// Fails the requests that are past their deadline. Called ten times a second.
     fn expire(side: &mut Frontend<Self>);
-    /// The process ends, and may say so to those who would miss it.
+    /// Called at shutdown, so that the backend can notify peers that would otherwise miss this process.
     fn say_farewell(_side: &mut Frontend<Self>) {}
-    /// Whether something waits for a moment, so that ticks should come soon.
+    /// Whether something waits on a timer, so that the next tick should come soon.
     fn is_waiting(side: &Frontend<Self>) -> bool;
-    /// Whether ticks may be rare.
+    /// Whether ticks can be infrequent.
     fn is_at_rest(_side: &Frontend<Self>) -> bool {
         false
     }
-    /// On how many replicas besides its leader an answered write is at least, whichever shard took it.
+    /// The number of followers that are guaranteed to hold an acknowledged write, on any shard.
     fn replicas_acknowledging(&self) -> usize {
         0
     }
-    /// Writes down what it counts.
+    /// Publishes the backend's counters to `stats`.
     fn report(&self, stats: &WorkerStats);
 }

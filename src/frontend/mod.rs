@@ -1,15 +1,15 @@
-//! The side that faces clients: their bytes in, requests for a [`Backend`], its answers, bytes for clients out.
+//! The client-facing side of a proxy: it parses client input into requests for a [`Backend`], and turns the answers into client output.
 //!
-//! It exists once, and is compiled once for each backend, so that the path of a request pays nothing for it. It is free of IO, clock and
-//! threads: a shell has the sockets. The shell calls `client_*` and [`Frontend::tick`], then [`Frontend::settle`], then sends what
-//! [`Frontend::dirty_clients`] names and carries out [`Frontend::take_actions`].
+//! The code is generic over the backend and monomorphized, so the request path has no dynamic dispatch. It has no I/O, clock or threads:
+//! an I/O shell owns the sockets. The shell calls `client_*` and [`Frontend::tick`], then [`Frontend::settle`]. It then writes to the
+//! clients that [`Frontend::dirty_clients`] lists, and executes [`Frontend::take_actions`].
 //!
-//! The life of a request: a client's bytes are parsed where they lie (`intake`); its shard is found (`route`); it takes a record (`request`)
-//! and its place in the client's order of replies (`client`); the backend sends it, and brings the answer, which goes to the client when all
-//! before it have gone (`replies`). What needs no shard is answered here: `commands` says what, `local` what follows from it. Transactions are
-//! put together in the client's session (`multi`, `transaction`), and requests over several shards are cut and put together (`scatter`).
+//! A request is parsed in place (`intake`), routed to its shard (`route`), and given a record (`request`) and a position in its client's
+//! reply order (`client`). The backend sends it and delivers the answer, which the client gets after all earlier replies (`replies`).
+//! Commands that need no shard are answered here: `commands` builds the reply, and `local` applies the side effects. Transactions are
+//! buffered in the client's session (`multi`, `transaction`). Multi-shard requests are split, and their replies merged (`scatter`).
 //!
-//! Invariants: replies leave in the order of the requests; a request is answered exactly once; an idle client owns no buffers.
+//! Invariants: replies are sent in request order; each request is answered exactly once; an idle client owns no buffers.
 
 pub mod access;
 pub mod backend;
@@ -59,136 +59,136 @@ use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::resp::request::Limits;
 use crate::topology::{Catalog, ClusterId, LogTime, SessionId};
 
-/// How many empty buffers are kept for the next client.
+/// The maximum number of empty buffers kept for reuse.
 const POOLED_BUFFERS_MAX: usize = 1024;
-/// How often it is looked for requests that wait too long, and for clients that do not read.
+/// The interval between scans for expired requests and for clients that do not read their replies.
 const DEADLINE_SCAN: Duration = Duration::from_millis(100);
-/// The place of the client on whose behalf the backend asks by itself. It has no socket, and is there from the start: in the place of a client
-/// that has gone it would get what that one's socket still has to tell.
+/// The key of the pseudo-client that owns the backend's internal requests. It has no socket. It is reserved at startup, because under the
+/// reused key of a closed client it would receive the remaining events of that client's socket.
 pub const NOBODY: u32 = 0;
 
-/// What a worker's client side is made with.
+/// The configuration of one worker's frontend.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Bounds on clients and waits.
+    /// Limits on clients, queues and timeouts.
     pub limits: WorkerLimits,
-    /// Bounds on one request.
+    /// Size limits for one request.
     pub request_limits: Limits,
-    /// How nodes are judged.
+    /// The timeouts that determine a node's health.
     pub health: HealthTimes,
     /// Reads prefer replicas in this zone.
     pub zone: Option<String>,
-    /// What nodes log this proxy as.
+    /// The name under which nodes log this proxy.
     pub name: String,
     /// How many workers the proxy has.
     pub workers: usize,
     /// Seeds the choices among replicas and the jitter.
     pub seed: u64,
-    /// Names this worker's writes, together with a number; its blocked clients have sessions next to it.
+    /// The session part of this worker's write IDs. Its blocked clients use adjacent session IDs.
     pub session: SessionId,
 }
 
-/// What it shares with the rest of its process.
+/// The state that a worker shares with the rest of its process.
 #[derive(Clone, Debug)]
 pub struct Shared {
-    /// What this worker counts.
+    /// This worker's counters.
     pub stats: Arc<WorkerStats>,
-    /// The process's numbers.
+    /// Process-wide statistics.
     pub process: Arc<Process>,
-    /// What `CONFIG` and `SLOWLOG` are about.
+    /// The state behind `CONFIG` and `SLOWLOG`.
     pub server_state: Arc<ServerState>,
 }
 
-/// Something that only the shell can do.
+/// An instruction to the I/O shell.
 #[derive(Clone, Debug)]
 pub enum Action {
-    /// Open a connection for the backend to this address, and report how that went.
+    /// Open a backend connection to this address, and report the result.
     Connect(NodeIndex, String),
-    /// The same; of several addresses that the name has, begin with the one in this place.
+    /// Like `Connect`, but if the name resolves to several addresses, start with the one at this index.
     ConnectInTurn(NodeIndex, String, usize),
-    /// Ask this node, of this cluster, at this address, beside the connection that there is; if it answers, report that.
+    /// Probe this node of this cluster at this address, in addition to the existing connection, and report if it responds.
     SoundOut(NodeIndex, Box<Target>, Option<ClusterId>),
-    /// Close this connection of the backend, or stop opening it. It counts as lost already.
+    /// Close this backend connection, or cancel the connect. It is already treated as lost.
     Disconnect(NodeIndex),
-    /// Close this client (place and id). It is forgotten already, and the place may be another's by now.
+    /// Close this client (key, ID). Its state is already freed, and the key may have been reused.
     CloseClient(u32, u64),
-    /// This client may be read again.
+    /// Resume reading from this client.
     ResumeClient(u32),
-    /// A newer catalog was learned.
+    /// A newer catalog was received.
     CatalogLearned(Arc<Catalog>),
-    /// A client (place and id) asks for the connections of all workers; report with [`Frontend::take_views`].
+    /// Collect the connections of all workers for a client (key, ID), and deliver them with [`Frontend::take_views`].
     CollectViews(u32, u64),
-    /// All workers are to close the clients with these ids.
+    /// Make all workers close the clients with these IDs.
     Kill(Vec<u64>),
-    /// All workers are to take no requests until then, or only reads.
+    /// Make all workers pause requests, or only writes, until this time.
     Pause(Moment, bool),
-    /// The worker of this client is to end its wait.
+    /// Make this client's worker unblock it.
     Unblock(u64, CancelHow),
-    /// The worker of the client that this is for is to take it: [`Backend::take_redirected`].
+    /// Forward an invalidation to the recipient's worker, which calls [`Backend::take_redirected`].
     Redirect(connection::subscriptions::Redirected),
-    /// All workers are to give these lines to their monitors: [`Frontend::show_monitors`].
+    /// Make all workers send these lines to their monitors, with [`Frontend::show_monitors`].
     ShowMonitors(Vec<u8>),
-    /// A client (place and id) is to get an RDB file of all data: [`Frontend::take_sync_news`].
+    /// Export all data as an RDB file for a client (key, ID), and deliver it with [`Frontend::take_sync_news`].
     Export(u32, u64, connection::sync::SyncWish),
 }
 
 /// One worker's clients, and the backend that serves them.
 #[derive(Debug)]
 pub struct Frontend<B: Backend> {
-    /// Who answers what needs a shard.
+    /// Executes the requests that need a shard.
     pub backend: B,
-    /// What it was made with.
+    /// The worker's configuration.
     pub settings: Settings,
-    /// What it counts.
+    /// This worker's counters.
     pub stats: Arc<WorkerStats>,
-    /// The process's numbers.
+    /// Process-wide statistics.
     pub process: Arc<Process>,
-    /// What `CONFIG` and `SLOWLOG` are about, and what clients are told of the servers behind.
+    /// The state behind `CONFIG` and `SLOWLOG`, and what is reported to clients about the backend servers.
     pub server_state: Arc<ServerState>,
-    /// The clock, as it was told last.
+    /// The time that the shell last supplied.
     pub now: Moment,
-    /// The wall clock at the last tick, and when that was.
+    /// The wall clock and the monotonic time at the last tick.
     wall: (LogTime, Moment),
-    /// All clients, by their places.
+    /// All clients, by key.
     pub clients: Slab<Client<B>>,
-    /// All requests that are not answered.
+    /// All unanswered requests.
     pub requests: Requests<B>,
-    /// Requests that wait until they can be sent.
+    /// The number of requests that cannot be sent yet.
     pub waiting: usize,
-    /// Their bytes.
+    /// The total size of those requests.
     pub waiting_bytes: usize,
-    /// Bytes of replies that clients had not read when they were last looked through.
+    /// The total size of unread replies at the last scan.
     unread_bytes: usize,
-    /// What all clients watch and queued.
+    /// The total size of all clients' watched keys and queued commands.
     pub transaction_bytes: usize,
     parsing: Parsing,
     buffers: Vec<Vec<u8>>,
     dirty_clients: Vec<u32>,
-    /// Clients that may go on: place and id.
+    /// Clients (key, ID) whose input can be resumed.
     pub resumable: Vec<(u32, u64)>,
-    /// Clients that are looked at again with the next tick: place and id.
+    /// Clients (key, ID) to retry at the next tick.
     pub postponed: Vec<(u32, u64)>,
-    /// Listeners that are closed at the end of the turn: place and id.
+    /// Subscribers (key, ID) to disconnect at the end of the turn.
     dismissed: Vec<(u32, u64)>,
-    /// Clients that have said `MONITOR`: place and id.
+    /// Clients (key, ID) that have sent `MONITOR`.
     monitors: Vec<(u32, u64)>,
-    /// Whether the backend has something to catch up on: [`Backend::settle`].
+    /// Whether the backend has deferred work for [`Backend::settle`].
     pub recheck: bool,
-    /// Connections of other workers, by the client that asked for them.
+    /// Other workers' connections, by the ID of the client that requested them.
     views_for: Vec<(u64, Vec<ClientView>)>,
     pause: ClientPause,
     guard: Guard,
     registry: scripts::RegistryView,
     sampler: RequestSampler,
-    /// From when on a request is slow.
+    /// The slow log threshold.
     slow_from: Option<Duration>,
     next_deadline_scan: Moment,
-    /// What the shell has to do.
+    /// Pending actions for the shell.
     pub actions: Vec<Action>,
 }
 
 impl<B: Backend> Frontend<B> {
-    /// Without clients, before a backend that knows nothing yet.
+    /// Creates a frontend with no clients and a new backend.
     pub fn new(settings: Settings, shared: Shared, now: Moment) -> Self {
         let Shared { stats, process, server_state } = shared;
         let mut clients = Slab::new();
@@ -228,18 +228,18 @@ impl<B: Backend> Frontend<B> {
         }
     }
 
-    /// Tells the time; called before bytes are, once per turn.
+    /// Sets the current time. Called once per turn, before any input is passed in.
     pub fn at(&mut self, now: Moment) {
         self.now = now;
         self.slow_from = slow_from(&self.server_state);
     }
 
-    /// How many clients there are.
+    /// The number of connected clients.
     pub fn client_count(&self) -> usize {
         self.clients.len() - 1
     }
 
-    /// Whether every client is gone, and the shards know of all that they have to know.
+    /// Whether all clients are gone and no request to a shard is outstanding.
     pub fn is_drained(&self) -> bool {
         self.client_count() == 0 && self.requests.used() == 0
     }
@@ -261,7 +261,7 @@ impl<B: Backend> Frontend<B> {
         list
     }
 
-    /// Gives the list back, for its memory.
+    /// Returns the list, so that its allocation is reused.
     pub fn reuse_dirty_clients(&mut self, mut list: Vec<u32>) {
         if self.dirty_clients.is_empty() {
             list.clear();
@@ -269,7 +269,7 @@ impl<B: Backend> Frontend<B> {
         }
     }
 
-    /// What the shell has to do.
+    /// Takes the pending actions for the shell.
     pub fn take_actions(&mut self) -> Vec<Action> {
         std::mem::take(&mut self.actions)
     }
@@ -285,17 +285,17 @@ impl<B: Backend> Frontend<B> {
         !self.resumable.is_empty() || !self.actions.is_empty() || self.recheck
     }
 
-    /// Whether something waits for a moment, so that ticks should come soon.
+    /// Whether something waits on a timer, so that the next tick should come soon.
     pub fn is_waiting(&self) -> bool {
         !self.postponed.is_empty() || B::is_waiting(self)
     }
 
-    /// Whether nobody has asked anything for a while, so that ticks may be rare.
+    /// Whether no request has arrived for a while, so that ticks can be infrequent.
     pub fn is_at_rest(&self) -> bool {
         !self.guard.holds_clients() && B::is_at_rest(self)
     }
 
-    /// Catches up on what became possible in this turn: waiting requests, clients that may be read again.
+    /// Does the work that this turn has unblocked: sends waiting requests, and resumes stalled clients.
     pub fn settle(&mut self) {
         B::settle(self);
         self.close_dismissed();
@@ -304,7 +304,7 @@ impl<B: Backend> Frontend<B> {
         }
     }
 
-    /// Lets time pass: deadlines, slow readers, whatever the backend does by the clock.
+    /// Runs the timers: deadlines, slow readers, and the backend's periodic work.
     pub fn tick(&mut self, now: Moment, wall: LogTime) {
         self.at(now);
         self.wall = (wall, now);
@@ -321,7 +321,7 @@ impl<B: Backend> Frontend<B> {
             self.tick_offers();
             self.report();
         }
-        // Each once: one that is stalled again by both of its reasons would be there twice as often with each tick.
+        // Deduplicate: a client that stalls again for both reasons would otherwise double its entries at every tick.
         self.postponed.sort_unstable();
         self.postponed.dedup();
         self.resumable.append(&mut self.postponed);
@@ -336,7 +336,7 @@ impl<B: Backend> Frontend<B> {
         self.backend.report(stats);
     }
 
-    /// Takes a buffer back that is not needed any more.
+    /// Returns a buffer to the pool.
     pub fn pool_buffer(&mut self, mut buffer: Vec<u8>) {
         if (1..=KEPT_BYTES_MAX).contains(&buffer.capacity()) && self.buffers.len() < POOLED_BUFFERS_MAX {
             buffer.clear();
@@ -344,13 +344,13 @@ impl<B: Backend> Frontend<B> {
         }
     }
 
-    /// An empty buffer, one that was used before if there is one.
+    /// An empty buffer, from the pool if possible.
     pub fn pooled_buffer(&mut self) -> Vec<u8> {
         self.buffers.pop().unwrap_or_default()
     }
 }
 
-/// From when on a request is slow; none is, if `CONFIG SET` says so.
+/// The slow log threshold, or `None` if `CONFIG SET` has disabled the log.
 fn slow_from(server_state: &ServerState) -> Option<Duration> {
     server_state.parameters.slow_from_microseconds().map(Duration::from_micros)
 }

@@ -1,4 +1,4 @@
-//! A backend for tests of what is in front of it: two shards that answer when the test does.
+//! A mock backend for frontend tests: two shards whose answers the test supplies.
 
 use super::backend::{Backend, Taken};
 use super::routing::request::{Request, RequestKey, State};
@@ -15,12 +15,12 @@ use crate::topology::{SLOT_COUNT, ShardName, Slot};
 /// Each has half of the slots.
 const SHARDS: u32 = 2;
 
-/// What came to it. `L`: what a test of connections to shards notes.
+/// Records the requests that it receives. `L` is extra state for tests of shard connections.
 #[derive(Debug)]
 pub struct Scripted<L = ()> {
-    /// Requests that are to be answered, in the order in which they came.
+    /// Unanswered requests, in arrival order.
     pub launched: Vec<RequestKey>,
-    /// What a test of connections to shards notes.
+    /// Extra state for tests of shard connections.
     pub links: L,
     names: Vec<ShardName>,
 }

@@ -1,6 +1,6 @@
-//! One client connection: what is left of its input, the order of its replies.
+//! One client connection: its unparsed input and its reply order.
 //!
-//! Idle, it owns no buffers: input and output take theirs from the worker's pool and give them back when empty.
+//! An idle client owns no buffers. Input and output buffers come from the worker's pool, and return to it when empty.
 
 use std::net::SocketAddr;
 
@@ -14,33 +14,33 @@ use crate::net::Moment;
 use crate::protocol::memcached::MemcachedParser;
 use crate::protocol::resp::request::RequestParser;
 
-/// One for each protocol. A connection uses that of its port.
+/// One parser per protocol. A connection uses the one for its port.
 #[derive(Debug, Default)]
 pub struct ClientParsers {
     /// For clients of Redis.
     pub resp: RequestParser,
     /// For clients of memcached.
     pub memcached: MemcachedParser,
-    /// Of a client of beanstalkd, with all else that its requests mean by what came before.
+    /// For a beanstalkd client. Also holds the connection state that its requests depend on.
     pub beanstalk: Option<Box<BeanstalkClient>>,
 }
 
 /// One client connection.
 #[derive(Debug)]
 pub struct Client<B: Backend> {
-    /// Never used again while the process runs.
+    /// Unique for the lifetime of the process.
     pub id: u64,
-    /// What the client said about itself.
+    /// The connection's settings and state.
     pub session: Session,
-    /// Its end of the connection.
+    /// The peer address.
     pub address: Option<SocketAddr>,
-    /// Our end of it.
+    /// The proxy's end of the connection.
     pub local_address: Option<SocketAddr>,
-    /// Where to go on in a request that is half read.
+    /// The parser state of a partially received request.
     pub parsers: ClientParsers,
     /// Bytes that are not parsed yet.
     pub input: Vec<u8>,
-    /// Parsing is of no use before `input` is this long.
+    /// The length that `input` must reach before parsing can make progress.
     pub input_wanted: usize,
     /// Replies to send.
     pub output: Outbox,
@@ -52,32 +52,32 @@ pub struct Client<B: Backend> {
     pub window: Window,
     /// The bytes of those requests.
     pub in_flight_bytes: usize,
-    /// Requests, parts included, that wait until they can be sent.
+    /// The number of its requests and request parts that cannot be sent yet.
     pub waiting: u32,
-    /// Whether its next request is taken only when all before it are answered.
+    /// Whether its next request must wait until all earlier ones are answered.
     pub draining: bool,
-    /// Answers that must come before more of its requests are taken.
+    /// The number of answers that must arrive before more of its requests are accepted.
     pub awaited: u32,
-    /// Since when its next request waits for the owner of a slot to be known: deadlines of what came meanwhile are counted from then.
+    /// When its next request started waiting for a slot's owner. Deadlines of the requests that arrived since then count from this time.
     pub waits_since: Option<Moment>,
-    /// What its transaction was last seen to take.
+    /// The size of its transaction when last measured.
     pub transaction_bytes: usize,
     /// Whether it is on the list of clients with replies to send.
     pub dirty: bool,
-    /// Whether a limit keeps it from being read.
+    /// Whether backpressure has stopped reading from it.
     pub stalled: bool,
-    /// The blocking request for whose answer it waits.
+    /// The blocking request that it is waiting on.
     pub blocked: Option<RequestKey>,
     /// Whether it is to be closed when all is answered and sent.
     pub closing: bool,
-    /// When it last read something, or had nothing to read.
+    /// When it last read a reply, or last had nothing to read.
     pub progress: Moment,
-    /// What the backend keeps of it.
+    /// Per-client backend state.
     pub backend: B::Client,
 }
 
 impl<B: Backend> Client<B> {
-    /// A client that just came.
+    /// Creates a newly connected client.
     pub fn new(session: Session, backend: B::Client, now: Moment) -> Self {
         Self {
             id: session.id(),
@@ -106,7 +106,7 @@ impl<B: Backend> Client<B> {
         }
     }
 
-    /// Puts a request at the end of the order of replies.
+    /// Appends a request to the reply order.
     #[inline]
     pub fn enlist(&mut self, requests: &mut Requests<B>, key: RequestKey) {
         match self.last.some() {
@@ -118,7 +118,7 @@ impl<B: Backend> Client<B> {
         self.in_flight_bytes += requests[key].cost_bytes;
     }
 
-    /// The same, but before the blocking request, which is the last and not the first.
+    /// Inserts a request just before the blocking request, which must be last in the reply order and not first.
     pub fn enlist_before_blocked(&mut self, requests: &mut Requests<B>, key: RequestKey) {
         let Some(blocked) = self.blocked else { return self.enlist(requests, key) };
         let last = std::mem::replace(&mut self.last, self.first);
@@ -129,7 +129,7 @@ impl<B: Backend> Client<B> {
         (requests[key].next, self.last) = (blocked, last);
     }
 
-    /// Takes the oldest request out of the order of replies.
+    /// Removes the oldest request from the reply order.
     #[inline]
     pub fn dismiss_first(&mut self, requests: &Requests<B>) {
         let request = &requests[self.first];

@@ -1,7 +1,7 @@
-//! How the clients of a proxy that ends are let go. No protocol here has a word for "go elsewhere", so all that can be chosen is the moment.
+//! Connection draining at proxy shutdown. None of the protocols can tell a client to reconnect elsewhere, so the proxy only picks the time.
 //!
-//! Pools look whether a connection is closed before they use it. So it is closed with the reply that its client waits for, or when it has been
-//! idle for a while: then no request is likely to be on its way. Invariant: a request that is not answered was not executed.
+//! Connection pools check whether a connection is closed before they use it. So a connection is closed together with the reply that its client
+//! waits for, or after it has been idle for a while: then a request is unlikely to be in flight. Invariant: an unanswered request was not executed.
 
 use std::time::Duration;
 
@@ -9,11 +9,11 @@ use super::client::Client;
 use crate::frontend::{Backend, Frontend, Transaction};
 use crate::protocol::internal::identity::CancelHow;
 
-/// A connection that was not used for so long is idle. A younger one may be in the middle of its login.
+/// A connection is idle after this long without use. A younger connection may still be logging in.
 const QUIET: Duration = Duration::from_millis(500);
 
 impl<B: Backend> Frontend<B> {
-    /// The clients for whom this is a good moment to be let go.
+    /// The clients that can be closed now with little risk of losing a request.
     pub fn clients_between_requests(&self) -> Vec<u32> {
         let is_between = |client: &Client<B>| {
             let session = &client.session;
@@ -25,8 +25,8 @@ impl<B: Backend> Frontend<B> {
         found.map(|(key, _)| key).collect()
     }
 
-    /// Takes nothing more of a client, and closes it when it is answered. A wait ends as if its time were over: the shard may have served it
-    /// just now.
+    /// Stops accepting a client's requests, and closes it once they are answered. A blocking command is ended as a timeout, not dropped,
+    /// because the shard may have just served it.
     pub fn let_go(&mut self, key: u32) {
         let Some(client) = self.clients.get_mut(key as usize).filter(|client| !client.closing) else { return };
         client.closing = true;
@@ -36,7 +36,7 @@ impl<B: Backend> Frontend<B> {
         self.close_if_done(key);
     }
 
-    /// Lets all go, whatever they are in the middle of.
+    /// Starts closing all clients, whatever their state.
     pub fn drain(&mut self) {
         let keys: Vec<u32> = self.real_clients().map(|(key, _)| key).collect();
         keys.into_iter().for_each(|key| self.let_go(key));

@@ -1,21 +1,21 @@
-//! What is kept of messages that have not come whole.
+//! Buffering of partially received messages.
 
 use super::outbox::COPY_BYTES_MAX;
 
-/// So much is made room for at once: this many times what has come of a message.
+/// The buffer grows by at most this multiple of the bytes received so far.
 const ROOM_FOR_MORE: usize = 32;
-/// A little more than is missing is read, so that a read that brings all of it is seen to have found the end.
+/// Spare capacity beyond the missing bytes, so that a read that completes the message is short, which shows that the socket is drained.
 const ROOM_BEHIND_BYTES: usize = 64;
 
-/// The room behind what is kept of a large message, of which `wanted` bytes are to come at least. What is missing is read there, and not
-/// copied to it. None where that is little. Memory follows the bytes, whatever length is claimed.
+/// Reserves space after the received part of a large message of at least `wanted` bytes, so that the rest is read in place without a copy.
+/// Returns `None` if little is missing. Memory grows with the bytes actually received, whatever length the message claims.
 #[inline]
 pub fn room_behind(kept: &mut Vec<u8>, wanted: usize) -> Option<&mut Vec<u8>> {
     let missing = wanted.saturating_sub(kept.len());
     if missing <= COPY_BYTES_MAX || kept.is_empty() {
         return None;
     }
-    // Not before the room is used up: what is moved counts as used, all of it.
+    // Grow only when the spare capacity is used up: after a reallocation, all moved memory counts as used.
     if kept.capacity() - kept.len() < COPY_BYTES_MAX {
         kept.reserve_exact(missing.min(kept.len().saturating_mul(ROOM_FOR_MORE)) + ROOM_BEHIND_BYTES);
     }

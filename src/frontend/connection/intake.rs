@@ -1,7 +1,7 @@
-//! From a client's bytes to requests on their way.
+//! Parses client input into requests, and applies backpressure.
 //!
-//! Requests are parsed where they lie; only the start of one of which not all has come is kept. A limit stops parsing
-//! between two requests and the client's socket is not read; what stopped it later makes it go on.
+//! Requests are parsed in place; only an incomplete request is buffered. When a limit is reached, parsing stops between two requests and
+//! the client's socket is no longer read. The event that clears the limit resumes the client.
 
 use std::net::SocketAddr;
 
@@ -20,20 +20,20 @@ use crate::frontend::{Action, ClientProtocol, Frontend, Session};
 use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::resp::request::{Args, Form, Limits, Parsed, Span};
 
-/// Bytes that are read of a blocked client, to wait for its answer.
+/// The most input that is buffered for a blocked client.
 const BLOCKED_INPUT_BYTES_MAX: usize = 64 * 1024;
 
-/// What the parser writes to, for all clients.
+/// The parser's scratch buffers, shared by all clients.
 #[derive(Debug, Default)]
 pub struct Parsing {
-    /// Where the arguments are.
+    /// The positions of the arguments.
     spans: Vec<Span>,
-    /// A request that had to be written anew.
+    /// A request that had to be re-encoded.
     side: Vec<u8>,
 }
 
 impl<B: Backend> Frontend<B> {
-    /// A client came. `session` knows its id.
+    /// Registers a new client, whose ID is in `session`. Returns its key.
     pub fn client_opened(&mut self, session: Session, address: Option<SocketAddr>, local: Option<SocketAddr>) -> u32 {
         self.stats.connections_taken.add(1);
         self.stats.connections.set(self.client_count() as u64 + 1);
@@ -45,7 +45,7 @@ impl<B: Backend> Frontend<B> {
         self.clients.insert(Client { address, local_address: local, window, ..client }) as u32
     }
 
-    /// Bytes from a client. It is not to be read again while [`Self::wants_input`] is false.
+    /// Handles input from a client. The shell must not read from it again while [`Self::wants_input`] is false.
     pub fn client_data(&mut self, key: u32, bytes: &[u8]) {
         let Some(client) = self.clients.get_mut(key as usize) else { return };
         self.stats.bytes_in.add(bytes.len() as u64);
@@ -56,7 +56,7 @@ impl<B: Backend> Frontend<B> {
             return self.keep_input(key, bytes);
         }
         if client.input.is_empty() {
-            // What waits for its owner to be known waits from when it came, not each after the other.
+            // Pipelined requests that wait for a slot's owner all time out from their arrival, not one after another.
             client.waits_since = None;
             let taken = self.take_requests(key, bytes, None);
             return self.keep_input(key, &bytes[taken..]);
@@ -65,14 +65,14 @@ impl<B: Backend> Frontend<B> {
         self.take_input_if_due(key);
     }
 
-    /// Where more of a large request is to be read.
+    /// The buffer into which the rest of a large request can be read directly.
     #[inline]
     pub fn client_room(&mut self, key: u32) -> Option<&mut Vec<u8>> {
         let client = self.clients.get_mut(key as usize).filter(|client| !client.closing && client.blocked.is_none())?;
         room_behind(&mut client.input, client.input_wanted)
     }
 
-    /// So many bytes were read there.
+    /// Reports that `count` bytes were read into the buffer from `client_room`.
     pub fn client_read_on(&mut self, key: u32, count: usize) {
         self.stats.bytes_in.add(count as u64);
         self.take_input_if_due(key);
@@ -84,7 +84,7 @@ impl<B: Backend> Frontend<B> {
         }
     }
 
-    /// Whether a client's socket is to be read. That of a blocked one is, so that its end is noticed.
+    /// Whether the shell should read a client's socket. A blocked client is still read, to detect a disconnect.
     #[inline]
     pub fn wants_input(&self, key: u32) -> bool {
         self.clients.get(key as usize).is_some_and(|client| {
@@ -98,31 +98,31 @@ impl<B: Backend> Frontend<B> {
         self.clients.get(key as usize).is_some_and(|client| client.blocked.is_some() && !client.closing)
     }
 
-    /// A client will send nothing more; what it asked is still answered, unless it is blocked: as Redis does, that is let go at once.
+    /// Handles EOF from a client. Its requests are still answered, but a blocked client is closed immediately, as in Redis.
     pub fn client_ended(&mut self, key: u32) {
         let Some(client) = self.clients.get(key as usize) else { return };
-        // A lease or lock that was granted in this very turn is given back.
+        // A lease or lock that was granted in this turn is released.
         let waits = client.blocked.is_some() || B::has_unsent_grant(self, key);
         if waits && client.session.protocol() != ClientProtocol::Beanstalk {
             return self.close_client(key);
         }
         let client = &mut self.clients[key as usize];
         client.closing = true;
-        // beanstalkd says that its time is over.
+        // beanstalkd replies with a timeout here.
         if client.blocked.is_some() {
             B::end_wait(self, key, CancelHow::Timeout);
         }
         self.close_if_done(key);
     }
 
-    /// A client's connection broke.
+    /// Handles a failed client connection.
     pub fn client_broke(&mut self, key: u32) {
         if self.clients.contains(key as usize) {
             self.forget_client(key);
         }
     }
 
-    /// What is to be sent to a client.
+    /// A client's pending output.
     #[inline]
     pub fn client_output(&self, key: u32) -> Option<&Outbox> {
         self.clients.get(key as usize).map(|client| &client.output)
@@ -143,7 +143,7 @@ impl<B: Backend> Frontend<B> {
         self.close_if_done(key);
     }
 
-    /// Follows the parameter `timeout`. Who waits for a reply or for messages is not idle.
+    /// Enforces the `timeout` parameter. Subscribers and clients that wait for a reply are not idle.
     pub(in crate::frontend) fn close_idle_clients(&mut self) {
         let Some(idle_max) = self.server_state.parameters.idle_max() else { return };
         let is_idle = |client: &Client<B>| {
@@ -161,14 +161,14 @@ impl<B: Backend> Frontend<B> {
         }
     }
 
-    /// Forgets a client and has its socket closed.
+    /// Frees a client's state, and tells the shell to close its socket.
     pub fn close_client(&mut self, key: u32) {
         let id = self.clients[key as usize].id;
         self.forget_client(key);
         self.actions.push(Action::CloseClient(key, id));
     }
 
-    /// Frees all that a client has.
+    /// Frees all of a client's state.
     pub fn forget_client(&mut self, key: u32) {
         self.end_block(key);
         let client = &mut self.clients[key as usize];
@@ -194,13 +194,13 @@ impl<B: Backend> Frontend<B> {
         self.stats.connections.set(self.client_count() as u64);
     }
 
-    /// Frees a request that nobody waits for any more.
+    /// Cancels and frees a request whose answer is no longer needed.
     pub fn forget_request(&mut self, key: RequestKey) {
         B::withdraw(self, key);
         self.requests.free(key);
     }
 
-    /// Looks at a client again that a limit stopped.
+    /// Schedules a stalled client to resume, if it is within its limits again.
     #[inline]
     pub fn consider_resuming(&mut self, key: u32) {
         let Some(client) = self.clients.get(key as usize).filter(|client| client.stalled && !client.closing) else {
@@ -221,7 +221,7 @@ impl<B: Backend> Frontend<B> {
         }
     }
 
-    /// Whether the next request of a client may be taken.
+    /// Whether a client's next request may be accepted.
     #[inline]
     fn has_room(&self, client: &Client<B>) -> bool {
         let limits = &self.settings.limits;
@@ -246,13 +246,13 @@ impl<B: Backend> Frontend<B> {
         if !std::mem::replace(&mut client.stalled, true) {
             self.stats.stalled.add(1);
         }
-        // Answers to this client alone do not make room for waiting requests.
+        // The limit on waiting requests is shared, so this client's own answers may not clear it. Retry at the next tick.
         if client.waiting > 0 {
             self.postponed.push((key, client.id));
         }
     }
 
-    /// Takes nothing more of a client before the answer to this request, for which it may have to wait for long.
+    /// Blocks a client until this request is answered, which may take a long time.
     pub fn block(&mut self, key: RequestKey) {
         let request = &mut self.requests[key];
         (request.answer, request.class) = (Answer::Block, CommandClass::Blocking);
@@ -266,7 +266,7 @@ impl<B: Backend> Frontend<B> {
         }
     }
 
-    /// A blocked client has its answer. As after a limit: what it sent meanwhile is taken, then its socket is read as before.
+    /// Resumes a blocked client that has its answer, as after a stall: buffered input is parsed first, then its socket is read again.
     pub(super) fn unblock_client(&mut self, key: u32) {
         self.end_block(key);
         let client = &mut self.clients[key as usize];
@@ -276,7 +276,7 @@ impl<B: Backend> Frontend<B> {
         self.resumable.push((key, client.id));
     }
 
-    /// Parses what is kept of a client's input.
+    /// Parses a client's buffered input.
     fn take_input(&mut self, key: u32) {
         let mut input = std::mem::take(&mut self.clients[key as usize].input);
         if input.len() <= KEPT_BYTES_MAX {
@@ -288,7 +288,7 @@ impl<B: Backend> Frontend<B> {
             }
             return;
         }
-        // Large requests go on as they are: their bytes are shared, not copied.
+        // Large requests share the input buffer instead of being copied.
         let input = Bytes::from(input);
         let taken = self.take_held(key, |side| side.take_requests(key, &input, Some(&input)));
         let Some(client) = self.clients.get_mut(key as usize) else { return };
@@ -297,7 +297,7 @@ impl<B: Backend> Frontend<B> {
         client.input = Vec::from(rest);
     }
 
-    /// Keeps what cannot be taken yet.
+    /// Buffers input that cannot be processed yet.
     fn keep_input(&mut self, key: u32, rest: &[u8]) {
         let client = self.clients.get_mut(key as usize).filter(|client| !client.closing && !rest.is_empty());
         let Some(client) = client else { return };
@@ -307,7 +307,7 @@ impl<B: Backend> Frontend<B> {
         client.input.extend_from_slice(rest);
     }
 
-    /// Takes the requests that `buffer` starts with; returns how many bytes they are.
+    /// Accepts the requests at the start of `buffer`. Returns the number of bytes consumed.
     fn take_requests(&mut self, key: u32, buffer: &[u8], shared: Option<&Bytes>) -> usize {
         let Parsing { mut spans, mut side } = std::mem::take(&mut self.parsing);
         let limits = self.settings.request_limits;
@@ -386,7 +386,7 @@ impl<B: Backend> Frontend<B> {
     }
 }
 
-/// One client fewer.
+/// Decrements a gauge of clients.
 fn take_one_off(clients: &Counter) {
     clients.set(clients.get() - 1);
 }

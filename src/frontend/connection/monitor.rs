@@ -1,7 +1,7 @@
-//! `MONITOR`: the requests that the clients of this process send, as lines for those who watch.
+//! `MONITOR`: streams the requests of this process's clients to monitoring connections.
 //!
-//! A worker writes the lines of one turn and posts them to all workers, itself included, before it sends the replies of that turn. So
-//! a request that follows the reply to another is shown after it. Without a monitor a request costs one look at their number.
+//! A worker formats the lines of one turn and posts them to all workers, itself included, before it sends that turn's replies. So a request
+//! that follows the reply to another is shown after it. Without monitors, the cost per request is one atomic load.
 
 use std::io::Write;
 use std::sync::atomic::Ordering::Relaxed;
@@ -13,11 +13,11 @@ use crate::protocol::command::{CommandId, CommandSpec, Flag, resolve};
 use crate::protocol::resp::request::{Args, parse_array};
 use crate::protocol::script::traced_commands;
 
-/// Of one request so much is shown.
+/// The most bytes shown of one request.
 const SHOWN_BYTES_MAX: usize = 256 * 1024;
 
 impl<B: Backend> Frontend<B> {
-    /// Whether a connection of the process watches.
+    /// Whether the process has any monitor.
     #[inline]
     pub(in crate::frontend) fn is_monitored(&self) -> bool {
         self.server_state.monitors.load(Relaxed) > 0
@@ -32,7 +32,7 @@ impl<B: Backend> Frontend<B> {
         }
     }
 
-    /// Those that have gone, or said `RESET`.
+    /// Removes the monitors that have disconnected or sent `RESET`.
     pub(in crate::frontend) fn forget_former_monitors(&mut self) {
         let (clients, before) = (&self.clients, self.monitors.len());
         self.monitors
@@ -42,7 +42,7 @@ impl<B: Backend> Frontend<B> {
         }
     }
 
-    /// Shows a request that was taken.
+    /// Shows an accepted request.
     #[cold]
     pub(in crate::frontend) fn show_request(&mut self, key: u32, spec: &CommandSpec, args: Args<'_>) {
         let client = &self.clients[key as usize];
@@ -50,7 +50,7 @@ impl<B: Backend> Frontend<B> {
         self.show(database, &address, spec, args);
     }
 
-    /// Shows the commands that a script gave.
+    /// Shows the commands that a script executed.
     #[cold]
     pub(super) fn show_trace(&mut self, trace: &[u8]) {
         let mut spans = Vec::new();
@@ -63,7 +63,7 @@ impl<B: Backend> Frontend<B> {
         }
     }
 
-    /// As in Redis, administrators' commands are not shown: they have secrets in many places.
+    /// As in Redis, admin commands are not shown: they can contain secrets in many positions.
     fn show(&mut self, database: u8, sender: &str, spec: &CommandSpec, args: Args<'_>) {
         if spec.flags.has(Flag::Admin) {
             return;
@@ -99,7 +99,7 @@ fn write_arguments(command: CommandId, args: Args<'_>, out: &mut Vec<u8>) {
     }
 }
 
-/// From where on arguments may be names and passwords. A request that is malformed has them too.
+/// The index of the first argument that may be a user name or password. Malformed requests are redacted too.
 fn first_secret(command: CommandId, args: Args<'_>) -> usize {
     let behind_auth =
         |from| (from..args.len()).find(|at| args.is(*at, "auth") || args.is(*at, "auth2")).map(|at| at + 1);
@@ -111,7 +111,7 @@ fn first_secret(command: CommandId, args: Args<'_>) -> usize {
     .unwrap_or(args.len())
 }
 
-/// As `redis-cli` shows a string, after a space.
+/// Appends a space and the string, quoted as `redis-cli` does.
 fn write_quoted(argument: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(b" \"");
     for &byte in argument {

@@ -1,19 +1,19 @@
-//! Bytes on their way to one socket: small ones are copied into one buffer, large ones wait as they are.
+//! The output queue of one socket: small writes are copied into one buffer, and large ones are queued without a copy.
 //!
-//! Copying is cheaper than a gathering write below some kilobytes, and dearer above; so a socket sees a queue of large
-//! segments, then one growing buffer. Invariant: bytes leave in the order in which they were put, except
-//! [urgent](Outbox::put_urgent) ones, which go before the first frame that has not begun.
+//! Below a few kilobytes, copying is cheaper than a vectored write. So the output is a queue of large segments, followed by one growing
+//! buffer. Invariant: bytes are sent in the order in which they were added, except for [urgent](Outbox::put_urgent) frames, which go before
+//! the first frame whose transmission has not started.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
 
 use bytes::{Buf, Bytes};
 
-/// From this length on bytes are not copied.
+/// Larger payloads are shared instead of copied.
 pub const COPY_BYTES_MAX: usize = 16 * 1024;
 /// A buffer that grew past this is freed when it is empty, not kept.
 pub const KEPT_BYTES_MAX: usize = 64 * 1024;
-/// The most segments that one gathering write takes.
+/// The most segments in one vectored write.
 pub const SLICES_MAX: usize = 32;
 
 /// A queue of bytes for one socket.
@@ -36,28 +36,28 @@ struct Segment {
 }
 
 impl Outbox {
-    /// Goes on in a buffer that was used before, when nothing waits. Positions go on too: they tell what its client has got.
+    /// Installs a recycled buffer in an empty outbox. The positions are kept, since they track what the client has received.
     pub fn reuse(&mut self, buffer: Vec<u8>) {
         debug_assert!(self.is_empty());
         self.tail = buffer;
     }
 
-    /// Whether all was sent.
+    /// Whether everything has been sent.
     pub const fn is_empty(&self) -> bool {
         self.waiting == 0
     }
 
-    /// How many bytes wait.
+    /// The number of unsent bytes.
     pub const fn waiting_bytes(&self) -> usize {
         self.waiting
     }
 
-    /// The position of the next byte that is put, counted from the start of the connection, urgent ones left out.
+    /// The stream offset of the next byte to be added, not counting urgent frames.
     pub const fn position(&self) -> u64 {
         self.put
     }
 
-    /// The position of the next byte that is sent.
+    /// The stream offset of the next byte to be sent.
     pub const fn sent_position(&self) -> u64 {
         self.sent
     }
@@ -79,7 +79,7 @@ impl Outbox {
         self.put_with(|tail| tail.extend_from_slice(bytes));
     }
 
-    /// Appends bytes without copying them. They go on with the frame that was begun before them.
+    /// Appends bytes without copying them. They continue the preceding frame.
     pub fn put_shared(&mut self, bytes: Bytes) {
         self.seal_tail();
         self.waiting += bytes.len();
@@ -87,7 +87,7 @@ impl Outbox {
         self.queue.push_back(Segment { bytes, starts_frame: false, begun: false, counted: true });
     }
 
-    /// Puts a whole frame before all frames that have not begun.
+    /// Inserts a complete frame before all frames whose transmission has not started.
     pub fn put_urgent(&mut self, frame: &[u8]) {
         let place = self.queue.iter().position(|s| s.starts_frame && !s.begun);
         match place {
@@ -113,7 +113,7 @@ impl Outbox {
         self.tail_sent = 0;
     }
 
-    /// What to send next, as one buffer if it is one.
+    /// The unsent bytes, if they are in a single buffer.
     pub fn contiguous(&self) -> Option<&[u8]> {
         self.queue.is_empty().then(|| &self.tail[self.tail_sent..])
     }
@@ -152,18 +152,18 @@ impl Outbox {
             self.tail_sent = 0;
             if self.tail.capacity() > KEPT_BYTES_MAX { self.tail = Vec::new() } else { self.tail.clear() }
         } else if self.tail_sent > KEPT_BYTES_MAX && self.tail_sent > self.tail.len() / 2 {
-            // One byte that was sent stays, as a sign that a frame has begun: nothing may be put before its rest.
+            // Keep one sent byte, to mark that a frame has started: nothing may be inserted before the rest of it.
             self.tail.drain(..self.tail_sent - 1);
             self.tail_sent = 1;
         }
     }
 
-    /// Forgets all that waits, for a connection that is gone.
+    /// Discards all output, for a closed connection.
     pub fn clear(&mut self) {
         *self = Self::default();
     }
 
-    /// The buffer, for another's use, when nothing waits.
+    /// Takes the buffer of an empty outbox, for reuse.
     pub fn take_buffer(&mut self) -> Vec<u8> {
         debug_assert!(self.is_empty());
         std::mem::take(&mut self.tail)

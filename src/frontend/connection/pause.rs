@@ -1,8 +1,8 @@
-//! `CLIENT PAUSE`: until when no requests are taken, or no writes.
+//! `CLIENT PAUSE`: suspends all requests, or only writes, until a deadline.
 
 use crate::net::Moment;
 
-/// The pause that was asked for last; by default one that is over.
+/// The most recently requested pause. The default has already expired.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ClientPause {
     until: Moment,
@@ -10,12 +10,12 @@ pub struct ClientPause {
 }
 
 impl ClientPause {
-    /// One that lasts until then.
+    /// A pause that lasts until `until`.
     pub const fn new(until: Moment, writes_only: bool) -> Self {
         Self { until, writes_only }
     }
 
-    /// Whether a request has to wait now. `writes` is asked only if that depends on it.
+    /// Whether a request must wait now. `writes` is called only if the result depends on it.
     #[inline]
     pub fn holds(&self, now: Moment, writes: impl FnOnce() -> bool) -> bool {
         now < self.until && (!self.writes_only || writes())

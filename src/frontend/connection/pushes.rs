@@ -1,18 +1,18 @@
-//! What a client is sent without having asked: messages and invalidations. They go between whole replies.
+//! Server pushes: pub/sub messages and invalidations. They are inserted between complete replies.
 
 use bytes::Bytes;
 
 use crate::frontend::routing::request::State;
 use crate::frontend::{Backend, Frontend};
 
-/// A listener that has not read so much is disconnected, as by Redis's default.
+/// A subscriber with more unread output is disconnected. This is Redis's default.
 pub const UNREAD_BYTES_MAX: usize = 32 << 20;
 
 impl<B: Backend> Frontend<B> {
-    /// As [`Self::push`], but behind the replies that the client is owed; that to a blocking command may be overtaken.
+    /// Like [`Self::push`], but ordered after the client's outstanding replies. It may overtake the reply to a blocking command.
     pub fn push_in_order(&mut self, key: u32, message: &[u8], shared: Option<&Bytes>) {
         let (client, limits) = (&self.clients[key as usize], &self.settings.limits);
-        // A client that has closed its sending side is still owed what its unanswered requests publish.
+        // A half-closed client must still receive what its unanswered requests publish.
         if client.closing && (client.is_answered() || client.blocked.is_some()) {
             return;
         }
@@ -36,7 +36,7 @@ impl<B: Backend> Frontend<B> {
         client.enlist_before_blocked(&mut self.requests, record);
     }
 
-    /// Disconnects a client that has missed something, at the end of this turn. It is sent nothing more meanwhile.
+    /// Disconnects a client that has missed a message, at the end of this turn. It is sent nothing more until then.
     pub fn dismiss_listener(&mut self, key: u32) {
         let client = &mut self.clients[key as usize];
         if !std::mem::replace(&mut client.closing, true) {
@@ -54,7 +54,7 @@ impl<B: Backend> Frontend<B> {
     }
 }
 
-/// An array is a push in RESP3. The lines of monitors stay as they are.
+/// The type byte of a message: an array becomes a push in RESP3, and `MONITOR` lines are unchanged.
 pub(super) fn first_byte(message: &[u8], resp3: bool) -> u8 {
     match message[0] {
         b'+' => b'+',

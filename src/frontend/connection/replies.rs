@@ -1,6 +1,6 @@
-//! Answers on their way to the client: in the order of its requests, parts put together first.
+//! Delivers replies to clients in request order, after merging the parts of split requests.
 //!
-//! Invariant: a request is answered once, by [`Frontend::answer`], whoever the answer is from.
+//! Invariant: each request is answered once, through [`Frontend::answer`], wherever the answer comes from.
 
 use std::sync::Arc;
 
@@ -21,12 +21,12 @@ use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::reply_scan::{is_error, is_null};
 use crate::protocol::script::{split_keys_read, split_trace};
 
-/// The replies to all parts of a request, put together.
+/// The merged replies to all parts of a request.
 #[derive(Debug)]
 pub struct Merged {
-    /// The request in parts.
+    /// The split request.
     pub scatter: Box<Scatter>,
-    /// What the client reads.
+    /// The reply for the client.
     pub bytes: Vec<u8>,
     /// How many replies it is made of.
     pub replies: usize,
@@ -35,7 +35,7 @@ pub struct Merged {
 }
 
 impl<B: Backend> Frontend<B> {
-    /// Puts an answer into its place. The request waits nowhere any more.
+    /// Handles the answer to a request. The request must no longer be in any queue.
     #[inline]
     pub fn answer(&mut self, key: RequestKey, body: &[u8], large: Option<Bytes>) {
         match self.requests[key].answer {
@@ -53,7 +53,7 @@ impl<B: Backend> Frontend<B> {
         }
     }
 
-    /// An answer that more follows from than what the client reads.
+    /// Handles an answer that needs more processing than delivery to the client.
     fn answer_specially(&mut self, key: RequestKey, body: &[u8], large: Option<Bytes>) {
         let client_key = self.requests[key].client;
         let answer = large.as_deref().unwrap_or(body);
@@ -96,7 +96,7 @@ impl<B: Backend> Frontend<B> {
             }
             Answer::Block => {
                 self.unblock_client(client_key);
-                // Workers go through what they get, so nothing is an empty list.
+                // Task workers iterate over the result, so return an empty array instead of null.
                 let is_empty = self.requests[key].command.id() == CommandId::TaskTake && is_null(answer);
                 return self.conclude(key, if is_empty { b"*0\r\n" } else { body }, large);
             }
@@ -106,7 +106,7 @@ impl<B: Backend> Frontend<B> {
         self.answer_with(key, reply);
     }
 
-    /// Takes the versions of keys that a request has asked for. Returns what its client reads.
+    /// Records the key versions that a `WATCH` fetched. Returns the reply for the client.
     fn watched(&mut self, key: RequestKey, keys: &[Box<[u8]>], versions: &[u8]) -> Vec<u8> {
         let (client_key, database, mut reply) =
             (self.requests[key].client, self.requests[key].selection.database, Vec::new());
@@ -115,7 +115,7 @@ impl<B: Backend> Frontend<B> {
         reply
     }
 
-    /// Gives the client an answer that was put together here.
+    /// Answers a request with a reply that the proxy built.
     pub fn answer_with(&mut self, key: RequestKey, reply: Vec<u8>) {
         if self.backend.has_blanks() {
             return B::hold_reply(self, key, reply);
@@ -127,7 +127,7 @@ impl<B: Backend> Frontend<B> {
         self.pool_buffer(reply);
     }
 
-    /// Lets nothing more of a client be taken before the answer to this request.
+    /// Stops accepting a client's requests until this one is answered.
     pub fn await_answer(&mut self, key: RequestKey) {
         let request = &mut self.requests[key];
         if !std::mem::replace(&mut request.delivery.awaited, true) {
@@ -135,7 +135,7 @@ impl<B: Backend> Frontend<B> {
         }
     }
 
-    /// Gives the client an answer, after which it may go on if it had to wait for that.
+    /// Delivers an answer, and resumes the client if it was waiting for it.
     fn conclude(&mut self, key: RequestKey, body: &[u8], large: Option<Bytes>) {
         let request = &mut self.requests[key];
         let (client_key, was_awaited) = (request.client, std::mem::take(&mut request.delivery.awaited));
@@ -146,11 +146,11 @@ impl<B: Backend> Frontend<B> {
         }
     }
 
-    /// Gives the client an answer, when all before it have gone.
+    /// Records an answer's statistics, translates it to the client's protocol, and delivers it in order.
     #[inline]
     fn deliver(&mut self, key: RequestKey, body: &[u8], large: Option<Bytes>) {
         let request = &self.requests[key];
-        // Waiting is not slowness.
+        // Time spent blocked does not count as latency.
         let took = (request.class != CommandClass::Blocking).then(|| self.now.since(request.born));
         let reply = large.as_deref().unwrap_or(body);
         match self.clients[request.client as usize].session.protocol() {
@@ -162,7 +162,7 @@ impl<B: Backend> Frontend<B> {
         self.pass_on(key, body, large);
     }
 
-    /// The same of the very bytes that it reads.
+    /// Writes a reply in its final encoding to the output, or stores it until all earlier replies are written.
     #[inline]
     pub(in crate::frontend) fn pass_on(&mut self, key: RequestKey, body: &[u8], large: Option<Bytes>) {
         let request = &mut self.requests[key];
@@ -180,7 +180,7 @@ impl<B: Backend> Frontend<B> {
         self.pass_ready(client_key);
     }
 
-    /// The same of a reply that was translated into a buffer of the pool.
+    /// Like `pass_on`, for a translated reply in a pooled buffer.
     pub(in crate::frontend) fn pass_on_text(&mut self, key: RequestKey, text: Vec<u8>) {
         if text.len() > COPY_BYTES_MAX {
             return self.pass_on(key, &[], Some(Bytes::from(text)));
@@ -214,7 +214,7 @@ impl<B: Backend> Frontend<B> {
         self.requests.free(key);
     }
 
-    /// All parts of a request are answered: their replies become one. Only those of the parts for which `counts` holds count.
+    /// Merges the replies once all parts of a request are answered. Only the parts for which `counts` is true are included.
     pub fn merge_parts(&mut self, whole: RequestKey, counts: impl Fn(&Request<B>) -> bool) -> Merged {
         let answer = std::mem::replace(&mut self.requests[whole].answer, Answer::Plain);
         let Answer::Scatter(scatter) = answer else { unreachable!("only a request in parts has parts") };
@@ -242,7 +242,7 @@ impl<B: Backend> Frontend<B> {
         merged
     }
 
-    /// Answers a request that needs no shard, in its place in the order of replies.
+    /// Answers a request that needs no shard, preserving the reply order.
     pub fn reply_here(&mut self, key: u32, write: impl FnOnce(&mut Vec<u8>)) {
         let stats = Arc::clone(&self.stats);
         let session = &self.clients[key as usize].session;
@@ -262,7 +262,7 @@ impl<B: Backend> Frontend<B> {
         });
     }
 
-    /// The same with the very bytes that its client reads.
+    /// Like `reply_here`, for bytes that are already in the client's protocol.
     pub(in crate::frontend) fn put_here(&mut self, key: u32, write: impl FnOnce(&mut Vec<u8>)) {
         if self.clients[key as usize].is_answered() {
             self.output(key).put_with(write);
@@ -275,8 +275,8 @@ impl<B: Backend> Frontend<B> {
         self.clients[key as usize].enlist(&mut self.requests, request_key);
     }
 
-    /// Gives a client a message that answers no request, between two replies: an array as of RESP2, which is a push in RESP3. `shared` is the same
-    /// where it is large. Returns how many bytes the client has not read.
+    /// Sends a client an unsolicited message between two replies. `message` is a RESP2 array, which becomes a push in RESP3. For a large
+    /// message, `shared` holds the same bytes. Returns the number of bytes that the client has not read.
     pub fn push(&mut self, client_key: u32, message: &[u8], shared: Option<&Bytes>) -> usize {
         let client = &self.clients[client_key as usize];
         if client.closing {
@@ -294,14 +294,14 @@ impl<B: Backend> Frontend<B> {
         unread
     }
 
-    /// As [`Self::reply_here`], unless the client wants no reply.
+    /// Like [`Self::reply_here`], unless the client has turned replies off.
     pub fn complain_here(&mut self, key: u32, write: impl FnOnce(&mut Vec<u8>)) {
         if self.clients[key as usize].session.starts_request() {
             self.reply_here(key, write);
         }
     }
 
-    /// Answers a request by an error, unless the client wants no reply.
+    /// Answers a request with an error, unless the client has turned replies off.
     pub fn error_here(&mut self, key: u32, text: &str) {
         self.complain_here(key, |out| ReplyWriter::new(out, false).error(text));
     }
@@ -322,7 +322,7 @@ impl<B: Backend> Frontend<B> {
         }
     }
 
-    /// Gives more room to clients that do not read what they asked for, and closes those that never do.
+    /// Raises the output limit of clients that are not reading their replies, and disconnects those that never do.
     pub(in crate::frontend) fn watch_readers(&mut self) {
         let unread =
             self.clients.iter().map(|(key, c)| (key as u32, c.output.waiting_bytes(), self.now.since(c.progress)));

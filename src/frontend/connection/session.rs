@@ -1,4 +1,4 @@
-//! What a connection remembers between two requests. Small while nobody gave it a name.
+//! The state that a connection keeps between requests. It stays small unless the client sets a name.
 
 use std::fmt::Write;
 
@@ -12,7 +12,7 @@ use crate::protocol::command::{CommandId, CommandSpec};
 use crate::protocol::internal::frame::ReadLevel;
 use crate::topology::config::DEFAULT_USER;
 
-/// What a client speaks. Each has a port of its own.
+/// A client's wire protocol. Each has its own port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ClientProtocol {
     /// RESP.
@@ -24,7 +24,7 @@ pub enum ClientProtocol {
 }
 
 impl ClientProtocol {
-    /// Each at the place of its number.
+    /// All protocols, indexed by discriminant.
     pub const ALL: [Self; 3] = [Self::Redis, Self::Memcached, Self::Beanstalk];
 }
 
@@ -44,7 +44,7 @@ pub struct Session {
     no_touch: bool,
     is_monitor: bool,
     protocol: ClientProtocol,
-    /// Whether its requests need a look: it is nobody yet, its user has restrictions, or it listens.
+    /// Whether its requests need extra checks: it is not authenticated, its user is restricted, or it subscribes or tracks keys.
     is_checked: bool,
     seat: Option<Box<Seat>>,
     labels: Option<Box<Labels>>,
@@ -52,7 +52,7 @@ pub struct Session {
     transaction: Option<Box<Transaction>>,
 }
 
-/// What a client calls itself.
+/// What a client has reported about itself.
 #[derive(Debug, Default)]
 pub(in crate::frontend) struct Labels {
     pub(in crate::frontend) name: Vec<u8>,
@@ -73,7 +73,7 @@ pub(in crate::frontend) enum Replies {
 }
 
 impl Session {
-    /// A connection that was opened at `now`, and reads at `reads` until it chooses.
+    /// A connection opened at `now`, with the initial read level `reads`.
     pub const fn new(id: u64, reads: ReadLevel, now: Moment) -> Self {
         Self {
             id,
@@ -97,34 +97,34 @@ impl Session {
         }
     }
 
-    /// One of a client that cannot choose how it reads. Its reads are strong: locks that are built on memcached's `add` and `get` break
-    /// on a stale one.
+    /// A session for a protocol that cannot choose a read level. Its reads are strong, because a stale read breaks locks that are built on
+    /// memcached's `add` and `get`.
     pub fn speaking(protocol: ClientProtocol, id: u64, now: Moment) -> Self {
         Self { protocol, ..Self::new(id, ReadLevel::Strong, now) }
     }
 
-    /// What the client speaks.
+    /// The client's wire protocol.
     #[inline]
     pub const fn protocol(&self) -> ClientProtocol {
         self.protocol
     }
 
-    /// Says whether the client wants a reply to its next request.
+    /// Sets whether the reply to the next request is suppressed.
     pub(in crate::frontend) const fn skip_next_reply(&mut self, skips: bool) {
         self.replies = if skips { Replies::SkipNext } else { Replies::On };
     }
 
-    /// The command of the request that was taken last.
+    /// The command of the last accepted request.
     pub(super) fn last_command(&self) -> CommandId {
         self.last_command.map_or(CommandId::Foreign, |spec| spec.id)
     }
 
-    /// The connection's id, as `CLIENT ID` tells it.
+    /// The connection's ID, as returned by `CLIENT ID`.
     pub const fn id(&self) -> u64 {
         self.id
     }
 
-    /// What it has said by `REPLCONF`.
+    /// The options that the client has set with `REPLCONF`.
     pub fn sync_wish(&self) -> SyncWish {
         self.labels.as_ref().map(|labels| labels.sync_wish).unwrap_or_default()
     }
@@ -143,12 +143,12 @@ impl Session {
         self.database
     }
 
-    /// What the client's reads promise.
+    /// The client's read level.
     pub const fn reads(&self) -> ReadLevel {
         self.reads
     }
 
-    /// The level of a read that comes now: what the client watches lets it see nothing older (docs/internals/consistency.md: floors, R3).
+    /// The effective read level: a read must not be older than the client's watched keys (docs/internals/consistency.md: floors, R3).
     pub fn reads_now(&self) -> ReadLevel {
         match self.reads {
             ReadLevel::Any if self.transaction().is_some_and(Transaction::is_watching) => ReadLevel::Session,
@@ -156,17 +156,17 @@ impl Session {
         }
     }
 
-    /// Whether the client said `MULTI` and neither `EXEC` nor `DISCARD`.
+    /// Whether the client is between `MULTI` and `EXEC` or `DISCARD`.
     pub fn in_multi(&self) -> bool {
         self.transaction().is_some_and(Transaction::is_open)
     }
 
-    /// What the client watches and queued, if anything.
+    /// The client's watched keys and queued commands, if any.
     pub fn transaction(&self) -> Option<&Transaction> {
         self.transaction.as_deref()
     }
 
-    /// The same, to change it.
+    /// The client's transaction, which is created if there is none.
     pub fn transaction_mut(&mut self) -> &mut Transaction {
         self.transaction.get_or_insert_default()
     }
@@ -181,18 +181,18 @@ impl Session {
         self.transaction = None;
     }
 
-    /// A request could not be queued: if there is a transaction, its `EXEC` does nothing.
+    /// Marks the open transaction, if any, so that `EXEC` aborts. Called when a request could not be queued.
     pub fn break_transaction(&mut self) {
         self.transaction.iter_mut().for_each(|transaction| transaction.make_broken());
     }
 
-    /// Whether its requests need a look before they are taken.
+    /// Whether its requests need extra checks before they are accepted.
     #[inline]
     pub(in crate::frontend) const fn is_checked(&self) -> bool {
         self.is_checked
     }
 
-    /// Whose connection it is, if anybody's yet.
+    /// The connection's login, if it is authenticated.
     #[inline]
     pub fn seat(&self) -> Option<&Seat> {
         self.seat.as_deref()
@@ -218,7 +218,7 @@ impl Session {
         self.listening.is_some()
     }
 
-    /// Changes what it listens to.
+    /// Updates its subscription and tracking state.
     pub fn listen(&mut self, change: impl FnOnce(&mut Listening)) {
         change(self.listening.get_or_insert_default());
         self.listening.take_if(|listening| listening.counts == [0; 3] && listening.tracking.is_none());
@@ -230,28 +230,28 @@ impl Session {
         self.listening.as_ref().is_some_and(|listening| listening.counts != [0; 3])
     }
 
-    /// Whether it reads messages, and no replies but to what is about those.
+    /// Whether it is in RESP2 subscriber mode, which restricts the commands that it may send.
     #[inline]
     pub fn only_listens(&self) -> bool {
         self.is_subscriber() && !self.resp3
     }
 
-    /// How it tracks keys, if it does.
+    /// Its key tracking options, if tracking is on.
     pub fn tracking(&self) -> Option<&Tracking> {
         self.listening.as_ref()?.tracking.as_ref()
     }
 
-    /// The same, to change it.
+    /// Mutable access to its key tracking options.
     pub fn tracking_mut(&mut self) -> Option<&mut Tracking> {
         self.listening.as_mut()?.tracking.as_mut()
     }
 
-    /// What `CLIENT GETREDIR` tells.
+    /// The reply to `CLIENT GETREDIR`.
     pub fn redirect(&self) -> i64 {
         self.tracking().map_or(-1, |tracking| tracking.redirect.unwrap_or(0) as i64)
     }
 
-    /// `CLIENT CACHING` holds for one command, or one transaction.
+    /// Clears `CLIENT CACHING`, which applies to one command or one transaction.
     #[inline]
     pub(in crate::frontend) fn end_caching(&mut self) {
         if self.listens() && !self.in_multi() {
@@ -264,7 +264,7 @@ impl Session {
         self.seat().map_or(DEFAULT_USER, |seat| &seat.user.config.name)
     }
 
-    /// What the client called itself; empty if it did not.
+    /// The name that the client has set, or empty.
     pub fn name(&self) -> &[u8] {
         self.labels.as_ref().map_or(&[], |labels| &labels.name)
     }
@@ -275,8 +275,8 @@ impl Session {
         self.last_request = now;
     }
 
-    /// Whether the client wants the reply to the request that starts now. To be asked once for each, in order;
-    /// [`answer`](crate::frontend::commands::answer) asks by itself.
+    /// Whether the client wants a reply to the request that starts now. Call this once per request, in order;
+    /// [`answer`](crate::frontend::commands::answer) calls it itself.
     pub fn starts_request(&mut self) -> bool {
         match self.replies {
             Replies::On => true,
@@ -288,12 +288,12 @@ impl Session {
         }
     }
 
-    /// Whether the client asked for commands that leave the time of last use alone.
+    /// Whether `CLIENT NO-TOUCH` is on, so that its commands do not update a key's last access time.
     pub const fn no_touch(&self) -> bool {
         self.no_touch
     }
 
-    /// Whether the client said `MONITOR`.
+    /// Whether the client has sent `MONITOR`.
     pub(super) const fn is_monitor(&self) -> bool {
         self.is_monitor
     }
@@ -308,12 +308,12 @@ impl Session {
         (!self.is_monitor).then_some(self.last_request)
     }
 
-    /// Follows `MONITOR`; returns whether that is new.
+    /// Enters `MONITOR` mode. Returns `false` if it was already on.
     pub(super) const fn start_monitoring(&mut self) -> bool {
         !std::mem::replace(&mut self.is_monitor, true)
     }
 
-    /// The connection as others see it.
+    /// The connection's entry for `CLIENT LIST`.
     pub fn view(&self, connection_info: &ConnectionInfo, now: Moment) -> ClientView {
         let mut line = format!(
             "id={} addr={} laddr={} fd={} name=",
@@ -396,7 +396,7 @@ impl Session {
         self.replies == Replies::Off
     }
 
-    /// Follows `CLIENT REPLY`; replies that are off are not made to skip one.
+    /// Applies `CLIENT REPLY`. `SKIP` has no effect while replies are off.
     pub(in crate::frontend) fn set_replies(&mut self, replies: Replies) {
         if replies != Replies::SkipNext || self.replies != Replies::Off {
             self.replies = replies;
@@ -407,7 +407,7 @@ impl Session {
         self.labels.get_or_insert_default()
     }
 
-    /// Back to how the connection started, but for what the client's library said of itself.
+    /// Restores the initial state, but keeps the client library's name and version.
     pub(in crate::frontend) fn reset(&mut self) {
         self.resp3 = false;
         self.database = 0;

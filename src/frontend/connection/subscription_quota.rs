@@ -1,19 +1,19 @@
-//! Limits on what the clients of one worker subscribe to. Every node keeps all subscriptions, and tries every pattern on each message.
+//! Limits on the subscriptions of one worker's clients. Every node stores all subscriptions, and matches every pattern against each message.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::protocol::internal::pubsub::{check_channel, check_pattern};
 
 const CLIENT_MAX: SubscriptionUsage = SubscriptionUsage { channels: 1_000_000, patterns: 10_000, bytes: 64 << 20 };
-/// Of all clients together. A pattern counts once here, however many clients have it.
+/// The limit for all clients together. A pattern counts once here, however many clients subscribe to it.
 const WORKER_MAX: SubscriptionUsage = SubscriptionUsage { channels: 4_000_000, patterns: 100_000, bytes: 256 << 20 };
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct SubscriptionUsage {
-    /// Sharded ones too.
+    /// Includes sharded channels.
     channels: usize,
     patterns: usize,
-    /// Of the names.
+    /// The total length of the names.
     bytes: usize,
 }
 
@@ -29,14 +29,14 @@ pub struct SubscriptionQuota {
 pub struct Subscription<'a> {
     /// The channel or the pattern.
     pub name: &'a [u8],
-    /// Which of the two.
+    /// Whether `name` is a pattern.
     pub is_pattern: bool,
     /// Whether another client of the worker has it.
     pub is_shared: bool,
 }
 
 impl SubscriptionUsage {
-    /// Counts a subscription in or out. `is_free`: it is a pattern that is counted already.
+    /// Adds or removes a subscription. `is_free` means that it is a pattern that is already counted.
     fn change(&mut self, subscription: Subscription<'_>, is_free: bool, sign: isize) {
         let count = if subscription.is_pattern { &mut self.patterns } else { &mut self.channels };
         *count = count.saturating_add_signed(if is_free { 0 } else { sign });
@@ -55,10 +55,10 @@ impl SubscriptionUsage {
 }
 
 impl SubscriptionQuota {
-    /// Checks whether a client may add all of these, which it does not have yet.
+    /// Checks whether a client may add all of these new subscriptions.
     ///
     /// # Errors
-    /// The error for the client.
+    /// A name is invalid, or a limit would be exceeded. The text is the error reply.
     pub fn admit<'a>(&self, client: u32, wanted: impl Iterator<Item = Subscription<'a>>) -> Result<(), String> {
         let (mut own, mut total) = (self.by_client.get(&client).copied().unwrap_or_default(), self.total);
         let mut seen = BTreeSet::new();

@@ -1,4 +1,4 @@
-//! What a connection listens to, as far as its own commands need to know. The backend has the topics.
+//! The subscription and key tracking state that a connection's own commands need. The backend holds the topics.
 
 use std::collections::BTreeSet;
 
@@ -8,13 +8,13 @@ use crate::protocol::resp::reply::ReplyWriter;
 /// A connection that subscribes or tracks keys.
 #[derive(Debug, Default)]
 pub struct Listening {
-    /// Its channels, patterns and sharded channels.
+    /// The numbers of its channels, patterns and sharded channels.
     pub counts: [usize; 3],
-    /// What `CLIENT TRACKING ON` said.
+    /// The options of `CLIENT TRACKING ON`.
     pub tracking: Option<Tracking>,
 }
 
-/// Of which keys a client hears that they have changed.
+/// The keys for which a client receives invalidations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TrackingMode {
     /// All that it reads.
@@ -22,7 +22,7 @@ pub enum TrackingMode {
     Reads,
     /// Those that it reads after `CLIENT CACHING YES`.
     OptIn,
-    /// All that it reads, but after `CLIENT CACHING NO`.
+    /// All that it reads, except after `CLIENT CACHING NO`.
     OptOut,
     /// All that have one of its prefixes.
     Broadcast,
@@ -31,43 +31,43 @@ pub enum TrackingMode {
 /// The options of a client that tracks keys.
 #[derive(Debug, Default)]
 pub struct Tracking {
-    /// Which keys.
+    /// Which keys are tracked.
     pub mode: TrackingMode,
-    /// Those of [`TrackingMode::Broadcast`].
+    /// The key prefixes for [`TrackingMode::Broadcast`].
     pub prefixes: BTreeSet<Box<[u8]>>,
-    /// Whether it does not hear of its own writes.
+    /// Whether its own writes send it no invalidations.
     pub no_loop: bool,
-    /// The id of the client that hears in its place.
+    /// The ID of the client that receives its invalidations.
     pub redirect: Option<u64>,
-    /// Whether that one was found to be gone.
+    /// Whether the redirect target has disconnected.
     pub is_broken: bool,
-    /// Whether `CLIENT CACHING` holds for the next command.
+    /// Whether `CLIENT CACHING` applies to the next command.
     pub is_caching: bool,
 }
 
-/// An invalidation on its way to a client, who may be another worker's.
+/// An invalidation for a client that may belong to another worker.
 #[derive(Clone, Debug)]
 pub struct Redirected {
-    /// The id of the client that it is for.
+    /// The recipient's client ID.
     pub to: u64,
-    /// The id of the one that it comes from.
+    /// The sender's client ID.
     pub from: u64,
-    /// What `to` is told.
+    /// The message for `to`.
     pub news: Invalidation,
 }
 
-/// What a client that tracks keys is told.
+/// A message to a client that tracks keys.
 #[derive(Clone, Debug)]
 pub enum Invalidation {
-    /// These have changed.
+    /// These keys have changed.
     Keys(Vec<Box<[u8]>>),
-    /// Any may have changed.
+    /// Any key may have changed.
     All,
     /// The client that it redirects to is gone.
     Undeliverable,
 }
 
-/// The fields of `INFO` about listeners, in the order of [`ListenerCounts`].
+/// The `INFO` fields for pub/sub and key tracking, in the order of [`ListenerCounts`].
 pub const LISTENER_FIELDS: [&str; 7] = [
     "tracking_clients",
     "pubsub_channels",
@@ -93,7 +93,7 @@ impl Tracking {
     }
 }
 
-/// Writes what a client reads of one subscription that began or ended.
+/// Writes the confirmation of one subscribe or unsubscribe.
 pub fn write_change(writer: &mut ReplyWriter<'_>, word: &str, name: Option<&[u8]>, count: usize) {
     writer.push(3);
     writer.bulk(word.as_bytes());

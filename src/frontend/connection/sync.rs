@@ -1,7 +1,7 @@
 //! `SYNC`, as `redis-cli --rdb` sends it: the client gets an RDB file, and then its connection ends.
 //!
-//! The shell makes the file ([`Action::Export`]) and brings it piece by piece. No stream of commands follows, so who says that it is a
-//! replica is refused: it would load all data again and again.
+//! The shell produces the file ([`Action::Export`]) and delivers it in chunks. No replication stream follows, so a client that identifies
+//! itself as a replica is refused: it would repeat the full sync forever.
 
 use bytes::Bytes;
 
@@ -10,40 +10,40 @@ use crate::frontend::{Action, Backend, Frontend, Taken};
 use crate::protocol::command::CommandSpec;
 use crate::protocol::resp::reply::ReplyWriter;
 
-/// What a client has said before `SYNC`.
+/// The `REPLCONF` options that a client sent before `SYNC`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SyncWish {
-    /// It takes a file that ends with a mark, so the length need not be known beforehand.
+    /// It accepts a file that ends with an EOF marker, so the length need not be known in advance.
     pub takes_mark: bool,
-    /// It wants nothing but libraries of functions.
+    /// It wants only the function libraries.
     pub functions_only: bool,
-    /// It listens for clients, as a replica does.
+    /// It has announced a listening port, as a replica does.
     pub listens: bool,
-    /// It wants no commands behind the file.
+    /// It wants no replication stream after the file.
     pub file_only: bool,
 }
 
-/// What comes of an [`Action::Export`].
+/// The progress of an [`Action::Export`].
 #[derive(Debug)]
 pub enum SyncNews {
     /// Bytes for the client.
     Bytes(Bytes),
-    /// That was all.
+    /// The file is complete.
     Done,
-    /// There is no file, and the client was sent nothing but empty lines.
+    /// The export failed before the client was sent anything but empty lines.
     Refused(String),
-    /// The rest will not come.
+    /// The export failed partway.
     Broken,
 }
 
 impl<B: Backend> Frontend<B> {
-    /// None: the client is a replica, and is refused as with `PSYNC`.
+    /// Starts an export. Returns `None` if the client is a replica, which is refused as for `PSYNC`.
     pub fn take_sync(&mut self, key: u32, spec: &'static CommandSpec) -> Option<Taken> {
         let wish = self.clients[key as usize].session.sync_wish();
         if wish.listens && !wish.file_only {
             return None;
         }
-        // Its own writes belong in the file, and nothing else among its bytes.
+        // The file must include the client's own writes, and no other reply may be mixed into it.
         if self.must_drain(key) {
             return Some(Taken::Later);
         }
@@ -56,7 +56,7 @@ impl<B: Backend> Frontend<B> {
         Some(Taken::Yes)
     }
 
-    /// Passes on what has come for a client (place and id). `false`: it is gone.
+    /// Delivers export progress to a client (key, ID). Returns `false` if the client is gone.
     pub fn take_sync_news(&mut self, key: u32, id: u64, news: SyncNews) -> bool {
         let client = self.clients.get(key as usize).filter(|client| client.id == id);
         let Some(request): Option<RequestKey> = client.and_then(|client| client.first.some()) else { return false };

@@ -1,4 +1,4 @@
-//! What one proxy worker allows: every queue and wait has its bound here.
+//! The limits of one proxy worker. Every queue and wait is bounded here.
 
 pub mod window;
 
@@ -6,20 +6,20 @@ use std::time::Duration;
 
 use crate::protocol::deadlines;
 
-/// Bounds on one worker. Past one of them a client's socket is not read, unless it says otherwise.
+/// The limits of one worker. Unless noted otherwise, reaching one applies backpressure: the client's socket is no longer read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WorkerLimits {
     /// Requests of one client that are not answered yet; fewer while its replies are large ([`window`]).
     pub pipeline_depth_max: u32,
     /// Bytes of those requests.
     pub in_flight_bytes_max: usize,
-    /// Bytes of replies that one client has not read, while it reads; see [`Self::has_output_room`].
+    /// The soft limit on one client's unread reply bytes, which applies while it is reading. See [`Self::has_output_room`].
     pub output_bytes_max: usize,
-    /// Bytes of replies that one client has not read, at most.
+    /// The hard limit on one client's unread reply bytes.
     pub output_bytes_hard_max: usize,
-    /// Bytes of unread replies of all clients together above which none gets more room than [`Self::output_bytes_max`].
+    /// When all clients together have more unread bytes than this, none may exceed [`Self::output_bytes_max`].
     pub outputs_bytes_max: usize,
-    /// How long a client that gets no more room may read nothing before it is disconnected.
+    /// How long a client at its output limit may read nothing before it is disconnected.
     pub unread_max: Duration,
     /// Client connections of one worker; more are answered with an error and closed.
     pub connections_max: usize,
@@ -27,43 +27,43 @@ pub struct WorkerLimits {
     pub waiting_requests_max: usize,
     /// Bytes of those requests, with the same effect.
     pub waiting_bytes_max: usize,
-    /// Bytes that one client may watch and queue in a transaction; past it the transaction is broken.
+    /// Bytes that one client may watch and queue in a transaction. Beyond this, the transaction aborts.
     pub transaction_bytes_max: usize,
-    /// The same of all clients together.
+    /// The same limit for all clients together.
     pub transactions_bytes_max: usize,
     /// Bytes that one node connection may have to send; more requests wait.
     pub link_bytes_max: usize,
     /// How long a small request may wait for its answer; see [`Self::patience`].
     pub request_deadline: Duration,
-    /// The longest reply that is taken from a node.
+    /// The largest reply that is accepted from a node.
     pub reply_bytes_max: usize,
 }
 
-/// A client that reads nothing for so long may have [`ROOM_GROWS`] times as many replies unread, and so on.
+/// A client's output limit is multiplied by [`ROOM_GROWS`] for each such interval in which it reads nothing.
 const ROOM_GROWS_EVERY: Duration = Duration::from_millis(100);
 const ROOM_GROWS: usize = 8;
 
-/// What is to be done for clients with many unread replies, by their keys.
+/// The result of a scan for clients with many unread replies.
 #[derive(Debug, Default)]
 pub struct Readers {
     /// Unread bytes of all clients.
     pub unread_bytes: usize,
-    /// Those that may have more room by now.
+    /// The keys of clients whose output limit may have grown.
     pub full: Vec<u32>,
-    /// Those to be disconnected.
+    /// The keys of clients to disconnect.
     pub late: Vec<u32>,
 }
 
 impl WorkerLimits {
-    /// How long a request may wait for its answer, counted from its last byte, whose client has so many bytes of requests
-    /// unanswered, itself included.
+    /// The timeout of a request, counted from its last byte. `unanswered_bytes` is the size of its client's unanswered requests, including
+    /// this one.
     #[inline]
     pub fn patience(&self, unanswered_bytes: usize) -> Duration {
         deadlines::with_bytes(self.request_deadline, unanswered_bytes)
     }
 
-    /// Whether more requests are taken of a client that has not read these bytes of replies, nor anything for so long. Many send all
-    /// requests of a pipeline before they read the first reply: who waited for them to read would wait for ever.
+    /// Whether to accept more requests from a client that has `unread_bytes` of replies and has read nothing for `unread_for`. The limit grows
+    /// with time, because many clients send a whole pipeline before they read the first reply: waiting for them to read would deadlock.
     #[inline]
     pub fn has_output_room(&self, unread_bytes: usize, unread_for: Duration, unread_by_all: usize) -> bool {
         if unread_bytes < self.output_bytes_max {
@@ -74,7 +74,7 @@ impl WorkerLimits {
         unread_bytes < room.min(self.output_bytes_hard_max) && unread_by_all < self.outputs_bytes_max
     }
 
-    /// Looks through all clients: key, unread bytes, and for how long nothing was read.
+    /// Scans all clients, given as (key, unread bytes, time since the last read).
     pub fn look_at_readers(&self, clients: impl Iterator<Item = (u32, usize, Duration)> + Clone) -> Readers {
         let unread_bytes = clients.clone().map(|(_, unread, _)| unread).sum();
         let full = clients.filter(|(_, unread, _)| *unread >= self.output_bytes_max);

@@ -1,6 +1,6 @@
-//! Requests over keys of several shards, on their way to the shard that coordinates them (docs/internals/transactions.md).
+//! Routes cross-shard requests to their two-phase commit coordinator (docs/internals/transactions.md).
 //!
-//! Invariant: such a request is its client's only one. Else it would overtake an earlier request on its way to a participant, or be
+//! Invariant: such a request is its client's only request in flight. Otherwise it could overtake an earlier request to a participant, or be
 //! overtaken by a later one.
 
 use super::request::{Answer, RequestKey, State};
@@ -17,17 +17,17 @@ use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::resp::request::{Args, write_array};
 use crate::topology::Slot;
 
-/// Who answers a request.
+/// The shard that answers a request.
 #[derive(Clone, Copy, Debug)]
 pub enum Destination {
-    /// The shard of all of its keys.
+    /// The shard that owns all of its keys.
     Shard(Place),
-    /// The shard of its first key, together with those of the others.
+    /// The shard of its first key, which coordinates the shards of the other keys.
     Coordinator(Place),
 }
 
 impl<B: Backend> Frontend<B> {
-    /// Who answers a request that is taken now; else what became of it.
+    /// Routes an incoming request. `Err` means that it was refused or postponed.
     #[inline]
     pub fn find_destination(&mut self, key: u32, spec: &CommandSpec, args: Args<'_>) -> Result<Destination, Taken> {
         let selection = self.selection(key);
@@ -44,7 +44,7 @@ impl<B: Backend> Frontend<B> {
         }
     }
 
-    /// The coordinator of a request whose record belongs to this slot; none: that is not known.
+    /// The coordinator of a transaction whose outcome record belongs to this slot, or `None` if it is not known.
     ///
     /// # Errors
     /// Earlier requests of its client have to be answered first.
@@ -62,7 +62,7 @@ impl<B: Backend> Frontend<B> {
         Ok(shard.map(|shard| Place { shard, slot: record, many: false }))
     }
 
-    /// Sends a command or a transaction on its way.
+    /// Dispatches a command or a transaction.
     #[inline]
     pub fn launch_to(&mut self, key: RequestKey, destination: Destination) {
         match destination {
@@ -77,8 +77,8 @@ impl<B: Backend> Frontend<B> {
         }
     }
 
-    /// A script has done nothing, since it used keys that it had not declared, and its shard could not give them. It is sent anew, to be
-    /// run under locks, unless other requests of its client may have overtaken it.
+    /// Retries a script under locks. It had no effect, because it accessed undeclared keys that its shard could not serve. It fails instead if
+    /// other requests of its client may have overtaken it.
     #[cold]
     pub(in crate::frontend) fn send_under_locks(&mut self, key: RequestKey) {
         let request = &self.requests[key];
@@ -105,7 +105,7 @@ impl<B: Backend> Frontend<B> {
         self.launch_to(key, Destination::Coordinator(Place { shard, slot, many: false }));
     }
 
-    /// Asks for the versions of keys slot by slot, so that each question follows its slot wherever that goes.
+    /// Fetches key versions with one request per slot, so that each request can follow its slot through a migration.
     pub(in crate::frontend) fn watch_by_slot(&mut self, key: u32, spec: &CommandSpec, args: Args<'_>) -> Taken {
         let database = self.selection(key).database;
         let mut slots: Vec<Slot> = args.from(1).map(|watched| database.slot(watched)).collect();

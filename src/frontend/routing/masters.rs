@@ -1,7 +1,7 @@
-//! The proxies as the masters of a Redis Cluster: which ones a client is told of, where it reaches them, and which slots each has.
+//! Presents the proxies as Redis Cluster masters: which ones a client sees, their addresses, and their slot ranges.
 //!
-//! These slots only spread clients' requests over the proxies. Each proxy serves all keys, so a client with an old map is never wrong, and
-//! never redirected. They have nothing to do with the [slots of shards](crate::topology::Slot).
+//! These slots only balance requests across the proxies. Every proxy serves all keys, so a stale slot map is harmless and clients are never
+//! redirected. They are unrelated to the [slots of shards](crate::topology::Slot).
 
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
@@ -9,35 +9,35 @@ use std::ops::RangeInclusive;
 use crate::protocol::internal::roster::{ProxyEndpoint, RosterEntry};
 use crate::topology::slot::{SLOT_COUNT, hash_tag};
 
-/// Which proxies a client of Redis Cluster is told of.
+/// Which proxies are advertised to Redis Cluster clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ClusterClients {
-    /// All that say so too.
+    /// All proxies that have this setting.
     Shared,
-    /// This one, of which no other tells.
+    /// Only this proxy, which the others do not advertise.
     Alone,
     /// None: `CLUSTER` is an error, as on a plain Redis.
     #[default]
     Off,
 }
 
-/// How a process shows itself to clients of Redis Cluster.
+/// How a process presents itself to Redis Cluster clients.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterPresence {
-    /// Which proxies they are told of.
+    /// Which proxies are advertised.
     pub clients: ClusterClients,
-    /// Where they reach this one.
+    /// This proxy's advertised address.
     pub endpoint: ProxyEndpoint,
-    /// Whether `INFO` and `HELLO` say that this is a cluster. Some plain clients refuse to work with one.
+    /// Whether `INFO` and `HELLO` report cluster mode. Some standalone clients refuse to work with a cluster.
     pub says_enabled: bool,
 }
 
-/// A proxy with its share.
+/// A proxy with its slot range.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Master<'a> {
     /// Its run id.
     pub id: &'a str,
-    /// Where the client that asks reaches it.
+    /// The host at which the requesting client can reach it.
     pub host: String,
     /// The port there.
     pub port: u16,
@@ -46,12 +46,12 @@ pub struct Master<'a> {
 }
 
 impl ClusterPresence {
-    /// Redis's word for what this is.
+    /// The server mode, as Redis names it.
     pub const fn mode(&self) -> &'static str {
         if self.says_enabled { "cluster" } else { "standalone" }
     }
 
-    /// What other proxies may tell of this one.
+    /// The address that other proxies may advertise for this one.
     pub fn shared_endpoint(&self) -> Option<&ProxyEndpoint> {
         (self.clients == ClusterClients::Shared).then_some(&self.endpoint)
     }
@@ -61,7 +61,7 @@ impl ClusterPresence {
         let mut masters: Vec<Master<'_>> = Vec::new();
         let mut add = |id: &'a str, endpoint: &ProxyEndpoint, machine: IpAddr| {
             let host = if is_anywhere(endpoint) { machine.to_string() } else { endpoint.host.clone() };
-            // Proxies behind one balancer are one master.
+            // Proxies behind one load balancer appear as one master.
             match masters.iter_mut().find(|master| master.host == host && master.port == endpoint.port) {
                 Some(master) if id == own => master.id = own,
                 Some(_) => {}
@@ -71,7 +71,7 @@ impl ClusterPresence {
         match roster.iter().find(|entry| entry.run_id == own).filter(|_| self.clients == ClusterClients::Shared) {
             None => add(own, &self.endpoint, local),
             Some(me) => {
-                // By addresses: a proxy that starts again has the same slots.
+                // Sort by address, so that a restarted proxy keeps its slots.
                 let mut roster: Vec<&RosterEntry> = roster.iter().collect();
                 roster.sort_by_key(|it| {
                     (&it.endpoint.host, is_anywhere(&it.endpoint).then_some(it.from), it.endpoint.port)
@@ -99,7 +99,7 @@ fn is_anywhere(endpoint: &ProxyEndpoint) -> bool {
     endpoint.listening().is_some_and(|ip| ip.is_unspecified())
 }
 
-/// The slot that clients of Redis Cluster compute for a key: by CRC-16/XMODEM.
+/// The slot that Redis Cluster clients compute for a key, with CRC-16/XMODEM.
 pub fn client_slot(key: &[u8]) -> usize {
     const POLYNOMIAL: u16 = 0x1021;
     let step = |crc: u16, _| if crc >> 15 == 0 { crc << 1 } else { crc << 1 ^ POLYNOMIAL };

@@ -1,5 +1,4 @@
-//! Requests about queues on their way to shards: those that name a queue with [parts](crate::protocol::queue_parts), and takes from
-//! several shards.
+//! Routes task queue commands, including those on a queue with [parts](crate::protocol::queue_parts), and takes that span several shards.
 
 use bytes::Bytes;
 
@@ -16,7 +15,7 @@ const ONLY_BEANSTALK: &str = "ERR this command is internal to the port for clien
 const UNKNOWN_ZONE: &str = "ERR unknown time zone: its name is like Europe/Berlin";
 
 impl<B: Backend> Frontend<B> {
-    /// Takes one of `TASK.*`, in a transaction too.
+    /// Accepts a `TASK.*` command, inside or outside a transaction.
     pub(super) fn take_of_queues(
         &mut self,
         key: u32,
@@ -30,7 +29,7 @@ impl<B: Backend> Frontend<B> {
         if spec.name.starts_with("bs.") {
             return self.refuse_known(key, ONLY_BEANSTALK);
         }
-        // Apply cannot judge it: machines know different ones.
+        // The state machine cannot validate the time zone, because machines differ in the zones they know.
         if spec.id == CommandId::TaskPut && put_option(args, "tz").is_some_and(|zone| time_zone(zone).is_none()) {
             return self.refuse_known(key, UNKNOWN_ZONE);
         }
@@ -64,7 +63,7 @@ impl<B: Backend> Frontend<B> {
         {
             return taken;
         }
-        // Also one that does not wait asks shard by shard, instead of locking all of its queues.
+        // Even a non-blocking take tries one shard at a time, instead of locking all of its queues.
         let is_cross_shard = spec.id == CommandId::TaskTake
             && self.backend.coordinates() == Some(true)
             && matches!(self.place(spec, args, self.selection(key)), Err(Misplaced::SeveralShards));

@@ -1,6 +1,6 @@
-//! Which shards a request is for, and its record: from a parsed request to the backend that sends it.
+//! Request routing: finds the shards of a parsed request, allocates its record, and passes it to the backend.
 //!
-//! Everything that a client asks comes through `Frontend::take_request`, once for each request, before anything of it is done.
+//! Every client request passes through `Frontend::take_request` once, before any part of it is executed.
 
 use bytes::Bytes;
 
@@ -19,15 +19,15 @@ use crate::topology::{Selection, Slot};
 /// Where a request goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place {
-    /// The shard of all of its keys.
+    /// The shard that owns all of its keys.
     pub shard: ShardIndex,
-    /// The slot of the first; none if it has no keys, and any shard may answer.
+    /// The slot of the first key. `None` if it has no keys, so that any shard may answer.
     pub slot: Option<Slot>,
-    /// Whether it has keys of more slots.
+    /// Whether its keys are in more than one slot.
     pub many: bool,
 }
 
-/// The command and the arguments of a request that was written here, or by a shard.
+/// Parses a request that the proxy or a shard has encoded.
 pub(in crate::frontend) fn command_of<'a>(
     bytes: &'a [u8],
     spans: &'a mut Vec<Span>,
@@ -42,7 +42,7 @@ impl<B: Backend> Frontend<B> {
     pub(in crate::frontend) fn take_request(&mut self, key: u32, args: Args<'_>, large: Option<Bytes>) -> Taken {
         let spec = match self.backend.resolve(args) {
             Ok(spec) => spec,
-            // No server is asked about a command for somebody who is not logged in.
+            // Never query a server about a command on behalf of an unauthenticated client.
             Err(error) if self.lacks_login(key) => return self.refuse_unresolved(key, args, error),
             Err(error) => match B::take_unresolved(self, key, args, error) {
                 Ok(spec) => spec,
@@ -88,7 +88,7 @@ impl<B: Backend> Frontend<B> {
         taken
     }
 
-    /// In RESP2 a subscriber could not tell most replies from messages.
+    /// Refuses most commands from a RESP2 subscriber, which could not distinguish their replies from messages.
     #[inline]
     fn intercept_subscriber(&mut self, key: u32, spec: &CommandSpec) -> Option<Taken> {
         let is_refused = self.clients[key as usize].session.only_listens()
@@ -97,7 +97,7 @@ impl<B: Backend> Frontend<B> {
         is_refused.then(|| self.refuse_known(key, &errors::only_listens(spec.name)))
     }
 
-    /// Answers a request that no command is known for.
+    /// Replies with an error to a request whose command could not be resolved.
     #[cold]
     pub fn refuse_unresolved(&mut self, key: u32, args: Args<'_>, error: CommandError) -> Taken {
         self.stats.command_stats.rejected(error);
@@ -108,7 +108,7 @@ impl<B: Backend> Frontend<B> {
         Taken::Yes
     }
 
-    /// Answers a request of a command that is known, and refused before anything else is looked at.
+    /// Refuses a known command before any other check, and makes an open transaction abort.
     pub fn refuse_known(&mut self, key: u32, error: &str) -> Taken {
         self.clients[key as usize].session.break_transaction();
         self.error_here(key, error);
@@ -143,7 +143,7 @@ impl<B: Backend> Frontend<B> {
         }
         if self.selects_too_early(spec, args) {
             let taken = self.refuse_without_owner(key);
-            // What was piped behind it must not go to another database.
+            // Requests pipelined after the failed `SELECT` must not run in the wrong database.
             if taken == Taken::Yes {
                 self.end_client(key);
             }
@@ -161,18 +161,18 @@ impl<B: Backend> Frontend<B> {
         Taken::Yes
     }
 
-    /// What a client has selected.
+    /// A client's database selection.
     #[inline]
     pub fn selection(&self, key: u32) -> Selection {
         self.backend.spread().selection(self.clients[key as usize].session.database())
     }
 
-    /// Whether a request selects a database of which it is not known yet whether there is one. A client that is told no gives up.
+    /// Whether a request selects a database before it is known whether databases are supported. A refusal would make the client give up.
     pub(in crate::frontend) fn selects_too_early(&self, spec: &CommandSpec, args: Args<'_>) -> bool {
         spec.id == CommandId::Select && !args.is(1, "0") && self.backend.has_databases().is_none()
     }
 
-    /// Lets a client try again with the next tick.
+    /// Retries a client's request at the next tick.
     pub fn postpone(&mut self, key: u32) -> Taken {
         self.postponed.push((key, self.clients[key as usize].id));
         Taken::Later
@@ -185,10 +185,10 @@ impl<B: Backend> Frontend<B> {
         client.draining
     }
 
-    /// The shard of all keys of a request.
+    /// The shard that owns all keys of a request.
     ///
     /// # Errors
-    /// There is no such shard.
+    /// The keys span several shards, or a slot's owner is unknown.
     #[inline]
     pub fn place(&self, spec: &CommandSpec, args: Args<'_>, selection: Selection) -> Result<Place, Misplaced> {
         let mut found: Option<Place> = None;
@@ -205,7 +205,7 @@ impl<B: Backend> Frontend<B> {
         found.or_else(any).ok_or(Misplaced::NoOwner)
     }
 
-    /// The same for a request that is taken now; else what became of it.
+    /// Like `place`, for an incoming request. `Err` means that it was refused or postponed.
     #[inline]
     pub fn find_place(&mut self, key: u32, spec: &CommandSpec, args: Args<'_>) -> Result<Place, Taken> {
         self.accept_place(key, spec, args, self.place(spec, args, self.selection(key)))
@@ -286,7 +286,7 @@ impl<B: Backend> Frontend<B> {
         Taken::Yes
     }
 
-    /// A request that is not cut, in its client's order of replies.
+    /// Allocates and fills the record of an unsplit request, and appends it to its client's reply order.
     #[inline]
     pub fn prepare(&mut self, key: u32, spec: &CommandSpec, bytes: &[u8], large: Option<Bytes>) -> RequestKey {
         let request = self.claim_whole(key, spec, bytes.len());
@@ -294,7 +294,7 @@ impl<B: Backend> Frontend<B> {
         request
     }
 
-    /// The record of a request in its client's order of replies, without its bytes, which are so many.
+    /// Allocates an empty record for a request of `cost_bytes` bytes, and appends it to its client's reply order.
     #[inline]
     pub fn claim_whole(&mut self, key: u32, spec: &CommandSpec, cost_bytes: usize) -> RequestKey {
         let request_key = self.claim(key, spec, cost_bytes);
@@ -306,7 +306,7 @@ impl<B: Backend> Frontend<B> {
         request_key
     }
 
-    /// `cost_bytes`: what it adds to the unanswered bytes of its client.
+    /// Allocates a record. `cost_bytes` is what it adds to its client's in-flight bytes.
     #[inline]
     pub(in crate::frontend) fn claim(&mut self, key: u32, spec: &CommandSpec, cost_bytes: usize) -> RequestKey {
         let client = &self.clients[key as usize];
@@ -323,7 +323,7 @@ impl<B: Backend> Frontend<B> {
         request_key
     }
 
-    /// A request of which parts go to several shards.
+    /// Allocates the parent record of a request that is split across shards.
     pub fn claim_scatter(&mut self, key: u32, spec: &CommandSpec, cost_bytes: usize, scatter: Scatter) -> RequestKey {
         let whole = self.claim_whole(key, spec, cost_bytes);
         let request = &mut self.requests[whole];
@@ -331,7 +331,7 @@ impl<B: Backend> Frontend<B> {
         whole
     }
 
-    /// One more part of such a request.
+    /// Allocates the record for one part of `whole`.
     pub fn claim_part(&mut self, key: u32, spec: &CommandSpec, whole: RequestKey) -> RequestKey {
         let part = self.claim(key, spec, 0);
         let request = &mut self.requests[part];
@@ -340,7 +340,7 @@ impl<B: Backend> Frontend<B> {
         part
     }
 
-    /// Sends a request on its way to its shard.
+    /// Dispatches a request to its shard.
     #[inline]
     pub fn launch(&mut self, key: RequestKey, place: Place) {
         let request = &mut self.requests[key];
@@ -348,7 +348,7 @@ impl<B: Backend> Frontend<B> {
         B::launch(self, key, place.many);
     }
 
-    /// Without a known owner a request waits where one may be heard of, bounded in time; else that is an error.
+    /// Handles an unknown slot owner: the request waits for a limited time if the backend may still learn the owner, and otherwise fails.
     pub fn refuse_without_owner(&mut self, key: u32) -> Taken {
         let taken = self.wait_for_owner(key);
         if taken == Taken::Yes {
@@ -357,7 +357,7 @@ impl<B: Backend> Frontend<B> {
         taken
     }
 
-    /// Whether a request without a known owner waited long enough.
+    /// Postpones a request whose slot owner is unknown. Returns `Taken::Yes` once it should wait no longer.
     pub fn wait_for_owner(&mut self, key: u32) -> Taken {
         let since = *self.clients[key as usize].waits_since.get_or_insert(self.now);
         if B::HEARS_OF_OWNERS && self.now.since(since) < self.settings.limits.request_deadline {
@@ -366,7 +366,7 @@ impl<B: Backend> Frontend<B> {
         Taken::Yes
     }
 
-    /// Answers a request whose keys are of several shards.
+    /// Refuses a request whose keys span several shards.
     pub fn refuse_cross_slot(&mut self, key: u32) -> Taken {
         self.stats.cross_slot.add(1);
         self.error_here(key, errors::CROSS_SLOT);

@@ -1,6 +1,6 @@
-//! Requests over several shards: how a request is cut into parts, and how the replies to them become one.
+//! Scatter-gather: splits a multi-shard request into parts, and merges their replies.
 //!
-//! Invariant: a part that failed makes the whole reply an error that names the shard, never a silent half.
+//! Invariant: if a part fails, the whole reply is an error that names the shard, never a silently partial result.
 
 use std::io::Write;
 
@@ -17,26 +17,26 @@ use crate::protocol::resp::reply_scan::{array_elements, integer, is_error, is_nu
 use crate::protocol::resp::request::Args;
 use crate::topology::{Database, ShardName, Slot};
 
-/// A request of which parts are on their way.
+/// The state of a request whose parts are in flight.
 #[derive(Debug)]
 pub struct Scatter {
-    /// How the replies become one.
+    /// How the replies are merged.
     pub merge: Merge,
     /// Whether the request changes data.
     pub write: bool,
-    /// Parts not answered.
+    /// The number of unanswered parts.
     pub missing: u32,
     /// The parts.
     pub parts: Vec<RequestKey>,
     /// The part that each key went to, in the order of the keys (interleaved replies only).
     pub part_of_key: Vec<u16>,
-    /// Chooses one of several replies.
+    /// A random number that selects one of several replies.
     pub rng: u64,
     /// Whether the sum goes into the reply to `INFO`, and is not the reply.
     pub info: bool,
     /// The transaction in which that `INFO` was queued.
     pub queued_in: Option<Box<ReplyPlan>>,
-    /// The keys whose versions the replies are, of a `WATCH`.
+    /// For `WATCH`: the keys whose versions the replies contain.
     pub watched: Vec<Box<[u8]>>,
 }
 
@@ -56,14 +56,14 @@ impl Scatter {
         }
     }
 
-    /// One more part is on its way.
+    /// Registers another outstanding part.
     pub fn add(&mut self, part: RequestKey) {
         self.parts.push(part);
         self.missing += 1;
     }
 }
 
-/// A request cut by shard.
+/// A request split by shard.
 #[derive(Debug, Default)]
 pub struct Cut {
     /// The parts, in the order of their first keys.
@@ -77,7 +77,7 @@ pub struct Cut {
 }
 
 impl Cut {
-    /// Cuts a request whose keys start at argument 1 and stand `step` apart. `owner` may not know a slot's owner.
+    /// Splits a request whose keys start at argument 1 and are `step` apart. Returns `None` if `owner` does not know a slot's owner.
     pub fn new(
         args: Args<'_>,
         step: usize,
@@ -120,11 +120,11 @@ impl Cut {
         self.write_request(args, &keys, out);
     }
 
-    /// Appends the request of one part as a [split command](crate::protocol::internal::split), cut further by slot. Returns how many
-    /// pieces that makes; if it is one, it was appended as a request.
+    /// Appends one part as a [split command](crate::protocol::internal::split), subdivided by slot. Returns the number of pieces.
+    /// A single piece is appended as a plain request.
     pub fn write_split(&self, args: Args<'_>, part: usize, out: &mut Vec<u8>) -> u32 {
         let mut keys: Vec<usize> = self.keys_of(part).collect();
-        // Stable: of a key that is there twice, the last value counts.
+        // The sort must be stable: if a key appears twice, the last value wins.
         keys.sort_by_key(|key| self.slots[*key]);
         let mut by_slot = keys.chunk_by(|one, other| self.slots[*one] == self.slots[*other]).enumerate().peekable();
         let mut count = 0;
@@ -157,13 +157,13 @@ impl Cut {
 /// The reply to one part.
 #[derive(Clone, Copy, Debug)]
 pub struct PartReply<'a> {
-    /// Who gave it.
+    /// The shard that replied.
     pub shard: &'a ShardName,
     /// Its bytes.
     pub bytes: &'a [u8],
 }
 
-/// Appends the one reply that the parts' replies make. Returns whether it is an error.
+/// Appends the merged reply. Returns whether it is an error.
 pub fn merge_replies(scatter: &Scatter, parts: &[PartReply<'_>], out: &mut Vec<u8>) -> bool {
     let start = out.len();
     let merged = match failure(parts) {
@@ -178,7 +178,7 @@ pub fn merge_replies(scatter: &Scatter, parts: &[PartReply<'_>], out: &mut Vec<u
 
 fn failure<'a>(parts: &[PartReply<'a>]) -> Option<Failed<'a>> {
     let failed = parts.iter().filter(|p| is_error(p.bytes));
-    // An unknown outcome is said first: the others promise more.
+    // Report an unknown outcome first, because the other errors give stronger guarantees.
     let unknown = |p: &&PartReply<'_>| p.bytes[1..].starts_with(errors::OUTCOME_UNKNOWN.as_bytes());
     let part = *failed.clone().find(unknown).or_else(|| failed.clone().next())?;
     let text = part.bytes[1..].strip_suffix(b"\r\n").unwrap_or(&part.bytes[1..]);
@@ -249,7 +249,7 @@ fn concatenate<'a>(parts: &[PartReply<'a>], out: &mut Vec<u8>) -> Result<(), Fai
     Ok(())
 }
 
-/// Tasks are added up. Behind them stand the age of the oldest, and settings, which are those of each part.
+/// Sums the task counts. The remaining fields, the age of the oldest task and the settings that all parts share, use the maximum.
 fn counts<'a>(parts: &[PartReply<'a>], out: &mut Vec<u8>) -> Result<(), Failed<'a>> {
     let lines = |part: &PartReply<'a>| part.bytes.split_inclusive(|byte| *byte == b'\n');
     let mut others: Vec<_> = parts.iter().map(lines).collect();

@@ -1,7 +1,7 @@
-//! The scripts that a process knows: what its clients gave it by `EVAL` or `SCRIPT LOAD`, and what the registry told.
+//! The process-wide script cache, filled by `EVAL`, `SCRIPT LOAD` and registry lookups.
 //!
-//! Workers share it, since clients of one pool give a script on one connection and name it on another. Each worker reads through an index
-//! of its own, so calling a known script takes no lock.
+//! Workers share it, because a pooled client may load a script on one connection and call it on another. Each worker reads through its own
+//! index, so calling a cached script takes no lock.
 
 use std::collections::HashMap;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
@@ -10,34 +10,34 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::protocol::script::{CallHead, ScriptFlags, Sha, ShareOutcome};
 
-/// Past one of these, the half that was not called for the longest is forgotten. Some programs write their data into their scripts.
+/// Beyond either limit, the least recently used half is evicted. Some applications embed their data in their scripts.
 const SCRIPTS_MAX: usize = 10_000;
 const BYTES_MAX: usize = 64 << 20;
-/// The first so many calls of a script are not pipelined, where there are several shards.
+/// With several shards, this many initial calls of a script are not pipelined.
 const PROBATION_CALLS: u32 = 64;
 const STRAYS: u32 = u32::MAX;
 
 /// A script or a function, with all that a call of it needs.
 #[derive(Debug)]
 pub struct Callee {
-    /// Of the source.
+    /// The SHA of the source.
     pub sha: Sha,
-    /// Of the script, or of the function's library.
+    /// The source of the script, or of the function's library.
     pub source: Arc<[u8]>,
     /// Its flags.
     pub flags: ScriptFlags,
     /// The function's name; empty for a script.
     pub function: Vec<u8>,
-    /// A `SCRIPT FLUSH` before this date does not concern it.
+    /// When it was last loaded. An earlier `SCRIPT FLUSH` does not remove it.
     given_ms: AtomicU64,
     used_ms: AtomicU64,
     /// When the registry last confirmed that it has the script; zero if it has not.
     shared_ms: AtomicU64,
     /// Whether the registry may evict it unless it is told of its use.
     is_evictable: AtomicBool,
-    /// Whether it joins strings, as a script does that makes the names of keys.
+    /// Whether it concatenates strings, as a script that builds key names does.
     joins_strings: bool,
-    /// How many more calls go alone, to see whether it keeps to its keys; or [`STRAYS`].
+    /// The number of calls still to run unpipelined, to see whether it uses only declared keys; or [`STRAYS`].
     probation: AtomicU32,
 }
 
@@ -59,13 +59,13 @@ impl Callee {
         }
     }
 
-    /// What clients call it by.
+    /// The name by which clients call it.
     pub fn name(&self) -> String {
         String::from_utf8_lossy(&CallHead { sha: self.sha, function: &self.function, ..CallHead::default() }.name())
             .into()
     }
 
-    /// Whether the next call may use keys of other shards that it does not declare. Those whose keys have a hash tag hardly do.
+    /// Whether the next call may access undeclared keys on other shards. Scripts whose keys have a hash tag rarely do.
     pub(super) fn may_stray(&self, is_tagged: impl FnOnce() -> bool) -> bool {
         let left = self.probation.load(Relaxed);
         if left != 0 && left != STRAYS {
@@ -75,12 +75,12 @@ impl Callee {
         left != 0 || self.joins_strings && !is_tagged()
     }
 
-    /// Whether a call has done so.
+    /// Whether a call has accessed undeclared keys on other shards.
     pub(super) fn strays(&self) -> bool {
         self.probation.load(Relaxed) == STRAYS
     }
 
-    /// One has. Returns whether it was the first.
+    /// Records such an access. Returns whether it was the first.
     pub fn note_straying(&self) -> bool {
         self.probation.swap(STRAYS, Relaxed) != STRAYS
     }
@@ -111,22 +111,22 @@ impl Callee {
     }
 }
 
-/// Writes once a millisecond at most, so that workers do not fight over the cache line.
+/// Writes at most once per millisecond, to avoid cache line contention between workers.
 fn advance(date: &AtomicU64, to_ms: u64) {
     if date.load(Relaxed) < to_ms {
         date.fetch_max(to_ms, Relaxed);
     }
 }
 
-/// See the module.
+/// The scripts that all workers of a process share.
 #[derive(Debug, Default)]
 pub struct ScriptCache {
     scripts: Mutex<Scripts>,
-    /// Counts the times that scripts were forgotten: indexes from before are void.
+    /// Incremented when scripts are removed, which invalidates the workers' indexes.
     generation: AtomicU64,
-    /// The last `SCRIPT FLUSH` that was heard of.
+    /// The time of the latest known `SCRIPT FLUSH`.
     flushed_ms: AtomicU64,
-    /// Counts what this process changed in the registry, which all its workers have to see at once.
+    /// Counts this process's changes to the registry, which all of its workers must see immediately.
     changes: AtomicU64,
 }
 
@@ -159,7 +159,7 @@ impl ScriptCache {
         Arc::clone(scripts.by_sha.entry(script.sha).or_insert(Arc::new(script)))
     }
 
-    /// A date that is after every flush that was heard of, whatever the clock says.
+    /// A timestamp later than every known flush, even if the clock is behind.
     pub(super) fn after_flushes(&self, wall_ms: u64) -> u64 {
         wall_ms.max(self.flushed_ms.load(SeqCst) + 1)
     }
@@ -184,7 +184,7 @@ impl ScriptCache {
         self.retain(&mut self.lock(), |_| false);
     }
 
-    /// This process has changed the registry, or may have.
+    /// Records that this process has changed the registry, or may have.
     pub fn note_change(&self) {
         self.changes.fetch_add(1, SeqCst);
     }
@@ -204,7 +204,7 @@ impl ScriptCache {
     }
 }
 
-/// One worker's way into the cache.
+/// One worker's lock-free index of the cache.
 #[derive(Debug, Default)]
 pub(super) struct CacheIndex {
     generation: u64,

@@ -1,8 +1,8 @@
-//! From `EVAL`, `EVALSHA` and `FCALL` to the call that a shard gets.
+//! Translates `EVAL`, `EVALSHA` and `FCALL` into the call that a shard executes.
 //!
-//! A call without keys goes to the slot that its SHA would have as a key. If the first key that it uses is of another shard it has done
-//! nothing, and is sent there, once. So that nothing overtakes it, and it nothing, it is its client's only request meanwhile.
-//! So is a call that may use keys of other shards which it does not declare: it is sent again then, to be run under locks.
+//! A call without keys goes to the slot that its SHA would have as a key. If the first key that it accesses is on another shard, it has had
+//! no effect, and is forwarded there, once. To preserve request order, it is its client's only request in flight.
+//! The same applies to a call that may access undeclared keys on other shards, because it would be retried under locks.
 
 use std::sync::Arc;
 
@@ -23,13 +23,13 @@ use crate::protocol::script::{
 use crate::topology::Slot;
 use crate::topology::slot::hash_tag;
 
-/// Functions are found when their calls are queued, and libraries change only with `EXEC`.
+/// A function is resolved when its call is queued, but libraries change only at `EXEC`.
 const CALL_AFTER_CHANGE: &str = "ERR FCALL cannot follow a change of functions in the same transaction";
 
 impl<B: Backend> Frontend<B> {
     pub(super) fn take_call(&mut self, key: u32, spec: &'static CommandSpec, args: Args<'_>) -> Result<Taken, NotSent> {
         let is_given = matches!(spec.id, CommandId::Eval | CommandId::Eval_Ro);
-        // Errors come in Redis's order.
+        // Check for errors in the same order as Redis.
         let (key_count, callee) = if is_given {
             (key_count(args, errors::NOT_AN_INTEGER)?, self.given_script(key, args.get(1))?)
         } else if matches!(spec.id, CommandId::FCall | CommandId::FCall_Ro) {
@@ -50,7 +50,7 @@ impl<B: Backend> Frontend<B> {
         let client = &self.clients[key as usize];
         let (database, in_multi) = (self.next_selection(key).database, client.session.in_multi());
         let is_unplaced = key_count == 0 && !database.is_whole();
-        // A read that follows writes would be refused when later writes have overtaken it.
+        // The retry of a read that is pipelined after writes would be refused if later writes had overtaken it.
         let can_send_again = B::SENDS_AGAIN && !in_multi && (!read_only || client.is_answered());
         let has_source = is_given || !can_send_again || callee.source.len() <= SHORT_SOURCE_BYTES_MAX;
         let user = client.session.seat().filter(|_| client.session.is_checked()).map(|seat| Arc::clone(&seat.user));
@@ -58,7 +58,7 @@ impl<B: Backend> Frontend<B> {
             sha: callee.sha,
             flags,
             read_only,
-            // In a transaction it runs where the other requests do.
+            // In a transaction, it runs on the shard of the other requests.
             home: (key_count == 0 && !(in_multi && is_unplaced)).then(|| database.slot(&callee.sha.hex())),
             may_move: is_unplaced && !in_multi && self.backend.forwards_calls(),
             is_traced: !in_multi && self.is_monitored(),
@@ -162,7 +162,7 @@ impl<B: Backend> Frontend<B> {
         Some(Place { shard: self.backend.owner(slot)?, slot: Some(slot), many: false })
     }
 
-    /// Sends a call to the slot of the first key that it uses, as a new request.
+    /// Forwards a call to the slot of the first key that it accessed, under a new request ID.
     pub(super) fn call_elsewhere(&mut self, key: RequestKey, callee: Arc<Callee>, slot: Slot) {
         let Some(place) = self.place_of_slot(slot) else {
             return self.answer_with(key, format!("-{}\r\n", errors::NO_OWNER).into());
@@ -178,7 +178,7 @@ impl<B: Backend> Frontend<B> {
 }
 
 impl<B: Backend> Request<B> {
-    /// Puts its source into a call: a replica has refused it for want of that, or a coordinator is to run it.
+    /// Adds the source to a call, because a replica has refused the call without it, or a coordinator will run it.
     pub fn attach_source(&mut self) {
         let Answer::Script(ScriptAnswer::Call(callee)) = &self.answer else { return };
         let source = Arc::clone(&callee.source);
@@ -201,7 +201,7 @@ fn key_count(args: Args<'_>, no_number: &'static str) -> Result<usize, &'static 
     if count > args.len() - 3 { Err("ERR Number of keys can't be greater than number of args") } else { Ok(count) }
 }
 
-/// A call as its client wrote it, for the slow log.
+/// Reconstructs a call as the client sent it, for the slow log.
 pub fn as_named(command: CommandId, callee: &Callee, call: &[u8]) -> Option<Vec<u8>> {
     let mut spans = Vec::new();
     parse_array(call, &mut spans).ok()?;

@@ -1,7 +1,7 @@
-//! What a worker knows of the registry, and how it asks: one `strong` read at a time, for all its clients together.
+//! A worker's cached view of the script registry. It is refreshed by one `strong` read at a time, which serves all of the worker's clients.
 //!
-//! A client whose request needs the answer is not read meanwhile, so nothing overtakes that request. While scripts are called the registry
-//! is asked twice a second beside them. If it does not answer, what is known stays in use: its shard may be down while others serve.
+//! A client that waits for a lookup is not read, so nothing overtakes its request. While scripts are being called, the view is refreshed
+//! twice a second in the background. If the registry does not respond, the cached view stays in use: its shard may be down while others serve.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,31 +22,31 @@ use crate::protocol::script::{
     LibraryRecord, LookupReply, ScriptError, ScriptFlags, Sha, ShareOutcome, registry_slot, write_lookup,
 };
 
-/// How long it may take until what another process changed is seen here.
+/// The maximum delay before another process's change is visible here.
 const FRESH_FOR: Duration = Duration::from_secs(1);
-/// How long a lookup is waited for by requests that can do without it, plus twice the time that lookups usually take.
+/// How long a request waits for an optional lookup, in addition to twice the usual lookup latency.
 const PATIENCE: Duration = Duration::from_millis(250);
 
-/// One worker's knowledge.
+/// One worker's view of the registry.
 #[derive(Debug, Default)]
 pub struct RegistryView {
     pub(super) scripts: CacheIndex,
     pub(super) shares: ShareQueue,
     /// The scripts that the last lookup found. They may be more than the cache holds.
     found: BTreeSet<Sha>,
-    /// By their names in lower case.
+    /// Keyed by lowercase name.
     pub(super) functions: BTreeMap<Vec<u8>, Arc<Callee>>,
-    /// Of the libraries.
+    /// The version of the libraries.
     version: Option<u64>,
-    /// How many of its process's own changes that includes.
+    /// How many of this process's own changes the view includes.
     changes: u64,
     /// When the last lookup ended.
     ended: Option<Moment>,
-    /// The lookup that is on its way: since when, and after how many changes.
+    /// The lookup in flight: its start time, and the process's change count at that time.
     open: Option<(Moment, u64)>,
     /// How long successful lookups take.
     round_trip: RoundTrip,
-    /// By the clients' ids.
+    /// Keyed by client ID.
     waiters: BTreeMap<u64, Waiter>,
 }
 
@@ -65,12 +65,12 @@ enum Stage {
 }
 
 impl<B: Backend> Frontend<B> {
-    /// Whether this process has changed the registry since this worker heard from it.
+    /// Whether this process has changed the registry since this worker's last lookup.
     pub(super) fn is_registry_changed(&self) -> bool {
         self.registry.changes != self.server_state.scripts.changes()
     }
 
-    /// Goes on when a lookup is answered that began after the client's request came.
+    /// Succeeds once a lookup that started after the client's request arrived has been answered.
     pub(super) fn require_lookup(&mut self, client: u32, wanted: &[Sha]) -> Result<(), NotSent> {
         let id = self.clients[client as usize].id;
         self.registry.waiters.entry(id).or_insert_with(|| Waiter { client, stage: Stage::Queued(wanted.into()) });
@@ -83,7 +83,7 @@ impl<B: Backend> Frontend<B> {
         }
     }
 
-    /// Goes on when what is known is fresh, or the registry cannot be reached. `wanted` may turn out to be flushed, and loaded again.
+    /// Succeeds if the view is fresh, or the registry is unreachable. `wanted` is fetched too, since it may have been flushed and reloaded.
     pub(super) fn prefer_fresh(&mut self, client: u32, wanted: &[Sha]) -> Result<(), NotSent> {
         let age = self.registry.ended.map_or(FRESH_FOR, |ended| self.now.since(ended));
         if age < FRESH_FOR && !self.is_registry_changed() {
@@ -107,7 +107,7 @@ impl<B: Backend> Frontend<B> {
         waiter.is_some_and(|it| matches!(it.stage, Stage::Answered(Ok(())))) && self.registry.found.contains(&sha)
     }
 
-    /// A client's request is taken: what it heard says nothing about its next one.
+    /// Discards a client's lookup result once its request is accepted, because the result is not valid for its next request.
     pub(super) fn end_lookup_wait(&mut self, id: u64) {
         self.registry.waiters.remove(&id);
     }
@@ -149,7 +149,7 @@ impl<B: Backend> Frontend<B> {
         self.end_lookup(&result);
     }
 
-    /// All who wait go on. The first of those that came too late for this lookup begins the next.
+    /// Resumes all waiting clients. The first one that arrived too late for this lookup starts the next.
     fn end_lookup(&mut self, result: &Result<(), ScriptError>) {
         if let (Some((since, _)), Ok(())) = (self.registry.open, result) {
             self.registry.round_trip.note(self.now.since(since));

@@ -1,7 +1,7 @@
-//! `EVAL`, `EVALSHA`, `FCALL`, `SCRIPT` and `FUNCTION` before Pontoon's own shards (docs/internals/scripts.md).
+//! `EVAL`, `EVALSHA`, `FCALL`, `SCRIPT` and `FUNCTION` for Pontoon's own shards (docs/internals/scripts.md).
 //!
-//! What a client names is found here (`cache`, `lookup`), and sent as a [call](crate::protocol::script::CallHead) (`calls`). So a syntax
-//! error or an unknown SHA reaches no log. `SCRIPT` and `FUNCTION` go to the shard of the registry, and so do the scripts of `EVAL` (`sharing`).
+//! The proxy resolves the script or function (`cache`, `lookup`), and sends a [call](crate::protocol::script::CallHead) (`calls`). So a syntax
+//! error or an unknown SHA never reaches a log. `SCRIPT` and `FUNCTION` go to the registry's shard, as do the scripts of `EVAL` (`sharing`).
 
 mod cache;
 mod calls;
@@ -26,22 +26,22 @@ use crate::protocol::resp::reply_scan::is_error;
 use crate::protocol::resp::request::Args;
 use crate::protocol::script::{ScriptError, ScriptFlags, Sha, TOO_MANY_SCRIPTS, read_elsewhere, registry_slot};
 
-/// What is done with a shard's answer.
+/// The kind of a script-related request, which determines how its answer is handled.
 #[derive(Debug)]
 pub enum ScriptAnswer {
-    /// It is that of a call, which may have to be sent again with the source, or elsewhere.
+    /// A call, which may have to be retried with its source, or on another shard.
     Call(Arc<Callee>),
-    /// It tells what the registry has. No client gets it.
+    /// A registry lookup. No client gets the answer.
     Lookup,
-    /// It tells which scripts the registry has taken. No client gets it.
+    /// A batch of scripts offered to the registry. No client gets the answer.
     Offers,
-    /// It is that of a `SCRIPT LOAD` of a script that was not known here.
+    /// A `SCRIPT LOAD` of a script that was not known here.
     Loaded(Sha),
     /// Libraries were changed.
     Changed,
-    /// All scripts are gone.
+    /// A `SCRIPT FLUSH`.
     Flushed,
-    /// A script is stored whose `SCRIPT LOAD` is part of a transaction.
+    /// A `SCRIPT LOAD` inside a transaction.
     Queued,
 }
 
@@ -59,7 +59,7 @@ impl<E: Into<ScriptError>> From<E> for NotSent {
 }
 
 impl<B: Backend> Frontend<B> {
-    /// Takes one of the commands, alone or into a transaction.
+    /// Accepts a scripting command, inside or outside a transaction.
     pub(super) fn take_of_scripts(&mut self, key: u32, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
         let id = self.clients[key as usize].id;
         let result = match spec.name {
@@ -80,7 +80,7 @@ impl<B: Backend> Frontend<B> {
         taken
     }
 
-    /// In a transaction the client gets the reply with `EXEC`.
+    /// Replies now, or in a transaction queues the reply for `EXEC`.
     fn reply_or_queue(&mut self, key: u32, write: impl FnOnce(&mut Vec<u8>)) -> Taken {
         if self.clients[key as usize].session.in_multi() {
             let mut reply = Vec::new();
@@ -98,10 +98,10 @@ impl<B: Backend> Frontend<B> {
         Some(script)
     }
 
-    /// The script with this source, which is known from now on.
+    /// Returns the script with this source, compiling and caching it if necessary.
     fn given_script(&mut self, key: u32, source: &[u8]) -> Result<Arc<Callee>, NotSent> {
         if self.is_registry_changed() {
-            // It has to be dated after this process's own flush.
+            // Its timestamp must be later than this process's own flush.
             self.prefer_fresh(key, &[])?;
         }
         let (sha, date_ms) = (Sha::of(source), self.server_state.scripts.after_flushes(self.wall().get()));
@@ -133,7 +133,7 @@ impl<B: Backend> Frontend<B> {
         Ok(self.reply_or_queue(key, |out| out.append(&mut reply)))
     }
 
-    /// In a transaction the script is stored at once, so that the transaction need not be of the registry's shard.
+    /// In a transaction the script is stored immediately, so that the transaction need not involve the registry's shard.
     fn take_load(&mut self, key: u32, spec: &CommandSpec, args: Args<'_>) -> Result<Taken, NotSent> {
         let script = self.given_script(key, args.get(2))?;
         let answer = match self.clients[key as usize].session.in_multi() {
@@ -157,7 +157,7 @@ impl<B: Backend> Frontend<B> {
         self.send_to_registry(key, spec, args, answer.is_some(), answer)
     }
 
-    /// Where something follows from the answer, the client's next request waits for it.
+    /// Sends a command to the registry's shard. If the answer affects the client's next request, that request waits for it.
     fn send_to_registry(
         &mut self,
         key: u32,
@@ -186,7 +186,7 @@ impl<B: Backend> Frontend<B> {
         (request.write, request.class) = (write, if write { CommandClass::Write } else { CommandClass::Read });
     }
 
-    /// Does what follows from an answer. Returns whether the client is still to get it.
+    /// Applies the side effects of an answer. Returns whether it should still be delivered to the client.
     pub(super) fn script_answered(&mut self, key: RequestKey, kind: ScriptAnswer, answer: &[u8]) -> bool {
         let client = self.requests[key].client;
         match kind {
@@ -234,7 +234,7 @@ impl<B: Backend> Frontend<B> {
     }
 }
 
-/// What a transaction has to do with scripts.
+/// A transaction's script-related state.
 #[derive(Debug, Default)]
 pub struct QueuedScripts {
     /// The long sources that it carries. Each is in the first call that needs it.
@@ -242,6 +242,6 @@ pub struct QueuedScripts {
     changes_functions: bool,
     /// Whether it changes libraries or flushes scripts.
     pub changes_registry: bool,
-    /// Whether one of its scripts may have to be run under locks after all, so that nothing else of its client may be on its way.
+    /// Whether one of its scripts may be retried under locks, so that it must be its client's only request in flight.
     pub goes_alone: bool,
 }

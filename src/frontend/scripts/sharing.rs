@@ -1,4 +1,4 @@
-//! Shares the scripts that clients give by `EVAL` with the registry, so that `EVALSHA` finds them at any proxy.
+//! Uploads (*offers*) the scripts that clients send with `EVAL` to the registry, so that `EVALSHA` finds them on any proxy.
 //!
 //! The call and the offer travel concurrently. Only the reply waits: an empty *placeholder* precedes it in the client's order of replies
 //! until the registry has answered, or until [`HOLD_MAX`]. After a failure no reply waits until the registry answers again.
@@ -21,11 +21,11 @@ use crate::protocol::script::{SHARING_FROM, ScriptOffer, Sha, ShareOutcome, regi
 const HOLD_MAX: Duration = Duration::from_millis(750);
 /// How long `EVAL` trusts that the registry still has a script. A script in use is offered again after half of this.
 const TRUSTED_MS: u64 = 1_000;
-/// Between two requests for which no reply waits.
+/// The minimum interval between background offers, for which no reply waits.
 const BACKGROUND_PAUSE: Duration = Duration::from_millis(250);
 /// How long an offer is retried.
 const RETRIED_MS_MAX: u64 = 600_000;
-/// Of the offers that wait. A further script is offered with its next call.
+/// The limit on queued offers. A script that does not fit is offered at its next call.
 const QUEUED_MAX: usize = 10_000;
 const QUEUED_BYTES_MAX: usize = 32 << 20;
 /// One request carries no further source after this many bytes.
@@ -48,7 +48,7 @@ struct QueuedOffer {
     script: Arc<Callee>,
     /// When it was queued.
     date_ms: u64,
-    /// None if it only reports a use: such an offer must not bring back what was flushed.
+    /// `None` if the offer only reports a use, in which case it must not restore a flushed script.
     upload_date_ms: Option<u64>,
     needs_source: bool,
     /// The request IDs of the placeholders, and since when the first one waits.
@@ -157,11 +157,11 @@ impl<B: Backend> Frontend<B> {
         if !is_given && age_ms < TRUSTED_MS / 2 {
             return;
         }
-        // A script that is trusted to be there may have been flushed at another proxy. It is offered too, but no reply waits for that.
+        // A script that is assumed to be in the registry may have been flushed through another proxy. Offer it too, but do not hold the reply.
         let (holds, hold_max) =
             (age_ms >= TRUSTED_MS && !self.registry.shares.is_failing, self.registry.shares.hold_max());
         let Some(offer) = self.registry.shares.entry(script, wall_ms).filter(|_| is_given) else { return };
-        // A flush before the reply is concurrent with the `EVAL`. So a held offer is dated ahead, which also covers clocks that differ.
+        // A flush before the reply is concurrent with the `EVAL`. So a held offer gets a future timestamp, which also covers clock skew.
         let date_ms = script.given_ms() + if holds { hold_max.as_millis() as u64 } else { 0 };
         offer.upload_date_ms = offer.upload_date_ms.max(Some(date_ms));
         if holds {
@@ -213,7 +213,7 @@ impl<B: Backend> Frontend<B> {
     pub(in crate::frontend) fn tick_offers(&mut self) {
         let released = self.registry.shares.expire(self.now);
         self.release_placeholders(released);
-        // A proxy that ends would wait for the request.
+        // During shutdown, a new request would delay the exit.
         if !self.process.is_ending.load(std::sync::atomic::Ordering::Relaxed) {
             self.send_offers();
         }

@@ -1,10 +1,10 @@
 //! One client's transaction, from its first `WATCH` or its `MULTI` until it is sent or dropped.
 //!
-//! The caller asks [`next_step`] before it carries a request out, and does what it says. Commands of
-//! shards and commands of the connection may be queued side by side: the shard answers its own with one array, and
-//! [`ReplyPlan`] says where in the reply the others go, which the caller carries out when the shard has answered.
+//! The caller calls [`next_step`] before it executes a request, and follows the result. A transaction may mix shard commands with
+//! connection commands. The shard answers its commands with one array. The caller then executes the connection commands, and
+//! [`ReplyPlan`] records where their replies belong.
 //!
-//! Invariants: a broken transaction holds no requests; a transaction after a failed `WATCH` is never sent.
+//! Invariants: a broken transaction (one whose `EXEC` will abort) holds no requests; a transaction is never sent after a failed `WATCH`.
 
 mod multi;
 
@@ -22,30 +22,30 @@ use crate::protocol::resp::request::{Args, parse_array};
 use crate::protocol::script::is_call;
 use crate::topology::{Database, Selection, Slot};
 
-/// What a queued request or a watched key takes besides its bytes.
+/// The memory overhead of a queued request or a watched key.
 const ITEM_BYTES: usize = 48;
 
-/// What becomes of a request.
+/// What the caller must do with a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TransactionStep {
-    /// It is not about transactions: carry it out.
+    /// Execute it normally: no transaction is involved.
     Ordinary,
-    /// It is answered by `OK`.
+    /// Reply with `OK`.
     Ok,
-    /// It is answered by this error.
+    /// Reply with this error.
     Error(&'static str),
-    /// Ask the shard of its keys for their versions, and tell [`Transaction::watched_at`]. No request of the client is to be
-    /// taken before the answer: what it reads from now on may not be older than what it watches.
+    /// Fetch the keys' versions from their shard, and pass them to [`Transaction::watched_at`]. Accept no request from the client until
+    /// then, because its later reads must not be older than the watched versions.
     Watch,
     /// Put it into the transaction.
     Queue,
     /// Send the transaction.
     Exec,
-    /// It is answered as a transaction whose watched keys were changed.
+    /// Reply as if a watched key had changed.
     Changed,
 }
 
-/// Says what becomes of a request, and does what concerns the session alone.
+/// Decides how to handle a request, and applies the changes that affect only the session.
 pub fn next_step(spec: &CommandSpec, session: &mut Session) -> TransactionStep {
     if session.in_multi() { step_in_multi(spec, session) } else { step_outside(spec, session) }
 }
@@ -82,9 +82,9 @@ fn step_in_multi(spec: &CommandSpec, session: &mut Session) -> TransactionStep {
                 TransactionStep::Error(error)
             }
         },
-        // As any that is refused before it is looked at.
+        // Like any command that is refused up front, it aborts the transaction.
         CommandId::Debug => broken(session, errors::DEBUG_NOT_ALLOWED),
-        // The reply to a transaction has a place for each reply.
+        // The reply to `EXEC` needs one element for each queued command.
         _ if spec.name == "client|reply" || spec.flags.has(Flag::NoMulti) => broken(session, errors::NOT_IN_MULTI),
         _ => TransactionStep::Queue,
     }
@@ -95,7 +95,7 @@ fn broken(session: &mut Session, error: &'static str) -> TransactionStep {
     TransactionStep::Error(error)
 }
 
-/// Appends the error for a request that the command table does not know; it breaks the transaction that it is in.
+/// Appends the error for a request that failed to resolve, and makes an open transaction abort.
 pub fn complain(error: CommandError, args: Args<'_>, session: &mut Session, out: &mut Vec<u8>) {
     if let CommandError::WrongArity(CommandSpec { id: CommandId::Exec, name, .. }) = error {
         session.drop_transaction();
@@ -107,16 +107,16 @@ pub fn complain(error: CommandError, args: Args<'_>, session: &mut Session, out:
     error.write(args, out);
 }
 
-/// Why requests cannot be of one transaction.
+/// Why a set of keys cannot be routed to one shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Misplaced {
-    /// Their slots are of several shards.
+    /// Their slots belong to several shards.
     SeveralShards,
     /// The owner of a slot is not known.
     NoOwner,
 }
 
-/// What a client watches and what it queued.
+/// A client's watched keys and queued commands.
 #[derive(Debug, Default)]
 pub struct Transaction {
     watched: BTreeMap<(Database, Box<[u8]>), u64>,
@@ -126,7 +126,7 @@ pub struct Transaction {
     bytes: usize,
     slots: Vec<Slot>,
     first_queued: Option<Slot>,
-    /// Whether a queued request is about all keys, so that all slots are its shard's or it cannot be.
+    /// Whether a queued request covers all keys, so that the transaction involves every slot.
     is_about_all: bool,
     pub(super) scripts: super::scripts::QueuedScripts,
 }
@@ -138,16 +138,16 @@ struct Queue {
     count: usize,
     requests: Vec<u8>,
     plan: ReplyPlan,
-    /// What is selected for the next request, once one is queued.
+    /// The database selection for the next request, once one is queued.
     selection: Option<Selection>,
-    /// What is selected for the first of `requests`, and for the last.
+    /// The database selections of the first and the last of `requests`.
     sent_with: Option<(Selection, Selection)>,
 }
 
-/// Which of the queued requests are the shard's, and what the others are.
+/// Which queued requests the shard answers, and which the proxy answers.
 #[derive(Debug, Default)]
 pub struct ReplyPlan {
-    /// For each request: where it lies in `bytes`, or none if the shard answers it. Empty if all are the shard's.
+    /// For each request, its range in `bytes`, or `None` if the shard answers it. Empty if the shard answers all of them.
     places: Vec<Option<Range<u32>>>,
     bytes: Vec<u8>,
     /// Whether the transaction changes libraries or flushes scripts.
@@ -155,12 +155,12 @@ pub struct ReplyPlan {
 }
 
 impl Transaction {
-    /// Whether `MULTI` was said.
+    /// Whether `MULTI` has been received.
     pub(super) const fn is_open(&self) -> bool {
         self.queue.is_some()
     }
 
-    /// How many requests are queued, as `CLIENT LIST` tells it.
+    /// The number of queued requests, for `CLIENT LIST`.
     pub(super) fn queued(&self) -> Option<usize> {
         self.queue.as_ref().map(|queue| queue.count)
     }
@@ -170,17 +170,17 @@ impl Transaction {
         self.watched.len()
     }
 
-    /// Whether reads must be able to tell what was watched (docs/internals/consistency.md: floors, R3).
+    /// Whether reads must be at least as recent as a `WATCH` (docs/internals/consistency.md: floors, R3).
     pub(super) fn is_watching(&self) -> bool {
         !self.watched.is_empty() || self.watch_failed
     }
 
-    /// What it takes of the memory.
+    /// Its memory usage.
     pub const fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// What it would take with one more request or watched key of this length.
+    /// Its memory usage with one more request or watched key of this length.
     pub const fn bytes_with(&self, length: usize) -> usize {
         self.bytes + length + ITEM_BYTES
     }
@@ -190,7 +190,7 @@ impl Transaction {
         self.queue.as_ref().is_some_and(|queue| queue.writes)
     }
 
-    /// Whether the shard has something to judge or to do.
+    /// Whether the shard has watched keys to check or commands to execute.
     pub fn concerns_shard(&self) -> bool {
         let queued = self.queue.as_ref().is_some_and(|queue| !queue.requests.is_empty());
         queued || !self.watched.is_empty()
@@ -203,7 +203,7 @@ impl Transaction {
         self.watch_failed.then_some(errors::EXEC_UNGUARDED)
     }
 
-    /// Makes sure that `EXEC` does nothing. What was queued is dropped at once.
+    /// Makes `EXEC` abort, and drops the queued requests immediately.
     pub(super) fn make_broken(&mut self) {
         if let Some(queue) = &mut self.queue {
             let count = queue.count;
@@ -213,7 +213,7 @@ impl Transaction {
         }
     }
 
-    /// Notes the versions of keys; those that are watched already stay as they are.
+    /// Records the versions of keys. Keys that are already watched keep their earlier version.
     fn watch<'a>(&mut self, database: Database, versions: impl Iterator<Item = (&'a [u8], u64)>) {
         for (key, version) in versions {
             if let Entry::Vacant(place) = self.watched.entry((database, key.into())) {
@@ -224,7 +224,7 @@ impl Transaction {
         }
     }
 
-    /// Takes what the shard answered to `WATCH` of these keys, and appends what the client reads.
+    /// Handles the shard's answer to a `WATCH` of these keys, and appends the reply for the client.
     pub fn watched_at(&mut self, database: Database, keys: &[Box<[u8]>], answer: &[u8], out: &mut Vec<u8>) {
         let mut spans = Vec::new();
         let counted = array_elements(answer, &mut spans).ok().flatten();
@@ -239,12 +239,12 @@ impl Transaction {
         if is_error(answer) { reply.raw(answer) } else { reply.error(errors::UNEXPECTED_REPLY) }
     }
 
-    /// A `WATCH` was answered by an error: nobody guards its keys.
+    /// Records that a `WATCH` failed, which leaves its keys unguarded.
     pub const fn watch_failed(&mut self) {
         self.watch_failed = true;
     }
 
-    /// Nobody knows any more whether what is watched was changed.
+    /// Records that it is no longer possible to tell whether a watched key has changed.
     pub const fn watch_moved(&mut self) {
         self.watch_moved = true;
     }
@@ -254,10 +254,10 @@ impl Transaction {
         !self.watched.is_empty()
     }
 
-    /// The one shard of this request and of all that is in the transaction; none if neither has keys.
+    /// The single shard that owns `slots` and all slots of the transaction, or `None` if there are no slots.
     ///
     /// # Errors
-    /// There is no such shard.
+    /// The slots span several shards, or a slot's owner is unknown.
     pub fn shard_with<S: Copy + PartialEq>(
         &self,
         slots: impl Iterator<Item = Slot>,
@@ -273,35 +273,34 @@ impl Transaction {
         Ok(shard)
     }
 
-    /// Who answers what is queued.
+    /// The reply plan of the queued requests.
     pub fn plan(&self) -> Option<&ReplyPlan> {
         self.queue.as_ref().map(|queue| &queue.plan)
     }
 
-    /// What is selected for the next request that is queued; none: what the connection has.
+    /// The database selection for the next queued request. `None` means the connection's selection.
     pub fn selection(&self) -> Option<Selection> {
         self.queue.as_ref()?.selection
     }
 
-    /// What the shard is told is selected at the beginning.
+    /// The database selection with which the shard starts the transaction.
     pub fn first_selection(&self) -> Selection {
         self.queue.as_ref().and_then(|queue| queue.sent_with).map_or(Selection::DEFAULT, |(first, _)| first)
     }
 
-    /// The slot that stands for all: of the first key that the shard gets to see, to which the record of its outcome belongs.
+    /// The slot of the first key that the shard sees. It represents the transaction, and holds the record of its outcome.
     pub fn first_slot(&self) -> Option<Slot> {
         let of_key = self.watched.keys().next().map(|(database, key)| database.slot(key)).or(self.first_queued);
         of_key.or_else(|| Slot::all().next().filter(|_| self.is_about_all))
     }
 
-    /// All slots that it is about, in order.
+    /// All slots that it involves, in order.
     pub fn slots(&self) -> impl Iterator<Item = Slot> {
         let all = Slot::all().filter(|_| self.is_about_all);
         self.slots.iter().copied().filter(|_| !self.is_about_all).chain(all)
     }
 
-    /// Queues a request. A broken transaction only counts it. `selection` holds for it and
-    /// those behind it.
+    /// Queues a request. A broken transaction only counts it. `selection` applies to this request and the following ones.
     pub fn queue(&mut self, spec: &CommandSpec, args: Args<'_>, selection: Selection) {
         let bytes = self.bytes_with(args.bytes().len());
         let Some(queue) = &mut self.queue else { return };
@@ -329,7 +328,7 @@ impl Transaction {
         });
     }
 
-    /// Queues a request as its reply, which is no array of byte strings.
+    /// Queues a precomputed reply in place of a request. It must not be an array of bulk strings, which would be parsed as a request.
     pub(super) fn queue_reply(&mut self, reply: &[u8]) {
         let bytes = self.bytes_with(reply.len());
         let Some(queue) = &mut self.queue else { return };
@@ -346,7 +345,7 @@ impl Transaction {
         }
     }
 
-    /// Appends what the shard gets, and returns what the caller keeps.
+    /// Appends the encoded transaction for the shard, and returns the reply plan.
     pub fn send(self, out: &mut Vec<u8>) -> ReplyPlan {
         let queue = self.queue.unwrap_or_default();
         put(out, self.watched.iter().map(|((database, key), version)| (*database, &**key, *version)), &queue.requests);
@@ -368,12 +367,12 @@ impl ReplyPlan {
         }
     }
 
-    /// Whether every request is the shard's, so that its reply is the whole reply.
+    /// Whether the shard answers every request, so that its reply is complete.
     pub const fn is_shards_alone(&self) -> bool {
         self.places.is_empty()
     }
 
-    /// Whether `is_it` says so of a request that the caller will carry out itself.
+    /// Whether `is_it` is true for any request that the caller executes itself.
     pub fn any_here(&self, is_it: impl Fn(&CommandSpec, Args<'_>) -> bool) -> bool {
         let mut spans = Vec::new();
         self.here().any(|request| {
@@ -386,8 +385,8 @@ impl ReplyPlan {
         self.places.iter().flatten().map(|place| &self.bytes[place.start as usize..place.end as usize])
     }
 
-    /// Appends the reply to the whole. `answer` is the shard's; `carry_out` answers each of the other requests in its
-    /// place, and is called only if the shard carried out its own.
+    /// Appends the complete `EXEC` reply. `answer` is the shard's reply. `carry_out` executes each of the other requests at its position,
+    /// and is called only if the shard executed its part.
     pub fn merge(&self, answer: &[u8], carry_out: impl FnMut(&[u8], &mut Vec<u8>), out: &mut Vec<u8>) {
         if self.is_shards_alone() || is_error(answer) || is_null(answer) {
             return out.extend_from_slice(answer);

@@ -1,9 +1,9 @@
-//! `MULTI` to `EXEC`, and `WATCH` (docs/internals/proxy.md): a transaction is put together in the client's session, and goes as one
-//! request to its shard, or to the one that coordinates its shards.
+//! `MULTI`, `EXEC` and `WATCH` (docs/internals/proxy.md). A transaction is buffered in the client's session, and sent as one request to its
+//! shard, or to the coordinator of its shards.
 //!
-//! Two answers change what the client's later requests mean, so none of those is taken before: that to `WATCH` (what is read from then
-//! on may not be older than what is watched: floors, R3), and that to an `EXEC` with commands of the connection among the queued ones,
-//! which are carried out only if the shard carried out its own.
+//! Two answers affect the client's later requests, which are therefore not accepted until the answer arrives. One is the answer to `WATCH`:
+//! later reads must not be older than the watched versions (floors, R3). The other is the answer to an `EXEC` that includes connection
+//! commands, which are executed only if the shard executed its part.
 
 use super::{Misplaced, ReplyPlan, TransactionStep, next_step};
 use crate::cluster_view::routing::ShardIndex;
@@ -22,11 +22,11 @@ use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, parse_array};
 use crate::topology::{Selection, Slot};
 
-/// What a shard would answer to a transaction that has nothing for it.
+/// The shard's reply to an empty transaction.
 const NO_REPLIES: &[u8] = b"*0\r\n";
 
 impl<B: Backend> Frontend<B> {
-    /// Takes a request that is about a transaction or goes into one; `None`: it is an ordinary one.
+    /// Accepts a transaction command, or queues a request in a transaction. Returns `None` for an ordinary request.
     pub(in crate::frontend) fn take_of_transaction(
         &mut self,
         key: u32,
@@ -57,7 +57,7 @@ impl<B: Backend> Frontend<B> {
         Some(taken)
     }
 
-    /// Brings the sum of all transactions in line with this client's.
+    /// Updates the worker's total of transaction bytes with this client's current size.
     pub(in crate::frontend) fn weigh_transaction(&mut self, key: u32) {
         let client = &mut self.clients[key as usize];
         let bytes = client.session.transaction().map_or(0, Transaction::bytes);
@@ -118,13 +118,13 @@ impl<B: Backend> Frontend<B> {
         self.say_here(key, |reply| reply.error(error))
     }
 
-    /// The one shard of these slots and of all that the client's transaction has.
+    /// The single shard that owns these slots and all slots of the client's transaction.
     fn shard_with(&mut self, key: u32, slots: impl Iterator<Item = Slot>) -> Result<Option<ShardIndex>, Misplaced> {
         let (backend, client) = (&self.backend, &mut self.clients[key as usize]);
         client.session.transaction_mut().shard_with(slots, |slot| backend.owner(slot))
     }
 
-    /// The error for a transaction that would grow by so much.
+    /// The error to return if adding `bytes` would exceed a transaction size limit.
     fn too_much(&self, key: u32, bytes: usize) -> Option<String> {
         let limits = &self.settings.limits;
         if self.clients[key as usize].transaction_bytes + bytes > limits.transaction_bytes_max {
@@ -134,7 +134,7 @@ impl<B: Backend> Frontend<B> {
         full.then(|| errors::TRANSACTIONS_FULL.to_owned())
     }
 
-    /// What is selected for the next request of a client, by a `SELECT` in its transaction too.
+    /// The database selection for a client's next request, including any `SELECT` queued in its transaction.
     pub(in crate::frontend) fn next_selection(&self, key: u32) -> Selection {
         let queued = self.clients[key as usize].session.transaction().and_then(Transaction::selection);
         queued.unwrap_or_else(|| self.selection(key))
@@ -179,7 +179,7 @@ impl<B: Backend> Frontend<B> {
         self.say_here(key, |reply| reply.error(error))
     }
 
-    /// Who owns what may have changed since the requests were queued, so the shard is looked for again.
+    /// Routes the transaction again, because slot ownership may have changed since its requests were queued.
     fn take_exec(&mut self, key: u32, spec: &'static CommandSpec) -> Taken {
         let placed = self.shard_with(key, std::iter::empty());
         let concerns_shard = self.clients[key as usize].session.transaction_mut().concerns_shard();
@@ -264,7 +264,7 @@ impl<B: Backend> Frontend<B> {
         Taken::Yes
     }
 
-    /// Whether a queued command reports all connections and the other workers are not asked yet; then they are.
+    /// If a queued command lists all connections and the other workers' lists are missing, requests them and returns `true`.
     fn must_ask_for_views(&mut self, key: u32) -> bool {
         let client = &self.clients[key as usize];
         let plan = client.session.transaction().and_then(Transaction::plan);
@@ -276,7 +276,7 @@ impl<B: Backend> Frontend<B> {
         must
     }
 
-    /// The reply to a transaction of which the shard answered its part. `keys`: what an `INFO` in it tells.
+    /// Builds the `EXEC` reply from the shard's answer. `keys` holds the key counts for a queued `INFO`.
     pub(in crate::frontend) fn merge_here(
         &mut self,
         key: u32,
@@ -292,7 +292,7 @@ impl<B: Backend> Frontend<B> {
     fn carry_out_here(&mut self, key: u32, request: &[u8], keys: &DatabaseKeys, out: &mut Vec<u8>) {
         let mut spans = Vec::new();
         if parse_array(request, &mut spans).is_err() {
-            // It was queued as its reply.
+            // This is a precomputed reply, not a request.
             return out.extend_from_slice(request);
         }
         let args = Args::new(request, &spans);

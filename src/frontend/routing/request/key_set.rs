@@ -1,6 +1,6 @@
-//! The keys that some requests touch, to tell whether another request of the same client touches one of them.
+//! The set of keys that some requests touch, used to detect conflicts with another request of the same client.
 //!
-//! The answer errs towards yes: databases are not told apart, and a command that may reach keys it does not name touches all keys.
+//! The test is conservative: it ignores databases, and a command that may access undeclared keys counts as touching all keys.
 
 use std::collections::HashSet;
 use std::hash::{BuildHasherDefault, Hasher};
@@ -16,11 +16,11 @@ const KEYS_MAX: usize = 16_384;
 /// The capacity that a set starts with, so that a typical pipeline does not rehash it.
 const KEYS_EXPECTED: usize = 100;
 
-/// Their patterns name further keys.
+/// The patterns of `SORT` and `SORT_RO` access additional keys.
 const SORT: CommandId = CommandId::named("sort");
 const SORT_RO: CommandId = CommandId::named("sort_ro");
 
-/// See the module.
+/// A set of key hashes, or the set of all keys.
 #[derive(Debug, Default)]
 pub struct KeySet {
     hashes: HashSet<u64, BuildHasherDefault<Prehashed>>,
@@ -48,7 +48,7 @@ impl KeySet {
     }
 }
 
-/// Whether `matches` holds for the hash of one of a request's keys, or its keys cannot be told.
+/// Whether `matches` is true for the hash of any of a request's keys, or its keys cannot be determined.
 fn any_key(body: RequestBody<'_>, spans: &mut Vec<Span>, mut matches: impl FnMut(u64) -> bool) -> bool {
     if let Some(key) = only_key(body) {
         return matches(xxh3_64(key));
@@ -63,7 +63,7 @@ fn any_key(body: RequestBody<'_>, spans: &mut Vec<Span>, mut matches: impl FnMut
     is_found || !is_parsed
 }
 
-/// The key of a command that has just one, behind its name. Most have, and need not be parsed any further.
+/// The fast path for the common case: the key of a command whose only key is its first argument.
 fn only_key(body: RequestBody<'_>) -> Option<&[u8]> {
     let RequestBody::Command(bytes) = body else { return None };
     let (name, key) = name_and_second_argument(bytes)?;
@@ -75,7 +75,7 @@ fn names_its_keys(spec: &CommandSpec) -> bool {
     spec.route != Route::Script && spec.group != CommandGroup::Task && !matches!(spec.id, SORT | SORT_RO)
 }
 
-/// Passes on a value that is a hash already.
+/// An identity hasher for values that are already hashes.
 #[derive(Debug, Default)]
 struct Prehashed(u64);
 

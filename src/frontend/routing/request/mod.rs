@@ -1,8 +1,8 @@
-//! Requests that are not answered yet, and replies that wait for their turn: one record each, used again and again.
+//! The pool of reusable records for unanswered requests, and for replies that wait for earlier ones.
 //!
-//! A record's buffer holds the request until it is answered, so that it can be sent again, and the reply from then on, until the
-//! replies before it have gone to the client. Buffers stay with their records, so that the steady path allocates nothing.
-//! Invariant: (key, serial) names one use of a record; after [`Requests::free`] it names nothing.
+//! A record's buffer holds the request until it is answered, so that it can be retried. It then holds the reply until all earlier replies
+//! have been written. Records keep their buffers, so the steady state allocates nothing.
+//! Invariant: (key, serial) identifies one use of a record, and is invalid after [`Requests::free`].
 
 pub mod key_set;
 
@@ -20,10 +20,10 @@ use crate::protocol::command::{CommandId, CommandRow};
 use crate::protocol::internal::frame::ReadLevel;
 use crate::topology::{Selection, Slot};
 
-/// A record's buffer that grew past this is freed with its use.
+/// A buffer that has grown past this size is dropped when its record is freed.
 const KEPT_BYTES_MAX: usize = 1024;
 
-/// By the numbers of the commands: whether it is a write that returns stored values.
+/// Indexed by command number: whether the command is a write that returns stored values.
 static RETURNS_VALUES: [bool; CommandId::COUNT] = {
     #[rustfmt::skip]
     let names = [
@@ -38,7 +38,7 @@ static RETURNS_VALUES: [bool; CommandId::COUNT] = {
     table
 };
 
-/// A record's place.
+/// The index of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestKey(pub u32);
 
@@ -53,7 +53,7 @@ impl RequestKey {
     }
 }
 
-/// How far a request has come.
+/// The stage of a request's life cycle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
     /// The record is not in use.
@@ -62,32 +62,32 @@ pub enum State {
     Waiting,
     /// It was put into the output of a connection to its shard.
     Handed,
-    /// It was refused, and waits until all that was sent behind it has come back.
+    /// It was refused, and waits for the responses to all requests that were sent after it.
     Refused,
-    /// Its parts are on their way.
+    /// Its parts are in flight.
     Scattered,
     /// The buffer holds the reply.
     Ready,
 }
 
-/// What is done with the answer.
+/// How the answer is handled.
 #[derive(Debug)]
 pub enum Answer {
-    /// The client reads it as it is.
+    /// It is sent to the client unchanged.
     Plain,
     /// It is a part of the request in this record.
     Part(RequestKey),
-    /// The replies to the parts become one.
+    /// The replies to the parts are merged.
     Scatter(Box<Scatter>),
     /// These keys are watched from now on.
     Watch(Vec<Box<[u8]>>),
-    /// Replies to commands of the connection are put between those of the shard.
+    /// The replies to connection commands are interleaved with the shard's replies.
     Exec(Box<ReplyPlan>),
-    /// It is about scripts.
+    /// It needs script-specific handling.
     Script(crate::frontend::scripts::ScriptAnswer),
     /// Its client is blocked until it comes.
     Block,
-    /// The backend does something with it first: [`Backend::answered`].
+    /// The backend processes it first: [`Backend::answered`].
     Backend,
 }
 
@@ -96,7 +96,7 @@ pub enum Answer {
 pub struct Delivery {
     /// Whether the client wants no reply.
     pub muted: bool,
-    /// Whether nothing more of its client is taken before the answer.
+    /// Whether the client's later requests wait for this answer.
     pub awaited: bool,
 }
 
@@ -104,13 +104,13 @@ pub struct Delivery {
 #[derive(Debug)]
 pub struct Request<B: Backend> {
     serial: u32,
-    /// How far it has come.
+    /// Its life cycle stage.
     pub state: State,
-    /// What is done with the answer.
+    /// How the answer is handled.
     pub answer: Answer,
-    /// The client's place.
+    /// The client's key.
     pub client: u32,
-    /// The next in the order of the client's replies.
+    /// The next request in the client's reply order.
     pub next: RequestKey,
     /// The shard that it is for.
     pub shard: ShardIndex,
@@ -122,32 +122,32 @@ pub struct Request<B: Backend> {
     pub resp3: bool,
     /// The client's database.
     pub selection: Selection,
-    /// The level, for reads.
+    /// The read level.
     pub level: ReadLevel,
     /// How its client is answered.
     pub delivery: Delivery,
     /// For metrics.
     pub class: CommandClass,
-    /// What is asked.
+    /// The command.
     pub command: CommandRow,
-    /// When it came.
+    /// When it arrived.
     pub born: Moment,
-    /// When it is given up.
+    /// When it times out.
     pub deadline: Moment,
-    /// What it costs its client's limit of unanswered bytes.
+    /// The bytes that it counts toward its client's in-flight limit.
     pub cost_bytes: usize,
     /// The request, then the reply.
     pub bytes: Vec<u8>,
-    /// The same where it is large.
+    /// Replaces `bytes` for a large request or reply.
     pub large: Option<Bytes>,
-    /// What the backend keeps of it.
+    /// Per-request backend state.
     pub backend: B::Request,
 }
 
 impl<B: Backend> Request<B> {
     fn blank() -> Self {
         Self {
-            // No id is nought.
+            // Start at 1, so that no ID is zero.
             serial: 1,
             state: State::Free,
             answer: Answer::Plain,
@@ -191,7 +191,7 @@ impl<B: Backend> Request<B> {
             || RETURNS_VALUES.get(self.command.id().number()) == Some(&true)
     }
 
-    /// Gives the record its request; `large` is the same, where that is shared already.
+    /// Stores the request in the record. `large` holds the same bytes, if they are already in a shared buffer.
     #[inline]
     pub fn fill(&mut self, bytes: &[u8], large: Option<Bytes>) {
         if bytes.len() > COPY_BYTES_MAX {
@@ -201,7 +201,7 @@ impl<B: Backend> Request<B> {
         }
     }
 
-    /// The same with bytes that are nobody else's.
+    /// Like `fill`, but takes ownership of the bytes.
     pub fn fill_with(&mut self, bytes: Vec<u8>) {
         if bytes.len() > COPY_BYTES_MAX {
             self.large = Some(Bytes::from(bytes));
@@ -210,10 +210,10 @@ impl<B: Backend> Request<B> {
         }
     }
 
-    /// What is known of its parts.
+    /// The state of its parts.
     ///
     /// # Panics
-    /// It is not in parts.
+    /// If the request is not split.
     pub fn scatter_mut(&mut self) -> &mut Scatter {
         let Answer::Scatter(scatter) = &mut self.answer else { unreachable!("it is in parts") };
         scatter
@@ -245,7 +245,7 @@ impl<B: Backend> Default for Requests<B> {
 }
 
 impl<B: Backend> Requests<B> {
-    /// A record in use, of a request that just came.
+    /// Allocates a record for a new request.
     #[inline]
     pub fn claim(&mut self, client: u32, born: Moment, deadline: Moment) -> RequestKey {
         let key = match self.free.pop() {
@@ -268,7 +268,7 @@ impl<B: Backend> Requests<B> {
         RequestKey(key)
     }
 
-    /// Ends a use.
+    /// Returns a record to the pool, and invalidates its ID.
     #[inline]
     pub fn free(&mut self, key: RequestKey) {
         let request = &mut self.records[key.0 as usize];
@@ -290,12 +290,12 @@ impl<B: Backend> Requests<B> {
         self.free.push(key.0);
     }
 
-    /// Lends the bytes of a request, unless they are large, to whoever carries it out; see [`Self::give_back`].
+    /// Lends a request's bytes, unless they are large, to the code that executes it. See [`Self::give_back`].
     pub fn lend(&mut self, key: RequestKey) -> Vec<u8> {
         std::mem::take(&mut self[key].bytes)
     }
 
-    /// Gives them back to the use that had lent them, or the buffer to the record, if the answer came meanwhile.
+    /// Returns lent bytes to their request. If it has been answered in the meantime, the record only gets the empty buffer back.
     pub fn give_back(&mut self, id: u64, mut bytes: Vec<u8>) {
         let is_answered = self.find(id).is_none();
         let request = &mut self.records[id as u32 as usize];
@@ -308,17 +308,17 @@ impl<B: Backend> Requests<B> {
         request.bytes = bytes;
     }
 
-    /// The id of this use, for frames.
+    /// The request ID to use in frames.
     pub fn id(&self, key: RequestKey) -> u64 {
         self[key].id(key)
     }
 
-    /// Lets the id name nothing any more, though the use goes on: an answer to what was sent under it comes too late.
+    /// Gives the request a new ID, so that a late answer to the old ID is ignored.
     pub fn change_id(&mut self, key: RequestKey) {
         self[key].serial = self[key].serial.wrapping_add(1);
     }
 
-    /// The record that an id names, if it still does.
+    /// The record with this ID, if the ID is still valid.
     #[inline]
     pub fn find(&self, id: u64) -> Option<RequestKey> {
         let key = id as u32;
