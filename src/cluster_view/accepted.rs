@@ -1,10 +1,10 @@
-//! The file of Redis shards that was accepted last, kept for whoever starts later.
+//! Persists the last accepted `shards.toml` for Redis shards, for processes that start later.
 //!
-//! Nobody agrees on such a file, and a proxy has no state: whether an edit may follow is judged by what was followed before. So that is kept
-//! beside the operator's file, where all proxies of a machine and all commands find it, or where a proxy is told to. Who starts judges the file by
-//! it, as those do that run: an edit that they refused stays refused.
+//! There is no consensus on such a file, and proxies are stateless, but an edit is validated against the previously applied version. So that
+//! version is saved next to the operator's file, where all proxies and commands on the machine find it, or at a configured path. A starting
+//! process validates against it just as the running ones do, so an edit that they refused stays refused.
 //!
-//! Invariants: what is kept is whole, and was followed. Where nothing can be kept or read, a proxy takes the file as it is, and says so.
+//! Invariants: the saved copy is complete, and was once applied. If it cannot be saved or read, a proxy warns and uses the file as it is.
 
 use std::fs::{File, Permissions};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
@@ -16,10 +16,10 @@ use super::os_reason;
 use super::replacement::Replacement;
 use crate::topology::{ConfigError, RedisConfig, ShardsFile};
 
-/// What is added to the name of the operator's file.
+/// Appended to the name of the operator's file.
 const SUFFIX: &str = ".accepted";
 
-/// Where the file is that was accepted last.
+/// The path of the last accepted file.
 #[derive(Clone, Debug)]
 pub struct AcceptedFile(PathBuf);
 
@@ -30,19 +30,19 @@ impl fmt::Display for AcceptedFile {
 }
 
 impl AcceptedFile {
-    /// Beside the operator's file.
+    /// The default path, next to the operator's file.
     pub fn beside(config: &Path) -> Self {
         let mut path = config.as_os_str().to_owned();
         path.push(SUFFIX);
         Self(path.into())
     }
 
-    /// At this path.
+    /// An explicit path.
     pub const fn at(path: PathBuf) -> Self {
         Self(path)
     }
 
-    /// The file that is to be followed instead of the operator's at this path, or that one. With it, why the operator's is not.
+    /// Loads the configuration to apply: the operator's file, or else the saved copy together with the reason for rejecting that file.
     ///
     /// # Errors
     /// As [`judge`](Self::judge).
@@ -50,10 +50,10 @@ impl AcceptedFile {
         self.judge(load_known(config))
     }
 
-    /// The same of the operator's file as it was read: what was accepted last counts where that one may not follow it, is broken or gone.
+    /// Like `load`, for a file that was already read. Falls back to the saved copy if the file is a forbidden edit, invalid or missing.
     ///
     /// # Errors
-    /// The operator's file is no valid one, and nothing was accepted before.
+    /// The operator's file is invalid, and there is no saved copy.
     pub fn judge(&self, file: Result<ShardsFile, ConfigError>) -> Result<(ShardsFile, Option<String>), ConfigError> {
         if matches!(file, Ok(ShardsFile::Cluster(_))) {
             return file.map(|file| (file, None));
@@ -85,7 +85,7 @@ impl AcceptedFile {
         None
     }
 
-    /// Keeps what is followed from now on.
+    /// Saves the configuration that is applied from now on.
     pub fn keep(&self, config: &RedisConfig, beside: &Path) {
         if let Err(reason) = self.write(config, beside) {
             tracing::warn!(
@@ -96,7 +96,7 @@ impl AcceptedFile {
         }
     }
 
-    /// Forgets what was accepted, since the operator's file is a cluster's now: nobody is to go on with the servers of before when that breaks.
+    /// Deletes the saved copy once the operator's file describes a cluster, so that a broken file cannot cause a fallback to the old servers.
     pub fn forget(&self) {
         if self.read().is_some()
             && let Err(error) = std::fs::remove_file(&self.0)
@@ -108,13 +108,13 @@ impl AcceptedFile {
     fn write(&self, config: &RedisConfig, beside: &Path) -> Result<(), String> {
         let text = &*config.text;
         let is_public = if config.users.is_empty() { all_may_read(beside) } else { Some(false) };
-        // The operator's file may have got passwords since, and been hidden for them.
+        // Passwords may have been added to the operator's file since, and its permissions tightened.
         if all_may_read(&self.0) == Some(true) && is_public == Some(false) {
             std::fs::set_permissions(&self.0, Permissions::from_mode(0o600)).map_err(|error| os_reason(&error))?;
         }
         let known = match look(&self.0) {
             Sight::Bytes(bytes) if bytes == text.as_bytes() => return Ok(()),
-            // `--accepted` may name somebody else's file by mistake.
+            // `--accepted` may point to an unrelated file by mistake.
             Sight::Bytes(bytes) if !bytes.is_empty() && self.read().is_none() => {
                 return Err("it has something else, which stays".to_owned());
             }
@@ -126,13 +126,13 @@ impl AcceptedFile {
         };
         let replaced = Replacement::prepare(&self.0, &known, text).and_then(Replacement::finish);
         match look(&self.0) {
-            // Another proxy may have been faster.
+            // Another proxy may have written it first.
             Sight::Bytes(bytes) if bytes == text.as_bytes() => Ok(()),
             _ => replaced.map_err(|error| error.to_string()),
         }
     }
 
-    /// An empty file. It will have the passwords of the operator's file, so that only those may read it who may read that one.
+    /// Creates an empty file. It will hold the passwords from the operator's file, so it must be no more readable than that file.
     fn create(&self, is_public: bool) -> io::Result<()> {
         let mode = if is_public { 0o644 } else { 0o600 };
         File::options().write(true).create(true).truncate(false).mode(mode).open(&self.0).map(drop)

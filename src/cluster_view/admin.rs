@@ -1,4 +1,4 @@
-//! `/metrics`, `/healthz` and `/readyz` for machines.
+//! The monitoring endpoints: `/metrics`, `/healthz` and `/readyz`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,37 +10,37 @@ use tokio::net::TcpListener;
 
 use crate::net::http::{self, HttpAnswer, HttpLimits};
 
-/// How many lines of its log a process has lost: counted by whoever writes the log, shown by whoever shows metrics.
+/// The number of log lines that a process has dropped. The log writer increments it, and the metrics endpoint reports it.
 #[derive(Clone, Debug, Default)]
 pub struct LostLines(Arc<AtomicU64>);
 
 impl LostLines {
-    /// Counts more of them.
+    /// Counts dropped lines.
     pub fn add(&self, lines: u64) {
         self.0.fetch_add(lines, Ordering::Relaxed);
     }
 
-    /// How many so far.
+    /// The total so far.
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 }
 
-/// The name and the meaning of the metric that tells them.
+/// The name and help text of the metric for dropped log lines.
 pub const LOST_LINES: (&str, &str) = ("log_lines_lost", "Lines of the log that could not be written");
 
-/// What a process shows to machines.
+/// The data behind a process's monitoring endpoints.
 pub trait MetricsSource: Send + Sync + 'static {
     /// All metrics, as Prometheus text.
     fn metrics(&self) -> String;
-    /// Why it cannot serve now; none when it can.
+    /// Why the process cannot serve now, or `None` if it is ready.
     fn not_ready(&self) -> Option<String>;
 }
 
 const LIMITS: HttpLimits = HttpLimits { connections_max: 32, exchange_max: Duration::from_secs(5) };
 const METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// Serves until it is dropped.
+/// Serves the endpoints until the future is dropped.
 pub async fn serve(listener: TcpListener, process: Arc<dyn MetricsSource>) {
     let answer =
         move |request: hyper::Request<_>| std::future::ready(answer(request.method(), request.uri().path(), &*process));

@@ -1,4 +1,4 @@
-//! Reading an operator's `shards.toml`: one bounded read that no kind of file can blow up, and none that is watched can hang.
+//! Reads an operator's `shards.toml`. Reads are bounded in size for any kind of file, and reads of a watched file never hang.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -11,41 +11,41 @@ use crate::protocol::access::check_names;
 use crate::topology::config::{FILE_BYTES_MAX, text_of};
 use crate::topology::{ConfigError, ShardsConfig, ShardsFile};
 
-/// What one look at the file's path found.
+/// The result of one attempt to read a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Sight {
-    /// Its bytes; one more than [`FILE_BYTES_MAX`] of a file that is too large.
+    /// Its contents. An oversized file is cut off one byte past [`FILE_BYTES_MAX`].
     Bytes(Vec<u8>),
     /// No file.
     Missing,
-    /// Something that cannot be read, and why.
+    /// The file cannot be read, for this reason.
     Unreadable(String),
 }
 
-/// Looks at the path once. Never waits for a writer and never reads more than a config may have.
+/// Reads the file once. Never waits for a writer, and stops at the size limit for a config file.
 pub fn look(path: &Path) -> Sight {
     read_bounded(path, Kinds::Regular).unwrap_or_else(|error| sight_of(&error))
 }
 
-/// Whether the file was written so short a time ago that somebody may still be writing it.
+/// Whether the file was modified so recently that it may still be incomplete.
 pub fn is_fresh(path: &Path) -> bool {
     let written = std::fs::metadata(path).and_then(|file| file.modified());
-    // A time that is yet to come says nothing.
+    // A modification time in the future proves nothing, so it counts as recent.
     written.is_ok_and(|time| time.elapsed().unwrap_or_default() < REST)
 }
 
 /// Reads and validates the file of a cluster.
 ///
 /// # Errors
-/// The one error of the file, or why it cannot be read, or that it is a file of Redis shards.
+/// The file is invalid or unreadable, or describes Redis shards.
 pub fn load(path: &Path) -> Result<ShardsConfig, ConfigError> {
     judge(path, look(path), ShardsFile::parse)?.cluster(&path.display().to_string())
 }
 
-/// Reads and validates a file of either kind that is to be an edit, from a pipe too, for which it waits.
+/// Reads and validates a proposed edit of either kind of file. It may come from a pipe, in which case this blocks.
 ///
 /// # Errors
-/// The one error of the file, or why it cannot be read.
+/// The file is invalid or unreadable.
 pub fn load_edit(path: &Path) -> Result<ShardsFile, ConfigError> {
     let name = path.display().to_string();
     let file = ShardsFile::parse(&read_whole(path)?, &name)?;
@@ -53,33 +53,33 @@ pub fn load_edit(path: &Path) -> Result<ShardsFile, ConfigError> {
     Ok(file)
 }
 
-/// What is asked of an edit beyond what makes a file valid.
+/// The checks that an edit must pass in addition to being a valid file.
 ///
 /// # Errors
-/// No edit could follow it, or its users' rules name what does not exist.
+/// No further edit could follow this one, or a user's ACL rules name something that does not exist.
 pub fn check_edit(file: &ShardsFile, name: &str) -> Result<(), ConfigError> {
     file.check_room(name)?;
     check_names(file, name)
 }
 
-/// The text of a file, or of a pipe, for which it waits.
+/// Reads the text of a file or a pipe. Blocks on a pipe.
 ///
 /// # Errors
-/// Why it cannot be read.
+/// The file is unreadable.
 pub fn read_whole(path: &Path) -> Result<String, ConfigError> {
     let found = read_bounded(path, Kinds::Streams).unwrap_or_else(|error| sight_of(&error));
     judge(path, found, |text, _| Ok(text.to_owned()))
 }
 
-/// Whether everybody may read a file; none if there is no telling.
+/// Whether a file is world-readable, or `None` if its metadata is unavailable.
 pub fn all_may_read(path: &Path) -> Option<bool> {
     std::fs::metadata(path).ok().map(|file| file.permissions().mode() & 0o004 != 0)
 }
 
-/// Leaves a file to its owner and its group; returns whether others had rights to it.
+/// Restricts a file to its owner and group. Returns whether others had any permissions.
 ///
 /// # Errors
-/// What the system says.
+/// The file's permissions cannot be read or changed.
 pub fn hide(path: &Path) -> std::io::Result<bool> {
     let mode = std::fs::metadata(path)?.permissions().mode();
     if mode & 0o007 != 0 {
@@ -88,21 +88,21 @@ pub fn hide(path: &Path) -> std::io::Result<bool> {
     Ok(mode & 0o007 != 0)
 }
 
-/// Warns of a file with hashes of passwords that everybody may read.
+/// Warns if a file with password hashes is world-readable.
 pub fn warn_if_exposed(file: &ShardsFile, path: &Path) {
     if file.users().iter().any(|user| !user.rules.passwords.is_empty()) && all_may_read(path) == Some(true) {
         tracing::warn!("everybody can read {0}, which has hashes of passwords: chmod o= {0}", path.display());
     }
 }
 
-/// Reads what this release knows of a file of either kind. A file that was written for a later release still has the addresses of the
-/// cluster. Unknown keys are named in the log.
+/// Reads the parts of either kind of file that this release understands, and logs unknown keys. A file written for a later release still
+/// provides the cluster's addresses.
 ///
 /// # Errors
 /// As [`load_edit`].
 pub fn load_known(path: &Path) -> Result<ShardsFile, ConfigError> {
     let file = judge(path, look(path), ShardsFile::parse_known)?;
-    // No catalog will judge it.
+    // No catalog will validate this file.
     if matches!(file, ShardsFile::Redis(_)) {
         check_names(&file, &path.display().to_string())?;
     }
@@ -112,7 +112,7 @@ pub fn load_known(path: &Path) -> Result<ShardsFile, ConfigError> {
     Ok(file)
 }
 
-/// The same of a cluster's file.
+/// Like `load_known`, but requires a cluster's file.
 ///
 /// # Errors
 /// As [`load`].
@@ -129,10 +129,10 @@ fn judge<T>(path: &Path, found: Sight, parse: fn(&str, &str) -> Result<T, Config
     }
 }
 
-/// What may be read.
+/// The file types to accept.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kinds {
-    /// Files that have an end now.
+    /// Only regular files, which can be read to the end without waiting.
     Regular,
     /// Also pipes and terminals.
     Streams,
@@ -150,7 +150,7 @@ fn sight_of(error: &std::io::Error) -> Sight {
     reason = "the operator's file is no state of ours: it is read here and nowhere else"
 )]
 fn read_bounded(path: &Path, kinds: Kinds) -> std::io::Result<Sight> {
-    // Without O_NONBLOCK, opening a pipe waits for somebody to write to it.
+    // Without O_NONBLOCK, opening a pipe blocks until it has a writer.
     let flags = if kinds == Kinds::Streams { 0 } else { libc::O_NONBLOCK };
     let file = std::fs::File::options().read(true).custom_flags(flags).open(path)?;
     let kind = file.metadata()?.file_type();
@@ -165,8 +165,8 @@ fn read_bounded(path: &Path, kinds: Kinds) -> std::io::Result<Sight> {
     Ok(Sight::Bytes(bytes))
 }
 
-/// Never over another file, and for its owner alone. For its group too in a directory that is that group's own, as the package's is: root makes
-/// the file there, and Pontoon's user reads it.
+/// Creates a new file that only its owner can access; never overwrites. In a setgid directory that is closed to others, like the package's,
+/// the group may read it too, because root creates the file there and Pontoon's user reads it.
 pub fn create(path: &Path, line: &str) -> std::io::Result<()> {
     let is_of_group = std::fs::metadata(path.with_file_name(".")).is_ok_and(|it| it.mode() & 0o2007 == 0o2000);
     let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;

@@ -1,9 +1,8 @@
-//! What a proxy does with its own copy of a file of Redis shards: it follows every edit that may follow what it has, and tells, in
-//! one line with the reason, why it does not follow another.
+//! Hot reload of a proxy's own `shards.toml` for Redis shards. A permitted edit is applied; any other is logged in one line with the reason.
 //!
-//! Nobody else decides: there is no catalog. Invariants: what is followed is a valid file of this kind with the highest
-//! version so far; slots get other servers only where the file asks for it by `remap = true`, and that is told. What is followed is
-//! [kept](super::accepted) for the next start.
+//! The proxy decides alone, since there is no catalog. Invariants: the applied configuration is the valid file of this kind with the highest
+//! version so far; slots are remapped to other servers only if the file sets `remap = true`, and that is logged. The applied configuration
+//! is [saved](super::accepted) for the next start.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,18 +13,18 @@ use crate::net::tls::Keyring;
 use crate::topology::config::listed;
 use crate::topology::{RedisConfig, ShardsFile};
 
-/// What is followed now, for whoever tells of it.
+/// The applied configuration and its reload status, for reporting.
 #[derive(Clone, Debug)]
 pub struct Followed {
-    /// The file.
+    /// The applied configuration.
     pub config: Arc<RedisConfig>,
     /// What the last edit re-mapped, if it did.
     pub remapped: Option<String>,
-    /// Why the file is not what is followed.
+    /// Why the file on disk is not applied.
     pub trouble: Option<String>,
 }
 
-/// Follows one process's file for as long as it is polled.
+/// Watches and applies one process's file for as long as it is polled.
 pub struct Follow<F> {
     path: PathBuf,
     file: String,
@@ -37,8 +36,8 @@ pub struct Follow<F> {
 }
 
 impl<F: Fn(&Followed)> Follow<F> {
-    /// Starts to watch. `config` is what the process follows at its start, which may not be what the file has; `report` is told of every
-    /// change, and once at the start.
+    /// Starts watching. `config` is the configuration at startup, which may differ from the file. `report` is called once now, and after
+    /// every change.
     ///
     /// # Errors
     /// When the watcher cannot be started.
@@ -57,7 +56,7 @@ impl<F: Fn(&Followed)> Follow<F> {
         Ok(Self { path, file, accepted, watcher, followed, keyring, report })
     }
 
-    /// Never ends, unless the watcher does.
+    /// Runs until the watcher stops.
     pub async fn run(mut self) {
         while let Some(event) = self.watcher.next().await {
             self.take(event);

@@ -1,27 +1,27 @@
-//! Whether a node is there: when to connect, when to ask for a sign of life, when to give a connection up.
+//! Failure detection for a node connection: when to connect, when to send a heartbeat, and when to drop the connection.
 //!
-//! Pure: takes `now`, returns what to do. Reconnects are bounded on both sides: the first tries come quickly, because
-//! a refused connect is usually a restart; later ones are a second apart, with jitter, so that a fleet of proxies does
-//! not knock in step.
+//! Pure logic: it takes `now` and returns what to do. Reconnects use exponential backoff. The first retries are quick, because a refused
+//! connection usually means a restart. Later ones are up to a second apart, with jitter, so that a fleet of proxies does not reconnect in
+//! lockstep.
 
 use std::time::Duration;
 
 use crate::net::{Moment, RoundTrip};
 
-/// The times by which a node is judged.
+/// The intervals and timeouts of failure detection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HealthTimes {
-    /// Between two heartbeats.
+    /// The heartbeat interval.
     pub heartbeat: Duration,
-    /// The same while nobody asks anything. What changes is told at once in any case.
+    /// The heartbeat interval while there are no requests. Changes are reported immediately in any case.
     pub heartbeat_at_rest: Duration,
-    /// A connection on which nothing was heard for this long is given up.
+    /// A connection is dropped if nothing is received for this long.
     pub silence_max: Duration,
-    /// The longest time that a connect and its handshake may take; twice as long after a failure, for links with a long round trip.
+    /// The timeout for a connect and its handshake. It is doubled after a failure, to allow for high-latency links.
     pub connect_max: Duration,
-    /// The pause after the first failed connect; doubled by each further one.
+    /// The backoff after the first failed connect. Each further failure doubles it.
     pub backoff_min: Duration,
-    /// The longest pause between two connects.
+    /// The maximum backoff.
     pub backoff_max: Duration,
 }
 
@@ -38,12 +38,12 @@ impl Default for HealthTimes {
     }
 }
 
-/// Where the connection to a node stands.
+/// The state of the connection to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// None; the next try is at this moment.
+    /// Disconnected. The next attempt is at this time.
     Down(Moment),
-    /// A connect or its handshake began at this moment.
+    /// Connecting or handshaking since this time.
     Connecting(Moment),
     /// Requests may be sent.
     Up,
@@ -56,9 +56,9 @@ pub enum Due {
     Nothing,
     /// Open a connection.
     Connect,
-    /// Send a heartbeat with this sequence.
+    /// Send a heartbeat with this sequence number.
     Heartbeat(u64),
-    /// Close the connection: nothing was heard for too long.
+    /// Close the connection, which has timed out.
     GiveUp,
 }
 
@@ -69,18 +69,18 @@ pub struct Health {
     phase: Phase,
     failures: u32,
     heard: Moment,
-    /// The next heartbeat is not due before.
+    /// The earliest time for the next heartbeat.
     next_heartbeat: Moment,
     rests: bool,
     sequence: u64,
     asked: Moment,
-    /// The heartbeat whose answer is being timed, and when it left. Over a long link, later ones leave before that answer comes.
+    /// The heartbeat being timed, and when it was sent. On a high-latency link, later ones are sent before its answer arrives.
     timed: Option<(u64, Moment)>,
     round_trip: RoundTrip,
 }
 
 impl Health {
-    /// A node that was never spoken to; the first connect is due at once.
+    /// The state for a new node. The first connect is due immediately.
     pub fn new(times: HealthTimes, now: Moment) -> Self {
         Self {
             times,
@@ -96,7 +96,7 @@ impl Health {
         }
     }
 
-    /// Where the connection stands.
+    /// The connection state.
     pub const fn phase(&self) -> Phase {
         self.phase
     }
@@ -146,19 +146,19 @@ impl Health {
         }
     }
 
-    /// Whether nobody asks anything: then signs of life are asked for less often.
+    /// Sets whether the process is idle, in which case heartbeats are less frequent.
     pub fn rest(&mut self, rests: bool) {
         if std::mem::replace(&mut self.rests, rests) && !rests {
             self.next_heartbeat = self.next_heartbeat.min(self.asked + self.times.heartbeat);
         }
     }
 
-    /// The next heartbeat is due.
+    /// Makes the next heartbeat due now.
     pub fn hurry(&mut self, now: Moment) {
         self.next_heartbeat = now;
     }
 
-    /// The handshake is done.
+    /// Records a completed handshake.
     pub fn connected(&mut self, now: Moment) {
         self.phase = Phase::Up;
         self.failures = 0;
@@ -167,7 +167,7 @@ impl Health {
         self.next_heartbeat = now;
     }
 
-    /// The connection broke or could not be made. `jitter` is any random number.
+    /// Records a lost connection or a failed connect, and schedules the retry. `jitter` is any random number.
     pub fn disconnected(&mut self, now: Moment, jitter: u64) {
         let exponent = self.failures.min(16);
         let pause = self.times.backoff_min.saturating_mul(1 << exponent).min(self.times.backoff_max);
@@ -177,23 +177,23 @@ impl Health {
         self.phase = Phase::Down(now + pause * share / 100);
     }
 
-    /// The address changed: what failed at the old one says nothing about the new one.
+    /// Resets the backoff after an address change, since failures at the old address do not apply to the new one.
     pub fn moved(&mut self, now: Moment) {
         self.failures = 0;
         self.phase = Phase::Down(now);
     }
 
-    /// How much longer than allowed nothing was heard.
+    /// How long the silence has lasted beyond `silence_max`.
     pub fn overdue(&self, now: Moment) -> Duration {
         now.since(self.heard).saturating_sub(self.times.silence_max)
     }
 
-    /// Something was received.
+    /// Records that something was received.
     pub fn heard(&mut self, now: Moment) {
         self.heard = now;
     }
 
-    /// A status with this sequence was received.
+    /// Records the status that answers the heartbeat with this sequence number.
     pub fn answered(&mut self, sequence: u64, now: Moment) {
         if let Some((_, sent)) = self.timed.take_if(|(timed, _)| sequence >= *timed) {
             self.round_trip.note(now.since(sent));

@@ -1,7 +1,7 @@
-//! The last status of a node's replicas, as one proxy connection has it. The node sends only what has changed
+//! The latest status of a node's replicas, as received on one proxy connection. The node sends only deltas
 //! (`node/server/status_deltas.rs`).
 //!
-//! Invariant: this is what the node had at one version, except for leaders' clocks; or the version is zero, and the proxy asks for everything.
+//! Invariant: this equals the node's status at some version, apart from leaders' clocks; or the version is zero, which requests a full status.
 
 use std::collections::BTreeMap;
 
@@ -16,12 +16,12 @@ pub struct LastStatus {
 }
 
 impl LastStatus {
-    /// The version that is here; zero: none.
+    /// The current version, or zero if there is none.
     pub const fn version(&self) -> u64 {
         self.version
     }
 
-    /// Takes over a status. `false`: it builds on a version that is not here. Then everything has to be asked for.
+    /// Applies a full status or a delta. Returns `false` if the delta's base version is missing, so that a full status must be requested.
     pub fn take(&mut self, status: &NodeStatus) -> bool {
         if status.base == 0 {
             self.replicas.clear();
@@ -49,7 +49,7 @@ impl LastStatus {
         self.replicas.values()
     }
 
-    /// The replicas that a status was about.
+    /// The replicas that `status` mentions.
     pub fn replicas_of(&self, status: &NodeStatus) -> impl Iterator<Item = &ReplicaStatus> {
         let shards = status
             .replicas

@@ -1,7 +1,7 @@
 //! Which node leads which shard, from the reports of all nodes. `topology::balance` plans with it.
 //!
-//! If several replicas say that they lead a shard, the one with the highest term counts. A node that does not answer leads nothing and gets
-//! nothing. Nor does a node get leaders while one of its replicas is not in step: it has just come back, or it is slow.
+//! If several replicas claim to lead a shard, the highest term wins. An unresponsive node leads nothing and is assigned nothing. A node is
+//! also assigned no leadership while one of its replicas is not caught up, which means that it has just restarted or is slow.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,21 +9,21 @@ use crate::protocol::internal::control::{LeaderReport, LeadersReport};
 use crate::topology::balance::{Candidate, LedShard, Situation, Unfit};
 use crate::topology::{Catalog, NodeName, NodeRecord, ReplicaId, ShardId, ShardRecord};
 
-/// A cluster's leaders at one moment.
+/// A cluster's leaders at one point in time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Leaders {
-    /// What plans are made of.
+    /// The input for the leader balancer.
     pub situation: Situation,
     /// The node of each candidate.
     pub nodes: Vec<NodeName>,
-    /// The group of each shard.
+    /// The ID of each shard.
     pub shards: Vec<ShardId>,
-    /// What is known of the leader of each shard.
+    /// The report of each shard's leader, if known.
     pub reports: Vec<Option<LeaderReport>>,
 }
 
 impl Leaders {
-    /// From the reports. A node without a report did not answer.
+    /// Builds the view from the nodes' reports. A node without a report did not answer.
     pub fn of(catalog: &Catalog, reports: &BTreeMap<NodeName, LeadersReport>) -> Self {
         let mut leaders = Self::default();
         let mut numbers: BTreeMap<&NodeName, usize> = BTreeMap::new();
@@ -73,12 +73,12 @@ impl Leaders {
         leaders
     }
 
-    /// Whether a leader was elected a moment ago. It will soon know better who could take over.
+    /// Whether a leader was elected so recently that it does not know yet which replicas could take over.
     pub fn has_new(&self) -> bool {
         self.reports.iter().flatten().any(|leader| leader.heirs.is_none())
     }
 
-    /// The replica of a shard on a node, and the term of the shard's leader. A request for a transfer names both.
+    /// A shard's replica on a node, and its leader's report with the term. A leadership transfer request needs both.
     pub fn place(&self, catalog: &Catalog, shard: usize, node: usize) -> Option<(ReplicaId, &LeaderReport)> {
         let record = catalog.shard(self.shards[shard])?;
         Some((record.replica_on(&self.nodes[node])?.id, self.reports[shard].as_ref()?))

@@ -1,4 +1,4 @@
-//! What the cluster looks like now, as one process sees it.
+//! One process's view of the cluster: routing, node health, config reload, security, and the client for control requests.
 
 pub mod accepted;
 pub mod admin;
@@ -16,10 +16,10 @@ pub mod security;
 pub mod upgrade;
 pub mod watcher;
 
-/// The target of the lines of the audit log.
+/// The `tracing` target of audit log lines.
 pub const AUDIT: &str = "pontoon::audit";
 
-/// The operating system's reason in its words, without its number.
+/// An OS error's message without its error number.
 pub fn os_reason(error: &std::io::Error) -> String {
     let text = error.to_string();
     text.split_once(" (os error").map_or_else(|| text.clone(), |(words, _)| words.to_lowercase())

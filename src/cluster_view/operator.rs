@@ -1,13 +1,13 @@
-//! Asking nodes about the cluster and telling them what an operator wants: the client side of the `Control` frames.
-//! Used by the commands that people type, and by nodes and proxies to hand a changed `shards.toml` to the catalog.
+//! The client side of the `Control` frames: queries nodes about the cluster, and sends them an operator's requests.
+//! CLI commands use it, and so do nodes and proxies when they propose a changed `shards.toml` to the catalog.
 //!
-//! Invariant: every wait is bounded, by [`CONNECT_TIMEOUT`] and [`ANSWER_TIMEOUT`]. Every connection names the node that
-//! it means, so that a stale address never reaches another node unnoticed.
+//! Invariant: every wait is bounded, by [`CONNECT_TIMEOUT`] and [`ANSWER_TIMEOUT`]. Every connection names the intended node, so that a
+//! stale address never reaches another node unnoticed.
 //!
-//! Where a file has another address of a node than the cluster has accepted, both are [tried](either): machines may have moved, and who
-//! is right shows when the node itself answers.
+//! If a file and the catalog have different addresses for a node, both are [tried](either): the machine may have moved, and the handshake
+//! shows which address is right.
 //!
-//! Deliberately absent: connections that are kept. Questions are rare; each opens its own and closes it.
+//! There is deliberately no connection pool. Requests are rare, so each opens and closes its own connection.
 
 use std::io::ErrorKind;
 use std::pin::pin;
@@ -28,20 +28,20 @@ use crate::topology::{Catalog, CatalogOutcome, ClusterId, Incarnation, NodeName,
 
 /// How long a node may take to accept a connection.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a node may take to answer a question.
+/// How long a node may take to answer a request.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// The longest answer: a catalog of the largest cluster fits many times.
+/// The maximum response size. The catalog of the largest cluster fits many times over.
 const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
 const READ_BYTES: usize = 16 * 1024;
-/// How long the first of two addresses has to itself.
+/// How long the first of two addresses is tried alone.
 const HEAD_START: Duration = Duration::from_millis(250);
-/// How often a search for the catalog's leader may be sent on.
+/// The most redirects to follow when looking for the catalog's leader.
 const REDIRECTS_MAX: usize = 4;
 
-/// Why a question was not answered.
+/// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OperatorError {
-    /// No connection, or it broke. Nobody knows whether the question was heard.
+    /// The connection failed or broke. It is unknown whether the node received the request.
     #[error("node `{node}` at {addr}: {reason}")]
     Unreachable {
         /// The node.
@@ -51,7 +51,7 @@ pub enum OperatorError {
         /// What went wrong.
         reason: String,
     },
-    /// The node was reached and does not talk to us, or not in words that we know.
+    /// The node was reached, but it refused, or its response could not be understood.
     #[error("node `{node}` at {addr} refused: {reason}")]
     Refused {
         /// The node.
@@ -75,21 +75,21 @@ impl OperatorError {
     }
 }
 
-/// A node and where it is reached.
+/// A node and its addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
     /// Its name.
     pub node: NodeName,
-    /// Its `host:port`: the accepted one, where there is one.
+    /// Its `host:port`, from the catalog if available.
     pub addr: String,
-    /// The one that a file has, where that is another.
+    /// Its address in the file, if that differs.
     pub elsewhere: Option<String>,
     /// The incarnation that the catalog knows it by.
     pub incarnation: Option<Incarnation>,
 }
 
 impl Target {
-    /// A node at just this address, whatever its data directory.
+    /// A target with only this address, and any incarnation.
     pub const fn at(node: NodeName, addr: String) -> Self {
         Self { node, addr, elsewhere: None, incarnation: None }
     }
@@ -99,13 +99,13 @@ impl Target {
         config.nodes.iter().map(|node| Self::at(node.name.clone(), node.addr.to_string())).collect()
     }
 
-    /// The nodes of a catalog, each also where a file has it.
+    /// The nodes of a catalog, with the file's addresses as alternatives.
     pub fn of_catalog(catalog: &Catalog, file: &ShardsConfig) -> Vec<Self> {
         let of = |(name, _)| Self::of_node(catalog, file, name);
         catalog.nodes.iter().filter_map(of).collect()
     }
 
-    /// One node of a catalog, also where a file has it.
+    /// One node of a catalog, with the file's address as an alternative.
     pub fn of_node(catalog: &Catalog, file: &ShardsConfig, name: &NodeName) -> Option<Self> {
         let record = catalog.nodes.get(name)?;
         let filed = file.node(name).map(|node| node.addr.to_string());
@@ -117,18 +117,18 @@ impl Target {
         })
     }
 
-    /// The nodes of a catalog, and behind them those that only a file has: where the catalog is old, they may be all that are left.
+    /// The nodes of a catalog, followed by those that are only in the file. If the catalog is stale, those may be the only ones left.
     pub fn of_both(catalog: &Catalog, file: &ShardsConfig) -> Vec<Self> {
         let mut targets = Self::of_catalog(catalog, file);
         targets.extend(Self::of_config(file).into_iter().filter(|target| !catalog.nodes.contains_key(&target.node)));
         targets
     }
 
-    /// Whether the right node has answered. A data directory that the catalog does not know may still belong to the cluster, and know
-    /// more than this catalog. One that belongs to no cluster is new, or a stranger's.
+    /// Checks that the intended node has answered. An incarnation that this catalog does not know may still belong to the cluster, and have a
+    /// newer catalog. One that belongs to no cluster is new or unrelated.
     ///
     /// # Errors
-    /// Who it is.
+    /// A description of the node that answered instead.
     pub fn recognize(&self, welcome: &Welcome) -> Result<(), String> {
         if welcome.node != self.node {
             return Err(format!("node `{}` listens there", welcome.node));
@@ -141,11 +141,11 @@ impl Target {
         }
     }
 
-    /// Limits the time of one step with this node. A limit for several steps together would run out over a long link: to connect alone
-    /// takes up to four round trips.
+    /// Applies a timeout to one step with this node. A shared timeout for several steps would expire on a high-latency link, where connecting
+    /// alone takes up to four round trips.
     ///
     /// # Errors
-    /// That of the step, or [`OperatorError::Unreachable`].
+    /// The step's error, or [`OperatorError::Unreachable`] on a timeout.
     pub async fn within<T>(
         &self,
         limit: Duration,
@@ -158,16 +158,16 @@ impl Target {
         OperatorError::Unreachable { node: self.node.clone(), addr: self.addr.clone(), reason: reason.to_string() }
     }
 
-    /// The error of a node that was reached and cannot be talked to.
+    /// Builds the error for a node that was reached, but refused or could not be understood.
     pub fn refused(&self, reason: impl ToString) -> OperatorError {
         OperatorError::Refused { node: self.node.clone(), addr: self.addr.clone(), reason: reason.to_string() }
     }
 }
 
-/// Tries two addresses. The first is preferred: the second is only tried when the first has failed or has not answered for a moment.
+/// Races two connection attempts. The second starts only after the first has failed or used up its head start.
 ///
 /// # Errors
-/// Both failed, for these reasons.
+/// Both errors, if both attempts fail.
 pub async fn either<T, E>(
     first: impl Future<Output = Result<T, E>>,
     second: impl Future<Output = Result<T, E>>,
@@ -191,12 +191,12 @@ pub async fn either<T, E>(
     second.await.map_err(|error| (failed, error))
 }
 
-/// Who asks.
+/// A client for control requests.
 #[derive(Clone, Debug)]
 pub struct Operator {
     /// A label for the nodes' logs.
     pub name: String,
-    /// The cluster that is meant, where it is known; a node of another one refuses.
+    /// The expected cluster, if known. A node of another cluster refuses the connection.
     pub cluster: Option<ClusterId>,
     /// Looks up host names.
     pub names: Resolver,
@@ -205,21 +205,21 @@ pub struct Operator {
 }
 
 impl Operator {
-    /// Somebody who knows no cluster yet.
+    /// A client that does not know the cluster's ID yet.
     pub fn new(name: impl Into<String>) -> Self {
         Self { name: name.into(), cluster: None, names: Resolver::default(), keyring: Keyring::default() }
     }
 
-    /// Asks one node one question.
+    /// Sends one request to one node.
     ///
     /// # Errors
-    /// [`OperatorError::Unreachable`] or [`OperatorError::Refused`]; never an answer of the form `Error`.
+    /// [`OperatorError::Unreachable`] or [`OperatorError::Refused`]. An `Error` reply is returned as the latter.
     pub async fn ask(&self, target: &Target, request: &ControlRequest) -> Result<ControlReply, OperatorError> {
         let mut connection = self.connect(target).await?;
         connection.ask(request).await
     }
 
-    /// Opens a connection for several questions to one node.
+    /// Opens a connection for several requests to one node.
     ///
     /// # Errors
     /// As [`ask`](Self::ask).
@@ -265,7 +265,7 @@ impl Operator {
         OperatorConnection::open(stream, target, &hello).await
     }
 
-    /// Asks all targets at once; the answers come in the order of the targets.
+    /// Sends a request to all targets concurrently. The results are in the order of the targets.
     pub async fn ask_all(
         &self,
         targets: &[Target],
@@ -286,7 +286,7 @@ impl Operator {
         answers
     }
 
-    /// The same. A node that takes longer than this to let the operator in, or then to answer, counts as silent.
+    /// Like `ask_all`, with `patience` as the timeout for connecting, and again for the response.
     pub async fn ask_all_within(
         &self,
         targets: &[Target],
@@ -308,10 +308,10 @@ impl Operator {
         answers
     }
 
-    /// Asks the leader of the catalog, wherever it is: tries the targets in order and follows their hints.
+    /// Sends a request to the catalog's leader. Tries the targets in order, and follows their leader hints.
     ///
     /// # Errors
-    /// The last refusal, or [`OperatorError::NoLeader`] when nobody refused and nobody answered.
+    /// The last refusal, or [`OperatorError::NoLeader`] if no node refused and no leader answered.
     pub async fn ask_leader(
         &self,
         targets: &[Target],
@@ -324,7 +324,7 @@ impl Operator {
                     OperatorError::NoLeader(format!("node `{}` knows none", target.node))
                 }
                 Ok(reply) => return Ok(reply),
-                // A node outside of the cluster refuses too, so the others are asked all the same.
+                // A node outside the cluster also refuses, so keep trying the others.
                 Err(refused @ OperatorError::Refused { .. }) => refused,
                 Err(_) if matches!(last, OperatorError::Refused { .. }) => last,
                 Err(error) => OperatorError::NoLeader(error.to_string()),
@@ -333,7 +333,7 @@ impl Operator {
         Err(last)
     }
 
-    /// Hands a file to the catalog.
+    /// Proposes a file to the catalog.
     ///
     /// # Errors
     /// As [`ask_leader`](Self::ask_leader).
@@ -345,7 +345,7 @@ impl Operator {
         }
     }
 
-    /// Asks the catalog's leader what a file would wait for.
+    /// Asks the catalog's leader what would delay the acceptance of a file.
     ///
     /// # Errors
     /// As [`ask_leader`](Self::ask_leader).
@@ -400,12 +400,12 @@ impl OperatorConnection {
         &self.channel.target
     }
 
-    /// What the node said about itself.
+    /// The node's handshake response.
     pub const fn welcome(&self) -> &Welcome {
         &self.welcome
     }
 
-    /// Asks one question and waits for its answer.
+    /// Sends one request and waits for the response.
     ///
     /// # Errors
     /// As [`Operator::ask`].
@@ -413,7 +413,7 @@ impl OperatorConnection {
         self.ask_for_bytes(request).await.map(|(reply, _)| reply)
     }
 
-    /// The same, with the bytes that go with the answer.
+    /// Like `ask`, and also returns the response's binary payload.
     ///
     /// # Errors
     /// As [`Operator::ask`].
@@ -454,7 +454,7 @@ struct Channel {
 }
 
 impl Channel {
-    /// Sends, and waits for the message of this kind, [`ANSWER_TIMEOUT`] at most.
+    /// Sends `out`, and waits up to [`ANSWER_TIMEOUT`] for a message of this kind.
     async fn exchange(&mut self, out: &[u8], kind: Kind) -> Result<Vec<u8>, OperatorError> {
         let written = self.write_all(out);
         match timeout(ANSWER_TIMEOUT, written).await {
@@ -478,7 +478,7 @@ impl Channel {
         Ok(())
     }
 
-    /// Other messages, of which a node sends some unasked, are skipped.
+    /// Waits for a message of this kind, and skips others, some of which a node sends unsolicited.
     async fn await_message(&mut self, kind: Kind) -> Result<Vec<u8>, OperatorError> {
         loop {
             while let Some((found, payload)) = self.received.next().map_err(|e| self.target.refused(e))? {
@@ -497,7 +497,7 @@ impl Channel {
     }
 }
 
-/// Bytes that came, and messages put together from them.
+/// The receive buffer and message reassembly.
 #[derive(Debug)]
 struct Received {
     buffer: Vec<u8>,
@@ -509,7 +509,7 @@ impl Received {
         Self { buffer: Vec::new(), assembler: Assembler::new(ANSWER_BYTES_MAX) }
     }
 
-    /// Waits for more bytes; zero: there will be none.
+    /// Waits for more bytes. Returns zero at EOF.
     async fn read(&mut self, stream: &mut Stream) -> std::io::Result<usize> {
         self.buffer.reserve(READ_BYTES);
         loop {

@@ -1,13 +1,12 @@
-//! What a process does with its copy of `shards.toml`: a higher, valid version is handed to the catalog; all else is told,
+//! Hot reload of a process's copy of `shards.toml`. A valid file with a higher version is proposed to the catalog. Anything else is logged
 //! in one line with the reason, and changes nothing.
 //!
-//! A file is a proposal: nobody acts on it before the catalog accepted it. The file that the process was started with is
-//! treated like an edit, since it may have been edited while the process was down.
+//! A file is only a proposal: no process acts on it before the catalog has accepted it. The file at startup is treated as an edit, since it
+//! may have been edited while the process was down.
 //!
-//! What cannot be done yet, because a node does not answer, is proposed again until it can.
+//! A proposal that cannot be applied yet, because a node does not respond, is retried until it can.
 //!
-//! Invariants: one proposal is on its way at a time; a newer content of the file replaces one that was not decided yet; the
-//! same trouble is told once.
+//! Invariants: at most one proposal is in flight; a newer edit replaces an undecided one; each problem is logged once.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -21,30 +20,30 @@ use super::watcher::{ConfigWatcher, WatchEvent};
 use crate::net::tls::Keyring;
 use crate::topology::{Catalog, CatalogOutcome, ConfigError, ShardsConfig};
 
-/// How long after a proposal that reached no leader it is made again.
+/// The delay before an undecided proposal is retried.
 pub const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What a file means to a process that knows this catalog.
+/// How a file relates to the catalog that this process knows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FileStanding {
     /// The catalog must decide.
     Propose,
-    /// It is decided.
+    /// The outcome is already known.
     Decided(CatalogOutcome),
 }
 
-/// Why a process's file is not what is accepted, for whoever tells of it.
+/// Why a process's file differs from the accepted one, shared with the code that reports it.
 #[derive(Clone, Debug, Default)]
 pub struct FileTrouble(Arc<Mutex<Option<(u64, String)>>>);
 
 impl FileTrouble {
-    /// The reason, while this version is accepted. A file that has become older than that is in nobody's way.
+    /// The reason, given the accepted version. A problem with a file that is older than that version no longer matters.
     pub fn reason(&self, accepted: u64) -> Option<String> {
         let trouble = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         trouble.as_ref().filter(|(version, _)| *version >= accepted).map(|(_, reason)| reason.clone())
     }
 
-    /// Tells what there is to say, and of which version.
+    /// Sets or clears the problem, with the file version that it applies to.
     pub fn set(&self, trouble: Option<(u64, String)>) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = trouble;
     }
@@ -65,26 +64,26 @@ pub fn standing(catalog: &Catalog, file: &ShardsConfig) -> FileStanding {
     })
 }
 
-/// Follows one process's file for as long as it is polled. Give it a task of its own.
+/// Watches and proposes one process's file for as long as it is polled. Run it in its own task.
 pub struct Reload<C> {
     path: String,
     watcher: ConfigWatcher,
     operator: Operator,
-    /// The newest catalog that the process knows; none before it has one.
+    /// Returns the newest catalog that the process knows, if any.
     catalog: C,
-    /// The content that is not decided yet.
+    /// The edit that is not decided yet.
     pending: Option<ShardsConfig>,
     last_trouble: Option<String>,
-    /// The valid content that was read last, for whoever looks there for nodes that are not where the cluster has accepted them.
+    /// The last valid contents, which provide fallback addresses for nodes that are not at their accepted ones.
     file: watch::Sender<ShardsConfig>,
-    /// Whether that was written while the process ran.
+    /// Whether those contents were written while the process was running.
     is_edit: bool,
     trouble: FileTrouble,
 }
 
 impl<C: Fn() -> Option<Arc<Catalog>>> Reload<C> {
-    /// Starts to watch. `config` is the file as the process read it at its start, `name` a label for the nodes' logs. Where it was written
-    /// just before, half of it may be missing: then it is proposed once the watcher knows that it is whole.
+    /// Starts watching. `config` is the file as read at startup, and `name` is a label for the nodes' logs. A file that was modified just
+    /// before may be incomplete, so it is proposed only once the watcher has confirmed that it is complete.
     ///
     /// # Errors
     /// When the watcher cannot be started.
@@ -111,7 +110,7 @@ impl<C: Fn() -> Option<Arc<Catalog>>> Reload<C> {
         self
     }
 
-    /// Why the file is not what is accepted, now and later.
+    /// A live handle to the reason why the file differs from the accepted one.
     pub fn trouble(&self) -> FileTrouble {
         self.trouble.clone()
     }
@@ -121,7 +120,7 @@ impl<C: Fn() -> Option<Arc<Catalog>>> Reload<C> {
         self.file.subscribe()
     }
 
-    /// Never ends, unless the watcher does.
+    /// Runs until the watcher stops.
     pub async fn run(mut self) {
         loop {
             let undecided = self.pending.is_some() && !self.advance().await;
@@ -146,7 +145,7 @@ impl<C: Fn() -> Option<Arc<Catalog>>> Reload<C> {
             WatchEvent::Changed(changed) => match changed.cluster(file) {
                 Ok(config) => {
                     self.last_trouble = None;
-                    // The same comes again when it could not be read for a while, or was new at the start.
+                    // The same text is reported again if the file was unreadable for a while, or recently modified at startup.
                     if config.text != self.file.borrow().text {
                         tracing::info!(version = config.version, "{file} changed");
                         self.is_edit = true;
@@ -159,7 +158,7 @@ impl<C: Fn() -> Option<Arc<Catalog>>> Reload<C> {
             },
             WatchEvent::Rejected(error) => {
                 self.pending = None;
-                // It has no version that could become old.
+                // An invalid file has no version, so the problem never becomes outdated.
                 self.trouble.set(Some((u64::MAX, error.to_string())));
                 rejected(&error);
             }
@@ -168,14 +167,14 @@ impl<C: Fn() -> Option<Arc<Catalog>>> Reload<C> {
         }
     }
 
-    /// Brings the pending content one step on. Whether it is decided.
+    /// Tries to get a decision on the pending edit. Returns whether it is decided.
     async fn advance(&mut self) -> bool {
         let (Some(config), Some(catalog)) = (&self.pending, (self.catalog)()) else { return false };
         let outcome = match standing(&catalog, config) {
             FileStanding::Decided(outcome) => outcome,
             FileStanding::Propose => {
                 self.operator.cluster = Some(catalog.cluster);
-                // Where nodes have moved, the newer file may be the only one that knows.
+                // If nodes have moved, only the newer file may have their addresses.
                 let targets = Target::of_both(&catalog, config);
                 let decided = match self.operator.propose(&targets, &config.text, &self.origin()).await {
                     Ok(CatalogOutcome::Unready { reason, .. }) => Err(format!("waits until it can be done: {reason}")),
@@ -228,8 +227,8 @@ impl<C: Fn() -> Option<Arc<Catalog>>> Reload<C> {
     }
 }
 
-/// What there is to say of a file of this version, of which this was decided, and for as long as which version at most is accepted. An
-/// old copy that lies there is in nobody's way; one that somebody has just written is an edit that has no effect.
+/// The problem to report for a file with this outcome, and the highest accepted version up to which it applies. An old copy left on disk
+/// is harmless, but an old version that was just written is an edit that has no effect.
 fn trouble_of(version: u64, outcome: &CatalogOutcome, is_edit: bool) -> Option<(u64, String)> {
     match outcome {
         CatalogOutcome::Stale { version: accepted } if is_edit => {

@@ -1,9 +1,9 @@
-//! Replacing an operator's `shards.toml`, for the commands that edit it: all of it or nothing, in two steps, so that whoever
-//! asks others in between knows beforehand that it can be written.
+//! Atomic replacement of an operator's `shards.toml`, for the commands that edit it. It takes two steps, so that a caller that contacts
+//! other processes in between already knows that the file can be written.
 //!
-//! A new file takes the place of the old by a rename, whole for everybody who reads it and after a crash. Where that cannot be, because
-//! the file is mounted alone or would get another owner, it is written over: its room is reserved first, and what was there is
-//! put back if that fails. Only a crash in that moment leaves neither.
+//! Normally a new file is renamed over the old one, which is atomic for readers and crash-safe. If the file is a mount point, or would get
+//! another owner, it is overwritten in place instead: space is reserved first, and the old text is restored on failure. Only a crash during
+//! that write can lose both versions.
 
 use std::fs::{File, Metadata};
 use std::io::{self, ErrorKind};
@@ -15,7 +15,7 @@ use super::os_reason;
 use crate::storage::disk::{is_mounted, keep_room};
 use crate::topology::ConfigError;
 
-/// A file that is about to be replaced. Dropped, it stays as it is.
+/// A prepared replacement. Dropping it leaves the file unchanged.
 #[derive(Debug)]
 pub struct Replacement {
     path: PathBuf,
@@ -26,17 +26,17 @@ pub struct Replacement {
 
 #[derive(Debug)]
 enum Way {
-    /// The new file lies beside the old one.
+    /// The new file has been written next to the old one.
     Rename { fresh: PathBuf, place: PathBuf },
-    /// The old file is open, and has the room.
+    /// The old file is open, and space is reserved in it.
     WriteOver(File),
 }
 
 impl Replacement {
-    /// Makes sure that `text` can take the place of the file's, which is `known` still. A link stays one.
+    /// Checks that the file still contains `known`, and prepares to replace it with `text`. A symlink is preserved.
     ///
     /// # Errors
-    /// What the system says, or that somebody else has edited the file; it is as it was.
+    /// An I/O error, or a concurrent edit. The file is unchanged.
     pub fn prepare(path: &Path, known: &str, text: &str) -> Result<Self, ConfigError> {
         let known = known.to_owned();
         unchanged(path, &known)?;
@@ -45,7 +45,7 @@ impl Replacement {
         Ok(Self { path: path.to_owned(), known, text: text.to_owned(), way })
     }
 
-    /// Whether the file, whose text is `known`, is not this user's to replace, or nobody's.
+    /// Whether permissions or a read-only file system prevent replacing the file, whose text is `known`.
     pub fn is_forbidden(path: &Path, known: &str) -> bool {
         let forbids =
             |error: io::Error| matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem);
@@ -54,7 +54,7 @@ impl Replacement {
             && Self::prepare(path, known, known).is_err()
     }
 
-    /// Replaces the text: durable when it returns.
+    /// Replaces the text. The change is durable on return.
     ///
     /// # Errors
     /// As [`prepare`](Self::prepare).
@@ -71,9 +71,9 @@ impl Replacement {
 impl Drop for Replacement {
     fn drop(&mut self) {
         match &self.way {
-            // It is gone if it has taken its place.
+            // After a successful rename, this path no longer exists.
             Way::Rename { fresh, .. } => drop(std::fs::remove_file(fresh)),
-            // Gives back what was reserved behind the end.
+            // Releases the space that was reserved past the end of the file.
             Way::WriteOver(file) => drop(file.metadata().and_then(|now| file.set_len(now.len()))),
         }
     }
@@ -86,7 +86,7 @@ impl Way {
             match write_beside(&place, &now, text) {
                 Ok(fresh) => return Ok(Self::Rename { fresh, place }),
                 Err(error) if error.kind() == ErrorKind::StorageFull => return Err(error),
-                // The directory, or the file's owner, may be what is in the way.
+                // The directory's permissions or the file's owner may be the obstacle, so fall back to overwriting.
                 Err(_) => {}
             }
         }
@@ -137,7 +137,7 @@ fn rename(fresh: &Path, place: &Path) -> io::Result<()> {
     File::open(place.parent().unwrap_or_else(|| Path::new("/")))?.sync_all()
 }
 
-/// Writes the text where the old one is; puts that back if it cannot.
+/// Overwrites the file in place, and restores the old text on failure.
 fn write_over(file: &File, old: &str, text: &str) -> io::Result<()> {
     let put = |text: &str| {
         file.write_all_at(text.as_bytes(), 0)?;

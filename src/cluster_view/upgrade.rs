@@ -1,5 +1,5 @@
-//! Which processes keep a cluster from its next [level](crate::topology::Level): pure, for the catalog's leader, which raises it, and for the
-//! operator's command, which says what to do next. And the metric by which others see who runs which release.
+//! Finds the processes that block a cluster's next [feature level](crate::topology::Level). The catalog's leader uses this pure logic to
+//! raise the level, and the CLI to suggest the next step of a rolling upgrade. Also has the metric that reports a process's release.
 
 use std::collections::BTreeMap;
 
@@ -10,14 +10,14 @@ use prometheus_client::registry::Registry;
 use crate::protocol::internal::control::{NodeReport, ProxyReport};
 use crate::topology::{Level, NodeName, Release};
 
-/// Adds the release of this process.
+/// Registers the `build_info` metric with this process's release.
 pub fn register_metrics(registry: &mut Registry) {
     let info = Family::<_, Gauge>::default();
     info.get_or_create(&[("version", Release::own().version)]).set(1);
     registry.register("build_info", "The release that the process runs", info);
 }
 
-/// Nodes and proxies that do not understand a level, or did not say, in words. `reports`: every node of the catalog.
+/// Describes the nodes and proxies that do not support a feature level, or did not respond. `reports` covers every node in the catalog.
 pub fn hindrances<'a>(
     level: Level,
     reports: impl Iterator<Item = (&'a NodeName, Result<&'a NodeReport, &'a str>)>,
@@ -30,7 +30,7 @@ pub fn hindrances<'a>(
             Ok(report) if report.release.level < level => {
                 found.push(format!("node `{node}` runs release {}", report.release.version));
             }
-            // What an older node passes on of a proxy lacks its release.
+            // Use only up-to-date nodes: an older node omits the release when it forwards a proxy's report.
             Ok(report) => proxies.extend(report.proxies.iter().map(|proxy| (&proxy.run_id, proxy))),
         }
     }
@@ -39,7 +39,7 @@ pub fn hindrances<'a>(
     found
 }
 
-/// A proxy as people find it.
+/// A description by which an operator can locate a proxy.
 pub fn name_of(proxy: &ProxyReport) -> String {
     let from = proxy.from.as_ref().map_or_else(String::new, |from| format!(" at {from}"));
     format!("proxy `{}`{from}, port {}", proxy.name, proxy.port)

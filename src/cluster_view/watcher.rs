@@ -1,14 +1,13 @@
-//! Watches an operator's `shards.toml`, however it is edited: in place, by rename, through a symlink that is swapped (as
-//! Kubernetes does), deleted and brought back.
+//! Watches an operator's `shards.toml`, however it is edited: in place, by rename, by swapping a symlink (as Kubernetes does), or by
+//! deleting and recreating it.
 //!
-//! A thread looks at the file when the kernel says that something happened, and every second in any case, since
-//! network file systems and lost watches say nothing. Every look reads the bytes: time stamps have no part in the
-//! decision. What was found counts once its writer is done with it and two looks in a row, [`QUIET`] apart, agree; where nobody tells
-//! of the writer, once it has stayed as it is for [`REST`]. So a file caught half-written is neither used nor complained about.
-//! [`Judge`] decides that, without IO.
+//! A thread reads the file on every kernel notification, and also polls every second, because network file systems and lost watches send
+//! no events. It always compares contents, never timestamps. New contents count once the writer has finished and two consecutive reads,
+//! [`QUIET`] apart, agree. If the writer's state is unknown, they must stay unchanged for [`REST`]. So a partially written file is neither
+//! used nor reported as invalid. [`Judge`] implements this debouncing, without I/O.
 //!
-//! Invariants: each distinct content is reported once, and again after it could not be read; nothing is reported that was not
-//! on disk; a file that is gone or broken changes nothing, it is only told.
+//! Invariants: each distinct content is reported once, and again after the file was unreadable; only contents that were on disk are
+//! reported; a missing or invalid file is reported, but changes nothing.
 
 use std::path::Path;
 use std::time::Duration;
@@ -20,29 +19,29 @@ use crate::net::file_events::{FileEvents, Writer};
 use crate::net::{Clock, Moment};
 use crate::topology::{ConfigError, ShardsFile};
 
-/// How long the file must stay as it is before it counts.
+/// How long the file must stay unchanged before it counts.
 pub const QUIET: Duration = Duration::from_millis(100);
-/// How long, where nobody tells whether its writer is done.
+/// How long it must stay unchanged if it is unknown whether the writer has finished.
 pub const REST: Duration = Duration::from_secs(5);
-/// How often the file is looked at when nothing says that it changed.
+/// The polling interval when no notification arrives.
 pub const POLL: Duration = Duration::from_secs(1);
-/// Events that wait for a slow receiver; the watcher waits when there are more.
+/// The capacity of the event channel. The watcher blocks when it is full.
 const EVENTS_MAX: usize = 16;
 
 /// What happened to the file.
 #[derive(Clone, Debug)]
 pub enum WatchEvent {
-    /// It has another content, and a valid one. Whether that is a newer version is for the catalog to say.
+    /// It has new, valid contents. The catalog decides whether they are a newer version.
     Changed(Box<ShardsFile>),
-    /// It has another content that is not valid, or it cannot be read.
+    /// It has new, invalid contents, or cannot be read.
     Rejected(ConfigError),
-    /// It is not there any more.
+    /// It no longer exists.
     Gone,
-    /// It is there again; a `Changed` or `Rejected` follows when its content is another one, or could not be read before.
+    /// It exists again. `Changed` or `Rejected` follows if its contents differ, or were unreadable before.
     Back,
 }
 
-/// The events of one watched file. Dropping it ends the watching.
+/// The event stream of one watched file. Dropping it stops the watcher.
 #[derive(Debug)]
 pub struct ConfigWatcher {
     events: mpsc::Receiver<WatchEvent>,
@@ -56,7 +55,7 @@ impl ConfigWatcher {
     pub fn start(path: &Path, known: Option<&str>) -> std::io::Result<Self> {
         let (sender, events) = mpsc::channel(EVENTS_MAX);
         let judge = Judge::new(&path.display().to_string(), known);
-        // Before this returns: an edit right after it is seen.
+        // Register the watch before returning, so that an immediate edit is not missed.
         let file = FileEvents::new(path);
         let path = path.to_owned();
         std::thread::Builder::new()
@@ -65,29 +64,29 @@ impl ConfigWatcher {
         Ok(Self { events })
     }
 
-    /// The next event; none once the watching ended, which only a broken thread does.
+    /// The next event, or `None` if the watcher thread has died.
     pub async fn next(&mut self) -> Option<WatchEvent> {
         self.events.recv().await
     }
 }
 
-/// What follows from a look.
+/// The decision after one read of the file.
 #[derive(Debug)]
 pub enum Judgement {
     /// Nothing new.
     Nothing,
-    /// Something new that must prove to last: look again after [`QUIET`].
+    /// New contents that must prove stable: read again after [`QUIET`].
     LookAgain,
-    /// It may be half of a file: look again when its writer goes on, or after a while.
+    /// The file may be incomplete: read again on the next write, or after a while.
     Wait {
-        /// Whether it has stayed half for long, said once.
+        /// Whether it has been incomplete for a long time. Set only once.
         is_long: bool,
     },
-    /// It lasted.
+    /// The change is stable: report these events.
     Report(Vec<WatchEvent>),
 }
 
-/// Decides what a sequence of looks means.
+/// Debounces a sequence of reads into events.
 #[derive(Debug)]
 pub struct Judge {
     file: String,
@@ -95,7 +94,7 @@ pub struct Judge {
     settled: Option<Sight>,
     /// The bytes that were reported last; none once they could not be read.
     text: Option<Vec<u8>>,
-    /// What was seen since and does not count yet.
+    /// A change that has been seen since, but is not stable yet.
     unsettled: Option<Unsettled>,
 }
 
@@ -107,13 +106,13 @@ struct Unsettled {
 }
 
 impl Judge {
-    /// Knows the file's name for messages, and its text where the caller has read it.
+    /// `file` is the name to use in messages, and `known` is the text that the caller has already read.
     pub fn new(file: &str, known: Option<&str>) -> Self {
         let text = known.map(|text| text.as_bytes().to_vec());
         Self { file: file.to_owned(), settled: text.clone().map(Sight::Bytes), text, unsettled: None }
     }
 
-    /// Takes what a look found, and how far the file's writer was before it.
+    /// Processes the result of a read, given the writer's state just before it.
     pub fn judge(&mut self, sight: Sight, writer: Writer, now: Moment) -> Judgement {
         if self.settled.as_ref() == Some(&sight) {
             self.unsettled = None;
@@ -143,7 +142,7 @@ impl Judge {
         match &sight {
             Sight::Missing => events.push(WatchEvent::Gone),
             Sight::Unreadable(reason) => {
-                // Whoever hears this forgets what the file said: it must be told again, even if it is the same.
+                // The receiver discards the contents on this event, so report them again even if they are unchanged.
                 self.text = None;
                 events.push(WatchEvent::Rejected(ConfigError::unreadable(&self.file, reason)));
             }
@@ -168,7 +167,7 @@ impl Judge {
     }
 }
 
-/// The thread: looks, and sends what the judge reports, until nobody listens.
+/// The watcher thread: reads the file and sends the resulting events, until the receiver is dropped.
 fn watch(path: &Path, mut judge: Judge, mut file: FileEvents, events: &mpsc::Sender<WatchEvent>) {
     let clock = Clock::system();
     while !events.is_closed() {
@@ -181,7 +180,7 @@ fn watch(path: &Path, mut judge: Judge, mut file: FileEvents, events: &mpsc::Sen
                     }
                 }
             }
-            // Whatever happens meanwhile belongs to the same edit.
+            // Any event during this sleep belongs to the same edit.
             Judgement::LookAgain => std::thread::sleep(QUIET),
             Judgement::Wait { is_long } => {
                 if is_long {

@@ -1,10 +1,10 @@
-//! One cut through all shards: a mark in each log, such that nothing which spans shards is between them.
+//! A consistent cut across all shards: a mark in each log, placed so that no cross-shard operation straddles the cut.
 //!
-//! Every leader stands still: it begins no transaction over shards and freezes no slot, and says when those that had begun are over. All
-//! other requests go on. When all stand still, all log a mark, and go on. That takes a few commits.
+//! Every leader pauses: it starts no cross-shard transaction, freezes no slot, and reports when those in progress have finished. All other
+//! requests continue. Once all leaders are paused, each logs a mark and resumes. This takes a few commits.
 //!
-//! A cut counts if every leader stood still until all marks were logged, and still led then. A second mark in the same term proves that:
-//! a leader that was replaced may not know it yet.
+//! A cut is valid if every leader stayed paused until all marks were logged, and was still the leader then. A second mark in the same term
+//! proves this. It is needed because a deposed leader may not know yet that it was replaced.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,10 +19,10 @@ use crate::protocol::internal::export::{ExportAnswer, ExportContents, ExportPlan
 use crate::protocol::reports::verification::MarkId;
 use crate::topology::{Catalog, SLOT_COUNT, ShardId, Term};
 
-/// How long a node may take to say what it leads, or to hear what it is to keep.
+/// The timeout for asking a node which shards it leads, or telling it which snapshots to retain.
 const NODE_PATIENCE: Duration = Duration::from_secs(1);
 
-/// See the module.
+/// A consistent cut, and the leaders that retain their shards' snapshots at it.
 #[derive(Debug)]
 pub struct MarkCut {
     pub operator: Operator,
@@ -33,7 +33,7 @@ pub struct MarkCut {
     nodes: Vec<Target>,
 }
 
-/// A shard, and who keeps its state.
+/// A shard, and the leader that retains its snapshot.
 #[derive(Clone, Debug)]
 pub struct CutShard {
     pub shard: ShardId,
@@ -41,7 +41,7 @@ pub struct CutShard {
     pub contents: ExportContents,
 }
 
-/// A connection to the leader of a shard, and what has come of the steps so far.
+/// A connection to a shard's leader, and the results of the steps so far.
 struct Leader {
     shard: ShardId,
     target: Target,
@@ -50,7 +50,7 @@ struct Leader {
     contents: Option<ExportContents>,
 }
 
-/// What all leaders do at once.
+/// A step that all leaders take concurrently.
 #[derive(Clone, Copy)]
 enum CutStep {
     Connect,
@@ -61,7 +61,7 @@ enum CutStep {
 }
 
 impl MarkCut {
-    /// One try.
+    /// Makes one attempt at a cut.
     pub async fn make(exporter: &Exporter) -> Result<Self, String> {
         let (catalog, nodes, mut leaders) = find_leaders(exporter).await?;
         let Exporter { dialect, functions_only, .. } = *exporter;
@@ -74,7 +74,7 @@ impl MarkCut {
             cut.step(&mut leaders, CutStep::Mark(id)).await
         };
         let marked = marked.await;
-        // Whatever came of it, clients wait.
+        // Resume even after a failure, because clients are waiting.
         let mut made = marked.and(cut.step(&mut leaders, CutStep::GoOn).await);
         if made.is_ok() {
             made = cut.step(&mut leaders, CutStep::Mark(proof)).await;
@@ -98,7 +98,7 @@ impl MarkCut {
         ask(connection, self.id, question).await
     }
 
-    /// Lets nodes keep the states of the shards from this place on, and no others.
+    /// Tells the nodes to retain the snapshots of `shards[first..]`, and to release the others.
     pub async fn keep_from(&self, first: usize) {
         self.keep(self.id, &self.shards[first..]).await;
     }
@@ -111,11 +111,11 @@ impl MarkCut {
                 (self.operator.clone(), ControlRequest::Export { id, question: ExportRequest::Keep(shards) });
             told.spawn(async move { operator.ask_all_within(&[node], &request, NODE_PATIENCE).await });
         }
-        // Who does not hear it lets go by itself, and says so if it is read.
+        // A node that misses this releases its snapshots on a timeout, and reports that if they are read.
         told.join_all().await;
     }
 
-    /// Takes a step with all leaders. Each has answered or failed when it returns.
+    /// Runs one step on all leaders, and waits until each has answered or failed.
     async fn step(&self, leaders: &mut Vec<Leader>, step: CutStep) -> Result<(), String> {
         let (mut steps, operator, id) = (JoinSet::new(), Arc::new(self.operator.clone()), self.id);
         for mut leader in leaders.drain(..) {

@@ -1,10 +1,10 @@
-//! A cluster's data as one RDB file, for `pontoon export` and `SYNC`. The cluster serves meanwhile.
+//! Online export of a cluster's data as one RDB file, for `pontoon export` and `SYNC`.
 //!
-//! All shards are frozen at one cut. Then their leaders are read one after the other, and what they send goes into the file as it is.
+//! All shards are snapshotted at one consistent cut. Their leaders are then read in turn, and their output is appended to the file unchanged.
 //!
-//! Invariant: a file has each slot once, and every transaction over shards whole or not at all.
+//! Invariant: the file contains each slot once, and each cross-shard transaction entirely or not at all.
 //!
-//! Deliberately absent: going on elsewhere when a node fails while it is read. The export fails then, and says so.
+//! There is deliberately no failover: if a node fails while it is being read, the export fails with an error.
 
 mod cut;
 
@@ -18,23 +18,23 @@ use crate::keyspace::rdb::RdbFrame;
 use crate::net::{Clock, Entropy, Moment};
 use crate::protocol::internal::export::{ExportAnswer, ExportCounts, ExportDialect, ExportPlan, ExportRequest};
 
-/// Between two questions for the same piece.
+/// The polling interval while a node's answer is pending.
 const ASK_INTERVAL: Duration = Duration::from_millis(1);
-/// Between two tries to make a cut. Transactions over shards go on meanwhile.
+/// The delay between attempts at a cut. Cross-shard transactions can run during it.
 const TRY_INTERVAL: Duration = Duration::from_millis(500);
-/// How often nodes are told to keep their states. They wait for a minute.
+/// How often nodes are told to retain their snapshots, which otherwise expire after a minute.
 const KEEP_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Why there is no file.
+/// Why an export failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ExportError {
-    /// The shards could not be frozen together in time.
+    /// No consistent cut was reached before the timeout.
     #[error("the cluster cannot be exported now: {0}")]
     NoCut(String),
     /// A node failed while it was read.
     #[error("the export broke off: {0}")]
     Node(OperatorError),
-    /// The bytes were not taken.
+    /// Writing the output failed.
     #[error("{0}")]
     Output(String),
 }
@@ -51,24 +51,24 @@ impl From<std::io::Error> for ExportError {
     }
 }
 
-/// Who exports, and what.
+/// The parameters of an export.
 #[derive(Clone, Debug)]
 pub struct Exporter {
-    /// Asks the nodes.
+    /// The client for control requests to the nodes.
     pub operator: Operator,
-    /// Where they are, as far as is known.
+    /// The known node addresses.
     pub targets: Vec<Target>,
-    /// Who is to load the file.
+    /// The kind of server that will load the file.
     pub dialect: ExportDialect,
-    /// Whether it has nothing but libraries of functions.
+    /// Whether to export only the function libraries.
     pub functions_only: bool,
-    /// Tells the time.
+    /// The clock for deadlines and the file's timestamp.
     pub clock: Clock,
-    /// Draws the ids of marks.
+    /// The source of random mark IDs.
     pub entropy: Entropy,
 }
 
-/// A cluster as it was at one cut. Nodes keep it until [`Self::end`], or for a minute after it was last read.
+/// A snapshot of a cluster at one cut. Nodes retain it until [`Self::end`], or for a minute after it was last read.
 #[derive(Debug)]
 pub struct FrozenCluster {
     cut: MarkCut,
@@ -78,7 +78,7 @@ pub struct FrozenCluster {
 }
 
 impl Exporter {
-    /// Freezes all shards. Elections and moves are waited for, so long at most.
+    /// Snapshots all shards. Waits up to `patience` for elections and slot migrations to finish.
     ///
     /// # Errors
     /// [`ExportError::NoCut`].
@@ -104,7 +104,7 @@ impl FrozenCluster {
         self.cut.shards.iter().any(|shard| shard.contents.needs_redis_7)
     }
 
-    /// Hands the file to `output`, piece by piece. `again`: it will be asked for once more, so nodes keep what was read.
+    /// Streams the file to `output` in chunks. Set `again` if it will be written once more, so that nodes retain what was already read.
     ///
     /// # Errors
     /// [`ExportError::Node`] or [`ExportError::Output`].
@@ -140,7 +140,7 @@ impl FrozenCluster {
         Ok(counts)
     }
 
-    /// Lets the nodes go on without what they kept. One that does not hear it lets go by itself.
+    /// Tells the nodes to release their snapshots. A node that misses this releases them on a timeout.
     pub async fn end(self) {
         self.cut.keep_from(self.cut.shards.len()).await;
     }

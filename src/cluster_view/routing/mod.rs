@@ -1,15 +1,14 @@
-//! Where a request goes: slot -> shard -> replicas, each on a node, with what is known of it.
+//! The routing table: slot -> shard -> replicas, with each replica's node and last known state.
 //!
-//! Built from the catalog (which shards and nodes exist, who owns a slot), the nodes' statuses (who leads, how far each
-//! replica has applied) and refusals that say where a slot is by now. One table belongs to one thread, which alone changes
-//! it; nothing here does IO.
+//! It is built from the catalog (shards, nodes and slot owners), the nodes' statuses (leaders and applied indexes), and refusals that name a
+//! slot's new owner. Each table belongs to one thread, which alone modifies it. There is no I/O here.
 //!
 //! Invariants:
-//! - a shard's term never falls, and a leader is replaced only by one of the same or a later term;
-//! - the catalog's revision never falls, and neither does the epoch of a slot, whoever tells it;
-//! - an index given out for a shard or a node stays its own while the table lives, so that requests in flight may hold it.
+//! - a shard's term never decreases, and a leader is replaced only by one of the same or a later term;
+//! - the catalog's revision and a slot's epoch never decrease, whatever the source of an update;
+//! - the index of a shard or a node is stable for the table's lifetime, so requests in flight may hold it.
 //!
-//! Deliberately absent: any promise. A wrong table costs a refused request; the shards decide (docs/internals/consistency.md: one owner, P4).
+//! The table is only a hint. A wrong entry costs one refused request, because the shards decide (docs/internals/consistency.md: one owner, P4).
 
 mod slots;
 
@@ -23,25 +22,25 @@ use crate::topology::{
     SlotLocation, Term,
 };
 
-/// A follower that is this many entries of the log behind its leader, as far as their last heartbeats tell, is not read at
-/// level `session` or `strong`, though it could keep the promise. An entry of a busy shard holds tens of requests, or one where
-/// reads come between them; what comes between two heartbeats is not behind.
+/// A follower that lags its leader by more log entries than this, according to their last heartbeats, gets no `session` or `strong` reads,
+/// even though it could serve them correctly. An entry of a busy shard holds tens of requests, or just one if reads are interleaved. The
+/// entries written between two heartbeats must not count as lag.
 pub const LAG_ENTRIES_MAX: u64 = 5_000;
 
-/// Unanswered requests at a leader's node up to which its `strong` reads are not spread. Each replica asks one question for
-/// all that wait, and the leader has work with each question: a few reads together cost it less than the same reads apart.
+/// `strong` reads go to the leader while its node has fewer unanswered requests than this. Each replica sends one ReadIndex request for all
+/// of its waiting reads, and each such request costs the leader work, so a few reads are cheaper in one batch than spread over replicas.
 pub const STRONG_TOGETHER_MAX: u32 = 64;
 
-/// A node's place in the table.
+/// A node's index in the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeIndex(pub u32);
 
-/// A shard's place in the table.
+/// A shard's index in the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ShardIndex(pub u32);
 
 impl NodeIndex {
-    /// The place as a number.
+    /// The index as a `usize`.
     pub const fn at(self) -> usize {
         self.0 as usize
     }
@@ -50,13 +49,13 @@ impl NodeIndex {
 impl ShardIndex {
     const NONE: Self = Self(u32::MAX);
 
-    /// The place as a number.
+    /// The index as a `usize`.
     pub const fn at(self) -> usize {
         self.0 as usize
     }
 }
 
-/// A node as requests see it.
+/// A node's routing state.
 #[derive(Clone, Debug)]
 pub struct NodeRoute {
     /// Its name.
@@ -73,45 +72,45 @@ pub struct NodeRoute {
     pub in_flight: u32,
 }
 
-/// A replica as requests see it.
+/// A replica's routing state.
 #[derive(Clone, Debug)]
 pub struct ReplicaRoute {
     /// Its id.
     pub id: ReplicaId,
-    /// Where it lives.
+    /// The node that hosts it.
     pub node: NodeIndex,
     /// Its last known role.
     pub role: Role,
     /// Whether it may be read.
     pub readable: bool,
-    /// Whether it can answer level `any`.
+    /// Whether it is fresh enough for read level `any`.
     pub fresh: bool,
-    /// Whether it answers that level though it may be of any age.
+    /// Whether it serves `any` reads even though its data may be arbitrarily stale.
     pub orphan: bool,
-    /// Whether it answers `strong` reads without asking others.
+    /// Whether it holds a lease, and so serves `strong` reads without contacting other replicas.
     pub leases: bool,
-    /// Whom it follows.
+    /// The leader that it follows.
     pub follows: Option<ReplicaId>,
     /// The highest index that it is known to have applied.
     pub applied: LogIndex,
 }
 
-/// A shard as requests see it.
+/// A shard's routing state.
 #[derive(Clone, Debug)]
 pub struct ShardRoute {
     /// Its id.
     pub id: ShardId,
     /// Its label.
     pub name: ShardName,
-    /// How far the table knows it.
+    /// Whether the catalog lists it.
     pub standing: Standing,
     /// How many slots it owns, as far as known.
     pub slots: usize,
-    /// The number of the last change by which it got a slot.
+    /// The value of the table's change counter when it last gained a slot.
     pub gained_at: u64,
-    /// The highest term heard of.
+    /// The highest known term.
     pub term: Term,
-    /// The latest log time that was heard of.
+    /// The latest known log time.
     pub log_time: LogTime,
     /// The leader of that term, once known.
     pub leader: Option<ReplicaId>,
@@ -119,14 +118,14 @@ pub struct ShardRoute {
     pub replicas: Vec<ReplicaRoute>,
 }
 
-/// How far a table knows a shard.
+/// A shard's status in the known catalog.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
-    /// A slot is there, and no catalog told of it yet: requests for the slot wait for that.
+    /// It owns a slot, but no known catalog lists it yet. Requests for that slot wait for a newer catalog.
     Unconfirmed,
     /// The catalog lists it.
     Listed,
-    /// The catalog lists it no more: all that it had is somewhere else.
+    /// The catalog no longer lists it, and all of its slots have moved elsewhere.
     Retired,
 }
 
@@ -135,13 +134,13 @@ pub enum Standing {
 pub enum Heard {
     /// Nothing: it was known.
     Known,
-    /// The slot has moved, or has another epoch where it is.
+    /// The slot has moved, or has a new epoch with the same owner.
     News,
     /// It has moved to a shard of which nothing else is known: a newer catalog is needed.
     Rumour,
 }
 
-/// A change of nodes, for whoever has connections to them.
+/// A change to the set of nodes, for the code that manages their connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NodeChange {
     /// A node that was not there before.
@@ -167,7 +166,7 @@ pub struct RoutingTable {
 }
 
 impl RoutingTable {
-    /// A table that knows nothing. Reads prefer replicas in `zone`.
+    /// An empty table. Reads prefer replicas in `zone`.
     pub fn new(zone: Option<String>) -> Self {
         Self {
             zone,
@@ -192,8 +191,8 @@ impl RoutingTable {
         self.revision
     }
 
-    /// Counts the moments after which all earlier statuses have to be merged again: a new catalog, which may list more shards and
-    /// replicas; a hint about a leader, which may be wrong; a shard that lost its leader.
+    /// Counts the events after which all earlier statuses must be merged again: a new catalog, which may list more shards and replicas; a
+    /// leader hint, which may be wrong; and a shard losing its leader.
     pub const fn doubts(&self) -> u64 {
         self.doubts
     }
@@ -213,7 +212,7 @@ impl RoutingTable {
         &self.nodes[node.at()]
     }
 
-    /// One node, to note its connection and load.
+    /// One node, for updating its connection state and load.
     pub fn node_mut(&mut self, node: NodeIndex) -> &mut NodeRoute {
         &mut self.nodes[node.at()]
     }
@@ -233,8 +232,8 @@ impl RoutingTable {
         self.slots.epoch(slot)
     }
 
-    /// How many changes there were that requests have to follow: slots that moved, shards that went away. One comparison
-    /// tells whether there is anything to look at.
+    /// The number of changes that affect queued requests: moved slots and retired shards. One comparison shows whether anything needs
+    /// rerouting.
     pub const fn changes(&self) -> u64 {
         self.slots.changes()
     }
@@ -244,7 +243,7 @@ impl RoutingTable {
         self.slots.changed_at(slot)
     }
 
-    /// Whether an owner is known of the slots.
+    /// Whether slot owners are known, which requires a catalog.
     pub const fn is_charted(&self) -> bool {
         self.cluster.is_some()
     }
@@ -261,7 +260,7 @@ impl RoutingTable {
             && self.owners().all(|s| self.leader_node(s).is_some())
     }
 
-    /// Nodes to ask while no catalog is known: those that a file names.
+    /// Sets the seed nodes from a file, which are used until a catalog is known.
     pub fn seed(&mut self, nodes: impl IntoIterator<Item = (NodeName, String, Option<String>)>) -> Vec<NodeChange> {
         if self.cluster.is_some() {
             return Vec::new();
@@ -269,7 +268,7 @@ impl RoutingTable {
         self.list_nodes(nodes)
     }
 
-    /// Takes a catalog over unless a newer one is known.
+    /// Adopts a catalog, if it is newer than the known one.
     pub fn adopt(&mut self, catalog: &Catalog) -> Vec<NodeChange> {
         if self.cluster.is_some_and(|c| c != catalog.cluster) || catalog.revision <= self.revision {
             return Vec::new();
@@ -327,7 +326,7 @@ impl RoutingTable {
             let shard = &mut self.shards[index.at()];
             shard.name = record.name.clone();
             shard.standing = Standing::Listed;
-            // Those that are to leave may lead as long as they are there.
+            // Include leaving replicas, which may lead until they are removed.
             for replica in record.all_replicas() {
                 let Some(&node) = self.by_name.get(&replica.node) else { continue };
                 if !shard.replicas.iter().any(|r| r.id == replica.id) {
@@ -347,7 +346,7 @@ impl RoutingTable {
         }
     }
 
-    /// A shard's place; it gets one if it has none.
+    /// A shard's index, which is allocated if necessary.
     fn index_of(&mut self, id: ShardId) -> ShardIndex {
         let shards = &mut self.shards;
         *self.by_id.entry(id).or_insert_with(|| {
@@ -386,9 +385,9 @@ impl RoutingTable {
         true
     }
 
-    /// Merges what a shard says of a slot that it does not serve, or serves under another epoch than was believed.
+    /// Merges a shard's report about a slot that it does not serve, or serves under a different epoch than expected.
     pub fn merge_locations(&mut self, heard: SlotLocation) -> Heard {
-        // Before a catalog is known nothing is asked for, and a slot never belongs to the catalog's own group.
+        // No request is sent before a catalog is known, and the catalog's own group never owns a slot.
         if self.owner(heard.slot).is_none() || heard.owner == ShardId::CATALOG || heard.epoch <= self.epoch(heard.slot)
         {
             return Heard::Known;
@@ -398,14 +397,14 @@ impl RoutingTable {
         if self.shard(owner).standing == Standing::Listed { Heard::News } else { Heard::Rumour }
     }
 
-    /// Merges what a node says of its replicas. Returns whether the leader of a shard changed or what a replica may be
-    /// read for, which is when waiting requests may go on.
+    /// Merges a node's report about its replicas. Returns whether a shard's leader or a replica's ability to serve reads has changed, in
+    /// which case waiting requests may be able to proceed.
     pub fn merge_status<'a>(&mut self, node: NodeIndex, replicas: impl IntoIterator<Item = &'a ReplicaStatus>) -> bool {
         let mut changed = false;
         for heard in replicas {
             let Some(&index) = self.by_id.get(&heard.shard) else { continue };
             let shard = &mut self.shards[index.at()];
-            // A follower may not have heard of an entry for hours.
+            // Use only a leader's log time: a follower may not have received an entry for hours.
             if heard.role == Role::Leader {
                 shard.log_time = shard.log_time.max(heard.log_time);
             }
@@ -417,7 +416,7 @@ impl RoutingTable {
         changed
     }
 
-    /// A replica that was believed to lead says that it does not, and who does as far as it knows.
+    /// Merges a "not leader" refusal from the presumed leader, with its hint about the actual one.
     pub fn merge_hint(&mut self, shard: ShardIndex, refused_by: NodeIndex, leader: Option<ReplicaId>) {
         let shard = &mut self.shards[shard.at()];
         let believed = shard.leader.and_then(|l| shard.replica(l));
@@ -429,7 +428,7 @@ impl RoutingTable {
         }
     }
 
-    /// A reply shows how far a replica has applied.
+    /// Records the applied index that a replica's reply revealed.
     pub fn merge_applied(&mut self, shard: ShardIndex, node: NodeIndex, index: LogIndex) {
         let shard = &mut self.shards[shard.at()];
         if let Some(replica) = shard.replicas.iter_mut().find(|r| r.node == node) {
@@ -444,8 +443,8 @@ impl RoutingTable {
         Some(replica.node).filter(|n| self.nodes[n.at()].up)
     }
 
-    /// On how many replicas besides its leader an answered write is at least, whichever shard took it. Only those replicas count that stay and
-    /// have said that they vote: while members change there are fewer, and never more, than have the write.
+    /// The number of followers that are guaranteed to hold an acknowledged write, on any shard. It counts only replicas that are not leaving
+    /// and have reported that they vote, so during a membership change it may be too low, but never too high.
     pub fn replicas_acknowledging(&self, catalog: &Catalog) -> usize {
         let of_shard = |record: &ShardRecord| {
             let shard = self.shard(*self.by_id.get(&record.id)?);
@@ -456,8 +455,8 @@ impl RoutingTable {
         catalog.data_shards().iter().filter_map(of_shard).min().unwrap_or(0)
     }
 
-    /// The node that a read is sent to: of the replicas that can keep the level's promise the less loaded of two at
-    /// random, those in the own zone first; the leader where no other can. `random` is any number.
+    /// Picks the node for a read: the less loaded of two random replicas that satisfy the read level (power of two choices), preferring the
+    /// local zone. Falls back to the leader. `random` is any random number.
     pub fn reader(&self, shard: ShardIndex, level: ReadLevel, floor: LogIndex, random: u64) -> Option<NodeIndex> {
         let route = &self.shards[shard.at()];
         let leader = route.leader.and_then(|l| route.replica(l));
@@ -465,7 +464,7 @@ impl RoutingTable {
             && let Some(node) = self.leader_node(shard)
         {
             let has_time = self.node(node).in_flight < STRONG_TOGETHER_MAX && self.is_near(node);
-            // A follower would have to ask the leader, and a leader with a lease need not ask anybody.
+            // A follower would need a ReadIndex request to the leader, while a leader with a lease needs no round trip.
             if has_time || leader.is_some_and(|r| r.leases) {
                 return Some(node);
             }
@@ -474,17 +473,17 @@ impl RoutingTable {
         let is_near = |r: &ReplicaRoute| newest.0 <= r.applied.0 + LAG_ENTRIES_MAX;
         let keeps = |r: &ReplicaRoute| match level {
             _ if Some(r.id) == route.leader => true,
-            // A follower asks its leader. If it follows another one, or none, there would be no answer for long.
+            // A follower sends ReadIndex to its leader. If it follows a different leader or none, the read would stall.
             ReadLevel::Strong => r.follows.is_some() && r.follows == route.leader && is_near(r),
             ReadLevel::Session => r.applied >= floor && is_near(r),
             ReadLevel::Any => r.fresh,
         };
         let kept = self.pick(route, keeps, random).or_else(|| self.leader_node(shard));
-        // If no replica can keep the promise, those that answer without it are used last.
+        // As a last resort, use replicas that serve reads without a staleness bound.
         kept.or_else(|| self.pick(route, |r| level == ReadLevel::Any && r.orphan, random))
     }
 
-    /// Whether a node is in the own zone, if there is one.
+    /// Whether a node is in the local zone. Always true if no zone is set.
     fn is_near(&self, node: NodeIndex) -> bool {
         self.zone.is_none() || self.nodes[node.at()].zone == self.zone
     }
@@ -543,7 +542,7 @@ impl ShardRoute {
         replica.orphan = heard.orphan;
         replica.leases = heard.leases;
         replica.follows = heard.leader;
-        // A replica whose disk was replaced comes back under another id, so an applied index only grows.
+        // A replica whose disk was replaced returns under a new ID, so an applied index never decreases.
         replica.applied = replica.applied.max(heard.applied);
         before != (replica.readable, replica.fresh, replica.orphan, replica.follows)
     }

@@ -1,10 +1,10 @@
-//! Which shard has each slot, by the highest epoch that was heard of, and in which order that changed.
+//! The slot map: each slot's owner at the highest known epoch, and the order in which owners changed.
 //!
-//! Messages about slots that moved come in any order, from catalogs and from shards that refuse a request. Each epoch belongs to one owner
-//! for ever, and later owners have higher epochs. So the message with the higher epoch is the newer one, whoever sent it.
-//! Changes are counted. So one comparison of numbers says whether anything has changed since the last look.
+//! Updates arrive in any order, from catalogs and from shards that refuse a request. An epoch always belongs to the same owner, and later
+//! owners have higher epochs. So the update with the higher epoch is the newer one, whatever its source.
+//! Changes are counted, so one comparison shows whether anything has changed since the last check.
 //!
-//! Invariant: the epoch of a slot never falls.
+//! Invariant: a slot's epoch never decreases.
 
 use super::ShardIndex;
 use crate::topology::{Epoch, SLOT_COUNT, Slot};
@@ -19,7 +19,7 @@ pub struct Slots {
 }
 
 impl Slots {
-    /// Nothing is known of any slot.
+    /// A map with no known owners.
     pub fn new() -> Self {
         Self {
             owners: vec![(ShardIndex::NONE, Epoch(0)); SLOT_COUNT].into_boxed_slice(),
@@ -38,7 +38,7 @@ impl Slots {
         self.owners[slot.index()].1
     }
 
-    /// How many changes there were. What a slot had first is none: nobody asked for it before.
+    /// The number of changes. Learning a slot's first owner does not count, since no request was routed to the slot before.
     pub const fn changes(&self) -> u64 {
         self.changes
     }
@@ -48,12 +48,12 @@ impl Slots {
         self.changed_at[slot.index()]
     }
 
-    /// Something else changed that requests have to follow.
+    /// Counts another kind of change that affects queued requests.
     pub const fn count_change(&mut self) {
         self.changes += 1;
     }
 
-    /// Notes who owns a slot, unless something newer is known. Returns the owner before.
+    /// Records a slot's owner and returns the previous one. Returns `None` if the update is not newer than what is known.
     pub fn merge(&mut self, slot: Slot, owner: ShardIndex, epoch: Epoch) -> Option<Option<ShardIndex>> {
         let at = slot.index();
         let before = self.owner(slot);

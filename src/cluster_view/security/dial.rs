@@ -1,15 +1,15 @@
-//! Whether a link is opened with the secret or without.
+//! Chooses between a secured and a plaintext link when connecting to a node.
 //!
-//! While `links = "any"`, a link that cannot be secured is plain, so a wrong copy of the secret harms nobody. With `links = "secret"` nothing
-//! is said to a node before it has proven the secret.
+//! With `links = "any"`, a link that cannot be secured falls back to plaintext, so a wrong copy of the secret causes no outage. With
+//! `links = "secret"`, nothing is sent to a node before it has proven that it knows the secret.
 
 use crate::cluster_view::operator::either;
 use crate::net::tls::{LinkKey, TlsCredentials};
 
-/// Opens a link by `open`: with the key first, and plain where that fails and plain links are allowed.
+/// Opens a link with `open`: first with the key, then in plaintext if that fails and plaintext is allowed.
 ///
 /// # Errors
-/// Why the first way failed, which says more than that a plain link was refused too.
+/// The error of the secured attempt, which is more informative than the refusal of the plaintext one.
 pub async fn dial<'a, T, E, F: Future<Output = Result<T, E>>>(
     credentials: &'a TlsCredentials,
     open: impl Fn(Option<&'a LinkKey>) -> F,

@@ -1,8 +1,8 @@
-//! The files of a process's secrets and certificate: read at its start, and again when they change.
+//! Loads a process's secret and certificate files at startup, and reloads them when they change.
 //!
-//! A thread reads their bytes twice a second, so it does not matter how they are replaced. Unlike half of a `shards.toml`, half of a secret or
-//! of a key is never valid, so nobody has to know whether the writer is done. Invariant: files that are gone, broken or no pair change
-//! nothing; that is logged once, and reported until it is mended.
+//! A thread polls their contents twice a second, so any way of replacing them works. Unlike a truncated `shards.toml`, a truncated secret or
+//! key is never valid, so there is no need to detect whether the writer has finished. Invariant: missing, invalid or mismatched files change
+//! nothing. The problem is logged once, and reported until it is fixed.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -13,21 +13,21 @@ use crate::net::Clock;
 use crate::net::tls::{CERTIFICATE_FILES, Certificate, Keyring, LinkKey, read_secrets};
 use crate::topology::config::{AccessConfig, ClientPolicy};
 
-/// Between two looks.
+/// The polling interval.
 const POLL: Duration = Duration::from_millis(500);
-/// Looks after which the same complaint about connections is logged again: a minute.
+/// The number of polls (one minute) after which a repeated connection warning is logged again.
 const COMPLAINT_LOOKS: u64 = 120;
 
-/// Where a process has its keys.
+/// The paths of a process's keys.
 #[derive(Clone, Debug)]
 pub struct KeyFiles {
-    /// The file of secrets, which may come later; none in front of Redis servers.
+    /// The secrets file, which need not exist yet. `None` for a proxy in front of Redis servers.
     pub secret: Option<PathBuf>,
     /// The directory of the certificate.
     pub certificate: Option<PathBuf>,
 }
 
-/// What one look found.
+/// The result of one poll.
 #[derive(PartialEq)]
 struct Contents {
     secret: Option<Sight>,
@@ -35,7 +35,7 @@ struct Contents {
 }
 
 impl KeyFiles {
-    /// Reads the files, and follows them for as long as the process runs. `access` is what its own `shards.toml` demands.
+    /// Loads the files, and watches them for the life of the process. `access` is the policy from the process's own `shards.toml`.
     ///
     /// # Errors
     /// The certificate cannot be used, or no thread can be started.
@@ -55,10 +55,10 @@ impl KeyFiles {
         Ok(keyring)
     }
 
-    /// The keys of a file of secrets that looks like this.
+    /// Parses the link keys from the contents of a secrets file.
     ///
     /// # Errors
-    /// Why there are none, with the file's name.
+    /// The file is missing, unreadable or invalid. The message includes its name.
     pub fn secrets(path: &Path, found: &Sight) -> Result<Vec<LinkKey>, String> {
         read_secrets(&String::from_utf8_lossy(bytes_of(path, found)?))
             .map_err(|error| format!("{}: {error}", path.display()))
@@ -93,7 +93,7 @@ impl KeyFiles {
         }
     }
 
-    /// What the files have now, if that is new and lasts: a certificate and its key are not written in the same moment.
+    /// The new contents, if they have changed and are stable. A certificate and its key are not written atomically.
     fn change(&self, known: &Contents) -> Option<Contents> {
         let found = Some(self.look()).filter(|found| found != known)?;
         std::thread::sleep(QUIET);

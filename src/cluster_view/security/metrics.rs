@@ -1,4 +1,4 @@
-//! The metrics of TLS, which nodes and proxies have in common.
+//! The TLS metrics that nodes and proxies share.
 
 use std::sync::atomic::Ordering;
 
@@ -8,7 +8,7 @@ use prometheus_client::registry::Registry;
 
 use crate::net::tls::Keyring;
 
-/// Adds their present values.
+/// Registers the current values of the TLS metrics.
 pub fn register_metrics(registry: &mut Registry, keyring: &Keyring) {
     let (counts, report) = (keyring.counts(), keyring.load().report());
     for (name, meaning, count) in [
@@ -27,7 +27,7 @@ pub fn register_metrics(registry: &mut Registry, keyring: &Keyring) {
         "Whether the files of the secret or the certificate are not what is used",
         u64::from(!report.troubles.is_empty()),
     );
-    // Not zero without a certificate: an alert would take that for one that has expired.
+    // Omit the gauge if there is no certificate: an alert would read zero as expired.
     if let Some(certificate) = report.certificate {
         gauge(
             "certificate_expiry_timestamp_seconds",

@@ -1,5 +1,5 @@
-//! Secrets and certificates in a running cluster: the `files` that a process reads them from, its `metrics` of them, how it opens links
-//! (`dial`), and the `survey` of all processes by which `[access]` is turned on and a secret is replaced.
+//! Secrets and certificates in a running cluster: loading them (`files`), their `metrics`, opening links (`dial`), and the `survey` of all
+//! processes that makes it safe to tighten `[access]` or rotate a secret.
 
 pub mod dial;
 mod files;

@@ -1,6 +1,6 @@
-//! The secrets, certificates and links of a whole cluster, by the reports of its nodes: pure.
+//! Summarizes the secrets, certificates and links of a whole cluster from its nodes' reports. Pure logic.
 //!
-//! `status` prints it. The catalog's leader and `pontoon secret` ask it whether their next step would shut a process out.
+//! `status` prints the summary. The catalog's leader and `pontoon secret` use it to check that their next step locks no process out.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,25 +13,25 @@ use crate::protocol::reports::users::LastSeen;
 use crate::topology::NodeName;
 use crate::topology::config::{AccessConfig, ClientPolicy, LinkPolicy};
 
-/// See the module.
+/// The TLS and link security state of all reachable processes.
 #[derive(Debug, Default, Serialize)]
 pub struct TlsSurvey {
-    /// What the cluster demands.
+    /// The cluster's access policy.
     access: AccessConfig,
     /// Links from proxies and nodes to the nodes that answered.
     links: u64,
-    /// Those of them that have proven a secret.
+    /// How many of those links are authenticated with a secret.
     links_secured: u64,
     /// The nodes that answered, and their proxies.
     processes: Vec<Surveyed>,
-    /// The other nodes, each with the reason.
+    /// The nodes that did not answer, each with the reason.
     #[serde(skip)]
     silent: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
 struct Surveyed {
-    /// Like `node n1`.
+    /// For example, `node n1`.
     process: String,
     #[serde(skip)]
     is_proxy: bool,
@@ -40,7 +40,7 @@ struct Surveyed {
 }
 
 impl TlsSurvey {
-    /// Puts the reports together; a node without one did not answer.
+    /// Combines the nodes' reports. A node without one did not answer.
     pub fn of<'a>(
         access: AccessConfig,
         reports: impl Iterator<Item = (&'a NodeName, Result<&'a NodeReport, &'a str>)>,
@@ -74,7 +74,7 @@ impl TlsSurvey {
         survey
     }
 
-    /// Why the cluster cannot demand this yet. What demands no more than now never waits.
+    /// Why the cluster cannot enforce this policy yet. A policy that is no stricter than the current one is never blocked.
     pub fn hindrances(&self, wanted: AccessConfig) -> Vec<String> {
         let mut found = Vec::new();
         if wanted.links > self.access.links {
@@ -107,7 +107,7 @@ impl TlsSurvey {
             .or_else(|| self.silence())
     }
 
-    /// Who came to any proxy without TLS in the last hour.
+    /// The clients that connected to any proxy without TLS in the last hour.
     pub fn without_tls(&self) -> LastSeen {
         let mut seen = LastSeen::new();
         for (address, minutes) in self.processes.iter().flat_map(|one| &one.report.without_tls) {
@@ -116,7 +116,7 @@ impl TlsSurvey {
         seen
     }
 
-    /// For `status`.
+    /// The summary lines for `status`.
     pub fn lines(&self, now_unix_seconds: u64) -> Vec<String> {
         let mut lines = self.link_lines();
         let certificates =
