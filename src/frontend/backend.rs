@@ -40,7 +40,8 @@ pub trait Backend: Sized + Debug + 'static {
 
     /// Whether a slot's unknown owner may be learned later, so that requests should wait for it.
     const HEARS_OF_OWNERS: bool;
-    /// Whether watching and blocked clients are identified by their backend connection, so that such a request must wait for all earlier ones.
+    /// Whether watching and blocked clients are identified by their backend connection, so that such a request must wait for all earlier
+    /// ones.
     const TELLS_CLIENTS_APART: bool;
     /// Whether a request with keys on several shards is split into one part per shard.
     const CUTS_REQUESTS: bool = true;
@@ -203,8 +204,8 @@ pub trait Backend: Sized + Debug + 'static {
         false
     }
 
-    /// Executes a pub/sub command, or applies a change to a client's key tracking. It appends to the reply, and may leave blanks in it to be
-    /// filled in later.
+    /// Executes a pub/sub command, or applies a change to a client's key tracking. It appends to the reply, and may leave blanks in it to
+    /// be filled in later.
     fn carry_out_messages(_side: &mut Frontend<Self>, _client: u32, _: &CommandSpec, _: Args<'_>, _out: &mut Vec<u8>) {}
 
     /// Whether the reply that is being written has blanks, so that it goes to [`Self::hold_reply`].

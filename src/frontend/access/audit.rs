@@ -1,7 +1,7 @@
-//! What was refused, for `ACL LOG`, and the lines of the audit log.
+//! Records denials for `ACL LOG`, and writes the audit log.
 //!
-//! Invariants: whatever clients do, memory and lines a second are bounded. No line has a password, a hash, or a name that is no user's,
-//! since that may be a password in the wrong place.
+//! Invariants: memory use and lines per second are bounded, whatever clients do. No line contains a password, a hash, or an unknown user
+//! name, since that may be a password in the wrong argument.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -10,16 +10,16 @@ use super::{Users, UsersSource, locked};
 use crate::cluster_view::AUDIT;
 use crate::topology::LogTime;
 
-/// The same refusal within this time is counted in one entry, if that is among the newest ones. As in Redis.
+/// As in Redis, identical denials within this time share one entry, if it is among the newest.
 const GROUPED_MS: u64 = 60_000;
 const GROUPED_ENTRIES: usize = 10;
-/// Whatever `acllog-max-len` says.
+/// A hard cap on `acllog-max-len`.
 const ENTRIES_MAX: usize = 10_000;
-/// What is kept of a text that a client chose.
+/// Client-supplied text is truncated to this length.
 const TEXT_BYTES_MAX: usize = 1024;
 const LINES_PER_SECOND_MAX: u32 = 20;
 
-/// The reasons of refusals, and what `INFO` calls their counts.
+/// The denial reasons, each with the name of its `INFO` counter.
 pub const REASONS: [(&str, &str); 4] = [
     ("auth", "acl_access_denied_auth"),
     ("command", "acl_access_denied_cmd"),
@@ -36,21 +36,21 @@ pub struct Incident {
     pub context: &'static str,
     /// The command, key or channel.
     pub object: Vec<u8>,
-    /// Who the client is, or wanted to be.
+    /// The client's user, or the one that it tried to log in as.
     pub user: Vec<u8>,
 }
 
 impl Incident {
-    /// Keeps the start of what is long.
+    /// Creates an incident, truncating long text.
     pub fn new(reason: &'static str, context: &'static str, object: &[u8], user: &[u8]) -> Self {
         Self { reason, context, object: start_of(object), user: start_of(user) }
     }
 }
 
-/// Incidents that are the same.
+/// A group of identical incidents.
 #[derive(Clone, Debug)]
 pub struct AclLogEntry {
-    /// Counts the entries of the process.
+    /// The entry's sequence number within the process.
     pub id: u64,
     /// What happened.
     pub incident: Incident,
@@ -62,7 +62,7 @@ pub struct AclLogEntry {
     pub created: LogTime,
     /// When it happened last.
     pub updated: LogTime,
-    /// When the audit log last told of it.
+    /// When it was last written to the audit log.
     told: Option<LogTime>,
 }
 
@@ -76,12 +76,12 @@ struct Kept {
     entries: VecDeque<AclLogEntry>,
     next_id: u64,
     totals: BTreeMap<&'static str, u64>,
-    /// A second, and how many lines were written in it.
+    /// The current second, and the number of lines written in it.
     lines: (u64, u32),
 }
 
 impl AclLog {
-    /// Keeps an incident. Returns its entry if the audit log is to tell of it: at the first, tenth, hundredth time, and once a minute.
+    /// Records an incident. Returns its entry if it is due for the audit log: at counts 1, 10, 100 and so on, and once a minute.
     pub(super) fn push(
         &self,
         incident: Incident,
@@ -123,7 +123,7 @@ impl AclLog {
         to_tell
     }
 
-    /// So many entries at most, the newest first.
+    /// Up to `count` entries, newest first.
     pub fn newest(&self, count: usize) -> Vec<AclLogEntry> {
         locked(&self.0).entries.iter().take(count).cloned().collect()
     }
@@ -154,7 +154,7 @@ pub(super) fn tell_incident(entry: &AclLogEntry, users: &Users, client: &str) {
     }
 }
 
-/// Tells which users are others now, and whether that leaves the process open.
+/// Logs which users were added, changed or removed, and whether the process is now open to unauthenticated clients.
 pub(super) fn tell_changes(before: &Users, after: &Users, is_exposed: bool) {
     const OPEN: &str =
         "clients get in without a login: `pontoon user add` makes users, `pontoon user set default off` ends that";

@@ -1,4 +1,4 @@
-//! One worker's checks of its clients: before each request, and when the users change.
+//! One worker's authentication, ACL and rate limit checks. They run before each request, and when the users change.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,19 +18,19 @@ use crate::protocol::errors;
 use crate::protocol::resp::request::{Args, parse_array};
 use crate::topology::config::{DEFAULT_USER, UserList};
 
-/// Beyond so many, a connection whose login failed waits for its turn. Other connections do not.
+/// Above this rate, a connection whose login failed is throttled. Other connections are not affected.
 const FAILED_LOGINS_PER_SECOND: u64 = 2_000;
-/// Nothing more is taken of a client without a login that has not read so much.
+/// An unauthenticated client with more unread output than this is no longer read.
 const UNREAD_BYTES_MAX: usize = 16 * 1024;
-/// How often it is noted who is still here without a login.
+/// How often the addresses of clients that are still connected without a login are recorded.
 const VISITOR_SCAN: Duration = Duration::from_secs(30);
 
-/// What a worker keeps for its checks.
+/// A worker's access control state.
 #[derive(Debug)]
 pub struct Guard {
-    /// The users that its clients are judged by.
+    /// The users that its clients are checked against.
     pub users: Arc<Users>,
-    /// Clients (place and id) that are not read before a moment.
+    /// Throttled clients (key, ID), each with the time at which it may resume.
     held: BTreeMap<(u32, u64), Moment>,
     failed_logins: RateLimiter,
     next_visitor_scan: Moment,
@@ -41,17 +41,17 @@ impl Guard {
         Self { users, held: BTreeMap::new(), failed_logins: RateLimiter::default(), next_visitor_scan: now }
     }
 
-    /// Whether a client waits for a tick.
+    /// Whether any client is throttled, and so waits for a tick.
     pub fn holds_clients(&self) -> bool {
         !self.held.is_empty()
     }
 
-    /// Whether this one does.
+    /// Whether this client is throttled.
     pub fn holds(&self, key: u32, id: u64) -> bool {
         self.held.contains_key(&(key, id))
     }
 
-    /// A client has gone.
+    /// Removes a disconnected client.
     pub fn forget(&mut self, key: u32, id: u64) {
         self.held.remove(&(key, id));
     }
@@ -69,7 +69,7 @@ impl<B: Backend> Frontend<B> {
         self.clients[key as usize].session.seat().is_none() && self.guard.users.needs_login
     }
 
-    /// Checks a request: what became of it, or none if it may be taken.
+    /// Checks a request. Returns `None` if it may proceed, and otherwise whether it was refused or postponed.
     #[inline(never)]
     pub(in crate::frontend) fn intercept(
         &mut self,
@@ -90,7 +90,7 @@ impl<B: Backend> Frontend<B> {
         }
     }
 
-    /// A request has to wait, and will be checked again. It counts against the rate once.
+    /// Keeps the rate limit reservation of a postponed request, so that it counts only once although it is checked again.
     #[cold]
     pub(in crate::frontend) fn keep_turn(&mut self, key: u32) {
         if let Some(seat) = self.clients[key as usize].session.seat_mut() {
@@ -122,7 +122,7 @@ impl<B: Backend> Frontend<B> {
         self.intercept(key, spec, args)
     }
 
-    /// Waits as for a leader: `WRONGPASS` would make a client give up.
+    /// Waits for the user list as a request waits for a leader, because `WRONGPASS` would make the client give up.
     fn await_users(&mut self, key: u32, spec: &'static CommandSpec) -> Taken {
         if self.wait_for_owner(key) == Taken::Later {
             return Taken::Later;
@@ -132,14 +132,14 @@ impl<B: Backend> Frontend<B> {
         }
         let error = if spec.route == Route::Connection { errors::USERS_UNKNOWN } else { errors::NO_OWNER };
         let taken = self.refuse(key, spec, error);
-        // What was piped behind it must not go to another database.
+        // Requests pipelined after the failed `SELECT` must not run in the wrong database.
         if spec.id == CommandId::Select {
             self.end_client(key);
         }
         taken
     }
 
-    /// Without a denial it is a script that would escape the rules.
+    /// Refuses and records a request. A `denial` of `None` means a script that would bypass the ACL rules.
     #[cold]
     fn deny(&mut self, key: u32, spec: &'static CommandSpec, args: Args<'_>, denial: Option<Denial>) -> Taken {
         let session = &mut self.clients[key as usize].session;
@@ -164,7 +164,7 @@ impl<B: Backend> Frontend<B> {
         self.refuse_known(key, &errors::exec_abort(error))
     }
 
-    /// A client's script ended with this error, which may be that of a denial.
+    /// Records a script's error reply if it is an ACL denial.
     #[cold]
     pub(in crate::frontend) fn script_failed(&self, key: u32, reply: &[u8]) {
         if let (Some(seat), Some((reason, object))) =
@@ -175,14 +175,14 @@ impl<B: Backend> Frontend<B> {
         }
     }
 
-    /// A client gave a wrong name or password.
+    /// Records a failed login, and throttles the client if failures are too frequent.
     pub(in crate::frontend) fn login_failed(&mut self, key: u32, incident: Incident) {
         self.record(key, incident);
         let client = &self.clients[key as usize];
         if client.session.seat().is_none()
             && let Some(turn) = self.guard.failed_logins.reserve(FAILED_LOGINS_PER_SECOND, self.now)
         {
-            // Connections that close instead of waiting would push the turns far ahead.
+            // Cap the delay: connections that close instead of waiting would push the reservations far into the future.
             self.guard.held.insert((key, client.id), turn.min(self.now + Duration::from_secs(1)));
         }
     }
@@ -196,7 +196,7 @@ impl<B: Backend> Frontend<B> {
         }
     }
 
-    /// Tells the audit log of an administrator's command. Its arguments may be secrets.
+    /// Writes an admin command to the audit log, without its arguments, which may be secrets.
     pub(in crate::frontend) fn audit_command(&self, key: u32, spec: &CommandSpec) {
         if spec.flags.has(Flag::Admin) && self.has_users() {
             let client = &self.clients[key as usize];
@@ -205,7 +205,7 @@ impl<B: Backend> Frontend<B> {
         }
     }
 
-    /// Lets clients go on whose turn has come.
+    /// Resumes throttled clients whose delay has passed, and records the clients without a login.
     pub(in crate::frontend) fn tick_guard(&mut self) {
         let (now, resumable) = (self.now, &mut self.resumable);
         self.guard.held.retain(|client, turn| {
@@ -220,7 +220,7 @@ impl<B: Backend> Frontend<B> {
         }
     }
 
-    /// Judges by the users of this version of the file from now on. `read` gives them, or none if they cannot be read.
+    /// Switches to the users of this file version. `read` returns them, or `None` if they cannot be parsed.
     pub fn follow_users(&mut self, version: u64, read: impl FnOnce() -> Option<UserList>) {
         if version <= self.guard.users.version {
             return;
@@ -235,12 +235,12 @@ impl<B: Backend> Frontend<B> {
         ousted.into_iter().for_each(|key| self.client_ended(key));
     }
 
-    /// Brings a client in line with new users; returns whether it may stay.
+    /// Revalidates a client against the new users. Returns whether it may stay connected.
     fn reseat(&mut self, key: u32) -> bool {
         let has_users = self.has_users();
         let session = &mut self.clients[key as usize].session;
         let Some(held) = session.seat() else {
-            // What it queued while the users were not known was never checked.
+            // Commands that it queued before the users were known were never checked.
             if has_users {
                 session.break_transaction();
             }
@@ -264,7 +264,7 @@ impl<B: Backend> Frontend<B> {
         self.may_stay(key, &user)
     }
 
-    /// Whether a user may have what a client waits for, and hear what it listens to.
+    /// Whether the user's rights still allow the client's blocking command, tracked prefixes and subscriptions.
     fn may_stay(&self, key: u32, user: &User) -> bool {
         let may_wait = self.clients[key as usize].blocked.is_none_or(|request| {
             let (body, mut spans) = (self.requests[request].body(), Vec::new());
@@ -279,20 +279,20 @@ impl<B: Backend> Frontend<B> {
     }
 }
 
-/// Whether a client without a login has to read its replies first. It is looked at again when it has.
+/// Whether an unauthenticated client must read its replies before more requests are accepted. It is rechecked when it does.
 #[cold]
 pub fn must_read_first<B: Backend>(client: &Client<B>) -> bool {
     client.output.waiting_bytes() > UNREAD_BYTES_MAX
 }
 
-/// Whether a request has to wait for the accepted users even where the process's own file has none: that file may be old.
+/// Whether a request must wait for the accepted users even if the process's own file, which may be stale, has none.
 fn depends_on_users(spec: &CommandSpec, args: Args<'_>) -> bool {
     let logs_in =
         spec.id == CommandId::Auth || spec.id == CommandId::Hello && (2..args.len()).any(|at| args.is(at, "auth"));
     logs_in || spec.route != Route::Connection || spec.is_write() || spec.flags.has(Flag::Admin)
 }
 
-/// Whether a request runs a script that could do more than its user may, where nobody checks what it calls.
+/// Whether a request runs a script that could exceed its user's rights, on a backend that does not check the script's commands.
 #[inline]
 fn escapes_rules(user: &User, spec: &CommandSpec) -> bool {
     let runs_script = spec.categories.has(Category::Scripting) && !spec.keys.is_empty();

@@ -1,13 +1,13 @@
-//! Who a client is, and whether its request may be taken (docs/operations/users.md).
+//! Client authentication and authorization (docs/operations/users.md).
 //!
-//! [`AccessControl`] is what all workers of a process share: the newest [`Users`], what was refused (`audit`), who came without a login
-//! (`visitors`). Each worker has a `guard`, which judges its clients by the users that it has heard of.
+//! [`AccessControl`] is shared by all workers of a process. It holds the latest [`Users`], the denials (`audit`), and the addresses of
+//! clients without a login (`visitors`). Each worker has a `guard`, which checks its clients against the users that the worker knows.
 //!
-//! A connection is nobody until it logs in. With its first request that needs a login it becomes `default`, if that user has no password.
-//! So a client that is about to log in neither counts as `default` nor is closed with that user.
+//! A connection has no user until it logs in. At its first request that needs a login it becomes `default`, if that user has no password.
+//! So a client that is about to log in neither counts as `default` nor is disconnected along with that user.
 //!
-//! Invariants: while the users are not known, no request reaches a shard. A connection lives as long as its user is on and the password
-//! counts by which it came. Requests of a user without restrictions are not looked at.
+//! Invariants: no request reaches a shard while the users are unknown. A connection lives only while its user is enabled and the password
+//! that it used is valid. Requests of an unrestricted user are not checked.
 
 pub mod audit;
 pub(super) mod guard;
@@ -27,17 +27,17 @@ use crate::net::{Entropy, Moment};
 use crate::protocol::reports::users::UsersReport;
 use crate::topology::config::UserList;
 
-/// What the workers of a process share about users. By default there are none.
+/// The access control state that a process's workers share. By default no users are configured.
 #[derive(Debug)]
 pub struct AccessControl {
     users: Mutex<Arc<Users>>,
     /// Whether other machines can reach the clients' port.
     pub is_exposed: bool,
-    /// What was refused.
+    /// The log of denials.
     pub log: AclLog,
-    /// Who came without a login.
+    /// The addresses of clients without a login.
     pub without_login: Visitors,
-    /// Where `ACL GENPASS` takes its bits from.
+    /// The random source for `ACL GENPASS`.
     pub entropy: Entropy,
 }
 
@@ -48,7 +48,7 @@ impl Default for AccessControl {
 }
 
 impl AccessControl {
-    /// Of a process that has yet to hear which users are accepted. Its own file has `filed`.
+    /// The state of a process that does not know the accepted users yet. `filed` holds the users in its own file.
     pub fn awaiting(filed: &UserList, is_exposed: bool) -> Self {
         Self::of(Users::awaited(filed), is_exposed)
     }
@@ -68,7 +68,7 @@ impl AccessControl {
         self.is_exposed && !self.users().needs_login
     }
 
-    /// The users of this version of the file, or of a newer one. The first worker that asks calls `read`, for all.
+    /// The users of this file version, or of a newer one. Only the first worker to ask calls `read`.
     pub fn adopt(&self, version: u64, read: impl FnOnce() -> Option<UserList>) -> Arc<Users> {
         let mut users = locked(&self.users);
         if version > users.version {
@@ -79,7 +79,7 @@ impl AccessControl {
         users.clone()
     }
 
-    /// Who uses this process.
+    /// Per-user usage, and the recent clients without a login.
     pub fn report(&self, now: Moment) -> UsersReport {
         let users = self.users();
         let usage = users.listed().map(|user| (user.config.name.clone(), user.usage()));
@@ -90,7 +90,7 @@ impl AccessControl {
         }
     }
 
-    /// The same, as lines of `INFO`.
+    /// The same report as `INFO` fields.
     pub fn lines(&self, now: Moment) -> Vec<(String, String)> {
         let UsersReport { usage, without_login, .. } = self.report(now);
         let addresses: Vec<String> = without_login.keys().map(ToString::to_string).collect();

@@ -1,6 +1,6 @@
-//! A rate limit that threads share without a lock: the generic cell rate algorithm.
+//! A lock-free rate limiter that threads share, using the generic cell rate algorithm (GCRA).
 //!
-//! Nobody is refused. Each takes the next free turn and waits for it, so that a deep pipeline cannot starve other connections.
+//! Requests are delayed, never refused. Each reserves the next free time, so that a deep pipeline cannot starve other connections.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -8,15 +8,15 @@ use std::time::Duration;
 
 use crate::net::Moment;
 
-/// So much of the rate may be used at once. More than the time between two ticks, or the rate would not be reached.
+/// The burst allowance. It must exceed the tick interval, or the full rate could not be reached.
 const BURST: Duration = Duration::from_millis(200);
 
-/// When the next turn would be without a burst, in nanoseconds of the clock.
+/// The theoretical arrival time of the next request, in nanoseconds on the monotonic clock.
 #[derive(Debug, Default)]
 pub struct RateLimiter(AtomicU64);
 
 impl RateLimiter {
-    /// Takes a turn, and says when it is; none: now.
+    /// Reserves a time for one request. Returns `None` if it may run now.
     pub fn reserve(&self, per_second: u64, now: Moment) -> Option<Moment> {
         let (now_ns, step_ns) = (now.since(Moment::default()).as_nanos() as u64, 1_000_000_000 / per_second);
         let (Ok(due_ns) | Err(due_ns)) =

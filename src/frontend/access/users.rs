@@ -1,4 +1,4 @@
-//! The users of one version of `shards.toml`, ready to judge by, and what is counted of each through all versions.
+//! The users of one `shards.toml` version, compiled for ACL checks, and per-user counters that persist across versions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,26 +33,26 @@ pub enum UsersSource {
         /// Whether the process's own file has some.
         expected: bool,
     },
-    /// The file has none, so everybody is `default` and may do all.
+    /// The file has no users, so every client is `default`, with all rights.
     Implied,
     /// The file has them.
     Listed,
 }
 
-/// One user. It stays the same value through versions of the file that do not change it.
+/// One user. File versions that do not change the user share the same instance.
 #[derive(Debug)]
 pub struct User {
-    /// What the file says.
+    /// The user's entry in the file.
     pub config: UserConfig,
     /// What the rules allow.
     pub rights: Rights,
-    /// The rights as they go along with a script; empty where all is allowed.
+    /// The encoded rights that are sent with a script call. Empty for an unrestricted user.
     pub script_rights: Vec<u8>,
     rate: RateLimiter,
     counts: Arc<Counts>,
 }
 
-/// As [`UserUsage`].
+/// The atomic counters behind [`UserUsage`].
 #[derive(Debug, Default)]
 struct Counts {
     connections: AtomicU64,
@@ -62,16 +62,16 @@ struct Counts {
     denied: AtomicU64,
 }
 
-/// A connection's place among those of its user. Dropped, it is free again.
+/// A connection's login. It counts toward the user's connection limit until it is dropped.
 #[derive(Debug)]
 pub struct Seat {
     /// The user.
     pub user: Arc<User>,
-    /// The password by which the connection came; none: it never logged in.
+    /// The password that the connection logged in with, or `None` if it never sent one.
     pub(super) password: Option<PasswordHash>,
-    /// When the request may be taken for which a turn is reserved.
+    /// The time that the rate limiter has reserved for the next request.
     pub(super) turn: Option<Moment>,
-    /// Where its worker counts the user's requests, from the first on.
+    /// The worker's request counter for this user, set at the first request.
     pub stats: Option<Arc<UserStats>>,
 }
 
@@ -81,7 +81,7 @@ impl Users {
         Self { version: 0, source, needs_login: !filed.is_open(), by_name: BTreeMap::new() }
     }
 
-    /// Those of a later version. Where they cannot be read, nobody gets in.
+    /// Builds the users of a later version. If `list` is `None` because the file cannot be parsed, no client can log in.
     pub(super) fn next(&self, version: u64, list: Option<&UserList>) -> Self {
         if list.is_none() {
             tracing::error!(version, "this release cannot read the accepted file, so nobody can log in");
@@ -122,7 +122,7 @@ impl Users {
         self.by_name.get(name)
     }
 
-    /// The user of this name, if a client gets in that gave this password, or none.
+    /// The user of this name, if it accepts this password, or no password for `None`.
     pub fn admit(&self, name: &[u8], password: Option<&PasswordHash>) -> Option<&Arc<User>> {
         self.get(name).filter(|user| user.config.rules.admits(password))
     }
@@ -139,12 +139,12 @@ impl Users {
 }
 
 impl User {
-    /// Whether each request needs a look.
+    /// Whether each request must be checked against ACL rules or a rate limit.
     pub fn is_checked(&self) -> bool {
         !self.rights.is_unrestricted() || self.config.requests_per_second.is_some()
     }
 
-    /// What is counted of the user.
+    /// The user's usage counters.
     pub fn usage(&self) -> UserUsage {
         let counts = &self.counts;
         UserUsage {
@@ -162,7 +162,8 @@ impl User {
 }
 
 impl Seat {
-    /// A seat for a connection that has `held` so far; none if all are taken. Who stays the same user always gets one.
+    /// Acquires a seat for a connection whose current one is `held`. Returns `None` at the connection limit, unless the user stays the
+    /// same.
     pub fn take(user: &Arc<User>, password: Option<PasswordHash>, held: Option<&Self>) -> Option<Self> {
         let counts = &user.counts;
         let stays = held.is_some_and(|held| held.user.config.name == user.config.name);
@@ -180,7 +181,7 @@ impl Seat {
         self.user.config.rules.passwords.last().is_some_and(|newest| self.password != Some(*newest))
     }
 
-    /// Until when the next request has to wait because of the user's rate, if it has to.
+    /// The time until which the user's rate limit delays the next request, if it does.
     #[inline]
     pub(super) fn waits_until(&mut self, now: Moment) -> Option<Moment> {
         let per_second = self.user.config.requests_per_second?;

@@ -1,4 +1,4 @@
-//! From which addresses clients of some kind came in the last hour: whom an edit would shut out.
+//! The addresses from which one kind of client connected in the last hour. They show which clients a config edit would lock out.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -10,7 +10,7 @@ use crate::net::Moment;
 use crate::protocol::reports::users::LastSeen;
 
 const REMEMBERED: Duration = Duration::from_secs(3600);
-/// Of more addresses, those are kept that were seen last.
+/// Beyond this many addresses, the least recently seen are dropped.
 const ADDRESSES_MAX: usize = 64;
 
 /// Addresses, and when each was last seen. Shared between threads.
@@ -18,7 +18,7 @@ const ADDRESSES_MAX: usize = 64;
 pub struct Visitors(Mutex<BTreeMap<IpAddr, Moment>>);
 
 impl Visitors {
-    /// Clients from these addresses are here now.
+    /// Records that clients from these addresses are connected now.
     pub fn note(&self, addresses: impl IntoIterator<Item = IpAddr>, now: Moment) {
         let mut seen = locked(&self.0);
         for address in addresses {
@@ -27,7 +27,7 @@ impl Visitors {
                 && let Some((&oldest, &at)) = seen.iter().min_by_key(|(_, at)| **at)
             {
                 seen.remove(&oldest);
-                // The others would only take each other's places.
+                // The remaining addresses would only evict each other.
                 if at >= now {
                     return;
                 }
@@ -35,7 +35,7 @@ impl Visitors {
         }
     }
 
-    /// Those of the last hour.
+    /// The addresses seen in the last hour.
     pub fn recent(&self, now: Moment) -> LastSeen {
         let mut seen = locked(&self.0);
         seen.retain(|_, at| now.since(*at) < REMEMBERED);

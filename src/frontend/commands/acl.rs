@@ -1,4 +1,4 @@
-//! `AUTH`, and `ACL`: logging in, and looking at users. They are changed in `shards.toml` alone.
+//! `AUTH` and `ACL`: authentication, and read-only inspection of users. Users can be changed only in `shards.toml`.
 
 use super::{Call, ConnectionAction, help};
 use crate::frontend::access::audit::{AclLogEntry, Incident};
@@ -27,13 +27,13 @@ impl Call<'_, '_> {
         outcome.map(|()| self.reply.ok()).err().unwrap_or(ConnectionAction::None)
     }
 
-    /// Makes the connection this user's. If that fails, it stays whose it was, and the client was told why.
+    /// Authenticates the connection as this user. On failure, it keeps its current user and the error reply is written.
     pub(super) fn log_in(&mut self, name: &[u8], password: &[u8]) -> Result<(), ConnectionAction> {
-        // A password that nobody checks would be worse than none.
+        // Accepting a password without checking it would be worse than refusing it.
         if self.context.users.source != UsersSource::Listed {
             return self.refuse_login(errors::AUTH_WITHOUT_PASSWORD);
         }
-        // First, so that the time does not tell which names there are.
+        // Hash first, so that timing does not reveal which user names exist.
         let hash = PasswordHash::of(password);
         let Some(user) = self.context.users.admit(name, Some(&hash)) else {
             self.reply.error(errors::WRONG_PASSWORD);
@@ -81,7 +81,7 @@ impl Call<'_, '_> {
         }
     }
 
-    /// The number behind the subcommand, where there is one; `None` when the client was told what is wrong.
+    /// The optional integer after the subcommand. Returns `None` after writing an error reply.
     fn number_or(&mut self, default: i64) -> Option<i64> {
         if self.args.len() > 2 { self.integer(2, errors::NOT_AN_INTEGER) } else { Some(default) }
     }

@@ -1,20 +1,20 @@
-//! What clients are told of the servers behind a proxy, where those are not Pontoon's own nodes: the least that all of them keep.
+//! What a proxy in front of Redis servers reports about them to clients: the weakest guarantee among all of the servers.
 //!
-//! Clients choose their commands by the version, and rely on what is said of memory and disks. So nothing is said that one of the servers does not
-//! keep. Parameters that are neither told by the servers nor the proxy's own are not there.
+//! Clients choose their commands by the version, and rely on the reported memory and persistence settings. So nothing is reported that any
+//! server does not guarantee. Parameters that are neither reported by the servers nor the proxy's own are omitted.
 
 use super::REDIS_VERSION;
 
-/// What servers say of themselves that clients rely on. None: no server says it.
+/// The server properties that clients rely on. A field is `None` if no server reports it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Behind {
-    /// The version of Redis whose commands they have.
+    /// The Redis version whose commands they support.
     pub version: Option<String>,
-    /// What they do when their memory is full.
+    /// Their `maxmemory-policy`.
     pub eviction: Option<String>,
-    /// How much memory they may use; `0`: no limit.
+    /// Their `maxmemory`; `0` means no limit.
     pub memory_limit_bytes: Option<String>,
-    /// Whether they log each write.
+    /// Whether the append-only file (AOF) is enabled.
     pub is_logging: bool,
 }
 
@@ -32,7 +32,7 @@ impl Behind {
         behind.and_then(|behind| behind.version.as_deref()).unwrap_or(REDIS_VERSION)
     }
 
-    /// What a server's reply to `INFO` says.
+    /// Parses a server's reply to `INFO`.
     pub fn of_info(reply: &[u8]) -> Self {
         let text = String::from_utf8_lossy(reply);
         let field = |name: &str| {
@@ -47,7 +47,7 @@ impl Behind {
         }
     }
 
-    /// What both keep.
+    /// Combines two servers' properties into what both guarantee.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         let lower = |one: &String, other: &String| numbers(one) <= numbers(other);
@@ -59,7 +59,7 @@ impl Behind {
         }
     }
 
-    /// The value of a parameter that is the servers', if they tell it.
+    /// The value of a server-side parameter, if the servers report it.
     pub(super) fn parameter(&self, name: &str) -> Option<String> {
         match name {
             "appendonly" => Some(if self.is_logging { "yes" } else { "no" }.to_owned()),
@@ -78,7 +78,7 @@ fn choose(one: Option<String>, other: Option<String>, first_is_less: fn(&String,
     }
 }
 
-/// The numbers of a version, to be compared.
+/// A version's numeric components, for comparison.
 fn numbers(version: &str) -> Vec<u32> {
     version.split('.').map(|number| number.parse().unwrap_or(0)).collect()
 }

@@ -1,4 +1,4 @@
-//! `CLIENT`: what a connection is called, how it is answered, and what may be done to others.
+//! `CLIENT`: a connection's name and reply mode, and operations on other connections.
 
 use std::time::Duration;
 
@@ -55,7 +55,7 @@ impl Call<'_, '_> {
         self.reply.raw(&error);
     }
 
-    /// Answers `ON` and `OFF`; `None` for anything else.
+    /// Parses `ON` or `OFF` and replies `OK`. For anything else, writes a syntax error and returns `None`.
     fn switch(&mut self) -> Option<bool> {
         let on = self.args.is(2, "on");
         if !on && !self.args.is(2, "off") {
@@ -105,7 +105,7 @@ impl Call<'_, '_> {
         self.reply.verbatim("txt", line.as_bytes());
     }
 
-    /// All connections; this one as it is now.
+    /// All connections, with an up-to-date entry for this one.
     fn clients(&self) -> Vec<ClientView> {
         let mut clients = self.context.process_info.clients();
         let own = self.session.view(self.context.connection_info, self.context.now);
@@ -197,7 +197,7 @@ impl Call<'_, '_> {
         }
     }
 
-    /// Only `ON` is answered, and that always.
+    /// `CLIENT REPLY ON` always gets a reply, while `OFF` and `SKIP` never do.
     fn client_reply(&mut self) {
         if self.args.is(2, "on") {
             self.session.set_replies(Replies::On);

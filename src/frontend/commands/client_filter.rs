@@ -1,4 +1,4 @@
-//! Which connections `CLIENT LIST` and `CLIENT KILL` mean.
+//! The connection filters of `CLIENT LIST` and `CLIENT KILL`.
 
 use super::ClientView;
 use crate::frontend::access::Users;
@@ -6,7 +6,7 @@ use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
 
-/// A choice of connections: those that fit all that is given.
+/// Selects the connections that match all given criteria.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientFilter {
     ids: Option<Vec<u64>>,
@@ -14,9 +14,9 @@ pub struct ClientFilter {
     local_address: Option<Vec<u8>>,
     user: Option<Vec<u8>>,
     is_subscriber: Option<bool>,
-    /// A type of client that there is none of.
+    /// Set for a client type that never occurs here, so that nothing matches.
     nobody: bool,
-    /// Whether the asking connection is left out.
+    /// Whether the calling connection is excluded.
     skip_own: bool,
 }
 
@@ -24,7 +24,7 @@ pub struct ClientFilter {
 type Refusal = Vec<u8>;
 
 impl ClientFilter {
-    /// Whether it means this connection, when `own` asks.
+    /// Whether `client` matches. `own` is the caller's ID.
     pub fn matches(&self, client: &ClientView, own: u64) -> bool {
         let fits =
             |wanted: &Option<Vec<u8>>, address: &str| wanted.as_ref().is_none_or(|wanted| wanted == address.as_bytes());

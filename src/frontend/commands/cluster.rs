@@ -1,4 +1,4 @@
-//! `CLUSTER`: the [proxies as masters](crate::frontend::routing::masters), in the words of Redis Cluster.
+//! `CLUSTER`: presents the [proxies as masters](crate::frontend::routing::masters), in Redis Cluster's reply formats.
 
 use std::fmt::Write;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -19,7 +19,7 @@ impl<'b> Call<'_, 'b> {
         }
     }
 
-    /// `None` when the client was told that this is no cluster.
+    /// The proxies to advertise. Returns `None` after replying that cluster support is disabled.
     fn roster(&mut self) -> Option<&'b [RosterEntry]> {
         let is_on = self.context.server_state.cluster.clients != ClusterClients::Off;
         let roster = self.context.process_info.roster().filter(|_| is_on);
@@ -56,7 +56,7 @@ impl<'b> Call<'_, 'b> {
         }
     }
 
-    /// A master's epoch is its place, from 1 on: tools want them to differ.
+    /// A master's epoch is its position, starting at 1, because tools expect distinct epochs.
     fn cluster_info(&mut self, masters: &[Master<'_>], own: &str) {
         let count = masters.len();
         let epoch = masters.iter().position(|master| master.id == own).map_or(0, |at| at + 1);

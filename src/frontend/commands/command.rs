@@ -1,4 +1,4 @@
-//! `COMMAND`: the command table, for clients that route, complete and check by it.
+//! `COMMAND`: exposes the command table, which clients use for routing, completion and validation.
 
 use super::{Call, help};
 use crate::protocol::command::{Category, CommandSpec, Flag, KeyPlace, KeySpec, all, lookup_full};
@@ -158,7 +158,7 @@ fn write_key_spec(reply: &mut ReplyWriter<'_>, keys: &KeySpec) {
     write_search(reply, find);
 }
 
-/// A way to find keys, and its numbers.
+/// The type of a key search, and its parameters.
 type Search<'a> = (&'a str, &'a [(&'a str, i64)]);
 
 fn write_search(reply: &mut ReplyWriter<'_>, (kind, numbers): Search<'_>) {

@@ -26,7 +26,7 @@ impl Call<'_, '_> {
         ConnectionAction::None
     }
 
-    /// A name without a pattern is answered as the client wrote it.
+    /// A literal name is echoed with the client's spelling.
     fn config_get(&mut self) {
         let server_state = self.context.server_state;
         let mut found: Vec<(&'static str, &[u8], String)> = Vec::new();
@@ -55,7 +55,7 @@ impl Call<'_, '_> {
         }
     }
 
-    /// All or nothing: the names first, then the values, then they are kept.
+    /// All or nothing: validates the names, then the values, and only then stores them.
     fn config_set(&mut self) {
         let args = self.args;
         if !args.len().is_multiple_of(2) {
@@ -69,7 +69,7 @@ impl Call<'_, '_> {
             };
             match self.context.server_state.parameter_behind(name) {
                 None => found.push((name, kind, at)),
-                // Tools set what is there already.
+                // Tools often set a parameter to its current value.
                 Some(told) if told.as_ref().is_some_and(|told| told.as_bytes() == args.get(at + 1)) => {}
                 Some(_) => {
                     return self.config_failed(args.get(at), "the servers behind this proxy have it: set it there");
@@ -79,7 +79,7 @@ impl Call<'_, '_> {
         let parameters = &self.context.server_state.parameters;
         for (index, (name, kind, at)) in found.iter().enumerate() {
             let is_closed = matches!(kind, ParameterKind::Fixed | ParameterKind::Protected);
-            // Tools set `requirepass ""` and the like without need.
+            // Tools needlessly set `requirepass ""` and the like.
             if is_closed && parameters.value(name).as_bytes() != args.get(at + 1) {
                 let Err(BadValue(reason)) = kind.fit(args.get(at + 1), "") else { continue };
                 return self.config_failed(args.get(*at), &reason);
@@ -93,7 +93,7 @@ impl Call<'_, '_> {
             found.into_iter().filter(|(_, kind, _)| !matches!(kind, ParameterKind::Fixed | ParameterKind::Protected))
         {
             match kind.fit(args.get(at + 1), &parameters.value(name)) {
-                // Where the cluster's can be changed, that was done before.
+                // If the cluster-wide setting can be changed from here, that has already happened.
                 Ok(value) if !parameters.follows(name) && self.memory_parameter(name).is_some() => {
                     if self.memory_parameter(name) != Some(value) {
                         unchanged = Some(name);
@@ -114,7 +114,7 @@ impl Call<'_, '_> {
         self.reply.ok();
     }
 
-    /// The value of a parameter that the nodes have.
+    /// The value of a memory parameter, which the nodes own.
     fn memory_parameter(&self, name: &str) -> Option<String> {
         let memory = || self.context.process_info.server_stats().memory;
         match name {
@@ -127,7 +127,7 @@ impl Call<'_, '_> {
         }
     }
 
-    /// Whether a node's own limit would have no effect.
+    /// Whether a node's own limit would exceed the cluster's, and so have no effect.
     fn is_above_cluster_limit(&self, value: &str) -> bool {
         let limit = self.context.process_info.server_stats().memory.config.limit_bytes;
         limit > 0 && value.parse().is_ok_and(|wanted: u64| wanted > limit)

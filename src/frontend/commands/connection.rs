@@ -64,7 +64,7 @@ impl<'a> Call<'a, '_> {
         (0..self.context.process_info.databases().into()).contains(&number)
     }
 
-    /// An error is what follows from a refusal, of which the client was told.
+    /// `Err` means that an error reply was written, and holds the follow-up action.
     pub(super) fn hello(&mut self) -> Result<(), ConnectionAction> {
         let mut version = None;
         if self.args.len() > 1 {
@@ -111,7 +111,7 @@ impl<'a> Call<'a, '_> {
         self.reply.array(0);
     }
 
-    /// What follows the version; `None` when the client was told what is wrong.
+    /// Parses the options after the protocol version. Returns `None` after writing an error reply.
     fn hello_options(&mut self) -> Option<HelloOptions<'a>> {
         let args = self.args;
         let mut options = HelloOptions { login: None, name: None };
@@ -146,15 +146,15 @@ impl<'a> Call<'a, '_> {
         self.reply.ok();
     }
 
-    /// Every write that was answered is on a majority already, so that there is nothing to wait for: the answer is how
-    /// many replicas that is besides the leader. More than that is never promised, so waiting for more would be in vain.
+    /// `WAIT` returns immediately, because every acknowledged write is already on a majority. The reply is the number of followers in that
+    /// majority. More is never guaranteed, so waiting for more would be pointless.
     pub(super) fn wait(&mut self) {
         if self.integer(1, errors::NOT_AN_INTEGER).is_some() && self.timeout_ms(2).is_some() {
             self.reply.integer(self.context.process_info.replicas_acknowledging() as i64);
         }
     }
 
-    /// A time-out in milliseconds; `None` when the client was told what is wrong.
+    /// Parses a timeout in milliseconds. Returns `None` after writing an error reply.
     pub(super) fn timeout_ms(&mut self, position: usize) -> Option<u64> {
         let number = self.integer(position, "ERR timeout is not an integer or out of range")?;
         let wall = i64::try_from(self.context.wall.get()).unwrap_or(i64::MAX);
@@ -172,7 +172,7 @@ struct HelloOptions<'a> {
     name: Option<&'a [u8]>,
 }
 
-/// Whether a name can stand in `CLIENT LIST`: visible ASCII only.
+/// Whether a name is safe to show in `CLIENT LIST`: visible ASCII only.
 pub(super) fn is_label(text: &[u8]) -> bool {
     text.iter().all(|byte| (b'!'..=b'~').contains(byte))
 }

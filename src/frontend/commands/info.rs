@@ -1,4 +1,4 @@
-//! `INFO`: the numbers of the process in Redis's sections and words, and a section of its own.
+//! `INFO`: the process's statistics, with Redis's section and field names, plus Pontoon's own sections.
 //!
 //! Fields that have no meaning here are left out, except those that tools are known to read.
 
@@ -13,7 +13,7 @@ use crate::frontend::routing::masters::ClusterPresence;
 use crate::protocol::command::lookup;
 use crate::protocol::reports::measures::HotKey;
 
-/// A section: its name, its heading, whether it is shown unasked, what writes it.
+/// One `INFO` section.
 struct Section {
     name: &'static str,
     heading: &'static str,
@@ -21,12 +21,12 @@ struct Section {
     write: fn(&mut Lines, &ServerStats),
 }
 
-/// When a section is shown without being named.
+/// When a section is included without being requested by name.
 #[derive(PartialEq, Eq)]
 enum Shown {
     Always,
     WithAll,
-    /// It names keys, which tools that collect all sections must not get.
+    /// It contains key names, which tools that collect all sections must not receive.
     Never,
 }
 
@@ -49,19 +49,19 @@ const SECTIONS: &[Section] = &[
     Section { name: "hotkeys", heading: "Hotkeys", shown: Shown::Never, write: hot_keys },
 ];
 
-/// The text so far.
+/// The reply being built, and the data that its sections need.
 struct Lines {
     text: String,
-    /// The servers behind, where those are not Pontoon's own.
+    /// The properties of the backend's Redis servers, if it has any.
     behind: Option<Arc<Behind>>,
-    /// What was refused to clients, by the names of the fields.
+    /// The ACL denial counts, by field name.
     denied: [(&'static str, u64); REASONS.len()],
-    /// How many scripts the process knows, and their bytes.
+    /// The number and total size of cached scripts.
     scripts: (usize, usize),
     cluster: ClusterPresence,
-    /// Of which latencies are told, with spaces between them.
+    /// The latency percentiles to report, separated by spaces.
     percentiles: String,
-    /// None for a client that may not know of all keys.
+    /// `None` if the client is not allowed to see all key names.
     hot_keys: Option<Arc<Vec<HotKey>>>,
 }
 
@@ -70,7 +70,7 @@ impl Lines {
         write!(self.text, "{name}:{value}\r\n").expect("a String takes all text");
     }
 
-    /// A number of bytes, and again for people.
+    /// Writes a byte count, and its `_human` variant.
     fn put_bytes(&mut self, name: &str, bytes: u64) {
         self.put(name, bytes);
         self.put(&format!("{name}_human"), human(bytes));
@@ -84,7 +84,7 @@ impl Call<'_, '_> {
         let all = asked("all") || asked("everything");
         let unasked = args.len() == 1 || asked("default");
         let mut server_stats = self.context.process_info.server_stats();
-        // A node that starts again counts from zero.
+        // A restarted node counts from zero again.
         let evicted = &mut server_stats.memory.evicted_keys;
         *evicted = evicted.saturating_sub(self.context.server_state.evicted_before.load(Relaxed));
         server_stats.last_save = self.last_save_of(&server_stats);
@@ -124,7 +124,7 @@ impl Call<'_, '_> {
         if is_on { parameters.value("latency-tracking-info-percentiles") } else { String::new() }
     }
 
-    /// Who may use `MONITOR` sees all keys there.
+    /// Whether the user may see all key names. A user who may run `MONITOR` sees them there anyway.
     fn may_know_keys(&self) -> bool {
         let monitor = lookup(b"monitor").expect("MONITOR is a command");
         let rights = self.session.seat().map(|seat| &seat.user.rights);
@@ -166,7 +166,7 @@ fn memory(lines: &mut Lines, server_stats: &ServerStats) {
     lines.put("used_memory_dataset", server_stats.data_bytes);
     lines.put_bytes("total_system_memory", server_stats.system_bytes);
     if lines.behind.is_none() {
-        // Nothing of a run outlives it.
+        // No Lua state outlives a script run.
         lines.put_bytes("used_memory_lua", 0);
         lines.put_bytes("used_memory_scripts", lines.scripts.1 as u64);
         lines.put("number_of_cached_scripts", lines.scripts.0);
@@ -183,7 +183,7 @@ fn memory(lines: &mut Lines, server_stats: &ServerStats) {
     lines.put("lazyfree_pending_objects", 0);
 }
 
-/// Every answered write is in the logs of a majority already: nothing is ever pending. Servers behind say themselves whether they log.
+/// Nothing is ever pending, because every acknowledged write is already in a majority's logs. Redis servers report their own AOF state.
 fn persistence(lines: &mut Lines, server_stats: &ServerStats) {
     lines.put("loading", 0);
     lines.put("async_loading", 0);
@@ -254,7 +254,7 @@ fn latency_stats(lines: &mut Lines, server_stats: &ServerStats) {
     }
 }
 
-/// In microseconds, of counts by powers of two. Within their class latencies are taken to be spread evenly.
+/// A percentile in microseconds, from power-of-two buckets, with linear interpolation inside a bucket.
 fn percentile(classes: &[u64], percent: f64) -> f64 {
     let mut rank = classes.iter().sum::<u64>() as f64 * percent / 100.0;
     let mut upper = 0.0;
@@ -271,7 +271,7 @@ fn percentile(classes: &[u64], percent: f64) -> f64 {
 
 fn hot_keys(lines: &mut Lines, _: &ServerStats) {
     for (rank, hot) in lines.hot_keys.take().unwrap_or_default().iter().enumerate() {
-        // Clients cut these lines at commas and equals signs.
+        // Clients split these lines at commas and equals signs.
         let key = hot.key.replace(',', "\\x2c").replace('=', "\\x3d");
         let (reads, writes) = (hot.reads_per_second, hot.writes_per_second);
         lines.put(
@@ -301,7 +301,7 @@ fn pontoon(lines: &mut Lines, server_stats: &ServerStats) {
     server_stats.pontoon.iter().for_each(|(name, value)| lines.put(name, value));
 }
 
-/// A number of bytes as Redis prints it for people.
+/// Formats a byte count in Redis's human-readable form.
 fn human(bytes: u64) -> String {
     const UNITS: [(u64, char); 4] = [(1 << 40, 'T'), (1 << 30, 'G'), (1 << 20, 'M'), (1 << 10, 'K')];
     match UNITS.iter().find(|(size, _)| bytes >= *size) {

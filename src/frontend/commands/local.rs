@@ -1,5 +1,5 @@
-//! Commands about the connection and the process, which need no shard ([`commands`](crate::frontend::commands)), and what follows from them: a killed
-//! client, a pause, a list that other workers must help with.
+//! Runs the connection and process [`commands`](crate::frontend::commands), which need no shard, and applies their side effects: killing
+//! clients, pausing, and collecting client lists from other workers.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -23,7 +23,7 @@ use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, parse_array, write_array};
 use crate::topology::{DATABASE_NUMBERS, LogTime};
 
-/// What the commands ask of the process.
+/// The process information that the commands can query.
 struct Asked<'a, B> {
     process: &'a Process,
     backend: &'a B,
@@ -65,7 +65,7 @@ impl<B: Backend> Frontend<B> {
         self.real_clients().map(|(_, client)| client.session.view(&connection_info(client), self.now)).collect()
     }
 
-    /// The connections of all other workers, for the client that asked for them.
+    /// Delivers the other workers' connection lists to the client that requested them.
     pub fn take_views(&mut self, key: u32, id: u64, views: Vec<ClientView>) {
         if self.clients.get(key as usize).is_some_and(|client| client.id == id) {
             self.views_for.retain(|(asked, _)| *asked != id);
@@ -74,13 +74,13 @@ impl<B: Backend> Frontend<B> {
         }
     }
 
-    /// Whether the views that a client asked for are there.
+    /// Whether the connection lists that a client requested have arrived.
     pub(in crate::frontend) fn has_views(&self, key: u32) -> bool {
         let id = self.clients[key as usize].id;
         self.views_for.iter().any(|(asked, _)| *asked == id)
     }
 
-    /// The connections of all workers, as far as they were asked; the one that asks as it is now.
+    /// This worker's connections and any collected from other workers, with an up-to-date entry for the caller.
     fn all_views(&self, key: u32, args: Args<'_>) -> Vec<ClientView> {
         let client = &self.clients[key as usize];
         let mut clients = self.views();
@@ -92,13 +92,13 @@ impl<B: Backend> Frontend<B> {
         clients
     }
 
-    /// What other workers told of their connections is of yesterday.
+    /// Discards the other workers' connection lists, which are stale after one use.
     pub(in crate::frontend) fn forget_views(&mut self, key: u32) {
         let id = self.clients[key as usize].id;
         self.views_for.retain(|(asked, _)| *asked != id);
     }
 
-    /// Answers a command of the connection.
+    /// Answers a connection command.
     pub(in crate::frontend) fn answer_here(&mut self, key: u32, spec: &'static CommandSpec, args: Args<'_>) {
         let mut reply = self.pooled_buffer();
         let action = self.ask_here(key, spec, args, DatabaseKeys::default(), &mut reply);
@@ -106,7 +106,7 @@ impl<B: Backend> Frontend<B> {
         if self.backend.has_blanks() {
             let request = self.claim(key, spec, 0);
             self.clients[key as usize].enlist(&mut self.requests, request);
-            // A read behind `CLIENT TRACKING` must not be answered before nodes record changes.
+            // A read after `CLIENT TRACKING` must not be answered before the nodes have started to record changes.
             if spec.id == CommandId::Client {
                 self.await_answer(request);
             }
@@ -119,7 +119,7 @@ impl<B: Backend> Frontend<B> {
         self.weigh_transaction(key);
     }
 
-    /// Answers one that was queued in a transaction.
+    /// Answers a connection command that was queued in a transaction.
     pub(in crate::frontend) fn answer_queued(
         &mut self,
         key: u32,
@@ -149,7 +149,7 @@ impl<B: Backend> Frontend<B> {
         if action == ConnectionAction::Messages {
             B::carry_out_messages(self, key, spec, args, out);
         }
-        // The threshold may have been what changed, and it took less than the clock can tell.
+        // The command may have changed the threshold. Its own duration is below the clock's resolution.
         self.slow_from = slow_from(&self.server_state);
         if self.slow_from == Some(Duration::ZERO) && !is_secret(spec, args) {
             self.keep_slow(key, args, Duration::ZERO, (WaitedFor::Proxy, None));
@@ -205,20 +205,20 @@ impl<B: Backend> Frontend<B> {
         }
     }
 
-    /// Closes a client once all before and what it is told now is sent.
+    /// Closes a client once all replies up to the current one are sent.
     pub(in crate::frontend) fn end_client(&mut self, key: u32) {
         self.clients[key as usize].closing = true;
         self.mark_client(key);
     }
 
-    /// Closes the clients with these ids, but for those that are closing by themselves.
+    /// Closes the clients with these IDs, except those that are already closing.
     pub fn kill(&mut self, ids: &[u64]) {
         let killed = self.real_clients().filter(|(_, client)| ids.contains(&client.id) && !client.closing);
         let killed: Vec<u32> = killed.map(|(key, _)| key).collect();
         killed.into_iter().for_each(|key| self.close_client(key));
     }
 
-    /// Takes no requests until then, or only reads.
+    /// Pauses all requests, or only writes, until `until`.
     pub const fn pause(&mut self, until: Moment, writes_only: bool) {
         self.pause = ClientPause::new(until, writes_only);
     }
@@ -234,7 +234,7 @@ impl<B: Backend> Frontend<B> {
         })
     }
 
-    /// `CLIENT UNBLOCK`: the client with this id, if it is one of this worker, waits no longer.
+    /// `CLIENT UNBLOCK`: unblocks the client with this ID, if it belongs to this worker.
     pub fn unblock(&mut self, id: u64, how: CancelHow) {
         let found = self.clients.iter().find(|(_, client)| client.id == id && client.blocked.is_some());
         if let Some(key) = found.map(|(key, _)| key as u32) {
@@ -242,20 +242,21 @@ impl<B: Backend> Frontend<B> {
         }
     }
 
-    /// Whether an `INFO` tells how many keys there are.
+    /// Whether a request is an `INFO` that needs key counts from the shards.
     pub(in crate::frontend) fn wants_keys(&self, spec: &CommandSpec, args: Args<'_>) -> bool {
         let sections = ["keyspace", "default", "all", "everything"];
         let wanted = args.len() == 1 || (1..args.len()).any(|at| sections.iter().any(|section| args.is(at, section)));
         spec.id == CommandId::Info && wanted && self.backend.can_count_keys()
     }
 
-    /// Lets the shards count their keys first; [`Self::finish_info`] answers.
+    /// Starts an `INFO` by fetching the shards' key counts. [`Self::finish_info`] writes the reply.
     pub(in crate::frontend) fn take_info(&mut self, key: u32, spec: &CommandSpec, args: Args<'_>) {
         let whole = self.claim_whole(key, spec, args.bytes().len());
         self.count_keys_for(whole, args.bytes(), None);
     }
 
-    /// Lets the shards count their keys for a request. `bytes` is that `INFO`, or what the shard answered to the transaction that has it.
+    /// Fetches the shards' key counts for a request. `bytes` is the `INFO` request, or the shard's reply to the transaction that contains
+    /// it.
     pub(in crate::frontend) fn count_keys_for(
         &mut self,
         whole: RequestKey,
@@ -273,7 +274,7 @@ impl<B: Backend> Frontend<B> {
         B::ask_all(self, whole, info, &command);
     }
 
-    /// The shards counted their keys, as far as they could.
+    /// Writes the reply, with the key counts that the shards could provide.
     pub(in crate::frontend) fn finish_info(
         &mut self,
         whole: RequestKey,
@@ -296,7 +297,7 @@ impl<B: Backend> Frontend<B> {
     }
 }
 
-/// Whether a request may hold a password, which is not for the slow log.
+/// Whether a request may contain a password, and so must stay out of the slow log.
 pub(in crate::frontend) fn is_secret(spec: &CommandSpec, args: Args<'_>) -> bool {
     let secrets = ["requirepass", "masterauth"];
     match spec.id {
@@ -307,12 +308,12 @@ pub(in crate::frontend) fn is_secret(spec: &CommandSpec, args: Args<'_>) -> bool
     }
 }
 
-/// The end of a client whose request is being answered: that is all of its input that counts.
+/// The connection info of the calling client. Only the current request counts as its input.
 fn asking<B: Backend>(client: &Client<B>, args: Args<'_>) -> ConnectionInfo {
     ConnectionInfo { input_bytes: args.bytes().len(), ..connection_info(client) }
 }
 
-/// The client's end of a connection.
+/// A client's connection info.
 pub(in crate::frontend) fn connection_info<B: Backend>(client: &Client<B>) -> ConnectionInfo {
     ConnectionInfo {
         address: text(client.address),

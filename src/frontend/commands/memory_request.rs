@@ -1,4 +1,4 @@
-//! Commands of the connection that are about the cluster's memory. A backend that can ask nodes does so before such a command is answered.
+//! Recognizes the connection commands that concern the cluster's memory, so that a backend can query the nodes before they are answered.
 
 use super::parameter_kind::ParameterKind;
 use super::parameters::{EVICTION_POLICY, MEMORY_LIMIT, Parameters, find};
@@ -7,10 +7,10 @@ use crate::protocol::glob;
 use crate::protocol::resp::request::Args;
 use crate::topology::EvictionPolicy;
 
-/// The sections of `INFO` that tell of memory or evictions.
+/// The `INFO` sections that report memory or evictions.
 const INFO_SECTIONS: [&str; 5] = ["memory", "stats", "default", "all", "everything"];
 
-/// What a command sets; nothing, if it only reads.
+/// The memory settings that a command changes. Empty if it only reads them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemoryRequest {
     /// `maxmemory`.
@@ -20,7 +20,7 @@ pub struct MemoryRequest {
 }
 
 impl MemoryRequest {
-    /// None: the command is not about memory, or will be refused anyway.
+    /// Returns `None` if the command does not concern memory, or will be refused anyway.
     pub fn of(spec: &CommandSpec, args: Args<'_>, parameters: &Parameters) -> Option<Self> {
         let is_section = |at| INFO_SECTIONS.iter().any(|section| args.is(at, section));
         let is_ours =
@@ -40,7 +40,7 @@ impl MemoryRequest {
         self.limit_bytes.is_some() || self.policy.is_some()
     }
 
-    /// `CONFIG SET` is all or nothing, so the other parameters have to be right too.
+    /// `CONFIG SET` is all or nothing, so the other parameters must be valid too.
     fn of_set(args: Args<'_>, parameters: &Parameters) -> Option<Self> {
         let (mut request, mut names) = (Self::default(), Vec::new());
         for at in (2..args.len()).step_by(2) {

@@ -1,12 +1,12 @@
-//! Commands of the connection: what a proxy and a node's plain RESP port answer by themselves.
+//! Connection commands: those that a proxy or a node's plain RESP port answers locally.
 //!
-//! The caller has the connection. It parses a request, resolves it in the command table and, when its route is
-//! [`Route::Connection`], calls [`answer`]: the request, the client's [`Session`] and the [`Context`] go in; the reply and a
-//! [`ConnectionAction`] come out. Everything is decided here; the action is what only the caller can carry out.
+//! The caller owns the connection. It parses a request, resolves it in the command table, and calls [`answer`] if the route is
+//! [`Route::Connection`]. The inputs are the request, the client's [`Session`] and the [`Context`]. The outputs are the reply and a
+//! [`ConnectionAction`]. All decisions are made here; the action is the part that only the caller can perform.
 //!
-//! Invariants: no IO and no clock (`Context::now`); [`answer`] writes exactly one reply, or none where `CLIENT REPLY` says so.
+//! Invariants: no I/O and no clock (`Context::now`); [`answer`] writes exactly one reply, or none if `CLIENT REPLY` suppresses it.
 //!
-//! Deliberately absent: commands with keys (the shards'), and who listens to what (the backend's).
+//! Out of scope: commands with keys, which the shards execute, and subscriptions, which the backend holds.
 //!
 //! [`Route::Connection`]: crate::protocol::command::Route::Connection
 
@@ -55,20 +55,20 @@ pub use memory_request::MemoryRequest;
 pub use parameters::Parameters;
 pub use slow_log::{SlowLog, SlowRequest};
 
-/// What all connections of a process share, between threads too.
+/// The state shared by all connections of a process, across threads.
 #[derive(Debug, Default)]
 pub struct ServerState {
     /// What `CONFIG` reads and sets.
     pub parameters: Parameters,
-    /// The keys that nodes had evicted at the last `CONFIG RESETSTAT`.
+    /// The nodes' evicted key count at the last `CONFIG RESETSTAT`.
     pub evicted_before: AtomicU64,
-    /// The second of the last `SAVE` or `BGSAVE`.
+    /// The Unix time, in seconds, of the last `SAVE` or `BGSAVE`.
     pub saved_at: AtomicU64,
-    /// How many connections have said `MONITOR`.
+    /// The number of connections in `MONITOR` mode.
     pub monitors: AtomicUsize,
-    /// How many are being sent an RDB file.
+    /// The number of connections that are receiving an RDB file.
     pub exports: AtomicUsize,
-    /// What clients of Redis Cluster are told.
+    /// What is advertised to Redis Cluster clients.
     pub cluster: ClusterPresence,
     /// What `SLOWLOG` reads.
     pub slow_log: SlowLog,
@@ -76,31 +76,32 @@ pub struct ServerState {
     pub hot_keys: arc_swap::ArcSwap<Vec<crate::protocol::reports::measures::HotKey>>,
     /// What `EVALSHA` finds without asking a shard.
     pub scripts: super::scripts::ScriptCache,
-    /// The servers behind, where those are not Pontoon's own.
+    /// The properties of the backend's Redis servers, if it has any.
     pub behind: ArcSwapOption<Behind>,
 }
 
 impl ServerState {
-    /// What the servers behind say of a parameter that is theirs; the outer none: it is this process's own.
+    /// The value that the Redis servers report for one of their parameters. The outer `None` means that the parameter is this process's
+    /// own.
     fn parameter_behind(&self, name: &str) -> Option<Option<String>> {
         let behind = self.behind.load();
         behind.as_ref().filter(|_| !Behind::OWN.contains(&name)).map(|behind| behind.parameter(name))
     }
 }
 
-/// What a process knows about itself. Asked only by the commands that report it.
+/// Information about the process, queried only by the commands that report it.
 pub trait ProcessInfo {
-    /// The numbers of `INFO` and `MEMORY`.
+    /// The statistics for `INFO` and `MEMORY`.
     fn server_stats(&self) -> ServerStats;
-    /// On how many replicas besides its leader an answered write is at least: a majority less one.
+    /// The number of followers that are guaranteed to hold an acknowledged write: a majority minus one.
     fn replicas_acknowledging(&self) -> usize;
     /// How many databases a client may select.
     fn databases(&self) -> u8;
-    /// Whether somebody carries out [`ConnectionAction::Messages`].
+    /// Whether the caller handles [`ConnectionAction::Messages`].
     fn has_messages(&self) -> bool {
         false
     }
-    /// The proxies that share the slots, as far as is known. None: the cluster's level has no clients of Redis Cluster.
+    /// The known proxies that share the slots. `None` if the cluster's feature level does not support Redis Cluster clients.
     fn roster(&self) -> Option<&[RosterEntry]> {
         Some(&[])
     }
@@ -114,17 +115,17 @@ pub fn needs_views(spec: &CommandSpec, args: Args<'_>) -> bool {
         || spec.name == "client|tracking" && (3..args.len()).any(|at| args.is(at, "redirect"))
 }
 
-/// What a request is answered by, besides the session that it belongs to.
+/// Everything that is needed to answer a request, apart from its session.
 pub struct Context<'a> {
     /// What the connections of the process share.
     pub server_state: &'a ServerState,
-    /// Who knows the rest of the process.
+    /// Information about the rest of the process.
     pub process_info: &'a dyn ProcessInfo,
     /// The users, as this worker knows them.
     pub users: &'a Users,
-    /// What all workers share about them.
+    /// The access control state that all workers share.
     pub access: &'a AccessControl,
-    /// The client's end of the connection.
+    /// The calling connection's addresses and buffer sizes.
     pub connection_info: &'a ConnectionInfo,
     /// The monotonic clock.
     pub now: Moment,
@@ -141,35 +142,35 @@ impl std::fmt::Debug for Context<'_> {
     }
 }
 
-/// What the caller is to do when the reply is written.
+/// What the caller must do after the reply is written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
 pub enum ConnectionAction {
     /// Nothing.
     None,
-    /// Close this connection once everything before and this reply is sent.
+    /// Close this connection once all replies up to this one are sent.
     Close,
-    /// Close the connections with these ids; this one, if it is among them, as with [`ConnectionAction::Close`].
+    /// Close the connections with these IDs. If this one is among them, close it as for [`ConnectionAction::Close`].
     Kill(Vec<u64>),
-    /// Take no requests from any client until then; only reads if `writes_only`.
+    /// Pause all clients' requests, or only their writes.
     Pause {
-        /// When to go on.
+        /// When the pause ends.
         until: Moment,
-        /// Whether reads go on meanwhile.
+        /// Whether reads continue during the pause.
         writes_only: bool,
     },
     /// End the wait of the connection with this id, if it is blocked.
     Unblock {
-        /// The connection.
+        /// The connection's ID.
         id: u64,
-        /// What it gets.
+        /// Whether it gets a timeout or an error.
         how: CancelHow,
     },
-    /// Take note of a login that failed.
+    /// Record a failed login.
     LoginFailed(Incident),
     /// Let the backend [carry out the rest](super::Backend::carry_out_messages).
     Messages,
-    /// Show this connection the requests of all.
+    /// Put this connection into `MONITOR` mode.
     Monitor,
     /// End a pause.
     Unpause,
@@ -177,7 +178,7 @@ pub enum ConnectionAction {
     ResetStatistics,
 }
 
-/// Answers a request whose route is the connection, into `out`.
+/// Executes a connection command, and appends its reply to `out`.
 pub fn answer(
     spec: &'static CommandSpec,
     args: Args<'_>,
@@ -186,7 +187,7 @@ pub fn answer(
     out: &mut Vec<u8>,
 ) -> ConnectionAction {
     let start = out.len();
-    // Replies that were off come on with the reply to what switches them on.
+    // The command that turns replies back on gets a reply itself.
     let switches_on =
         (spec.name == "client|reply" && args.is(2, "on")) || (spec.id == CommandId::Reset && session.has_replies_off());
     let wanted = session.starts_request() || switches_on;
@@ -200,7 +201,7 @@ pub fn answer(
     if wanted || spec.id != CommandId::PubSub { action } else { ConnectionAction::None }
 }
 
-/// One request on its way through a command.
+/// The state of one command while it executes.
 struct Call<'a, 'b> {
     spec: &'static CommandSpec,
     args: Args<'a>,
@@ -215,7 +216,7 @@ impl Call<'_, '_> {
             CommandId::Acl => self.acl(),
             CommandId::Asking => self.asking(),
             CommandId::Auth => return self.auth(),
-            // Logs are compacted all the time.
+            // Nothing to do: logs are compacted continuously.
             CommandId::BgRewriteAof => self.reply.simple("Background append only file rewriting started"),
             CommandId::BgSave => self.background_save(),
             CommandId::Client => return self.client(),
@@ -256,7 +257,7 @@ impl Call<'_, '_> {
             CommandId::SlowLog => self.slow_log(),
             CommandId::SwapDb => self.swap_db(),
             CommandId::Time => self.time(),
-            // Queued, it comes when there is nothing left to forget.
+            // A queued `UNWATCH` runs at `EXEC`, when no watched keys are left.
             CommandId::Unwatch => self.reply.ok(),
             CommandId::Wait => self.wait(),
             CommandId::WaitAof => self.wait_for_disks(),
@@ -268,18 +269,18 @@ impl Call<'_, '_> {
                 true => return ConnectionAction::Messages,
                 false => self.reply.error(errors::MESSAGES_NEED_A_PROXY),
             },
-            // Whoever routes by the table sends these to the shards.
+            // A caller that routes by the command table sends these to the shards.
             _ => self.reply.error("ERR this command needs a shard"),
         }
         ConnectionAction::None
     }
 
-    /// Lets the reply follow the session's version of the protocol.
+    /// Switches the reply writer to the session's RESP version.
     fn renew_reply(&mut self) {
         self.reply.set_resp3(self.session.resp3());
     }
 
-    /// The integer at `position`; `None` when the client was told what is wrong.
+    /// Parses the integer at `position`. Returns `None` after writing an error reply.
     fn integer(&mut self, position: usize, error: &str) -> Option<i64> {
         let number = crate::protocol::numbers::parse_i64(self.args.get(position));
         if number.is_none() {
@@ -288,7 +289,7 @@ impl Call<'_, '_> {
         number
     }
 
-    /// An error that quotes the client.
+    /// Writes an error that quotes client input.
     fn error_quoting(&mut self, before: &str, quoted: &[u8], after: &str) {
         let mut error = Vec::new();
         crate::protocol::errors::write_quoting(&mut error, before, quoted, after);

@@ -1,18 +1,18 @@
-//! What a parameter may be, and how a value of each kind is written when it is kept.
+//! The types of `CONFIG` parameters: how their values are validated and normalized.
 
 use crate::protocol::numbers::parse_i64;
 use crate::topology::config::parse_bytes;
 
-/// What a parameter may be.
+/// The type of a parameter.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum ParameterKind {
-    /// Only whoever starts the process sets it.
+    /// Can be set only at startup.
     Fixed,
-    /// As fixed; Redis lets it be set only where its own configuration allows that.
+    /// Like `Fixed`. Redis allows setting it only if its own configuration permits that.
     Protected,
-    /// Where the process listens: what it is now, and nothing else.
+    /// The listen address. Only its current value is accepted.
     Address,
-    /// The port on which it listens: what it is now, and nothing else.
+    /// The listen port. Only its current value is accepted.
     Listening,
     /// Anything.
     Text,
@@ -20,9 +20,9 @@ pub(super) enum ParameterKind {
     Switch,
     /// An integer from a range.
     Number(i64, i64),
-    /// A number of bytes, at least so many.
+    /// A byte count with this minimum.
     Bytes(u64),
-    /// A number of bytes, or so many of a hundred parts.
+    /// A byte count or a percentage.
     BytesOrPercent,
     /// One of these words.
     Words(&'static [&'static str]),
@@ -30,17 +30,17 @@ pub(super) enum ParameterKind {
     SavePoints,
     /// Letters for classes of events.
     Events,
-    /// A hard limit, a soft one and seconds for some of three classes of clients.
+    /// A hard limit, a soft limit and seconds, for any of the three client classes.
     OutputLimits,
     /// Numbers from 0 to 100.
     Percentiles,
 }
 
-/// Why a value is not one for a parameter.
+/// Why a value is invalid for a parameter.
 pub(super) struct BadValue(pub(super) String);
 
 impl ParameterKind {
-    /// The value as it is kept and told, where the parameter is `present` until now.
+    /// Validates and normalizes a value. `present` is the parameter's current value.
     pub(super) fn fit(self, value: &[u8], present: &str) -> Result<String, BadValue> {
         let text = String::from_utf8_lossy(value).into_owned();
         match self {
@@ -106,7 +106,7 @@ fn save_points(text: &str) -> Result<String, BadValue> {
     }
 }
 
-/// Written in Redis's order, with `A` for all that it stands for.
+/// Normalizes event classes to Redis's order, with `A` replacing the classes that it covers.
 fn events(text: &str) -> Result<String, BadValue> {
     const ALL: &str = "g$lshzxetd";
     if !text.chars().all(|letter| ALL.contains(letter) || "AKEmn".contains(letter)) {

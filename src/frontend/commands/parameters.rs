@@ -1,10 +1,9 @@
-//! The parameters that clients read and set by `CONFIG`: Redis's own, with what they are at the start.
+//! The parameters that clients read and set with `CONFIG`: Redis's own, with their initial values.
 //!
-//! `slowlog-*` are followed, and those [`LIMITS`] that the process says. What else a Redis lets its clients set is checked as there,
-//! kept and told again, so that applications and test suites that set parameters work, though most have nothing to tune here. Not
-//! even kept is what would make somebody believe in a protection that is not there (the other limits, `requirepass`), what a process
-//! cannot change while it runs (`port`, `bind`), and what a Redis refuses too. Changes are this process's and end with it,
-//! but for those that are [the cluster's](super::MemoryRequest).
+//! `slowlog-*` take effect, as do the [`LIMITS`] that the process declares. Other settable Redis parameters are validated as in Redis,
+//! stored and reported, so that applications and test suites that set them work, although most have no effect here. A change is refused if
+//! it would suggest a protection that does not exist (the other limits, `requirepass`), if it is impossible at run time (`port`, `bind`),
+//! or if Redis refuses it too. Changes are local to this process and not persisted, except for [cluster-wide ones](super::MemoryRequest).
 
 use std::collections::HashMap;
 use std::sync::Mutex;
@@ -17,7 +16,7 @@ const COUNT: ParameterKind = Number(0, i64::MAX);
 const INT: ParameterKind = Number(0, i32::MAX as i64);
 const PORT: ParameterKind = Number(0, u16::MAX as i64);
 
-/// The parameters with their values at the start.
+/// The parameters, with their initial values.
 #[rustfmt::skip]
 const TABLE: &[(&str, &str, ParameterKind)] = &[
     ("acl-pubsub-default", "resetchannels", Words(&["allchannels", "resetchannels"])), ("acllog-max-len", "128", COUNT),
@@ -81,10 +80,10 @@ const ALIASES: &[(&str, &str)] = &[
     ("zset-max-ziplist-value", "zset-max-listpack-value"),
 ];
 
-/// Not found by a pattern, as in Redis.
+/// Parameters that patterns do not match, as in Redis.
 const HIDDEN: &[&str] = &["key-load-delay", "rdb-key-save-delay"];
 
-/// What protects a server, and why it cannot be set where the process does not follow it: whoever sets it relies on it.
+/// Protective limits, each with the reason for refusing it in a process that does not enforce it. A client that sets one relies on it.
 const LIMITS: &[(&str, &str)] = &[
     ("client-output-buffer-limit", "replies that wait for a client have a limit of their own here"),
     ("client-query-buffer-limit", "requests have a limit of their own here"),
@@ -104,12 +103,12 @@ const CLIENTS_MAX: &str = "maxclients";
 const IDLE_SECONDS: &str = "timeout";
 pub(super) const MEMORY_LIMIT: &str = "maxmemory";
 pub(super) const EVICTION_POLICY: &str = "maxmemory-policy";
-/// Why those two are refused where the cluster cannot be asked.
+/// The refusal for the two memory parameters when the request cannot be forwarded to the cluster.
 pub(super) const OF_THE_CLUSTER: &str = "it is the cluster's: set it under [memory] in shards.toml, or through a proxy outside of MULTI, \
     once an upgrade is finished; a node's own limit is its --max-memory";
 const SLOW_LOG_MICROSECONDS: &str = "slowlog-log-slower-than";
 const SLOW_LOG_ENTRIES: &str = "slowlog-max-len";
-/// More slow requests are never kept, whatever `slowlog-max-len` says.
+/// A hard cap on `slowlog-max-len`.
 const SLOW_LOG_ENTRIES_MAX: usize = 10_000;
 
 /// The parameters of a process.
@@ -122,9 +121,9 @@ pub struct Parameters {
     memory_limit_bytes: AtomicU64,
     clients_max: AtomicU64,
     idle_seconds: AtomicU64,
-    /// The [`LIMITS`] that this process follows.
+    /// The [`LIMITS`] that this process enforces.
     followed: &'static [&'static str],
-    /// As many clients as the process can have.
+    /// The most clients that the process can support.
     clients_possible: u64,
 }
 
@@ -145,11 +144,11 @@ impl Default for Parameters {
 }
 
 impl Parameters {
-    /// The parameters, where some have other values than by default: `port`, `bind`, `dir`, `maxclients` and the like. Of the limits
-    /// clients may set those that the process follows.
+    /// Creates the parameters, with `values` overriding defaults such as `port`, `bind`, `dir` and `maxclients`. `followed` names the
+    /// limits that the process enforces, which are the only ones that clients may set.
     ///
     /// # Panics
-    /// When there is no parameter of a name.
+    /// If a name is not a parameter.
     pub fn with(values: &[(&str, String)], followed: &'static [&'static str]) -> Self {
         let mut parameters = Self { followed, ..Self::default() };
         for (name, value) in values {
@@ -160,7 +159,7 @@ impl Parameters {
         parameters
     }
 
-    /// From how many microseconds on a request is slow; `None` when none is.
+    /// The slow log threshold in microseconds, or `None` if the log is disabled.
     pub fn slow_from_microseconds(&self) -> Option<u64> {
         u64::try_from(self.slow_log_microseconds.load(Ordering::Relaxed)).ok()
     }
@@ -180,26 +179,26 @@ impl Parameters {
         self.memory_limit_bytes.load(Ordering::Relaxed)
     }
 
-    /// The value of `maxclients`, where the process said one.
+    /// The value of `maxclients`, if the process has set one.
     pub fn clients_max(&self) -> u64 {
         self.clients_max.load(Ordering::Relaxed)
     }
 
-    /// After how long an idle client is disconnected, if at all.
+    /// The idle timeout for clients, if any.
     pub fn idle_max(&self) -> Option<Duration> {
         Some(Duration::from_secs(self.idle_seconds.load(Ordering::Relaxed))).filter(|idle| !idle.is_zero())
     }
 
-    /// Whether this process keeps a limit by itself.
+    /// Whether this process enforces a limit itself.
     pub(super) fn follows(&self, name: &str) -> bool {
         self.followed.contains(&name)
     }
 
-    /// Why a limit cannot be set to this value, as [`ParameterKind::fit`] wrote it.
+    /// Why a limit cannot be set to this value, which [`ParameterKind::fit`] has normalized.
     pub(super) fn refusal(&self, name: &str, value: &str) -> Option<String> {
         let (_, reason) = LIMITS.iter().find(|(limit, _)| *limit == name)?;
         if !self.follows(name) {
-            // Tools set what is there already.
+            // Tools often set a parameter to its current value.
             return (self.value(name) != value).then(|| (*reason).to_owned());
         }
         let is_possible = name != CLIENTS_MAX || value.parse().is_ok_and(|wanted: u64| wanted <= self.clients_possible);
@@ -223,7 +222,7 @@ impl Parameters {
         self.values(|known| known == name).pop().map(|(_, value)| value).unwrap_or_default()
     }
 
-    /// Keeps a value that fits, as [`ParameterKind::fit`] wrote it.
+    /// Stores a value that [`ParameterKind::fit`] has validated and normalized.
     pub(super) fn put(&self, name: &'static str, value: String) {
         let number = value.parse::<i64>().ok();
         match (name, number) {
@@ -242,7 +241,7 @@ impl Parameters {
     }
 }
 
-/// The parameter of this name or alias, in whatever case.
+/// Looks up a parameter by name or alias, ignoring case.
 pub(super) fn find(name: &[u8]) -> Option<(&'static str, ParameterKind)> {
     let is_asked = |known: &str| known.as_bytes().eq_ignore_ascii_case(name);
     let alias = ALIASES.iter().find(|(alias, _)| is_asked(alias));
@@ -250,7 +249,7 @@ pub(super) fn find(name: &[u8]) -> Option<(&'static str, ParameterKind)> {
     row.map(|(name, _, kind)| (*name, *kind))
 }
 
-/// Whether only a request that names it sees it.
+/// Whether a parameter is returned only when it is requested by its exact name.
 pub(super) fn is_hidden(name: &str) -> bool {
     HIDDEN.contains(&name)
 }

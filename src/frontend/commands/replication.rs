@@ -1,7 +1,7 @@
-//! Commands by which a Redis server saves its data and passes it on.
+//! Redis's persistence and replication commands.
 //!
-//! A write is on the disks of a majority before it is answered, so whoever asks for that has it already. Nobody follows a proxy, and it
-//! follows nobody. Who wants just a file gets one by [`SYNC`](crate::frontend::connection::sync).
+//! A write is on a majority's disks before it is acknowledged, so a request to save has nothing left to do. A proxy has no replicas, and
+//! cannot be one. A client that only wants an RDB file can get one with [`SYNC`](crate::frontend::connection::sync).
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -11,7 +11,7 @@ use crate::protocol::numbers::parse_i64;
 
 const NOT_FOLLOWED: &str =
     "ERR Redis replication is not supported: shards replicate by themselves, as shards.toml says";
-/// What a replica says of itself before it asks for the data.
+/// The `REPLCONF` options that a replica sends before it requests the data.
 const REPLICA_OPTIONS: [&str; 5] = ["listening-port", "ip-address", "capa", "rdb-only", "rdb-filter-only"];
 
 impl Call<'_, '_> {
@@ -28,12 +28,12 @@ impl Call<'_, '_> {
         self.reply.simple("Background saving started");
     }
 
-    /// Tools wait until `LASTSAVE` has changed.
+    /// Advances `LASTSAVE`, because tools wait for it to change.
     fn note_saved(&self) {
         self.context.server_state.saved_at.fetch_max(self.context.wall.get() / 1000, Relaxed);
     }
 
-    /// As [`Self::wait`]: replicas acknowledge after their sync.
+    /// `WAITAOF` works like [`Self::wait`], because replicas acknowledge only after their disk sync.
     pub(super) fn wait_for_disks(&mut self) {
         let Some(local) = self.integer(1, errors::NOT_AN_INTEGER) else { return };
         if !(0..=1).contains(&local) {
@@ -49,7 +49,7 @@ impl Call<'_, '_> {
         }
     }
 
-    /// A replica is refused with the `SYNC` that follows, where its log shows it.
+    /// Accepts `REPLCONF`. A replica is refused at the following `SYNC` instead, where the error appears in its log.
     pub(super) fn configure_replica(&mut self) {
         let args = self.args;
         if args.len().is_multiple_of(2) {
@@ -87,7 +87,7 @@ impl Call<'_, '_> {
         self.reply.error(NOT_FOLLOWED);
     }
 
-    /// Redis stands still until the other server has the key. A shard cannot, so a write in between would be lost with the key.
+    /// Redis blocks until the other server has the key. A shard cannot block, so a concurrent write would be lost with the key.
     pub(super) fn migrate(&mut self) {
         self.reply.error("ERR MIGRATE is not supported: copy keys by DUMP and RESTORE");
     }

@@ -1,4 +1,4 @@
-//! Commands about the server that are answered from little: time, role, memory, latency.
+//! Simple server commands, such as `TIME`, `ROLE`, `MEMORY` and `LATENCY`.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -13,7 +13,7 @@ impl Call<'_, '_> {
         self.reply.bulk((wall_ms % 1000 * 1000).to_string().as_bytes());
     }
 
-    /// Whoever answers stands for the whole cluster, which takes writes: a master. Its replicas are not for clients.
+    /// Always a master: the process represents the whole cluster, which accepts writes. Its replicas are not exposed to clients.
     pub(super) fn role(&mut self) {
         self.reply.array(3);
         self.reply.bulk(b"master");
@@ -26,13 +26,13 @@ impl Call<'_, '_> {
         self.reply.integer(last_save as i64);
     }
 
-    /// A process that knows of no snapshot tells when it started, as Redis does: clients take 0 for no answer.
+    /// Without a known snapshot, this is the start time, as in Redis. Clients treat 0 as no answer.
     pub(super) fn last_save_of(&self, server_stats: &super::ServerStats) -> u64 {
         let started = (self.context.wall.get() / 1000).saturating_sub(server_stats.uptime.as_secs());
         server_stats.last_save.max(started).max(self.context.server_state.saved_at.load(Relaxed))
     }
 
-    /// Tests of client libraries have errors echoed. That touches nothing.
+    /// Only `DEBUG ERROR` is allowed. Client library tests use it, and it has no side effects.
     pub(super) fn debug(&mut self) {
         if self.args.len() == 3 && self.args.is(1, "error") {
             return self.reply.error(&String::from_utf8_lossy(self.args.get(2)).replace(['\r', '\n'], " "));
@@ -63,12 +63,12 @@ impl Call<'_, '_> {
             "script|debug" => {
                 self.reply.error("ERR SCRIPT DEBUG is not supported: a script cannot be halted on all replicas")
             }
-            // Scripts are stopped by their budget, long before anybody could kill them.
+            // A script's execution budget stops it long before a client could kill it.
             _ => self.reply.error("NOTBUSY No scripts in execution right now."),
         }
     }
 
-    /// At the first level there are no functions, so that none are left: test suites start like this.
+    /// The first feature level has no functions, so the flush succeeds trivially. Test suites start with it.
     fn function_flush(&mut self) {
         let args = self.args;
         match args.len() {
@@ -128,7 +128,7 @@ impl Call<'_, '_> {
         }
     }
 
-    /// No events are kept here: latency is in the metrics.
+    /// No latency events are recorded here. The metrics report latency instead.
     pub(super) fn latency(&mut self) {
         match self.spec.own_name() {
             "doctor" => self.reply.verbatim(
@@ -144,7 +144,7 @@ impl Call<'_, '_> {
         }
     }
 
-    /// The name of a container stands for its subcommands.
+    /// The name of a container command selects all of its subcommands.
     fn latency_histogram(&mut self) {
         let args = self.args;
         let is_named = |name: &str| args.from(2).any(|asked| asked.eq_ignore_ascii_case(name.as_bytes()));

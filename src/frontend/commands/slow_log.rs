@@ -1,4 +1,4 @@
-//! The requests that took longest lately: a bounded ring, shared by all connections of a process.
+//! The slow log: a bounded ring of recent slow requests, shared by all connections of a process.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard};
@@ -38,27 +38,27 @@ struct Entry {
     shard: Option<ShardName>,
 }
 
-/// A request that took long.
+/// A request to add to the slow log.
 #[derive(Clone, Debug)]
 pub struct SlowRequest<'a> {
-    /// What was asked.
+    /// The request's arguments.
     pub args: Args<'a>,
     /// How long it took.
     pub microseconds: u64,
     /// When it was answered.
     pub wall: LogTime,
-    /// Who asked.
+    /// The client's address.
     pub address: &'a str,
-    /// What the client calls itself.
+    /// The client's name.
     pub name: &'a [u8],
     /// What took the time.
     pub waited_for: WaitedFor,
-    /// Where it went, if it has been anywhere.
+    /// The shard that it was sent to, if any.
     pub shard: Option<ShardName>,
 }
 
 impl SlowLog {
-    /// Keeps a request, and at most `entries_max` in all.
+    /// Adds a request, and trims the log to `entries_max`.
     pub fn push(&self, request: SlowRequest<'_>, entries_max: usize) {
         let mut ring = self.ring();
         let id = ring.next_id;
@@ -77,13 +77,13 @@ impl SlowLog {
         ring.newest_first.truncate(entries_max);
     }
 
-    /// A number that changes with what is kept.
+    /// A number that changes whenever the log does.
     pub fn version(&self) -> u64 {
         let ring = self.ring();
         ring.next_id + ring.resets
     }
 
-    /// The newest, so many at most, as operators are told of them.
+    /// Up to `most` of the newest entries, for load reports.
     pub fn newest(&self, most: usize) -> Vec<SlowReport> {
         self.ring().newest_first.iter().take(most).map(Entry::report).collect()
     }
@@ -94,7 +94,7 @@ impl SlowLog {
 }
 
 impl Entry {
-    /// Its command and its key are found here, so that a worker need not do that for each.
+    /// Resolves the command and key at report time, so that workers need not do it for every entry.
     fn report(&self) -> SlowReport {
         let (mut bytes, mut spans) = (Vec::new(), Vec::new());
         write_array(&mut bytes, self.args.iter().map(Vec::as_slice));
@@ -112,7 +112,7 @@ impl Entry {
     }
 }
 
-/// The start of a request, as much as is kept.
+/// A request's arguments, truncated to the limits.
 fn kept_args(args: Args<'_>) -> Vec<Vec<u8>> {
     let whole = if args.len() > ENTRY_ARGS_MAX { ENTRY_ARGS_MAX - 1 } else { args.len() };
     let mut kept: Vec<Vec<u8>> = args.from(0).take(whole).map(kept_arg).collect();

@@ -1,4 +1,4 @@
-//! `CLIENT TRACKING` and its relatives: the options. The backend keeps the keys, and sends invalidations.
+//! The options of `CLIENT TRACKING` and related commands (client-side caching). The backend tracks the keys, and sends invalidations.
 
 use super::{Call, ConnectionAction};
 use crate::frontend::connection::subscriptions::{Tracking, TrackingMode};
@@ -6,12 +6,12 @@ use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
 
-/// Prefixes of one client. Each is compared with every other, and with every key that changes.
+/// The most prefixes per client. Each is compared with all the others, and with every changed key.
 const PREFIXES_MAX: usize = 1_000;
-/// No key is longer.
+/// The maximum key length, so a longer prefix could never match.
 const PREFIX_BYTES_MAX: usize = 64 << 10;
 
-/// What stands behind `ON` or `OFF`.
+/// The options after `ON` or `OFF`.
 #[derive(Default)]
 struct Options<'a> {
     redirect: Option<u64>,
@@ -69,7 +69,7 @@ impl<'a> Options<'a> {
         }
     }
 
-    /// What holds after these, for a client that had `before`.
+    /// Applies these options to a client's previous tracking state.
     fn tracking(mut self, before: Option<&Tracking>) -> Result<Tracking, String> {
         let mode = self.mode(before.map(|tracking| tracking.mode))?;
         let mut prefixes = before.map(|tracking| tracking.prefixes.clone()).unwrap_or_default();

@@ -1,7 +1,8 @@
-//! Connection draining at proxy shutdown. None of the protocols can tell a client to reconnect elsewhere, so the proxy only picks the time.
+//! How the clients of a proxy that ends are let go. No protocol here has a word for "go elsewhere", so all that can be chosen is the moment.
 //!
-//! Connection pools check whether a connection is closed before they use it. So a connection is closed together with the reply that its client
-//! waits for, or after it has been idle for a while: then a request is unlikely to be in flight. Invariant: an unanswered request was not executed.
+//! Connection pools check whether a connection is closed before they use it. So a connection is closed together with the reply that its
+//! client waits for, or after it has been idle for a while: then a request is unlikely to be in flight.
+//! Invariant: an unanswered request was not executed.
 
 use std::time::Duration;
 

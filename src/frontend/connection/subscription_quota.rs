@@ -1,4 +1,5 @@
-//! Limits on the subscriptions of one worker's clients. Every node stores all subscriptions, and matches every pattern against each message.
+//! Limits on the subscriptions of one worker's clients. Every node stores all subscriptions, and matches every pattern against each
+//! message.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -62,8 +62,9 @@ impl WorkerLimits {
         deadlines::with_bytes(self.request_deadline, unanswered_bytes)
     }
 
-    /// Whether to accept more requests from a client that has `unread_bytes` of replies and has read nothing for `unread_for`. The limit grows
-    /// with time, because many clients send a whole pipeline before they read the first reply: waiting for them to read would deadlock.
+    /// Whether to accept more requests from a client that has `unread_bytes` of replies and has read nothing for `unread_for`. The limit
+    /// grows with time, because many clients send a whole pipeline before they read the first reply: waiting for them to read would
+    /// deadlock.
     #[inline]
     pub fn has_output_room(&self, unread_bytes: usize, unread_for: Duration, unread_by_all: usize) -> bool {
         if unread_bytes < self.output_bytes_max {

@@ -1,8 +1,8 @@
-//! Clients of [memcached's protocol](crate::protocol::memcached): their requests go the way of all others, and their replies are
-//! translated at the end of it.
+//! Serves [memcached's protocol](crate::protocol::memcached). Requests are translated into commands and take the normal path, and their
+//! replies are translated back at the end.
 //!
-//! Invariant: whatever reads or changes data is a command that is checked as a Redis client's is. So logins, rules, rates and pauses hold
-//! here too.
+//! Invariant: every read or change of data is a command that gets the same checks as a Redis client's. So logins, ACL rules, rate limits
+//! and pauses apply here too.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -24,25 +24,25 @@ use crate::protocol::memcached::{
 };
 use crate::protocol::resp::request::{Args, Span, write_array};
 
-/// The most keys of one `gat`: more than its line can have.
+/// The most keys in one `gat`. This is more than fit in its request line.
 const TOUCHED_KEYS_MAX: usize = 8192;
-/// In a reply of the binary protocol: its first byte, and the status "not supported".
+/// The magic byte of a binary protocol response, and its "not supported" status.
 const BINARY_REPLY: u8 = 0x81;
 const BINARY_NOT_SUPPORTED: u16 = 0x83;
 
-/// What the workers of a proxy share about its clients of memcached.
+/// The memcached settings and state that a proxy's workers share.
 #[derive(Debug, Default)]
 pub struct MemcachedPort {
-    /// Whether they may say `flush_all`.
+    /// Whether clients may use `flush_all`.
     pub may_flush: bool,
-    /// The longest value that they may store.
+    /// The largest value that clients may store.
     pub data_bytes_max: usize,
-    /// When the last `flush_all` is to be carried out, by the wall clock; 0: none waits.
+    /// The wall clock time at which a delayed `flush_all` is due, or 0 if none is pending.
     flush_due_ms: AtomicU64,
 }
 
 impl<B: Backend> Frontend<B> {
-    /// Takes the request that `input` starts with. Returns how many bytes it has: 0 if not all have come; none if it has to wait.
+    /// Accepts the request at the start of `input`. Returns its length, 0 if it is incomplete, or `None` if it must wait.
     #[inline(never)]
     pub(in crate::frontend) fn take_of_memcached(
         &mut self,
@@ -74,7 +74,7 @@ impl<B: Backend> Frontend<B> {
         Permissions { lacks_login: self.lacks_login(key), may_flush, data_bytes_max }
     }
 
-    /// `args` are of this request only if its demand has a command.
+    /// Executes a parsed request. `args` is valid only if the request translates into a command.
     fn meet(
         &mut self,
         key: u32,
@@ -116,7 +116,7 @@ impl<B: Backend> Frontend<B> {
         Taken::Yes
     }
 
-    /// As in memcached, each `flush_all` takes the place of one that still waits.
+    /// As in memcached, each `flush_all` replaces a pending one.
     fn take_flush(&mut self, key: u32, expiry: i64, args: Args<'_>) -> Taken {
         let (spec, now_ms) = (resolve(args).expect("FLUSHDB is a command"), self.wall().get());
         let origin_ms = if expiry > DURATION_SECONDS_MAX { 0 } else { now_ms };
@@ -137,7 +137,7 @@ impl<B: Backend> Frontend<B> {
         })
     }
 
-    /// Carries out a `flush_all` whose time has come, unless another worker is quicker.
+    /// Executes a delayed `flush_all` that is due, unless another worker claims it first.
     pub(in crate::frontend) fn flush_if_due(&mut self) {
         let due_ms = self.process.memcached.flush_due_ms.load(Relaxed);
         let exchange =
@@ -150,7 +150,7 @@ impl<B: Backend> Frontend<B> {
         let (spec, args) = command_of(&bytes, &mut spans).expect("FLUSHDB is a command");
         self.clients[NOBODY as usize].session.skip_next_reply(true);
         if self.is_paused(NOBODY, spec) || self.take_ordinary(NOBODY, spec, args, None) == Taken::Later {
-            // Fails if a newer one has come meanwhile.
+            // Put it back for the next scan. This fails if a newer one has arrived in the meantime.
             let _ = exchange(self, 0, due_ms);
         }
         let nobody = &mut self.clients[NOBODY as usize];
@@ -162,7 +162,7 @@ impl<B: Backend> Frontend<B> {
         self.clients[key as usize].session.seat().is_some_and(|seat| seat.user.rights.check(spec, args).is_ok())
     }
 
-    /// Takes a `gat` of several keys. Each key is a write of its own, so that the values come in their order wherever their slots move.
+    /// Accepts a multi-key `gat`. Each key is a separate write, so that the values stay in order even if their slots move.
     #[cold]
     pub(in crate::frontend) fn take_by_key(&mut self, key: u32, spec: &CommandSpec, args: Args<'_>) -> Taken {
         if args.len().is_multiple_of(2) || args.len() / 2 > TOUCHED_KEYS_MAX {
@@ -181,7 +181,7 @@ impl<B: Backend> Frontend<B> {
         Taken::Yes
     }
 
-    /// Gives a client of memcached an answer that came after so long.
+    /// Translates an answer for a memcached client, records its latency, and delivers it.
     #[inline(never)]
     pub(in crate::frontend) fn deliver_to_memcached(&mut self, key: RequestKey, took: Option<Duration>, reply: &[u8]) {
         let (command, mut text) = (self.requests[key].command, self.pooled_buffer());
@@ -199,8 +199,8 @@ impl<B: Backend> Frontend<B> {
         self.pass_on_text(key, text);
     }
 
-    /// An `mg` has found that its key is to be set anew, and has answered with the write that decides who does. Sends that in its place.
-    /// A client that may not write now gets what was read, in `text`, and leaves that to others.
+    /// Handles an `mg` whose key needs to be recached. Its answer is the write that decides which client wins that job, and is sent in its
+    /// place. A client that may not write now gets the value that was read, in `text`, and leaves the recaching to others.
     #[cold]
     fn send_to_win(&mut self, key: RequestKey, write: &[u8], text: &mut Vec<u8>) -> bool {
         let (client, slot, mut spans) = (self.requests[key].client, self.requests[key].slot, Vec::new());
@@ -225,7 +225,7 @@ impl<B: Backend> Frontend<B> {
     }
 }
 
-/// Answers a request of the binary protocol in that: opcode and opaque are the request's, as far as they have come.
+/// Refuses a binary protocol request with a binary response, which echoes the opcode and opaque if they have arrived.
 fn refuse_binary(request: &[u8], out: &mut Vec<u8>) {
     let mut head = [0; 24];
     (head[0], head[1]) = (BINARY_REPLY, request.get(1).copied().unwrap_or(0));

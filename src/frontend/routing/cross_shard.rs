@@ -77,8 +77,8 @@ impl<B: Backend> Frontend<B> {
         }
     }
 
-    /// Retries a script under locks. It had no effect, because it accessed undeclared keys that its shard could not serve. It fails instead if
-    /// other requests of its client may have overtaken it.
+    /// Retries a script under locks. It had no effect, because it accessed undeclared keys that its shard could not serve. It fails instead
+    /// if other requests of its client may have overtaken it.
     #[cold]
     pub(in crate::frontend) fn send_under_locks(&mut self, key: RequestKey) {
         let request = &self.requests[key];

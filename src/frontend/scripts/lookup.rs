@@ -1,7 +1,8 @@
 //! A worker's cached view of the script registry. It is refreshed by one `strong` read at a time, which serves all of the worker's clients.
 //!
 //! A client that waits for a lookup is not read, so nothing overtakes its request. While scripts are being called, the view is refreshed
-//! twice a second in the background. If the registry does not respond, the cached view stays in use: its shard may be down while others serve.
+//! twice a second in the background. If the registry does not respond, the cached view stays in use: its shard may be down while others
+//! serve.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

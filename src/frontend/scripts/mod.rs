@@ -1,7 +1,8 @@
 //! `EVAL`, `EVALSHA`, `FCALL`, `SCRIPT` and `FUNCTION` for Pontoon's own shards (docs/internals/scripts.md).
 //!
-//! The proxy resolves the script or function (`cache`, `lookup`), and sends a [call](crate::protocol::script::CallHead) (`calls`). So a syntax
-//! error or an unknown SHA never reaches a log. `SCRIPT` and `FUNCTION` go to the registry's shard, as do the scripts of `EVAL` (`sharing`).
+//! The proxy resolves the script or function (`cache`, `lookup`), and sends a [call](crate::protocol::script::CallHead) (`calls`). So a
+//! syntax error or an unknown SHA never reaches a log. `SCRIPT` and `FUNCTION` go to the registry's shard, as do the scripts of `EVAL`
+//! (`sharing`).
 
 mod cache;
 mod calls;

@@ -157,7 +157,8 @@ impl<B: Backend> Frontend<B> {
         if !is_given && age_ms < TRUSTED_MS / 2 {
             return;
         }
-        // A script that is assumed to be in the registry may have been flushed through another proxy. Offer it too, but do not hold the reply.
+        // A script that is assumed to be in the registry may have been flushed through another proxy. Offer it too, but do not hold the
+        // reply.
         let (holds, hold_max) =
             (age_ms >= TRUSTED_MS && !self.registry.shares.is_failing, self.registry.shares.hold_max());
         let Some(offer) = self.registry.shares.entry(script, wall_ms).filter(|_| is_given) else { return };

@@ -1,5 +1,5 @@
-//! How often each command was called and how it was answered: `commandstats`, `errorstats`, `keyspace_hits` and `keyspace_misses` of
-//! `INFO`. One thread counts, any thread reads.
+//! Per-command call and reply counters, for `commandstats`, `errorstats`, `keyspace_hits` and `keyspace_misses` in `INFO`.
+//! One thread writes them, and any thread can read them.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -21,13 +21,13 @@ const KNOWN_CODES: [&str; 32] = [
 /// A script can make up any code. A new one gets a count of its own while a worker has fewer than this.
 const CODES_MAX: usize = 128;
 const CODE_BYTES_MAX: usize = 32;
-/// What all further ones are counted as, and those that are not plain words: codes become metric labels and field names of `INFO`.
+/// The bucket for all further codes, and for those that are not plain words, since codes become metric labels and `INFO` field names.
 const FURTHER_CODES: &str = "OTHERS";
 
-/// Classes of latency: up to 1, 2, 4 ... microseconds. The last, of half a minute, takes what is slower too.
+/// The number of latency classes: up to 1, 2, 4 ... microseconds. The last, at about half a minute, also takes everything slower.
 pub const LATENCY_BUCKETS: usize = 26;
-/// One of [`BUCKETS_US`] lies in such a class at most. Each is counted in two halves, up to that bound and above, which gives both kinds of
-/// histogram exactly.
+/// Each class contains at most one bound of [`BUCKETS_US`], and is counted in two halves, split at that bound. Both histograms can then
+/// be derived exactly.
 const HALF_BOUNDS_US: [u64; LATENCY_BUCKETS] = {
     let (mut bounds, mut at) = ([u64::MAX; LATENCY_BUCKETS], 0);
     while at < BUCKETS_US.len() {
@@ -37,9 +37,9 @@ const HALF_BOUNDS_US: [u64; LATENCY_BUCKETS] = {
     }
     bounds
 };
-/// Behind the halves is the count of requests that were blocked, and whose time says nothing.
+/// The index after the halves. It counts blocking requests, whose latency is meaningless.
 const BLOCKED: usize = 2 * LATENCY_BUCKETS;
-/// What is counted of a command besides those.
+/// The number of other counters per command.
 const SUMS: usize = 7;
 
 #[inline]
@@ -48,12 +48,12 @@ const fn class_of(microseconds: u64) -> usize {
     if class < LATENCY_BUCKETS { class } else { LATENCY_BUCKETS - 1 }
 }
 
-/// What one worker counts.
+/// One worker's per-command counters.
 #[derive(Debug)]
 pub struct CommandStats {
     commands: Box<[Answers]>,
     errors: Mutex<BTreeMap<String, u64>>,
-    /// Errors that the cluster is to blame for.
+    /// Errors caused by the cluster rather than the client.
     failures: [Counter; FAILURE_CODES.len()],
 }
 
@@ -78,25 +78,25 @@ impl Default for CommandStats {
 }
 
 impl CommandStats {
-    /// A request was taken.
+    /// Counts an accepted request.
     #[inline]
     pub fn called(&self, command: CommandRow) {
         self.commands[command.number()].calls.add(1);
     }
 
-    /// A request could not be resolved.
+    /// Counts a request that failed to resolve.
     pub fn rejected(&self, error: CommandError) {
         if let CommandError::WrongArity(spec) = error {
             self.refused(spec.row());
         }
     }
 
-    /// A request was refused before anything of it was done.
+    /// Counts a request that was refused before execution.
     pub fn refused(&self, command: CommandRow) {
         self.commands[command.number()].rejected.add(1);
     }
 
-    /// A request came back from its shards, after so long; none: it may have been blocked.
+    /// Counts a reply from the shards. `took` is `None` for a blocking command.
     #[inline]
     pub fn answered(&self, command: CommandRow, took: Option<Duration>, reply: &[u8]) {
         let Some(answers) = self.count_answer(command, took, reply) else { return };
@@ -111,7 +111,7 @@ impl CommandStats {
         }
     }
 
-    /// The same of one that has found so many keys, and missed so many.
+    /// Like `answered`, with explicit hit and miss counts.
     pub fn answered_with(
         &self,
         command: CommandRow,
@@ -125,7 +125,7 @@ impl CommandStats {
         }
     }
 
-    /// Returns what is counted of the command, unless the reply is an error.
+    /// Counts a reply. Returns the command's counters, unless the reply is an error.
     #[inline]
     fn count_answer(&self, command: CommandRow, took: Option<Duration>, reply: &[u8]) -> Option<&Answers> {
         let answers = &self.commands[command.number()];
@@ -159,7 +159,7 @@ impl CommandStats {
     #[cold]
     pub fn note_error(&self, reply: &[u8]) {
         failure_in(reply).into_iter().for_each(|code| self.failures[code].add(1));
-        // A long error has its length before it.
+        // A RESP3 bulk error starts with its length.
         let text_at = if reply.starts_with(b"!") { memchr::memchr(b'\n', reply) } else { None };
         let code =
             reply[text_at.unwrap_or(0) + 1..].split(|byte| matches!(byte, b' ' | b'\r')).next().unwrap_or_default();
@@ -173,7 +173,7 @@ impl CommandStats {
     }
 }
 
-/// Whether a reply tells that there was nothing: null, nought, no elements, or as `TTL` and `TYPE` say it.
+/// Whether a reply counts as a miss: null, zero, an empty collection, or the missing-key reply of `TTL` or `TYPE`.
 #[inline]
 fn is_empty(reply: &[u8]) -> bool {
     matches!(
@@ -193,7 +193,7 @@ fn count_values(array: &[u8]) -> (u64, u64) {
     (found, missed)
 }
 
-/// What several workers counted, or one of their counts less an earlier one.
+/// Counters summed over workers, or the difference between two such sums.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CommandTotals {
     commands: BTreeMap<usize, [u64; SUMS + BLOCKED + 1]>,
@@ -245,12 +245,12 @@ impl CommandTotals {
         self.errors.iter().map(|(code, count)| (&**code, *count))
     }
 
-    /// Those that the cluster is to blame for, of the codes that there were.
+    /// The nonzero counts of errors caused by the cluster, by code.
     pub fn failures(&self) -> impl Iterator<Item = (&'static str, u64)> {
         FAILURE_CODES.into_iter().zip(self.failures).filter(|(_, count)| *count > 0)
     }
 
-    /// Each command and subcommand that was called, by name. What only Redis servers know is one of them.
+    /// The counts of each command and subcommand that was called. Commands that only Redis servers know share the entry `others`.
     pub fn commands(&self) -> Vec<CommandCount> {
         let specs = command::all().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
         let rows = specs.map(|spec| (spec.row(), spec.name, spec.route == Route::Connection));
@@ -260,7 +260,7 @@ impl CommandTotals {
             let (mut latencies, timed) = histograms(&halves);
             latencies[0] += blocked;
             if is_answered_here {
-                // It took less than the clock of a turn can tell.
+                // Local commands finish within one turn, which is below the clock's resolution.
                 latencies[0] += calls.saturating_sub(latencies.iter().sum());
             }
             Some(CommandCount { name, calls, microseconds, rejected, failed, blamed, latencies, timed })
@@ -268,7 +268,7 @@ impl CommandTotals {
         rows.chain([(CommandId::Foreign.row(), "others", false)]).filter_map(of).collect()
     }
 
-    /// How many reads of keys found something, and how many nothing. Of `MGET` each key counts.
+    /// The hits and misses of key reads. `MGET` counts each key.
     pub fn reads(&self) -> (u64, u64) {
         let is_read = |spec: &&CommandSpec| !spec.is_write() && !spec.keys.is_empty() && spec.id != CommandId::Watch;
         let reads = command::all().filter(is_read);

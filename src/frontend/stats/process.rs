@@ -1,4 +1,4 @@
-//! What a proxy tells about itself as a whole: the numbers of `INFO`, summed over its workers.
+//! A proxy's process-wide state, and the `INFO` statistics summed over its workers.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
@@ -23,34 +23,34 @@ use crate::protocol::reports::tls::TlsReport;
 /// One proxy, as all of its workers see it.
 #[derive(Debug)]
 pub struct Process {
-    /// What the workers count.
+    /// Each worker's counters.
     pub workers: Vec<Arc<WorkerStats>>,
-    /// What stays the same while it runs.
+    /// The `INFO` fields that never change while it runs.
     pub constant: ServerStats,
     /// How many lines of the process's log were lost.
     pub lost_lines: LostLines,
-    /// Its secrets and its certificate, and what it demands of connections.
+    /// Its secrets, certificate and access policy.
     pub keyring: Keyring,
-    /// Who came without TLS, though there is a certificate.
+    /// The clients that connected without TLS even though it has a certificate.
     pub without_tls: Visitors,
-    /// Who may use it.
+    /// Its users and ACL state.
     pub access: AccessControl,
-    /// What clients of memcached may do.
+    /// The settings and shared state of the memcached port.
     pub memcached: MemcachedPort,
-    /// What its clients of beanstalkd share.
+    /// The settings and shared state of the beanstalkd port.
     pub beanstalk: BeanstalkPort,
-    /// The ports for those, by the names of their protocols.
+    /// The numbers of those ports, by protocol name.
     pub other_ports: BTreeMap<String, u16>,
-    /// Whether it was told to end.
+    /// Whether it is shutting down.
     pub is_ending: AtomicBool,
     clock: Clock,
     started: Moment,
-    /// What the counters were when `CONFIG RESETSTAT` last set them back.
+    /// The counter values at the last `CONFIG RESETSTAT`.
     baseline: Mutex<Totals>,
     rate: Mutex<Rate>,
-    /// What is followed where shards are groups of Redis servers.
+    /// The applied configuration, if the shards are groups of Redis servers.
     followed: Mutex<Option<Followed>>,
-    /// What there is to say of the file where shards are nodes' own.
+    /// Any problem with the config file, if the shards are on Pontoon's own nodes.
     file_trouble: OnceLock<FileTrouble>,
 }
 
@@ -102,14 +102,14 @@ impl Process {
         &self.clock
     }
 
-    /// Tells what file of Redis shards is followed.
+    /// Records the applied configuration of Redis shards.
     pub fn set_followed(&self, followed: Followed) {
         *self.followed.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = Some(followed);
     }
 
-    /// Tells where to look for what there is to say of the file.
+    /// Sets the handle that reports problems with the config file.
     pub fn set_file_trouble(&self, trouble: FileTrouble) {
-        // There is one file, which is followed from the start on.
+        // It is set only once: there is one file, which is watched from startup.
         drop(self.file_trouble.set(trouble));
     }
 
@@ -118,7 +118,7 @@ impl Process {
         self.file_trouble.get()?.reason(self.highest(|w| &w.config_version))
     }
 
-    /// Whether the file is another one than what is accepted, or followed.
+    /// Whether the file on disk differs from the accepted or applied configuration.
     pub fn is_file_refused(&self) -> bool {
         if self.file_trouble().is_some() {
             return true;
@@ -127,20 +127,20 @@ impl Process {
         followed.as_ref().is_some_and(|followed| followed.trouble.is_some())
     }
 
-    /// What operators are told of its secrets, its certificate, and who does not use that.
+    /// The report for operators on its secrets, its certificate, and the clients without TLS.
     pub fn tls_report(&self, now: Moment) -> TlsReport {
         TlsReport { without_tls: self.without_tls.recent(now), ..self.keyring.load().report() }
     }
 
-    /// Whether somebody gets in without a password, here or as a false proxy at the nodes.
+    /// Whether access is possible without credentials, either as a client here or by impersonating a proxy to the nodes.
     pub fn is_open(&self) -> bool {
         let has_nodes = self.followed.lock().unwrap_or_else(std::sync::PoisonError::into_inner).is_none();
         !self.access.users().needs_login || has_nodes && self.keyring.load().admits_link(None)
     }
 
-    /// The numbers now.
+    /// The current statistics.
     pub fn server_stats(&self) -> ServerStats {
-        // What was counted is looked at after what is taken off: who resets it now must not make it less than that.
+        // Read the baseline before the totals, so that a concurrent reset cannot make the baseline exceed them.
         let base = self.baseline.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone();
         let totals = self.totals();
         let commands = totals.commands.since(&base.commands);
@@ -173,7 +173,7 @@ impl Process {
         }
     }
 
-    /// Counts from zero again, for `INFO`.
+    /// Resets the counters that `INFO` reports.
     pub fn reset_statistics(&self) {
         *self.baseline.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = self.totals();
     }
@@ -209,7 +209,7 @@ impl Process {
         self.workers.iter().map(|w| counter(w).get()).sum()
     }
 
-    /// What the worker has that knows the newest.
+    /// The maximum of a counter over all workers.
     pub(super) fn highest(&self, counter: impl Fn(&WorkerStats) -> &Counter) -> u64 {
         self.workers.iter().map(|w| counter(w).get()).max().unwrap_or(0)
     }
@@ -250,7 +250,7 @@ impl Process {
     }
 }
 
-/// What a proxy for Redis shards tells of its file.
+/// The `INFO` fields for the configuration of Redis shards.
 fn lines_of(followed: &Followed) -> Vec<(String, String)> {
     let config = &followed.config;
     let mut lines = vec![

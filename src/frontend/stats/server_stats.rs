@@ -1,4 +1,4 @@
-//! The numbers of a process, for `INFO` and `CLIENT`; what the process does not know stays zero or empty.
+//! The statistics that `INFO` and `CLIENT` report. Values that the process does not know stay zero or empty.
 
 use std::time::Duration;
 
@@ -7,16 +7,16 @@ use crate::frontend::connection::subscriptions::LISTENER_FIELDS;
 use crate::protocol::reports::key_counts::DatabaseKeys;
 use crate::protocol::reports::memory::MemoryReport;
 
-/// One client's end of a connection.
+/// A client connection's addresses and buffer sizes.
 #[derive(Clone, Debug, Default)]
 pub struct ConnectionInfo {
     /// `ip:port` of the client.
     pub address: String,
     /// `ip:port` that it connected to.
     pub local_address: String,
-    /// The socket's number.
+    /// The socket's file descriptor.
     pub descriptor: i32,
-    /// Bytes that came and are not yet a whole request.
+    /// Received bytes that do not form a complete request yet.
     pub input_bytes: usize,
     /// Bytes of replies that are not sent yet.
     pub output_bytes: usize,
@@ -43,16 +43,16 @@ pub struct ClientView {
     pub line: String,
 }
 
-/// The numbers of a process.
+/// A process's statistics.
 #[derive(Clone, Debug, Default)]
 pub struct ServerStats {
     /// The product's version.
     pub version: String,
     /// `proxy`, `node` or `dev`.
     pub process: String,
-    /// 40 hexadecimal digits drawn at the start.
+    /// 40 random hexadecimal digits, chosen at startup.
     pub run_id: String,
-    /// The process's number.
+    /// The process ID.
     pub process_id: u32,
     /// Where clients connect.
     pub port: u16,
@@ -62,21 +62,21 @@ pub struct ServerStats {
     pub executable: String,
     /// The path of `shards.toml`.
     pub config_file: String,
-    /// Connections now.
+    /// Current connections.
     pub clients: u64,
-    /// Connections at most.
+    /// The connection limit.
     pub clients_max: u64,
     /// The values of [`LISTENER_FIELDS`].
     pub listeners: [u64; LISTENER_FIELDS.len()],
-    /// Requests that wait for a leader or for room.
+    /// Requests that wait for a leader or for capacity.
     pub requests_waiting: u64,
-    /// Connections that are not read: they wait for a pause to end, or for room.
+    /// Connections that are not being read, because of a pause or backpressure.
     pub clients_held: u64,
     /// Connections that wait for an answer to a blocking command.
     pub clients_blocked: u64,
     /// Bytes of the data, as far as known.
     pub data_bytes: u64,
-    /// Bytes that count against the limit of memory; none where nothing does, and real memory is told instead.
+    /// Bytes that count against the memory limit. If `None`, resident memory is reported instead.
     pub accounted_bytes: Option<u64>,
     /// The limit, the policy, and what was evicted.
     pub memory: MemoryReport,
@@ -104,9 +104,9 @@ pub struct ServerStats {
     pub keyspace_hits: u64,
     /// Reads that did not.
     pub keyspace_misses: u64,
-    /// Seconds of processor time in the kernel.
+    /// System CPU time, in seconds.
     pub system_seconds: f64,
-    /// Seconds of processor time outside of it.
+    /// User CPU time, in seconds.
     pub user_seconds: f64,
     /// Keys, as far as known.
     pub keys: DatabaseKeys,
@@ -125,18 +125,18 @@ pub struct ServerStats {
 pub struct CommandCount {
     /// Its name in the table.
     pub name: &'static str,
-    /// Calls that were carried out.
+    /// Calls that were executed.
     pub calls: u64,
     /// Microseconds that these took.
     pub microseconds: u64,
-    /// Calls that were refused before.
+    /// Calls that were refused before execution.
     pub rejected: u64,
     /// Calls that were answered by an error.
     pub failed: u64,
-    /// Those of them that the cluster is to blame for.
+    /// The failed calls that were caused by the cluster rather than the client.
     pub blamed: u64,
-    /// How many took up to 1, 2, 4 ... microseconds, and longer than the class before.
+    /// A non-cumulative latency histogram, with upper bounds of 1, 2, 4 ... microseconds.
     pub latencies: [u64; LATENCY_BUCKETS],
-    /// The same in the buckets of metrics, of those that went to shards and could not block.
+    /// The latencies of non-blocking calls that went to shards, in the buckets that metrics use.
     pub timed: super::metrics::BucketCounts,
 }

@@ -1,6 +1,6 @@
-//! One client of beanstalkd: what its requests become, and what it reads of their answers.
+//! One beanstalkd connection: translates its requests into commands, and their answers into replies.
 //!
-//! Invariant: of its requests that are not answered, only the last is no `put`. So that one's reply finds the connection as it left it.
+//! Invariant: all of its unanswered requests except the last are `put`s. So the last one's reply finds the connection state unchanged.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -15,22 +15,22 @@ use crate::protocol::memcached::decimal::{self, DecimalText};
 use crate::protocol::resp::reply_scan::{bulk, elements, integer, is_null};
 use crate::protocol::resp::request::write_array;
 
-/// Nobody is made to wait in the last second of a job.
+/// A client is never kept waiting during the last second of a job's time to run (TTR).
 const SAFETY_MARGIN: Duration = Duration::from_secs(1);
-/// Each `reserve` names them all.
+/// The most watched tubes. Each `reserve` command lists them all.
 const WATCHED_MAX: usize = 1024;
 
-/// What the answer to its last request is about.
+/// The last request other than `put`, which is needed to translate its answer.
 #[derive(Debug)]
 struct Asked {
     verb: JobVerb,
     id: u64,
     tube: String,
-    /// Of a `reserve`: when the last second of one of its jobs begins.
+    /// For a `reserve`: when the safety margin of one of the client's jobs begins.
     margin: Option<Moment>,
 }
 
-/// See the module.
+/// The state of one beanstalkd connection.
 #[derive(Debug)]
 pub struct BeanstalkClient {
     pub(super) parser: BeanstalkParser,
@@ -77,7 +77,7 @@ impl BeanstalkClient {
         }
     }
 
-    /// Counts a request that was taken.
+    /// Counts an accepted request.
     pub(super) fn count(&mut self, verb: JobVerb, port: &BeanstalkPort) {
         port.commands[verb as usize].add(1);
         let (is_counted, tally) = match verb {
@@ -92,7 +92,7 @@ impl BeanstalkClient {
         }
     }
 
-    /// Writes the command that a request becomes; nothing if [no shard is needed](Self::answer_here).
+    /// Writes the command for a request, or nothing if [no shard is needed](Self::answer_here).
     pub(super) fn write_command(
         &mut self,
         demand: JobDemand<'_>,
@@ -137,7 +137,7 @@ impl BeanstalkClient {
     }
 
     fn write_reserve(&mut self, timeout: Option<Duration>, now: Moment, out: &mut Vec<u8>) {
-        // Waits count whole milliseconds.
+        // Blocking timeouts have millisecond resolution.
         let whole = |left: Duration| Duration::from_millis(left.as_millis() as u64);
         let until_margin = self.held.next_end(now).map(|left| whole(left.saturating_sub(SAFETY_MARGIN)));
         let wait = timeout.into_iter().chain(until_margin).min();
@@ -152,7 +152,7 @@ impl BeanstalkClient {
         write_array(out, words.into_iter());
     }
 
-    /// Carries out a request that became no command.
+    /// Executes a request that needs no shard.
     pub(super) fn answer_here(&mut self, demand: JobDemand<'_>, port: &BeanstalkPort, out: &mut Vec<u8>) {
         let place = self.watched.iter().position(|tube| tube.name == demand.tube);
         match (demand.verb, place) {
@@ -178,7 +178,7 @@ impl BeanstalkClient {
         }
     }
 
-    /// Appends the reply for the answer to its last command, which is no error. None: that is not as a shard says it.
+    /// Translates a successful answer to the last command, and appends the reply. Returns `None` if the answer is malformed.
     pub(super) fn translate(
         &mut self,
         answer: &[u8],
@@ -225,7 +225,7 @@ impl BeanstalkClient {
         Some(())
     }
 
-    /// A task with a name goes by its token.
+    /// Records a reserved job and writes its reply. A task with a non-numeric ID uses its token as the job ID.
     fn hold(&mut self, row: &[u8], now: Moment, out: &mut Vec<u8>) -> Option<()> {
         let [key, id, token, data, _, ttr_ms] = elements(row)[..] else { return None };
         let (id, token) = (bulk(id)?, integer(token)?.cast_unsigned());

@@ -1,13 +1,13 @@
-//! The jobs that a connection has reserved: their tokens, which the protocol has no word for, and when their time is over.
+//! The jobs that a connection has reserved, with their fencing tokens, which the protocol cannot carry, and their deadlines.
 //!
-//! That is by this proxy's clock, and only decides when `DEADLINE_SOON` is said. Whether a lease still runs is for its shard to say.
+//! The deadlines use this proxy's clock, and only decide when to send `DEADLINE_SOON`. The shard decides whether a lease is still valid.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::net::Moment;
 
-/// How long a token is kept after its time: no lease runs while a shard has no leader.
+/// How long a token is kept past its deadline, because leases do not run down while a shard has no leader.
 const KEPT_FOR: Duration = Duration::from_secs(600);
 
 /// A job that was reserved.
@@ -21,7 +21,7 @@ pub(super) struct HeldJob {
     pub(super) ttr: Duration,
 }
 
-/// By the ids that their client knows.
+/// The reserved jobs, keyed by the IDs that the client knows.
 #[derive(Debug, Default)]
 pub(super) struct HeldJobs {
     jobs: BTreeMap<u64, (HeldJob, Moment)>,
@@ -38,7 +38,7 @@ impl HeldJobs {
         self.jobs.values().map(|(job, _)| job)
     }
 
-    /// Its time begins now.
+    /// Adds a job whose time to run starts now.
     pub(super) fn insert(&mut self, id: u64, job: HeldJob, now: Moment) {
         self.remove(id);
         let end = now + job.ttr;
@@ -53,12 +53,12 @@ impl HeldJobs {
         Some(job)
     }
 
-    /// How long it is until the time of the next is over.
+    /// The time until the next job's deadline.
     pub(super) fn next_end(&self, now: Moment) -> Option<Duration> {
         self.running.range((now, u64::MAX)..).next().map(|(end, _)| end.since(now))
     }
 
-    /// Returns of how many the time has ended since the last call.
+    /// Returns how many jobs have expired since the last call.
     pub(super) fn expire(&mut self, now: Moment) -> u64 {
         let before = self.over.len();
         while self.running.first().is_some_and(|(end, _)| *end <= now) {

@@ -1,8 +1,8 @@
-//! Clients of [beanstalkd's protocol](crate::protocol::beanstalk): their requests go the way of all others, as those of
-//! [memcached](super::memcached) do. Unlike these they have state: `connection` and `held` of each, `port` of all.
+//! Serves [beanstalkd's protocol](crate::protocol::beanstalk). As for [memcached](super::memcached), requests are translated into commands
+//! and take the normal path. This protocol is also stateful: `connection` and `held` have per-client state, and `port` has shared state.
 //!
-//! Invariant: whatever reads or changes jobs is a command that is checked as a Redis client's is. Only the jobs of a connection that has
-//! closed are given back unchecked.
+//! Invariant: every read or change of jobs is a command that gets the same access checks as a Redis client's. The only exception is
+//! releasing the jobs of a closed connection.
 
 mod connection;
 mod held;
@@ -30,7 +30,7 @@ use crate::protocol::resp::request::{Args, Span, parse_array, write_array};
 const PUT: CommandId = CommandId::named("bs.put");
 
 impl<B: Backend> Frontend<B> {
-    /// Takes the request that `input` starts with. Returns how many bytes it has: 0 if not all have come; none if it has to wait.
+    /// Accepts the request at the start of `input`. Returns its length, 0 if it is incomplete, or `None` if it must wait.
     #[inline(never)]
     pub(in crate::frontend) fn take_of_beanstalk(
         &mut self,
@@ -105,7 +105,7 @@ impl<B: Backend> Frontend<B> {
             self.end_client(key);
             return Taken::Yes;
         }
-        // Who is nobody is refused as for a look at the tubes, and opens none.
+        // Check an unauthenticated client as if it listed the tubes, so that it cannot open one.
         if self.lacks_login(key) {
             let space = &self.process.beanstalk.space[..];
             write_array(side, [b"BS.TUBES", space, space].into_iter());
@@ -121,7 +121,7 @@ impl<B: Backend> Frontend<B> {
         Taken::Yes
     }
 
-    /// Gives a client of beanstalkd an answer that came after so long.
+    /// Translates an answer for a beanstalkd client, records its latency, and delivers it.
     #[inline(never)]
     pub(in crate::frontend) fn deliver_to_beanstalk(&mut self, key: RequestKey, took: Option<Duration>, answer: &[u8]) {
         let (command, mut text) = (self.requests[key].command, self.pooled_buffer());
@@ -150,7 +150,7 @@ impl<B: Backend> Frontend<B> {
         self.pass_on_text(key, text);
     }
 
-    /// A client goes away: if it is one of beanstalkd, its jobs are ready again. Where that fails, they are when their time is over.
+    /// Releases the reserved jobs of a disconnecting beanstalkd client. If that fails, they become ready when their time to run expires.
     pub(in crate::frontend) fn give_jobs_back(&mut self, key: u32) {
         let Some(mut client) = self.clients[key as usize].parsers.beanstalk.take() else { return };
         client.close(&self.process.beanstalk);
@@ -168,7 +168,7 @@ impl<B: Backend> Frontend<B> {
         }
     }
 
-    /// Counts the jobs whose time is over.
+    /// Counts the jobs whose time to run has expired.
     pub(in crate::frontend) fn expire_held_jobs(&mut self) {
         if self.process.beanstalk.space.is_empty() {
             return;

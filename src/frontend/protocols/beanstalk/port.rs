@@ -1,4 +1,4 @@
-//! What the workers of a proxy share about its clients of beanstalkd: settings, the tubes that are in use, and what `stats` counts.
+//! The beanstalkd state that a proxy's workers share: settings, the tubes in use, and the counters for `stats`.
 //!
 //! Invariant: a tube is listed exactly while a connection uses or watches it.
 
@@ -40,12 +40,12 @@ const COUNTED: [JobVerb; 22] = {
     ]
 };
 
-/// A number that all workers change.
+/// A counter that all workers update.
 #[derive(Debug, Default)]
 pub(super) struct SharedCount(AtomicU64);
 
 impl SharedCount {
-    /// Returns what it was before.
+    /// Returns the previous value.
     pub(super) fn add(&self, count: i64) -> u64 {
         self.0.fetch_add(count.cast_unsigned(), Relaxed)
     }
@@ -67,18 +67,18 @@ pub(super) enum TubeRole {
 pub(super) struct OpenTube {
     pub(super) name: String,
     pub(super) key: Vec<u8>,
-    /// Those that were opened earlier have less.
+    /// Its position in the order in which tubes were opened.
     rank: u64,
     roles: [SharedCount; 2],
     pub(super) waiting: SharedCount,
-    /// What its queue had counted whenever it became empty, and so no key.
+    /// Counters carried over from its queue, whose key is deleted whenever it becomes empty.
     history: [SharedCount; 3],
 }
 
-/// See the module.
+/// The shared state of the beanstalkd port.
 #[derive(Debug, Default)]
 pub struct BeanstalkPort {
-    /// The key of its space; empty: there is no such port.
+    /// The key of its tube namespace, or empty if the port is disabled.
     pub(super) space: Vec<u8>,
     pub(super) job_bytes_max: usize,
     pub(super) is_draining: AtomicBool,
@@ -95,12 +95,12 @@ pub struct BeanstalkPort {
 }
 
 impl BeanstalkPort {
-    /// One for the space of this name.
+    /// Creates the state for the namespace `space`.
     pub fn new(space: &str, job_bytes_max: usize) -> Self {
         Self { space: format!("{{{space}}}").into_bytes(), job_bytes_max, ..Self::default() }
     }
 
-    /// Takes no more jobs, for good.
+    /// Enters drain mode: new jobs are refused from now on.
     pub fn drain(&self) {
         self.is_draining.store(true, Relaxed);
     }
@@ -135,12 +135,12 @@ impl BeanstalkPort {
         }
     }
 
-    /// Whether a tube is there even if it has no jobs.
+    /// Whether a tube exists even if it has no jobs.
     pub(super) fn is_open(&self, name: &str) -> bool {
         name == DEFAULT_TUBE || self.tubes().contains_key(name)
     }
 
-    /// Keeps what a queue has forgotten, for as long as its tube is open.
+    /// Keeps the counters of a deleted queue for as long as its tube is open.
     pub(super) fn remember(&self, report: &TubeReport<'_>) {
         if report.history != [0; 3]
             && let Some(tube) = self.tubes().get(self.name_of(report.key))
@@ -151,7 +151,7 @@ impl BeanstalkPort {
         }
     }
 
-    /// The names of all tubes: the default, those that are open as they came, then the others of these.
+    /// The names of all tubes: the default, then the open ones in opening order, then the others in `reports`.
     pub(super) fn names(&self, reports: &[TubeReport<'_>]) -> Vec<String> {
         let tubes = self.tubes();
         let others = reports.iter().map(|report| self.name_of(report.key)).filter(|name| !tubes.contains_key(*name));
@@ -161,7 +161,7 @@ impl BeanstalkPort {
         std::iter::once(DEFAULT_TUBE).chain(names).map(str::to_owned).collect()
     }
 
-    /// What `stats-tube` says; none: there is no such tube.
+    /// The reply to `stats-tube`, or `None` if there is no such tube.
     pub(super) fn tube_stats(&self, name: &str, report: Option<TubeReport<'_>>) -> Option<Yaml> {
         let report = report.or_else(|| self.is_open(name).then(TubeReport::default))?;
         let tube = self.tubes().get(name).cloned().unwrap_or_default();
@@ -178,7 +178,7 @@ impl BeanstalkPort {
         ]))
     }
 
-    /// What `stats` says of a space with these tubes.
+    /// The reply to `stats`, for a namespace with these tubes.
     pub(super) fn stats(&self, reports: &[TubeReport<'_>], server: &ServerStats, host: &str) -> Yaml {
         let jobs = (0..).map(|at| reports.iter().map(|report| report.jobs[at]).sum::<u64>());
         let name = |verb: JobVerb| format!("cmd-{}", JobVerb::ALL[verb as usize].1.trim_end());

@@ -1,11 +1,12 @@
-//! Which keys are asked for most, from samples of requests.
+//! Hot key detection from sampled requests.
 //!
-//! A worker counts the keys of its samples by Space-Saving: a new key takes the place with the lowest count. Each second the counts of all
-//! workers are taken away, and keys that came more than once are followed for ten seconds. A key's rate is the mean of its last seconds, as
-//! far back as those look alike. So it follows a jump within a second, and is steady where samples are few.
+//! A worker counts sampled keys with the Space-Saving algorithm: a new key replaces the entry with the lowest count. Every second the
+//! counts of all workers are collected, and keys seen more than once are tracked for ten seconds. A key's rate is the mean over its most
+//! recent seconds, as far back as they are statistically similar. So it follows a step change within a second, yet is stable with few
+//! samples.
 //!
-//! A key has 8 of the 512 places to choose from. That is quicker than one table of 64, and sees keys from about 0.2% of all requests on.
-//! The table of 64 would need 1.6%, which the tenth key of a Zipf load does not have.
+//! The table has 512 entries and is 8-way set-associative. That is faster than one table of 64, and detects keys from about 0.2% of all
+//! requests. The table of 64 would need 1.6%, which the tenth key of a Zipf workload does not reach.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -16,60 +17,60 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::protocol::reports::measures::{HotKey, KEY_CHARS_MAX, key_text};
 use crate::topology::{Database, Slot};
 
-/// One of so many requests is a sample.
+/// On average, one request in this many is sampled.
 pub const SAMPLE_ONE_IN: u64 = 64;
 
-/// The places that a key may take.
+/// The number of entries per set.
 const WAYS: usize = 8;
-/// How many such sets of places there are.
+/// The number of sets.
 const SETS: usize = 64;
-/// For so many seconds a key's samples count.
+/// The length of a key's sample history, in seconds.
 const SECONDS_MAX: usize = 10;
-/// A key without a sample for so many seconds is forgotten.
+/// A key is dropped after this many seconds without a sample.
 const SILENT_SECONDS_MAX: usize = 3;
-/// Fewer samples tell no rate.
+/// The fewest samples from which a rate is reported.
 const SAMPLES_MIN: u64 = 5;
-/// So many keys are followed.
+/// The most keys that are tracked.
 const FOLLOWED_MAX: usize = 128;
-/// So many are told.
+/// The most keys that are reported.
 const TOLD_MAX: usize = 32;
 
-/// The keys of one worker's samples, since they were last taken away.
+/// One worker's sampled keys since the last collection.
 #[derive(Debug, Default)]
 pub struct KeySamples(Mutex<Vec<Place>>);
 
 #[derive(Clone, Debug, Default)]
 struct Place {
     hash: u64,
-    /// The samples of all keys that have had the place.
+    /// The samples of all keys that have occupied this entry.
     count: u32,
-    /// Those of the key that has it now.
+    /// The read samples of the current key.
     reads: u32,
     writes: u32,
     database: u8,
     slot: Option<Slot>,
-    /// As much of the key as its text needs.
+    /// The prefix of the key that is needed to display it.
     start: Vec<u8>,
 }
 
-/// The keys that are followed.
+/// The tracked keys.
 #[derive(Debug, Default)]
 pub struct HotKeys {
-    /// By their hashes.
+    /// Keyed by hash.
     followed: BTreeMap<u64, Followed>,
-    /// How long the last seconds really were, the newest first.
+    /// The actual lengths of the last intervals, newest first.
     spans_ms: [u64; SECONDS_MAX],
-    /// Empty places, which a worker gets for its own.
+    /// An empty table, to swap with a worker's.
     spare: Vec<Place>,
 }
 
 #[derive(Debug)]
 struct Followed {
-    /// Without its rates.
+    /// The key's description. Its rate fields are unset.
     key: HotKey,
     /// Its samples of reads and of writes, the newest second first.
     seconds: [[u32; 2]; SECONDS_MAX],
-    /// How many of these it was followed for.
+    /// The number of seconds for which it has been tracked.
     age: usize,
 }
 
@@ -94,7 +95,7 @@ impl KeySamples {
         }
     }
 
-    /// Others hold the lock only to swap the places.
+    /// Other threads hold the lock only to swap the table.
     fn places(&self) -> MutexGuard<'_, Vec<Place>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -105,7 +106,7 @@ fn least(set: &[Place]) -> usize {
 }
 
 impl HotKeys {
-    /// Takes the samples of the last second, which was so long. Returns the hottest keys, the hottest first.
+    /// Collects the samples of the last interval, which lasted `span_ms`. Returns the hottest keys in descending order.
     pub fn look<'a>(&mut self, workers: impl Iterator<Item = &'a KeySamples>, span_ms: u64) -> Vec<HotKey> {
         self.spans_ms.rotate_right(1);
         self.spans_ms[0] = span_ms;
@@ -129,13 +130,13 @@ impl HotKeys {
         known.take(TOLD_MAX).map(told).collect()
     }
 
-    /// The load has ended.
+    /// Drops all tracked keys, when the load has stopped.
     pub fn forget(&mut self) {
         self.followed.clear();
     }
 }
 
-/// Empties a place. Most keys are sampled once and never again: they are not followed.
+/// Moves an entry's counts to its tracked key. Most keys are sampled only once, and are not tracked.
 fn take(followed: &mut BTreeMap<u64, Followed>, place: &mut Place) {
     place.count = 0;
     if let Some(Followed { seconds: [[reads, writes], ..], .. }) = followed.get_mut(&place.hash) {
@@ -149,7 +150,7 @@ fn take(followed: &mut BTreeMap<u64, Followed>, place: &mut Place) {
     }
 }
 
-/// Requests a second, and from how many samples that is known.
+/// Requests per second, and the number of samples behind the estimate.
 struct Rates {
     reads: u64,
     writes: u64,
@@ -163,7 +164,7 @@ impl Followed {
     }
 
     fn rates(&self, spans_ms: &[u64; SECONDS_MAX]) -> Rates {
-        // The first second is left out as soon as there is another: its load may have begun late in it, or its samples were luck.
+        // Skip the first second once there is another: the load may have started late in it, or its samples may have been chance.
         let usable = (self.age - 1).clamp(1, SECONDS_MAX);
         let (mut reads, mut writes, mut all_ms) = (0, 0, 0);
         for (second, span_ms) in self.seconds.iter().zip(spans_ms).take(usable) {
@@ -178,7 +179,7 @@ impl Followed {
     }
 }
 
-/// Whether two counts of samples differ by no more than chance makes them: four standard deviations.
+/// Whether two sample counts are within four standard deviations of each other.
 const fn are_alike(one: u64, other: u64) -> bool {
     one.abs_diff(other).saturating_pow(2) <= 16 * (one + other)
 }

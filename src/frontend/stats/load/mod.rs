@@ -1,7 +1,8 @@
-//! What the clients of a process did in its last second, for people (docs/operations/load.md).
+//! Per-second load reports on a process's clients, for operators (docs/operations/load.md).
 //!
-//! A [`LoadMeter`] looks at what the workers count anyway, and tells the difference to its last look. It runs beside them, so a request
-//! pays nothing for that. Keys are counted from samples (`sampling`, `hot_keys`). `slow` keeps slow requests, with what they waited for.
+//! A [`LoadMeter`] reads the counters that the workers keep anyway, and reports the change since its last reading. It runs separately, so
+//! it adds no cost to a request. Keys are counted from samples (`sampling`, `hot_keys`). `slow` records slow requests and what they waited
+//! for.
 //!
 //! Invariant: the size of a report is bounded, however many shards, users and keys there are.
 
@@ -25,16 +26,16 @@ use crate::net::Moment;
 use crate::protocol::reports::measures::{LoadReport, SlowReport, Tally};
 use crate::topology::ShardName;
 
-/// Between two looks.
+/// The reporting interval.
 pub const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Of so many shards a report tells.
+/// The most shards in a report.
 const SHARDS_MAX: usize = 256;
-/// Of so many commands.
+/// The most commands in a report.
 const COMMANDS_MAX: usize = 32;
-/// Of so many users.
+/// The most users in a report.
 const USERS_MAX: usize = 32;
-/// Of so many slow requests.
+/// The most slow requests in a report.
 const SLOW_MAX: usize = 20;
 
 /// Makes the reports of one process.
@@ -44,24 +45,24 @@ pub struct LoadMeter {
     run_id: String,
     process: Arc<Process>,
     server_state: Arc<ServerState>,
-    /// Of the last report.
+    /// The sequence number of the last report.
     number: u64,
     looked: Moment,
-    /// What the process was like at the last report, if that told of no load.
+    /// The activity counters at the last report, if it showed no load.
     rests_at: Option<Signs>,
     commands: CommandTotals,
     shards: BTreeMap<ShardName, Counts>,
     users: BTreeMap<String, u64>,
     hot_keys: HotKeys,
-    /// With the version of the slow log that they are of.
+    /// The cached slow requests, with the slow log version that they came from.
     slow: (u64, Vec<SlowReport>),
 }
 
-/// A few numbers of which one changes when there is something to tell.
+/// A few counters, at least one of which changes whenever there is something to report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Signs([u64; 6]);
 
-/// A [`Tally`] that is still being worked with.
+/// The working form of a [`Tally`].
 #[derive(Clone, Copy, Debug, Default)]
 struct Counts {
     requests: u64,
@@ -88,12 +89,12 @@ impl LoadMeter {
         }
     }
 
-    /// Whether it is time to look.
+    /// Whether the next report is due.
     pub fn is_due(&self, now: Moment) -> bool {
         now.since(self.looked) >= LOOK_EVERY
     }
 
-    /// What was done since the last look. None: nothing, and the last report has said so.
+    /// Reports the activity since the last call. Returns `None` if there was none, and the last report already showed that.
     pub fn look(&mut self, now: Moment) -> Option<LoadReport> {
         let span = now.since(std::mem::replace(&mut self.looked, now));
         let signs = self.signs();
@@ -146,7 +147,7 @@ impl LoadMeter {
             commands.push((it.name, counts));
         }
         report.failures = new.failures().map(|(code, count)| (code.to_owned(), count)).collect();
-        // Some fail before they have a shard, and are not counted by their command.
+        // Some requests fail before they are routed to a shard, and are not counted under their command.
         all.failed = report.failures.values().sum();
         report.all = all.tally();
         let commands = greatest(commands, COMMANDS_MAX, |counts| counts.requests.max(counts.failed));
@@ -212,13 +213,13 @@ impl Counts {
 
     fn tally(&self) -> Tally {
         let used = self.latencies.iter().rposition(|count| *count > 0).map_or(0, |last| last + 1);
-        // One that fails now may have come seconds ago.
+        // A request that fails now may have arrived in an earlier interval.
         let requests = self.requests.max(self.failed);
         Tally { requests, failed: self.failed, latencies: self.latencies[..used].to_vec() }
     }
 }
 
-/// Those with the greatest weight, so many at most.
+/// Up to `most` entries with the greatest weight.
 fn greatest<N, C, W: Ord>(mut all: Vec<(N, C)>, most: usize, weight: impl Fn(&C) -> W) -> impl Iterator<Item = (N, C)> {
     all.sort_by_key(|(_, counts)| Reverse(weight(counts)));
     all.into_iter().take(most)

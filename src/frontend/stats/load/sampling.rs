@@ -1,6 +1,6 @@
-//! What a worker notes of requests for the reports of its process: the keys of some, and whose they are.
+//! What a worker records about requests for load reports: the keys of a sample, and request counts per user.
 //!
-//! A request pays one comparison for it: of the number that it has among the worker's with that of the next one to look at.
+//! Sampling costs one comparison per request: its sequence number against that of the next request to inspect.
 
 use super::hot_keys::SAMPLE_ONE_IN;
 use super::slow::Holds;
@@ -9,23 +9,23 @@ use crate::keyspace::Random;
 use crate::protocol::command::{CommandSpec, KeyFlag, Route};
 use crate::protocol::resp::request::Args;
 
-/// Of a sample so many keys count, so that none holds its worker up.
+/// The most keys counted per sample, so that one request cannot stall its worker.
 const KEYS_MAX: usize = 1024;
 
-/// Which requests of a worker are looked at.
+/// Selects the requests that a worker inspects.
 #[derive(Debug)]
 pub struct RequestSampler {
-    /// The number of the next one.
+    /// The sequence number of the next request to inspect.
     pub look_at: u64,
     /// The number of the next sample.
     sample_at: u64,
     random: Random,
-    /// Those that could not be taken at once.
+    /// The requests that could not be accepted immediately.
     pub holds: Holds,
 }
 
 impl RequestSampler {
-    /// Before a worker's first request.
+    /// Creates a sampler for a worker that has served no requests yet.
     pub fn new(seed: u64) -> Self {
         let mut random = Random::new(seed);
         let first = distance(&mut random);
@@ -33,13 +33,13 @@ impl RequestSampler {
     }
 }
 
-/// Distances vary, since a client may ask for the same keys in turn.
+/// The gap to the next sample. It is random, because a client may cycle through the same keys.
 const fn distance(random: &mut Random) -> u64 {
     1 + random.below(2 * SAMPLE_ONE_IN as usize - 1) as u64
 }
 
 impl<B: Backend> Frontend<B> {
-    /// A request was taken that is a sample, or that was held for long.
+    /// Inspects an accepted request that is a sample, or that was held for a long time.
     #[cold]
     pub(in crate::frontend) fn look_at_request(&mut self, key: u32, spec: &CommandSpec, args: Args<'_>) {
         self.note_if_held(key, spec, args);
@@ -52,7 +52,7 @@ impl<B: Backend> Frontend<B> {
     }
 
     fn count_sample(&self, key: u32, spec: &CommandSpec, args: Args<'_>) {
-        // Sharded channels look like keys to clients alone.
+        // Sharded channels are declared as keys only for clients' routing.
         if spec.keys.is_empty() || spec.route == Route::Connection {
             return;
         }

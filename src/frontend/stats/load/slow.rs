@@ -1,7 +1,7 @@
-//! Requests that took long, on their way into the slow log, and what they waited for.
+//! Detects slow requests for the slow log, and classifies what they waited for.
 //!
-//! A request may wait twice: until it is taken, which is a *hold*, and then for its answer. Each is judged by itself. Holds are in no
-//! histogram: a user above its rate must not make a shard look slow.
+//! A request may wait twice: before it is accepted, which is called a *hold*, and then for its answer. Each wait is compared with the
+//! threshold separately. Holds are excluded from histograms, so that a rate-limited user cannot make a shard look slow.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -19,27 +19,27 @@ use crate::topology::ShardName;
 
 /// What stands in the slow log for a whole transaction.
 const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
-/// A request or a reply of this size takes its time.
+/// A request or reply of at least this size is assumed to be slow because of its size.
 const LARGE_BYTES_MIN: usize = 256 * 1024;
-/// A shorter hold is part of a request's usual way, whatever counts as slow.
+/// Shorter holds are normal, and are not logged whatever the threshold.
 const HOLD_MIN: Duration = Duration::from_millis(10);
 
 /// What a slow request waited for, as far as its proxy can tell.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum WaitedFor {
-    /// Its shard had none, or another one than it was sent to.
+    /// Its shard had no leader, or the request went to the wrong one.
     Leader,
-    /// The node that had it fell silent, or its connection broke.
+    /// Its node stopped responding, or the connection broke.
     SilentNode,
-    /// A replica refused it that had not applied enough.
+    /// A replica that was not caught up refused it.
     LaggingReplica,
     /// Its slot went to another shard.
     MovingSlot,
-    /// The connection to its node had no room.
+    /// The connection to its node was full.
     FullLink,
-    /// Its shard sent it back, having no room for it now.
+    /// Its shard was overloaded and refused it.
     BusyShard,
-    /// It is about several shards.
+    /// It was a cross-shard transaction.
     Locks,
     /// It is large, or its reply is.
     LargeValue,
@@ -49,13 +49,13 @@ pub enum WaitedFor {
     Log,
     /// It reads, and nothing else is known.
     Node,
-    /// It may not overtake them.
+    /// It had to wait for its client's earlier requests.
     EarlierRequests,
-    /// Its user has made as many requests as the file allows.
+    /// Its user's rate limit delayed it.
     Rate,
     /// `CLIENT PAUSE`.
     Pause,
-    /// The owner of its slot, the users, or something else that nodes tell was not known.
+    /// Its slot's owner, the users, or other information from the nodes was not known yet.
     News,
     /// It needed no shard.
     #[default]
@@ -85,7 +85,7 @@ impl WaitedFor {
         }
     }
 
-    /// Of a request that nothing is known to have held up.
+    /// Classifies a request that met no known obstacle.
     pub fn by_kind<B: Backend>(request: &Request<B>, reply_bytes: usize) -> Self {
         match request.answer {
             _ if request.body().len().max(reply_bytes) >= LARGE_BYTES_MIN => Self::LargeValue,
@@ -96,12 +96,12 @@ impl WaitedFor {
     }
 }
 
-/// Requests that wait until they can be taken: one of a client at most.
+/// The requests that wait to be accepted, at most one per client.
 #[derive(Debug, Default)]
 pub struct Holds {
-    /// By the places of their clients.
+    /// Keyed by client key.
     held: BTreeMap<u32, Hold>,
-    /// The one that is tried again now.
+    /// The hold whose request is being retried now.
     released: Option<Hold>,
 }
 
@@ -112,14 +112,14 @@ struct Hold {
 }
 
 impl Holds {
-    /// A client has gone.
+    /// Removes a disconnected client.
     pub fn forget(&mut self, key: u32) {
         self.held.remove(&key);
     }
 }
 
 impl<B: Backend> Frontend<B> {
-    /// The next request of a client cannot be taken yet.
+    /// Records that a client's next request cannot be accepted yet.
     #[cold]
     pub(in crate::frontend) fn note_hold(&mut self, key: u32) {
         let client = &self.clients[key as usize];
@@ -134,7 +134,7 @@ impl<B: Backend> Frontend<B> {
         self.sampler.holds.held.insert(key, Hold { since: self.now, waits_for });
     }
 
-    /// Lets `take` go on with what a client has sent; it returns how many bytes it took. The first request there may be one that was held.
+    /// Resumes a client's input by calling `take`, which returns the bytes consumed. The first request may be one that was held.
     pub(in crate::frontend) fn take_held(&mut self, key: u32, take: impl FnOnce(&mut Self) -> usize) -> usize {
         let Some(hold) = self.sampler.holds.held.remove(&key) else { return take(self) };
         if self.slow_from.is_some_and(|slow| self.now.since(hold.since) >= slow.max(HOLD_MIN)) {
@@ -148,14 +148,14 @@ impl<B: Backend> Frontend<B> {
         taken
     }
 
-    /// Keeps a request that was taken just now, if it was held for long.
+    /// Adds the request that was just accepted to the slow log, if it was held for a long time.
     pub(super) fn note_if_held(&mut self, key: u32, spec: &CommandSpec, args: Args<'_>) {
         if let Some(hold) = self.sampler.holds.released.take().filter(|_| !is_secret(spec, args)) {
             self.keep_slow(key, args, self.now.since(hold.since), (hold.waits_for, None));
         }
     }
 
-    /// Keeps a request whose answer took long, and has so many bytes. Its record still holds it; `bytes` reads it out.
+    /// Adds an answered request to the slow log if it was slow. Its record must still hold the request, which `bytes` extracts.
     #[inline]
     pub fn note_if_slow<'a>(
         &'a self,
@@ -172,15 +172,15 @@ impl<B: Backend> Frontend<B> {
 
     #[cold]
     fn note_slow(&self, request: &Request<B>, took: Duration, bytes: &[u8], reply_bytes: usize) {
-        // Waiting is not slowness.
+        // Time spent blocked does not count as latency.
         if request.class == CommandClass::Blocking {
             return;
         }
         let named;
         let bytes = match &request.answer {
-            // The last part stands for the request: it is the one that was waited for.
+            // Log only the last part, which is the one that the request waited for.
             Answer::Part(whole) if !self.lacks_one_part(*whole) => return,
-            // The requests of a transaction took their time together.
+            // A transaction's commands are timed as a whole.
             Answer::Exec(_) => EXEC,
             Answer::Script(ScriptAnswer::Lookup | ScriptAnswer::Offers) => return,
             Answer::Script(ScriptAnswer::Call(callee)) => {
@@ -195,7 +195,7 @@ impl<B: Backend> Frontend<B> {
         }
     }
 
-    /// The parts of `INFO` are no request of a client's.
+    /// Whether only one part is outstanding. False for the parts of `INFO`, which are internal requests.
     fn lacks_one_part(&self, whole: RequestKey) -> bool {
         matches!(&self.requests[whole].answer, Answer::Scatter(scatter) if scatter.missing == 1 && !scatter.info)
     }

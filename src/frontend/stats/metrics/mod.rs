@@ -1,5 +1,5 @@
-//! What a worker counts. One thread writes, any thread reads; nothing here locks on the path of a request. What is one number is a row in
-//! `rows`; here is what is counted by shard, node or reason.
+//! A worker's metrics. One thread writes them and any thread can read them, with no locks on the request path. Scalar metrics are declared
+//! in `rows`. This file has those that are labelled by shard, node or reason.
 
 mod rows;
 
@@ -13,7 +13,7 @@ use crate::topology::{NodeName, ShardName};
 pub use crate::protocol::reports::measures::BUCKETS_US;
 pub use rows::{PROCESS_COUNTERS, PROCESS_GAUGES, Row, WORKER_COUNTERS, WORKER_GAUGES, WorkerStats};
 
-/// Commands as metrics group them.
+/// The command classes that label metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum CommandClass {
     /// Reads of one shard.
@@ -24,7 +24,7 @@ pub enum CommandClass {
     Multi,
     /// Answered by the proxy itself.
     Connection,
-    /// Commands whose clients may wait.
+    /// Commands that may block.
     Blocking,
 }
 
@@ -51,7 +51,7 @@ pub enum Outcome {
     Ok,
     /// With an error reply of the shard.
     Error,
-    /// Past its deadline, surely not applied.
+    /// Past its deadline, and definitely not applied.
     TimedOut,
     /// A write that may or may not take effect.
     Unknown,
@@ -72,7 +72,7 @@ impl Outcome {
     }
 }
 
-/// A number that one thread writes.
+/// A single-writer counter or gauge.
 #[derive(Debug, Default)]
 pub struct Counter(AtomicU64);
 
@@ -83,13 +83,13 @@ impl Counter {
         self.0.store(self.get().wrapping_add(more), Ordering::Relaxed);
     }
 
-    /// Sets.
+    /// Sets the value.
     #[inline]
     pub fn set(&self, value: u64) {
         self.0.store(value, Ordering::Relaxed);
     }
 
-    /// Reads.
+    /// The current value.
     #[inline]
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
@@ -107,7 +107,7 @@ pub struct Latencies {
 }
 
 impl Latencies {
-    /// Counts one.
+    /// Records one latency.
     pub fn record(&self, span: Duration) {
         let us = u64::try_from(span.as_micros()).unwrap_or(u64::MAX);
         let bucket = BUCKETS_US.iter().position(|b| us <= *b).unwrap_or(BUCKETS_US.len());
@@ -115,7 +115,7 @@ impl Latencies {
         self.sum_us.add(us);
     }
 
-    /// Whether anything has taken time.
+    /// Whether any nonzero latency has been recorded.
     pub fn is_used(&self) -> bool {
         self.sum_us.get() > 0
     }
@@ -131,13 +131,13 @@ impl Latencies {
 pub struct ShardStats {
     /// The shard's label.
     pub name: ShardName,
-    /// Requests that failed by the cluster's fault.
+    /// Requests that failed because of the cluster rather than the client.
     pub failed: Counter,
     latencies: [[Latencies; Outcome::ALL.len()]; CommandClass::ALL.len()],
 }
 
 impl ShardStats {
-    /// Nothing counted yet.
+    /// Creates zeroed counters.
     pub fn new(name: ShardName) -> Self {
         Self { name, failed: Counter::default(), latencies: Default::default() }
     }
@@ -170,7 +170,7 @@ pub struct ReadStats {
     pub shard: ShardName,
     /// The node of the replica.
     pub node: NodeName,
-    /// How many.
+    /// The number of reads.
     pub reads: Counter,
 }
 
@@ -179,59 +179,59 @@ pub struct ReadStats {
 pub struct UserStats {
     /// The user.
     pub name: String,
-    /// Requests that were taken.
+    /// Accepted requests.
     pub requests: Counter,
 }
 
-/// Refusals by their reasons, whose numbers begin with one.
+/// Refusal counts, indexed by reason. Reason numbers start at 1.
 type Refusals = [Counter; RefusalReason::ALL.len() + 1];
 
 impl WorkerStats {
-    /// Requests sent again after a refusal of this kind.
+    /// The counter of retries after a refusal of this kind.
     pub const fn retries(&self, reason: RefusalReason) -> &Counter {
         &self.retries[reason as usize]
     }
 
-    /// Counts for one more shard from now on.
+    /// Registers the counters for a shard.
     pub fn add_shard(&self, name: ShardName) -> Arc<ShardStats> {
         add(&self.shards, ShardStats::new(name))
     }
 
-    /// Counts for one more node from now on.
+    /// Registers the counters for a node.
     pub fn add_node(&self, name: NodeName) -> Arc<NodeStats> {
         let (failures, up, round_trip_us, in_flight) = Default::default();
         add(&self.nodes, NodeStats { name, failures, up, round_trip_us, in_flight })
     }
 
-    /// Counts for a replica from now on; one that was counted for before goes on where it was.
+    /// A replica's read counter, which is created on first use.
     pub fn add_reads(&self, shard: ShardName, node: NodeName) -> Arc<ReadStats> {
         let known = self.reads().into_iter().find(|reads| reads.shard == shard && reads.node == node);
         known.unwrap_or_else(|| add(&self.reads, ReadStats { shard, node, reads: Counter::default() }))
     }
 
-    /// What is counted for a user, from now on if nothing was.
+    /// A user's counters, which are created on first use.
     pub fn user(&self, name: &str) -> Arc<UserStats> {
         let known =
             self.users.lock().unwrap_or_else(PoisonError::into_inner).iter().find(|it| it.name == name).cloned();
         known.unwrap_or_else(|| add(&self.users, UserStats { name: name.to_owned(), requests: Counter::default() }))
     }
 
-    /// All users counted for.
+    /// The counters of all users.
     pub fn users(&self) -> Vec<Arc<UserStats>> {
         read(&self.users)
     }
 
-    /// All shards counted for.
+    /// The counters of all shards.
     pub fn shards(&self) -> Vec<Arc<ShardStats>> {
         read(&self.shards)
     }
 
-    /// All nodes counted for.
+    /// The counters of all nodes.
     pub fn nodes(&self) -> Vec<Arc<NodeStats>> {
         read(&self.nodes)
     }
 
-    /// All replicas counted for.
+    /// The read counters of all replicas.
     pub fn reads(&self) -> Vec<Arc<ReadStats>> {
         read(&self.reads)
     }

@@ -1,4 +1,4 @@
-//! The metrics of a proxy that are one number each. A row here is all that such a metric needs beside the place that counts.
+//! A proxy's scalar metrics. A new one needs only a row here, and the code that updates it.
 
 use std::sync::{Arc, Mutex};
 
@@ -7,17 +7,17 @@ use super::super::process::Process;
 use super::{Counter, NodeStats, ReadStats, Refusals, ShardStats, UserStats};
 use crate::cluster_view::admin::LOST_LINES;
 
-/// A metric: its name, its meaning, and where its value comes from.
+/// A metric's name, help text and value function.
 pub type Row = (&'static str, &'static str, fn(&Process) -> u64);
 
-/// Each row becomes a field of [`WorkerStats`], and a [`Row`] with the sum over all workers. So no counter is without a metric.
+/// Each row becomes a field of [`WorkerStats`], and a [`Row`] that sums it over all workers. So every counter is exported as a metric.
 macro_rules! worker_stats {
     (
         gauges { $($gauge:ident: $gauge_name:literal, $gauge_meaning:literal;)* }
         counters { $($counter:ident: $counter_name:literal, $counter_meaning:literal;)* }
         others { $($(#[$doc:meta])* $visible:vis $other:ident: $kind:ty,)* }
     ) => {
-        /// All that one worker counts.
+        /// All counters of one worker.
         #[derive(Debug, Default)]
         pub struct WorkerStats {
             $(#[doc = $gauge_meaning] pub $gauge: Counter,)*
@@ -25,10 +25,10 @@ macro_rules! worker_stats {
             $($(#[$doc])* $visible $other: $kind,)*
         }
 
-        /// What workers count that can fall.
+        /// The per-worker gauges.
         pub const WORKER_GAUGES: &[Row] =
             &[$(($gauge_name, $gauge_meaning, |process| process.sum(|worker| &worker.$gauge)),)*];
-        /// What workers count that only rises.
+        /// The per-worker monotonic counters.
         pub const WORKER_COUNTERS: &[Row] =
             &[$(($counter_name, $counter_meaning, |process| process.sum(|worker| &worker.$counter)),)*];
     };
@@ -86,9 +86,9 @@ worker_stats! {
         pub ready: Counter,
         /// Requests by their command, and errors by their code.
         pub command_stats: CommandStats,
-        /// What `INFO` tells of listeners.
+        /// The `INFO` counters for pub/sub and key tracking.
         pub listeners: crate::frontend::connection::subscriptions::ListenerCounts,
-        /// The keys of some requests.
+        /// Sampled keys, for hot key detection.
         pub samples: super::super::load::hot_keys::KeySamples,
         pub(super) retries: Refusals,
         pub(super) shards: Mutex<Vec<Arc<ShardStats>>>,
@@ -98,7 +98,7 @@ worker_stats! {
     }
 }
 
-/// What the process knows as a whole, and can fall.
+/// The process-wide gauges.
 #[rustfmt::skip]
 pub const PROCESS_GAUGES: &[Row] = &[
     ("catalog_revision", "Revision of the catalog; version of the file where shards are groups of Redis servers",
@@ -112,7 +112,7 @@ pub const PROCESS_GAUGES: &[Row] = &[
     ("ready", "Whether every shard has a leader that can be reached", |process| u64::from(process.is_ready())),
 ];
 
-/// What the process knows as a whole, and only rises.
+/// The process-wide monotonic counters.
 pub const PROCESS_COUNTERS: &[Row] = &[
     (LOST_LINES.0, LOST_LINES.1, |process| process.lost_lines.get()),
     ("logins_failed", "Logins with a wrong name or password", |process| process.access.log.total("auth")),
