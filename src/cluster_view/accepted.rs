@@ -1,8 +1,8 @@
 //! Persists the last accepted `shards.toml` for Redis shards, for processes that start later.
 //!
-//! There is no consensus on such a file, and proxies are stateless, but an edit is validated against the previously applied version. So that
-//! version is saved next to the operator's file, where all proxies and commands on the machine find it, or at a configured path. A starting
-//! process validates against it just as the running ones do, so an edit that they refused stays refused.
+//! There is no consensus on such a file, and proxies are stateless, but an edit is validated against the previously applied version. So
+//! that version is saved next to the operator's file, where all proxies and commands on the machine find it, or at a configured path. A
+//! starting process validates against it just as the running ones do, so an edit that they refused stays refused.
 //!
 //! Invariants: the saved copy is complete, and was once applied. If it cannot be saved or read, a proxy warns and uses the file as it is.
 
@@ -96,7 +96,8 @@ impl AcceptedFile {
         }
     }
 
-    /// Deletes the saved copy once the operator's file describes a cluster, so that a broken file cannot cause a fallback to the old servers.
+    /// Deletes the saved copy once the operator's file describes a cluster, so that a broken file cannot cause a fallback to the old
+    /// servers.
     pub fn forget(&self) {
         if self.read().is_some()
             && let Err(error) = std::fs::remove_file(&self.0)

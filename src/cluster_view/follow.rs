@@ -1,8 +1,9 @@
-//! Hot reload of a proxy's own `shards.toml` for Redis shards. A permitted edit is applied; any other is logged in one line with the reason.
+//! Hot reload of a proxy's own `shards.toml` for Redis shards. A permitted edit is applied; any other is logged in one line with the
+//! reason.
 //!
-//! The proxy decides alone, since there is no catalog. Invariants: the applied configuration is the valid file of this kind with the highest
-//! version so far; slots are remapped to other servers only if the file sets `remap = true`, and that is logged. The applied configuration
-//! is [saved](super::accepted) for the next start.
+//! The proxy decides alone, since there is no catalog. Invariants: the applied configuration is the valid file of this kind with the
+//! highest version so far; slots are remapped to other servers only if the file sets `remap = true`, and that is logged. The applied
+//! configuration is [saved](super::accepted) for the next start.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -124,8 +124,8 @@ impl Target {
         targets
     }
 
-    /// Checks that the intended node has answered. An incarnation that this catalog does not know may still belong to the cluster, and have a
-    /// newer catalog. One that belongs to no cluster is new or unrelated.
+    /// Checks that the intended node has answered. An incarnation that this catalog does not know may still belong to the cluster, and have
+    /// a newer catalog. One that belongs to no cluster is new or unrelated.
     ///
     /// # Errors
     /// A description of the node that answered instead.
@@ -141,8 +141,8 @@ impl Target {
         }
     }
 
-    /// Applies a timeout to one step with this node. A shared timeout for several steps would expire on a high-latency link, where connecting
-    /// alone takes up to four round trips.
+    /// Applies a timeout to one step with this node. A shared timeout for several steps would expire on a high-latency link, where
+    /// connecting alone takes up to four round trips.
     ///
     /// # Errors
     /// The step's error, or [`OperatorError::Unreachable`] on a timeout.

@@ -1,6 +1,7 @@
 //! Online export of a cluster's data as one RDB file, for `pontoon export` and `SYNC`.
 //!
-//! All shards are snapshotted at one consistent cut. Their leaders are then read in turn, and their output is appended to the file unchanged.
+//! All shards are snapshotted at one consistent cut. Their leaders are then read in turn, and their output is appended to the file
+//! unchanged.
 //!
 //! Invariant: the file contains each slot once, and each cross-shard transaction entirely or not at all.
 //!

@@ -1,14 +1,15 @@
 //! The routing table: slot -> shard -> replicas, with each replica's node and last known state.
 //!
-//! It is built from the catalog (shards, nodes and slot owners), the nodes' statuses (leaders and applied indexes), and refusals that name a
-//! slot's new owner. Each table belongs to one thread, which alone modifies it. There is no I/O here.
+//! It is built from the catalog (shards, nodes and slot owners), the nodes' statuses (leaders and applied indexes), and refusals that name
+//! a slot's new owner. Each table belongs to one thread, which alone modifies it. There is no I/O here.
 //!
 //! Invariants:
 //! - a shard's term never decreases, and a leader is replaced only by one of the same or a later term;
 //! - the catalog's revision and a slot's epoch never decrease, whatever the source of an update;
 //! - the index of a shard or a node is stable for the table's lifetime, so requests in flight may hold it.
 //!
-//! The table is only a hint. A wrong entry costs one refused request, because the shards decide (docs/internals/consistency.md: one owner, P4).
+//! The table is only a hint. A wrong entry costs one refused request, because the shards decide (docs/internals/consistency.md: one owner,
+//! P4).
 
 mod slots;
 
@@ -443,8 +444,8 @@ impl RoutingTable {
         Some(replica.node).filter(|n| self.nodes[n.at()].up)
     }
 
-    /// The number of followers that are guaranteed to hold an acknowledged write, on any shard. It counts only replicas that are not leaving
-    /// and have reported that they vote, so during a membership change it may be too low, but never too high.
+    /// The number of followers that are guaranteed to hold an acknowledged write, on any shard. It counts only replicas that are not
+    /// leaving and have reported that they vote, so during a membership change it may be too low, but never too high.
     pub fn replicas_acknowledging(&self, catalog: &Catalog) -> usize {
         let of_shard = |record: &ShardRecord| {
             let shard = self.shard(*self.by_id.get(&record.id)?);

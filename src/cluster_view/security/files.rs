@@ -1,8 +1,8 @@
 //! Loads a process's secret and certificate files at startup, and reloads them when they change.
 //!
-//! A thread polls their contents twice a second, so any way of replacing them works. Unlike a truncated `shards.toml`, a truncated secret or
-//! key is never valid, so there is no need to detect whether the writer has finished. Invariant: missing, invalid or mismatched files change
-//! nothing. The problem is logged once, and reported until it is fixed.
+//! A thread polls their contents twice a second, so any way of replacing them works. Unlike a truncated `shards.toml`, a truncated secret
+//! or key is never valid, so there is no need to detect whether the writer has finished. Invariant: missing, invalid or mismatched files
+//! change nothing. The problem is logged once, and reported until it is fixed.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
