@@ -1,4 +1,4 @@
-//! Why a log entry or a snapshot cannot be taken. Each stops the replica: going on would make it differ from others.
+//! Errors in log entries and snapshots. Each one stops the replica, because continuing would make it diverge from the others.
 
 use crate::topology::Slot;
 
@@ -11,7 +11,7 @@ pub enum EntryError {
     /// A kind of entry that this version does not know.
     #[error("log entry of unknown kind {0}")]
     Kind(u8),
-    /// Shorter than its kind needs, or with a field out of its range.
+    /// The entry is truncated, or a field is out of range.
     #[error("malformed log entry: {0}")]
     Malformed(&'static str),
 }
@@ -22,7 +22,7 @@ pub enum SnapshotError {
     /// Written by a newer version of the program: upgrade this replica.
     #[error("snapshot of format version {0}, which this version of pontoon does not know")]
     Version(u16),
-    /// Its bytes changed after they were written, or are none of ours.
+    /// The bytes are corrupt, or are not a Pontoon snapshot.
     #[error("damaged snapshot: {what} at byte {offset}")]
     Damaged {
         /// What is wrong.
@@ -30,7 +30,7 @@ pub enum SnapshotError {
         /// Where the bad record begins.
         offset: u64,
     },
-    /// What a slot says of itself does not fit its records.
+    /// A slot's header is inconsistent with its records.
     #[error("damaged snapshot: slot {slot}: {what}")]
     Slot {
         /// The slot.
@@ -38,7 +38,7 @@ pub enum SnapshotError {
         /// What is wrong.
         what: &'static str,
     },
-    /// It ends before its end.
+    /// The stream ends before its end record.
     #[error("the snapshot is cut short after {0} bytes")]
     Incomplete(u64),
 }

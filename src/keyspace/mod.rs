@@ -1,21 +1,22 @@
 //! The state machine of a data shard: log entries in, replies out.
 //!
-//! A [`Keyspace`] holds the slots that its shard owns. A slot is one handle: a table of records for each
-//! database, and its version counter. [`Keyspace::apply`] takes one log entry at a time and reads nothing but the
-//! entry and the state (docs/internals/consistency.md: pure apply, R6), so all replicas, and a replica that went on from a snapshot, are
-//! equal byte for byte; [`Keyspace::digest`] tells whether they are. [`Keyspace::read`] answers what changes nothing. [`Keyspace::freeze`]
-//! takes a copy in no time, which another thread turns into a snapshot while apply goes on.
+//! A [`Keyspace`] holds the slots that its shard owns. Each slot is one handle to a table of records per database and a version counter.
+//! [`Keyspace::apply`] is deterministic: it takes one log entry at a time and reads only that entry and the state
+//! (docs/internals/consistency.md: pure apply, R6). So all replicas, including one that started from a snapshot, are byte-for-byte equal,
+//! which [`Keyspace::digest`] verifies. [`Keyspace::read`] serves read-only commands. [`Keyspace::freeze`] takes a cheap copy-on-write
+//! copy, which another thread serializes into a snapshot while apply continues.
 //!
-//! Time is log time, or that of a slot which came from a shard with another (`slot_time`). A key is gone when its expiry is at or before it, removed or not;
-//! removal is left to the next write of the key and to [`Entry::Sweep`]. Where a reader's clock is ahead of log time
-//! and the difference would show, the read is [`Read::Unsettled`].
+//! The clock is log time, plus an offset for a slot that came from a shard with a different log time (`slot_time`). A key is logically
+//! absent once that clock reaches its expiry. It is physically removed by the next write to it or by [`Entry::Sweep`]. If a reader's clock
+//! is ahead of log time and the difference would change the reply, the read returns [`Read::Unsettled`].
 //!
-//! Ownership is judged where an entry is applied (judged at apply, R5): a request with a key of a slot that is not owned changes nothing.
+//! Slot ownership is checked at apply time (judged at apply, R5): a request with a key in a slot that is not owned changes nothing.
 //!
-//! From the ground up: `chunk_map` (ordered copy-on-write map), `packed` (counted copy-on-write tree) < `value`, `record` < `table` < `slot_data` < `store`
-//! ([`Keyspace`] and its primitives) < `strings`, `bits`, `keys`, `blocking` (commands) < `dispatch` < `apply`; `snapshot` and `digest` beside.
+//! Layers, from the bottom: `collections` (copy-on-write map and counted tree) < `value` < `store` (records, tables, slots, and
+//! [`Keyspace`] with its primitives) < `commands`, `blocking` < `apply`. `snapshot`, `migration` and `txn` (two-phase commit) also build on
+//! `store`.
 //!
-//! Deliberately absent: clocks, files and sockets, and memory limits, which are judged before anything is proposed.
+//! This module has no clocks, files or sockets. Memory limits are not enforced here either: the leader checks them before it proposes.
 
 mod aof;
 mod apply;

@@ -1,11 +1,12 @@
-//! Random choices from one seed, so that replicas that apply the same entry choose alike.
+//! A seeded random number generator, so that replicas that apply the same entry make the same choices.
 //!
-//! SplitMix64 (Steele, Lea, Flood: Fast Splittable Pseudorandom Number Generators, 2014): its sequence is part of what a
-//! log entry means and may never change. Others take it where numbers only have to spread something, or to come again with their seed.
+//! The algorithm is SplitMix64 (Steele, Lea, Flood: Fast Splittable Pseudorandom Number Generators, 2014). Its output is part of the
+//! meaning of a log entry and must never change. Other modules use it where numbers only need to be well spread or reproducible from a
+//! seed.
 
 use std::collections::BTreeSet;
 
-/// Where more than one in so many is chosen, all are looked at.
+/// `choose` scans the whole range when it must pick more than one number in this many.
 const DENSE_FACTOR: usize = 8;
 
 /// A sequence of random numbers.
@@ -13,7 +14,7 @@ const DENSE_FACTOR: usize = 8;
 pub struct Random(u64);
 
 impl Random {
-    /// The sequence of this seed.
+    /// Creates a generator from a seed.
     pub const fn new(seed: u64) -> Self {
         Self(seed)
     }
@@ -27,17 +28,17 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// A number below `end`, which is not zero.
+    /// A number below `end`, which must not be zero.
     pub const fn below(&mut self, end: usize) -> usize {
         // The bias of a 64-bit product is far below anything that can be observed.
         ((self.next() as u128 * end as u128) >> 64) as usize
     }
 
-    /// `count` different numbers below `end`, in ascending order, each choice as likely as any other.
+    /// Samples `count` distinct numbers below `end` uniformly, and returns them in ascending order.
     pub fn choose(&mut self, count: usize, end: usize) -> Vec<usize> {
         debug_assert!(count <= end, "no more numbers than there are");
         if count > end / DENSE_FACTOR {
-            // Knuth's selection sampling: each number in turn, with the odds of what is still wanted.
+            // Knuth's selection sampling: take each number with probability (still needed) / (still available).
             let mut chosen = Vec::with_capacity(count);
             for number in 0..end {
                 if self.below(end - number) < count - chosen.len() {
@@ -46,7 +47,7 @@ impl Random {
             }
             return chosen;
         }
-        // Floyd's: no draw is in vain.
+        // Floyd's algorithm: every draw yields a new number.
         let mut chosen = BTreeSet::new();
         for last in end - count..end {
             let number = self.below(last + 1);

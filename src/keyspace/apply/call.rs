@@ -1,5 +1,4 @@
-//! What a command is handed: its arguments, the state, and where its reply goes; and how its function is
-//! registered.
+//! The context passed to a command handler (arguments, state and reply writer), and the types that register handlers.
 
 use std::borrow::Cow;
 
@@ -17,17 +16,17 @@ use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 use crate::topology::{LogTime, Selection};
 
-/// The error that a client gets, code first.
+/// An error reply, starting with its error code.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ErrorReply {
-    /// A text of ours.
+    /// A plain message.
     Text(Cow<'static, str>),
-    /// A text of ours, and then what the client sent.
+    /// A message followed by bytes that the client sent.
     Quoting(&'static str, Vec<u8>),
 }
 
 impl ErrorReply {
-    /// An error that ends with what the client sent: up to the first zero byte and without line ends, as in Redis.
+    /// An error that ends by quoting the client's input. As in Redis, the quote stops at the first zero byte and has no line ends.
     pub fn quoting(before: &'static str, quoted: &[u8]) -> Self {
         let mut quoted: Vec<u8> = quoted.iter().copied().take_while(|&byte| byte != 0).collect();
         while quoted.pop_if(|byte| matches!(byte, b'\r' | b'\n')).is_some() {}
@@ -65,43 +64,42 @@ impl From<String> for ErrorReply {
     }
 }
 
-/// A command that no shard carries out, or as what it is not: a read as a write.
+/// The error for a command that shards do not execute, or that was dispatched as the wrong kind, such as a read as a write.
 pub const NOT_OF_A_SHARD: &str = "ERR this command is not one of a shard";
 
-/// What a command returns: its reply is written, or it is this error and nothing else.
+/// A handler either writes its reply, or returns an error and writes nothing.
 pub type CommandResult = Result<(), ErrorReply>;
 
-/// What carries out a command.
+/// The function that executes a command.
 #[derive(Clone, Copy, Debug)]
 pub enum Handler {
-    /// It changes state.
+    /// Modifies state.
     Write(fn(&mut WriteCall<'_>) -> CommandResult),
-    /// It changes nothing.
+    /// Read-only.
     Read(fn(&mut ReadCall<'_>) -> CommandResult),
-    /// It changes state as soon as there is something for it.
+    /// A blocking write: modifies state as soon as data is available.
     Block(&'static BlockingCommand),
-    /// It changes nothing, and is in the log only to wait there.
+    /// A blocking read: goes through the log only in order to wait.
     ReadOrBlock(fn(&mut ReadCall<'_>) -> CommandResult, &'static BlockingCommand),
 }
 
 pub use Handler::{Block, Read, ReadOrBlock, Write};
 
-/// The functions of one file, each with the name of its command. The rest of what a command is stands in its row of the table
-/// (`protocol/command/table`).
+/// The handlers of one file, by command name. All other command metadata is in the command table (`protocol/command/table`).
 pub type Commands = &'static [(&'static str, Handler)];
 
 /// A command whose client may have to wait.
 #[derive(Debug)]
 pub struct BlockingCommand {
-    /// Carries it out if there is something for it; else it writes nothing and takes nothing.
+    /// Executes the command if data is available. Otherwise it writes no reply, changes nothing and returns false.
     pub attempt: fn(&mut WriteCall<'_>) -> Result<bool, ErrorReply>,
     /// What its client waits for.
     pub awaited: AwaitedType,
-    /// Whether it moves an element from its first key to its second: it does not wait for that one, and answers no array.
+    /// Whether it moves an element from its first key to its second. If so, it waits only for the first key, and its reply is not an array.
     pub moves: bool,
 }
 
-/// A command that changes state. Its keys are owned, and none of them is expired.
+/// The context of a write command. Its keys are owned, and none of them is expired.
 #[derive(Debug)]
 pub struct WriteCall<'a> {
     /// The state.
@@ -112,12 +110,12 @@ pub struct WriteCall<'a> {
     pub reply: ReplyWriter<'a>,
     /// Random choices, the same on all replicas.
     pub random: Random,
-    /// The present, in the slot of the first key.
+    /// The current time in the slot of the first key.
     pub time: SlotTime,
 }
 
 impl WriteCall<'_> {
-    /// The time that the command lives in.
+    /// The time against which the command checks expiries.
     pub const fn now_ms(&self) -> u64 {
         self.time.now_ms
     }
@@ -160,7 +158,7 @@ impl WriteCall<'_> {
         Ok(self.keyspace.edit_collection(key, once))
     }
 
-    /// Notes that those who wait for a key that was changed in place may find something now.
+    /// Signals that a key modified in place may now satisfy blocked clients.
     #[inline]
     pub fn note_ready(&mut self, key: &[u8]) {
         let key = self.keyspace.selected(key);
@@ -188,7 +186,7 @@ impl WriteCall<'_> {
     }
 }
 
-/// A command that reads. Keys that are expired at `clock` are absent.
+/// The context of a read command. Keys that are expired at `clock` count as absent.
 #[derive(Debug)]
 pub struct ReadCall<'a> {
     /// The state.
@@ -199,16 +197,16 @@ pub struct ReadCall<'a> {
     pub args: Args<'a>,
     /// The reply.
     pub reply: ReplyWriter<'a>,
-    /// Log time, or later where no answer depends on the difference.
+    /// Log time, or a later time if the difference cannot affect the reply.
     pub clock: LogTime,
-    /// The present then, in the slot of the first key.
+    /// The time at `clock` in the slot of the first key.
     pub time: SlotTime,
-    /// The randomness of the entry, for a read in the log: its reply is remembered, so all replicas must give the same.
+    /// The entry's seed, for a logged read. Its reply is cached, so all replicas must produce the same one.
     pub logged: Option<u64>,
 }
 
 impl<'a> ReadCall<'a> {
-    /// The time that the command lives in.
+    /// The time against which the command checks expiries.
     pub const fn now_ms(&self) -> u64 {
         self.time.now_ms
     }
@@ -235,7 +233,7 @@ impl<'a> ReadCall<'a> {
         self.find(key).map(collection_of).transpose()
     }
 
-    /// Random choices: of the entry, or such that no two replicas need to make alike.
+    /// A random generator: seeded by the entry for a logged read, and otherwise local to this replica.
     pub fn random(&self) -> Random {
         Random::new(self.logged.unwrap_or_else(|| self.keyspace.draw()))
     }
@@ -254,7 +252,7 @@ pub fn collection_of<C: Collection>(record: &Record) -> Result<&C, ErrorReply> {
     C::of(&record.value).ok_or_else(|| errors::WRONG_TYPE.into())
 }
 
-/// An option's word in capitals, without allocation. Longer words are no option's, and become nothing.
+/// An option keyword in upper case, without allocation. An argument too long to be a keyword becomes the empty word.
 #[derive(Clone, Copy, Debug)]
 pub struct Word {
     letters: [u8; WORD_BYTES_MAX],
@@ -264,7 +262,7 @@ pub struct Word {
 const WORD_BYTES_MAX: usize = 16;
 
 impl Word {
-    /// The word that an argument is.
+    /// Converts an argument to upper case.
     pub fn of(argument: &[u8]) -> Self {
         let mut letters = [0; WORD_BYTES_MAX];
         let length = if argument.len() <= WORD_BYTES_MAX { argument.len() } else { 0 };
@@ -279,13 +277,13 @@ impl Word {
     }
 }
 
-/// What a reply with repeated members may take at most; Redis has no limit here but its memory.
+/// The maximum size of a reply with repeated members. Redis is limited here only by its memory.
 const REPEATED_BYTES_MAX: u64 = 1 << 30;
-/// What frames a member in a reply.
+/// The RESP framing overhead per member.
 const FRAME_BYTES: u64 = 16;
 
-/// A client's number must not end the process: an error if so many members of a collection that takes `heap_bytes`, some of them more than
-/// once, would take too much memory.
+/// Fails if `count` members, possibly repeated, of a collection of size `heap_bytes` would make too large a reply. A client-supplied count
+/// must not be able to exhaust the process's memory.
 pub fn check_repeated(heap_bytes: u64, length: usize, count: u64) -> Result<(), ErrorReply> {
     let each = heap_bytes / length.max(1) as u64 + FRAME_BYTES;
     if count.saturating_mul(each) > REPEATED_BYTES_MAX {

@@ -1,11 +1,11 @@
-//! Commands over all keys, for the slots that they are wanted for: FLUSHALL, FLUSHDB, DBSIZE, KEYS, RANDOMKEY
+//! Keyspace-wide commands, run on a requested set of slots: `FLUSHALL`, `FLUSHDB`, `DBSIZE`, `KEYS`, `RANDOMKEY`
 //! (docs/internals/consistency.md: each slot once, R15).
 //!
-//! A part answers for exactly those of the wanted slots that are owned here at its position of the log, and says which they
-//! were: slots that are frozen, on their way here, or elsewhere are left to be asked for again.
+//! A shard answers for exactly those requested slots that it owns at that log position, and reports which slots it covered. The proxy must
+//! retry the rest: slots that are frozen, being imported, or owned elsewhere.
 //!
-//! The reply to a flush is kept under the first of its slots, and moves with that slot. If the flush is sent again, the shard that has this
-//! slot now returns what was covered the first time. A shard without this slot flushes nothing.
+//! The reply to a flush is cached under its first slot and moves with that slot. On a retry, the slot's current owner returns the coverage
+//! of the first execution. A shard that does not own that slot flushes nothing.
 
 use super::call::{CommandResult, ErrorReply, NOT_OF_A_SHARD, ReadCall};
 use super::{Applied, REPLY_BYTES_MAX, Read, ReadAt};
@@ -22,7 +22,7 @@ use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::topology::Database;
 
 impl Keyspace {
-    /// Answers a command that changes nothing for the wanted slots that are owned here: which they are, then the reply.
+    /// Runs a read-only command on the requested slots that are owned here. Appends the covered slots, then the reply.
     pub fn read_covering(&self, wanted: &SlotRuns, args: Args<'_>, at: ReadAt, out: &mut Vec<u8>) -> Read {
         self.read_covering_within(REPLY_BYTES_MAX, wanted, args, at, out)
     }
@@ -61,7 +61,7 @@ impl Keyspace {
                 reply.integer(self.holder(covered.slots(), selection.database).into());
                 Ok(())
             }
-            // The section about keys: all others are a proxy's.
+            // Only the keyspace section. The proxy produces all others.
             CommandId::Info => {
                 let line =
                     |database: Database| format!("db{}:{}", database.number(), self.key_counts(&covered, database));
@@ -87,7 +87,7 @@ impl Keyspace {
         Read::Answered
     }
 
-    /// Applies a command for the wanted slots that are owned here, and appends which they are and the reply.
+    /// Applies a command to the requested slots that are owned here. Appends the covered slots, then the reply.
     pub(super) fn apply_covering(
         &mut self,
         identity: Option<Identity>,
@@ -114,9 +114,9 @@ impl Keyspace {
             return Applied::Reply;
         }
         let Ok(flush @ (CommandId::FlushAll | CommandId::FlushDb)) = command else {
-            // Who asks in the log for what changes nothing gets it as of this position.
+            // A logged read sees the state at this log position.
             let at = ReadAt { clock: self.log_time(), resp3, selection: self.selection };
-            // At the first level it had no end.
+            // At the first feature level, the reply size was unlimited.
             let most = if self.level().is_first() { usize::MAX } else { self.written_reply_bytes_max() };
             self.read_covering_within(most, wanted, args, at, out);
             return Applied::Reply;
@@ -134,7 +134,7 @@ impl Keyspace {
         Applied::Reply
     }
 
-    /// The wanted slots that are owned.
+    /// The requested slots that this shard can serve.
     fn covered(&self, wanted: &SlotRuns) -> SlotRuns {
         SlotRuns::of(wanted.slots().filter(|slot| self.admits(*slot)))
     }

@@ -1,8 +1,8 @@
-//! Which function carries out which command.
+//! Maps commands to their handlers.
 //!
-//! Each file of commands registers its functions by name, in a table `COMMANDS`. Here the compiler joins these tables with the rows of the
-//! command table (`protocol/command/table`), so that a function is found by the number of its row, without a search. A function without
-//! a row does not compile. A row without a function fails the test below.
+//! Each command file registers its handlers by name in a `COMMANDS` table. These are joined at compile time with the command table
+//! (`protocol/command/table`), so dispatch is an array lookup. A handler without a row does not compile, and a row without a handler fails
+//! the test below.
 
 use super::call::{BlockingCommand, CommandResult, Commands, Handler, NOT_OF_A_SHARD, ReadCall, WriteCall};
 use super::transaction;
@@ -30,7 +30,7 @@ const FAMILIES: &[&[Commands]] = &[
     &[transaction::COMMANDS],
 ];
 
-/// By the numbers of the commands; none of those that no shard carries out. Subcommands have the function of their command.
+/// Handlers by command number, with `None` for commands that shards do not execute. Subcommands use their parent's handler.
 static HANDLERS: [Option<Handler>; CommandId::COUNT] = {
     let mut handlers = [None; CommandId::COUNT];
     let (mut family, mut file, mut at) = (0, 0, 0);
@@ -50,7 +50,7 @@ static HANDLERS: [Option<Handler>; CommandId::COUNT] = {
     handlers
 };
 
-/// Carries out a command that changes state.
+/// Executes a write command.
 pub fn write(spec: &CommandSpec, call: &mut WriteCall<'_>) -> CommandResult {
     match HANDLERS[spec.id.number()] {
         Some(Handler::Write(carry_out)) => carry_out(call),
@@ -59,7 +59,7 @@ pub fn write(spec: &CommandSpec, call: &mut WriteCall<'_>) -> CommandResult {
     }
 }
 
-/// Carries out a command that changes nothing.
+/// Executes a read-only command.
 pub fn read(spec: &CommandSpec, call: &mut ReadCall<'_>) -> CommandResult {
     match HANDLERS[spec.id.number()] {
         Some(Handler::Read(carry_out) | Handler::ReadOrBlock(carry_out, _)) => carry_out(call),
@@ -67,7 +67,7 @@ pub fn read(spec: &CommandSpec, call: &mut ReadCall<'_>) -> CommandResult {
     }
 }
 
-/// What is special about a command whose client may have to wait.
+/// The blocking behavior of a command, if it can block.
 pub fn blocking(spec: &CommandSpec) -> Option<&'static BlockingCommand> {
     match HANDLERS[spec.id.number()] {
         Some(Handler::Block(blocking) | Handler::ReadOrBlock(_, blocking)) => Some(blocking),

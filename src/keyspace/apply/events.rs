@@ -1,8 +1,8 @@
-//! What an entry has to tell listeners: messages of scripts, keyspace events, and which keys have changed.
+//! The notifications that an entry produces: messages published by scripts, keyspace events, and changed keys.
 //!
-//! None of it is state, and no reply depends on it. Events and changes are recorded only while the node wants them, so without
-//! listeners a command pays one branch for each. Commands raise their events by [`WriteCall::notify`]. The primitives of `store`
-//! note changes, `new`, `expired` and `evicted`. A slot's move is no event.
+//! Notifications are not replicated state, and no reply depends on them. Events and changes are recorded only while the node asks for them,
+//! so without subscribers each costs one branch. Commands raise events with [`WriteCall::notify`]. The primitives of `store` record changes
+//! and raise `new`, `expired` and `evicted`. Migrating a slot raises no events.
 
 use super::call::WriteCall;
 use crate::keyspace::store::Keyspace;
@@ -15,8 +15,8 @@ use crate::topology::{Database, WriteId};
 
 /// A buffer that grew past this is not kept for the next entry.
 const KEPT_BYTES_MAX: usize = 64 << 10;
-/// Past this a batch takes no more events and changes, and says so: a short script can write a long key very often, and pays nothing for
-/// notices, since its price must not depend on who listens.
+/// Beyond this size, a batch drops further events and changes and records the loss. A short script can write a long key many times, and is
+/// not charged for notifications, because its cost must not depend on who subscribes.
 const BATCH_BYTES_MAX: usize = 32 << 20;
 
 /// What is recorded besides messages.
@@ -28,12 +28,12 @@ pub struct Recording {
     pub changes: bool,
 }
 
-/// The notices since they were last taken.
+/// Buffers notifications until the node takes them.
 #[derive(Debug, Default)]
 pub struct Recorder {
     pub(in crate::keyspace) recording: Recording,
     pub(in crate::keyspace) batch: Vec<u8>,
-    /// The write whose own command is being carried out.
+    /// The ID of the write whose own command is executing.
     pub(in crate::keyspace) writer: Option<WriteId>,
     has_named_writer: bool,
     has_lost_events: bool,
@@ -49,7 +49,7 @@ impl Recorder {
         }
     }
 
-    /// A key has changed.
+    /// Records that a key has changed.
     #[inline]
     pub(in crate::keyspace) fn changed(&mut self, key: FullKey<'_>) {
         if self.recording.changes {
@@ -57,7 +57,7 @@ impl Recorder {
         }
     }
 
-    /// A database was flushed.
+    /// Records that a database was flushed.
     pub(in crate::keyspace) fn flushed(&mut self) {
         if self.recording.changes {
             Notice::Flushed.append(&mut self.batch);
@@ -95,7 +95,7 @@ impl Recorder {
         Notice::Changed { key: key.bytes, by_writer: self.writer.is_some() }.append(&mut self.batch);
     }
 
-    /// Forgets all from this length of the batch on.
+    /// Truncates the batch to `length` bytes.
     pub(in crate::keyspace) fn truncate(&mut self, length: usize) {
         self.batch.truncate(length);
         self.batch.shrink_to(KEPT_BYTES_MAX);
@@ -104,7 +104,7 @@ impl Recorder {
 }
 
 impl Keyspace {
-    /// Records this from here on.
+    /// Sets what is recorded from now on.
     pub const fn set_recording(&mut self, recording: Recording) {
         self.recorder.recording = recording;
     }
@@ -124,7 +124,7 @@ impl Keyspace {
         self.recorder.event(class, name, FullKey::new(self.selection.database, key));
     }
 
-    /// The same for a change that took items away: `del` follows if none is left.
+    /// Raises an event for a change that removed items, followed by `del` if the key is now gone.
     #[inline]
     pub(in crate::keyspace) fn notify_removal(&mut self, class: EventClass, name: &str, key: &[u8]) {
         self.notify(class, name, key);
@@ -133,7 +133,7 @@ impl Keyspace {
         }
     }
 
-    /// Raises the events of a key whose time is over: by its own expiry, or by that of its last field.
+    /// Raises the events for a key that expired, either itself or through its last hash field.
     pub(in crate::keyspace) fn notify_expired(&mut self, key: FullKey<'_>, expire_at: Option<ExpireAt>) {
         if !self.recorder.recording.events {
             return;
@@ -146,7 +146,7 @@ impl Keyspace {
         }
     }
 
-    /// As [`put`](Self::put), where Redis removes the old value first: the key is `new` in any case.
+    /// Like [`put`](Self::put), but always raises `new`, for commands where Redis deletes the old value first.
     pub(in crate::keyspace) fn put_anew(&mut self, key: &[u8], value: Value, expire_at: Option<ExpireAt>) {
         if self.recorder.recording.events
             && let Some(old) = self.peek(key).map(|record| record.expire_at)
@@ -161,19 +161,19 @@ impl Keyspace {
 }
 
 impl WriteCall<'_> {
-    /// Raises a keyspace event, after the change that it is about.
+    /// Raises a keyspace event. Call it after making the change.
     #[inline]
     pub fn notify(&mut self, class: EventClass, name: &str, key: &[u8]) {
         self.keyspace.notify(class, name, key);
     }
 
-    /// The same for a change that took items away: `del` follows if none is left.
+    /// Raises an event for a change that removed items, followed by `del` if the key is now gone.
     #[inline]
     pub fn notify_removal(&mut self, class: EventClass, name: &str, key: &[u8]) {
         self.keyspace.notify_removal(class, name, key);
     }
 
-    /// Removes a key and raises `del`; false: there was none.
+    /// Removes a key and raises `del`. Returns whether the key existed.
     pub fn delete(&mut self, key: &[u8]) -> bool {
         let was_there = self.keyspace.remove(key);
         if was_there {
@@ -182,7 +182,7 @@ impl WriteCall<'_> {
         was_there
     }
 
-    /// Sets a key to what a command has computed, and raises this event. An empty result is none, and deletes the key.
+    /// Stores a command's result in a key and raises the event. `None` stands for an empty result, and deletes the key.
     pub fn store_result(&mut self, class: EventClass, name: &str, key: &[u8], result: Option<Value>) {
         match result {
             Some(value) => {

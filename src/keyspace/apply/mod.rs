@@ -1,9 +1,8 @@
-//! The two ways into the state: [`Keyspace::apply`] for log entries, [`Keyspace::read`] for everything that changes
-//! nothing.
+//! The two entry points of the state machine: [`Keyspace::apply`] for log entries, and [`Keyspace::read`] for read-only commands.
 //!
-//! Apply reads nothing but entry and state (docs/internals/consistency.md: pure apply, R6): raise log time, look the command up, judge the
-//! ownership of every key (judged at apply, R5), remove those of its keys that are expired (log time, R8), execute. A command that is
-//! refused for ownership leaves no trace but the time.
+//! Apply reads only the entry and the state (docs/internals/consistency.md: pure apply, R6). It advances log time, looks up the command,
+//! checks the ownership of every key (judged at apply, R5), removes those of its keys that have expired (log time, R8), and executes it. A
+//! command refused for ownership changes nothing except log time.
 
 pub(super) mod call;
 mod covering;
@@ -36,44 +35,44 @@ use call::{ReadCall, WriteCall};
 use entry::Entry;
 use exactly_once::record_slot;
 
-/// What an entry did.
+/// The outcome of applying an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Applied {
     /// It was executed. The reply was appended; it may be an error.
     Reply,
-    /// It was executed before; the reply that it got then was appended.
+    /// It is a duplicate. The cached reply was appended.
     Repeated,
     /// A key's slot is not owned here: nothing changed, nothing was appended.
     NotOwner(Slot),
-    /// It was no client's request.
+    /// It was not a client request.
     Nothing,
-    /// The state as it is now is to be compared with that of the other replicas.
+    /// The current state must be compared with that of the other replicas.
     Mark(MarkId),
-    /// A blocking command that found nothing: its answer comes with a later entry, under this name.
+    /// The command blocked. A later entry produces its reply, under this write ID.
     Waits(WriteId),
-    /// It is so old that its reply is not kept any more, or its sender has the reply: nothing changed.
+    /// The write is too old for the reply cache, or its sender already has the reply. Nothing changed.
     Forgotten,
-    /// A blocking command whose client was taken for gone: it got nothing.
+    /// A blocking command whose client was presumed disconnected. It consumed nothing.
     Cancelled,
 }
 
-/// What a read came to.
+/// The outcome of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Read {
     /// The reply was appended; it may be an error.
     Answered,
     /// A key's slot is not owned here; nothing was appended.
     NotOwner(Slot),
-    /// A key expires between log time and the reader's clock: only a new log time can tell; nothing was appended.
+    /// A key expires between log time and the reader's clock, so log time must advance first. Nothing was appended.
     Unsettled,
     /// It calls a script whose source is not here; nothing was appended.
     NoSource,
 }
 
-/// Who reads, and when.
+/// The context of a read: the clock and the client's settings.
 #[derive(Clone, Copy, Debug)]
 pub struct ReadAt {
-    /// The reader's clock; log time wins where it is later.
+    /// The reader's clock. Log time is used instead if it is later.
     pub clock: LogTime,
     /// Whether the client speaks RESP3.
     pub resp3: bool,
@@ -81,10 +80,10 @@ pub struct ReadAt {
     pub selection: Selection,
 }
 
-/// What one request, or one transaction, may be answered at most: less than a message of a node can hold. Without a limit a short request
-/// would take all memory, of every replica where it is in the log, and again at each start.
+/// The maximum reply size for one request or transaction, below a node's message size limit. Without it, a short request could exhaust
+/// memory: if logged, on every replica and again at every restart.
 pub(super) const REPLY_BYTES_MAX: usize = 960 << 20;
-/// The same for what is in the log: its reply is remembered, and moves with its slot in one message between nodes.
+/// The maximum reply size for a logged request. Its reply is cached, and must fit in one message between nodes when its slot moves.
 const WRITTEN_REPLY_BYTES_MAX: usize = 512 << 20;
 
 impl Keyspace {
@@ -108,7 +107,7 @@ impl Keyspace {
         result
     }
 
-    /// What an entry may be answered at most.
+    /// The maximum reply size for an entry at the current feature level.
     pub(super) const fn written_reply_bytes_max(&self) -> usize {
         if self.level.is_first() { REPLY_BYTES_MAX } else { WRITTEN_REPLY_BYTES_MAX }
     }
@@ -122,7 +121,7 @@ impl Keyspace {
         match *entry {
             Entry::Tick { .. } | Entry::ScriptSum { .. } => Ok(Applied::Nothing),
             Entry::Clock { time, distance_ms } => {
-                // Log time may have been set forward after it was proposed.
+                // Log time may have jumped forward since the entry was proposed.
                 let by_ms = self.log_time.get().saturating_sub(time.get());
                 self.wall_distance_ms = distance_ms.saturating_sub_unsigned(by_ms);
                 Ok(Applied::Nothing)
@@ -170,7 +169,7 @@ impl Keyspace {
         }
     }
 
-    /// Answers a command that changes nothing.
+    /// Executes a read-only command.
     pub fn read(&self, args: Args<'_>, at: ReadAt, out: &mut Vec<u8>) -> Read {
         let spec = match resolve(args) {
             Ok(spec) => spec,
@@ -223,9 +222,9 @@ impl Keyspace {
         Ok(self.once(identity, slot, out, |keyspace, out| keyspace.apply_parsed(args, seed, resp3, out)))
     }
 
-    /// Applies one request, alone or one of a transaction.
+    /// Applies one request, either standalone or within a transaction.
     pub(super) fn apply_parsed(&mut self, args: Args<'_>, seed: u64, resp3: bool, out: &mut Vec<u8>) -> Applied {
-        // A leader of the first release logs what it does not know, and its followers answer so.
+        // A leader of the first release logs commands that it does not know, and its followers must also treat them as unknown.
         let spec = match resolve_at(args, self.level) {
             Ok(spec) => spec,
             Err(error) => {
@@ -254,7 +253,7 @@ impl Keyspace {
         }
         let mut reply = ReplyWriter::within(out, resp3, self.sizes.reply_end);
         if !spec.is_write() {
-            // A read in the log sees exactly its position: its clock is log time.
+            // A logged read sees exactly the state at its log position, so its clock is log time.
             self.answer(spec, args, self.selection, self.log_time, Some(seed), reply);
             return Applied::Reply;
         }
@@ -276,13 +275,13 @@ impl Keyspace {
         Applied::Reply
     }
 
-    /// A slot that a request is about and that is not owned here.
+    /// The first slot of a request that this shard cannot serve, if any.
     pub(super) fn foreign_slot(&self, spec: &CommandSpec, args: Args<'_>, mut selection: Selection) -> Option<Slot> {
         if spec.id == CommandId::Scan && !selection.database.is_whole() {
             return keys::scan_slot(args).filter(|&slot| !self.admits(slot));
         }
         if self.level < DATABASES_FROM {
-            // The target of a `COPY` was judged by its hash tag, whatever database was named.
+            // At earlier feature levels, the target of `COPY` was checked by its hash tag, regardless of its database.
             selection.spread = Spread::ALL;
         }
         spec.slots(args, selection).find(|&slot| !self.admits(slot))

@@ -1,7 +1,7 @@
-//! Several entries as one of the Raft log: `u8 level + 1 | u8 kind 11 | (u32 length | entry)…`, little endian.
+//! Batches several entries into one Raft log entry: `u8 feature level + 1 | u8 kind 11 | (u32 length | entry)…`, little endian.
 //!
-//! Every node has work with each entry of the log: it is proposed, sent, kept, written and committed. Requests that came in together share one
-//! such entry. They are committed together or not at all, and applied one after the other.
+//! Each Raft entry has a fixed cost on every node: it is proposed, sent, retained, written and committed. So requests that arrive together
+//! share one. They commit atomically and are applied in order.
 
 use bytes::Bytes;
 
@@ -9,11 +9,11 @@ use super::entry::{Entry, KIND_PACK, first_byte, level_of};
 use crate::keyspace::error::EntryError;
 use crate::topology::Level;
 
-/// Level and kind.
+/// The feature level and the kind.
 const HEAD_BYTES: usize = 2;
 const LENGTH_BYTES: usize = 4;
 
-/// Entries that are about to become one.
+/// A batch of entries under construction.
 #[derive(Debug, Default)]
 pub struct Pack {
     bytes: Vec<u8>,
@@ -21,7 +21,7 @@ pub struct Pack {
 }
 
 impl Pack {
-    /// Adds an entry, to be applied by this level. Returns its bytes.
+    /// Adds an entry to be applied at feature level `level`, and returns its encoded size.
     pub fn push(&mut self, entry: &Entry<'_>, level: Level) -> usize {
         if self.entries == 0 {
             self.bytes.clear();
@@ -37,17 +37,17 @@ impl Pack {
         length
     }
 
-    /// How many there are.
+    /// The number of entries.
     pub const fn entries(&self) -> u32 {
         self.entries
     }
 
-    /// What they take in the log, roughly.
+    /// The approximate size of the batch in the log.
     pub const fn bytes(&self) -> usize {
         self.bytes.len()
     }
 
-    /// All of them as one entry of the log, and the pack is empty again; one alone is as it would be without a pack.
+    /// Empties the batch into one Raft entry. A single entry is returned without the batch framing.
     pub fn take(&mut self) -> Option<Bytes> {
         match std::mem::take(&mut self.entries) {
             0 => None,
@@ -57,7 +57,7 @@ impl Pack {
     }
 }
 
-/// The entries in one of the log, in their order: itself, where it is no pack.
+/// Iterates over the entries in a Raft entry, in order. An entry that is not a batch yields itself.
 pub fn unpack(data: &[u8]) -> Unpacked<'_> {
     match data {
         [first, KIND_PACK, rest @ ..] if !rest.is_empty() && level_of(*first).is_ok() => Unpacked { alone: None, rest },
@@ -65,7 +65,7 @@ pub fn unpack(data: &[u8]) -> Unpacked<'_> {
     }
 }
 
-/// See [`unpack`]. After an error there is nothing more.
+/// The iterator returned by [`unpack`]. It ends after an error.
 #[derive(Debug)]
 pub struct Unpacked<'a> {
     alone: Option<&'a [u8]>,

@@ -1,7 +1,7 @@
-//! Brings what the next entries will change into the processor's cache before they are applied.
+//! Prefetches the data that upcoming entries will modify into the CPU cache.
 //!
-//! Keys are spread at random, so each write waits for memory about six times, one after the other: for the slot, its directory, its chunk,
-//! the record and its value. If that is done for many entries at once, step by step, these waits overlap. No state is changed here.
+//! Keys are spread at random, so each write incurs about six dependent cache misses: the slot, its directory, its chunk, the record and its
+//! value. Performing each step for many entries at once overlaps those misses. No state is modified.
 
 use std::hint::black_box;
 
@@ -12,11 +12,11 @@ use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::record::HashPosition;
 use crate::protocol::resp::request::second_argument;
 
-/// As many entries are looked at together: what that fetches fits well into the nearest cache.
+/// The number of entries prefetched together. Their data fits easily in the L1 cache.
 pub const PREFETCHED_ENTRIES: usize = 32;
 
 impl Keyspace {
-    /// Fetches what these entries will change, as far as a look at their first bytes tells: the first key of a write.
+    /// Prefetches the record of each write's first key, which can be found without parsing the whole request.
     pub fn prefetch<'a>(&self, entries: impl Iterator<Item = &'a [u8]>) {
         let mut places = Vec::with_capacity(PREFETCHED_ENTRIES);
         let keys = entries.filter_map(key_of);

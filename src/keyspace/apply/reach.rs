@@ -1,8 +1,8 @@
-//! How long a short write makes a value, by the present state. A leader has to know that before it proposes many such writes at once, since
-//! apply executes everything that is in the log.
+//! Predicts from the current state how large a short write will make a value. The leader needs this before it proposes many such writes at
+//! once, because apply must execute everything in the log.
 //!
-//! This is known for commands that name an offset, and for those whose result is at least as long as one of their inputs. The results of others
-//! (`SINTERSTORE`, `SORT` with `STORE` and the like) count when they are there.
+//! The prediction covers commands that take an offset, and those whose result is at least as large as one of their inputs. Other results
+//! (`SINTERSTORE`, `SORT` with `STORE` and so on) are counted only once they exist.
 
 use super::call::{integer, text_of};
 use crate::keyspace::commands::bits;
@@ -13,19 +13,19 @@ use crate::protocol::command::{CommandId, resolve};
 use crate::protocol::resp::request::Args;
 use crate::topology::Database;
 
-/// A key that a write makes longer than the write itself is.
+/// A key that a write may grow by more than the size of the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reach<'a> {
     /// The key.
     pub key: &'a [u8],
-    /// What it will take at least.
+    /// A lower bound on its size after the write.
     pub bytes: u64,
-    /// What it takes now.
+    /// Its current size.
     pub present_bytes: u64,
 }
 
 impl Keyspace {
-    /// How far a request reaches, if it is one of those that may reach far.
+    /// Predicts the growth that a request causes, if it is a command that can amplify its size.
     pub fn reach<'a>(&self, args: Args<'a>, database: Database) -> Option<Reach<'a>> {
         use CommandId as C;
         let spec = resolve(args).ok()?;
@@ -48,7 +48,7 @@ impl Keyspace {
             _ => return None,
         };
         let key = args.get(place);
-        // A copy to another database may have the name of its original.
+        // A copy to another database may have the same name as its source.
         let present_bytes = if spec.id == C::Copy && key == args.get(1) { 0 } else { bytes_of(key) };
         (bytes > present_bytes).then_some(Reach { key, bytes, present_bytes })
     }

@@ -1,8 +1,8 @@
-//! Transactions: how a logged transaction is applied.
+//! Applies a single-shard `MULTI`/`EXEC` transaction.
 //!
-//! All or nothing: first the ownership of every slot that is touched, then the versions of the watched keys, and only
-//! then the requests, each by the same path as one that came alone. An error of one of them does not stop the others, as
-//! in Redis. All live in the entry's one log time.
+//! For atomicity, it first checks the ownership of every slot involved, then the versions of the watched keys. Only then does it execute
+//! the requests, by the same path as standalone ones. As in Redis, an error in one request does not stop the others. All see the same log
+//! time.
 
 use super::Applied;
 use super::call::{Commands, Read};
@@ -17,11 +17,11 @@ use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Span;
 use crate::topology::{Selection, Slot};
 
-/// The commands here.
+/// The command handlers of this file.
 pub const COMMANDS: Commands = &[("watch", Read(watch))];
 
 impl Keyspace {
-    /// Applies a transaction; see the module.
+    /// Applies a transaction exactly once.
     pub(super) fn apply_transaction(
         &mut self,
         identity: Option<Identity>,
@@ -48,7 +48,7 @@ impl Keyspace {
         if let Some(slot) = self.foreign_slot_of_transaction(transaction, spans, &mut has_scripts) {
             return Applied::NotOwner(slot);
         }
-        // A field that expired has changed its hash.
+        // An expired field counts as a change to its hash.
         for (database, key, _) in transaction.watched() {
             self.within(database, |keyspace| keyspace.remove_if_expired(key));
         }
@@ -77,7 +77,7 @@ impl Keyspace {
         Applied::Reply
     }
 
-    /// Notes on its way whether there are scripts.
+    /// The first slot of the transaction that this shard cannot serve. Also sets `has_scripts` if it finds a script.
     fn foreign_slot_of_transaction(
         &self,
         transaction: &EncodedTransaction<'_>,
@@ -90,11 +90,11 @@ impl Keyspace {
             return watched;
         }
         transaction.find_map(self.selection, spans, |args, selection| {
-            // What the table does not know is answered by an error in its place.
+            // An unknown command gets an error reply at its position.
             let spec = resolve_at(args, self.level).ok()?;
             *has_scripts |= spec.route == Route::Script;
             if spec.is_about_all_slots(selection.database) {
-                // Or it would be about half of them as soon as there is another shard (docs/internals/consistency.md: each slot once, R15).
+                // Require all slots, or with several shards it would cover only some (docs/internals/consistency.md: each slot once, R15).
                 return Slot::all().find(|slot| !self.admits(*slot));
             }
             self.foreign_slot(spec, args, selection)
@@ -102,8 +102,7 @@ impl Keyspace {
     }
 }
 
-/// The slot that a transaction's record belongs to: that of the first key that it names; where it names none and is about all keys, the
-/// first of all.
+/// The slot under which a transaction's reply is cached: that of its first key, or the first slot if it has only keyspace-wide commands.
 fn record_slot_of(transaction: &EncodedTransaction<'_>, selection: Selection, spans: &mut Vec<Span>) -> Option<Slot> {
     if let Some((database, key, _)) = transaction.watched().next() {
         return Some(database.slot(key));

@@ -1,9 +1,9 @@
-//! Taking back what an entry has changed so far: a script that is stopped has changed nothing.
+//! An undo log that rolls back an entry's changes, so that an aborted script has no effect.
 //!
-//! While a journal is open, the primitives of `store` keep each key's record from before its first change. Collections are shared with that
-//! copy, so it costs what is changed of them. A long string would be copied whole; of such a one only the bytes that change are kept.
+//! While the journal is open, the primitives of `store` save each key's record before its first change. Collections are copy-on-write, so
+//! this costs only as much as is changed. A long string would be copied whole, so only its modified bytes are saved.
 //!
-//! Versions are put back too, so nobody who watches a key notices. A slot that moves sends the keys again.
+//! Versions are restored too, so `WATCH` does not notice. A migrating slot resends the affected keys.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -22,19 +22,19 @@ use crate::protocol::command::{CommandId, CommandSpec};
 use crate::protocol::resp::request::Args;
 use crate::topology::{Database, Slot};
 
-/// A string from this length on is kept in parts.
+/// For strings of at least this length, only the modified ranges are saved.
 const LONG_STRING_BYTES_MIN: usize = 4096;
-/// So many steps are looked through for a key; later ones are in a set.
+/// This many steps are searched linearly for a key. Later ones are tracked in a set.
 const SEARCHED_MAX: usize = 8;
 
-/// What was there before, in the order of the changes.
+/// The undo log: before-images, in the order of the changes.
 #[derive(Debug, Default)]
 pub struct Journal {
     is_open: bool,
-    /// Whether what the running command changes in place is kept already.
+    /// Whether the bytes that the current command modifies in place are already saved.
     is_covered: bool,
     steps: Vec<Kept>,
-    /// Hashes of the keys that later steps keep whole.
+    /// Hashes of the keys saved whole by steps after the first `SEARCHED_MAX`.
     later: BTreeSet<u128>,
 }
 
@@ -50,7 +50,7 @@ enum Kept {
     Slot(Slot, Arc<SlotData>),
 }
 
-/// Of the key's slot.
+/// The version counters of the key's slot.
 #[derive(Debug)]
 struct Counters {
     version: u64,
@@ -75,24 +75,24 @@ impl Journal {
         self.is_open = true;
     }
 
-    /// How much there is to put back.
+    /// The number of undo steps.
     pub const fn steps(&self) -> usize {
         self.steps.len()
     }
 
-    /// The command is done for which [parts were kept](Keyspace::keep_parts_for).
+    /// Ends the command for which [ranges were saved](Keyspace::keep_parts_for).
     pub const fn end_command(&mut self) {
         self.is_covered = false;
     }
 
-    /// Keeps a slot that is flushed.
+    /// Saves a slot that is being flushed.
     pub fn keep_slot(&mut self, slot: Slot, data: &Arc<SlotData>) {
         if self.is_open {
             self.steps.push(Kept::Slot(slot, Arc::clone(data)));
         }
     }
 
-    /// Whether a key has to be kept whole, which it is then taken to be.
+    /// Whether a key has yet to be saved whole. If so, the caller must save it.
     fn wants(&mut self, wanted: FullKey<'_>, seed: u64) -> bool {
         let keeps_it = |step: &Kept| match step {
             Kept::Key { database, key, before: Before::Whole(_), .. } => {
@@ -107,7 +107,7 @@ impl Journal {
 }
 
 impl Keyspace {
-    /// A key is about to be replaced or removed.
+    /// Call before replacing or removing a key.
     #[inline]
     pub(in crate::keyspace) fn keep_for_undo(&mut self, key: FullKey<'_>) {
         if self.scripts.journal.is_open {
@@ -115,7 +115,7 @@ impl Keyspace {
         }
     }
 
-    /// A key's value is about to be changed in place.
+    /// Call before modifying a key's value in place.
     #[inline]
     pub(in crate::keyspace) fn keep_value_for_undo(&mut self, key: FullKey<'_>) {
         if self.scripts.journal.is_open && !self.scripts.journal.is_covered {
@@ -123,7 +123,7 @@ impl Keyspace {
         }
     }
 
-    /// A key's expiry is about to be changed.
+    /// Call before changing a key's expiry.
     #[inline]
     pub(in crate::keyspace) fn keep_expiry_for_undo(&mut self, key: FullKey<'_>) {
         if self.scripts.journal.is_open && !self.keep_parts(key, &[]) {
@@ -131,7 +131,7 @@ impl Keyspace {
         }
     }
 
-    /// If a command is about to change a few bytes of a long string, keeps those.
+    /// If a command will modify a few bytes of a long string, saves only those.
     pub(in crate::keyspace) fn keep_parts_for(&mut self, spec: &CommandSpec, args: Args<'_>) {
         let ranges = match spec.id {
             CommandId::Append => Vec::new(),
@@ -153,7 +153,7 @@ impl Keyspace {
         }
     }
 
-    /// False: the key holds no long string.
+    /// Saves byte ranges of a long string. Returns false if the key does not hold one.
     #[inline(never)]
     fn keep_parts(&mut self, key: FullKey<'_>, ranges: &[Range<u64>]) -> bool {
         let Some(record) = self.record(key) else { return false };
@@ -181,7 +181,7 @@ impl Keyspace {
         });
     }
 
-    /// Closes the journal: what was changed stays, or is taken back.
+    /// Closes the journal, rolling its changes back if `undoes` is set.
     pub(in crate::keyspace) fn close_journal(&mut self, undoes: bool) {
         self.scripts.journal.is_open = false;
         while let Some(step) = self.scripts.journal.steps.pop() {
@@ -190,7 +190,7 @@ impl Keyspace {
                     self.undo_key(FullKey::new(database, key.as_bytes()), &counters, before);
                 }
                 Kept::Slot(slot, data) if undoes => self.undo_flush(slot, data),
-                // What was removed and takes long to free is in the garbage too, which outlives this.
+                // Large removed values are also referenced by the garbage list, so dropping them here is cheap.
                 _ => {}
             }
         }
@@ -206,7 +206,7 @@ impl Keyspace {
             Before::Whole(record) => record,
             Before::Parts { version, expire_at, length, parts } => now.take().map(|mut record| {
                 (record.version, record.expire_at) = (version, expire_at);
-                // Another value has taken its place only if an earlier step keeps the key whole.
+                // The value can only have been replaced if an earlier step saved the whole key.
                 if let Value::String(text) = &mut record.value
                     && text.len() >= length
                 {

@@ -1,7 +1,8 @@
-//! The biggest keys of a shard, found without a look at the others.
+//! Finds a shard's biggest keys without a scan.
 //!
-//! Each table knows where its keys of 1 MiB or more are, and the totals know the biggest of each table. Both follow from the records, as
-//! sums do: they are in no snapshot and no digest. They go by grades of 16 KiB, so that most writes to a big key change neither.
+//! Each table indexes its keys of 1 MiB or more, and the totals index the biggest key of each table. Both indexes are derived from the
+//! records, so they are not in snapshots or digests. They use size classes ("grades") of 16 KiB, so most writes to a big key update
+//! neither.
 
 use std::cmp::{Ordering, Reverse};
 
@@ -10,15 +11,15 @@ use super::record::Record;
 use crate::protocol::reports::measures::{BIG_KEY_BYTES_MIN, BigKey, key_text};
 use crate::topology::{Database, ShardId};
 
-/// Keys that differ by less may have the same grade.
+/// The width of a size class.
 const GRADE_BYTES: u64 = 16 * 1024;
 
-/// Roughly how big a big key is. The biggest come first in its order.
+/// The size class of a big key. Larger classes sort first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Grade(std::num::NonZeroU32);
 
 impl Grade {
-    /// None: a key of this size is not big.
+    /// The grade for a size, or `None` if such a key is not big.
     #[inline]
     pub fn of(bytes: u64) -> Option<Self> {
         let grade = u32::try_from(bytes / GRADE_BYTES).unwrap_or(u32::MAX);
@@ -39,7 +40,7 @@ impl PartialOrd for Grade {
 }
 
 impl Keyspace {
-    /// The biggest of the big keys, so many at most, the biggest first.
+    /// Up to `most` big keys, in descending order of size.
     pub fn big_keys(&self, shard: ShardId, most: usize) -> Vec<BigKey> {
         let told = |(database, record): (Database, &Record)| BigKey {
             key: key_text(record.key.as_bytes()),

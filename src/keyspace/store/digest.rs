@@ -1,7 +1,7 @@
-//! Digests: one number per slot that is the same on all replicas at the same log position.
+//! State digests, for detecting replica divergence: one hash per slot, equal on all replicas at the same log position.
 //!
-//! Over version counters and records in hash order, with everything that a command could ever see; the epoch and the
-//! last access are not in it, since a move and a read would change them.
+//! A slot's digest covers its version counters and its records in hash order, with everything that a command can observe. It excludes the
+//! epoch and last-access times, since a migration or a read would change them.
 
 use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
@@ -28,7 +28,7 @@ impl Keyspace {
         self.slot(slot).map(|data| self.with_waiters(slot, digest_of_slot(data)))
     }
 
-    /// Adds who waits for keys of the slot, where anybody does.
+    /// Mixes the slot's blocked clients, if any, into the digest.
     fn with_waiters(&self, slot: Slot, digest: u64) -> u64 {
         self.waiters_of(slot).fold(digest, |digest, (key, waiters)| {
             let names = waiters.iter().map(|id| (id.session.0.to_le_bytes(), id.sequence.to_le_bytes()));
@@ -41,7 +41,7 @@ impl Keyspace {
 }
 
 impl Frozen {
-    /// The digests of the whole state, which stands at `index`. Reads every key: not for a thread that others wait for.
+    /// The digests of the whole state, which is at log position `index`. Reads every key, so run it on a background thread.
     pub fn digest(&self, index: LogIndex) -> StateDigest {
         let owned = || Slot::all().filter_map(|slot| Some((slot, self.slot(slot)?)));
         let mut ownership = Xxh3::new();
@@ -66,7 +66,7 @@ impl Frozen {
         }
     }
 
-    /// What the keys of a slot are like: `keys_max` at most, after the first `from` in hash order. None: it is not owned.
+    /// Digests of up to `keys_max` keys of a slot, skipping the first `from` in hash order. `None` if the slot is not owned.
     pub fn slot_keys(&self, slot: Slot, from: u64, keys_max: usize) -> Option<SlotKeys> {
         let data = self.slot(slot)?;
         let keys: Vec<KeyDigest> = data.records().skip(from as usize).take(keys_max).map(digest_of_key).collect();
@@ -80,7 +80,7 @@ impl Frozen {
     }
 }
 
-/// Blocked clients, replies to writes, what scripts have left, locks and decisions.
+/// Hashes the blocked clients, the reply cache, the script state, and the locks and commit decisions.
 fn digest_of_remembered(frozen: &Frozen) -> u64 {
     let (mut pieces, mut scripts, mut ledger) = (frozen.blocked(), frozen.scripts.clone(), frozen.ledger.clone());
     let (mut hash, mut piece) = (Xxh3::new(), Vec::new());
@@ -94,7 +94,7 @@ fn digest_of_remembered(frozen: &Frozen) -> u64 {
     hash.digest()
 }
 
-/// Adds what is known of slots that are elsewhere or on their way, and the data of the latter.
+/// Hashes the migration state, including the data of slots in transit.
 fn add_moves(hash: &mut Xxh3, frozen: &Frozen) {
     let (mut moves, mut piece) = (frozen.moves(), Vec::new());
     while moves.write(PIECE_BYTES, &mut piece) {
@@ -144,7 +144,7 @@ fn add_record(hash: &mut Xxh3, database: Database, record: &Record, piece: &mut 
     add_value(hash, &record.value, piece);
 }
 
-/// `piece` is room to work in.
+/// `piece` is scratch space.
 fn add_value(hash: &mut Xxh3, value: &Value, piece: &mut Vec<u8>) {
     hash.update(&[value.stream_form()]);
     hash.update(&value.stream_size().to_le_bytes());

@@ -1,11 +1,11 @@
-//! A key together with its database, and how the two are written down.
+//! A key qualified by its database, and its encoding.
 //!
-//! In snapshots, pieces of moves and their cursors a key is `u24 length | u8 database | bytes`, little endian. No stored key is near 16 MiB,
-//! so a key of the first database reads as `u32 length | bytes`, which is what the first release knows.
+//! In snapshots, migration pieces and their cursors, a key is `u24 length | u8 database | bytes`, little endian. No stored key comes near
+//! 16 MiB, so a key of the first database also reads as `u32 length | bytes`, the format of the first release.
 
 use crate::topology::{Database, Slot};
 
-/// What names one key in a cluster. They are in the order of their databases.
+/// Identifies a key within a cluster. Sorts by database first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FullKey<'a> {
     /// Its database.
@@ -14,7 +14,7 @@ pub struct FullKey<'a> {
     pub bytes: &'a [u8],
 }
 
-/// A `FullKey` that has its own bytes.
+/// An owned `FullKey`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct OwnedKey {
     database: Database,
@@ -40,17 +40,17 @@ impl<'a> FullKey<'a> {
         self.database.slot(self.bytes)
     }
 
-    /// Appends it.
+    /// Appends the encoded key.
     pub fn put(self, out: &mut Vec<u8>) {
         let [low, middle, high, _] = (self.bytes.len() as u32).to_le_bytes();
         out.extend_from_slice(&[low, middle, high, self.database.byte()]);
         out.extend_from_slice(self.bytes);
     }
 
-    /// Cuts one off `rest`.
+    /// Decodes a key from the front of `rest`, and advances `rest`.
     ///
     /// # Errors
-    /// There is none.
+    /// The input is truncated, or the database is invalid.
     pub fn take(rest: &mut &'a [u8]) -> Result<Self, &'static str> {
         const CUT: &str = "a key that is cut";
         let (&[low, middle, high, database], after) = rest.split_first_chunk().ok_or(CUT)?;
@@ -61,7 +61,7 @@ impl<'a> FullKey<'a> {
 }
 
 impl OwnedKey {
-    /// The same, borrowed.
+    /// Borrows the key.
     pub fn as_key(&self) -> FullKey<'_> {
         FullKey::new(self.database, &self.bytes)
     }

@@ -1,11 +1,10 @@
-//! Keys and bytes by the type of what they hold: kept per slot, so that a slot that comes, goes or is emptied takes its
-//! part along, and over all slots.
+//! Key counts and memory usage by value type. They are also kept per slot, so that totals adjust cheaply when a slot moves or is flushed.
 
 use crate::keyspace::value::ValueType;
 
 const TYPES: usize = ValueType::ALL.len();
 
-/// Keys of one type, and the memory that they take, roughly.
+/// The number and approximate memory usage of the keys of one type.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Holding {
     /// Keys, those expired and not yet removed included.
@@ -14,17 +13,17 @@ pub struct Holding {
     pub bytes: u64,
 }
 
-/// What is held of each type.
+/// Usage by value type.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Holdings([Holding; TYPES]);
 
 impl Holdings {
-    /// What is held of one type.
+    /// The usage of one type.
     pub const fn of(&self, value_type: ValueType) -> Holding {
         self.0[value_type as usize]
     }
 
-    /// What is held of each type.
+    /// The usage of each type.
     pub fn iter(&self) -> impl Iterator<Item = (ValueType, Holding)> + '_ {
         ValueType::ALL.into_iter().map(|value_type| (value_type, self.of(value_type)))
     }
@@ -34,21 +33,21 @@ impl Holdings {
         self.0.iter().map(|holding| holding.bytes).sum()
     }
 
-    /// A key of this type and size comes.
+    /// Accounts for an added key.
     pub const fn add(&mut self, value_type: ValueType, bytes: u64) {
         let holding = &mut self.0[value_type as usize];
         holding.keys += 1;
         holding.bytes += bytes;
     }
 
-    /// A key of this type and size goes.
+    /// Accounts for a removed key.
     pub const fn take(&mut self, value_type: ValueType, bytes: u64) {
         let holding = &mut self.0[value_type as usize];
         holding.keys -= 1;
         holding.bytes -= bytes;
     }
 
-    /// A part of these goes, and another comes in its place.
+    /// Subtracts `gone` and adds `come`.
     pub fn exchange(&mut self, gone: &Self, come: &Self) {
         for ((total, gone), come) in self.0.iter_mut().zip(&gone.0).zip(&come.0) {
             total.keys = total.keys - gone.keys + come.keys;

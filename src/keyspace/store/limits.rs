@@ -1,7 +1,7 @@
-//! Limits that decide replies. Part of the state, never of a process: they change through the log only
+//! Size limits that affect replies. They are replicated state rather than process settings, and change only through the log
 //! (docs/internals/consistency.md: pure apply, R6).
 
-/// What a data shard's apply refuses.
+/// The size limits that apply enforces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ValueLimits {
     /// The longest key.

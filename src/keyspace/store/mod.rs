@@ -1,9 +1,9 @@
-//! [`Keyspace`]: the slots of one shard, the sums over them, and the few primitives that every command is made of.
+//! [`Keyspace`]: the slots of one shard, their totals, and the storage primitives on which all commands are built.
 //!
-//! Invariants: `totals` always agrees with `slots`; nothing outside of this file and `undo`
-//! changes a slot. All but `garbage`, `spans`, `selection`, `sizes`, `eviction`, `recorder` and `draws` is replicated state.
+//! Invariants: `totals` always matches `slots`; only this file and `undo` modify a slot. All fields except `garbage`, `spans`, `selection`,
+//! `sizes`, `eviction`, `recorder` and `draws` are replicated state.
 //!
-//! A key that is given as bytes is one of the selected database. Only an entry selects one, so whatever a read may call takes a [`FullKey`].
+//! A key passed as plain bytes belongs to the selected database. Only entries select a database, so read paths take a [`FullKey`].
 
 mod big_keys;
 mod digest;
@@ -42,60 +42,60 @@ use slot_data::{Changed, Expired, Removal, SlotData};
 use slot_set::SlotSet;
 use totals::{Totals, Usage};
 
-/// A removed value this large is left for the caller to free off the thread.
+/// Removed values of at least this size are left for the caller to free on another thread.
 const GARBAGE_VALUE_BYTES_MIN: usize = 64 * 1024;
 
-/// What a change of a value is counted for beside its request, in a patch: the operation, and what lies around it.
+/// The estimated patch size of one in-place edit, in addition to its request: the operation and its framing.
 const EDIT_BYTES: u64 = 512;
-/// What an item is counted for by which a collection grows or shrinks.
+/// The estimated patch size per item added to or removed from a collection.
 const ITEM_BYTES: u64 = 32;
 
-/// How many expired fields a command removes before it begins, at most.
+/// The maximum number of expired hash fields removed before a command runs.
 const EXPIRED_FIELDS_MAX: usize = 128;
 
-/// The state machine of a data shard (see the module of the folder).
+/// The replicated state machine of a data shard.
 #[derive(Debug)]
 pub struct Keyspace {
     pub(super) seed: u64,
     pub(super) log_time: LogTime,
-    /// How far the wall clock is ahead of it.
+    /// How far the wall clock is ahead of log time.
     pub(super) wall_distance_ms: i64,
     pub(super) level: Level,
     pub(super) limits: ValueLimits,
     slots: Box<[Option<Arc<SlotData>>]>,
     totals: Totals,
     pub(super) garbage: Garbage,
-    /// Room for the arguments of the request that is being applied.
+    /// Scratch space for the arguments of the request being applied.
     pub(super) spans: Vec<Span>,
-    /// Who waits for which key.
+    /// Clients blocked on keys.
     pub(super) blocking: BlockedClients,
-    /// What became of writes that have a name.
+    /// The outcomes of writes, by write ID.
     pub(super) reply_cache: ReplyCache,
-    /// Slots on their way.
+    /// Slot migration state.
     pub(super) moves: Moves,
-    /// Locks and decisions of transactions over several shards.
+    /// Locks and commit decisions of cross-shard transactions.
     pub(super) ledger: LockLedger,
     /// Sources, budget and counts of scripts.
     pub(super) scripts: super::scripts::Scripts,
     /// The database of the command that is being applied; the default between entries.
     pub(super) selection: Selection,
-    /// The ownership that the leader of the entry had seen that is being applied; all of it between entries.
+    /// The `seen` ownership counter of the entry being applied; `u64::MAX` between entries.
     pub(super) seen: u64,
     pub(super) sizes: EntrySizes,
-    /// Which keys are in use, and which are to go.
+    /// Access tracking and the eviction policy.
     pub(super) eviction: Eviction,
-    /// What listeners are to be told.
+    /// Pending notifications for subscribers.
     pub(super) recorder: Recorder,
     /// Counts RANDOMKEY's draws.
     draws: AtomicU64,
 }
 
-/// Of the entry that is being applied.
+/// Size accounting for the entry being applied.
 #[derive(Debug)]
 pub(super) struct EntrySizes {
-    /// The bytes of the client's request, until they are counted as those of a patch.
+    /// The size of the client's request, until it has been charged to a migration patch.
     pub request_bytes: usize,
-    /// Where the reply must end, in its buffer.
+    /// The offset in the output buffer that the reply must not exceed.
     pub reply_end: usize,
 }
 
@@ -103,7 +103,7 @@ pub(super) struct EntrySizes {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OtherType;
 
-/// What was removed and takes long to free. Drop it on another thread.
+/// Removed data that is slow to free. Drop it on another thread.
 #[derive(Debug, Default)]
 pub struct Garbage {
     slots: Vec<Arc<SlotData>>,
@@ -145,7 +145,7 @@ impl Keyspace {
         }
     }
 
-    /// Takes an empty slot into ownership, at the shard's birth. A slot that is owned already keeps its data.
+    /// Takes ownership of an empty slot when the shard is bootstrapped. A slot that is already owned keeps its data.
     pub fn own(&mut self, slot: Slot, epoch: Epoch) {
         if !self.totals.owned.contains(slot) {
             self.install(slot, SlotData::new(epoch));
@@ -163,7 +163,7 @@ impl Keyspace {
         self.totals.owned.contains(slot)
     }
 
-    /// Whether the slot is owned and not locked, and was owned when the entry that is being applied was proposed (docs/internals/consistency.md: judged at apply, R5).
+    /// Whether the slot is owned, unlocked, and was owned when the current entry was proposed (judged at apply, R5).
     pub(super) fn admits(&self, slot: Slot) -> bool {
         self.totals.owned.contains(slot) && !self.is_locked(slot) && !self.moves.is_gained_after(slot, self.seen)
     }
@@ -173,7 +173,7 @@ impl Keyspace {
         self.ledger.closes(slot) && !planted::is(Bug::LockedSlotsOpen)
     }
 
-    /// The same of all slots.
+    /// Whether `admits` holds for every slot.
     pub(super) fn admits_all(&self) -> bool {
         self.seen >= self.ownership() && self.totals.owned.len() == SLOT_COUNT && self.ledger.locks().is_empty()
     }
@@ -188,33 +188,33 @@ impl Keyspace {
         self.log_time
     }
 
-    /// The highest level of the entries that were applied. It decides what apply does where releases differ, so that a log that is applied
-    /// again gives what it gave, and replicas agree whatever they run.
+    /// The highest feature level of any applied entry. It selects apply's behavior where releases differ, so that replaying a log gives the
+    /// same result, and replicas agree whichever release they run.
     pub const fn level(&self) -> Level {
         self.level
     }
 
-    /// An entry of this level is about to be applied.
+    /// Raises the feature level before an entry of that level is applied.
     pub fn rise(&mut self, level: Level) {
         self.level = self.level.max(level);
     }
 
-    /// What apply refuses.
+    /// The key and value size limits.
     pub const fn limits(&self) -> ValueLimits {
         self.limits
     }
 
-    /// How much it holds.
+    /// Key counts and memory usage.
     pub const fn usage(&self) -> Usage {
         self.totals.usage
     }
 
-    /// The keys of a database.
+    /// The key counts of a database.
     pub fn keys_of(&self, database: Database) -> KeyCounts {
         self.totals.keys_of(database)
     }
 
-    /// The databases of clients that have keys here, or a hold on expiry.
+    /// Reports the client-visible databases that have keys or an expiry hold in this shard.
     pub fn databases(&self) -> Vec<DatabaseReport> {
         let holds = if self.has_holds() {
             SlotHolds::in_any_of(self.slots.iter().filter_map(Option::as_deref))
@@ -237,8 +237,8 @@ impl Keyspace {
         self.totals.timers.first().map(|(at, _)| LogTime(at.get()))
     }
 
-    /// Slots with keys or fields that are expired at `clock`, the longest due first, and how many of each are to go so that they are at
-    /// most `removals_max` together: the leader logs a [`Sweep`](super::Entry::Sweep) for each.
+    /// Slots with keys or fields expired at `clock`, most overdue first, each with a number of removals. The numbers total at most
+    /// `removals_max`. The leader logs a [`Sweep`](super::Entry::Sweep) for each slot.
     pub fn due_sweeps(&self, clock: LogTime, removals_max: usize) -> Vec<(Slot, u32)> {
         let (mut left, mut sweeps) = (removals_max, Vec::new());
         let due = self.totals.timers.iter().take_while(|(at, _)| at.get() <= clock.get());
@@ -253,19 +253,19 @@ impl Keyspace {
         sweeps
     }
 
-    /// What was removed since the last call and takes long to free; none if there is nothing.
+    /// Takes the removed data that is slow to free, if any has accumulated since the last call.
     pub fn take_garbage(&mut self) -> Option<Garbage> {
         (!self.garbage.is_empty()).then(|| std::mem::take(&mut self.garbage))
     }
 
-    /// The version of a key: that of its record, or of the last removal that may have been its own. None: the slot is not owned.
+    /// The version of a key's record or, if absent, of the last removal that could have been its own. `None` if the slot is not owned.
     pub fn version_of(&self, database: Database, key: &[u8]) -> Option<u64> {
         let data = self.slot(database.slot(key))?;
         let live = self.live(FullKey::new(database, key), self.log_time);
         Some(live.map_or_else(|| data.absent_version(database, self.position(key)), |record| record.version))
     }
 
-    /// A number that changes with each change in a slot. None: it is not owned.
+    /// A counter that rises with every change in a slot. `None` if the slot is not owned.
     pub fn slot_version(&self, slot: Slot) -> Option<u64> {
         self.slot(slot).map(SlotData::version)
     }
@@ -281,7 +281,7 @@ impl Keyspace {
         FullKey::new(self.selection.database, key)
     }
 
-    /// Does something with another database selected.
+    /// Runs `change` with another database selected.
     pub(super) fn within<R>(&mut self, database: Database, change: impl FnOnce(&mut Self) -> R) -> R {
         let before = std::mem::replace(&mut self.selection.database, database);
         let result = change(self);
@@ -297,12 +297,12 @@ impl Keyspace {
         &self.slots
     }
 
-    /// Whether a slot may have a time that is not log time.
+    /// Whether any slot's clock may differ from log time.
     pub(super) const fn has_shifts(&self) -> bool {
         self.totals.has_shifts
     }
 
-    /// Whether expiry is held anywhere.
+    /// Whether expiry is suspended in any slot.
     pub(super) const fn has_holds(&self) -> bool {
         self.totals.held_slots > 0
     }
@@ -347,7 +347,7 @@ impl Keyspace {
         self.record(key).is_some_and(|record| record.expires_between(from_ms, to_ms) && !record.is_expired(from_ms))
     }
 
-    /// Sets a key of an owned slot, whatever it was before.
+    /// Sets a key in an owned slot, replacing any previous value.
     pub(super) fn put(&mut self, key: &[u8], value: Value, expire_at: Option<ExpireAt>) {
         let key = self.selected(key);
         let (slot, position, now_ms) = (key.slot(), self.position(key.bytes), self.log_time.get());
@@ -362,12 +362,12 @@ impl Keyspace {
         }
     }
 
-    /// Changes a value in place; none: no such key.
+    /// Modifies a value in place. Returns `None` if the key does not exist.
     #[inline]
     pub(super) fn edit<R>(&mut self, key: &[u8], change: impl FnOnce(&mut Value) -> (Changed, R)) -> Option<R> {
         let key = self.selected(key);
         let (slot, position, now_ms) = (key.slot(), self.position(key.bytes), self.log_time.get());
-        // A slot without keys is not copied.
+        // Avoid a copy-on-write of an empty slot.
         if !self.totals.occupied.contains(slot) {
             return None;
         }
@@ -385,7 +385,7 @@ impl Keyspace {
         edited
     }
 
-    /// Notes that a key is about to be changed in place; how many items it has, if it is there.
+    /// Tells the slot's migration that a key is about to be modified in place. Returns its item count, if it exists.
     #[cold]
     fn note_edit(&mut self, slot: Slot, key: FullKey<'_>) -> Option<u64> {
         let position = self.position(key.bytes);
@@ -396,27 +396,27 @@ impl Keyspace {
         Some(record.value.stream_size())
     }
 
-    /// Notes how much more there is to say of a key that was changed in place and had so many items before.
+    /// Adds an in-place edit to the key's estimated patch size. `before` is its previous item count.
     #[cold]
     fn note_edited(&mut self, slot: Slot, key: FullKey<'_>, before: u64) {
         let Some(now) = self.record(key).map(|record| record.value.clone()) else { return };
         let items = now.stream_size().abs_diff(before);
         let is_string = matches!(now, Value::String(_));
         let bytes = EDIT_BYTES + items * if is_string { 1 } else { ITEM_BYTES };
-        // What comes with one request is counted once, however many commands it has.
+        // Count a request's bytes once, however many commands it contains.
         let request = std::mem::take(&mut self.sizes.request_bytes) as u64;
         if let Some(changed) = self.moves.changed_mut(slot) {
             changed.note_patch(key, bytes + request, &now);
         }
     }
 
-    /// Notes that a key is set anew, or removed.
+    /// Tells the slot's migration that a key is being replaced or removed.
     pub(super) fn note_replaced(&mut self, slot: Slot, key: FullKey<'_>) {
         let base = self.moves.note_replaced(slot, key);
         base.into_iter().for_each(|value| self.discard(value));
     }
 
-    /// Gives a key other bytes. If it is there, it keeps its expiry and the notes of its string.
+    /// Replaces a key's string. An existing key keeps its expiry and its string's notes.
     #[inline]
     pub(super) fn replace_text(&mut self, key: &[u8], mut text: Text) {
         let record = self.peek(key);
@@ -428,7 +428,7 @@ impl Keyspace {
         self.put(key, Value::String(text), record.and_then(|record| record.expire_at));
     }
 
-    /// Changes a string in place; none: no such string.
+    /// Modifies a string in place. Returns `None` if the key does not hold a string.
     pub(super) fn edit_text<R>(&mut self, key: &[u8], change: impl FnOnce(&mut Text) -> R) -> Option<R> {
         self.edit(key, |value| match value {
             Value::String(text) => (Changed::Yes, Some(change(text))),
@@ -436,8 +436,8 @@ impl Keyspace {
         })?
     }
 
-    /// Changes a collection in place, an empty one if the key is not there, and removes the key if nothing is left. The
-    /// key does not hold another type: the command has made sure ([`WriteCall::collection`](super::apply::call::WriteCall)).
+    /// Modifies a collection in place, starting from an empty one if the key is absent, and removes the key if it ends up empty. The caller
+    /// must have checked the key's type ([`WriteCall::collection`](super::apply::call::WriteCall)).
     pub(super) fn edit_collection<C: Collection, R>(
         &mut self,
         key: &[u8],
@@ -463,8 +463,7 @@ impl Keyspace {
         result
     }
 
-    /// Changes the collection that a key holds, in one look-up, and removes the key if nothing is left; none: no such
-    /// key.
+    /// Modifies an existing collection with one lookup, and removes the key if it ends up empty. Returns `None` if the key is absent.
     #[inline]
     pub(super) fn edit_present<C: Collection, R>(
         &mut self,
@@ -485,7 +484,7 @@ impl Keyspace {
         Ok(Some(result))
     }
 
-    /// Sets or takes away an expiry; false: no such key.
+    /// Sets or clears an expiry. Returns whether the key exists.
     pub(super) fn set_expiry(&mut self, key: &[u8], expire_at: Option<ExpireAt>) -> bool {
         let key = self.selected(key);
         let (slot, position) = (key.slot(), self.position(key.bytes));
@@ -497,7 +496,7 @@ impl Keyspace {
         self.change(slot, key.database, |data| data.set_expiry(position, key, expire_at))
     }
 
-    /// Changes a key that is there, and leaves it its version. That of its slot rises all the same.
+    /// Modifies an existing key without changing its version. The slot's version still rises.
     pub(super) fn keeping_version(&mut self, key: &[u8], change: impl FnOnce(&mut Self)) {
         let Some((position, version)) = self.peek(key).map(|record| (record.position, record.version)) else { return };
         change(self);
@@ -505,18 +504,18 @@ impl Keyspace {
         self.change(key.slot(), key.database, |data| data.restore_version(position, key, version));
     }
 
-    /// Removes a key; false: there was none.
+    /// Removes a key. Returns whether it existed.
     pub(super) fn remove(&mut self, key: &[u8]) -> bool {
         self.take(key).map(|record| self.discard(record.into_value())).is_some()
     }
 
-    /// Takes a key out.
+    /// Removes a key and returns its record.
     pub(super) fn take(&mut self, key: &[u8]) -> Option<Record> {
         self.take_as(key, Removal::Write)
     }
 
     fn take_as(&mut self, key: &[u8], removal: Removal) -> Option<Record> {
-        // A slot is not copied for a key that is not there.
+        // Avoid a copy-on-write of the slot if the key is absent.
         self.peek(key)?;
         let key = self.selected(key);
         let (slot, position) = (key.slot(), self.position(key.bytes));
@@ -527,8 +526,7 @@ impl Keyspace {
         self.change(slot, key.database, |data| data.remove_as(position, key, removal))
     }
 
-    /// Removes a key if it is expired, or some of its fields that are: commands do not see the others, and sweeps
-    /// remove them.
+    /// Lazy expiry: removes an expired key, or some of its expired fields. Commands do not see the remaining ones, and sweeps remove them.
     pub(super) fn remove_if_expired(&mut self, key: &[u8]) {
         if !self.totals.is_due(self.log_time) {
             return;
@@ -581,7 +579,7 @@ impl Keyspace {
         }
     }
 
-    /// Removes all keys of some databases from these slots, as far as they are owned. A slot without such keys stays as it is.
+    /// Flushes the databases selected by `goes` from those of `slots` that are owned. Slots without such keys are not modified.
     pub(super) fn clear(&mut self, slots: impl IntoIterator<Item = Slot>, goes: impl Fn(Database) -> bool) {
         self.recorder.flushed();
         for slot in slots {
@@ -600,7 +598,7 @@ impl Keyspace {
         }
     }
 
-    /// Takes an owned slot out: it is not served any more.
+    /// Removes an owned slot from service and returns its data.
     pub(super) fn take_out(&mut self, slot: Slot) -> Option<Arc<SlotData>> {
         let data = self.slots[slot.index()].take()?;
         self.totals.take(slot, &data);
@@ -608,7 +606,7 @@ impl Keyspace {
         Some(data)
     }
 
-    /// Makes what was taken out the data of the slot again, under another epoch.
+    /// Reinstalls a slot that was taken out, under a new epoch.
     pub(super) fn put_back(&mut self, slot: Slot, data: Arc<SlotData>, epoch: Epoch) {
         let mut data = Arc::unwrap_or_clone(data);
         data.epoch = epoch;
@@ -623,7 +621,7 @@ impl Keyspace {
         }
     }
 
-    /// Makes `data` the data of a slot that is not owned so far.
+    /// Takes ownership of a slot that is not yet owned, with this data.
     pub(super) fn install(&mut self, slot: Slot, data: impl Into<Arc<SlotData>>) {
         let data = data.into();
         debug_assert!(self.slots[slot.index()].is_none(), "a slot's data is taken out before other data comes in");
@@ -633,7 +631,7 @@ impl Keyspace {
         self.slots[slot.index()] = Some(data);
     }
 
-    /// Lets the times of all slots be so much further ahead of log time.
+    /// Shifts the clocks of all slots by `by_ms` relative to log time.
     pub(super) fn shift_all(&mut self, by_ms: i64) {
         self.totals.has_shifts = true;
         self.ledger.shift(by_ms);
@@ -644,7 +642,7 @@ impl Keyspace {
         self.totals.timers = self.totals.owned.iter().filter_map(due).collect();
     }
 
-    /// A number that differs from call to call, for choices that no two replicas need to make alike.
+    /// A pseudorandom number, for choices on which replicas need not agree.
     pub(super) fn draw(&self) -> u64 {
         xxhash_rust::xxh3::xxh3_64_with_seed(&self.draws.fetch_add(1, Relaxed).to_le_bytes(), self.seed)
     }
@@ -663,7 +661,7 @@ impl Keyspace {
         }
     }
 
-    /// Changes what an owned slot holds of one database, and keeps the totals in line.
+    /// Modifies one database of an owned slot, and updates the totals.
     pub(super) fn change<R>(&mut self, slot: Slot, database: Database, change: impl FnOnce(&mut SlotData) -> R) -> R {
         let data = self.slots[slot.index()].as_mut().expect("ownership is checked before anything changes");
         let data = Arc::make_mut(data);

@@ -1,8 +1,8 @@
-//! One key of a slot with all that is known of it.
+//! The record of one key: its value and metadata.
 //!
-//! Most memory of a node is in records, so they are packed: 16 bytes in the slot's order, and a body of 64 with keys of up to 22 bytes
-//! in place. Copies of a record share its body until one of them is changed. So writes beside a snapshot, which soon copy every chunk of
-//! records, copy 16 bytes of each key that they leave alone.
+//! Records take most of a node's memory, so they are compact: a 16-byte handle in the slot's ordered map, and a 64-byte body that stores
+//! keys of up to 22 bytes inline. The body is copy-on-write. Writes during a snapshot soon copy every chunk of records, but that costs only
+//! 16 bytes for each key that they do not modify.
 
 use std::cmp::Ordering;
 use std::num::NonZeroU64;
@@ -14,9 +14,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::keyspace::eviction::LastAccess;
 use crate::keyspace::value::{Collection, Hash, Value};
 
-/// The longest key kept in place.
+/// The longest key stored inline.
 const INLINE_BYTES_MAX: usize = 22;
-/// What a record is counted for. Replicas compare their sums, so it is the same in all releases.
+/// The accounted size of a record. Replicas compare their totals, so it must be the same in all releases.
 const COUNTED_BYTES: usize = 72;
 
 /// A key's bytes.
@@ -56,7 +56,7 @@ impl Key {
     }
 }
 
-/// Where a key stands in its slot's order; the low half of a SCAN cursor.
+/// A key's position in its slot's hash order; the low half of a `SCAN` cursor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HashPosition(pub u32);
 
@@ -70,12 +70,12 @@ impl HashPosition {
 /// When a key expires, in milliseconds of its slot's time.
 pub type ExpireAt = NonZeroU64;
 
-/// A key, its value and what is known of both.
+/// A key with its value and metadata.
 #[derive(Clone, Debug)]
 pub struct Record {
-    /// Its place in the slot's order, before the key itself.
+    /// The primary sort key within the slot. Ties are broken by the key's bytes.
     pub position: HashPosition,
-    /// When it was last used; known to this node alone.
+    /// When it was last accessed. Local to this node.
     pub accessed: LastAccess,
     body: Arc<RecordBody>,
 }
@@ -89,7 +89,7 @@ pub struct RecordBody {
     pub expire_at: Option<ExpireAt>,
     /// The key.
     pub key: Key,
-    /// What it holds.
+    /// The value.
     pub value: Value,
 }
 
@@ -110,7 +110,7 @@ impl DerefMut for Record {
 }
 
 impl Record {
-    /// Reads from each part that a write changes or frees, so that it is at hand.
+    /// Prefetches everything that a write modifies or frees into the CPU cache.
     pub fn fetch(&self) -> u64 {
         let held = match &self.value {
             Value::String(text) => text.fetch(),
@@ -125,12 +125,12 @@ impl Record {
         Self { position, accessed: LastAccess::default(), body }
     }
 
-    /// What it holds.
+    /// Consumes the record and returns its value.
     pub fn into_value(self) -> Value {
         Arc::unwrap_or_clone(self.body).value
     }
 
-    /// How this record stands to a wanted one.
+    /// Compares this record with a search key.
     pub fn order(&self, position: HashPosition, key: &[u8]) -> Ordering {
         self.position.cmp(&position).then_with(|| self.key.as_bytes().cmp(key))
     }
@@ -140,7 +140,7 @@ impl Record {
         self.expire_at.is_some_and(|at| at.get() <= now_ms) || self.value.is_gone(now_ms)
     }
 
-    /// When something of it expires for the first time: the key itself, or a field.
+    /// The earliest expiry of the key or any of its fields.
     pub fn due(&self) -> Option<ExpireAt> {
         match (self.expire_at, self.value.next_field_expiry()) {
             (Some(key), Some(field)) => Some(key.min(field)),
@@ -148,7 +148,7 @@ impl Record {
         }
     }
 
-    /// What it takes to remove what of it is expired at `now_ms`: the key, or so many fields.
+    /// The number of removals due at `now_ms`: one for the whole key, or one per expired field.
     pub fn count_expired(&self, now_ms: u64) -> usize {
         match Hash::of(&self.value) {
             Some(hash) if !self.is_expired(now_ms) => hash.expired_len(now_ms),
@@ -156,7 +156,7 @@ impl Record {
         }
     }
 
-    /// Whether something of it is expired at `now_ms`.
+    /// Whether the key or any of its fields is expired at `now_ms`.
     pub fn is_due(&self, now_ms: u64) -> bool {
         self.due().is_some_and(|at| at.get() <= now_ms)
     }
@@ -172,7 +172,7 @@ impl Record {
         self.accessed.touch(now_ms);
     }
 
-    /// What it costs in memory, roughly; the same on every replica.
+    /// The approximate memory usage, equal on every replica.
     pub fn bytes(&self) -> u64 {
         (COUNTED_BYTES + self.key.heap_bytes() + self.value.heap_bytes()) as u64
     }

@@ -1,25 +1,25 @@
-//! When keys of a whole database were last removed: the versions of its absent keys.
+//! Versions of absent keys in a whole (single-slot) database, for `WATCH`.
 //!
-//! An absent key has the version of the last removal from its slot. In a whole database that would be the last removal of any key, and a
-//! transaction that watches an absent key would hardly ever succeed. So its keys fall into as many buckets as there are slots.
+//! An absent key has the version of the last removal from its slot. In a whole database that would be the last removal of any key, so a
+//! transaction that watches an absent key would rarely succeed. Therefore its keys are hashed into as many buckets as there are slots.
 //!
-//! Snapshots keep the buckets. A move and a flush forget them: all then have the slot's last removal, which is never too old.
+//! Snapshots keep the buckets. A migration or a flush discards them, and all fall back to the slot's last removal, which is never too old.
 
 use super::record::HashPosition;
 use crate::keyspace::collections::chunk_map::ChunkMap;
 use crate::keyspace::snapshot::item_stream::Fields;
 use crate::topology::SLOT_COUNT;
 
-/// See the module.
+/// The version of the last removal in each bucket of keys.
 #[derive(Clone, Debug)]
 pub struct LastRemovals {
-    /// Of the buckets that are not listed.
+    /// The version of buckets that are not listed.
     floor: u64,
     buckets: ChunkMap<(u16, u64)>,
 }
 
 impl LastRemovals {
-    /// No key was removed after this version.
+    /// Starts with all buckets at `floor`, the version of the last removal so far.
     pub fn new(floor: u64) -> Self {
         Self { floor, buckets: ChunkMap::default() }
     }
@@ -30,7 +30,7 @@ impl LastRemovals {
         self.buckets.find(|(other, _)| other.cmp(&bucket)).map_or(self.floor, |(_, version)| *version)
     }
 
-    /// A key is removed.
+    /// Records the removal of a key.
     pub fn note(&mut self, position: HashPosition, version: u64) {
         self.set(bucket_of(position), version);
     }
@@ -47,7 +47,7 @@ impl LastRemovals {
     /// Reads what [`put`](Self::put) wrote.
     ///
     /// # Errors
-    /// It is cut.
+    /// The input is truncated.
     pub fn read(bytes: &[u8]) -> Result<Self, &'static str> {
         let mut fields = Fields(bytes);
         let mut removals = Self::new(fields.u64()?);

@@ -1,9 +1,9 @@
 //! The data of one slot: a table for each database that has keys there, and its version counter.
 //!
-//! Everything that belongs to a slot is in here, so that a slot can be frozen, moved or dropped as one handle.
+//! All of a slot's state is here, so that the slot can be frozen, moved or dropped as one handle.
 //!
-//! Invariants: `version` is at least every record's version and `last_removal_version`; `others` is in the order of the databases. A table
-//! without records is as good as none.
+//! Invariants: `version` is at least every record's version and `last_removal_version`; `others` is sorted by database. An empty table is
+//! equivalent to a missing one.
 
 use super::full_key::FullKey;
 use super::record::{ExpireAt, HashPosition, Key, Record};
@@ -17,22 +17,23 @@ use crate::topology::{Database, Epoch, LogTime};
 /// One slot.
 #[derive(Clone, Debug, Default)]
 pub struct SlotData {
-    /// The ownership that the data is held under.
+    /// The ownership epoch under which the data is held.
     pub epoch: Epoch,
-    /// How far its time is ahead of log time.
+    /// How far the slot's clock is ahead of log time.
     pub shift_ms: i64,
-    /// How far the lease time of its queues is behind its time. While it is not served: its lease time itself, or zero without queues.
+    /// How far the lease clock of its queues lags the slot's clock. While the slot is not served: the paused lease time, or zero without
+    /// queues.
     pub lease_lag_ms: i64,
-    /// The databases in which nothing expires.
+    /// The databases in which expiry is suspended.
     pub holds: SlotHolds,
-    /// Of the whole database that lies here, from its first removal on.
+    /// Removal versions for the whole database stored in this slot. Created at its first removal.
     pub removals: Option<Box<LastRemovals>>,
     version: u64,
     last_removal_version: u64,
     tables: Tables,
 }
 
-/// The first database is in place: most slots have no other.
+/// The first database is stored inline, because most slots have no other.
 #[derive(Clone, Debug, Default)]
 struct Tables {
     first: Table,
@@ -42,9 +43,9 @@ struct Tables {
 /// Whether a command changed a value: only then does its version rise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Changed {
-    /// It is another.
+    /// The value was modified.
     Yes,
-    /// It is as it was.
+    /// The value is unchanged.
     No,
 }
 
@@ -58,18 +59,18 @@ pub enum Removal {
 }
 
 impl Changed {
-    /// `Yes` if so.
+    /// Converts from a `bool`.
     pub const fn when(is_changed: bool) -> Self {
         if is_changed { Self::Yes } else { Self::No }
     }
 }
 
-/// What was removed because its time was over.
+/// What an expiry sweep removed.
 #[derive(Debug)]
 pub enum Expired {
     /// A key.
     Key(Record),
-    /// So many fields of the hash of this key.
+    /// This many fields of the hash at this key.
     Fields(Key, usize),
 }
 
@@ -79,37 +80,37 @@ impl SlotData {
         Self { epoch, ..Self::default() }
     }
 
-    /// An empty slot with the counters of one that is loaded.
+    /// An empty slot with given version counters, for loading.
     pub fn with_versions(epoch: Epoch, version: u64, last_removal_version: u64) -> Self {
         Self { epoch, version, last_removal_version, ..Self::default() }
     }
 
-    /// Reads from each part that a write changes, so that it is at hand.
+    /// Prefetches everything that a write modifies into the CPU cache.
     pub fn fetch(&self) -> u64 {
         self.version ^ self.tables.first.fetch() ^ self.tables.others.len() as u64
     }
 
-    /// The present here when log time is `clock`.
+    /// The slot's time when log time is `clock`.
     pub const fn now_ms(&self, clock: LogTime) -> u64 {
         clock.get().saturating_add_signed(self.shift_ms)
     }
 
-    /// What has expired in a database when log time is `clock`: all up to this time.
+    /// The time up to which keys of a database are expired when log time is `clock`. Zero while expiry is suspended.
     pub const fn expired_until_ms(&self, database: Database, clock: LogTime) -> u64 {
         if self.holds.has(database) { 0 } else { self.now_ms(clock) }
     }
 
-    /// The time by which leases end, when log time is `clock`.
+    /// The lease clock when log time is `clock`.
     pub const fn lease_time_ms(&self, clock: LogTime) -> u64 {
         self.now_ms(clock).saturating_add_signed(self.lease_lag_ms.saturating_neg())
     }
 
-    /// It is not served from now on, and no lease runs.
+    /// Pauses the lease clock when the slot stops being served.
     pub fn stop_leases(&mut self, clock: LogTime) {
         self.lease_lag_ms = if self.has_queues() { self.lease_time_ms(clock).cast_signed() } else { 0 };
     }
 
-    /// It is served again, here or elsewhere.
+    /// Resumes the lease clock when the slot is served again, on any shard.
     pub const fn resume_leases(&mut self, clock: LogTime) {
         if self.lease_lag_ms != 0 {
             self.lease_lag_ms = self.now_ms(clock).cast_signed().saturating_sub(self.lease_lag_ms);
@@ -137,12 +138,12 @@ impl SlotData {
         removals.map_or(self.last_removal_version, |removals| removals.version(position))
     }
 
-    /// Sets the counters, which are those of the same slot elsewhere.
+    /// Overwrites the version counters with those of another copy of the slot.
     pub const fn set_versions(&mut self, version: u64, last_removal_version: u64) {
         (self.version, self.last_removal_version) = (version, last_removal_version);
     }
 
-    /// What it holds of a database.
+    /// The table of a database.
     #[inline]
     pub fn table(&self, database: Database) -> Option<&Table> {
         if database.is_first() {
@@ -151,7 +152,7 @@ impl SlotData {
         self.tables.others.iter().find(|(other, _)| *other == database).map(|(_, table)| table)
     }
 
-    /// The same, for records that have their versions: those that are loaded, or come from the same slot elsewhere.
+    /// Direct access to a table, for records that already have versions: from a snapshot or a migration.
     pub fn table_mut(&mut self, database: Database) -> &mut Table {
         self.tables.of(database)
     }
@@ -167,7 +168,7 @@ impl SlotData {
         self.tables().flat_map(|(database, table)| table.records().iter().map(move |record| (database, record)))
     }
 
-    /// How much it holds of a database.
+    /// The totals of a database.
     #[inline]
     pub fn sums(&self, database: Database) -> Sums {
         self.table(database).map(Table::sums).unwrap_or_default()
@@ -178,7 +179,7 @@ impl SlotData {
         self.tables().map(|(_, table)| table.sums().keys).sum()
     }
 
-    /// The memory that they take, roughly.
+    /// The approximate memory usage of all keys.
     pub fn bytes(&self) -> u64 {
         self.tables().map(|(_, table)| table.sums().held.bytes()).sum()
     }
@@ -197,7 +198,7 @@ impl SlotData {
         self.table(key.database)?.find(position, key.bytes)
     }
 
-    /// Sets a key, whatever it was before; gives back what it held.
+    /// Sets a key and returns its previous value.
     pub fn put(
         &mut self,
         position: HashPosition,
@@ -223,13 +224,13 @@ impl SlotData {
         None
     }
 
-    /// All that is to be loaded or taken over has come.
+    /// Releases spare capacity after a load or an import.
     pub fn fit(&mut self) {
         self.tables.first.fit();
         self.tables.others.iter_mut().for_each(|(_, table)| table.fit());
     }
 
-    /// Changes a value in place, if `change` says that it did: what it says is handed on.
+    /// Modifies a value in place and returns the result of `change`. The version rises only if `change` reports a modification.
     pub fn edit<R>(
         &mut self,
         position: HashPosition,
@@ -249,7 +250,7 @@ impl SlotData {
         edited.ok()
     }
 
-    /// Sets or takes away an expiry; false: no such key.
+    /// Sets or clears an expiry. Returns whether the key exists.
     pub fn set_expiry(&mut self, position: HashPosition, key: FullKey<'_>, expire_at: Option<ExpireAt>) -> bool {
         let edited = self.tables.of(key.database).edit(position, key.bytes, expire_at, |record, expire_at| {
             self.version += 1;
@@ -258,7 +259,7 @@ impl SlotData {
         edited.is_ok()
     }
 
-    /// Gives a key a version that it has had.
+    /// Resets a key to an earlier version.
     pub fn restore_version(&mut self, position: HashPosition, key: FullKey<'_>, version: u64) {
         _ = self.tables.of(key.database).edit(position, key.bytes, version, |record, version| record.version = version);
     }
@@ -282,13 +283,13 @@ impl SlotData {
         Some(record)
     }
 
-    /// The key of which something is removed next because it is expired at `log_time`.
+    /// The next record to sweep at `log_time`, because the key or some of its fields have expired.
     pub fn first_due(&self, log_time: LogTime) -> Option<(Database, &Record)> {
         let (_, database) = self.earliest()?;
         Some((database, self.table(database)?.first_due(self.now_ms(log_time))?))
     }
 
-    /// How many keys and fields are expired at `log_time`, as far as `most`.
+    /// Counts the keys and fields expired at `log_time`, up to `most`.
     pub fn count_expired(&self, log_time: LogTime, most: usize) -> usize {
         let count =
             |(database, table): (_, &Table)| table.count_expired(self.expired_until_ms(database, log_time), most);
@@ -310,7 +311,7 @@ impl SlotData {
         removed.map(|count| Expired::Fields(bytes, count))
     }
 
-    /// What the slot is after all keys of some databases are gone at once.
+    /// A copy of the slot with the databases selected by `goes` flushed.
     pub fn without(&self, goes: impl Fn(Database) -> bool) -> Self {
         let version = self.version + 1;
         let mut rest = Self { holds: self.holds, ..Self::with_versions(self.epoch, version, version) };

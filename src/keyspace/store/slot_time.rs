@@ -1,12 +1,12 @@
-//! The time that the keys of a slot live in.
+//! Per-slot clocks, against which expiries are checked.
 //!
-//! Log time counts elapsed time, and the log says how far the wall clock is ahead of it (`Entry::Clock`). Expiries are stored as times of
-//! their slot. When a command is applied, a duration is added to the present time of the slot, and a date is converted by that distance.
+//! Log time measures elapsed time, and the log records how far the wall clock is ahead of it (`Entry::Clock`). Expiries are stored in slot
+//! time. At apply, a relative expiry is added to the slot's current time, and an absolute one is converted using the wall-clock offset.
 //!
-//! The log times of two shards may differ. A slot that moves keeps its own time, which is the log time of its new shard plus a shift. So
-//! nothing in the slot has to change. Most slots have no shift.
+//! Two shards may have different log times. A migrated slot keeps its own clock, which is its new shard's log time plus a shift, so its
+//! stored expiries need no rewriting. Most slots have no shift.
 //!
-//! Invariant: no shift is positive, and the time of a slot never goes back.
+//! Invariants: no shift is positive, and a slot's clock never goes backward.
 
 use super::Keyspace;
 use super::full_key::FullKey;
@@ -14,57 +14,58 @@ use super::record::ExpireAt;
 use super::slot_data::SlotData;
 use crate::topology::{Database, LogTime};
 
-/// A log time that is less behind that of another shard is raised to it at the expense of the shard's own keys: clocks are not more exact.
+/// A log time jump up to this size is not compensated, so the shard's keys expire that much earlier. Clocks are no more precise than this.
 const RAISED_MS: u64 = 100;
 
-/// Log times that are less apart are taken to agree: what a shard says of its own comes late. Where it does not, a duration is off by that.
+/// Log times closer than this count as equal, since another shard's time arrives with a delay. A real difference skews durations by as
+/// much.
 pub(in crate::keyspace) const AGREEING_MS: u64 = 500;
 
-/// The present, as a slot has it.
+/// The current time in a slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SlotTime {
-    /// Milliseconds, as expiries have them: all up to here has expired. Zero in a database whose expiry is held.
+    /// The expiry cutoff in slot time: everything up to it has expired. Zero in a database whose expiry is suspended.
     pub now_ms: u64,
-    /// How far the present is ahead of that: zero, unless expiry is held.
+    /// How far the current time is ahead of `now_ms`. Zero unless expiry is suspended.
     pub held_ms: u64,
-    /// How far the wall clock is ahead of the present.
+    /// How far the wall clock is ahead of the slot's time.
     pub distance_ms: i64,
 }
 
 impl SlotTime {
-    /// The present, also where expiry is held.
+    /// The current slot time, even while expiry is suspended.
     pub const fn present_ms(self) -> u64 {
         self.now_ms + self.held_ms
     }
 
-    /// How long it is until something expires.
+    /// The time remaining until `at`.
     pub const fn left_ms(self, at: ExpireAt) -> u64 {
         at.get().saturating_sub(self.present_ms())
     }
 
-    /// What a time that a client gives is added to: the present, or the beginning of 1970.
+    /// The slot time to which a client's time argument is added: the Unix epoch if it is absolute, otherwise now.
     pub const fn origin_ms(self, is_date: bool) -> i64 {
         if is_date { self.distance_ms.saturating_neg() } else { self.present_ms().cast_signed() }
     }
 
-    /// What the wall clock shows now.
+    /// The current wall-clock time.
     pub const fn date_ms(self) -> u64 {
         self.present_ms().saturating_add_signed(self.distance_ms)
     }
 
-    /// What the wall clock shows when something expires.
+    /// Converts an expiry to wall-clock time.
     pub const fn date_of(self, at: ExpireAt) -> u64 {
         at.get().saturating_add_signed(self.distance_ms)
     }
 }
 
-/// An expiry by a clock that is so far ahead of its own.
+/// Converts an expiry to a clock that is `by_ms` ahead.
 pub fn shifted(at: ExpireAt, by_ms: i64) -> ExpireAt {
     ExpireAt::new(at.get().saturating_add_signed(by_ms)).unwrap_or(ExpireAt::MIN)
 }
 
 impl SlotData {
-    /// The present in one of its databases when log time is `clock`, and the wall clock so far ahead of that.
+    /// The time in one of the slot's databases, given log time and the wall clock's offset from it.
     pub fn time(&self, database: Database, clock: LogTime, wall_distance_ms: i64) -> SlotTime {
         let now_ms = self.expired_until_ms(database, clock);
         SlotTime { now_ms, held_ms: self.now_ms(clock) - now_ms, distance_ms: wall_distance_ms - self.shift_ms }
@@ -72,12 +73,12 @@ impl SlotData {
 }
 
 impl Keyspace {
-    /// How far the wall clock is ahead of log time, as the log says.
+    /// How far the wall clock is ahead of log time, according to the log.
     pub const fn wall_distance_ms(&self) -> i64 {
         self.wall_distance_ms
     }
 
-    /// The present in the slot of a key when log time is `clock`. Without a key it is log time.
+    /// The time in a key's slot when log time is `clock`. Without a key, this is log time.
     pub(in crate::keyspace) fn time_of(&self, key: Option<FullKey<'_>>, clock: LogTime) -> SlotTime {
         let key = key.filter(|_| self.has_shifts() || self.has_holds());
         let Some((database, data)) = key.and_then(|key| Some((key.database, self.slot(key.slot())?))) else {
@@ -86,14 +87,14 @@ impl Keyspace {
         data.time(database, clock, self.wall_distance_ms)
     }
 
-    /// How far the time of slots that come when log time is `other` at their shard is to be set forward against log time here.
+    /// The shift to add to slots that arrive from a shard whose log time is `other`.
     pub(in crate::keyspace) fn shift_from(&self, other: LogTime) -> i64 {
         let ahead_ms = self.log_time.get().cast_signed() - other.get().cast_signed();
         if ahead_ms.unsigned_abs() < AGREEING_MS { 0 } else { -ahead_ms }
     }
 
-    /// Log time is at least that of a shard that slots come from, so that writes which follow their slots look no younger than they are
-    /// (docs/internals/consistency.md: named writes, R9). What expires here does not expire earlier for that.
+    /// Raises log time to that of a migration's source, so that retried writes that follow their slots do not look younger than they are
+    /// (docs/internals/consistency.md: named writes, R9). Local slots are shifted so that their keys do not expire early.
     pub(in crate::keyspace) fn catch_up_with(&mut self, other: LogTime) {
         let by_ms = other.get().saturating_sub(self.log_time.get());
         self.log_time = self.log_time.max(other);

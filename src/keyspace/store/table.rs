@@ -1,7 +1,7 @@
-//! What one slot holds of one database: records in hash order, and the order in which they expire.
+//! The records of one database in one slot, in hash order, with an expiry index.
 //!
-//! Invariants: `expiries` has exactly the pairs (due, position) that some record has; `held` and `expiring` are sums over the records.
-//! Deliberately absent: the counter of versions and the time, which are the slot's.
+//! Invariants: `expiries` contains exactly the (due, position) pairs of the records; `held` and `expiring` are sums over the records.
+//! The version counter and the clock belong to the slot, not the table.
 
 use super::big_keys::Grade;
 use super::holdings::Holdings;
@@ -10,25 +10,25 @@ use crate::keyspace::collections::chunk_map::ChunkMap;
 use crate::keyspace::value::ValueType;
 use crate::protocol::reports::measures::BIG_KEY_BYTES_MIN;
 
-/// See the module.
+/// The records of one database in one slot, with their indexes and totals.
 #[derive(Clone, Debug, Default)]
 pub struct Table {
     held: Holdings,
     expiring: u64,
     records: ChunkMap<Record>,
     expiries: ChunkMap<Expiry>,
-    /// Where queues are, so that leaders find them among many keys.
+    /// The positions of task queues, so that leaders can find them without a scan.
     queues: Option<Box<ChunkMap<HashPosition>>>,
-    /// Where big keys are, the biggest first.
+    /// The positions of big keys, biggest first.
     big: Option<Box<ChunkMap<BigPlace>>>,
-    /// The grade of the first of them.
+    /// The grade of the biggest key.
     biggest: Option<Grade>,
 }
 
 type Expiry = (ExpireAt, HashPosition);
 type BigPlace = (Grade, HashPosition);
 
-/// How much a table holds.
+/// A table's totals.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sums {
     /// Keys, those expired and not yet removed included.
@@ -42,7 +42,7 @@ pub struct Sums {
 }
 
 impl Table {
-    /// Reads from each part that a write changes, so that it is at hand.
+    /// Prefetches everything that a write modifies into the CPU cache.
     pub const fn fetch(&self) -> u64 {
         self.expiring ^ self.records.len() as u64 ^ self.expiries.len() as u64
     }
@@ -52,12 +52,12 @@ impl Table {
         &self.records
     }
 
-    /// When something expires and at which position, the earliest first.
+    /// The expiry index, earliest first.
     pub const fn expiries(&self) -> &ChunkMap<Expiry> {
         &self.expiries
     }
 
-    /// How much it holds.
+    /// The table's totals.
     #[inline]
     pub const fn sums(&self) -> Sums {
         Sums { keys: self.records.len() as u64, held: self.held, expiring: self.expiring, biggest: self.biggest }
@@ -68,12 +68,12 @@ impl Table {
         self.queues.iter().flat_map(|queues| queues.iter()).flat_map(|position| self.records_at(*position))
     }
 
-    /// Where big keys are, the biggest first.
+    /// The grades and positions of big keys, biggest first.
     pub fn big_places(&self) -> impl Iterator<Item = BigPlace> {
         self.big.iter().flat_map(|big| big.iter().copied())
     }
 
-    /// The records at one of those places: two keys may share it.
+    /// The records for an entry of the big-key index. Two keys may share an entry.
     pub fn big_records_at(&self, (grade, position): BigPlace) -> impl Iterator<Item = &Record> {
         self.records_at(position).filter(move |record| Grade::of(record.bytes()) == Some(grade))
     }
@@ -94,7 +94,7 @@ impl Table {
         self.records.find(|record| record.order(position, key))
     }
 
-    /// Changes a record but for its key, with what is `given`. That comes back if there is no such record.
+    /// Calls `change` with a record and `given`. It must not change the key. Returns `given` as the error if there is no such record.
     #[inline]
     pub fn edit<G, R>(
         &mut self,
@@ -111,18 +111,18 @@ impl Table {
         Ok(result)
     }
 
-    /// Adds a record that is loaded and follows all others in order. Its version is at most the slot's.
+    /// Appends a loaded record, which must sort after all others. Its version is at most the slot's.
     pub fn load(&mut self, record: Record) {
         self.account(record.position, None, Some(Standing::of(&record)));
         self.records.push_last(record);
     }
 
-    /// All that is to be loaded or taken over has come.
+    /// Releases spare capacity after a load or an import.
     pub fn fit(&mut self) {
         self.records.fit();
     }
 
-    /// Takes over a record of the same slot elsewhere: versions stay as they are. Gives back the one that it replaces.
+    /// Inserts a migrated record with its version unchanged, and returns the record that it replaces.
     pub fn take_over(&mut self, record: Record) -> Option<Record> {
         if self.records.last().is_none_or(|last| last.order(record.position, record.key.as_bytes()).is_lt()) {
             self.load(record);
@@ -149,14 +149,14 @@ impl Table {
         Some(record)
     }
 
-    /// The record of which something is removed next because it is expired at `now_ms`.
+    /// The next record to sweep at `now_ms`, because the key or some of its fields have expired.
     pub fn first_due(&self, now_ms: u64) -> Option<&Record> {
         let &(due, position) = self.expiries.first().filter(|(at, _)| at.get() <= now_ms)?;
         let is_due = |record: &&Record| record.position == position && record.due() == Some(due);
         self.records.range_from(at_or_after(position)).find(is_due)
     }
 
-    /// How many keys and fields are expired at `now_ms`, as far as `most`. Of keys that share their place in the index one counts.
+    /// Counts the keys and fields expired at `now_ms`, up to `most`. Keys that share an index entry count once.
     pub fn count_expired(&self, now_ms: u64, most: usize) -> usize {
         let mut count = 0;
         for &(due, position) in self.expiries.iter().take_while(|(at, _)| at.get() <= now_ms) {
@@ -177,7 +177,7 @@ impl Table {
         self.records.insert(record, |other| other.order(position, key.as_bytes()));
     }
 
-    /// Brings sums and index in line with a record that went from `before` to `after`. The record is as it is after.
+    /// Updates the totals and indexes for a record that changed from `before` to `after`. Call it after the change.
     fn account(&mut self, position: HashPosition, before: Option<Standing>, after: Option<Standing>) {
         if let Some(standing) = before {
             self.held.take(standing.value_type, standing.bytes);
@@ -232,7 +232,7 @@ impl Table {
         self.records.range_from(at_or_after(position)).take_while(move |record| record.position == position)
     }
 
-    /// Two keys may share both position and expiry, and then share their place in the index.
+    /// Two keys with the same position and expiry share one index entry.
     fn index_expiry(&mut self, position: HashPosition, old: Option<ExpireAt>, new: Option<ExpireAt>) {
         if let Some(at) = old.filter(|at| !self.records_at(position).any(|record| record.due() == Some(*at))) {
             self.expiries.remove(|item| item.cmp(&(at, position)));
@@ -243,7 +243,7 @@ impl Table {
     }
 }
 
-/// What a record adds to its table's sums and index.
+/// A record's contribution to its table's totals and indexes.
 #[derive(Clone, Copy, Debug)]
 struct Standing {
     value_type: ValueType,
@@ -259,7 +259,7 @@ impl Standing {
     }
 }
 
-/// The order that finds the first record at or after `position`.
+/// A comparator that finds the first record at or after `position`.
 pub fn at_or_after(position: HashPosition) -> impl Fn(&Record) -> std::cmp::Ordering {
     move |record| record.position.cmp(&position).then(std::cmp::Ordering::Greater)
 }

@@ -1,4 +1,4 @@
-//! What is known of all slots of a shard together, without a look at any: how much they hold, which hold keys, when something expires.
+//! Incrementally maintained aggregates over a shard's slots: usage, which slots hold keys, and upcoming expiries.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use super::table::Sums;
 use crate::protocol::reports::key_counts::KeyCounts;
 use crate::topology::{Database, LogTime, Slot};
 
-/// How much a keyspace holds.
+/// A keyspace's key counts and memory usage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     /// Keys, those expired and not yet removed included.
@@ -24,24 +24,24 @@ pub struct Usage {
     pub by_type: Holdings,
 }
 
-/// See the module.
+/// Aggregates over all owned slots.
 #[derive(Debug)]
 pub struct Totals {
-    /// Of all databases.
+    /// Usage across all databases.
     pub usage: Usage,
-    /// The slots that there are.
+    /// The owned slots.
     pub owned: SlotSet,
     /// The slots that hold keys.
     pub occupied: SlotSet,
-    /// When something expires, by log time.
+    /// The next expiry of each slot, in log time.
     pub timers: BTreeSet<(ExpireAt, Slot)>,
     /// The tables that have big keys, by the biggest of each.
     pub big_tables: BTreeSet<(Grade, Slot, Database)>,
-    /// Whether a slot may have a time that is not log time.
+    /// Whether any slot's clock may differ from log time.
     pub has_shifts: bool,
-    /// The slots in which expiry is held for some database.
+    /// The number of slots in which expiry is suspended for some database.
     pub held_slots: u32,
-    /// The keys of each database but the first, which has the rest.
+    /// The key counts of each database except the first, whose counts are the remainder.
     others: [KeyCounts; Database::COUNT],
 }
 
@@ -77,7 +77,7 @@ impl Totals {
         self.timers.first().is_some_and(|(at, _)| at.get() <= clock.get())
     }
 
-    /// What a slot holds of a database has changed.
+    /// Accounts for a change in one table of a slot.
     #[inline]
     pub fn exchange(&mut self, slot: Slot, database: Database, before: &Sums, after: &Sums) {
         self.usage.keys = self.usage.keys - before.keys + after.keys;
@@ -100,7 +100,7 @@ impl Totals {
         after.map(|grade| self.big_tables.insert((grade, slot, database)));
     }
 
-    /// The next expiry of a slot may have changed.
+    /// Updates a slot's next expiry.
     #[inline]
     pub fn set_timer(&mut self, slot: Slot, before: Option<ExpireAt>, after: Option<ExpireAt>) {
         if before != after {
@@ -109,7 +109,7 @@ impl Totals {
         }
     }
 
-    /// A slot comes.
+    /// Accounts for an added slot.
     pub fn add(&mut self, slot: Slot, data: &SlotData) {
         data.tables().for_each(|(database, table)| self.exchange(slot, database, &Sums::default(), &table.sums()));
         self.occupied.set(slot, data.keys() > 0);
@@ -117,7 +117,7 @@ impl Totals {
         self.set_timer(slot, None, data.next_expiry());
     }
 
-    /// A slot goes.
+    /// Accounts for a removed slot.
     pub fn take(&mut self, slot: Slot, data: &SlotData) {
         data.tables().for_each(|(database, table)| self.exchange(slot, database, &table.sums(), &Sums::default()));
         self.occupied.set(slot, false);

@@ -1,4 +1,4 @@
-//! Locks and decisions as items of a snapshot. A shard that never had a lock has none.
+//! Snapshot encoding of two-phase commit state: locks and commit decisions. A shard that never had a lock writes nothing.
 
 use super::{LockLedger, LockMoment, SlotLock};
 use crate::keyspace::snapshot::item_stream::{ItemPieces, ItemReader, ItemSource};
@@ -7,7 +7,7 @@ use crate::protocol::wire::{Wire, wire_enum};
 use crate::topology::{LogTime, ShardId};
 
 wire_enum! {
-    /// One item. The first is `Last`.
+    /// One snapshot item. `Last` comes first.
     pub enum LedgerItem<'a> {
         Last { lock: u64 } = 0,
         Lock { lock: u64, name: LockName, time: LogTime, distance_ms: i64, slots: SlotList<'a> } = 1,
@@ -15,12 +15,12 @@ wire_enum! {
     }
 }
 
-/// The items of a frozen state.
+/// Yields the items of a frozen ledger.
 #[derive(Clone, Debug)]
 pub struct LedgerItems(LockLedger);
 
 impl LockLedger {
-    /// The state as it is now, for a snapshot or a digest.
+    /// A point-in-time copy, for a snapshot or a digest.
     pub fn freeze(&self) -> ItemPieces<LedgerItems> {
         ItemPieces::new(LedgerItems(self.clone()))
     }
@@ -43,7 +43,7 @@ impl ItemSource for LedgerItems {
     }
 }
 
-/// Puts the state together again.
+/// Rebuilds the ledger from snapshot bytes.
 #[derive(Debug, Default)]
 pub struct LedgerLoader {
     reader: ItemReader,

@@ -1,11 +1,11 @@
-//! One command of a transaction as operations on the parts of its keys.
+//! Translates one command of a cross-shard transaction into operations on the parts (participants) that hold its keys.
 //!
-//! | keys in | what travels |
+//! | keys in | what is sent between shards |
 //! | --- | --- |
 //! | one part | the command, and its reply |
-//! | several, and it goes key by key (`DEL`, `MSET`, `BLPOP`, `XREAD`) | the same for each key |
+//! | several, and it works key by key (`DEL`, `MSET`, `BLPOP`, `XREAD`) | a command and a reply for each key |
 //! | several, and it moves an element (`LMOVE`, `SMOVE`) | the element |
-//! | several, all others | the values to the part that has the largest, and from there the values that changed |
+//! | several, any other command | the values go to the part with the largest ones (the host), which returns those that changed |
 
 use std::collections::BTreeMap;
 
@@ -21,23 +21,23 @@ use crate::protocol::resp::request::{Args, request_of};
 use crate::protocol::wire::Wire;
 use crate::topology::{Database, Selection, ShardId, Slot};
 
-/// A value up to this length is lent before it is known where the command is carried out.
+/// Values up to this length are fetched eagerly, before the host of the command is chosen.
 const SHORT_BYTES_MAX: u32 = 16 << 10;
-/// How an array or a map of one begins, in bytes.
+/// The length of the RESP header of a one-element array or map.
 const HEAD_OF_ONE: usize = 4;
 
-/// The reply to a command, of which answers may be on their way.
+/// A command's reply, which may still depend on outstanding answers from participants.
 #[derive(Debug)]
 pub(super) enum PendingReply {
     Ready(Vec<u8>),
     Of(Asked),
     Merged(Merge, Vec<Asked>),
-    /// Of the streams that had something, in RESP3 or not.
+    /// Combines the replies of the streams that returned entries. The flag selects RESP3.
     Streams(bool, Vec<Asked>),
 }
 
 impl PendingReply {
-    /// Appends it.
+    /// Appends the reply to `out`, if all answers have arrived.
     pub fn write(&self, parts: &Parts, out: &mut Vec<u8>) -> Result<(), Halt> {
         let each = match self {
             Self::Ready(reply) => vec![&reply[..]],
@@ -67,7 +67,7 @@ impl PendingReply {
     }
 }
 
-/// A command that is being carried out.
+/// A command being executed within a cross-shard transaction.
 pub(super) struct TxnCall<'a> {
     pub parts: &'a mut Parts,
     pub spec: &'static CommandSpec,
@@ -77,10 +77,10 @@ pub(super) struct TxnCall<'a> {
 }
 
 impl TxnCall<'_> {
-    /// Asks what it needs. After [`Halt::Waits`] it is to be called again when answers have come.
+    /// Queues the operations that the command needs. After [`Halt::Waits`], call it again once answers have arrived.
     pub fn carry_out(&mut self, owner: &dyn Fn(Slot) -> ShardId) -> Result<PendingReply, Halt> {
         let (spec, args) = (self.spec, self.args);
-        // Else one key of it would be written and another not.
+        // Check all keys first, or one key could be written while another is rejected.
         let most = self.parts.key_bytes_max;
         if spec.is_write() && spec.key_positions(args).any(|at| args.get(at).len() > most) {
             let mut reply = Vec::new();
@@ -109,11 +109,11 @@ impl TxnCall<'_> {
     }
 
     fn purpose(&self) -> Purpose {
-        // The table does not say which requests to the registry write.
+        // The command table does not say which script registry commands write.
         if self.spec.is_write() || self.spec.route == Route::Script { Purpose::Both } else { Purpose::Answer }
     }
 
-    /// The part of the key at a position.
+    /// The part that holds the key at argument `position`.
     fn part_at(&self, position: usize) -> usize {
         self.parts.of(self.selection.database.slot(self.args.get(position)))
     }
@@ -131,20 +131,20 @@ impl TxnCall<'_> {
         )
     }
 
-    /// A command for the key at a position, with more words behind it.
+    /// Queues the command `name` for the key at `position`, with `more` as further arguments.
     fn of_key(&mut self, purpose: Purpose, name: &str, position: usize, more: &[&[u8]]) -> Result<Asked, Halt> {
         let words = [&[name.as_bytes(), self.args.get(position)], more].concat();
         self.command(self.part_at(position), purpose, &request_of(&words))
     }
 
-    /// What the command says if its first key is its second too: all but whether the true second is of the right type.
+    /// Dry-runs the command with its first key also as its second. This gives the reply, except for the type check of the real second key.
     fn probe_first_key(&mut self) -> Result<Asked, Halt> {
         let mut words: Vec<&[u8]> = self.args.from(0).collect();
         words[2] = words[1];
         self.probe(self.part_at(1), &request_of(&words))
     }
 
-    /// Of a script, which is told that nobody listens. The first part is the coordinator's own.
+    /// Publishes for a script, which always sees zero subscribers. Part 0 is on the coordinator's shard.
     fn publish(&mut self) -> Result<PendingReply, Halt> {
         let (is_sharded, channel, body) = (self.spec.id == CommandId::SPublish, self.args.get(1), self.args.get(2));
         self.parts.ask(0, Purpose::Work, Operation::Publish { is_sharded, channel, body })?;
@@ -171,7 +171,7 @@ impl TxnCall<'_> {
         Ok(PendingReply::Of(probes[0]))
     }
 
-    /// A group that is missing at one stream leaves all of them as they are.
+    /// If the consumer group is missing on any stream, no stream is modified.
     fn read_streams(&mut self, requests: &[(usize, Vec<u8>)]) -> Result<PendingReply, Halt> {
         let probes = self.probe_each(requests)?;
         if !self.spec.is_write() {
@@ -266,7 +266,7 @@ impl TxnCall<'_> {
         self.parts.ask(self.parts.of(database.slot(key)), Purpose::Answer, Operation::Lend { database, key, bytes_max })
     }
 
-    /// The part with the most bytes that are not lent yet. The patterns of `SORT` name keys in the slot of its first.
+    /// Picks the part with the most bytes not yet fetched. `SORT` runs at its first key, because its patterns refer to keys in that slot.
     fn choose_host(&self, loans: &[(Database, &[u8], Asked)]) -> Result<usize, Halt> {
         let mut unlent: BTreeMap<usize, u64> = BTreeMap::new();
         for (database, key, loan) in loans {

@@ -1,8 +1,9 @@
-//! A client's request as its coordinator carries it out: it says what is to be tried where, takes the answers, and ends with the reply and
-//! the work of each lock. It touches no key itself.
+//! The coordinator's execution of a cross-shard request. It decides which operations each participant prepares, collects the answers, and
+//! produces the client's reply and a write set for each lock. It never accesses keys itself.
 //!
-//! Commands that need nothing of each other's replies are all asked at once. A script runs until it calls a command whose reply is not
-//! known. When that has come it runs again from its beginning, with the same seed and time, and is given the replies that it got before.
+//! Commands that do not depend on each other's replies are sent together. A script runs until it calls a command whose reply is not yet
+//! known. When that reply arrives, the script restarts with the same seed and time, and its earlier calls are answered from the recorded
+//! replies.
 
 use std::sync::Arc;
 
@@ -22,54 +23,54 @@ use crate::protocol::resp::request::{Args, Span, parse_array, write_array};
 use crate::protocol::script::{CallHead, KeysRead, NO_SCRIPT, ScriptFlags, Sha, Shortage};
 use crate::topology::{LogTime, Selection, ShardId, Slot};
 
-/// The steps of all runs of a request's scripts together: a second or two.
+/// The step budget for all runs of a request's scripts together: one or two seconds.
 const STEPS_MAX: u64 = 120_000_000;
 
-/// What an execution begins with.
+/// The inputs of an execution.
 #[derive(Clone, Debug)]
 pub struct ExecutionStart {
     /// One command, or a [transaction].
     pub body: Arc<[u8]>,
-    /// Which of the two.
+    /// Whether `body` is a transaction.
     pub is_transaction: bool,
     /// The client's database.
     pub selection: Selection,
-    /// Whether it speaks RESP3.
+    /// Whether the client speaks RESP3.
     pub resp3: bool,
-    /// The slots that are locked from the start. The first is that of the record.
+    /// The slots that are locked from the start. The reply is cached under the first one.
     pub slots: Vec<Slot>,
-    /// The randomness that it may use.
+    /// The seed for random choices.
     pub seed: u64,
-    /// The date that its first script is told. Each further one is told a microsecond more.
+    /// The wall-clock time that the first script sees. Each later script sees one microsecond more.
     pub date_us: u64,
 }
 
-/// See the module.
+/// The coordinator's state while it executes one cross-shard request.
 #[derive(Debug)]
 pub struct Execution {
     start: ExecutionStart,
     parts: Parts,
-    /// What is asked about each watched key, and the version that it must have.
+    /// For each watched key, the version query and the expected version.
     watched: Vec<(Asked, u64)>,
-    /// Where the next request begins in the body, and what is selected for it.
+    /// The offset of the next request in the body. `selection` is that request's database.
     next: usize,
     selection: Selection,
     replies: Vec<PendingReply>,
-    /// The bytes of those that are no answers of parts.
+    /// The total size of the replies that are stored here rather than in the answers of parts.
     ready_bytes: usize,
     script: RunningScript,
-    /// Long sources that the transaction has carried so far.
+    /// The long script sources seen so far in the transaction.
     sources: Vec<(Sha, Arc<[u8]>)>,
     steps_left: u64,
     keys_read: KeysRead,
-    /// Whether nothing is to be done, whatever the parts were asked.
+    /// Whether all write sets are discarded, so that the request has no effect.
     is_void: bool,
 }
 
-/// The script that is the next request.
+/// The progress of the current request, if it is a script.
 #[derive(Debug, Default)]
 struct RunningScript {
-    /// The replies that it has got.
+    /// The replies to its calls so far, which are replayed on each restart.
     replies: Vec<Vec<u8>>,
     /// The reply that it waits for.
     awaited: Option<PendingReply>,
@@ -77,7 +78,7 @@ struct RunningScript {
 }
 
 impl RunningScript {
-    /// Takes the reply that it waits for, if it waits for one.
+    /// Records the awaited reply, if any.
     fn take_awaited(&mut self, parts: &Parts) -> Result<(), Halt> {
         let Some(awaited) = &self.awaited else { return Ok(()) };
         let mut reply = Vec::new();
@@ -88,10 +89,10 @@ impl RunningScript {
     }
 }
 
-/// Why a request has no reply of its commands.
+/// Why execution did not produce the commands' replies.
 enum Interruption {
     Waits,
-    /// It has this error, and does nothing.
+    /// The request fails with this error and has no effect.
     Error(String),
     /// A watched key has changed.
     Changed,
@@ -107,13 +108,13 @@ impl From<Halt> for Interruption {
     }
 }
 
-/// The reply is in one log entry.
+/// The reply must fit in one log entry.
 const fn within_limit(bytes: usize) -> Result<(), Halt> {
     if bytes > TRAVEL_BYTES_MAX { Err(Halt::TooLong(bytes as u64)) } else { Ok(()) }
 }
 
 impl Execution {
-    /// Has one part for each shard of the start's slots. `owner` says which that is.
+    /// Creates one part for each shard that owns any of the initial slots. `owner` maps a slot to its shard.
     pub fn new(start: ExecutionStart, owner: &dyn Fn(Slot) -> ShardId) -> Self {
         let (mut parts, mut watched, mut next) = (Parts::new(start.seed), Vec::new(), 0);
         parts.cover(start.slots.iter().copied(), owner);
@@ -125,7 +126,7 @@ impl Execution {
             for (database, key, version) in sent.watched() {
                 let asked =
                     parts.ask(parts.of(database.slot(key)), Purpose::Answer, Operation::Version { database, key });
-                // Past the end of the body, which says that they are too many.
+                // A position past the end of the body signals that too many keys are watched.
                 next = if asked.is_ok() { next } else { usize::MAX };
                 watched.extend(asked.map(|asked| (asked, version)));
             }
@@ -148,7 +149,7 @@ impl Execution {
         }
     }
 
-    /// What it needs so far. More may come with each [`run`](Self::run).
+    /// The parts needed so far. Each [`run`](Self::run) may add more.
     pub fn parts(&self) -> &[AttemptPart] {
         &self.parts.all
     }
@@ -158,12 +159,13 @@ impl Execution {
         self.parts.all[part].take_answers(answers);
     }
 
-    /// The work of a part, once there is a reply.
+    /// The write set of a part. It is final once there is a reply.
     pub fn work(&self, part: usize) -> Vec<u8> {
         if self.is_void { Vec::new() } else { self.parts.all[part].work() }
     }
 
-    /// Goes on as far as the answers reach; the client's reply, if that is to the end. `keyspace` is the coordinator's, for its interpreter.
+    /// Runs as far as the answers allow, and returns the client's reply when done. `keyspace` is the coordinator's, used for its
+    /// interpreter.
     pub fn run(&mut self, keyspace: &Keyspace, owner: &dyn Fn(Slot) -> ShardId) -> Option<Vec<u8>> {
         self.parts.key_bytes_max = keyspace.limits().key_bytes_max as usize;
         let carried_out = self.carry_out(keyspace, owner);
@@ -180,7 +182,7 @@ impl Execution {
         }
     }
 
-    /// Another reply in place of the one that there is: a shard that it adds to has no room.
+    /// Replaces the reply with an error, because a shard that the request would grow is out of space.
     pub fn refuse(&mut self, shortage: Shortage) -> Vec<u8> {
         self.fail(shortage.error())
     }
@@ -241,7 +243,7 @@ impl Execution {
         owner: &dyn Fn(Slot) -> ShardId,
     ) -> Result<PendingReply, Interruption> {
         let mut reply = Vec::new();
-        // Its locks will be the first entries of that level, at the latest.
+        // By the time its locks are applied, the shard has reached that feature level.
         match resolve_at(args, keyspace.level().max(ACROSS_FROM)) {
             Err(error) => error.write(args, &mut reply),
             Ok(spec) if spec.is_beyond_locks(self.selection.database) => {
@@ -277,13 +279,13 @@ impl Execution {
         let (mut calls, mut halt) = (0, Halt::Waits);
         let mut shards = |spec: &'static CommandSpec, args: Args<'_>, at: ReadAt, out: &mut Vec<u8>| {
             if calls == script.replies.len() {
-                // The words of a script's command lie side by side, and are no request yet.
+                // A script passes bare arguments, so encode them as a RESP request.
                 let (mut request, mut spans) = (Vec::new(), Vec::new());
                 write_array(&mut request, args.from(0));
                 let args =
                     if parse_array(&request, &mut spans).is_ok() { Args::new(&request, &spans) } else { return false };
                 let mut call = TxnCall { parts: &mut *parts, spec, args, selection: at.selection, resp3: at.resp3 };
-                // A script that has begun to write is not stopped half-way.
+                // A script that has already written is not stopped halfway by the memory limit.
                 let is_exempt = script.has_written || head.flags.has(ScriptFlags::ALLOW_OOM);
                 call.parts.adds = spec.flags.has(Flag::DenyOom) && !is_exempt;
                 let carried_out = call.carry_out(owner).map_err(|it| halt = it);
@@ -309,7 +311,7 @@ impl Execution {
         }
     }
 
-    /// A transaction has each long source only in its first call.
+    /// A transaction carries each long source only in its first call, so it is remembered for later calls.
     fn source_of(&mut self, head: &CallHead<'_>) -> Option<Arc<[u8]>> {
         if !self.sources.iter().any(|(sha, _)| *sha == head.sha) {
             self.sources.push((head.sha, head.source?.into()));

@@ -1,6 +1,6 @@
-//! A value on its way from one slot to another: a head, then its [stream](super::super::value).
+//! A value copied ("lent") between slots in a cross-shard transaction: a header, then its [stream](super::super::value).
 //!
-//! The two slots have times of their own. Expiries keep their dates where the wall clocks of both agree, and else their durations.
+//! Each slot has its own clock. Expiries keep their absolute time if the two wall clocks agree, and otherwise their remaining duration.
 
 use super::super::store::Keyspace;
 use super::super::value::{StreamPlace, Text, Value, ValueBuilder};
@@ -12,26 +12,26 @@ use crate::planted::{self, Bug};
 use crate::protocol::wire::{Wire, wire_struct};
 
 wire_struct! {
-    /// What comes before the stream.
+    /// The header that precedes the value's stream.
     pub struct LentHead {
-        /// The present in the slot that it comes from.
+        /// The current time in the source slot.
         pub clocks: SlotClocks,
-        /// How far the wall clock was ahead of its time.
+        /// How far the wall clock was ahead of that slot's time.
         pub distance_ms: i64,
-        /// When it expires there; zero: never.
+        /// The expiry in the source slot's time, or zero for none.
         pub expire_at: u64,
         /// The form of the stream.
         pub form: u8,
-        /// Its size.
+        /// The size of the stream.
         pub size: u64,
     }
 }
 
 impl Keyspace {
-    /// A copy of what a key holds. With no room at all, an empty string stands for it.
+    /// Serializes a key's value. If `bytes_max` is zero, an empty string stands in for it.
     ///
     /// # Errors
-    /// It is longer; about how long.
+    /// The value's approximate size, if it exceeds `bytes_max`.
     pub(super) fn lend(&self, key: FullKey<'_>, record: &Record, bytes_max: usize) -> Result<Vec<u8>, u64> {
         let any = Value::String(Text::plain(b""));
         let value = if bytes_max == 0 { &any } else { &record.value };
@@ -52,7 +52,7 @@ impl Keyspace {
         }
     }
 
-    /// Sets a key of the selected database to such a copy.
+    /// Sets a key of the selected database to a value serialized by `lend`.
     pub(super) fn put_lent(&mut self, key: &[u8], mut lent: &[u8]) {
         let Some(head) = LentHead::take(&mut lent) else { return };
         let built = ValueBuilder::new(head.form, head.size).and_then(|mut builder| {
@@ -67,7 +67,7 @@ impl Keyspace {
         if by_ms != 0 {
             value.shift_expiries(by_ms);
         }
-        // What was alive there is alive here, or `RENAME` would not find a key that `GET` shows.
+        // A key that was live at the source must be live here, or `RENAME` would not find a key that `GET` shows.
         let soonest = ExpireAt::new(here.now_ms + 1).filter(|_| !planted::is(Bug::LentKeyExpires));
         let expire_at = ExpireAt::new(head.expire_at).and_then(|at| Some(shifted(at, by_ms)).max(soonest));
         self.remove_if_expired(key);

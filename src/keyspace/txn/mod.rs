@@ -1,13 +1,13 @@
-//! Transactions over several shards, as replicated state: locks at participants, decisions at coordinators
+//! The replicated state of cross-shard transactions (two-phase commit): slot locks at participants, and commit decisions at coordinators
 //! (docs/internals/transactions.md).
 //!
-//! A locked slot is closed: nobody reads, writes, sweeps, evicts or freezes it, and its time stands still. So the work that a lock ends with
-//! does exactly what it did to a copy of the slot (`trial`), and nothing ever has to be taken back.
+//! A locked slot is closed: it is not read, written, swept, evicted or frozen, and its clock is paused. So the write set applied at commit
+//! has exactly the effect that it had on a copy of the slot in the prepare phase (`prepare`), and no rollback is ever needed.
 //!
-//! What a leader does with that is beside it, and is no state: `execution` carries a request out by [operations](Operation) on `parts`;
-//! `commands` says by which; `lent` is a value on its way.
+//! The other submodules run on leaders and hold no replicated state. `execution` runs a request as [operations](Operation) on `parts`,
+//! `commands` translates each command into operations, and `lent` copies values between slots.
 //!
-//! Invariants: `closed` has exactly the slots of the locks; these are owned; a lock's number is higher than that of every lock before it.
+//! Invariants: `closed` contains exactly the locked slots; locked slots are owned; lock numbers strictly increase.
 
 mod codec;
 mod commands;
@@ -39,14 +39,14 @@ use crate::protocol::resp::request::{Args, parse_array};
 use crate::protocol::wire::Wire;
 use crate::topology::{LogTime, ShardId, Slot};
 
-/// Slots that belong to one attempt.
+/// A lock on the slots that one transaction attempt uses in this shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotLock {
-    /// Whose they are.
+    /// The attempt that holds the lock.
     pub name: LockName,
-    /// Which.
+    /// The locked slots.
     pub slots: Vec<Slot>,
-    /// When their time stopped.
+    /// When the lock was taken, which paused the clock of these slots.
     moment: LockMoment,
 }
 
@@ -63,7 +63,7 @@ pub struct LockLedger {
     last_lock: u64,
     locks: BTreeMap<u64, SlotLock>,
     closed: SlotSet,
-    /// The work that locks of other shards are to end with.
+    /// Commit decisions: the write set for each lock at another shard.
     decisions: BTreeMap<(ShardId, u64), Arc<[u8]>>,
     decision_bytes: usize,
 }
@@ -90,17 +90,17 @@ impl LockLedger {
         &self.locks
     }
 
-    /// The work of committed transactions that participants may not have done yet, by participant and lock.
+    /// The write sets of committed transactions that participants may not have applied yet, by participant and lock.
     pub const fn decisions(&self) -> &BTreeMap<(ShardId, u64), Arc<[u8]>> {
         &self.decisions
     }
 
-    /// The bytes of that work.
+    /// The total size of those write sets.
     pub const fn decision_bytes(&self) -> usize {
         self.decision_bytes
     }
 
-    /// The locks by coordinator, as they are at this log time.
+    /// Summarizes the locks by coordinator, with their age at `now`.
     pub fn report(&self, now: LogTime) -> Vec<LockReport> {
         let mut reports = BTreeMap::new();
         for SlotLock { name: LockName { coordinator, .. }, slots, moment } in self.locks.values() {
@@ -111,7 +111,7 @@ impl LockLedger {
         reports.into_values().collect()
     }
 
-    /// The times of all slots are so much further ahead of log time: those of locked ones still stand where they stood.
+    /// Compensates for a shift of all slot clocks by `by_ms` relative to log time, so that the clocks of locked slots stay paused.
     pub(super) fn shift(&mut self, by_ms: i64) {
         for SlotLock { moment, .. } in self.locks.values_mut() {
             moment.time = LogTime(moment.time.get().saturating_add_signed(by_ms.saturating_neg()));
@@ -142,12 +142,12 @@ impl LockLedger {
 }
 
 impl Keyspace {
-    /// Its locks and decisions.
+    /// The shard's locks and commit decisions.
     pub const fn ledger(&self) -> &LockLedger {
         &self.ledger
     }
 
-    /// Applies [`Entry::CrossShard`](super::Entry::Across).
+    /// Applies [`Entry::CrossShard`](super::Entry::CrossShard).
     pub(super) fn apply_cross_shard(&mut self, step: &[u8], out: &mut Vec<u8>) -> Result<Applied, EntryError> {
         match TxnStep::decoded(step).ok_or(EntryError::Malformed("no step of a transaction"))? {
             TxnStep::Lock { lock, name, slots } => self.lock(lock, name, slots.iter().collect()),
@@ -197,7 +197,7 @@ impl Keyspace {
         })
     }
 
-    /// Does the work of a lock that has ended, at the moment at which it was taken.
+    /// Applies the write set of a released lock, as of the time when the lock was taken.
     fn work(&mut self, moment: LockMoment, work: &[u8]) {
         let now = LockMoment { time: self.log_time, distance_ms: self.wall_distance_ms };
         self.set_moment(if planted::is(Bug::WorkAtLaterTime) { now } else { moment });
@@ -215,7 +215,7 @@ impl Keyspace {
         (self.log_time, self.wall_distance_ms) = (moment.time, moment.distance_ms);
     }
 
-    /// Carries out an operation that may be work. Only a command has a reply.
+    /// Executes an operation that can be part of a write set. Only a command produces a reply.
     fn operate(&mut self, operation: Operation<'_>, reply: &mut Vec<u8>) {
         if operation.key().is_some_and(|(database, key)| !self.admits(database.slot(key))) {
             return;

@@ -1,7 +1,7 @@
-//! What an attempt asks of each of its locks, and what it has been answered.
+//! The operations that a transaction attempt sends to each participant lock, and the answers received.
 //!
-//! A command is carried out again and again until all answers that it needs are there. Each time it asks the same things in the same order,
-//! so only what it has not asked before is added.
+//! A command is re-executed until all the answers that it needs have arrived. Each run issues the same operations in the same order, so
+//! only operations beyond those of the previous run are queued.
 
 use std::collections::BTreeMap;
 
@@ -10,19 +10,19 @@ use crate::protocol::internal::txn::{Operation, OperationAnswer, TRAVEL_BYTES_MA
 use crate::protocol::wire::Wire;
 use crate::topology::{ShardId, Slot};
 
-/// The slots that an attempt locks at once in one shard.
+/// One participant of an attempt: slots of one shard that are locked together, with their operations.
 #[derive(Debug)]
 pub struct AttemptPart {
     /// The shard.
     pub shard: ShardId,
     /// The slots.
     pub slots: Vec<Slot>,
-    /// Whether its work is refused where memory or disks are full.
+    /// Whether the write set must be refused when memory or disks are full.
     pub adds: bool,
     operations: Vec<u8>,
-    /// Where each operation begins, and whether it is work.
+    /// The offset of each operation, and whether it belongs to the write set.
     starts: Vec<(usize, bool)>,
-    /// How many of them have to be tried: up to the last one whose answer is needed.
+    /// How many operations must be prepared: all up to the last one whose answer is needed.
     needed: usize,
     answers: Vec<u8>,
     answer_starts: Vec<usize>,
@@ -34,7 +34,7 @@ impl AttemptPart {
         self.answer_starts.len() as u32
     }
 
-    /// The operations behind those that are still to be tried.
+    /// The encoded operations that still have to be prepared.
     pub fn untried(&self) -> &[u8] {
         let from = self.answer_starts.len();
         &self.operations[self.start(from)..self.start(self.needed.max(from))]
@@ -53,7 +53,7 @@ impl AttemptPart {
         self.answers.extend_from_slice(answers);
     }
 
-    /// What its lock is to end with.
+    /// The write set to apply at commit.
     pub fn work(&self) -> Vec<u8> {
         let mut work = Vec::new();
         for (index, (start, _)) in self.starts.iter().enumerate().filter(|(_, (_, is_work))| *is_work) {
@@ -79,13 +79,13 @@ pub(super) struct Asked {
 pub(super) enum Halt {
     /// An answer has not come yet.
     Waits,
-    /// About so many bytes would have to travel.
+    /// The data to transfer between shards is too large: about this many bytes.
     TooLong(u64),
-    /// A shard has no room for what was asked.
+    /// A shard is out of space.
     NoRoom,
 }
 
-/// What an operation is for.
+/// Whether an operation is needed for its answer, for the write set, or both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
     Answer,
@@ -97,15 +97,15 @@ pub(super) enum Purpose {
 #[derive(Debug)]
 pub(super) struct Parts {
     pub all: Vec<AttemptPart>,
-    /// Whether the work that is added now is refused where memory or disks are full.
+    /// Whether writes queued from now on must be refused when memory or disks are full.
     pub adds: bool,
-    /// The longest key that is written.
+    /// The maximum length of a written key.
     pub key_bytes_max: usize,
     of_slot: BTreeMap<Slot, usize>,
-    /// What the present command has asked, and how far it has come this time.
+    /// The operations that the current command has issued. `at` is the position of the current run among them.
     journal: Vec<Asked>,
     at: usize,
-    /// Of all operations.
+    /// The total size of all operations.
     bytes: usize,
     seeds: Random,
 }
@@ -125,7 +125,7 @@ impl Parts {
         }
     }
 
-    /// Sees that these slots are in parts: those that are new get one for each of their shards.
+    /// Ensures that each slot belongs to a part. Slots not yet covered get one new part per shard.
     pub fn cover(&mut self, slots: impl Iterator<Item = Slot>, owner: &dyn Fn(Slot) -> ShardId) {
         let first_new = self.all.len();
         for slot in slots {
@@ -152,17 +152,17 @@ impl Parts {
         }
     }
 
-    /// The part of a slot that is covered.
+    /// The part of a slot, which must be covered.
     pub fn of(&self, slot: Slot) -> usize {
         self.of_slot[&slot]
     }
 
-    /// The present command begins again.
+    /// Restarts the current command.
     pub const fn rewind(&mut self) {
         self.at = 0;
     }
 
-    /// It will ask nothing more.
+    /// Finishes the current command.
     pub fn advance(&mut self) {
         self.journal.clear();
         self.at = 0;
@@ -173,7 +173,7 @@ impl Parts {
         self.seeds.next()
     }
 
-    /// The present command's next operation.
+    /// Issues the current command's next operation, unless an earlier run already did.
     pub fn ask(&mut self, part: usize, purpose: Purpose, operation: Operation<'_>) -> Result<Asked, Halt> {
         if self.at == self.journal.len() {
             let of = &mut self.all[part];
@@ -188,7 +188,7 @@ impl Parts {
             self.journal.push(Asked { part, index });
         }
         self.at += 1;
-        // A value that is lent may come back as work.
+        // A lent value may come back in a write set, so it can count twice.
         if self.bytes > 2 * TRAVEL_BYTES_MAX || self.all[part].operations.len() > TRAVEL_BYTES_MAX + (1 << 20) {
             return Err(Halt::TooLong(self.bytes as u64));
         }

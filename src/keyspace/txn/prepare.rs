@@ -1,6 +1,7 @@
-//! Operations tried on a copy of locked slots. The state itself is not touched, so a leader may do this alone, and forget it at any time.
+//! The prepare phase: runs operations on a scratch copy of the locked slots. The replicated state is not modified, so a leader can do this
+//! without the log and discard the result at any time.
 //!
-//! A copy costs what is changed of it: slots and values are shared until then.
+//! Slots and values are copy-on-write, so the copy costs only as much as is changed.
 
 use std::sync::Arc;
 
@@ -17,34 +18,34 @@ use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::protocol::wire::Wire;
 use crate::topology::{Selection, Slot};
 
-/// The slots of one lock, as the operations so far have left them.
+/// The scratch copy of one lock's slots, after the operations prepared so far.
 #[derive(Clone, Debug)]
 pub struct Prepared {
     slots: Vec<(Slot, Arc<SlotData>)>,
     moment: LockMoment,
-    /// By how many bytes they may still grow. One operation may go beyond that, as one command may go over the limit of memory.
+    /// How many bytes the slots may still grow. One operation may overshoot, just as one command may exceed the memory limit.
     room_bytes: i64,
-    /// The answer to all further operations, which are not tried.
+    /// If set, all further operations get this answer without being run.
     refusal: Option<OperationAnswer<'static>>,
 }
 
-/// A keyspace that owns nothing between two operations.
+/// A reusable keyspace for preparing operations. It owns no slots between calls.
 #[derive(Debug, Default)]
 pub struct ScratchKeyspace(Option<Box<Keyspace>>);
 
 impl Keyspace {
-    /// A copy of the slots of a lock, if that is there. `room_bytes`: what the node has left of its memory.
+    /// Copies the slots of a lock, if the lock exists. `room_bytes` is the node's free memory.
     pub fn trial(&self, lock: u64, room_bytes: u64) -> Option<Prepared> {
         let lock = self.ledger.locks.get(&lock)?;
         let slots = lock.slots.iter().map(|slot| Some((*slot, self.slots()[slot.index()].clone()?)));
-        // A full node still takes what frees memory, like a `RENAME`.
+        // A full node still accepts commands that free memory, such as `RENAME`.
         let room_bytes = i64::try_from(room_bytes.max(TRAVEL_BYTES_MAX as u64)).unwrap_or(i64::MAX);
         Some(Prepared { slots: slots.collect::<Option<_>>()?, moment: lock.moment, room_bytes, refusal: None })
     }
 }
 
 impl ScratchKeyspace {
-    /// Tries operations on slots of `state`, and appends an answer to each. Returns how many they were.
+    /// Prepares operations on copied slots of `state`, appends an answer for each, and returns their number.
     pub fn try_all(&mut self, state: &Keyspace, trial: &mut Prepared, operations: &[u8], answers: &mut Vec<u8>) -> u32 {
         let bench = self.0.get_or_insert_with(|| Box::new(Keyspace::new(state.seed)));
         (bench.level, bench.limits) = (state.level, state.limits);
@@ -73,7 +74,7 @@ impl Keyspace {
         owned.into_iter().filter_map(|slot| Some((slot, self.take_out(slot)?))).collect()
     }
 
-    /// Does something to these slots that leaves no trace.
+    /// Runs `change`, then restores these slots to their previous state.
     fn without_trace<R>(&mut self, slots: &[Slot], change: impl FnOnce(&mut Self) -> R) -> R {
         let before: Vec<_> = slots.iter().map(|slot| self.slots()[slot.index()].clone()).collect();
         let result = change(self);
@@ -100,7 +101,7 @@ impl Keyspace {
                 OperationAnswer::Reply { reply: &reply }
             }
             Operation::Version { database, key } => self.without_trace(&[database.slot(key)], |it| {
-                // A field that expired has changed its hash.
+                // An expired field counts as a change to its hash.
                 it.within(database, |it| it.remove_if_expired(key));
                 let version = it.watch_state(database, key);
                 version.map_or(OperationAnswer::Nothing, |version| OperationAnswer::Version { version })
@@ -137,7 +138,7 @@ impl Keyspace {
         Ok(())
     }
 
-    /// Carries a command out with the keys of other locks as guests, and finds what it has changed.
+    /// Runs a command with temporary copies of other locks' keys (`guests`), and appends the resulting changes to `changes`.
     fn host(
         &mut self,
         command: Operation<'_>,
@@ -148,7 +149,7 @@ impl Keyspace {
     ) -> Result<(), u64> {
         let slots: Vec<Slot> = keys.iter().map(|key| key.slot()).collect();
         self.without_trace(&slots, |it| {
-            // Guests expire as little as their hosts do.
+            // Guest keys inherit the expiry holds of the host's slots.
             let mut empty = SlotData::default();
             empty.holds = SlotHolds::in_any_of(slots.iter().filter_map(|slot| it.slot(*slot)));
             for slot in &slots {
@@ -171,7 +172,7 @@ impl Keyspace {
                 }
             }
             for notice in notices(&it.recorder.batch) {
-                // A key that is new says so itself, where it is put.
+                // The `new` event is raised by the shard that stores the key, so it is not forwarded.
                 if let Notice::Event { class, database: number, name, key } = notice
                     && class != EventClass::New
                     && let Some(of) = keys.iter().find(|of| (of.database.number(), of.bytes) == (number, key))
@@ -184,7 +185,7 @@ impl Keyspace {
     }
 }
 
-/// The keys of a request, each once. `spans` is room to work in.
+/// The distinct keys of a request. `spans` is scratch space.
 fn keys_of<'a>(request: &'a [u8], selection: Selection, spans: &'a mut Vec<Span>) -> Vec<FullKey<'a>> {
     if parse_array(request, spans).is_err() {
         return Vec::new();

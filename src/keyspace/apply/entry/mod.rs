@@ -1,4 +1,4 @@
-//! What a data shard's log says. Little endian: `u8 level + 1 | u8 kind | u64 log time | payload`.
+//! The format of a data shard's log entries. Little endian: `u8 feature level + 1 | u8 kind | u64 log time | payload`.
 //!
 //! | kind | payload |
 //! | --- | --- |
@@ -10,23 +10,23 @@
 //! | 6 reject | `u8 transaction`, identity, for each part `u32 ordinal`, `u16 slot` |
 //! | 8 block | from level 2 on `u32` [connection](WaiterLink); then as 1, always with an identity |
 //! | 9 cancel | `u8 how`, `u8 flags`, `u16 slot`, identity |
-//! | 10 cover | as 1, a [wish for slots and a request](crate::protocol::internal::coverage) instead of the request |
-//! | 11 pack | no entry, but [several](super::pack) |
+//! | 10 cover | as 1, a [slot set and a request](crate::protocol::internal::coverage) instead of the request |
+//! | 11 pack | a [batch of entries](super::pack) |
 //! | 12 clock | `i64 milliseconds`; from level 1 on |
 //! | 13 evict | [victims](crate::keyspace::Victim); from level 1 on |
 //! | 16 mark | `u64 id` |
 //! | 17 source | `u8 replaces all`, the source; from level 1 on |
 //! | 18 script sum | `u64 index`, `u64 sum`; from level 1 on |
-//! | 20 across | a [step of a transaction over several shards](crate::protocol::internal::txn::TxnStep); from level 1 on |
+//! | 20 cross-shard | a [two-phase commit step](crate::protocol::internal::txn::TxnStep); from level 1 on |
 //! | 21 queue | a [step for queues](crate::keyspace::QueueStep); from level 1 on |
 //! | 22 detach | `u32` [connection](WaiterLink), or nothing for all; from level 2 on |
-//! | 32 to 40 | [steps of moves](crate::keyspace::migration::Step) |
+//! | 32 to 40 | [slot migration steps](crate::keyspace::migration::Step) |
 //!
-//! A client's entry says which [ownership](crate::keyspace::Keyspace::ownership) its leader had seen when it proposed it: what slots
-//! were gained after that refuse it, so that it overtakes nothing that was refused earlier.
+//! A client's entry records the [ownership](crate::keyspace::Keyspace::ownership) counter that the leader had seen when it proposed the
+//! entry. Slots gained later refuse the entry, so that it cannot overtake an earlier request that was refused.
 //!
-//! Entries outlive the program that wrote them: a [level](Level) or kind that is not known is an error that stops the
-//! replica, never something to skip. The level also says how the entry is applied: see [`Keyspace::level`](crate::keyspace::Keyspace::level).
+//! Entries outlive the release that wrote them. An unknown [feature level](Level) or kind stops the replica and is never skipped. The
+//! feature level also determines how the entry is applied: see [`Keyspace::level`](crate::keyspace::Keyspace::level).
 
 use crate::keyspace::blocking::{DETACHING_FROM, WaiterLink};
 use crate::keyspace::error::EntryError;
@@ -71,7 +71,7 @@ pub enum Entry<'a> {
         seed: u64,
         /// Whether the client speaks RESP3.
         resp3: bool,
-        /// The request's name, under which it is executed once; none where its sender does not ask again.
+        /// The write ID, for exactly-once execution. `None` if the sender never retries.
         identity: Option<Identity>,
         /// The ownership that the leader had seen.
         seen: u64,
@@ -80,7 +80,7 @@ pub enum Entry<'a> {
         /// The request as one RESP array.
         request: &'a [u8],
     },
-    /// A client's request over several slots: a write for each.
+    /// A multi-slot request, split into one write per slot.
     Split {
         /// The leader's proposal for log time.
         time: LogTime,
@@ -88,7 +88,7 @@ pub enum Entry<'a> {
         seed: u64,
         /// Whether the client speaks RESP3.
         resp3: bool,
-        /// The name of the part with ordinal zero; the others follow from it.
+        /// The write ID of part zero. Each other part adds its ordinal to the sequence number.
         identity: Identity,
         /// The ownership that the leader had seen.
         seen: u64,
@@ -105,7 +105,7 @@ pub enum Entry<'a> {
         seed: u64,
         /// Whether the client speaks RESP3.
         resp3: bool,
-        /// The transaction's name, under which it is executed once; none where its sender does not ask again.
+        /// The write ID, for exactly-once execution. `None` if the sender never retries.
         identity: Option<Identity>,
         /// The ownership that the leader had seen.
         seen: u64,
@@ -114,55 +114,54 @@ pub enum Entry<'a> {
         /// What is watched and the requests, as a [transaction](crate::protocol::internal::transaction).
         body: &'a [u8],
     },
-    /// A client's request that is not executed for want of memory, which the leader decides and apply never judges
-    /// (docs/internals/consistency.md: pure apply, R6). Its name gets the error as its answer: come again, it is not executed behind what
-    /// followed it.
+    /// A request rejected for lack of memory. The leader decides this, never apply (docs/internals/consistency.md: pure apply, R6). The
+    /// error is cached under the write ID, so that a retry cannot execute after the writes that followed the request.
     Reject {
         /// The leader's proposal for log time.
         time: LogTime,
         /// Whether it is a transaction.
         transaction: bool,
-        /// The request's name, or that of the part with ordinal zero.
+        /// The write ID of the request, or of its part zero.
         identity: Identity,
-        /// Of each part the ordinal and the slot, as [`put_rejected`] writes them.
+        /// The ordinal and slot of each part, as [`put_rejected`] writes them.
         parts: &'a [u8],
     },
-    /// Nothing but the time, so that reads may see keys expire.
+    /// Only advances log time, so that reads can see keys expire.
     Tick {
         /// The leader's proposal for log time.
         time: LogTime,
     },
-    /// The wall clock is so far ahead of log time from here on: dates are told by that.
+    /// Sets the offset of the wall clock from log time, which is used to convert absolute times.
     Clock {
         /// The leader's proposal for log time.
         time: LogTime,
-        /// How far.
+        /// How far the wall clock is ahead of log time.
         distance_ms: i64,
     },
-    /// Expired keys of a slot are to be removed.
+    /// Removes expired keys from a slot.
     Sweep {
         /// The leader's proposal for log time.
         time: LogTime,
         /// The slot.
         slot: Slot,
-        /// How many keys at most.
+        /// The maximum number of keys to remove.
         keys_max: u32,
     },
-    /// Keys are to be removed to free memory, unless they were written since the leader chose them.
+    /// Evicts keys to free memory, except those written since the leader chose them.
     Evict {
         /// The leader's proposal for log time.
         time: LogTime,
         /// As [`Victim::encode`] writes them.
         victims: &'a [u8],
     },
-    /// Nothing but a place in the log, at which all replicas freeze their state so that it can be compared.
+    /// Marks a log position at which all replicas freeze their state for comparison.
     Mark {
         /// The leader's proposal for log time.
         time: LogTime,
-        /// Who asked.
+        /// Identifies the verification request.
         id: MarkId,
     },
-    /// The source of a script or a library, which later calls name by its SHA.
+    /// The source of a script or a library, which later calls reference by its SHA.
     Source {
         /// The leader's proposal for log time.
         time: LogTime,
@@ -171,16 +170,16 @@ pub enum Entry<'a> {
         /// The source.
         source: &'a [u8],
     },
-    /// Nothing but what the leader's [sum over scripts](crate::keyspace::Keyspace::script_sum) was at the last such entry, for replicas to compare.
+    /// The leader's [script checksum](crate::keyspace::Keyspace::script_sum) as of the previous such entry, for replicas to compare.
     ScriptSum {
         /// The leader's proposal for log time.
         time: LogTime,
-        /// Where that entry is.
+        /// The index of that entry.
         index: LogIndex,
-        /// The sum there.
+        /// The checksum at that index.
         sum: u64,
     },
-    /// A blocking command: executed now, or when there is something for it.
+    /// A blocking command, executed now or when data becomes available.
     Block {
         /// The leader's proposal for log time.
         time: LogTime,
@@ -188,7 +187,7 @@ pub enum Entry<'a> {
         seed: u64,
         /// Whether the client speaks RESP3.
         resp3: bool,
-        /// The request's name, under which it is executed once.
+        /// The write ID, for exactly-once execution.
         identity: Identity,
         /// The proxy connection that holds the request.
         link: WaiterLink,
@@ -199,7 +198,7 @@ pub enum Entry<'a> {
         /// The request as one RESP array.
         request: &'a [u8],
     },
-    /// A client's request over all keys, for the slots of a set.
+    /// A keyspace-wide request, restricted to a set of slots.
     Cover {
         /// The leader's proposal for log time.
         time: LogTime,
@@ -207,60 +206,60 @@ pub enum Entry<'a> {
         seed: u64,
         /// Whether the client speaks RESP3.
         resp3: bool,
-        /// The request's name, under which it is executed once; none where its sender does not ask again.
+        /// The write ID, for exactly-once execution. `None` if the sender never retries.
         identity: Option<Identity>,
         /// The ownership that the leader had seen.
         seen: u64,
         /// The client's database.
         selection: Selection,
-        /// The slots and the request, as a [wish](crate::protocol::internal::coverage).
+        /// The slots and the request, in the [coverage format](crate::protocol::internal::coverage).
         body: &'a [u8],
     },
-    /// A step of a slot's move.
+    /// A step of a slot migration.
     Move {
         /// The leader's proposal for log time.
         time: LogTime,
         /// The step.
         step: Step<'a>,
     },
-    /// A step of a transaction over several shards.
+    /// A step of a cross-shard transaction (two-phase commit).
     CrossShard {
         /// The leader's proposal for log time.
         time: LogTime,
-        /// An [`TxnStep`](crate::protocol::internal::txn::TxnStep).
+        /// An encoded [`TxnStep`](crate::protocol::internal::txn::TxnStep).
         step: &'a [u8],
     },
-    /// What a leader does for queues.
+    /// A task queue step initiated by the leader.
     Queue {
         /// The leader's proposal for log time.
         time: LogTime,
         /// A [`QueueStep`](crate::keyspace::QueueStep).
         step: &'a [u8],
     },
-    /// Waiters get nothing until their proxies send their requests again.
+    /// Detaches blocked clients: they are not served until their proxies resend the requests.
     Detach {
         /// The leader's proposal for log time.
         time: LogTime,
-        /// Those of this connection; none: all.
+        /// The connection whose waiters are detached, or `None` for all.
         link: Option<WaiterLink>,
     },
-    /// A blocked client waits no longer.
+    /// Cancels a blocked client's wait.
     Cancel {
         /// The leader's proposal for log time.
         time: LogTime,
-        /// Why.
+        /// The reason for the cancellation.
         how: CancelHow,
         /// Whether the client speaks RESP3.
         resp3: bool,
         /// The slot of the request's first key.
         slot: Slot,
-        /// The name of the request that waits.
+        /// The write ID of the blocked request.
         identity: Identity,
     },
 }
 
 impl<'a> Entry<'a> {
-    /// What a client's write is in the log. `seen`: the ownership that its leader has seen.
+    /// Builds the entry for a client's write. `seen` is the ownership counter that the leader has seen.
     pub fn of_write(
         kind: &WriteKind,
         bytes: &'a [u8],
@@ -317,7 +316,7 @@ impl<'a> Entry<'a> {
         }
     }
 
-    /// The bytes of the client's request, or of all requests that it is.
+    /// The size of the client request or requests in this entry.
     pub const fn request_bytes(&self) -> usize {
         match self {
             Self::Write { request, .. } | Self::Block { request, .. } => request.len(),
@@ -326,7 +325,7 @@ impl<'a> Entry<'a> {
         }
     }
 
-    /// The client's database; the default, where no client asks.
+    /// The client's database, or the default if this is not a client request.
     pub const fn selection(&self) -> Selection {
         match self {
             Self::Write { selection, .. }
@@ -338,7 +337,7 @@ impl<'a> Entry<'a> {
         }
     }
 
-    /// The ownership that the leader had seen; all there is, where no client asks.
+    /// The ownership counter that the leader had seen, or `u64::MAX` if the entry is not subject to that check.
     pub const fn seen(&self) -> u64 {
         match self {
             Self::Write { seen, .. }
@@ -362,7 +361,7 @@ impl<'a> Entry<'a> {
         }
     }
 
-    /// Appends the entry to `out`, to be applied by this level.
+    /// Appends the entry to `out`, to be applied at feature level `level`.
     pub fn encode(&self, level: Level, out: &mut Vec<u8>) {
         let kind = match self {
             Self::Write { .. } => KIND_WRITE,
@@ -433,18 +432,18 @@ impl<'a> Entry<'a> {
         }
     }
 
-    /// Whether these are the bytes of a step of a slot's move, if of an entry at all.
+    /// Whether the encoded entry is a slot migration step. Only the kind is checked.
     pub fn is_move(bytes: &[u8]) -> bool {
         bytes.get(1).is_some_and(|kind| (KIND_FIRST..=KIND_LAST).contains(kind))
     }
 
-    /// The step of a transaction over several shards that these bytes are, if they are one.
+    /// The payload of the encoded entry, if it is a cross-shard transaction step.
     #[inline]
     pub fn cross_shard_step(bytes: &'a [u8]) -> Option<&'a [u8]> {
         if bytes.get(1) == Some(&KIND_ACROSS) { bytes.get(2 + size_of::<LogTime>()..) } else { None }
     }
 
-    /// Reads one entry that fills `bytes`.
+    /// Decodes one entry, which must span all of `bytes`.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, EntryError> {
         let [first, kind, rest @ ..] = bytes else { return Err(EntryError::Malformed("shorter than its head")) };
         let level = level_of(*first)?;
@@ -537,15 +536,15 @@ impl<'a> Entry<'a> {
     }
 }
 
-/// The first byte of an entry that is applied by this level.
+/// Encodes a feature level as an entry's first byte.
 pub(super) const fn first_byte(level: Level) -> u8 {
     level.0 + 1
 }
 
-/// The level that an entry with this first byte is applied by.
+/// Decodes the feature level from an entry's first byte.
 ///
 /// # Errors
-/// This release does not know it.
+/// This release does not support that feature level.
 pub fn level_of(first: u8) -> Result<Level, EntryError> {
     match first.checked_sub(1).map(Level) {
         Some(level) if level <= Level::NEWEST => Ok(level),
@@ -553,13 +552,13 @@ pub fn level_of(first: u8) -> Result<Level, EntryError> {
     }
 }
 
-/// Appends one part of what is rejected.
+/// Appends one part of a rejected request.
 pub fn put_rejected(out: &mut Vec<u8>, ordinal: u32, slot: Slot) {
     out.extend_from_slice(&ordinal.to_le_bytes());
     out.extend_from_slice(&slot.number().to_le_bytes());
 }
 
-/// The parts of what is rejected; none: bytes that are no part.
+/// Decodes the parts of a rejected request, yielding `None` for a malformed part.
 pub(super) fn rejected(parts: &[u8]) -> impl Iterator<Item = Option<(u32, Slot)>> {
     parts.chunks(6).map(|part| {
         let [a, b, c, d, e, f]: [u8; 6] = part.try_into().ok()?;
@@ -598,7 +597,7 @@ fn take_identity(bytes: &[u8], flags: u8) -> Result<(Option<Identity>, &[u8]), E
     Ok((Some(Identity::decode(&identity)), rest))
 }
 
-/// A leader that has seen no slot come says nothing.
+/// The field is omitted if the leader had not seen any slot arrive.
 fn take_seen(bytes: &[u8], flags: u8) -> Result<(u64, &[u8]), EntryError> {
     if flags & FLAG_SEEN == 0 {
         return Ok((0, bytes));

@@ -1,12 +1,12 @@
-//! Named writes: each is executed once. If it comes again, it gets the reply that it got the first time
+//! Exactly-once execution: a write with a write ID runs once, and a retry gets the cached reply of that run
 //! (docs/internals/consistency.md: named writes, R9).
 //!
-//! A write is judged at its place in the log (docs/internals/consistency.md: judged at apply, R5), by these questions in this order:
-//! 1. Is the slot of its first key here? The reply is kept under that slot, and moves with it.
-//! 2. Is its reply known?
-//! 3. Are its other slots here (a number per slot, R10)?
+//! At its log position (docs/internals/consistency.md: judged at apply, R5), a write goes through these checks in order:
+//! 1. Is the slot of its first key owned? The reply is cached under that slot and moves with it.
+//! 2. Is its reply already cached?
+//! 3. Are its other slots owned (a number per slot, R10)?
 //!
-//! Then it is executed, and its reply is kept, also if that is an error. A write that is refused leaves nothing behind.
+//! Then it is executed and its reply is cached, even if that is an error. A refused write leaves no cached reply.
 
 use super::Applied;
 use super::entry::rejected;
@@ -23,7 +23,7 @@ use crate::protocol::resp::request::{Args, Span};
 use crate::topology::{Selection, Slot, WriteId};
 
 impl Keyspace {
-    /// Executes a write whose record belongs to `slot`, unless it was executed before.
+    /// Executes a write and caches its reply under `slot`, unless it was executed before.
     pub(in crate::keyspace) fn once(
         &mut self,
         identity: Option<Identity>,
@@ -50,7 +50,7 @@ impl Keyspace {
         applied
     }
 
-    /// What is known of a write that came before; none: it is new.
+    /// The outcome for a duplicate or stale write, or `None` if the write is new.
     pub(in crate::keyspace) fn known(&self, identity: Identity, out: &mut Vec<u8>) -> Option<Applied> {
         match self.reply_cache.judge(identity, self.log_time) {
             CacheLookup::New => None,
@@ -63,8 +63,8 @@ impl Keyspace {
         }
     }
 
-    /// Applies the parts of a split command, each under a name of its own, with one reply for each. All of them or none:
-    /// a slot that is not here or a part that nobody knows about any more refuses them all.
+    /// Applies the parts of a split command, each with its own write ID and reply. This is atomic: if any part's slot is not owned, or any
+    /// part is too old for the reply cache, all parts are refused.
     pub(super) fn apply_split(
         &mut self,
         identity: Identity,
@@ -93,7 +93,7 @@ impl Keyspace {
             let slot = record_slot(args, self.selection);
             let applied = self.once(Some(part_of(identity, ordinal)), slot, out, |keyspace, out| {
                 if too_long {
-                    // None of the keys is set where one of them cannot be.
+                    // If one key is too long, no key is set.
                     ReplyWriter::new(out, resp3).error(&errors::too_large("the key", key_bytes_max));
                     return Applied::Reply;
                 }
@@ -106,7 +106,7 @@ impl Keyspace {
         Ok(all)
     }
 
-    /// Keeps the error for want of memory as the answer to each part, unless it was answered before.
+    /// Caches an out-of-memory error as the reply to each part that has no reply yet.
     pub(super) fn apply_reject(
         &mut self,
         identity: Identity,
@@ -141,7 +141,7 @@ impl Keyspace {
     }
 }
 
-/// The slot that a request's record belongs to: that of its first key.
+/// The slot under which a request's reply is cached: that of its first key.
 pub fn record_slot(args: Args<'_>, selection: Selection) -> Option<Slot> {
     resolve(args).ok()?.slots(args, selection).next()
 }

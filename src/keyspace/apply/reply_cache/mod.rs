@@ -1,20 +1,22 @@
-//! The replies to named writes, for as long as their senders may ask again (docs/internals/consistency.md: named writes, R9).
+//! The reply cache, which deduplicates writes by write ID for as long as they may be retried (docs/internals/consistency.md:
+//! named writes, R9).
 //!
 //! A reply is kept until one of these happens:
-//! - its session says that it will not ask for it again (`low`);
-//! - its session was silent for [`SILENT_MS`] of log time;
-//! - there are too many replies. Then those of the session that was silent for longest go first.
+//! - its session acknowledges it by raising `low`;
+//! - its session has been idle for [`SILENT_MS`] of log time;
+//! - the cache is full, in which case the replies of the longest-idle session are evicted first.
 //!
-//! A very late copy of a write must not be taken for a new write. As long as its session is known, `low` shows that it is old. After that its
-//! birth shows it: a write is not executed if it is older than [`BORN_MS`], or was born no later than a write of a forgotten session. So that
-//! this never hits new writes of other sessions, no sender is told a log time that is far ahead of the log ([`NEWS_AHEAD_MS`]).
+//! A long-delayed duplicate must not be mistaken for a new write. While its session is known, `low` identifies it as old. After that, its
+//! first-sent time (`born`) does: a write is not executed if it is older than [`BORN_MS`], or was first sent no later than a write of a
+//! forgotten session. To keep this from rejecting new writes of other sessions, senders are never given a log time far ahead of the log
+//! ([`NEWS_AHEAD_MS`]).
 //!
-//! Each entry drops only a little of what may go. Sessions are on shelves that are shared with frozen copies, so the first change after a
-//! snapshot copies a small part.
+//! Cleanup is incremental, with a bounded amount per entry. Sessions are partitioned into copy-on-write buckets ("shelves") shared with
+//! frozen copies, so the first change after a snapshot copies little.
 //!
-//! Invariants: `by_age` has exactly the sessions, `loaded` exactly those with replies; the sums agree with the sessions.
-//! All of it is replicated state, and so is what is dropped with which entry: it may depend on nothing that a replica
-//! has from its own past, such as how replies lie in memory.
+//! Invariants: `by_age` contains exactly the sessions, and `loaded` exactly those with replies; the totals match the sessions. The cache is
+//! replicated state, including which entry drops what. That must not depend on a replica's own history, such as the memory layout of
+//! replies.
 
 mod reply;
 mod session;
@@ -30,23 +32,23 @@ use crate::topology::{LogTime, SessionId, Slot, WriteId};
 pub use reply::{CachedAnswer, Kept, Reply};
 use session::{ReplyPosition, SessionReplies};
 
-/// A write that was first sent longer ago is not executed; no request waits that long for its answer.
+/// A write first sent longer ago than this is not executed. No request waits that long for its reply.
 pub const BORN_MS: u64 = 60_000;
-/// A session that was silent for longer is forgotten.
+/// A session that has been idle for longer than this is forgotten.
 pub const SILENT_MS: u64 = 120_000;
-/// Replies kept at most.
+/// The maximum number of cached replies.
 const REPLIES_MAX: usize = 1 << 20;
-/// Bytes of replies kept at most, the newest reply aside.
+/// The maximum total size of cached replies, apart from the newest.
 const REPLIES_BYTES_MAX: u64 = 128 << 20;
-/// Sessions known at most.
+/// The maximum number of sessions.
 const SESSIONS_MAX: usize = 1 << 18;
 /// What a session costs besides its replies.
 const SESSION_BYTES: u64 = 256;
-/// How exactly it is known when a session was last heard of.
+/// The granularity of a session's last-activity time.
 const HEARD_STEP_MS: u64 = 1000;
-/// How far ahead of what the log says a sender may be told that log time is: a leader tells its clock, within that bound.
+/// How far ahead of the log the time reported to a sender may be. A leader reports its own clock, capped by this bound.
 pub const NEWS_AHEAD_MS: u64 = 25_000;
-/// Silent sessions that one entry drops at most, or portions of their replies.
+/// The maximum number of idle sessions, or portions of their replies, that one entry drops.
 const DROPPED_PER_ENTRY_MAX: usize = 16;
 /// Replies in a portion.
 const PORTION_REPLIES: usize = 64;
@@ -54,18 +56,18 @@ const SHELVES: usize = 256;
 
 type Shelf = BTreeMap<SessionId, SessionReplies>;
 
-/// What is known of a write that comes in.
+/// The result of looking up a write ID.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CacheLookup {
     /// It was never executed.
     New,
     /// It was answered before.
     Answered(CachedAnswer),
-    /// It is so old that this is not known any more, or its sender has the answer: it is not executed.
+    /// It is too old to tell, or its sender already has the reply. It must not be executed.
     Forgotten,
 }
 
-/// How much there is of it.
+/// The size of the reply cache.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReplyCacheUsage {
     /// Sessions.
@@ -76,27 +78,27 @@ pub struct ReplyCacheUsage {
     pub bytes: u64,
 }
 
-/// What is known of a session besides its replies.
+/// A session's metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SessionState {
     /// The session.
     pub id: SessionId,
-    /// Every sequence below is answered.
+    /// All lower sequence numbers are acknowledged.
     pub low: u64,
-    /// When it was last heard of.
+    /// The time of its last activity.
     pub heard: LogTime,
-    /// Its latest birth.
+    /// The latest first-sent time of its writes.
     pub born: LogTime,
 }
 
-/// All that is remembered.
+/// Cached replies, by session.
 #[derive(Debug)]
 pub struct ReplyCache {
     shelves: Box<[Arc<Shelf>]>,
     by_age: BTreeSet<(LogTime, SessionId)>,
     loaded: BTreeSet<(LogTime, SessionId)>,
     usage: ReplyCacheUsage,
-    /// No forgotten session had a write that was born later.
+    /// The latest first-sent time of any write of a forgotten session.
     forgotten_until: LogTime,
 }
 
@@ -113,12 +115,12 @@ impl Default for ReplyCache {
 }
 
 impl ReplyCache {
-    /// How much there is.
+    /// The size of the cache.
     pub const fn usage(&self) -> ReplyCacheUsage {
         self.usage
     }
 
-    /// What is known of a write.
+    /// Classifies a write as new, already answered, or too old.
     pub fn judge(&self, identity: Identity, now: LogTime) -> CacheLookup {
         let id = identity.id;
         if let Some(session) = self.find(id.session) {
@@ -129,14 +131,14 @@ impl ReplyCache {
                 return CacheLookup::Answered(answer.clone());
             }
         }
-        // The session may have been forgotten and heard of again: that it is there says nothing.
+        // The session may have been forgotten and recreated, so its presence does not prove that the write is new.
         let unknown = is_over(identity.born, BORN_MS, now) || identity.born <= self.forgotten_until;
         if unknown { CacheLookup::Forgotten } else { CacheLookup::New }
     }
 
-    /// Takes note of what a session says of its other writes.
+    /// Updates a session's `low`, first-sent time and last activity from one of its writes.
     pub fn hear(&mut self, identity: Identity, now: LogTime) {
-        // A birth that is further ahead is no honest one, and is not to spoil those of others.
+        // A first-sent time further ahead is invalid, and must not cause other sessions' writes to be rejected.
         let born = identity.born.min(LogTime(now.get().saturating_add(NEWS_AHEAD_MS)));
         self.change(identity.id.session, now, |session| {
             session.raise_low(identity.low);
@@ -144,19 +146,19 @@ impl ReplyCache {
         });
     }
 
-    /// Log time was set forward: nobody was silent for that.
+    /// Marks all sessions active after log time jumped forward, so that the jump does not count as idle time.
     pub fn hear_all(&mut self, now: LogTime) {
         for id in self.by_age.iter().map(|(_, id)| *id).collect::<Vec<_>>() {
             self.change(id, now, |_| {});
         }
     }
 
-    /// Whether there is an answer under this name.
+    /// Whether an answer is cached for this write ID.
     pub fn has(&self, id: WriteId) -> bool {
         self.find(id.session).is_some_and(|session| session.find(id.sequence).is_some())
     }
 
-    /// Keeps an answer.
+    /// Caches an answer, evicting others if the cache is full.
     pub fn keep(&mut self, id: WriteId, slot: Option<Slot>, answer: CachedAnswer, now: LogTime) {
         self.change(id.session, now, |session| session.keep(Kept { sequence: id.sequence, slot, answer }));
         self.evict();
@@ -173,13 +175,13 @@ impl ReplyCache {
         }
     }
 
-    /// Whether something is to be dropped.
+    /// Whether any session is due to be dropped.
     pub fn has_old(&self, now: LogTime) -> bool {
         self.by_age.len() > SESSIONS_MAX
             || self.by_age.first().is_some_and(|(heard, _)| is_over(*heard, SILENT_MS, now))
     }
 
-    /// Drops a little of what is too old or too much.
+    /// Drops a bounded number of idle or excess sessions.
     pub fn drop_old(&mut self, now: LogTime) {
         for _ in 0..DROPPED_PER_ENTRY_MAX {
             if !self.has_old(now) {
@@ -195,7 +197,7 @@ impl ReplyCache {
         }
     }
 
-    /// Until when sessions were forgotten.
+    /// The latest first-sent time of any write of a forgotten session.
     pub const fn forgotten_until(&self) -> LogTime {
         self.forgotten_until
     }
@@ -229,7 +231,7 @@ impl ReplyCache {
         })
     }
 
-    /// Takes note of what another shard knows of a session.
+    /// Merges another shard's metadata for a session.
     pub fn merge_session(&mut self, state: SessionState) {
         self.change(state.id, state.heard, |session| {
             session.raise_low(state.low);
@@ -237,7 +239,7 @@ impl ReplyCache {
         });
     }
 
-    /// Keeps an answer that another shard gave, unless it is needed no more.
+    /// Merges an answer from another shard, unless it is acknowledged or already cached.
     pub fn merge_answer(&mut self, id: SessionId, kept: Kept) {
         let known = self.find(id).filter(|session| session.low <= kept.sequence);
         let Some(session) = known.filter(|session| session.find(kept.sequence).is_none()) else { return };
@@ -246,25 +248,25 @@ impl ReplyCache {
         self.evict();
     }
 
-    /// Takes note of until when another shard has forgotten sessions.
+    /// Merges another shard's `forgotten_until`.
     pub fn merge_forgotten_until(&mut self, until: LogTime) {
         self.forgotten_until = self.forgotten_until.max(until);
     }
 
-    /// A copy for other threads that costs next to nothing.
+    /// A cheap copy-on-write copy for other threads.
     pub fn freeze(&self) -> FrozenReplyCache {
         FrozenReplyCache { shelves: self.shelves.clone(), forgotten_until: self.forgotten_until }
     }
 
-    /// Takes over a session without replies.
+    /// Loads a session from a snapshot, without its replies.
     pub fn load_session(&mut self, id: SessionId, low: u64, heard: LogTime, born: LogTime) {
         self.insert(id, SessionReplies::new(low, heard, born));
     }
 
-    /// Takes over a reply of a session that was taken over before.
+    /// Loads a reply of a previously loaded session.
     ///
     /// # Errors
-    /// It was not, or the reply does not fit it.
+    /// The session is unknown, or the reply is below `low` or a duplicate.
     pub fn load_reply(&mut self, id: SessionId, kept: Kept) -> Result<(), &'static str> {
         let session = self.find(id).ok_or("a reply without its session")?;
         if kept.sequence < session.low || session.find(kept.sequence).is_some() {
@@ -275,7 +277,7 @@ impl ReplyCache {
         Ok(())
     }
 
-    /// Takes over until when sessions were forgotten.
+    /// Loads `forgotten_until` from a snapshot.
     pub const fn load_forgotten_until(&mut self, until: LogTime) {
         self.forgotten_until = until;
     }
@@ -284,7 +286,7 @@ impl ReplyCache {
         self.shelves[shelf_of(id)].get(&id)
     }
 
-    /// Changes a session, which is there afterwards, and keeps the books.
+    /// Modifies a session, creating it if needed, and updates the indexes and totals.
     fn change(&mut self, id: SessionId, now: LogTime, change: impl FnOnce(&mut SessionReplies)) {
         let shelf = Arc::make_mut(&mut self.shelves[shelf_of(id)]);
         let Some(session) = shelf.get_mut(&id) else {
@@ -332,14 +334,14 @@ impl ReplyCache {
     }
 }
 
-/// All that was remembered at one position of the log.
+/// The reply cache as of one log position.
 #[derive(Clone, Debug)]
 pub struct FrozenReplyCache {
     shelves: Box<[Arc<Shelf>]>,
     forgotten_until: LogTime,
 }
 
-/// A place in the order of what is remembered: of a session, or of the replies of one.
+/// An iteration position in a frozen cache: a session, and a position among its replies.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Cursor {
     shelf: usize,
@@ -347,22 +349,22 @@ pub struct Cursor {
     place: ReplyPosition,
 }
 
-/// The next thing in that order.
+/// An item of a frozen cache.
 #[derive(Clone, Copy, Debug)]
 pub enum CacheItem<'a> {
     /// A session; its replies follow.
     Session(SessionId, &'a SessionReplies),
-    /// A reply of the session before.
+    /// A reply of the preceding session.
     Reply(SessionId, &'a Kept),
 }
 
 impl FrozenReplyCache {
-    /// Until when sessions were forgotten.
+    /// The latest first-sent time of any write of a forgotten session.
     pub const fn forgotten_until(&self) -> LogTime {
         self.forgotten_until
     }
 
-    /// What comes after `cursor`, which moves on.
+    /// Returns the next item and advances `cursor`.
     pub fn next(&self, cursor: &mut Cursor) -> Option<CacheItem<'_>> {
         loop {
             let shelf = self.shelves.get(cursor.shelf)?;

@@ -1,4 +1,4 @@
-//! A remembered reply. Most are a few bytes long and take no memory of their own.
+//! A cached reply. Most are a few bytes long and need no heap allocation.
 
 use std::fmt;
 use std::ops::Deref;
@@ -6,10 +6,9 @@ use std::sync::Arc;
 
 use crate::topology::Slot;
 
-/// Replies up to this length lie in their record.
+/// Replies up to this length are stored inline.
 const SHORT_BYTES_MAX: usize = 22;
-/// What a record counts for, and what a longer reply does besides its bytes. Which replies are dropped depends on it, so it
-/// is the same for every build.
+/// The accounted size of a record, and the overhead of a long reply. Eviction depends on these, so they must be equal in every build.
 const KEPT_BYTES: usize = 48;
 const LONG_BYTES: usize = 16;
 
@@ -60,28 +59,28 @@ impl fmt::Debug for Reply {
     }
 }
 
-/// What became of a write.
+/// The cached outcome of a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CachedAnswer {
     /// It was executed, and this is its reply.
     Reply(Reply),
-    /// A blocking command whose client was not there any more: it got nothing.
+    /// A blocking command whose client had disconnected. It consumed nothing.
     Gone,
 }
 
-/// An answer that is kept.
+/// A record of the reply cache.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Kept {
-    /// The write, within its session.
+    /// The write's sequence number within its session.
     pub sequence: u64,
-    /// The slot that it belongs to, and moves with; none where the write was about no key.
+    /// The slot with which the record migrates, or `None` if the write had no key.
     pub slot: Option<Slot>,
     /// The answer.
     pub answer: CachedAnswer,
 }
 
 impl Kept {
-    /// What it takes in memory, roughly.
+    /// The approximate memory usage.
     pub fn bytes(&self) -> u64 {
         let long = match &self.answer {
             CachedAnswer::Reply(reply) if reply.len() > SHORT_BYTES_MAX => reply.len() + LONG_BYTES,

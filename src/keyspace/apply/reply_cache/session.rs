@@ -1,8 +1,8 @@
-//! What is remembered of one session: its replies in the order of their sequences.
+//! The cached replies of one session, ordered by sequence number.
 //!
-//! A proxy's writes come nearly in order and are acknowledged in order, so this is a queue: new replies go to its end, those
-//! below `low` leave at its front. It is cut into chunks that are shared with frozen copies, so that the first change
-//! after a snapshot copies one chunk, whatever the length of the queue.
+//! A proxy's writes arrive nearly in order and are acknowledged in order, so this is a queue: new replies are appended, and those below
+//! `low` leave from the front. The queue consists of copy-on-write chunks shared with frozen copies, so the first change after a snapshot
+//! copies only one chunk.
 //!
 //! Invariants: sequences rise from front to back, none is below `low`; no chunk is empty; `bytes` is the sum over the replies.
 
@@ -13,24 +13,24 @@ use super::reply::{CachedAnswer, Kept};
 use crate::planted::{self, Bug};
 use crate::topology::LogTime;
 
-/// Replies in one chunk at most.
+/// The maximum number of replies appended to one chunk.
 const CHUNK_REPLIES_MAX: usize = 64;
 
 /// One session.
 #[derive(Clone, Debug)]
 pub struct SessionReplies {
-    /// Every sequence below is answered, or was given up: nobody asks for its reply, and none of them is executed.
+    /// All lower sequence numbers are answered or abandoned. Their replies are not needed, and they are never executed.
     pub low: u64,
-    /// When it was last heard of, to the second.
+    /// The time of the last activity, rounded down to the second.
     pub heard: LogTime,
-    /// None of its writes that came was born later.
+    /// The latest first-sent time of the writes received.
     pub born: LogTime,
     chunks: VecDeque<Arc<VecDeque<Kept>>>,
     count: usize,
     bytes: u64,
 }
 
-/// A place among the replies of a session that does not change.
+/// A position among the replies of a frozen session.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReplyPosition {
     chunk: usize,
@@ -38,7 +38,7 @@ pub struct ReplyPosition {
 }
 
 impl SessionReplies {
-    /// A session of which nothing is known but this.
+    /// A session without replies.
     pub const fn new(low: u64, heard: LogTime, born: LogTime) -> Self {
         Self { low, heard, born, chunks: VecDeque::new(), count: 0, bytes: 0 }
     }
@@ -68,7 +68,7 @@ impl SessionReplies {
         self.chunks.range(first..).flat_map(|chunk| chunk.iter()).skip_while(move |kept| kept.sequence < sequence)
     }
 
-    /// Keeps a reply, which takes the place of one of the same sequence.
+    /// Caches a reply, replacing any with the same sequence number.
     pub fn keep(&mut self, kept: Kept) {
         self.count += 1;
         self.bytes += kept.bytes();
@@ -82,7 +82,7 @@ impl SessionReplies {
         self.chunks.push_back(Arc::new(VecDeque::from([kept])));
     }
 
-    /// The rare case: a write that was sent again comes after later ones.
+    /// The rare case: a retried write arrives after later ones.
     fn insert(&mut self, kept: Kept) {
         let last = |chunk: &Arc<VecDeque<Kept>>| chunk.back().map_or(0, |kept| kept.sequence);
         let index = self.chunks.partition_point(|chunk| last(chunk) < kept.sequence);
@@ -112,7 +112,7 @@ impl SessionReplies {
         }
     }
 
-    /// Drops the oldest replies, so many at most; returns whether there are more. A write whose reply was dropped counts as forgotten.
+    /// Evicts up to `count_max` of the oldest replies, and returns whether any remain. Their writes then count as forgotten.
     pub fn evict(&mut self, count_max: usize) -> bool {
         for _ in 0..count_max {
             let Some(sequence) = self.first().map(|kept| kept.sequence) else { break };
@@ -127,7 +127,7 @@ impl SessionReplies {
 
     fn drop_first(&mut self) {
         let Some(chunk) = self.chunks.front_mut() else { return };
-        // A chunk that is over as a whole need not be copied to be emptied.
+        // Drop a fully acknowledged chunk as a whole, which avoids copying it.
         if chunk.len() == 1 || chunk.back().is_some_and(|kept| kept.sequence < self.low) {
             self.count -= chunk.len();
             self.bytes -= chunk.iter().map(Kept::bytes).sum::<u64>();
@@ -138,7 +138,7 @@ impl SessionReplies {
         }
     }
 
-    /// The reply at a place, and the place after it.
+    /// The reply at a position, and the next position.
     pub fn at(&self, place: ReplyPosition) -> Option<(&Kept, ReplyPosition)> {
         let chunk = self.chunks.get(place.chunk)?;
         match chunk.get(place.offset) {
