@@ -45,7 +45,7 @@ impl Keyspace {
         self.blocking.waiting.number_of(id)
     }
 
-    /// The log entry that attaches a waiter again whose client has no proxy.
+    /// Builds a log entry that reattaches a waiter whose client has no proxy.
     pub fn reattachment(&self, id: WriteId, level: Level) -> Option<Vec<u8>> {
         let Waiter { resp3, database, ref request, .. } = *self.blocking.waiting.find(id)?;
         let (time, seen, link) = (self.log_time, self.ownership(), WaiterLink::UNKNOWN);

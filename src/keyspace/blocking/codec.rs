@@ -1,17 +1,17 @@
-//! Blocked clients, and what is remembered of them and of all writes, as one stream of bytes, for snapshots.
+//! Encodes blocked clients and the reply cache as one byte stream, for snapshots.
 //!
 //! [Items](crate::keyspace::snapshot::item_stream), each `u8 what | fields`:
 //!
 //! | what | fields |
 //! | --- | --- |
 //! | forgotten | `u64 log time` until which sessions were forgotten; first |
-//! | session | session, `u64 low`, `u64 log time` of its last sign of life, `u64 log time` of its latest birth |
+//! | session | session, `u64 low`, `u64 log time` of its last activity, `u64` latest first-sent time |
 //! | answer | session, `u64 sequence`, `u16 slot` or 65535 for none, `u8` 1 for a reply or 0 for gone, the reply |
 //! | waiter | session, `u64 sequence`, `u8` [mode](Waiter::mode), the request |
 //! | attached waiter | as a waiter, with its `u32` [connection](WaiterLink) before the mode; from level 2 on |
 //! | detached waiter | as a waiter; from level 2 on |
 //!
-//! Waiters come in the order of their queues; their keys and what they wait for follow from the request.
+//! Waiters are stored in queue order. Their keys and awaited type are derived from the request.
 
 use std::sync::Arc;
 
@@ -30,10 +30,10 @@ const ATTACHED: u8 = 5;
 const DETACHED: u8 = 6;
 const NO_SLOT: u16 = u16::MAX;
 
-/// Blocked clients as they were at one log position, as bytes.
+/// The blocked clients and reply cache at one log position, as bytes.
 pub type BlockedPieces = ItemPieces<FrozenBlocked>;
 
-/// Blocked clients as they were at one log position, item by item.
+/// The blocked clients and reply cache at one log position, as items.
 #[derive(Clone, Debug)]
 pub struct FrozenBlocked {
     waiting: Arc<WaitQueues>,
@@ -41,7 +41,7 @@ pub struct FrozenBlocked {
     at: Place,
 }
 
-/// The last item that was begun.
+/// The last item produced.
 #[derive(Clone, Copy, Debug)]
 enum Place {
     Start,
@@ -50,7 +50,7 @@ enum Place {
 }
 
 impl BlockedClients {
-    /// The state as a stream; it costs nothing until it is written.
+    /// Takes a point-in-time copy as a lazily encoded stream.
     pub fn freeze(&self, reply_cache: FrozenReplyCache) -> BlockedPieces {
         let waiting = Arc::clone(&self.waiting);
         ItemPieces::new(FrozenBlocked { waiting, reply_cache, at: Place::Start })
@@ -114,7 +114,7 @@ fn put_id(out: &mut Vec<u8>, what: u8, id: WriteId) {
     out.extend_from_slice(&id.sequence.to_le_bytes());
 }
 
-/// Takes the bytes of a stream in order, cut anywhere.
+/// Rebuilds the state from its stream, which must arrive in order but may be split anywhere.
 #[derive(Debug, Default)]
 pub struct BlockedLoader {
     items: ItemReader,
@@ -123,10 +123,10 @@ pub struct BlockedLoader {
 }
 
 impl BlockedLoader {
-    /// Takes the next bytes.
+    /// Consumes the next bytes.
     ///
     /// # Errors
-    /// What is wrong with them.
+    /// An item is malformed.
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), &'static str> {
         let mut items = std::mem::take(&mut self.items);
         items.push(bytes, |item| self.take(item))?;
@@ -134,10 +134,10 @@ impl BlockedLoader {
         Ok(())
     }
 
-    /// The state, if all of it is there.
+    /// Returns the loaded state.
     ///
     /// # Errors
-    /// It is cut.
+    /// The stream is truncated.
     pub fn finish(self) -> Result<(BlockedClients, ReplyCache), &'static str> {
         if self.items.is_cut() {
             return Err("a blocked client of whom not all is there");

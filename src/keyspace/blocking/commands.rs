@@ -1,4 +1,4 @@
-//! The blocking commands as their shard carries them out: as the plain ones do, and able to say that there is nothing yet.
+//! Handlers of the blocking list and sorted set commands. They work like the non-blocking ones, but can report that no data is available.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use crate::protocol::command::{CommandSpec, blocking_timeout};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 
-/// The commands here.
+/// The command handlers of this file.
 pub const COMMANDS: Commands = &[
     ("blmove", Block(&moving(blmove))),
     ("brpoplpush", Block(&moving(brpoplpush))),
@@ -26,7 +26,7 @@ pub const COMMANDS: Commands = &[
     ("bzmpop", Block(&taking(|call| pop_members(call, NUMBER_OF_KEYS), AwaitedType::SortedSet))),
 ];
 
-/// Where BLMPOP and BZMPOP say how many keys follow.
+/// The position of the `numkeys` argument of `BLMPOP` and `BZMPOP`.
 const NUMBER_OF_KEYS: usize = 2;
 
 type Attempt = fn(&mut WriteCall<'_>) -> Result<bool, ErrorReply>;
@@ -39,12 +39,12 @@ const fn moving(attempt: Attempt) -> BlockingCommand {
     BlockingCommand { attempt, awaited: AwaitedType::List, moves: true }
 }
 
-/// What is special about a command that [blocks](CommandSpec::is_blocking).
+/// The blocking behavior of a command that [blocks](CommandSpec::is_blocking).
 pub fn special(spec: &CommandSpec) -> &'static BlockingCommand {
     dispatch::blocking(spec).expect("a test in `dispatch` finds blocking commands without a function")
 }
 
-/// Executes a blocking command that must not wait: in a transaction it finds something or answers nil.
+/// Executes a blocking command without waiting, as in a transaction. If no data is available, the reply is nil or empty.
 pub fn execute(spec: &CommandSpec, call: &mut WriteCall<'_>) -> CommandResult {
     match attempt(spec, call)? {
         true => {}
@@ -55,13 +55,13 @@ pub fn execute(spec: &CommandSpec, call: &mut WriteCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Executes a blocking command, if there is something for it; else nothing was written, and nothing taken.
+/// Executes a blocking command if data is available. Otherwise it writes no reply, changes nothing and returns false.
 pub fn attempt(spec: &CommandSpec, call: &mut WriteCall<'_>) -> Result<bool, ErrorReply> {
     blocking_timeout(spec, call.args)?;
     (special(spec).attempt)(call)
 }
 
-/// What those who wait for a key may take from this value. Readers of streams have queues of their own.
+/// The kind of waiter that this value can serve. Stream readers have separate queues.
 pub const fn offered(value: &Value) -> Option<AwaitedType> {
     match value {
         Value::List(_) => Some(AwaitedType::List),
@@ -70,7 +70,7 @@ pub const fn offered(value: &Value) -> Option<AwaitedType> {
     }
 }
 
-/// The keys that a command waits for, each once: all of its own, but not where it only puts something.
+/// The distinct keys that a command waits for. A destination key is not among them.
 pub fn awaited_keys(spec: &CommandSpec, args: Args<'_>) -> Vec<Box<[u8]>> {
     let positions = spec.key_positions(args).take(if special(spec).moves { 1 } else { usize::MAX });
     let mut known = BTreeSet::new();
@@ -91,7 +91,7 @@ fn blmpop(call: &mut WriteCall<'_>) -> Result<bool, ErrorReply> {
     pop_many(call, call.args.from(NUMBER_OF_KEYS + 1).take(keys), end, count)
 }
 
-/// All arguments but the time-out, which is the last.
+/// All arguments except the last, which is the timeout.
 fn keys(args: Args<'_>) -> impl Iterator<Item = &[u8]> {
     args.from(1).take(args.len() - 2)
 }

@@ -1,21 +1,21 @@
-//! Blocked clients. Which client waits for which key is replicated state, and so is the answer that it got.
+//! Blocked clients (waiters). The wait queues are replicated state, and so are the replies that waiters receive.
 //!
-//! A blocking command comes as [`Entry::Block`](super::Entry::Block) under a name of its own. It is executed at its
-//! position of the log like the plain command; finding nothing, it joins the queues of its keys. Whatever an entry does
-//! to keys, the clients that wait for them are served at its end ([`Keyspace::serve_waiters`]): keys in the order in
-//! which they became ready, the clients of a key in the order in which they came, each by executing its command again,
-//! as Redis 7.2 does. A served BLMOVE may make another key ready.
+//! A blocking command is logged as [`Entry::Block`](super::Entry::Block) with its own write ID. At its log position it executes like the
+//! non-blocking command, and joins the queues of its keys if it finds nothing. At the end of every entry, [`Keyspace::serve_waiters`]
+//! serves the waiters of the affected keys by re-executing their commands, as Redis 7.2 does: keys in the order in which they became ready,
+//! and each key's waiters in FIFO order. A served `BLMOVE` may make another key ready.
 //!
-//! Readers of streams are served group by group. Those of a group are also tried when the key is removed, and get their error then. An XREAD
-//! waits with the ids that its `$` stood for when it came, and a proxy that has to ask anew is told these.
+//! Stream readers are served group by group. Consumer group readers are also retried when the key is removed, and then get their error. An
+//! `XREAD` waits with `$` resolved to the IDs at its arrival, and a proxy that has to reissue it is given those IDs.
 //!
-//! Each answer is kept under its name in the [`reply_cache`](super::apply::reply_cache). So a proxy that lost a connection or a leader can ask
-//! again, and nothing is popped twice. Time is the proxy's: it logs the end of the wait ([`Entry::Cancel`](super::Entry::Cancel)),
-//! and the answer is what this state says, the nil or what was popped before.
+//! Each reply is stored under its write ID in the [`reply_cache`](super::apply::reply_cache). So a proxy can retry after losing a
+//! connection or a leader, and nothing is popped twice. The proxy tracks timeouts and logs the end of a wait
+//! ([`Entry::Cancel`](super::Entry::Cancel)). The replicated state then determines the reply: nil, or whatever was popped before the
+//! cancellation.
 //!
-//! Only waiters that a live proxy holds are served: see `attachment`.
+//! Only waiters held by a live proxy are served: see `attachment`.
 //!
-//! From the ground up: `waiting` (plain data) < this < `commands`; `codec` beside, for snapshots.
+//! `waiting` holds the queues, `commands` the handlers, `parting` the handling of slot migration, and `codec` the snapshot encoding.
 
 mod attachment;
 #[cfg(test)]
@@ -56,21 +56,21 @@ pub use commands::{COMMANDS, execute};
 pub use waiting::{AwaitedType, Waiter};
 use waiting::{GroupName, WaitQueues};
 
-/// Below feature level 2: the takers of tasks that one entry serves for a queue.
+/// Below feature level 2: the maximum number of task consumers that one entry serves per queue.
 const TAKERS_MAX: usize = 256;
-/// Below feature level 2: the candidates for a group that one entry tries in vain.
+/// Below feature level 2: the maximum number of unsuccessful candidates for a worker group that one entry tries.
 const REFUSED_MAX: usize = 16;
 
-/// What a shard knows of blocked clients. Frozen in no time; the first change after that copies it.
+/// A shard's blocked clients. The queues are copy-on-write: freezing is instant, and the next change copies them.
 #[derive(Clone, Debug, Default)]
 pub struct BlockedClients {
     waiting: Arc<WaitQueues>,
-    /// Keys that somebody waits for and that got a value in this entry, in order, each once. Empty between entries.
+    /// The distinct awaited keys that became ready in this entry, in order. Empty between entries.
     ready: Vec<OwnedKey>,
     ready_set: BTreeSet<OwnedKey>,
-    /// Answers of this entry to whom they are for. Not replicated.
+    /// Replies to waiters that the node has yet to deliver. Not replicated.
     served: Vec<Served>,
-    /// Who was detached or let go unanswered, and the slot whose owner they are to ask. Not replicated.
+    /// Waiters that were detached or released without a reply, each with the slot at whose owner to retry. Not replicated.
     parted: Vec<(WriteId, Slot)>,
     /// The queues that a leader has to look at. Not replicated.
     pub(super) queue_news: QueueNews,
@@ -78,17 +78,17 @@ pub struct BlockedClients {
     pub(super) are_hidden: bool,
 }
 
-/// What became of a blocked client's request.
+/// The outcome of a blocked request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Served {
     /// The request.
     pub id: WriteId,
-    /// What became of it.
+    /// The outcome.
     pub answer: CachedAnswer,
 }
 
 impl BlockedClients {
-    /// Notes that a key got a value that somebody may wait for.
+    /// Marks a key as ready, if any client waits for it.
     #[inline]
     pub fn note_ready(&mut self, key: FullKey<'_>) {
         if !self.waiting.is_empty() && self.waiting.has_key(key) && self.ready_set.insert(key.into()) {
@@ -96,7 +96,7 @@ impl BlockedClients {
         }
     }
 
-    /// Notes that a key is removed, which ends the waits of consumers, and makes room in a group of workers.
+    /// Marks a removed key as ready: removal ends the waits of stream consumers, and frees places in a worker group.
     #[inline]
     pub fn note_removed(&mut self, key: FullKey<'_>) {
         if !self.waiting.is_empty() && (self.waiting.groups_for(key).any(Option::is_some) || self.waiting.is_group(key))
@@ -105,13 +105,13 @@ impl BlockedClients {
         }
     }
 
-    /// The same of all keys that a slot has of some databases.
+    /// Calls `note_removed` for each awaited key of a slot in the flushed databases.
     pub fn note_flushed(&mut self, slot: Slot, goes: impl Fn(Database) -> bool) {
         let waiting = Arc::clone(&self.waiting);
         waiting.of_slot(slot).filter(|(key, _)| goes(key.database)).for_each(|(key, _)| self.note_removed(key));
     }
 
-    /// Whether somebody waits for this from a key.
+    /// Whether an attached client waits on a key for this type.
     pub fn awaits(&self, key: FullKey<'_>, awaited: AwaitedType) -> bool {
         self.waiting.awaits(key, awaited)
     }
@@ -123,37 +123,37 @@ impl BlockedClients {
 }
 
 impl Keyspace {
-    /// The answers that the last entries gave to blocked clients.
+    /// Takes the replies to blocked clients produced since the last call.
     pub fn take_served(&mut self) -> Vec<Served> {
         std::mem::take(&mut self.blocking.served)
     }
 
-    /// All who wait, the first come first: name and slot.
+    /// The write ID and slot of every waiter, in arrival order.
     pub fn waiters(&self) -> impl Iterator<Item = (WriteId, Slot)> {
         self.blocking.waiting.waiters().map(|waiter| (waiter.id, waiter.slot()))
     }
 
-    /// Whether the request of this name waits, and the slot that its answer belongs to.
+    /// The slot under which a request's reply will be cached, if the request is blocked.
     pub fn waiter_slot(&self, id: WriteId) -> Option<Slot> {
         self.blocking.waiting.find(id).map(Waiter::slot)
     }
 
-    /// Whether the request of this name was executed or waits, so that asking again changes nothing.
+    /// Whether this write was already executed or is blocked, so that a retry does not execute it again.
     pub fn knows_write(&self, id: WriteId) -> bool {
         self.blocking.waiting.contains(id) || self.reply_cache.has(id)
     }
 
-    /// Whether a write that comes now would be refused because nobody could tell what became of it.
+    /// Whether this write would be refused now, because it is too old for the reply cache to know its outcome.
     pub fn would_refuse(&self, identity: Identity, now: LogTime) -> bool {
         self.reply_cache.judge(identity, now.max(self.log_time)) == CacheLookup::Forgotten
     }
 
-    /// Those who wait for keys of a slot: each key, and who waits for it in order.
+    /// Each awaited key of a slot, with its waiters in order.
     pub(super) fn waiters_of(&self, slot: Slot) -> impl Iterator<Item = (FullKey<'_>, Vec<WriteId>)> {
         self.blocking.waiting.of_slot(slot)
     }
 
-    /// Whether somebody waits for a key.
+    /// Whether any client waits for a key.
     pub fn is_awaited(&self, database: Database, key: &[u8]) -> bool {
         self.blocking.waiting.has_key(FullKey::new(database, key))
     }
@@ -163,24 +163,24 @@ impl Keyspace {
         self.blocking.waiting.len() as u64
     }
 
-    /// How much is remembered of writes that may come again.
+    /// The size of the reply cache.
     pub const fn reply_cache_usage(&self) -> ReplyCacheUsage {
         self.reply_cache.usage()
     }
 
-    /// Whether a new log time would let something be forgotten.
+    /// Whether advancing log time to `clock` would let the reply cache drop a session.
     pub fn has_old_answers(&self, clock: LogTime) -> bool {
         self.reply_cache.has_old(clock)
     }
 
-    /// Drops what is remembered and too old by now.
+    /// Drops expired sessions from the reply cache.
     pub(super) fn drop_old_answers(&mut self) {
         if self.reply_cache.has_old(self.log_time) {
             self.reply_cache.drop_old(self.log_time);
         }
     }
 
-    /// Applies a blocking command: answers it, or lets it wait.
+    /// Applies a blocking command: either replies or enqueues it.
     pub(super) fn apply_block(
         &mut self,
         (identity, link): (Identity, WaiterLink),
@@ -239,7 +239,8 @@ impl Keyspace {
         }
     }
 
-    /// Its proxy will go on waiting under another name. So it has to hear now if it was served before, and must not be served after.
+    /// Refuses a waiter for a foreign slot. Its proxy continues under a new write ID, so return any cached reply now, and never serve it
+    /// later.
     fn turn_waiter_away(&mut self, identity: Identity, record: Slot, foreign: Slot, out: &mut Vec<u8>) -> Applied {
         if self.level() < ACROSS_FROM || !self.has(record) {
             return Applied::NotOwner(foreign);
@@ -252,13 +253,13 @@ impl Keyspace {
         known.unwrap_or(Applied::NotOwner(foreign))
     }
 
-    /// Applies the end of a wait. Where the request is not known, its end is remembered: it may be on its way.
+    /// Ends a wait. The cancellation of an unknown request is cached, because the request may still be in flight.
     pub(super) fn apply_cancel(&mut self, identity: Identity, how: CancelHow, resp3: bool, slot: Slot) -> Applied {
         if how == CancelHow::Timeout {
             self.serve_due_tasks(identity.id);
         }
         let waits = self.blocking.waiting.contains(identity.id);
-        // Whoever waits for a frozen slot is on the way to another shard, and so must the end of the wait be.
+        // A waiter on a frozen slot is moving to another shard, so the cancellation must follow it.
         let slot = self.waiter_slot(identity.id).unwrap_or(slot);
         if !self.has(slot) {
             return Applied::NotOwner(slot);
@@ -292,7 +293,7 @@ impl Keyspace {
         Applied::Nothing
     }
 
-    /// A task that came due before a wait ends is handed out, although the leader's alarm for it may not have rung yet.
+    /// Delivers tasks that became due before a wait times out, even if the leader's alarm for them has not fired yet.
     fn serve_due_tasks(&mut self, id: WriteId) {
         let Some(waiter) = self.blocking.waiting.find(id).filter(|it| it.awaited == AwaitedType::Task) else { return };
         let (database, keys) = (waiter.database, waiter.keys.clone());
@@ -304,7 +305,7 @@ impl Keyspace {
         self.serve_waiters();
     }
 
-    /// Serves the clients that wait for the keys that became ready, and for those that become ready by that.
+    /// Serves the waiters of ready keys, repeating for keys that become ready as a result.
     pub(super) fn serve_waiters(&mut self) {
         let mut spans = std::mem::take(&mut self.spans);
         while self.blocking.has_ready() {
@@ -334,7 +335,7 @@ impl Keyspace {
         }
     }
 
-    /// Up to the first for whom there is nothing. What their own takes make ready is among that, so the key needs no further round.
+    /// Serves task consumers until one finds nothing. This includes tasks made ready by their own takes, so the key needs no further pass.
     fn serve_takers(&mut self, key: &[u8], spans: &mut Vec<Span>) {
         let (key, mut after, mut served) = (self.selected(key), None, 0);
         if self.record(key).is_none_or(|record| record.value.value_type() != ValueType::Queue) {
@@ -360,7 +361,7 @@ impl Keyspace {
         }
     }
 
-    /// Those who want a place, in their order, and all who watch.
+    /// Serves a worker group's waiters in order: candidates for a place, and all watchers.
     fn serve_group(&mut self, key: &[u8], spans: &mut Vec<Span>) {
         let (key, mut after, mut refused) = (self.selected(key), None, 0);
         while self.blocking.waiting.is_group(key)
@@ -376,7 +377,7 @@ impl Keyspace {
         }
     }
 
-    /// Where one of a group finds nothing, the others would not either. Each XREAD has its own ids.
+    /// Serves stream readers. If one reader of a consumer group finds nothing, neither would the rest. Each `XREAD` has its own IDs.
     fn serve_readers(&mut self, key: &[u8], group: &GroupName, spans: &mut Vec<Span>) {
         let mut after = None;
         while let Some((number, waiter)) = self.blocking.waiting.next_reader(self.selected(key), group, after) {
@@ -392,7 +393,7 @@ impl Keyspace {
         }
     }
 
-    /// Executes a waiting command again, and lets its client go unless it still finds nothing.
+    /// Re-executes a waiter's command, and unblocks it unless it still finds nothing.
     fn serve(&mut self, waiter: &Waiter, spans: &mut Vec<Span>) {
         if parse_array(&waiter.request, spans).is_err() {
             return;
@@ -404,7 +405,7 @@ impl Keyspace {
             return waiter.asks_again().into_iter().for_each(|answer| self.remember(waiter.id, waiter.slot(), answer));
         }
         let mut reply = Vec::new();
-        // No blocking command chooses at random.
+        // No blocking command uses randomness, so the seed does not matter.
         if self.try_to_serve(spec, args, 0, waiter.resp3, &mut reply) {
             Arc::make_mut(&mut self.blocking.waiting).remove(waiter.id);
             let answer = CachedAnswer::Reply(Reply::new(&reply));
@@ -413,9 +414,9 @@ impl Keyspace {
         }
     }
 
-    /// Executes a blocking command as it is now; `false`: there is nothing for it, and nothing was written.
+    /// Executes a blocking command against the current state. Returns false, without writing a reply, if no data is available.
     fn try_to_serve(&mut self, spec: &CommandSpec, args: Args<'_>, seed: u64, resp3: bool, out: &mut Vec<u8>) -> bool {
-        // At the first level replies had no end.
+        // At the first feature level, the reply size was unlimited.
         let most = if self.level().is_first() { usize::MAX } else { out.len() + self.written_reply_bytes_max() };
         self.try_to_serve_within(most, spec, args, seed, resp3, out)
     }
@@ -432,7 +433,7 @@ impl Keyspace {
         spec.key_positions(args).for_each(|position| self.remove_if_expired(args.get(position)));
         let start = out.len();
         let reply = ReplyWriter::within(out, resp3, most);
-        // Blocking commands ask only for the date, which is the same in all slots.
+        // Blocking commands use only the wall-clock time, which is the same in all slots.
         let time = self.time_of(None, self.log_time);
         let mut call = WriteCall { keyspace: self, args, reply, random: Random::new(seed), time };
         match attempt(spec, &mut call) {

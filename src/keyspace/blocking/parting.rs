@@ -1,4 +1,4 @@
-//! Blocked clients whose slots go elsewhere (the rules are in [`moves`](crate::keyspace::migration)).
+//! Blocked clients during a slot migration. The rules are in [`migration`](crate::keyspace::migration).
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::protocol::resp::request::{Args, parse_array};
 use crate::topology::{Database, Level, Slot, WriteId};
 
 impl Waiter {
-    /// The client whose request this is.
+    /// Builds a waiter from its parsed request.
     pub fn new(
         id: WriteId,
         resp3: bool,
@@ -29,10 +29,10 @@ impl Waiter {
         Self { id, awaited, group, members_max, resp3, database, keys, request: request.into() }
     }
 
-    /// The client whose request this is, as another replica or shard has it.
+    /// Rebuilds a waiter from a snapshot or a migration piece.
     ///
     /// # Errors
-    /// It is none that blocks.
+    /// The request is malformed, or is not a blocking command.
     pub fn of(id: WriteId, mode: u8, request: &[u8]) -> Result<Self, &'static str> {
         let mut spans = Vec::new();
         parse_array(request, &mut spans).map_err(|_| "a blocked client without a request")?;
@@ -41,20 +41,20 @@ impl Waiter {
         Ok(Self::new(id, mode & 1 == 1, (mode >> 1).try_into()?, spec, args, request))
     }
 
-    /// What is written down of its connection: twice its database, and one more if it speaks RESP3.
+    /// The connection's settings as one byte: the database shifted left by one, with the low bit set for RESP3.
     pub fn mode(&self) -> u8 {
         let database = if planted::is(Bug::WaiterLosesDatabase) { Database::FIRST } else { self.database };
         database.byte() << 1 | u8::from(self.resp3)
     }
 
-    /// What an XREAD is answered that is let go without entries: its proxy is to ask again, with the ids that `$` stood for.
+    /// The reply to an `XREAD` that is released without entries. It tells the proxy to reissue the command with `$` resolved.
     pub(super) fn asks_again(&self) -> Option<CachedAnswer> {
         let is_xread = self.awaited == AwaitedType::Stream && self.group.is_none();
         (is_xread && !planted::is(Bug::DollarAskedAgain))
             .then(|| CachedAnswer::Reply(Reply::new(&[ASK_AGAIN, &self.request].concat())))
     }
 
-    /// The first slot of its request, be it waited for or only put into, that is none of these.
+    /// The first slot of the request, including a destination's, that is not in `slots`.
     fn slot_outside(&self, slots: &[Slot]) -> Option<Slot> {
         let mut spans = Vec::new();
         parse_array(&self.request, &mut spans).ok()?;
@@ -66,12 +66,12 @@ impl Waiter {
 }
 
 impl BlockedClients {
-    /// All who wait, from the first after the one of this name on.
+    /// The waiters after `id` in arrival order, or all of them.
     pub fn waiters_after(&self, id: Option<WriteId>) -> impl Iterator<Item = &Arc<Waiter>> {
         self.waiting.after(id)
     }
 
-    /// Takes over who waited for slots that come, in their order. They are detached until their proxies have followed them.
+    /// Adopts the waiters of imported slots, in order. They stay detached until their proxies retry here.
     pub fn take_over(&mut self, waiters: Vec<Arc<Waiter>>, level: Level) {
         let link = (level < DETACHING_FROM || planted::is(Bug::DetachmentNotStored)).then_some(WaiterLink::UNKNOWN);
         for waiter in waiters {
@@ -89,14 +89,14 @@ impl Keyspace {
         std::mem::take(&mut self.blocking.parted)
     }
 
-    /// Lets those go who wait for keys of these slots, which are about to leave together, and of others.
+    /// Releases the waiters that use both these slots, which are about to move together, and other slots.
     pub(in super::super) fn let_go_of_parted(&mut self, slots: &[Slot]) {
         for waiter in self.let_go_of(slots, |waiter| waiter.slot_outside(slots).is_some()) {
             waiter.asks_again().into_iter().for_each(|answer| self.remember(waiter.id, waiter.slot(), answer));
         }
     }
 
-    /// Lets all go who wait for keys of these slots.
+    /// Releases all waiters on keys of these slots.
     pub(in super::super) fn let_go_of_waiters(&mut self, slots: &[Slot]) {
         self.let_go_of(slots, |_| true);
     }

@@ -1,9 +1,9 @@
-//! Which clients wait for which key: a queue for each key, in the order of the log.
+//! The wait queues of blocked clients: one FIFO queue per key, in log order.
 //!
 //! Only [attached](super::attachment) waiters are found for serving. A detached one keeps its number, and so its place.
 //!
-//! Invariants: `queues` has exactly the waiters' keys; a waiter's number is higher than that of every waiter before it;
-//! numbers are never used again. All of it is replicated state, so a new leader has every queue as it was.
+//! Invariants: `queues` contains exactly the waiters' keys; waiter numbers strictly increase and are never reused. The queues are
+//! replicated state, so they survive a change of leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -13,11 +13,11 @@ use super::WaiterLink;
 use crate::keyspace::store::full_key::FullKey;
 use crate::topology::{Database, Slot, WriteId};
 
-/// Clients that may wait in one shard.
+/// The maximum number of waiters per shard.
 pub const WAITERS_MAX: usize = 200_000;
-/// Bytes that they may take.
+/// The maximum memory usage of a shard's waiters.
 pub const WAITERS_BYTES_MAX: usize = 256 << 20;
-/// What a client costs besides its bytes, and what a key of it does.
+/// The fixed overhead per waiter and, below, per awaited key.
 const WAITER_BYTES: usize = 256;
 const WAITER_KEY_BYTES: usize = 160;
 
@@ -38,13 +38,13 @@ pub enum AwaitedType {
     Round,
 }
 
-/// Of readers of streams; none for XREAD.
+/// A stream reader's consumer group, or `None` for `XREAD`.
 pub type GroupName = Option<Box<[u8]>>;
 
 /// A blocked client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Waiter {
-    /// The name of its request.
+    /// The write ID of its request.
     pub id: WriteId,
     /// What it waits for.
     pub awaited: AwaitedType,
@@ -92,15 +92,15 @@ pub struct WaitQueues {
 /// By key.
 type Queues = BTreeMap<Box<[u8]>, Queue>;
 
-/// The numbers of those who wait for one key.
+/// The numbers of the waiters on one key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Queue {
     all: BTreeSet<u64>,
     /// Those of them that are attached. The other indexes have only these.
     attached: BTreeSet<u64>,
-    /// Those who read streams, by group: an entry is for one of a group, so the others are not tried.
+    /// Stream readers by consumer group. A stream entry goes to one reader per group, so the others need not be tried.
     readers: BTreeMap<GroupName, BTreeSet<u64>>,
-    /// Those who take the key for a group of workers, by [`Waiter::members_max`]: the waiters of a full lock are not tried.
+    /// Worker group waiters by [`Waiter::members_max`], so that those for whom the group is full are not tried.
     workers: BTreeMap<u64, BTreeSet<u64>>,
 }
 
@@ -129,69 +129,69 @@ impl Queue {
 }
 
 impl WaitQueues {
-    /// How many wait.
+    /// The number of waiters.
     pub fn len(&self) -> usize {
         self.waiters.len()
     }
 
-    /// Whether one more may wait.
+    /// Whether the limits allow adding this waiter.
     pub fn has_room_for(&self, waiter: &Waiter) -> bool {
         self.len() < WAITERS_MAX && self.bytes + waiter.bytes() <= WAITERS_BYTES_MAX
     }
 
-    /// Whether nobody waits.
+    /// Whether there are no waiters.
     pub fn is_empty(&self) -> bool {
         self.waiters.is_empty()
     }
 
-    /// Whether the request of this name waits.
+    /// Whether the request with this write ID is blocked.
     pub fn contains(&self, id: WriteId) -> bool {
         self.numbers.contains_key(&id)
     }
 
-    /// The client whose request has this name.
+    /// The waiter with this write ID.
     pub fn find(&self, id: WriteId) -> Option<&Waiter> {
         self.waiters.get(self.numbers.get(&id)?).map(|waiter| &**waiter)
     }
 
-    /// The first who waits, or the next after the one with this number.
+    /// The next waiter after number `before`, or the first.
     pub fn waiter_after(&self, before: Option<u64>) -> Option<(u64, &Waiter)> {
         let start = before.map_or(Bound::Unbounded, Bound::Excluded);
         self.waiters.range((start, Bound::Unbounded)).next().map(|(number, waiter)| (*number, &**waiter))
     }
 
-    /// Whether somebody waits for a key.
+    /// Whether any client waits for a key.
     pub fn has_key(&self, key: FullKey<'_>) -> bool {
         self.queue(key).is_some()
     }
 
-    /// Whether somebody waits for this from a key.
+    /// Whether an attached client waits on a key for this type.
     pub fn awaits(&self, key: FullKey<'_>, awaited: AwaitedType) -> bool {
         let numbers = self.queue(key).into_iter().flat_map(|queue| &queue.attached);
         numbers.filter_map(|number| self.waiters.get(number)).any(|waiter| waiter.awaited == awaited)
     }
 
-    /// Whether anybody who waits for a key takes it for a group of workers.
+    /// Whether an attached client waits on a key as a worker group.
     pub fn is_group(&self, key: FullKey<'_>) -> bool {
         self.queue(key).is_some_and(|queue| !queue.workers.is_empty())
     }
 
-    /// The groups in which somebody waits for entries of a key.
+    /// The consumer groups that have attached readers waiting on a key.
     pub fn groups_for(&self, key: FullKey<'_>) -> impl Iterator<Item = &GroupName> {
         self.queue(key).into_iter().flat_map(|queue| queue.readers.keys())
     }
 
-    /// The first of a group who waits for a key after the one with this number.
+    /// The next attached reader of a consumer group on a key, after number `after`.
     pub fn next_reader(&self, key: FullKey<'_>, group: &GroupName, after: Option<u64>) -> Option<(u64, Arc<Waiter>)> {
         self.next_in(self.queue(key)?.readers.get(group)?, after)
     }
 
-    /// The first who waits for a key after the one with this number.
+    /// The next attached waiter on a key, after number `after`.
     pub fn next_for(&self, key: FullKey<'_>, after: Option<u64>) -> Option<(u64, Arc<Waiter>)> {
         self.next_in(&self.queue(key)?.attached, after)
     }
 
-    /// The same among those who may get something from a group of workers with so many members.
+    /// Like `next_for`, among the waiters that a worker group with this many members can serve.
     pub fn next_worker(&self, key: FullKey<'_>, members: u64, after: Option<u64>) -> Option<(u64, Arc<Waiter>)> {
         let with_room = self.queue(key)?.workers.range(members + 1..);
         with_room.filter_map(|(_, numbers)| self.next_in(numbers, after)).min_by_key(|(number, _)| *number)
@@ -243,13 +243,13 @@ impl WaitQueues {
         self.waiters.get(&number).map(|waiter| (number, Arc::clone(waiter)))
     }
 
-    /// All who wait, from the first after the one of this name on.
+    /// The waiters after `id` in arrival order, or all of them.
     pub fn after(&self, id: Option<WriteId>) -> impl Iterator<Item = &Arc<Waiter>> {
         let start = id.and_then(|id| self.numbers.get(&id)).map_or(Bound::Unbounded, |number| Bound::Excluded(*number));
         self.waiters.range((start, Bound::Unbounded)).map(|(_, waiter)| waiter)
     }
 
-    /// The names of those who wait for keys of a slot, each once, the first come first.
+    /// The distinct write IDs of the waiters on a slot's keys, in arrival order.
     pub fn names_of_slot(&self, slot: Slot) -> Vec<WriteId> {
         let numbers: BTreeSet<u64> = self.queues_of(slot).flat_map(|(_, queue)| queue).copied().collect();
         numbers.iter().filter_map(|number| Some(self.waiters.get(number)?.id)).collect()
@@ -272,7 +272,7 @@ impl WaitQueues {
         self.waiters.insert(number, waiter);
     }
 
-    /// Takes a client out.
+    /// Removes a waiter from all its queues.
     pub fn remove(&mut self, id: WriteId) -> Option<Arc<Waiter>> {
         let number = self.numbers.remove(&id)?;
         let waiter = self.waiters.remove(&number)?;
@@ -295,12 +295,12 @@ impl WaitQueues {
         Some(waiter)
     }
 
-    /// All who wait, the first come first.
+    /// All waiters, in arrival order.
     pub fn waiters(&self) -> impl Iterator<Item = &Waiter> {
         self.waiters.values().map(|waiter| &**waiter)
     }
 
-    /// Those who wait for keys of a slot: each key, and who waits for it in order.
+    /// Each awaited key of a slot, with its waiters in order.
     pub fn of_slot(&self, slot: Slot) -> impl Iterator<Item = (FullKey<'_>, Vec<WriteId>)> {
         self.queues_of(slot)
             .map(|(key, queue)| (key, queue.iter().filter_map(|n| Some(self.waiters.get(n)?.id)).collect()))

@@ -1,15 +1,16 @@
-//! Which keys of a slot changed since some position of the log, and what the large ones of them were before.
+//! Dirty-key tracking for a migrating slot: the keys changed since a log position, and the earlier state of the large ones.
 //!
-//! A key is in this set if it was or might have been set, changed or removed. One too many is only sent again; one too few would be lost.
+//! The set contains every key that was or might have been set, modified or removed. A false positive is only resent; a missed key loses
+//! data.
 //!
-//! If a large value is changed in place, the value as it was at that position is kept as its [`Base`]. The target has this base, or is being
-//! sent it. So the next round sends only a patch. Collections share unchanged parts with their copies, so the base of a collection costs as
-//! much as has changed since. The base of a string is a copy. A value that is replaced has no base, and is sent whole.
+//! When a large value is modified in place, its state at that position is kept as its [`Base`]. The target has this base or is receiving
+//! it, so the next round sends only a patch (a delta). Collections are copy-on-write, so their base costs only as much as has changed
+//! since. A string's base is a full copy. A replaced value has no base and is sent whole.
 //!
-//! The memory of bases is counted here, and only for the node's own limit, since how much two states share differs between replicas. Each change
-//! in place counts as the most that it can have copied. When these sums reach an eighth of the value, the real size is measured.
+//! The memory of bases counts only toward the node's local limit, because the amount of sharing differs between replicas. Each in-place
+//! edit is charged the most that it can have copied. When these estimates reach an eighth of the value, the real size is measured.
 //!
-//! The set is made of shared chunks, so that a frozen copy of the state costs nothing.
+//! The set itself is copy-on-write, so freezing the state is cheap.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -20,13 +21,13 @@ use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::record::{ExpireAt, Key, Record};
 use crate::topology::Database;
 
-/// Smaller values are sent whole however little of them changed.
+/// Smaller values are always sent whole.
 const BASE_VALUE_BYTES_MIN: usize = if cfg!(test) { 256 } else { 64 * 1024 };
-/// What a change of one item copies of a collection at most, in the usual case: the leaf, and the nodes above it.
+/// The most that editing one item of a collection usually copies: the leaf and its ancestors.
 const EDIT_COPIES_BYTES: u64 = 6 * 1024;
-/// A base is measured when what was added since comes to this part of it.
+/// A base is remeasured when the estimated growth exceeds its size divided by this.
 const MEASURED_PART: u64 = 8;
-/// Bytes that the bases of one slot may have; of values beyond that there are none.
+/// The maximum total size of one slot's bases. Further values get no base.
 const BASES_BYTES_MAX: u64 = 512 << 20;
 
 /// A key that changed.
@@ -34,11 +35,11 @@ const BASES_BYTES_MAX: u64 = 512 << 20;
 pub struct Change {
     database: Database,
     key: Key,
-    /// What it held before; none: it is to be sent whole, whatever it is now.
+    /// Its earlier value, or `None` if it must be sent whole.
     pub base: Option<Arc<Base>>,
-    /// What a patch from there on has grown to, roughly.
+    /// The estimated size of a patch from the base.
     pub patch_bytes: u64,
-    /// What the base takes that what is there now does not.
+    /// The memory that the base does not share with the current value.
     held: Held,
 }
 
@@ -53,12 +54,12 @@ impl Change {
     }
 }
 
-/// Bytes of a base that nobody else has.
+/// The unshared memory of a base.
 #[derive(Clone, Copy, Debug, Default)]
 struct Held {
-    /// As measured last.
+    /// The last measurement.
     measured: u64,
-    /// Added since, at most.
+    /// An upper estimate of the growth since then.
     added: u64,
 }
 
@@ -68,21 +69,21 @@ impl Held {
     }
 }
 
-/// A large value as it was.
+/// The earlier state of a large value, against which a patch is computed.
 #[derive(Clone, Debug)]
 pub struct Base {
     /// Its version.
     pub version: u64,
-    /// When it was to expire.
+    /// Its expiry.
     pub expire_at: Option<ExpireAt>,
-    /// What it was.
+    /// Its contents.
     pub value: Value,
 }
 
-/// Keys that changed.
+/// The dirty keys of one slot in one round.
 #[derive(Clone, Debug, Default)]
 pub struct Changes {
-    /// The databases of which all keys went at once before these changed, a bit for each.
+    /// A bitmask of the databases that were flushed before these keys changed.
     pub resets: u64,
     changes: ChunkMap<Change>,
     base_bytes: u64,
@@ -90,7 +91,7 @@ pub struct Changes {
 }
 
 impl Changes {
-    /// Notes a key that is set anew or removed; its base, which is none any more.
+    /// Marks a key as replaced or removed. Returns its obsolete base, if any, for the caller to free.
     pub fn note_replaced(&mut self, key: FullKey<'_>) -> Option<Value> {
         let order = |other: &Change| other.key().cmp(&key);
         match self.changes.find(order) {
@@ -109,7 +110,7 @@ impl Changes {
         }
     }
 
-    /// Notes a key that is about to be changed in place, and what it is before.
+    /// Marks a key that is about to be modified in place, and keeps its current value as the base if it is large.
     pub fn note_edited(&mut self, database: Database, record: &Record) {
         let key = FullKey::new(database, record.key.as_bytes());
         if self.find(key).is_some() {
@@ -122,12 +123,12 @@ impl Changes {
             return;
         }
         let (version, expire_at, value) = (record.version, record.expire_at, record.value.clone());
-        // The value that is changed now is the copy.
+        // A string is copied in full on modification, so its base shares nothing.
         let held = if matches!(value, Value::String(_)) { bytes as u64 } else { 0 };
         self.insert_base(key, Base { version, expire_at, value }, 0, held);
     }
 
-    /// Notes a key with its base, as it comes from a snapshot: with nothing in common with what is there now.
+    /// Adds a key with a base loaded from a snapshot. Such a base shares no memory with the current value.
     pub fn put_base(&mut self, key: FullKey<'_>, base: Base, patch_bytes: u64) {
         let held = base.value.heap_bytes() as u64;
         self.insert_base(key, base, patch_bytes, held);
@@ -141,7 +142,7 @@ impl Changes {
         self.changes.insert(change, |other| other.key().cmp(&key));
     }
 
-    /// Notes how much a patch of a key grows that holds this now.
+    /// Adds `bytes` to a key's estimated patch size. `now` is its current value.
     pub fn note_patch(&mut self, key: FullKey<'_>, bytes: u64, now: &Value) {
         let order = |other: &Change| other.key().cmp(&key);
         if self.changes.find(order).is_some_and(|change| change.base.is_some())
@@ -161,7 +162,7 @@ impl Changes {
         }
     }
 
-    /// All keys of a database are gone at once. What was noted before is handed back, to be freed.
+    /// Records a flush of a database. Returns the previous set, for the caller to free.
     pub fn reset(&mut self, database: Database) -> Self {
         let before = std::mem::replace(self, Self { resets: self.resets | 1 << database.byte(), ..Self::default() });
         let below = before.changes.iter().take_while(|change| change.database < database);
@@ -179,19 +180,19 @@ impl Changes {
         Database::all().filter(|database| self.resets >> database.byte() & 1 == 1)
     }
 
-    /// What the bases take beside what is there now, roughly.
+    /// The approximate memory that the bases do not share with the current values.
     pub const fn held_bytes(&self) -> u64 {
         self.held_bytes
     }
 
-    /// What is noted of a key.
+    /// The change recorded for a key.
     pub fn find(&self, key: FullKey<'_>) -> Option<&Change> {
         self.changes.find(|other| other.key().cmp(&key))
     }
 
     /// The changes in the order of their keys, from the first after `after` on.
     pub fn after(&self, after: Option<FullKey<'_>>) -> impl Iterator<Item = &Change> {
-        // What equals the key is before the place that is looked for.
+        // Treat an equal key as smaller, so that the range starts after it.
         self.changes.range_from(move |other| Some(other.key()).cmp(&after).then(Ordering::Less))
     }
 }

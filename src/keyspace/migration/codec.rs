@@ -1,5 +1,5 @@
-//! All moves as a stream of [items](crate::keyspace::snapshot::item_stream), for snapshots and digests. Data that is aside follows it in
-//! the snapshot as slots, in the order of [`Moves::aside`].
+//! Encodes the migration state as a stream of [items](crate::keyspace::snapshot::item_stream), for snapshots and digests. The data of
+//! in-transit slots follows in the snapshot as slot records, in the order of [`Moves::aside`].
 //!
 //! An item is `u8 what | fields`:
 //!
@@ -8,19 +8,19 @@
 //! | 1 state | `u64 last number`, `u64 ownership`, `u8 closing` |
 //! | 2 past | `u16 slot`, `u64` taken, refused, highest, gained, `u8` 1 if it went: `u64 shard`, `u64 epoch` |
 //! | 3 export | `u64` number, target, revision, log time, `u8 frozen`, `u32 round` |
-//! | 4 slot of the export | `u16 slot`, `u64 epoch`, `u8` changed from nothing on, `u8` sent from nothing on; where that is so of other databases than the first, both again as `u64` with a bit for each |
+//! | 4 slot of the export | `u16 slot`, `u64 epoch`, `u8` flushed flags for changed and sent; both again as `u64` masks if not just db 0 |
 //! | 5 keys of that slot | `u8` 0 changed or 1 sent, keys |
 //! | 11 base of a key | `u8` 0 changed or 1 sent, `u64` version, expiry or 0, bytes of a patch, size, `u8 form`, key |
-//! | 12 more of that | bytes of the value's stream |
+//! | 12 continuation of 11 | bytes of the value's stream |
 //! | 6 import | `u64` source, number, next, log time, cursor |
 //! | 7 slot of the import | `u16 slot`, `u64` epoch, digest, highest version |
-//! | 8 half a key of the import | `u16 slot`, `u64` version, expiry or 0, size, `u8 form`, key |
-//! | 9 more of either | bytes of the value's stream |
-//! | 13 half a patch of a key | `u16 slot`, `u64` version, expiry or 0, size, items done, items to insert, size so far, `u8` form, form so far, key |
-//! | 14 more of that | bytes of an operation or an item that is not all there |
+//! | 8 partial key of the import | `u16 slot`, `u64` version, expiry or 0, size, `u8 form`, key |
+//! | 9 continuation of 8 or 13 | bytes of the value's stream |
+//! | 13 partial patch | `u16 slot`, `u64` version, expiry or 0, size, items done, to insert, size so far, `u8` form, form so far, key |
+//! | 14 remainder of 13 | bytes of an incomplete operation or item |
 //! | 10 waiter of the import | `u128 session`, `u64 sequence`, `u8` [mode](Waiter::mode), request |
 //!
-//! Invariant: equal states have equal streams, however they came about: nothing here follows how they lie in memory.
+//! Invariant: the encoding is canonical. Equal states give equal streams, regardless of their history or memory layout.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -39,22 +39,22 @@ use crate::topology::{Epoch, LogTime, MoveId, Revision, SessionId, ShardId, Slot
 
 /// Keys in one item.
 const KEYS_PER_ITEM: usize = 64;
-/// Bytes of a half value in one item.
+/// The maximum number of value bytes in one item.
 const HALF_ITEM_BYTES: usize = 256 * 1024;
 
 type Fault = &'static str;
 
-/// All moves at one log position, as bytes.
+/// The migration state at one log position, as bytes.
 pub type MovesPieces = ItemPieces<FrozenMoves>;
 
-/// All moves at one log position, item by item.
+/// The migration state at one log position, as items.
 #[derive(Clone, Debug)]
 pub struct FrozenMoves {
     moves: Moves,
     next: VecDeque<Place>,
 }
 
-/// An item to come.
+/// An item that is yet to be written.
 #[derive(Clone, Debug)]
 enum Place {
     State,
@@ -66,7 +66,7 @@ enum Place {
         is_sent: bool,
         after: Option<OwnedKey>,
     },
-    /// The first base of a key after this one.
+    /// The base of the first key after `after` that has one.
     Base {
         slot: Slot,
         is_sent: bool,
@@ -81,7 +81,7 @@ enum Place {
     Waiter(MoveId, usize),
 }
 
-/// Where data is that is not served.
+/// Identifies the data of an in-transit slot, which is held but not served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Aside {
     /// Frozen, in an export.
@@ -100,7 +100,7 @@ impl Aside {
 }
 
 impl Moves {
-    /// The stream; it costs next to nothing until it is written.
+    /// Returns the stream, which is encoded lazily.
     pub fn pieces(self) -> MovesPieces {
         let mut next = VecDeque::from([Place::State]);
         next.extend(self.past.keys().map(|slot| Place::Past(*slot)));
@@ -126,7 +126,7 @@ impl Moves {
         ItemPieces::new(FrozenMoves { moves: self, next })
     }
 
-    /// The data that is aside, in order.
+    /// The data of in-transit slots: frozen ones first, then staged ones.
     pub fn aside(&self) -> Vec<(Aside, Option<Arc<SlotData>>)> {
         let frozen = self.exports.values().filter(|export| export.is_frozen()).flat_map(|export| &export.slots);
         let frozen = frozen.map(|SlotEpoch { slot, .. }| {
@@ -139,7 +139,7 @@ impl Moves {
         frozen.chain(staged).collect()
     }
 
-    /// Puts data aside that was loaded.
+    /// Installs the loaded data of an in-transit slot.
     pub fn put_aside(&mut self, aside: Aside, data: SlotData) {
         match aside {
             Aside::Frozen(slot) => {
@@ -161,7 +161,7 @@ impl ItemSource for FrozenMoves {
     fn fill(&mut self, item: &mut Vec<u8>) -> bool {
         loop {
             let Some(place) = self.next.pop_front() else { return false };
-            // A place may turn out to be empty.
+            // A position may yield no item.
             if self.fill_from(place, item).is_some() {
                 return true;
             }
@@ -252,7 +252,7 @@ impl FrozenMoves {
         Some(())
     }
 
-    /// What changed of a slot that is copied: since the round began, or before it.
+    /// A slot's dirty keys: from the previous round if `is_sent`, otherwise from the current one.
     fn changes(&self, slot: Slot, is_sent: bool) -> Option<&Changes> {
         let exported = self.moves.exported.get(&slot)?;
         Some(if is_sent { &exported.sent } else { &exported.changed })
@@ -314,23 +314,23 @@ fn put_past(out: &mut Vec<u8>, slot: Slot, past: &Past) {
     past.gone.into_iter().for_each(|(to, epoch)| put_numbers(out, &[to.get(), epoch.get()]));
 }
 
-/// Takes the bytes of a stream in order, cut anywhere.
+/// Rebuilds the migration state from its stream, which must arrive in order but may be split anywhere.
 #[derive(Debug, Default)]
 pub struct MovesLoader {
     items: ItemReader,
     moves: Moves,
     past: BTreeMap<Slot, Past>,
-    /// What the items are of that do not say it themselves.
+    /// The export, slot and import to which subsequent items implicitly refer.
     export: Option<u64>,
     exported: Option<Slot>,
     import: Option<MoveId>,
-    /// A base of which not all is there.
+    /// A partially loaded base.
     base: Option<LoadingBase>,
-    /// An earlier state of a value that is being patched, of which not all is there.
+    /// The partially loaded intermediate state of a value that is being patched.
     patched: Option<(ValueBuilder, Patching)>,
 }
 
-/// A base on its way: of which key, and of which changes.
+/// A partially loaded base, with its key and the dirty set that it belongs to.
 #[derive(Debug)]
 struct LoadingBase {
     is_sent: bool,
@@ -342,10 +342,10 @@ struct LoadingBase {
 }
 
 impl MovesLoader {
-    /// Takes the next bytes.
+    /// Consumes the next bytes.
     ///
     /// # Errors
-    /// What is wrong with them.
+    /// An item is malformed.
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), Fault> {
         let mut items = std::mem::take(&mut self.items);
         items.push(bytes, |item| self.take(item))?;
@@ -353,10 +353,10 @@ impl MovesLoader {
         Ok(())
     }
 
-    /// The moves, but for the data that is aside.
+    /// Returns the migration state, without the data of in-transit slots.
     ///
     /// # Errors
-    /// The stream is cut.
+    /// The stream is truncated.
     pub fn finish(mut self) -> Result<Moves, Fault> {
         if self.items.is_cut() || self.base.is_some() || self.patched.is_some() {
             return Err("a move of which not all is there");
@@ -479,7 +479,7 @@ impl MovesLoader {
         Ok(())
     }
 
-    /// More of a value that is not all there, or of one that is being patched.
+    /// Continues a partial value, or one that is being patched.
     fn take_more(&mut self, fields: &mut Fields<'_>) -> Result<(), Fault> {
         const TOO_MUCH: Fault = "more of a value than it has";
         let bytes = std::mem::take(&mut fields.0);

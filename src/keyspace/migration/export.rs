@@ -1,7 +1,6 @@
-//! The source of a move, at apply.
+//! The source side of a slot migration, as applied from the log.
 //!
-//! Invariants: an export has at least one slot; each of its slots has data aside exactly while it is frozen; nothing of a
-//! frozen slot changes.
+//! Invariants: an export has at least one slot; it holds its slots' data exactly while it is frozen; a frozen slot never changes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,35 +13,35 @@ use crate::keyspace::store::slot_data::SlotData;
 use crate::planted::{self, Bug};
 use crate::topology::{Epoch, LogTime, MoveId, Revision, ShardId, Slot, SlotEpoch};
 
-/// A move at its source: what it is, and how far it has come.
+/// A migration at its source, with its progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Export {
-    /// Its number among the moves of this shard.
+    /// Its sequence number among this shard's exports.
     pub number: u64,
     /// The target.
     pub to: ShardId,
-    /// The catalog's revision that wants it so.
+    /// The catalog revision that requested it.
     pub revision: Revision,
     /// The log time at which it began.
     pub started: LogTime,
-    /// How far it is.
+    /// The current phase.
     pub phase: ExportPhase,
-    /// The round: 0 is the copy of everything, the others are of what changed.
+    /// The current round. Round 0 is the full copy, and later rounds send only changes.
     pub round: u32,
     /// Its slots in order, with the epochs of the attempt.
     pub slots: Vec<SlotEpoch>,
 }
 
-/// How far a move is at its source.
+/// The phase of a migration at its source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExportPhase {
     /// The slots are served.
     Copying,
-    /// They are not, and their data does not change.
+    /// The slots are not served, and their data does not change.
     Frozen,
 }
 
-/// What there is of a slot while it is in an export.
+/// The per-slot state of an export.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ExportedSlot {
     /// What changed in this round.
@@ -53,7 +52,7 @@ pub(super) struct ExportedSlot {
     pub frozen: Option<Arc<SlotData>>,
 }
 
-/// How much some keys take.
+/// The number and size of a set of keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DataSize {
     /// Keys.
@@ -63,7 +62,7 @@ pub struct DataSize {
 }
 
 impl Export {
-    /// The name of the move, given the name of this shard.
+    /// The migration's ID, given the ID of this shard.
     pub const fn id(&self, source: ShardId) -> MoveId {
         MoveId { source, number: self.number }
     }
@@ -73,7 +72,7 @@ impl Export {
         matches!(self.phase, ExportPhase::Frozen)
     }
 
-    /// The epoch of the attempt for a slot; none: the slot is not in it.
+    /// The attempt's epoch for a slot, or `None` if the slot is not in this export.
     pub fn epoch_of(&self, slot: Slot) -> Option<Epoch> {
         let at = self.slots.binary_search_by_key(&slot, |known| known.slot).ok()?;
         Some(self.slots[at].epoch)
@@ -86,14 +85,14 @@ impl Export {
 }
 
 impl Moves {
-    /// The slots of an export whose data is frozen, with it.
+    /// The frozen slots of an export, with their data.
     pub fn frozen(&self, export: &Export) -> impl Iterator<Item = (Slot, &Arc<SlotData>)> {
         export.slots.iter().filter_map(|known| Some((known.slot, self.exported.get(&known.slot)?.frozen.as_ref()?)))
     }
 }
 
 impl Keyspace {
-    /// How much a next round of this export would send; counts no further than to about `keys_max`.
+    /// Estimates how much the export's next round would send, counting up to about `keys_max` keys.
     pub fn changed(&self, number: u64, keys_max: usize) -> DataSize {
         let mut sum = DataSize::default();
         let slots = self.export(number).into_iter().flat_map(|export| &export.slots);
@@ -109,14 +108,14 @@ impl Keyspace {
         sum
     }
 
-    /// How far the time of an export's first slot is ahead of log time, once it is frozen: that of all of them changes alike.
+    /// The clock shift of a frozen export's first slot. Later adjustments change the shifts of all its slots equally.
     pub fn export_shift_ms(&self, export: &Export) -> i64 {
         self.moves.frozen(export).next().map_or(0, |(_, data)| data.shift_ms)
     }
 
     pub(super) fn start_export(&mut self, to: ShardId, revision: Revision, slots: &[Slot]) {
         let is_free = |slot: &Slot| self.has(*slot) && !self.moves.exported.contains_key(slot);
-        // One that is named twice is one.
+        // Ignore duplicates.
         let slots: BTreeSet<Slot> = slots.iter().copied().filter(is_free).collect();
         if slots.is_empty() {
             return;
@@ -150,7 +149,7 @@ impl Keyspace {
 
     pub(super) fn freeze_export(&mut self, number: u64, round: u32) {
         let slots = self.slots_of_export(number);
-        // The work of a lock would find its slot gone.
+        // A locked slot cannot be frozen: the transaction's write set would find it gone.
         let is_locked = slots.iter().any(|slot| self.ledger.closes(*slot)) && !planted::is(Bug::LockedSlotsFreeze);
         if is_locked || !self.next_round(number, round) {
             return;
@@ -189,8 +188,8 @@ impl Keyspace {
         }
     }
 
-    /// The slots are owned under fresh epochs. Those that were frozen come back: what was refused for them meanwhile must not
-    /// be overtaken.
+    /// Rolls an export back, giving its slots fresh epochs. If they were frozen, the ownership counter rises, so that requests refused in
+    /// the meantime are not overtaken.
     fn undo_export(&mut self, number: u64) {
         let Some(export) = self.moves.exports.remove(&number) else { return };
         if export.is_frozen() {
@@ -211,7 +210,7 @@ impl Keyspace {
         }
     }
 
-    /// A slot is in no export any more. Returns its data, if that was frozen.
+    /// Drops a slot's export state. Returns its data if it was frozen.
     fn forget_exported(&mut self, slot: Slot) -> Option<Arc<SlotData>> {
         self.moves.copying.set(slot, false);
         let ExportedSlot { changed, sent, frozen } = self.moves.exported.remove(&slot)?;

@@ -1,7 +1,7 @@
-//! The target of a move, at apply.
+//! The target side of a slot migration, as applied from the log.
 //!
-//! Invariants: what is staged is served to nobody and never expires; `digest` of a slot is the sum of the digests of its
-//! records; a slot is in one import at most, under an epoch that was neither refused nor taken.
+//! Invariants: staged data is never served and never expires; a slot's `digest` is the sum of its records' digests; a slot is in at most
+//! one import, under an epoch that was neither refused nor taken.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::keyspace::store::slot_data::SlotData;
 use crate::protocol::internal::migration::SlotSeal;
 use crate::topology::{Database, Epoch, Level, LogTime, MoveId, Slot, SlotEpoch};
 
-/// A move at its target.
+/// A migration at its target.
 #[derive(Clone, Debug)]
 pub struct Import {
     /// The attempt.
@@ -26,7 +26,7 @@ pub struct Import {
     pub next: u64,
     /// The log time at which it began.
     pub started: LogTime,
-    /// Where the source goes on.
+    /// The cursor from which the source resumes.
     pub(super) cursor: Vec<u8>,
     pub(super) slots: BTreeMap<Slot, ImportSlot>,
     pub(super) half: Option<Half>,
@@ -38,21 +38,21 @@ pub struct Import {
 pub(super) struct ImportSlot {
     /// The epoch of the attempt.
     pub epoch: Epoch,
-    /// What came so far.
+    /// The data staged so far.
     pub data: Arc<SlotData>,
     /// The sum of its records' digests.
     pub digest: u64,
-    /// No record that came has a higher version.
+    /// The highest version of any record received.
     pub version_max: u64,
 }
 
 impl ImportSlot {
-    /// Drops what came of a database; gives back the data as it was.
+    /// Drops the staged keys of a database, and returns the previous data.
     fn reset(&mut self, database: Database) -> Arc<SlotData> {
         let mut rest = self.data.without(|other| other == database);
-        // A slot that is on its way here gets its versions last.
+        // A slot that is being imported gets its versions last.
         rest.set_versions(0, 0);
-        // A whole database may have millions of keys, so the smaller side is summed up.
+        // A whole database may have millions of keys, so sum over the smaller side.
         self.digest = match self.data.table(database).filter(|table| table.sums().keys < rest.keys()) {
             Some(gone) => {
                 gone.records().iter().map(|it| record_digest(database, it)).fold(self.digest, u64::wrapping_sub)
@@ -63,7 +63,7 @@ impl ImportSlot {
     }
 }
 
-/// A key whose value is not all there yet.
+/// A key whose value is only partly received.
 #[derive(Clone, Debug)]
 pub(super) struct Half {
     pub slot: Slot,
@@ -73,12 +73,12 @@ pub(super) struct Half {
     pub value: Growing,
 }
 
-/// How it comes to be.
+/// A value under construction.
 #[derive(Clone, Debug)]
 pub(super) enum Growing {
-    /// From nothing.
+    /// Built from scratch.
     New(ValueBuilder),
-    /// From an earlier state of it.
+    /// Built by patching an earlier state.
     Patched(Patcher),
 }
 
@@ -131,23 +131,23 @@ impl Import {
         self.slots.iter().map(|(slot, imported)| SlotEpoch { slot: *slot, epoch: imported.epoch })
     }
 
-    /// The keys that came so far.
+    /// The number of keys received so far.
     pub fn keys(&self) -> u64 {
         self.slots.values().map(|slot| slot.data.keys()).sum()
     }
 
-    /// The bytes that they take.
+    /// The memory usage of the staged data.
     pub fn bytes(&self) -> u64 {
         let half = self.half.as_ref().map_or(0, |half| half.value.heap_bytes());
         half + self.slots.values().map(|slot| slot.data.bytes()).sum::<u64>()
     }
 }
 
-/// The level at which slots came to have times of their own.
+/// The feature level that introduced per-slot clocks.
 const SHIFTS_FROM: Level = Level(1);
 const OF_ANOTHER_MOVE: Fault = "a slot of another move";
 
-/// What taking a piece needs besides the import.
+/// The context for applying one piece to an import.
 struct Staging<'a> {
     import: &'a mut Import,
     reply_cache: &'a mut ReplyCache,
@@ -155,7 +155,7 @@ struct Staging<'a> {
     now_ms: u64,
     discarded: Vec<Value>,
     flushed: Vec<Arc<SlotData>>,
-    /// The slot that items are of.
+    /// The slot to which subsequent items belong.
     slot: Option<Slot>,
 }
 
@@ -229,7 +229,7 @@ impl Staging<'_> {
         self.slot.filter(|slot| key.slot() == *slot).ok_or("a key of another slot")
     }
 
-    /// Takes out what has come of a key.
+    /// Removes and returns a key's staged record.
     fn take_staged(&mut self, slot: Slot, key: FullKey<'_>) -> Result<Option<Record>, Fault> {
         let position = HashPosition::of_key(key.bytes, self.seed);
         let imported = self.imported(Some(slot))?;
@@ -271,8 +271,7 @@ impl Staging<'_> {
 }
 
 impl Keyspace {
-    /// Begins an import, unless its epochs say that it is none to begin. One that is refused is refused for all its slots,
-    /// so that its source gets to know.
+    /// Starts an import unless its epochs are stale. A refusal is recorded for all its slots, so that the source learns of it.
     pub(super) fn start_import(&mut self, id: MoveId, slots: &[SlotEpoch]) {
         if self.moves.imports.contains_key(&id) || slots.is_empty() {
             return;
@@ -297,7 +296,7 @@ impl Keyspace {
         self.moves.imports.insert(id, Import { id, next: 0, started, cursor, slots, half: None, waiters });
     }
 
-    /// Takes a piece. One that is malformed refuses the attempt.
+    /// Stages a piece, and returns whether it was accepted. A malformed piece refuses the whole attempt.
     pub(super) fn import_piece(&mut self, id: MoveId, sequence: u64, cursor: &[u8], body: &[u8]) -> bool {
         let (seed, now_ms) = (self.seed, self.log_time.get());
         let import = self.moves.imports.get_mut(&id).filter(|import| import.next == sequence);
@@ -323,7 +322,7 @@ impl Keyspace {
         result.is_ok()
     }
 
-    /// The decision: the slots are owned from here on, or never by this attempt.
+    /// The commit point of a migration: either the slots are owned from now on, or this attempt is refused permanently.
     pub(super) fn finish_import(
         &mut self,
         id: MoveId,
@@ -340,7 +339,7 @@ impl Keyspace {
         }
         let Some(import) = self.moves.imports.remove(&id) else { return };
         if import.slots.values().any(|slot| slot.data.shift_ms != 0 || slot.data.has_queues()) {
-            // What came with a higher level is kept by that level.
+            // Data from a higher feature level can only be stored at that level.
             self.rise(SHIFTS_FROM);
         }
         let shift_ms = if self.level.is_first() {
@@ -366,7 +365,7 @@ impl Keyspace {
         self.blocking.take_over(import.waiters, self.level);
     }
 
-    /// Refuses these attempts for ever, unless they succeeded, and drops what came of them.
+    /// Permanently refuses these attempts, unless they already succeeded, and drops their staged data.
     pub(super) fn refuse_imports(&mut self, slots: &[SlotEpoch]) {
         self.refuse(slots.iter().copied());
         self.drop_imports(|import| {

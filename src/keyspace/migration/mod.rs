@@ -1,34 +1,34 @@
-//! Moves of slots between shards, as replicated state: what both ends decide at apply (docs/internals/slot-moves.md).
+//! Slot migration between shards, as replicated state: what the source and the target decide at apply (docs/internals/slot-moves.md).
 //!
-//! A move is one attempt to bring some slots from a source to a target: [`MoveId`], with an epoch for each slot. The
-//! source counts its moves and gives the epochs out: the highest that it ever used for the slot, plus one. As only the
-//! owner may begin an attempt, the epochs of a slot are a chain without branches, and no epoch names two things.
+//! A move is one attempt to transfer some slots from a source to a target. It has a [`MoveId`], and an epoch for each slot that acts as a
+//! fencing token. The source numbers its moves and assigns the epochs: the highest that it ever used for the slot, plus one. Only the owner
+//! may start an attempt, so a slot's epochs form a single chain and are never reused.
 //!
-//! - The source ([`export`]): `Copying`, it serves the slots and notes every key that changes ([`changes`]), and of large values
-//!   what they were, so that only what changed of them is sent; `Frozen`, it does
-//!   not answer for them, and their data is held aside; then they are `Gone`, or undone under the next epoch.
-//! - The target ([`import`]): it puts the pieces together aside of what it serves, where nothing expires and nobody sees
-//!   them. One entry decides: valid, all slots are owned at once; else the attempt is refused for ever.
-//! - Both remember for ever ([`past`]) the highest epoch under which a slot was owned here, the highest that was refused,
-//!   and where it went: so any replica can say what became of an attempt, however late it is asked.
+//! - The source ([`export`]) keeps serving the slots while `Copying`, and tracks dirty keys ([`changes`]). It keeps the earlier state of
+//!   large values, so that only a patch is sent. While `Frozen`, it holds the data but does not serve it. The move then ends as `Gone`, or
+//!   is rolled back under the next epoch.
+//! - The target ([`import`]) assembles the pieces in a staging area, where keys are invisible and do not expire. A single entry decides the
+//!   outcome: if the data is valid, all slots become owned atomically; otherwise the attempt is refused permanently.
+//! - Both permanently record ([`past`]) the highest epoch under which they owned a slot, the highest that they refused, and where the slot
+//!   went. So any replica can report the outcome of an attempt, however late it is asked.
 //!
-//! What the leader of the source sends is read from the state ([`reader`]) in bounded pieces ([`piece`]); the place where it
-//! goes on travels with each piece and is kept by the target.
+//! The source's leader reads the data from its state ([`reader`]) in bounded pieces ([`piece`]). Each piece carries a resume cursor, which
+//! the target stores.
 //!
-//! **Blocked clients** of a slot move with it, in their order. They are neither served nor cancelled while it is frozen. If a client waits for
-//! keys in several slots that do not freeze together, no single shard can keep it. It is released at the freeze, and its proxy asks again
-//! under the same name. A client whose `BLMOVE` only writes to a slot that is elsewhere by now is released when there is an element for it.
-//! At `Gone` the source releases all clients that moved. Their proxies ask again at the target, where they have their old places.
+//! **Blocked clients** move with their slot, in order. They are neither served nor cancelled while it is frozen. If a client waits for keys
+//! in several slots that do not freeze together, no single shard can keep it. It is released at the freeze, and its proxy retries with the
+//! same write ID. A client whose `BLMOVE` destination has moved away is released when an element becomes available. At `Gone`, the source
+//! releases all clients that moved. Their proxies retry at the target, where they keep their queue positions.
 //!
-//! **The reply cache.** A name stands for one execution and one reply, on any shard. So the target takes over replies as they come, before the
-//! decision. The source does not remove them at `Gone`: they leave as all replies do, when their session has acknowledged them or is silent.
-//! Sessions are sent after all replies. A reply that was dropped in between is below the `low` that comes with its session.
+//! **The reply cache.** A write ID stands for one execution and one reply, on any shard. So the target merges replies as they arrive,
+//! before the decision. The source does not remove them at `Gone`: they are dropped as usual, when their session acknowledges them or goes
+//! idle. Sessions are sent after all replies, so a reply dropped in between is below the `low` that arrives with its session.
 //!
-//! **Ownership counter.** [`Keyspace::ownership`] rises whenever slots come to this shard for which it had refused requests. An entry that was
-//! proposed before its leader saw that is refused for these slots. Otherwise it would overtake the requests that were refused.
+//! **Ownership counter.** [`Keyspace::ownership`] rises whenever this shard gains slots for which it had refused requests. An entry
+//! proposed before its leader saw that change is refused for those slots. Otherwise it could overtake the requests that were refused.
 //!
-//! Invariants: a slot is in `slots` of the keyspace, or frozen in one export, or neither; it is in one export and one
-//! import at most; `copying` has exactly the slots of exports that copy. All of it is replicated state.
+//! Invariants: a slot is in the keyspace's `slots`, or frozen in one export, or neither; it is in at most one export and one import;
+//! `copying` contains exactly the slots of exports in the `Copying` phase. All of this is replicated state.
 
 mod changes;
 mod codec;
@@ -62,7 +62,7 @@ pub use past::Past;
 pub use reader::{BadCursor, ExportReader, Next, Piece};
 pub use step::{ExportEndHow, KIND_FIRST, KIND_LAST, Step};
 
-/// All moves of a shard, and what it remembers of those that are over. A copy costs next to nothing.
+/// A shard's active migrations, and its history of finished ones. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Moves {
     last_number: u64,
@@ -73,35 +73,35 @@ pub struct Moves {
     past: Arc<BTreeMap<Slot, Past>>,
     ownership: u64,
     is_closing: bool,
-    /// The slots whose changes are noted.
+    /// The slots whose dirty keys are tracked.
     copying: SlotSet,
 }
 
 impl Moves {
-    /// Whether changes of the slot are noted.
+    /// Whether the slot's dirty keys are tracked.
     #[inline]
     pub fn notes(&self, slot: Slot) -> bool {
         self.copying.contains(slot)
     }
 
-    /// Notes that a key is set anew or removed. What is handed back is not needed any more.
+    /// Marks a key as replaced or removed. Returns its obsolete base, if any, for the caller to free.
     #[inline]
     pub fn note_replaced(&mut self, slot: Slot, key: FullKey<'_>) -> Option<Value> {
         if self.notes(slot) { self.changed_mut(slot)?.note_replaced(key) } else { None }
     }
 
-    /// Notes that all keys of a database in a slot are gone at once. What is handed back is not needed any more.
+    /// Records a flush of one database in a slot. Returns the obsolete dirty set, for the caller to free.
     pub fn note_reset(&mut self, slot: Slot, database: Database) -> Option<Changes> {
         if self.notes(slot) { self.changed_mut(slot).map(|changed| changed.reset(database)) } else { None }
     }
 
-    /// Where changes of a slot are noted.
+    /// The slot's dirty set for the current round.
     #[cold]
     pub fn changed_mut(&mut self, slot: Slot) -> Option<&mut Changes> {
         self.exported.get_mut(&slot).map(|exported| &mut exported.changed)
     }
 
-    /// Whether the slot was gained after that ownership.
+    /// Whether the slot was gained after the ownership counter was `seen`.
     #[inline]
     pub fn is_gained_after(&self, slot: Slot, seen: u64) -> bool {
         !planted::is(Bug::ReturnForgotten)
@@ -114,12 +114,12 @@ impl Moves {
         self.last_number
     }
 
-    /// Notes that a slot is owned from its shard's birth on.
+    /// Records that a slot has been owned since the shard was bootstrapped.
     pub fn note_founded(&mut self, slot: Slot, epoch: Epoch) {
         self.past_of(slot).own(epoch);
     }
 
-    /// The data of slots that are decided about elsewhere.
+    /// The data of frozen slots, whose fate the target decides.
     pub fn frozen_mut(&mut self) -> impl Iterator<Item = &mut Arc<SlotData>> {
         self.exported.values_mut().filter_map(|exported| exported.frozen.as_mut())
     }
@@ -130,12 +130,12 @@ impl Moves {
 }
 
 impl Keyspace {
-    /// How often slots came that were not served here: what a leader has seen when it proposes a client's entry.
+    /// The ownership counter, which rises whenever the shard gains slots that it did not serve. The leader records it in each client entry.
     pub const fn ownership(&self) -> u64 {
         self.moves.ownership
     }
 
-    /// Where a slot went that was given away; none for all others.
+    /// The new owner of a slot that this shard gave away, or `None` for any other slot.
     pub fn location(&self, slot: Slot) -> Option<SlotLocation> {
         let (owner, epoch) = self.moves.past.get(&slot)?.gone?;
         Some(SlotLocation { slot, owner, epoch })
@@ -146,7 +146,7 @@ impl Keyspace {
         self.moves.exports.values()
     }
 
-    /// The one of this number.
+    /// The export with this number.
     pub fn export(&self, number: u64) -> Option<&Export> {
         self.moves.exports.get(&number)
     }
@@ -156,9 +156,9 @@ impl Keyspace {
         self.moves.imports.values()
     }
 
-    /// What the target knows of a move. All slots of one share their fate.
+    /// The state of a move at its target. All slots of a move have the same outcome.
     pub fn import_state(&self, id: MoveId, slots: &[SlotEpoch]) -> ImportState {
-        // One that runs has slots that were neither taken nor refused under its epochs.
+        // The slots of an active import have been neither taken nor refused under its epochs.
         if let Some(import) = self.moves.imports.get(&id) {
             return ImportState::Importing { next: import.next, cursor: import.cursor.clone() };
         }
@@ -173,7 +173,7 @@ impl Keyspace {
         if is_refused { ImportState::Refused } else { ImportState::Unknown }
     }
 
-    /// What is remembered of each slot that was ever here, or was refused.
+    /// The history of each slot that was ever owned or refused here.
     pub fn past(&self) -> impl Iterator<Item = (Slot, &Past)> {
         self.moves.past.iter().map(|(slot, past)| (*slot, past))
     }
@@ -183,17 +183,17 @@ impl Keyspace {
         self.moves.is_closing
     }
 
-    /// How much there is in an owned slot.
+    /// The size of an owned slot.
     pub fn size_of_slot(&self, slot: Slot) -> Option<DataSize> {
         self.slot(slot).map(|data| DataSize { keys: data.keys(), bytes: data.bytes() })
     }
 
-    /// The same of all owned slots.
+    /// The sizes of all owned slots.
     pub fn slot_sizes(&self) -> impl Iterator<Item = (Slot, DataSize)> {
         self.owned().iter().filter_map(|slot| Some((slot, self.size_of_slot(slot)?)))
     }
 
-    /// Bytes of data that is not served: frozen, being imported, or what large values were that changed while they are copied.
+    /// The memory held for migrations: frozen slots, staged imports, and the bases of large values.
     pub fn aside_bytes(&self) -> u64 {
         let exported = self.moves.exported.values();
         let frozen = exported.clone().filter_map(|slot| slot.frozen.as_ref()).map(|data| data.bytes());

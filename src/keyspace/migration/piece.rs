@@ -1,27 +1,27 @@
-//! What a piece of a move says: items one after the other, little endian.
+//! The format of a migration piece: a sequence of items, little endian.
 //!
 //! | tag | item |
 //! | --- | --- |
-//! | 1 slot | `u16 slot`: what follows is of this slot |
+//! | 1 slot | `u16 slot` to which the following items belong |
 //! | 2 key | `u8 form`, `u64 version`, `u64 expiry or 0`, [key](FullKey), `u64 value size`, value ([`codec`](super::super::value)); where the piece ends before the value does, the value goes on in the next |
 //! | 3 more | first in a piece: more of the value, or of the patch, that the piece before left unfinished |
-//! | 4 removed | [key](FullKey): there is no such key |
-//! | 5 reset | the slot has no keys of the first database |
-//! | 12 reset | `u8 database`: nor of this one; from level 1 on |
+//! | 4 removed | [key](FullKey): the key was deleted |
+//! | 5 reset | the slot's first database was flushed |
+//! | 12 reset | `u8 database` that was flushed; from level 1 on |
 //! | 6 session | `u128 session`, `u64 low`, `u64 heard`, `u64 born` |
 //! | 7 answer | `u128 session`, `u64 sequence`, `u8` 1 for a reply or 0 for gone, `u32 length`, reply; of the slot |
 //! | 8 forgotten | `u64 log time` until which sessions were forgotten |
 //! | 10 patch | `u64` version of the value that the target has, then as a key; a patch in the place of the value |
 //! | 11 shift | `i64 milliseconds` by which the slot's time is ahead of its shard's log time, if it is; from level 1 on |
 //! | 55 holds | `u32`, a bit for each database whose expiry is held, and `u32 holder`, if any is; from level 1 on |
-//! | 13 lease time | `i64 milliseconds` at which the leases of its queues stand, if it has any; from level 1 on |
+//! | 13 lease time | `i64 milliseconds`: the paused lease clock of its queues, if it has any; from level 1 on |
 //! | 9 waiter | `u128 session`, `u64 sequence`, `u8` [mode](Waiter::mode), `u32 length`, request |
 //!
-//! An unfinished value is dropped if the next item is not more of it. So is an unfinished patch, together with its key.
+//! An unfinished value is dropped unless the next item continues it. So is an unfinished patch, together with its key.
 //!
-//! Before the items stands the hash of the cursor at which the piece begins (`u64`, zero for the beginning). Two leaders of the source may cut the
-//! same data at different places. A piece of the second leader that does not begin where the last piece of the first one ended would leave
-//! something out, and is refused.
+//! The items are preceded by the hash of the cursor at which the piece starts (`u64`, zero at the beginning). Two leaders of the source may
+//! split the same data at different points. If a new leader's piece does not start where the last accepted piece ended, it could leave a
+//! gap, so it is refused.
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -51,17 +51,17 @@ const HOLDS: u8 = 55;
 /// What is wrong with a piece.
 pub type Fault = &'static str;
 
-/// What tells a cursor from others.
+/// The hash that identifies a cursor.
 pub fn mark_of(cursor: &[u8]) -> u64 {
     if cursor.is_empty() { 0 } else { xxhash_rust::xxh3::xxh3_64(cursor) }
 }
 
-/// The items of a piece that goes on after the cursor of this mark.
+/// Builds a piece from its items and the hash of the cursor at which it starts.
 pub fn after(mark: u64, items: &[u8]) -> Vec<u8> {
     [&mark.to_le_bytes()[..], items].concat()
 }
 
-/// What is known of a key beside its value.
+/// A key's metadata, which precedes its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyHead<'a> {
     /// The form of the value's stream.
@@ -77,7 +77,7 @@ pub struct KeyHead<'a> {
 }
 
 impl<'a> KeyHead<'a> {
-    /// That of a key with a value.
+    /// Builds the header for a key and its value.
     pub fn new(key: FullKey<'a>, version: u64, expire_at: Option<ExpireAt>, value: &Value) -> Self {
         Self { form: value.stream_form(), version, expire_at, key, size: value.stream_size() }
     }
@@ -91,30 +91,30 @@ impl<'a> KeyHead<'a> {
     }
 }
 
-/// An item as it is read.
+/// A decoded item.
 #[derive(Debug)]
 pub enum PieceItem<'a> {
-    /// What follows is of this slot.
+    /// The following items belong to this slot.
     Slot(Slot),
-    /// A key; its value begins where the item ends, and is not taken yet.
+    /// A key. Its value follows, and the caller must consume it.
     Key(KeyHead<'a>),
-    /// What the value of a key has become since this version of it; begins where the item ends, and is not taken yet.
+    /// A patch against version `base` of a key. The patch follows, and the caller must consume it.
     Patch { base: u64, head: KeyHead<'a> },
-    /// More of an unfinished value, which is not taken yet.
+    /// The continuation of an unfinished value follows, and the caller must consume it.
     More,
-    /// There is no such key.
+    /// The key was deleted.
     Removed(FullKey<'a>),
-    /// There are no keys of this database.
+    /// This database was flushed.
     Reset(Database),
     /// A session.
     Session(SessionState),
-    /// An answer of a session that came before.
+    /// A cached answer of a session that was sent earlier.
     Answer { id: WriteId, answer: CachedAnswer },
-    /// Until when sessions were forgotten.
+    /// The source's `forgotten_until`.
     Forgotten(LogTime),
     /// How far the slot's time is ahead of its shard's log time.
     Shift(i64),
-    /// Where its lease time stands.
+    /// The slot's paused lease clock.
     LeaseTime(i64),
     /// The databases whose expiry is held.
     Holds(SlotHolds),
@@ -122,13 +122,13 @@ pub enum PieceItem<'a> {
     Waiter { id: WriteId, mode: u8, request: &'a [u8] },
 }
 
-/// Says that what follows is of this slot.
+/// Writes the slot to which the following items belong.
 pub fn put_slot(out: &mut Vec<u8>, slot: Slot) {
     out.push(SLOT);
     out.extend_from_slice(&slot.number().to_le_bytes());
 }
 
-/// Writes a key and as much of its value as fits into about `room` bytes; where the value goes on, if it does.
+/// Writes a key and as much of its value as fits in about `room` bytes. Returns where to resume if the value is unfinished.
 pub fn put_key(out: &mut Vec<u8>, head: KeyHead<'_>, value: &Value, room: usize) -> Option<StreamPlace> {
     let start = out.len();
     out.push(KEY);
@@ -143,30 +143,30 @@ pub fn put_more(out: &mut Vec<u8>, value: &Value, from: StreamPlace, room: usize
     value.write_stream(from, room, out)
 }
 
-/// Begins to say what a key's value has become since this version.
+/// Writes the header of a patch against version `base`.
 pub fn put_patch(out: &mut Vec<u8>, base: u64, head: KeyHead<'_>) {
     out.push(PATCH);
     out.extend_from_slice(&base.to_le_bytes());
     head.put(out);
 }
 
-/// Says that more of a value or a patch follows.
+/// Writes the tag that continues a value or a patch.
 pub fn put_more_follows(out: &mut Vec<u8>) {
     out.push(MORE);
 }
 
-/// Says that there is no such key.
+/// Writes the deletion of a key.
 pub fn put_removed(out: &mut Vec<u8>, key: FullKey<'_>) {
     out.push(REMOVED);
     key.put(out);
 }
 
-/// Says that the slot has no keys of a database.
+/// Writes the flush of a database.
 pub fn put_reset(out: &mut Vec<u8>, database: Database) {
     if database.is_first() { out.push(RESET) } else { out.extend_from_slice(&[RESET_OTHER, database.byte()]) }
 }
 
-/// Writes what is known of a session.
+/// Writes a session's metadata.
 pub fn put_session(out: &mut Vec<u8>, session: SessionState) {
     out.push(SESSION);
     out.extend_from_slice(&session.id.0.to_le_bytes());
@@ -187,13 +187,13 @@ pub fn put_answer(out: &mut Vec<u8>, session: SessionId, kept: &Kept) {
     }
 }
 
-/// Says until when sessions were forgotten.
+/// Writes the reply cache's `forgotten_until`.
 pub fn put_forgotten(out: &mut Vec<u8>, until: LogTime) {
     out.push(FORGOTTEN);
     out.extend_from_slice(&until.get().to_le_bytes());
 }
 
-/// Says how far the slot's time is ahead of its shard's log time, and where its lease time stands.
+/// Writes the slot's clock shift and lease time, each unless it is zero.
 pub fn put_times(out: &mut Vec<u8>, frozen: &crate::keyspace::store::slot_data::SlotData) {
     for (kind, ms) in
         [(SHIFT, frozen.shift_ms), (LEASE_TIME, frozen.lease_lag_ms)].into_iter().filter(|(_, ms)| *ms != 0)
@@ -203,7 +203,7 @@ pub fn put_times(out: &mut Vec<u8>, frozen: &crate::keyspace::store::slot_data::
     }
 }
 
-/// Says in which databases of the slot expiry is held.
+/// Writes the slot's expiry holds.
 pub fn put_holds(out: &mut Vec<u8>, holds: SlotHolds) {
     out.push(HOLDS);
     out.extend_from_slice(&holds.to_le_bytes());
@@ -235,7 +235,7 @@ impl<'a> Items<'a> {
     /// The next item; none at the end.
     ///
     /// # Errors
-    /// It is none.
+    /// The item is malformed.
     pub fn next(&mut self) -> Result<Option<PieceItem<'a>>, Fault> {
         let Some((tag, rest)) = self.0.split_first() else { return Ok(None) };
         self.0 = rest;
@@ -302,8 +302,8 @@ impl<'a> Items<'a> {
     }
 }
 
-/// The digest of a record: of its key and of what is known of it, not of the value's bytes, since a slot never gives the same
-/// version twice. So both ends know it without reading values; those are covered by the checksums of log and frames.
+/// Hashes a record's key and metadata. The value's bytes are not needed, because a slot never reuses a version, so neither end has to read
+/// values. Their integrity is covered by the checksums of the log and of network frames.
 pub fn record_digest(database: Database, record: &Record) -> u64 {
     const ODD: [u64; 4] = [0x9e37_79b9_7f4a_7c15, 0xbf58_476d_1ce4_e5b9, 0x94d0_49bb_1331_11eb, 0xd6e8_feb8_6659_fd93];
     let expire_at = record.expire_at.map_or(0, |at| at.get());

@@ -1,15 +1,15 @@
-//! What the source of a move sends next, read from its state in bounded pieces.
+//! Reads a migration's data from the source's state, in bounded pieces.
 //!
-//! A round goes through the slots of the move in order, and in each through what it has to send: in round 0 all records in
-//! hash order, later the keys that changed in the round before. After the freeze follow the remembered replies of the
-//! slots, the sessions, the blocked clients, and the digests that the target has to come to.
+//! A round visits the slots of the move in order. Round 0 sends all records in hash order, and later rounds send the keys that changed
+//! during the previous round. After the freeze come the slots' cached replies, the sessions, the blocked clients, and the seals: digests
+//! that the target's data must match.
 //!
-//! A round sends what each key held when the round began. A key that has changed since is left to the next round. Large values that are changed
-//! in place are an exception: their state at the beginning of the round is kept ([`changes`](super::changes)) and sent. So a large value reaches
-//! the target however often it is written to, and after that each round sends a patch. If a value is replaced while it is being sent, the
-//! rest is not sent, and the target drops what it has of it.
+//! A round sends the value that each key had when the round began. A key that has changed since is left to the next round. Large values
+//! modified in place are an exception: their state at the start of the round is kept ([`changes`](super::changes)) and sent. So a large
+//! value reaches the target however often it is written, and each later round sends a patch. If a value is replaced while it is being sent,
+//! the rest is skipped, and the target drops the partial value.
 //!
-//! With the cursor another leader can go on after any piece. Only the digests are computed again.
+//! The cursor lets a new leader resume after any piece. Only the digests are recomputed.
 
 use super::super::store::Keyspace;
 use super::super::value::{PatchPlace, StreamPlace, Value};
@@ -24,26 +24,26 @@ use crate::planted::{self, Bug};
 use crate::protocol::internal::migration::SlotSeal;
 use crate::topology::{Level, LogTime, SessionId, Slot, WriteId};
 
-/// Keys, replies or sessions that one call looks at, at most.
+/// The maximum number of keys, replies or sessions that one call visits.
 const VISITS_MAX: usize = 16_384;
-/// Sessions that were not heard of for longer are not sent: none of their writes is young enough to be executed again.
+/// Sessions idle for longer are not sent, because all their writes are too old to be executed again.
 const SESSION_AGE_MAX_MS: u64 = 90_000;
-/// The level from which on the last piece says until when sessions were forgotten, and none before it: the target believes that at once, and
-/// refuses writes while its own log time is behind. Only the last piece raises that. A leader of the first release that goes on after the
-/// sessions would not say it any more.
+/// From this feature level on, `forgotten_until` is sent only in the last piece. The target applies it immediately, and refuses writes
+/// while its own log time is behind it; only the last piece raises that log time. Below this level it is sent with the sessions, because a
+/// leader of the first release that resumed after them would never send it.
 const FORGOTTEN_LAST_FROM: Level = Level(1);
-/// An item that is to begin in a piece finds at least so much room, or begins the next.
+/// With less space left than this, the next item starts a new piece.
 const ROOM_MIN_BYTES: usize = 64;
 
-/// Where the leader of a source is with what it sends.
+/// The source leader's position in an export.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ExportReader {
     round: u32,
     place: Place,
-    /// The digests that are done, and one that is being summed up: until after which key, and to what.
+    /// The finished seals. `sum` is the one in progress: the last key included, and the partial digest.
     seals: Vec<SlotSeal>,
     sum: (Option<OwnedKey>, u64),
-    /// The mark of the cursor that went with the last piece.
+    /// The hash of the cursor sent with the previous piece.
     last: u64,
 }
 
@@ -62,23 +62,23 @@ enum Place {
     Seals,
 }
 
-/// A value of which a part was sent: of the key after which the place is.
+/// A partly sent value. It belongs to the key in `after`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum HalfSent {
     /// The value itself.
     Whole { version: u64, form: u8, size: u64, at: StreamPlace },
-    /// What it has become since it had this version.
+    /// A patch against version `base`.
     Patch { base: u64, version: u64, at: PatchPlace },
 }
 
 /// What a key held when the round began.
 #[derive(Clone, Copy, Debug)]
 enum Then<'a> {
-    /// Nobody knows: it has changed since, and comes in the next round.
+    /// Unknown: it has changed since, so the next round sends it.
     Changed,
-    /// Nothing.
+    /// The key was absent.
     Nothing,
-    /// This.
+    /// The key had this value.
     Held(KeyHead<'a>, &'a Value),
 }
 
@@ -103,17 +103,17 @@ impl Default for Place {
     }
 }
 
-/// Bytes that are no cursor of ours.
+/// A malformed export cursor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not the cursor of an export")]
 pub struct BadCursor;
 
-/// What is to be sent.
+/// One piece to send to the target.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Piece {
-    /// The data; empty: there is nothing to send, and something to be read yet.
+    /// The data. If empty, this call found nothing to send, and `next` tells how to continue.
     pub body: Vec<u8>,
-    /// Where another leader goes on after it.
+    /// The position from which a new leader resumes after this piece.
     pub cursor: Vec<u8>,
     /// What comes next.
     pub next: Next,
@@ -122,20 +122,20 @@ pub struct Piece {
 /// What comes after a piece.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// More.
+    /// More pieces follow.
     More,
-    /// Nothing in this round.
+    /// The round is complete.
     RoundDone,
-    /// Nothing: it is the last, and this is what each slot must have come to.
+    /// This is the last piece. The target's slots must match these seals.
     Finish(Vec<SlotSeal>),
 }
 
-/// Room for one piece, and for the work that it may take.
+/// The output buffer for one piece, with its size and work budgets.
 struct Pen {
     out: Vec<u8>,
     end: usize,
     visits: usize,
-    /// The slot that was said last.
+    /// The slot of the last slot item written.
     slot: Option<Slot>,
 }
 
@@ -157,14 +157,14 @@ impl Pen {
         }
     }
 
-    /// Writes a key with its value; what is left of it, if it did not fit.
+    /// Writes a key with its value. Returns the resume position if it did not fit.
     fn whole(&mut self, head: KeyHead<'_>, value: &Value) -> Option<HalfSent> {
         let room = self.room();
         let at = piece::put_key(&mut self.out, head, value, room)?;
         Some(HalfSent::Whole { version: head.version, form: head.form, size: head.size, at })
     }
 
-    /// Writes what has become of a key; what is left of it, if it did not fit.
+    /// Writes a changed key, as a patch if possible. Returns the resume position if it did not fit.
     fn change(&mut self, slot: Slot, head: KeyHead<'_>, value: &Value, base: Option<&Base>) -> Option<HalfSent> {
         let base = base.filter(|base| value.has_patch_from(&base.value));
         let Some(base) = base else {
@@ -186,7 +186,7 @@ impl Pen {
         at.map(|at| HalfSent::Patch { base: base.version, version: head.version, at })
     }
 
-    /// Writes more of what was begun, if the key still holds it; what is left of it.
+    /// Continues a partly sent value, unless it was replaced. Returns the resume position if it is still unfinished.
     fn more(&mut self, sent: HalfSent, head: KeyHead<'_>, value: &Value, base: Option<&Base>) -> Option<HalfSent> {
         match sent {
             HalfSent::Whole { version, form, size, at } => {
@@ -205,8 +205,8 @@ impl Pen {
 }
 
 impl Keyspace {
-    /// The next piece of an export, of about `bytes_max`. None: there is no such export, or the reader is of a round that
-    /// has not begun here.
+    /// Reads the next piece of an export, of about `bytes_max` bytes. Returns `None` if there is no such export, or if the reader's round
+    /// has not started on this replica.
     pub fn read_export(&self, number: u64, reader: &mut ExportReader, bytes_max: usize) -> Option<Piece> {
         let export = self.export(number)?;
         if reader.round > export.round {
@@ -257,7 +257,7 @@ impl Keyspace {
         Some(Piece { body, cursor, next })
     }
 
-    /// Whether the stage is over; the place is that of the next then.
+    /// Returns whether the stage is complete, in which case `place` has advanced to the next stage.
     fn read_keys(&self, export: &Export, place: &mut Place, pen: &mut Pen) -> bool {
         loop {
             let Place::Keys { slot, after, half } = place else { return true };
@@ -274,7 +274,7 @@ impl Keyspace {
             if !self.read_slot(export.round, number, (after, half), pen) {
                 return false;
             }
-            // Past the last slot there is none: a number that no slot has is not needed, as the iterator is empty then.
+            // Advance to the next slot, or after the last one to the next stage.
             *place = match next_slot {
                 Some(slot) => Place::Keys { slot: Some(slot), after: None, half: None },
                 None if export.is_frozen() => Place::Answers(None),
@@ -424,7 +424,7 @@ fn records_after<'a>(
 ) -> impl Iterator<Item = (FullKey<'a>, &'a Record)> {
     let after = after.map(|key| (key.database, HashPosition::of_key(key.bytes, seed), key.bytes));
     data.tables().flat_map(move |(database, table)| {
-        // What equals the key is before the place that is looked for.
+        // Treat an equal key as smaller, so that the range starts after it.
         let order = move |record: &Record| {
             Some((database, record.position, record.key.as_bytes())).cmp(&after).then(std::cmp::Ordering::Less)
         };
@@ -433,10 +433,10 @@ fn records_after<'a>(
 }
 
 impl ExportReader {
-    /// Goes on where a cursor says; an empty one is the beginning.
+    /// Resumes from a cursor. An empty cursor means the beginning.
     ///
     /// # Errors
-    /// It is no cursor.
+    /// The cursor is malformed.
     pub fn resume(cursor: &[u8]) -> Result<Self, BadCursor> {
         if cursor.is_empty() {
             return Ok(Self::default());
@@ -460,7 +460,7 @@ impl ExportReader {
         if bytes.0.is_empty() { Ok(Self { round, place, last, ..Self::default() }) } else { Err(BadCursor) }
     }
 
-    /// Where another leader goes on.
+    /// Encodes the position, so that a new leader can resume from it.
     pub fn cursor(&self) -> Vec<u8> {
         let mut out = self.round.to_le_bytes().to_vec();
         match &self.place {
@@ -498,7 +498,7 @@ impl ExportReader {
         out
     }
 
-    /// Sums the digests of the slots up; whether all are done.
+    /// Computes the slots' seals incrementally, and returns whether all are done.
     fn read_seals(&mut self, frozen: &[(Slot, &SlotData)], seed: u64, pen: &mut Pen) -> bool {
         while let Some((_, data)) = frozen.get(self.seals.len()) {
             let (after, mut sum) = std::mem::take(&mut self.sum);
@@ -569,7 +569,7 @@ impl CursorBytes<'_> {
         }
         let ([form], version, size) = (self.array()?, self.u64()?, self.u64()?);
         let (item, byte) = (self.u64()?, self.u64()?);
-        // What is past the end of a value cannot have been sent.
+        // Reject a position past the end of the value.
         let at = StreamPlace::of_parts(item, byte).filter(|_| item <= size).ok_or(BadCursor)?;
         Ok(HalfSent::Whole { version, form, size, at })
     }

@@ -1,6 +1,6 @@
-//! The steps of a slot's move as log entries: what each says, its bytes, and which function applies it.
+//! The log entries of a slot migration: their types, encoding and dispatch.
 //!
-//! Little endian, after the head that all entries have:
+//! Little endian, after the common entry header:
 //!
 //! | kind | payload |
 //! | --- | --- |
@@ -23,84 +23,84 @@ use super::super::store::Keyspace;
 use crate::protocol::internal::migration::SlotSeal;
 use crate::topology::{Epoch, LogTime, MoveId, Revision, ShardId, Slot, SlotEpoch};
 
-/// The first kind of entry that is a step.
+/// The lowest entry kind of a migration step.
 pub const KIND_FIRST: u8 = 32;
-/// The last.
+/// The highest entry kind of a migration step.
 pub const KIND_LAST: u8 = 40;
 
 const TOO_SHORT: EntryError = EntryError::Malformed("a step of a move shorter than its kind needs");
 const TOO_LONG: EntryError = EntryError::Malformed("a step of a move longer than its kind needs");
 
-/// One step, at its source (`Export..`, `Freeze`) or at its target (`Import..`). One that does not fit the state does nothing.
+/// A migration step at the source (`Export..`, `Freeze`) or the target (`Import..`). A step that does not match the state is a no-op.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step<'a> {
-    /// Source: these slots, as far as they are plainly owned, are to be given to a shard. They get the next number.
+    /// Source: starts an export, under the next number, of those slots that are owned and not already being exported.
     ExportStart {
         /// The target.
         to: ShardId,
-        /// The catalog's revision that wants it so.
+        /// The catalog revision that requested it.
         revision: Revision,
         /// The slots.
         slots: Vec<Slot>,
     },
-    /// Source: the target has everything of the round before; what changed since it began is the next.
+    /// Source: the target has received the previous round, so start a round for the keys changed since that one began.
     ExportRound {
         /// The export.
         number: u64,
         /// The round that begins: the one before plus one.
         round: u32,
     },
-    /// Source: as a round, the last one: from here on the slots are not served.
+    /// Source: starts the last round, and stops serving the slots.
     Freeze {
         /// The export.
         number: u64,
         /// The round that begins.
         round: u32,
     },
-    /// Source: it is over.
+    /// Source: ends the export.
     ExportEnd {
         /// The export.
         number: u64,
-        /// With what.
+        /// The outcome.
         how: ExportEndHow,
     },
-    /// Target: an import begins, with nothing.
+    /// Target: starts an empty import.
     ImportStart {
         /// The attempt.
         id: MoveId,
         /// Its slots, in order, with the epochs of the attempt.
         slots: Vec<SlotEpoch>,
     },
-    /// Target: some of the data.
+    /// Target: stages a piece of the data.
     ImportPiece {
         /// The attempt.
         id: MoveId,
-        /// Its place among the pieces, from zero.
+        /// The piece's sequence number, from zero.
         sequence: u64,
-        /// Where the source goes on.
+        /// The cursor from which the source resumes.
         cursor: Cow<'a, [u8]>,
         /// The data (`piece`).
         body: Cow<'a, [u8]>,
     },
-    /// Target: the last of the data, and the decision.
+    /// Target: stages the last piece, and commits or refuses the import.
     ImportFinish {
         /// The attempt.
         id: MoveId,
-        /// Its place among the pieces.
+        /// The piece's sequence number.
         sequence: u64,
         /// The source's clock.
         log_time: LogTime,
-        /// What each slot must have come to, in the order of the slots.
+        /// The digest and versions that each slot must have, in slot order.
         seals: Vec<SlotSeal>,
         /// The data.
         body: Cow<'a, [u8]>,
     },
-    /// Target: these attempts are refused for ever.
+    /// Target: permanently refuses these attempts.
     ImportRefuse {
         /// The slots with the epochs of the attempts.
         slots: Vec<SlotEpoch>,
     },
-    /// Target: no more imports, for the shard is to be removed.
+    /// Target: accepts no more imports, because the shard is being removed.
     Closing,
 }
 
@@ -110,9 +110,9 @@ pub enum Step<'a> {
 pub enum ExportEndHow {
     /// The target has the slots.
     Gone = 1,
-    /// It is given up before it was frozen.
+    /// Rolled back before the freeze.
     Undo = 2,
-    /// The target's log has its refusal.
+    /// Rolled back because the target has logged its refusal.
     UndoRefused = 3,
 }
 
@@ -177,7 +177,7 @@ impl<'a> Step<'a> {
     /// Reads the payload of a kind between `KIND_FIRST` and `KIND_LAST`.
     ///
     /// # Errors
-    /// It is not of this kind.
+    /// The payload is malformed, or the kind is unknown.
     pub fn decode(kind: u8, payload: &'a [u8]) -> Result<Self, EntryError> {
         let mut bytes = Reader(payload);
         let step = match kind {
@@ -254,7 +254,7 @@ impl<'a> Reader<'a> {
         std::mem::take(&mut self.0)
     }
 
-    /// The items that there are up to the end.
+    /// Reads items until the end of the input.
     fn all<T>(&mut self, item: impl Fn(&mut Self) -> Result<T, EntryError>) -> Result<Vec<T>, EntryError> {
         let mut items = Vec::new();
         while !self.0.is_empty() {

@@ -1,32 +1,32 @@
-//! A stream of items as bytes that may be cut anywhere: each item `u32 length | bytes`, little endian. What snapshots carry
-//! besides slots.
+//! A stream of length-prefixed items that may be split at any byte: `u32 length | bytes`, little endian. Snapshots use it for all state
+//! other than slots.
 
 use crate::keyspace::store::full_key::FullKey;
 
 const LENGTH_BYTES: usize = 4;
 
-/// What gives items one by one.
+/// Produces encoded items one at a time.
 pub trait ItemSource {
-    /// Appends the next item; `false`: there is none.
+    /// Appends the next item. Returns false if none is left.
     fn fill(&mut self, item: &mut Vec<u8>) -> bool;
 }
 
-/// Items as bytes.
+/// Serializes an item source in pieces of bounded size.
 #[derive(Clone, Debug)]
 pub struct ItemPieces<S> {
     source: S,
-    /// The item that is being written, and how much of it was.
+    /// The current item, of which `written` bytes have been emitted.
     item: Vec<u8>,
     written: usize,
 }
 
 impl<S: ItemSource> ItemPieces<S> {
-    /// Before the first item.
+    /// Starts at the first item.
     pub const fn new(source: S) -> Self {
         Self { source, item: Vec::new(), written: 0 }
     }
 
-    /// Appends at most `room` bytes of the stream, at least one; `false`: there was nothing left.
+    /// Appends between one and `room` bytes of the stream. Returns false if nothing was left.
     pub fn write(&mut self, room: usize, out: &mut Vec<u8>) -> bool {
         let mut room = room.max(1);
         let mut wrote = false;
@@ -57,17 +57,17 @@ impl<S: ItemSource> ItemPieces<S> {
     }
 }
 
-/// Items from bytes.
+/// Reassembles items from pieces of the stream.
 #[derive(Debug, Default)]
 pub struct ItemReader {
     rest: Vec<u8>,
 }
 
 impl ItemReader {
-    /// Takes the next bytes, and hands the items over that are all there.
+    /// Consumes the next bytes, and passes each complete item to `take`.
     ///
     /// # Errors
-    /// What `take` says of an item.
+    /// Any error returned by `take`.
     pub fn push(
         &mut self,
         bytes: &[u8],
@@ -87,39 +87,39 @@ impl ItemReader {
         Ok(())
     }
 
-    /// Whether an item is not all there.
+    /// Whether an incomplete item is buffered.
     pub const fn is_cut(&self) -> bool {
         !self.rest.is_empty()
     }
 }
 
-/// The fields of an item.
+/// A cursor that decodes the fields of an item.
 #[derive(Clone, Copy, Debug)]
 pub struct Fields<'a>(pub &'a [u8]);
 
 impl<'a> Fields<'a> {
-    /// The next bytes.
+    /// Reads `N` bytes.
     ///
     /// # Errors
-    /// There are not so many.
+    /// The item is truncated.
     pub fn array<const N: usize>(&mut self) -> Result<[u8; N], &'static str> {
         let (head, rest) = self.0.split_first_chunk().ok_or("an item shorter than it must be")?;
         self.0 = rest;
         Ok(*head)
     }
 
-    /// A number.
+    /// Reads a `u64`.
     ///
     /// # Errors
-    /// There is none.
+    /// The item is truncated.
     pub fn u64(&mut self) -> Result<u64, &'static str> {
         self.array().map(u64::from_le_bytes)
     }
 
-    /// A length, and as many bytes.
+    /// Reads length-prefixed bytes.
     ///
     /// # Errors
-    /// They are not there.
+    /// The item is truncated.
     pub fn bytes(&mut self) -> Result<&'a [u8], &'static str> {
         let length = u32::from_le_bytes(self.array()?) as usize;
         let (head, rest) = self.0.split_at_checked(length).ok_or("an item shorter than it must be")?;
@@ -130,15 +130,15 @@ impl<'a> Fields<'a> {
     /// A key with its database.
     ///
     /// # Errors
-    /// There is none.
+    /// The item is truncated, or the database is invalid.
     pub fn key(&mut self) -> Result<FullKey<'a>, &'static str> {
         FullKey::take(&mut self.0)
     }
 
-    /// Whether all of it was read.
+    /// Checks that the whole item was read.
     ///
     /// # Errors
-    /// It was not.
+    /// Bytes remain.
     pub const fn end(&self) -> Result<(), &'static str> {
         if self.0.is_empty() { Ok(()) } else { Err("an item longer than it may be") }
     }

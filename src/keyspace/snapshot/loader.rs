@@ -1,4 +1,4 @@
-//! A keyspace from the pieces of a snapshot, with everything checked.
+//! Loads and validates a snapshot incrementally.
 
 use std::collections::VecDeque;
 
@@ -21,10 +21,10 @@ use crate::keyspace::store::slot_data::SlotData;
 use crate::keyspace::txn::LedgerLoader;
 use crate::topology::{Database, Epoch, Level, LogTime, Slot};
 
-/// Takes the bytes of a snapshot in order, cut anywhere, and gives the keyspace.
+/// Builds a keyspace from the bytes of a snapshot, which must arrive in order but may be split anywhere.
 #[derive(Debug, Default)]
 pub struct Loader {
-    /// Bytes of a record that is not all there yet.
+    /// The buffered bytes of an incomplete record.
     rest: Vec<u8>,
     /// Where `rest` begins in the stream.
     offset: u64,
@@ -50,7 +50,7 @@ struct Loading {
     before: Option<(BlockedLoader, MovesLoader)>,
     scripts: ScriptStateLoader,
     ledger: LedgerLoader,
-    /// Data aside that is to come.
+    /// The in-transit slots whose data is still expected.
     aside: VecDeque<Aside>,
 }
 
@@ -63,7 +63,7 @@ struct LoadingSlot {
     unfinished: Option<Unfinished>,
 }
 
-/// A key whose value is not all there yet.
+/// A key whose value is incomplete.
 #[derive(Debug)]
 struct Unfinished {
     position: HashPosition,
@@ -73,7 +73,7 @@ struct Unfinished {
     value: ValueBuilder,
 }
 
-/// What is wrong with a record; the caller knows where it is.
+/// What is wrong with a record. The caller adds the offset.
 type Fault = &'static str;
 
 enum LoadFault {
@@ -94,7 +94,7 @@ impl Loader {
         Self::default()
     }
 
-    /// Takes the next bytes. After an error the loader is of no more use.
+    /// Consumes the next bytes. The loader is unusable after an error.
     pub fn push(&mut self, piece: &[u8]) -> Result<(), SnapshotError> {
         self.rest.extend_from_slice(piece);
         let rest = std::mem::take(&mut self.rest);
@@ -109,7 +109,7 @@ impl Loader {
         Ok(())
     }
 
-    /// The keyspace, if all of it is there.
+    /// Returns the keyspace, if the snapshot is complete.
     pub fn finish(self) -> Result<Keyspace, SnapshotError> {
         match self.stage {
             Stage::Ended(keyspace) if self.rest.is_empty() => Ok(*keyspace),
@@ -117,7 +117,7 @@ impl Loader {
         }
     }
 
-    /// How long the first record is; none: not all of it is there.
+    /// The length of the first record, or `None` if it is incomplete.
     fn record_length(&self, bytes: &[u8]) -> Result<Option<usize>, SnapshotError> {
         let Some(head) = bytes.first_chunk::<RECORD_HEAD_BYTES>() else { return Ok(None) };
         let payload = u32::from_le_bytes([head[1], head[2], head[3], head[4]]) as usize;
@@ -297,7 +297,7 @@ impl Loading {
 }
 
 impl LoadingSlot {
-    /// Takes the next key, and what is there of its value.
+    /// Reads the next key, and as much of its value as this record contains.
     fn key(&mut self, payload: &mut Payload<'_>, seed: u64) -> Result<(), LoadFault> {
         let [form] = payload.array()?;
         let (version, expire_at) = (payload.u64()?, ExpireAt::new(payload.u64()?));
@@ -317,7 +317,7 @@ impl LoadingSlot {
         self.add(Unfinished { position, key: key.into(), version, expire_at, value })
     }
 
-    /// Adds a key whose value is all there, or waits for the rest of it.
+    /// Adds a key if its value is complete, and otherwise keeps it for the next record.
     fn add(&mut self, unfinished: Unfinished) -> Result<(), LoadFault> {
         if !unfinished.value.is_complete() {
             self.unfinished = Some(unfinished);
@@ -331,7 +331,7 @@ impl LoadingSlot {
 
     fn load(&mut self, database: Database, record: Record) -> Result<(), LoadFault> {
         let fault = |what| LoadFault::Slot(self.slot, what);
-        // A slot that is on its way here gets its version last.
+        // A slot that is being imported gets its version last.
         if record.version > self.data.version() && !matches!(self.aside, Some(Aside::Staged(..))) {
             return Err(fault("a key is newer than the slot"));
         }

@@ -1,25 +1,24 @@
-//! Snapshots: a frozen keyspace as a stream of bounded pieces, and back.
+//! Snapshots: serializes a frozen keyspace as a stream of bounded pieces, and loads it back.
 //!
-//! The stream is a chain of records, little endian: `u8 kind | u32 payload length | payload | u64 checksum`. A checksum
-//! covers its record and, as the seed of the hash, the checksum before it, so that no record can be changed, left out,
-//! doubled or moved.
+//! The stream is a chain of records, little endian: `u8 kind | u32 payload length | payload | u64 checksum`. Each checksum is seeded with
+//! the previous one, so a record that is modified, omitted, duplicated or reordered is detected.
 //!
 //! | record | payload |
 //! | --- | --- |
 //! | header | magic, `u16 format version`, `u64 seed`, `u64 log time`, `u32 key limit`, `u32 value limit`, `u32 slots`; from version 6 on `u8 level`, `i64 distance of the wall clock` |
 //! | slot | `u16 slot`, `u64 epoch`, `u64 version`, `u64 last removal version`, `u64 keys`, `u8` 1 if it is not served, plus 2 if its lease time lags; from version 6 on `i64 shift`, `u32 held databases`, `u32 holder`, perhaps `i64 lag`, and to the end what is known of `removals`, if anything |
 //! | keys | keys of the slot, by database and then in hash order: `u8 form`, `u64 version`, `u64 expiry or 0`, key (`full_key`), `u64 value size`, value (`value::codec`) |
-//! | value | more bytes of the value that the record before left unfinished |
-//! | blocked | bytes of the stream of blocked clients and remembered writes (`blocking::codec`); before the first slot |
-//! | moves | bytes of the stream of moves (`moves::codec`); before the first slot |
+//! | value | the continuation of the previous record's unfinished value |
+//! | blocked | bytes of the stream of blocked clients and cached replies (`blocking::codec`); before the first slot |
+//! | moves | bytes of the stream of migration state (`migration::codec`); before the first slot |
 //! | scripts | bytes of the stream of `scripts::state`; from version 6 on |
-//! | ledger | bytes of the stream of locks and decisions (`across::codec`); from version 6 on |
+//! | ledger | bytes of the stream of locks and decisions (`txn::codec`); from version 6 on |
 //! | end | `u64 keys of all slots` |
 //!
-//! First come the slots that are served, in order; then data that is aside, in the order in which the moves have it.
-//! A slot is complete when it has as many keys as it said. Only the last value of a record may be unfinished.
+//! Served slots come first, in order. The data of in-transit slots ("aside") follows, in the order of the migration state. A slot is
+//! complete when it has its announced number of keys. Only the last value of a record may be unfinished.
 //!
-//! Invariant: memory follows the bytes received, never a claimed length; damaged bytes are an error, never a panic.
+//! Invariants: allocation is proportional to the bytes received, never to a claimed length; corrupt input gives an error, never a panic.
 
 pub(super) mod item_stream;
 mod loader;
@@ -44,13 +43,13 @@ use item_stream::ItemPieces;
 pub use loader::Loader;
 pub use writer::Pieces;
 
-/// The version of the format, in the first record, of a state at the first level.
+/// The format version for a state at the first feature level.
 const FORMAT_FIRST: u16 = 5;
-/// The version of a state at a higher level, which is said in the same record.
+/// The format version for higher feature levels. The header then includes the feature level.
 const FORMAT_LEVELS: u16 = 6;
-/// Pieces are at least this long, whatever is asked for (the last one aside).
+/// The lower bound on the requested piece size. Only the last piece may be shorter.
 pub const PIECE_BYTES_MIN: usize = 1024;
-/// Pieces are at most this long, whatever is asked for, plus one key.
+/// The upper bound on the requested piece size. A piece may exceed it by one key.
 pub const PIECE_BYTES_MAX: usize = 1024 * 1024;
 
 const MAGIC: [u8; 8] = *b"PONTOONK";
@@ -66,10 +65,10 @@ const KIND_LEDGER: u8 = 9;
 /// `u8 kind | u32 payload length`.
 const RECORD_HEAD_BYTES: usize = 5;
 const CHECKSUM_BYTES: usize = 8;
-/// No record is longer: a piece, a key of the greatest length, and their frame.
+/// The maximum payload size: enough for a piece, a key of maximum length, and their framing.
 const PAYLOAD_BYTES_MAX: usize = 2 * PIECE_BYTES_MAX;
 
-/// A keyspace as it was at one log position. Holding it makes later writes copy what they change; it costs nothing else.
+/// A copy-on-write view of a keyspace at one log position. Its only cost is that later writes copy what they modify.
 #[derive(Clone, Debug)]
 pub struct Frozen {
     seed: u64,
@@ -78,7 +77,7 @@ pub struct Frozen {
     level: Level,
     limits: ValueLimits,
     usage: Usage,
-    /// The slots that are served, by number, and then the data that is aside.
+    /// The served slots by number, followed by the data of in-transit slots.
     slots: Vec<Option<Arc<SlotData>>>,
     aside: Vec<Slot>,
     blocked: Box<BlockedPieces>,
@@ -88,7 +87,7 @@ pub struct Frozen {
 }
 
 impl Keyspace {
-    /// A copy of the state as it is now, in a few hundred microseconds whatever it holds.
+    /// Takes a point-in-time copy. This takes a few hundred microseconds, regardless of the amount of data.
     pub fn freeze(&self) -> Frozen {
         let forgets = planted::is(Bug::RepliesNotInSnapshots);
         let reply_cache = if forgets { ReplyCache::default().freeze() } else { self.reply_cache.freeze() };
@@ -142,7 +141,7 @@ impl Frozen {
         (*self.moves).clone()
     }
 
-    /// The data that is aside, in order.
+    /// The data of in-transit slots, in order.
     pub(super) fn aside(&self) -> impl Iterator<Item = &SlotData> {
         self.slots[SLOT_COUNT..].iter().flatten().map(|data| &**data)
     }
@@ -151,7 +150,7 @@ impl Frozen {
         self.slots[slot.index()].as_deref()
     }
 
-    /// The snapshot as pieces of about `piece_bytes` each, made one by one.
+    /// Lazily serializes the snapshot in pieces of about `piece_bytes` each.
     pub fn pieces(self, piece_bytes: usize) -> Pieces {
         Pieces::new(self, piece_bytes.clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX))
     }

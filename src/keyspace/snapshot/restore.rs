@@ -1,7 +1,7 @@
-//! What a restore does to states: it ends the locks of the old shards, and makes new shards of their slots (docs/internals/backup.md).
+//! The keyspace side of a restore: resolves the old shards' locks, and builds new shards from their slots (docs/internals/backup.md).
 //!
-//! A slot goes as the one handle that it is, so whatever a slot holds is restored without being named here. What a shard has beside its slots
-//! is left behind: blocked clients, remembered replies, moves and locks belong to connections and leaders that are gone.
+//! Each slot is carried over as one handle, so all its contents are restored without being listed here. Per-shard state is dropped: blocked
+//! clients, cached replies, migrations and locks belong to connections and leaders that no longer exist.
 
 use std::sync::Arc;
 
@@ -11,23 +11,23 @@ use crate::protocol::internal::txn::TxnStep;
 use crate::protocol::wire::Wire;
 use crate::topology::{Database, Epoch, Level, LogTime, ShardId, Slot};
 
-/// So much higher versions go on: none is given again that the old cluster gave after the moment that is restored.
+/// Version counters jump by this much, so that no version that the old cluster issued after the restore point is reused.
 pub const VERSIONS_SKIPPED: u64 = 1 << 32;
 
 /// A slot of an old shard.
 #[derive(Clone, Debug)]
 pub struct RestoredSlot {
-    /// Which.
+    /// The slot's number.
     pub slot: Slot,
     data: Arc<SlotData>,
     /// How far the wall clock was ahead of its shard's log time.
     distance_ms: i64,
-    /// What the wall clock showed then.
+    /// The wall-clock time at the restore point.
     date_ms: u64,
 }
 
 impl RestoredSlot {
-    /// The epoch under which its shard had it.
+    /// The epoch under which the old shard owned it.
     pub fn epoch(&self) -> Epoch {
         self.data.epoch
     }
@@ -37,7 +37,7 @@ impl RestoredSlot {
         self.data.tables().map(|(database, _)| database)
     }
 
-    /// Its keys.
+    /// The number of keys.
     pub fn keys(&self) -> u64 {
         self.data.keys()
     }
@@ -49,31 +49,31 @@ impl RestoredSlot {
 }
 
 impl Keyspace {
-    /// Whether it has given all away, and never takes anything again.
+    /// Whether the shard has given up all its slots and will never accept any again.
     pub fn is_drained(&self) -> bool {
         let is_idle = self.exports().next().is_none() && self.ledger.decisions().is_empty();
         self.is_closing() && self.owned().is_empty() && is_idle
     }
 
-    /// The highest id of a shard that slots went to, or are going to.
+    /// The highest shard ID that is or was the target of a migration from this shard.
     pub fn newest_target(&self) -> ShardId {
         let gone = self.past().filter_map(|(_, past)| Some(past.gone?.0));
         gone.chain(self.exports().map(|export| export.to)).max().unwrap_or_default()
     }
 
-    /// Whether the export of this number has come as far as its freeze, or is over.
+    /// Whether this export has reached its freeze or has ended.
     pub fn has_frozen(&self, number: u64) -> bool {
         self.moves.last_number() >= number && self.export(number).is_none_or(|export| export.is_frozen())
     }
 
-    /// Ends a lock, after this work.
+    /// Applies a write set and releases its lock.
     pub fn end_lock(&mut self, lock: u64, work: &[u8]) {
         let ended = self.apply_cross_shard(&TxnStep::Finish { lock, work }.encoded(), &mut Vec::new());
         ended.expect("a step that was just encoded is understood");
         self.selection = Default::default();
     }
 
-    /// The slots that it owns or has frozen.
+    /// The slots that the shard owns or has frozen.
     pub fn into_slots(self) -> Vec<RestoredSlot> {
         let distance_ms = self.wall_distance_ms;
         let date_ms = self.log_time.get().saturating_add_signed(distance_ms);
@@ -87,8 +87,8 @@ impl Keyspace {
         slots.map(|(slot, data)| RestoredSlot { slot, data, distance_ms, date_ms }).collect()
     }
 
-    /// A new shard of these slots, under these epochs, when the wall clock shows `wall`. Expiries keep their dates, and leases are over. `seed` is that of the
-    /// old cluster: keys lie in the order of their hashes.
+    /// Builds a new shard from these slots and epochs at wall-clock time `wall`. Expiries keep their absolute times, and all leases end.
+    /// `seed` must be the old cluster's, because keys are stored in hash order.
     pub fn of_slots(seed: u64, slots: Vec<(RestoredSlot, Epoch)>, wall: LogTime) -> Self {
         // The time of a slot never goes back, and is never ahead of log time.
         let date_ms = slots.iter().map(|(slot, _)| slot.date_ms).fold(wall.get(), u64::max);
@@ -99,7 +99,7 @@ impl Keyspace {
         for (restored, epoch) in slots {
             let shift_ms = restored.ahead_ms() - ahead_ms;
             let mut data = Arc::unwrap_or_clone(restored.data);
-            // An import that went on here would miss all that lies between the backup and its own checkpoint.
+            // Clear import holds: a resumed import would miss everything between the backup and its own checkpoint.
             (data.epoch, data.shift_ms, data.holds) = (epoch, shift_ms, Default::default());
             data.set_versions(data.version() + VERSIONS_SKIPPED, data.last_removal_version());
             keyspace.install(restored.slot, data);

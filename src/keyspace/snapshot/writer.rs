@@ -1,4 +1,4 @@
-//! A frozen keyspace as pieces, each made when it is asked for.
+//! Serializes a frozen keyspace lazily, one piece at a time.
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -22,7 +22,7 @@ pub struct Pieces {
     at: Place,
 }
 
-/// What comes next.
+/// What to write next.
 #[derive(Clone, Copy, Debug)]
 enum Place {
     Header,
@@ -33,9 +33,9 @@ enum Place {
     Scripts,
     /// Locks and decisions.
     Ledger,
-    /// The head of the first slot at or after this one.
+    /// The header of the first slot at or after this one.
     Slot(usize),
-    /// A record of a slot; with a place in its value, the rest of that.
+    /// A key's record or, if a stream position is given, the rest of its value.
     Record(RecordPlace, Option<StreamPlace>),
     End,
     Done,
@@ -107,7 +107,7 @@ impl Pieces {
         self.at = Place::Blocked;
     }
 
-    /// One record of a stream of items; when `write` has nothing left, `next` follows.
+    /// Writes one record of an item stream, or advances to `next` when `write` has nothing left.
     fn items(
         &mut self,
         piece: &mut Vec<u8>,
@@ -124,7 +124,7 @@ impl Pieces {
     }
 
     fn slot(&mut self, piece: &mut Vec<u8>, from: usize) {
-        // A slot that is written is let go, so that from here on its writers need not copy.
+        // Release each slot once it is serialized, so that later writes to it need not copy.
         if let Some(written) = from.checked_sub(1) {
             self.frozen.slots[written] = None;
         }
@@ -154,7 +154,7 @@ impl Pieces {
         self.at = first_after(&data, slot, None);
     }
 
-    /// As many keys as fit, at least one; the value of the last may stay unfinished.
+    /// Writes as many keys as fit, and at least one. The last value may be left unfinished.
     fn keys(&mut self, piece: &mut Vec<u8>, data: &SlotData, mut place: RecordPlace, room: usize) {
         let mut next = Place::Done;
         self.record(piece, KIND_KEYS, |out| {
@@ -226,7 +226,7 @@ impl RecordPlace {
     }
 }
 
-/// The first record of a slot after those of a database, or what follows the slot.
+/// The slot's first record after the database `written`, or else the next slot.
 fn first_after(data: &SlotData, slot: usize, written: Option<Database>) -> Place {
     match data.tables().find(|(database, _)| Some(*database) > written) {
         Some((database, _)) => Place::Record(RecordPlace { slot, database, chunk: 0, item: 0 }, None),
@@ -234,7 +234,7 @@ fn first_after(data: &SlotData, slot: usize, written: Option<Database>) -> Place
     }
 }
 
-/// Writes a key and as much of its value as fits into `room`, at least a byte; where the value goes on, if it does.
+/// Writes a key and as much of its value as fits in `room`, at least one byte. Returns where to resume if the value is unfinished.
 fn write_key(out: &mut Vec<u8>, database: Database, record: &Record, room: usize) -> Option<StreamPlace> {
     let start = out.len();
     out.push(record.value.stream_form());
