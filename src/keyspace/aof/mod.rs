@@ -1,10 +1,10 @@
-//! What a Redis holds after it has loaded an AOF: its commands are executed here, on keyspaces that are no shard's.
+//! Replays a Redis AOF on standalone keyspaces, to compute the data that Redis would hold after loading it.
 //!
-//! An import then has keys to write, which may be written twice, and no commands, which may not. It also spares the cluster what does not
-//! fit it: `SWAPDB`, a `FLUSHALL`, scripts over keys of any slots. As in a Redis that loads, nothing expires.
+//! An import can then write keys, which is idempotent, rather than commands, which are not. This also keeps commands that do not suit the
+//! cluster away from it: `SWAPDB`, `FLUSHALL`, and scripts on keys of arbitrary slots. As in Redis during loading, nothing expires.
 //!
-//! A key that a command failed on, or that could not be loaded, is *spoiled*: its value becomes a marker with the reason. So it is renamed,
-//! moved, overwritten and deleted as any other, and what is made from it is spoiled too.
+//! A key that could not be loaded, or on which a command failed, is *spoiled*: its value becomes a marker that holds the reason. The marker
+//! is renamed, moved, overwritten and deleted like any value, and keys derived from it are spoiled too.
 
 #[cfg(test)]
 mod tests;
@@ -24,44 +24,44 @@ use crate::protocol::resp::request::{Args, request_of};
 use crate::protocol::script::{CallHead, ScriptFlags, Sha, registry_slot};
 use crate::topology::{Database, Epoch, Level, LogTime, Selection, Spread};
 
-/// Each database of the AOF is this one of a keyspace of its own. It is whole, so that any keys work together.
+/// Each AOF database maps to this database in its own keyspace. It is whole (single-slot), so a command can combine any keys.
 const SELECTION: Selection = Spread(0).selection(0);
 const DATABASE: Database = SELECTION.database;
-/// A marker is a stream with a group of this name and the reason. Commands for other types fail on it, and those for streams leave it.
+/// A marker is a stream with a consumer group named this plus the reason. Non-stream commands fail on it, and stream commands preserve it.
 const MARKER: &[u8] = b"\0pontoon: spoiled\0";
-/// Each takes memory, also without keys.
+/// Limited because each database takes memory, even when empty.
 const DATABASES_MAX: usize = 1024;
 const REASON_BYTES_MAX: usize = 200;
 const NOTES_MAX: usize = 100;
 
-/// See the module.
+/// The state of an AOF replay.
 pub struct AofReplay {
-    /// Durations count from here.
+    /// The base time for relative expiries.
     now: LogTime,
     databases: BTreeMap<u32, Keyspace>,
-    /// Has the libraries.
+    /// Holds the function libraries.
     registry: Keyspace,
     scripts: BTreeMap<Sha, Vec<u8>>,
     notes: BTreeSet<String>,
     reply: Vec<u8>,
 }
 
-/// One key at the end.
+/// A key after the replay.
 #[derive(Debug, PartialEq, Eq)]
 pub enum ReplayedKey<'a> {
-    /// As the Redis had it.
+    /// The key as Redis had it.
     Whole(RdbKey),
     /// Its database, its name, and why its value is not known.
     Spoiled(u32, &'a [u8], String),
 }
 
-/// More databases than any server has.
+/// The AOF uses an implausible number of databases.
 #[derive(Debug, thiserror::Error)]
 #[error("it uses more than {DATABASES_MAX} databases")]
 pub struct TooManyDatabases;
 
 impl AofReplay {
-    /// Without keys.
+    /// Starts an empty replay.
     pub fn new(now: LogTime) -> Self {
         let mut registry = Keyspace::new(0);
         registry.rise(Level::NEWEST);
@@ -70,7 +70,7 @@ impl AofReplay {
         Self { now, databases, registry, scripts, notes, reply }
     }
 
-    /// Calls `each` with the names of the keys that a command reads or changes. False: it may use any.
+    /// Calls `each` with every key that a command reads or writes. Returns false if it may access other keys too.
     pub fn names_in(args: Args<'_>, each: impl FnMut(&[u8])) -> bool {
         let Ok(spec) = resolve(args) else {
             args.from(1).for_each(each);
@@ -80,24 +80,24 @@ impl AofReplay {
         !matches!(spec.name, "flushall" | "flushdb" | "swapdb" | "sort" | "eval" | "evalsha")
     }
 
-    /// Takes a key of an RDB.
+    /// Loads a key from an RDB.
     pub fn load(&mut self, key: &RdbKey) -> Result<(), TooManyDatabases> {
         let value = ValueContents::of_payload(&key.payload);
         let value = value.map_or_else(|error| marker(&error.to_string()), ValueContents::into_value);
         self.put(key.database, &key.name, value, key.expire_at_ms.and_then(ExpireAt::new))
     }
 
-    /// Takes a key whose value is not known. An earlier reason stays.
+    /// Marks a key's value as unknown. An earlier reason is kept.
     pub fn spoil(&mut self, database: u32, name: &[u8], reason: &str) -> Result<(), TooManyDatabases> {
         if self.reason(database, name).is_some() { Ok(()) } else { self.put(database, name, marker(reason), None) }
     }
 
-    /// Takes a library of an RDB.
+    /// Loads a function library from an RDB.
     pub fn load_library(&mut self, code: &[u8]) {
         self.function(&request_of(&[b"FUNCTION", b"LOAD", b"REPLACE", code]));
     }
 
-    /// Takes a script that `EVALSHA` may name.
+    /// Registers a script for `EVALSHA`.
     pub fn load_script(&mut self, source: &[u8]) {
         self.scripts.insert(Sha::of(source), source.to_vec());
     }
@@ -115,13 +115,13 @@ impl AofReplay {
             "move" | "copy" => self.transfer(database, spec.id, args)?,
             "eval" | "evalsha" => self.evaluate(database, spec, args)?,
             _ if spec.is_write() => self.write(database, spec, args, args.bytes())?,
-            // Messages, `PING`, `SCRIPT FLUSH`: nothing that an import takes.
+            // Pub/sub, `PING` and `SCRIPT FLUSH` do not affect an import.
             _ => {}
         }
         Ok(())
     }
 
-    /// All keys, in an order that is the same each time.
+    /// All keys, in a deterministic order.
     pub fn keys(&self) -> impl Iterator<Item = ReplayedKey<'_>> {
         self.databases.iter().flat_map(|(&database, keyspace)| {
             let records = keyspace.slot(DATABASE.slot(b"")).into_iter().flat_map(|data| data.records());
@@ -137,7 +137,7 @@ impl AofReplay {
         })
     }
 
-    /// How many there are.
+    /// The number of keys.
     pub fn key_count(&self) -> u64 {
         self.databases.values().map(|keyspace| keyspace.usage().keys).sum()
     }
@@ -150,7 +150,7 @@ impl AofReplay {
         sources.into_iter().map(Vec::from).collect()
     }
 
-    /// What is left out and is no key, a sentence each.
+    /// Warnings about skipped data that is not tied to a key, one sentence each.
     pub fn notes(&self) -> impl Iterator<Item = &str> {
         self.notes.iter().map(String::as_str)
     }
@@ -213,7 +213,7 @@ impl AofReplay {
         Ok(())
     }
 
-    /// A command of a module or a later server. Nearly all have their key first.
+    /// Handles a command of a module or a newer server by spoiling its first argument, which is nearly always its key.
     fn unknown(&mut self, database: u32, args: Args<'_>) -> Result<(), TooManyDatabases> {
         let name = args.name()[..args.name().len().min(REASON_BYTES_MAX)].to_ascii_uppercase();
         let reason = format!("the AOF has the command {}, which is not known here", name.escape_ascii());
@@ -230,7 +230,7 @@ impl AofReplay {
         }
     }
 
-    /// Before Redis 5 an AOF has scripts, not what they did.
+    /// Runs a script. Before Redis 5, an AOF contains scripts rather than their effects.
     fn evaluate(&mut self, database: u32, spec: &CommandSpec, args: Args<'_>) -> Result<(), TooManyDatabases> {
         let sha = if spec.name == "eval" {
             Some(Sha::of(args.get(1))).inspect(|_| self.load_script(args.get(1)))
@@ -272,7 +272,7 @@ impl AofReplay {
     }
 }
 
-/// The error that a request is answered, if any.
+/// Applies a request, and returns its error reply, if any.
 fn apply(keyspace: &mut Keyspace, time: LogTime, request: &[u8], reply: &mut Vec<u8>) -> Option<String> {
     reply.clear();
     let (seen, selection) = (u64::MAX, SELECTION);

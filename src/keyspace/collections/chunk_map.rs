@@ -1,24 +1,24 @@
-//! An ordered map of height two whose copies are cheap: what every slot, and later every big collection, is made of.
+//! A two-level ordered copy-on-write map, which stores the records of every slot.
 //!
-//! A directory (`Vec`) of shared chunks, each a sorted `Vec` of at most [`CHUNK_ITEMS_MAX`] items. A clone copies the
-//! directory only, one reference count per chunk, so a slot of a million keys is frozen without a pause; the first
-//! write into a chunk that a clone still shares copies that chunk and nothing else.
+//! It is a directory (`Vec`) of shared chunks, each a sorted `Vec` of at most [`CHUNK_ITEMS_MAX`] items. A clone copies only the directory,
+//! at one reference count per chunk, so a slot of a million keys is frozen without a pause. The first write to a shared chunk copies only
+//! that chunk.
 //!
-//! An item holds its own key, and the order is given with each call as `order(item) -> item cmp wanted`, as
-//! `binary_search_by` takes it: so an item may pack key and value as tightly as it likes.
+//! Each item contains its own key. Every call takes a comparator, `order(item) -> item cmp wanted`, as `binary_search_by` does, so an item
+//! can pack its key and value in any way.
 //!
-//! Invariants: no chunk is empty; items ascend strictly by the caller's order, which is one and the same for the life
-//! of the map; `len` is the sum of the chunks' lengths.
+//! Invariants: no chunk is empty; items ascend strictly by the caller's order, which must stay the same for the life of the map; `len` is
+//! the sum of the chunks' lengths.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
 
 /// A chunk is split in two before it would hold more items than this.
 pub const CHUNK_ITEMS_MAX: usize = 128;
-/// A chunk smaller than this looks for a neighbour to join.
+/// A chunk smaller than this is merged with a neighbor if possible.
 const CHUNK_ITEMS_SPARSE: usize = CHUNK_ITEMS_MAX / 4;
 
-/// An ordered copy-on-write map (see the module).
+/// An ordered copy-on-write map.
 #[derive(Debug)]
 pub struct ChunkMap<T> {
     chunks: Vec<Arc<Vec<T>>>,
@@ -43,7 +43,7 @@ impl<T> ChunkMap<T> {
         self.len
     }
 
-    /// The chunks in order, for walkers that keep a place of their own.
+    /// The chunks in order, for callers that keep their own cursor.
     pub fn chunks(&self) -> &[Arc<Vec<T>>] {
         &self.chunks
     }
@@ -80,15 +80,15 @@ impl<T> ChunkMap<T> {
         self.chunks.iter().flat_map(|chunk| chunk.iter())
     }
 
-    /// The wanted item, or the one that follows its place, and all after it, ascending.
+    /// Iterates in ascending order from the first item that is not less than the wanted one.
     pub fn range_from(&self, order: impl Fn(&T) -> Ordering) -> impl Iterator<Item = &T> {
         let chunk = self.chunk_of(&order).unwrap_or(0);
         let skip = self.chunks.get(chunk).map_or(0, |items| items.partition_point(|item| order(item).is_lt()));
         self.chunks[chunk..].iter().flat_map(|chunk| chunk.iter()).skip(skip)
     }
 
-    /// Many searches at once, each in its map: the last item whose `key` is at most the wanted one, or else the first. All take each step
-    /// together, so that their waits for memory overlap.
+    /// Runs many binary searches in lockstep, each in its own map, so that their cache misses overlap. Each finds the last item whose `key`
+    /// is at most the wanted one, or else the first item.
     pub fn search_together<'a, K: Copy + Ord>(
         searches: impl ExactSizeIterator<Item = (&'a Self, K)>,
         key: impl Fn(&T) -> K,
@@ -107,7 +107,7 @@ impl<T> ChunkMap<T> {
     /// The chunk that holds the wanted item if any does; none when it would be before all chunks.
     #[inline]
     fn chunk_of(&self, order: &impl Fn(&T) -> Ordering) -> Option<usize> {
-        // Most slots have one chunk: its first item need not be looked at beforehand.
+        // Most slots have one chunk, so skip the comparison with its first item.
         if self.chunks.len() == 1 {
             return Some(0);
         }
@@ -116,14 +116,14 @@ impl<T> ChunkMap<T> {
 }
 
 impl<T: Clone> ChunkMap<T> {
-    /// The wanted item, to be changed in ways that keep its place in the order.
+    /// The wanted item, mutably. The caller must not change its sort key.
     pub fn find_mut(&mut self, order: impl Fn(&T) -> Ordering) -> Option<&mut T> {
         let chunk = self.chunk_of(&order)?;
         let at = self.chunks[chunk].binary_search_by(order).ok()?;
         Some(&mut Arc::make_mut(&mut self.chunks[chunk])[at])
     }
 
-    /// Puts `item` at the place that `order` says; gives back the item that had this place.
+    /// Inserts `item` at the position given by `order`, and returns the item that it replaces.
     pub fn insert(&mut self, item: T, order: impl Fn(&T) -> Ordering) -> Option<T> {
         if self.chunks.is_empty() {
             self.push_last(item);
@@ -139,7 +139,7 @@ impl<T: Clone> ChunkMap<T> {
         }
     }
 
-    /// Adds an item that is greater than all others, filling chunks up: for loading in order, after which comes [`fit`](Self::fit).
+    /// Appends an item greater than all others, filling chunks completely. This is for bulk loading; call [`fit`](Self::fit) afterwards.
     pub fn push_last(&mut self, item: T) {
         match self.chunks.last_mut() {
             Some(chunk) if chunk.len() < CHUNK_ITEMS_MAX => push(Arc::make_mut(chunk), item),
@@ -148,16 +148,16 @@ impl<T: Clone> ChunkMap<T> {
         self.len += 1;
     }
 
-    /// Gives back what room the last chunk has too much after items were pushed.
+    /// Releases the last chunk's spare capacity after a bulk load.
     pub fn fit(&mut self) {
-        // One that is shared is somebody's frozen copy: to shrink it would be to copy it.
+        // A shared chunk belongs to a frozen copy, and shrinking it would copy it.
         let Some(items) = self.chunks.last_mut().and_then(Arc::get_mut) else { return };
         if items.capacity() - items.len() > items.len() / 8 {
             items.shrink_to_fit();
         }
     }
 
-    /// Takes the wanted item out.
+    /// Removes and returns the wanted item.
     pub fn remove(&mut self, order: impl Fn(&T) -> Ordering) -> Option<T> {
         let chunk = self.chunk_of(&order)?;
         let at = self.chunks[chunk].binary_search_by(order).ok()?;
@@ -191,7 +191,7 @@ impl<T: Clone> ChunkMap<T> {
         self.chunks.insert(chunk + 1, Arc::new(upper));
     }
 
-    /// Joins a chunk with its right neighbour where both fit well into one.
+    /// Merges a chunk with its right neighbor if together they fill at most half a chunk.
     fn join_with_next(&mut self, chunk: usize) {
         let (Some(left), Some(right)) = (self.chunks.get(chunk), self.chunks.get(chunk + 1)) else { return };
         if left.len() + right.len() > CHUNK_ITEMS_MAX / 2 {
@@ -213,13 +213,13 @@ fn narrow<T, K: Copy + Ord>(ranges: &mut [(&[T], K)], key: impl Fn(&T) -> K) {
     for _ in 0..longest.next_power_of_two().ilog2() {
         for (range, wanted) in ranges.iter_mut().filter(|(range, _)| !range.is_empty()) {
             let upper = &range[range.len() / 2..];
-            // A branch would be guessed wrong every other time, and the next search would have to wait for it.
+            // Branchless: a branch would be mispredicted half the time, which would stall the other searches.
             *range = std::hint::select_unpredictable(key(&upper[0]) <= *wanted, upper, &range[..upper.len()]);
         }
     }
 }
 
-/// Grows to the next size that the allocator has, of which there are four to each doubling: much memory of a node is in these vectors.
+/// Grows to the allocator's next size class, of which there are four per doubling, because these vectors hold much of a node's memory.
 fn make_room<T>(items: &mut Vec<T>) {
     if items.len() == items.capacity() {
         let step = ((items.len() + 1).next_power_of_two() / 8).max(4);
@@ -227,7 +227,7 @@ fn make_room<T>(items: &mut Vec<T>) {
     }
 }
 
-/// Grows by doubling: more is about to come, and each growth copies the chunk.
+/// Grows by doubling, because more items will follow and each growth copies the chunk.
 fn push<T>(items: &mut Vec<T>, item: T) {
     if items.len() == items.capacity() {
         items.reserve_exact(items.len().max(7).min(CHUNK_ITEMS_MAX - items.len()));

@@ -1,12 +1,13 @@
-//! When a key was last used and how often, in 32 bits. Each replica has its own: they are in no snapshot and no digest.
+//! A key's access recency and frequency for LRU and LFU, in 32 bits. They are local to each replica, and not in snapshots or digests.
 //!
 //! | bit 31 | the rest |
 //! | --- | --- |
 //! | 0 | log time in steps of 8 ms; all zero: not known |
 //! | 1 | 23 bits of log time in seconds, then an 8-bit counter; only LFU policies make this form |
 //!
-//! Either form answers both questions, so a change of policy needs no pass over the keys. The times wrap after 198 and 97 days: a key that
-//! was idle for longer looks younger, as in Redis. The counter is Redis's, with its defaults: logarithmic, and one less for each idle minute.
+//! Either form yields both an idle time and a frequency, so a policy change needs no scan. The times wrap after 198 and 97 days, so a key
+//! idle for longer looks more recent, as in Redis. The counter is Redis's, with its defaults: logarithmic, and decremented once per idle
+//! minute.
 
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
@@ -14,37 +15,37 @@ const COUNTED: u32 = 1 << 31;
 const STEP_MS: u64 = 8;
 const STEPS: u64 = 1 << 31;
 const SECONDS: u64 = 1 << 23;
-/// A time that is no further ahead is of a clock that is ahead, and has not wrapped.
+/// A stamp up to this far in the future is attributed to clock skew rather than wraparound.
 const AHEAD_MS_MAX: u64 = 24 * 3600 * 1000;
-/// The longest idle time that can be told.
+/// The longest representable idle time.
 const IDLE_MS_MAX: u64 = STEPS * STEP_MS - 2 * AHEAD_MS_MAX;
-/// The counter of a new key: above those that decayed, so that it has time to be used.
+/// The initial counter. It is above decayed counters, so that a new key is not evicted before it can be used.
 const FREQUENCY_NEW: u8 = 5;
 /// `lfu-log-factor`.
 const LOG_FACTOR: u64 = 10;
 /// `lfu-decay-time`.
 const DECAY_MS: u64 = 60_000;
 
-/// The place of a [`Stamp`] in a record. Reads change it, also while a frozen copy shares the record.
+/// Holds a record's [`Stamp`]. It is atomic because reads update it, even while a frozen copy shares the record.
 #[derive(Debug, Default)]
 pub struct LastAccess(AtomicU32);
 
-/// See the module.
+/// A packed last-access time, with an optional LFU counter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stamp(pub u32);
 
 impl LastAccess {
-    /// What is there.
+    /// The current stamp.
     pub fn get(&self) -> Stamp {
         Stamp(self.0.load(Relaxed))
     }
 
-    /// Replaces it.
+    /// Replaces the stamp.
     pub fn set(&self, stamp: Stamp) {
         self.0.store(stamp.0, Relaxed);
     }
 
-    /// Notes the time of an access. It is not counted: a command may touch its key many times.
+    /// Updates the access time but not the frequency, because one command may touch its key many times.
     #[inline]
     pub fn touch(&self, now_ms: u64) {
         let stamp = self.get();
@@ -59,27 +60,27 @@ impl Clone for LastAccess {
 }
 
 impl Stamp {
-    /// Of an access then.
+    /// The stamp of an access at `time_ms`.
     pub const fn at(time_ms: u64) -> Self {
         Self((time_ms / STEP_MS % STEPS) as u32)
     }
 
-    /// Of an access so long ago.
+    /// The stamp of an access `idle_ms` ago.
     pub fn idle_for(idle_ms: u64, now_ms: u64) -> Self {
         Self::at(now_ms.saturating_sub(idle_ms.min(IDLE_MS_MAX)))
     }
 
-    /// Of an access then, after which the counter was this.
+    /// The stamp of an access at `time_ms` that left this LFU counter.
     pub const fn counted(time_ms: u64, frequency: u8) -> Self {
         Self(COUNTED | ((time_ms / 1000 % SECONDS) as u32) << 8 | frequency as u32)
     }
 
-    /// This one, or the other if nothing is known.
+    /// This stamp, or `other` if this one is unknown.
     pub const fn or(self, other: Self) -> Self {
         if self.0 == 0 { other } else { self }
     }
 
-    /// For how long the key was not used.
+    /// The time since the last access.
     pub fn idle_ms(self, now_ms: u64) -> u64 {
         let since = |then: u32, step_ms: u64, steps: u64| {
             let idle_ms = (now_ms / step_ms).wrapping_sub(u64::from(then)) % steps * step_ms;
@@ -88,14 +89,14 @@ impl Stamp {
         if self.is_counted() { since(self.0 >> 8, 1000, SECONDS) } else { since(self.0, STEP_MS, STEPS) }
     }
 
-    /// The counter by now.
+    /// The LFU counter, after decay.
     pub fn frequency(self, now_ms: u64) -> u8 {
         let minutes = now_ms / DECAY_MS - now_ms.saturating_sub(self.idle_ms(now_ms)) / DECAY_MS;
         let counter = if self.is_counted() { self.0 as u8 } else { FREQUENCY_NEW };
         u64::from(counter).saturating_sub(minutes) as u8
     }
 
-    /// After one more access, which raises the counter the more seldom the higher it is.
+    /// The stamp after one more access. The higher the counter, the less likely it is to rise.
     pub fn count(self, now_ms: u64, random: u64) -> Self {
         let frequency = self.frequency(now_ms);
         let rises = random.is_multiple_of(u64::from(frequency.saturating_sub(FREQUENCY_NEW)) * LOG_FACTOR + 1);

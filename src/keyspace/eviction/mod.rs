@@ -1,10 +1,10 @@
-//! Eviction inside one shard: which keys are in use, which are to go, and the entry that removes them.
+//! Eviction within one shard: access tracking, victim selection, and the log entry that removes the victims.
 //!
-//! Only the last is replicated. A leader chooses by what it alone knows (the policy, [when keys were used](last_access), chance), and logs
-//! each victim with its version. Apply removes a victim that still has that version (docs/internals/consistency.md: pure apply, R6): a key
-//! that was written, or lost its expiry, after it was chosen stays.
+//! Only the removal is replicated. The leader chooses victims from local information (the policy, [access times](last_access), randomness),
+//! and logs each with its version. Apply removes a victim only if it still has that version (docs/internals/consistency.md:
+//! pure apply, R6), so a key that was written or lost its expiry in the meantime survives.
 //!
-//! Deliberately absent: when to evict and how much, which is the node's to say (`node/engine/eviction.rs`).
+//! The node decides when and how much to evict (`node/engine/eviction.rs`).
 
 mod last_access;
 mod reads;
@@ -28,20 +28,20 @@ pub use sampling::{SAMPLES_MIN, SAMPLES_PER_VICTIM, SampledKey};
 const ADDRESS_BYTES: usize = 7;
 const VICTIM_BYTES: usize = ADDRESS_BYTES + 8;
 
-/// What a replica keeps for eviction. None of it is replicated.
+/// A replica's local eviction state. Not replicated.
 #[derive(Debug, Default)]
 pub struct Eviction {
     policy: EvictionPolicy,
-    /// When the state was loaded: the last access of keys that were not used since.
+    /// When the state was loaded. This stands in for the last access of keys not used since.
     loaded: Stamp,
-    /// Reads that the other replicas have not been told of.
+    /// Reads not yet reported to the other replicas.
     reads: RefCell<Vec<u8>>,
     sampler: RefCell<sampling::Sampler>,
-    /// What rounds removed since that was asked; none: none was applied.
+    /// What eviction removed since the last `take_evicted`, or `None` if no eviction entry was applied.
     evicted: Option<Holding>,
 }
 
-/// Where a key is: shorter than the key, and nearly always of one key alone. `u16 slot | u8 database | u32 position`.
+/// A compact, almost always unique reference to a key: `u16 slot | u8 database | u32 position`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Address {
     slot: Slot,
@@ -65,7 +65,7 @@ impl Address {
     }
 }
 
-/// A key that is to go: its address, then `u64 version`. No two keys of a slot have the same version.
+/// A key chosen for eviction: its address, then `u64 version`. Versions are unique within a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Victim {
     address: Address,
@@ -79,7 +79,7 @@ impl Victim {
         out.extend_from_slice(&self.version.to_le_bytes());
     }
 
-    /// The victims of an entry; none: bytes that are no victim.
+    /// Decodes an entry's victims, yielding `None` for a malformed one.
     pub(super) fn decode_all(bytes: &[u8]) -> impl Iterator<Item = Option<Self>> {
         bytes.chunks(VICTIM_BYTES).map(|bytes| {
             let (address, version) = Address::decode(bytes)?;
@@ -89,7 +89,7 @@ impl Victim {
 }
 
 impl Keyspace {
-    /// Goes by this policy from here on. To be called when a state is loaded, too.
+    /// Sets the eviction policy. It must also be called after a state is loaded.
     pub fn set_policy(&mut self, policy: EvictionPolicy) {
         self.eviction.loaded = self.eviction.loaded.or(Stamp::at(self.log_time.get()));
         if std::mem::replace(&mut self.eviction.policy, policy) != policy {
@@ -114,7 +114,7 @@ impl Keyspace {
         Holding { keys, bytes: keys * usage.bytes.div_ceil(usage.keys.max(1)) }
     }
 
-    /// What rounds of eviction removed since the last call; none: no round was applied.
+    /// What eviction removed since the last call, or `None` if no eviction entry was applied.
     pub const fn take_evicted(&mut self) -> Option<Holding> {
         self.eviction.evicted.take()
     }
@@ -124,7 +124,7 @@ impl Keyspace {
         record.accessed.get().or(self.eviction.loaded)
     }
 
-    /// Removes the victims that are still here as they were chosen.
+    /// Removes the victims that are unchanged since they were chosen.
     pub(super) fn apply_evict(&mut self, victims: &[u8]) {
         let (before, now_ms) = (self.usage(), self.log_time.get());
         for Victim { address, version } in Victim::decode_all(victims).flatten() {

@@ -1,6 +1,6 @@
-//! Accesses are noted and counted, and replicas tell each other of theirs: each sees all writes, but only a part of the reads.
+//! Access tracking for LRU and LFU. Each replica sees all writes but only some of the reads, so replicas report their reads to each other.
 //!
-//! A read is told as an address and `u8 counter`, and only if it is news: so a hot key costs a few bytes a second.
+//! A read is reported as an address and a `u8 counter`, and only if it adds information. So a hot key costs a few bytes per second.
 
 use super::super::store::Keyspace;
 use super::{ADDRESS_BYTES, Address, Stamp};
@@ -8,13 +8,13 @@ use crate::keyspace::store::record::Record;
 use crate::topology::{Database, LogTime};
 
 const READ_BYTES: usize = ADDRESS_BYTES + 1;
-/// Reads that wait to be told at most: those of a tick, at a million a second.
+/// The limit on unreported reads: one tick's worth at a million reads per second.
 const UNTOLD_BYTES_MAX: usize = 25_000 * READ_BYTES;
-/// Under LRU the first read of a key in each such span is told.
+/// Under LRU, only a key's first read in each interval of this length is reported.
 const TOLD_SPAN_MS: u64 = 64;
 
 impl Keyspace {
-    /// Notes that a key is read. `is_logged`: all replicas see that.
+    /// Records a read of a key. A logged read is seen by all replicas, so it is not reported.
     #[inline]
     pub(in crate::keyspace) fn note_read(&self, database: Database, record: &Record, clock: LogTime, is_logged: bool) {
         if self.policy().evicts() {
@@ -42,7 +42,7 @@ impl Keyspace {
         }
     }
 
-    /// Under LFU: counts a write to a key, if that is there.
+    /// Under LFU, counts a write to a key if it exists.
     #[inline(never)]
     pub(in crate::keyspace) fn count_write(&self, key: &[u8]) {
         if let Some(record) = self.peek(key) {
@@ -50,12 +50,12 @@ impl Keyspace {
         }
     }
 
-    /// What the other replicas are to be told since the last call, if anything.
+    /// Takes the reads to report to the other replicas, if any.
     pub fn take_reads(&mut self) -> Option<Vec<u8>> {
         Some(self.eviction.reads.take()).filter(|reads| !reads.is_empty())
     }
 
-    /// Takes what another replica told. The reads count as of now, so clocks need not agree.
+    /// Merges reads reported by another replica. They are stamped with the local time, so clocks need not agree.
     pub fn merge_reads(&self, reads: &[u8], clock: LogTime) {
         let now_ms = clock.max(self.log_time).get();
         for (address, counter) in reads.chunks_exact(READ_BYTES).filter_map(Address::decode) {

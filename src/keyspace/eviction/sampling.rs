@@ -1,7 +1,7 @@
-//! Victims are the worst of a sample, in which each key is as likely as any other, whether its table holds one key or millions.
+//! Chooses eviction victims as the lowest-ranked keys of a uniform sample, whether a key's table holds one key or millions.
 //!
-//! Each table is cut into cells of a few keys, by ranges of hash positions, and a sample is some whole cells. A cursor goes over all cells in a
-//! stride that spreads it evenly and comes to each once: so no key is in a sample twice, and none is overlooked for long.
+//! Each table is divided by hash position into cells of a few keys, and a sample consists of whole cells. A cursor walks the cells with a
+//! stride that spreads evenly and visits each cell once per cycle. So no key appears twice in a sample, and none is skipped for long.
 
 use super::super::random::Random;
 use super::super::store::Keyspace;
@@ -12,31 +12,31 @@ use crate::keyspace::store::table::{Table, at_or_after};
 use crate::planted::{self, Bug};
 use crate::topology::{Database, EvictionPolicy, LogTime, Slot};
 
-/// Keys that are looked at for one that goes.
+/// The number of keys sampled per victim.
 pub const SAMPLES_PER_VICTIM: u64 = 8;
-/// Keys that are looked at, however few go.
+/// The minimum sample size.
 pub const SAMPLES_MIN: u64 = 32;
-/// Keys of a cell on average, at most.
+/// The maximum average number of keys per cell.
 const CELL_KEYS: u64 = 4;
-/// Cells are cut anew when one in so many keys has come or gone, and after this time.
+/// Cells are rebuilt when one in this many keys has been added or removed, or after `CELLS_AGE_MAX_MS`.
 const CHANGED_ONE_IN: u64 = 16;
 const CELLS_AGE_MAX_MS: u64 = 1000;
-/// Where fewer than one in so many keys expire, they are found through the index of expiries.
+/// If fewer than one in this many keys have an expiry, they are found through the expiry index.
 const SPARSE_ONE_IN: usize = 16;
-/// The golden ratio: steps of this part of a circle stay furthest from each other.
+/// The golden ratio: this fraction of a circle as the stride spreads successive positions most evenly.
 const STRIDE_PART: f64 = 0.618_033_988_749_895;
 
 /// A key that may be evicted.
 #[derive(Clone, Copy, Debug)]
 pub struct SampledKey<'a> {
-    /// The lowest goes first. Those of different shards can be compared.
+    /// The eviction rank: the lowest is evicted first. Ranks are comparable across shards.
     pub worth: u64,
     address: Address,
     record: &'a Record,
 }
 
 impl SampledKey<'_> {
-    /// What its eviction frees.
+    /// The bytes that evicting it frees.
     pub fn bytes(&self) -> u64 {
         self.record.bytes()
     }
@@ -54,12 +54,12 @@ pub struct Sampler {
     cells: u64,
     cursor: u64,
     stride: u64,
-    /// When the cells were cut, and for how many keys.
+    /// When the cells were built, and for how many keys.
     cut: (LogTime, u64),
     evicted_keys: u64,
 }
 
-/// One of so many equal parts of a table.
+/// Part `number` of a table divided into `of` equal parts.
 #[derive(Clone, Copy)]
 struct Cell {
     slot: Slot,
@@ -84,7 +84,7 @@ impl Sampler {
         self.evicted_keys += keys;
     }
 
-    /// Old cells are as fair as new ones, but they leave out the tables that were empty then.
+    /// Whether to rebuild the cells. Old cells still sample fairly, but miss tables that were empty when they were built.
     fn is_stale(&self, keys: u64, clock: LogTime) -> bool {
         let changed = self.evicted_keys + keys.abs_diff(self.cut.1);
         self.cells == 0 || changed >= keys / CHANGED_ONE_IN || clock.0.abs_diff(self.cut.0.0) > CELLS_AGE_MAX_MS
@@ -122,7 +122,7 @@ const fn greatest_common_divisor(one: u64, other: u64) -> u64 {
 }
 
 impl Keyspace {
-    /// Keys that free so many bytes, the worst first; fewer where those of one sample do not suffice.
+    /// Chooses victims that free `bytes`, lowest rank first. They free less if one sample does not suffice.
     pub fn choose_victims(&self, bytes: u64, keys_max: u64, clock: LogTime, random: &mut Random) -> Vec<Victim> {
         let evictable = self.evictable();
         let Some(average_bytes) = evictable.bytes.checked_div(evictable.keys) else { return Vec::new() };
@@ -143,7 +143,7 @@ impl Keyspace {
         sample.iter().take_while(is_needed).map(SampledKey::victim).collect()
     }
 
-    /// About this part of the keys that the policy may evict.
+    /// Samples about the fraction `part` of the keys that the policy may evict.
     pub fn sample(&self, part: f64, clock: LogTime, random: &mut Random) -> Vec<SampledKey<'_>> {
         let is_volatile = self.policy().is_volatile() && !planted::is(Bug::PersistentEvicted);
         let (mut sampler, keys) = (self.eviction.sampler.borrow_mut(), self.evictable().keys);
@@ -154,7 +154,7 @@ impl Keyspace {
                 .flat_map(|(slot, data)| data.tables().map(move |(database, table)| (slot, database, count(table))));
             sampler.cut(tables, (clock, keys), random);
         }
-        // Rounded by chance, so that a small shard is in a sample over many as often as it should be.
+        // Round stochastically, so that a small shard gets its fair share of a sample across many shards.
         let cells = (sampler.cells as f64 * part + random.next() as f64 / u64::MAX as f64) as u64;
         let mut sample = Vec::new();
         for _ in 0..cells.min(sampler.cells) {
@@ -172,7 +172,7 @@ impl Keyspace {
     }
 
     fn visit<'a>(&'a self, cell: Cell, data: &'a SlotData, is_volatile: bool, each: impl FnMut(&'a Record)) {
-        // Tasks and locks are no cache.
+        // Tasks and locks are not cache data, so they are never evicted.
         let may_go = |record: &&Record| {
             (!is_volatile || record.expire_at.is_some())
                 && !matches!(record.value, super::super::value::Value::Queue(_))

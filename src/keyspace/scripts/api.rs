@@ -1,4 +1,4 @@
-//! The table `redis` as scripts, functions and libraries that are being loaded see it, and those of its functions that need no state.
+//! Builds the Lua `redis` table for scripts, functions and library loading, and implements its stateless functions.
 
 use super::convert::{error_table, tagged, text};
 use super::prices;
@@ -6,9 +6,9 @@ use crate::lua::{Lua, LuaResult, LuaTable, LuaValue, Raised};
 use crate::protocol::REDIS_VERSION;
 use crate::protocol::script::Sha;
 
-/// A longer line of `redis.log` is cut.
+/// Longer `redis.log` lines are truncated.
 const LOG_BYTES_MAX: usize = 1024;
-/// So that one entry writes a few thousand lines at most.
+/// The cost of a log line, which limits one entry to a few thousand lines.
 const LOG_STEPS: u64 = 2000;
 const SHA_STEPS: u64 = 20;
 
@@ -30,7 +30,7 @@ pub enum ApiFunction {
     RegisterFunction,
 }
 
-/// Who sees the table.
+/// The context in which the table is visible.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Viewer {
     Script,
@@ -40,7 +40,7 @@ enum Viewer {
 
 const RUNNING: &[Viewer] = &[Viewer::Script, Viewer::Function];
 
-/// The number of its row is what Lua knows a function by.
+/// Lua identifies each host function by its index here.
 const FUNCTIONS: [(ApiFunction, &str, &[Viewer]); 13] = [
     (ApiFunction::Call, "call", RUNNING),
     (ApiFunction::ProtectedCall, "pcall", RUNNING),
@@ -61,7 +61,7 @@ const LOG_LEVELS: [(&str, u8); 4] = [("LOG_DEBUG", 0), ("LOG_VERBOSE", 1), ("LOG
 const REPLICATION: [(&str, u8); 5] =
     [("REPL_NONE", 0), ("REPL_AOF", 1), ("REPL_SLAVE", 2), ("REPL_REPLICA", 2), ("REPL_ALL", 3)];
 
-/// What libraries see in place of what scripts do.
+/// The tables that libraries see instead of the script globals.
 #[derive(Clone, Copy)]
 pub struct LibraryTables {
     /// The globals while a library is loaded.
@@ -70,7 +70,7 @@ pub struct LibraryTables {
     pub redis: LuaValue,
 }
 
-/// Gives a new interpreter the globals of scripts.
+/// Installs the script globals in a new interpreter.
 pub fn install(lua: &mut Lua) -> LuaResult<LibraryTables> {
     for absent in ["os", "setfenv", "getfenv"] {
         lua.set_global(absent, LuaValue::Nil)?;
@@ -100,7 +100,7 @@ fn table_for(lua: &mut Lua, viewer: Viewer) -> LuaResult<LuaTable> {
 }
 
 impl ApiFunction {
-    /// The one that Lua knows by this number.
+    /// The function with this host function ID.
     pub fn of(id: u16) -> Self {
         FUNCTIONS[usize::from(id)].0
     }
@@ -142,7 +142,7 @@ pub fn reply_table(lua: &mut Lua, is_error: bool) -> LuaResult<LuaValue> {
     Ok(table?.into())
 }
 
-/// `redis.set_repl` only checks its argument: replicas have to be equal.
+/// `redis.set_repl` only validates its argument, because replicas must stay identical.
 pub fn set_repl(lua: &mut Lua) -> LuaResult<()> {
     match only_integer(lua, "ERR redis.set_repl() requires one argument.")? {
         0..=3 => Ok(()),
@@ -150,7 +150,7 @@ pub fn set_repl(lua: &mut Lua) -> LuaResult<()> {
     }
 }
 
-/// `redis.log` writes to the log of each node that runs the script. It costs the same whatever that node logs.
+/// `redis.log` writes to the log of each node that runs the script. Its cost does not depend on the node's log level.
 pub fn log(lua: &mut Lua) -> LuaResult<()> {
     let &[level, _, ..] = lua.arguments() else {
         return Err(raise(lua, "ERR redis.log() requires two arguments or more."));

@@ -1,4 +1,4 @@
-//! Between RESP and Lua, by Redis's rules: arguments of `redis.call`, its replies, and what a script returns or raises.
+//! Conversion between RESP and Lua values by Redis's rules: `redis.call` arguments and replies, and a script's result or error.
 
 use crate::lua::{Lua, LuaResult, LuaTable, LuaValue};
 use crate::protocol::numbers::{format_double, parse_double, parse_i64};
@@ -8,14 +8,14 @@ use crate::protocol::script::{ScriptError, c_text, write_line};
 
 use super::prices::{self, ITEM_STEPS};
 
-/// How deep a reply may be nested. Tables may hold themselves.
+/// The maximum nesting depth of a reply. Tables can be cyclic.
 const DEPTH_MAX: usize = 200;
-/// Asking a table what kind of reply it is.
+/// The cost of determining a table's reply type.
 const TABLE_STEPS: u64 = 12;
-/// Finding the digits of a number.
+/// The cost of formatting a number.
 const NUMBER_STEPS: u64 = 12;
 
-/// Replaces `bytes` and `spans` by the arguments of the running host function. False: one is neither a string nor a number.
+/// Copies the host function's arguments into `bytes` and `spans`. Returns false if one is neither a string nor a number.
 pub fn take_arguments(lua: &Lua, bytes: &mut Vec<u8>, spans: &mut Vec<Span>) -> LuaResult<bool> {
     bytes.clear();
     spans.clear();
@@ -55,7 +55,7 @@ pub fn tagged(lua: &mut Lua, name: &str, value: LuaValue) -> LuaResult<LuaTable>
     Ok(table)
 }
 
-/// `{err = text}`. The first word of the text is its code; a single word gets one.
+/// `{err = text}`. The first word is the error code. A one-word text gets the code `ERR`.
 pub fn error_table(lua: &mut Lua, text: &[u8]) -> LuaResult<LuaTable> {
     let text = c_text(text);
     let (code, message) = match memchr::memchr(b' ', text) {
@@ -75,7 +75,7 @@ fn without_line_end(text: &[u8]) -> &[u8] {
     &text[..text.len() - text.iter().rev().take_while(|byte| is_line_break(byte)).count()]
 }
 
-/// Takes the first value off a reply that a command of ours wrote.
+/// Converts the first RESP value of a command's reply, and advances `reply`.
 pub fn value_of_reply(lua: &mut Lua, reply: &mut &[u8]) -> LuaResult<LuaValue> {
     lua.charge(ITEM_STEPS)?;
     let end = reply.iter().position(|byte| *byte == b'\r').expect("commands write whole replies");
@@ -137,18 +137,18 @@ pub fn error_of(lua: &mut Lua, raised: LuaValue) -> LuaResult<ScriptError> {
     Ok(ScriptError::quoting(before, lua.bytes(text), ""))
 }
 
-/// Writes what a script returned. It pays for each value and byte: tables that share others make a long reply of little memory.
+/// Writes a script's result as RESP. Each value and byte is charged, because shared tables can expand little memory into a huge reply.
 pub struct ResultWriter<'a> {
     pub lua: &'a mut Lua,
     pub out: &'a mut Vec<u8>,
     /// Whether the client speaks RESP3.
     pub resp3: bool,
-    /// Whether the script does: `redis.setresp(3)`.
+    /// Whether the script selected RESP3 with `redis.setresp(3)`.
     pub has_booleans: bool,
 }
 
 impl ResultWriter<'_> {
-    /// Appends a value that is within so many others.
+    /// Appends a value at nesting depth `depth`.
     pub fn value(&mut self, value: LuaValue, depth: usize) -> LuaResult<()> {
         self.lua.charge(ITEM_STEPS)?;
         let mut reply = ReplyWriter::new(self.out, self.resp3);
@@ -157,7 +157,7 @@ impl ResultWriter<'_> {
             LuaValue::String(_) => reply.bulk(text(self.lua, value)?.unwrap_or_default()),
             LuaValue::Boolean(value) if self.has_booleans => reply.boolean(value),
             LuaValue::Boolean(true) => reply.integer(1),
-            // What does not fit is the least integer, as Redis has it on x86.
+            // An out-of-range number becomes `i64::MIN`, as in Redis on x86.
             LuaValue::Number(number) => reply.integer(if number < i64::MAX as f64 { number as i64 } else { i64::MIN }),
             LuaValue::Table(table) => {
                 self.lua.charge(TABLE_STEPS)?;
@@ -170,7 +170,7 @@ impl ResultWriter<'_> {
         Ok(())
     }
 
-    /// Appends a table that stands for one value; false: it is none of those.
+    /// Appends a table that represents a scalar reply. Returns false for any other table.
     fn scalar(&mut self, table: LuaTable) -> LuaResult<bool> {
         let (lua, out) = (&*self.lua, &mut *self.out);
         if let Some(error) = text(lua, lua.field(table, "err"))? {
@@ -234,7 +234,7 @@ impl ResultWriter<'_> {
     }
 }
 
-/// The bytes of a value that is a string, paid for.
+/// The bytes of a string value. Charges steps for their length.
 pub fn text(lua: &Lua, value: LuaValue) -> LuaResult<Option<&[u8]>> {
     let LuaValue::String(string) = value else { return Ok(None) };
     lua.charge(prices::of_stored_bytes(string.len() as u64))?;

@@ -1,7 +1,7 @@
-//! A panic of the interpreter or the compiler ends the script, not the process.
+//! Panic isolation: a panic in the interpreter or the compiler aborts the script, not the process.
 //!
-//! The same script would bring the same panic on every replica, and again at each start. Neither holds anything but the run, so nothing is
-//! left half-changed. A panic in a command that a script calls is not caught: it may have broken the state, as without a script.
+//! Otherwise the same script would crash every replica, and again at each restart. Both hold only per-run state, so nothing is left
+//! inconsistent. A panic in a command that a script calls is not caught: it may have corrupted the keyspace, just as outside a script.
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -10,12 +10,12 @@ thread_local! {
     static IS_CAUGHT: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Whether a panic of this thread would be caught here, so that the process may go on.
+/// Whether a panic on this thread would be caught, so that the process can continue.
 pub fn is_panic_caught() -> bool {
     IS_CAUGHT.get()
 }
 
-/// None: it panicked.
+/// Runs `work`, and returns `None` if it panicked.
 pub fn caught<R>(work: impl FnOnce() -> R) -> Option<R> {
     let before = IS_CAUGHT.replace(true);
     let result = catch_unwind(AssertUnwindSafe(work));
@@ -25,7 +25,7 @@ pub fn caught<R>(work: impl FnOnce() -> R) -> Option<R> {
     }
 }
 
-/// A part of such work whose panic is not caught.
+/// Runs a section within `caught` whose panics must propagate.
 pub fn uncaught<R>(work: impl FnOnce() -> R) -> R {
     let before = IS_CAUGHT.replace(false);
     let result = work();

@@ -1,6 +1,6 @@
-//! `redis.call`: what a running script may ask of its shard, and what that costs it.
+//! The host side of `redis.call`: which commands a script may run on its shard, and how they are charged.
 //!
-//! A command goes the same way as one that came alone, so blocked clients, watched keys and moves see it.
+//! These commands take the same path as standalone ones, so blocked clients, `WATCH` and slot migrations all see their effects.
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -30,20 +30,20 @@ const READ_ONLY: &str = "ERR Write commands are not allowed from read-only scrip
 /// A buffer that grew past this is not kept for the next run.
 const KEPT_BYTES_MAX: usize = 64 << 10;
 
-/// The state, as a script has it.
+/// How a script accesses the keyspace.
 pub enum StateAccess<'a> {
     /// It runs as part of an entry.
     Logged(&'a mut Keyspace),
     /// It runs on one replica, as a read.
     Reading(&'a Keyspace),
-    /// It runs at a coordinator, and its keys are wherever they are locked.
+    /// It runs at the coordinator of a cross-shard transaction, and its keys are in the participants' locked slots.
     Remote(&'a Keyspace, &'a mut RemoteCall<'a>),
 }
 
-/// Appends the reply to a command; `false`: it has not come yet.
+/// Appends the reply to a command, or returns false if it has not arrived yet.
 pub type RemoteCall<'a> = dyn FnMut(&'static CommandSpec, Args<'_>, ReadAt, &mut Vec<u8>) -> bool + 'a;
 
-/// Room for one command and its reply.
+/// Reusable buffers for one command and its reply.
 #[derive(Debug, Default)]
 pub struct CallBuffers {
     request: Vec<u8>,
@@ -52,17 +52,17 @@ pub struct CallBuffers {
 }
 
 impl CallBuffers {
-    /// For the next run.
+    /// Returns the buffers for reuse, or fresh ones if these grew too large.
     pub fn kept(self) -> Self {
         if self.request.capacity().max(self.reply.capacity()) > KEPT_BYTES_MAX { Self::default() } else { self }
     }
 }
 
-/// One run's side of the shard.
+/// The shard's interface to one script run.
 pub struct ScriptHost<'a> {
     state: StateAccess<'a>,
     pub head: CallHead<'a>,
-    /// What its caller may do; none: everything.
+    /// The caller's ACL permissions, or `None` if unrestricted.
     rights: Option<Rights>,
     /// The clock, the client's protocol, and the database that the script has selected.
     pub at: ReadAt,
@@ -76,7 +76,7 @@ pub struct ScriptHost<'a> {
     pub has_read: bool,
     has_written: bool,
     has_used_keys: bool,
-    /// What `TIME` has told.
+    /// The time that `TIME` returns, fixed at its first call.
     pub time_us: Option<u64>,
 }
 
@@ -141,12 +141,12 @@ impl<'a> ScriptHost<'a> {
         }
     }
 
-    /// The level whose commands it has. A read may come before the first entry of the level that brought scripts.
+    /// The feature level that determines the available commands. At least 1, since a read may precede the first entry of that level.
     fn level(&self) -> Level {
         self.keyspace().level().max(Level(1))
     }
 
-    /// How long the output may become, before the script has begun.
+    /// The output limit that was in force before the script started.
     pub const fn reply_end(&self) -> usize {
         match &self.state {
             StateAccess::Logged(keyspace) => keyspace.sizes.reply_end,
@@ -154,7 +154,7 @@ impl<'a> ScriptHost<'a> {
         }
     }
 
-    /// One of the functions whose arguments are a command.
+    /// Implements the functions whose arguments form a command: `call`, `pcall` and `acl_check_cmd`.
     fn with_command(&mut self, lua: &mut Lua, function: ApiFunction, buffers: &mut CallBuffers) -> LuaResult<LuaValue> {
         let CallBuffers { request, spans, reply } = buffers;
         lua.charge(CALL_STEPS + self.head.rights.len() as u64 / MATCHED_BYTES)?;
@@ -187,7 +187,8 @@ impl<'a> ScriptHost<'a> {
         if is_error && function != ApiFunction::ProtectedCall { Err(lua.raise(value)) } else { Ok(value) }
     }
 
-    /// Lets a command about a queue with parts be about its part, if that is one. Else the command says what is wrong.
+    /// Rewrites a command on a partitioned queue to address its partition, if there is exactly one. Otherwise the command reports the
+    /// error.
     fn choose_part(&mut self, request: &mut Vec<u8>, spans: &mut Vec<crate::protocol::resp::request::Span>) {
         let args = Args::new(request, spans);
         if args.name().get(..5).is_some_and(|start| start.eq_ignore_ascii_case(b"task."))
@@ -208,7 +209,7 @@ impl<'a> ScriptHost<'a> {
         Ok(self.rights.as_ref().and_then(|rights| self.denial(rights, spec, args)).is_none_or(Denial::is_of_command))
     }
 
-    /// Whether the script's caller may give this command.
+    /// Checks the command against the caller's ACL permissions.
     fn check_rights(&self, spec: &CommandSpec, args: Args<'_>) -> Result<(), ScriptError> {
         let Some(rights) = &self.rights else { return Ok(()) };
         let denial = self.denial(rights, spec, args);
@@ -220,11 +221,11 @@ impl<'a> ScriptHost<'a> {
         if self.level() >= glob::BOUNDED_FROM { check() } else { glob::metered(u64::MAX, check).0 }
     }
 
-    /// The command that the script asks for, if it may.
+    /// Resolves a command, and checks that the script may run it.
     fn admit(&mut self, args: Args<'_>) -> Result<&'static CommandSpec, ScriptError> {
         let spec = match resolve_at(args, self.level()) {
             Ok(spec) => spec,
-            // Pairs are counted by the command itself.
+            // The count is within the arity, but the arguments do not form pairs: report the command's own error.
             Err(CommandError::WrongArity(spec)) if spec.accepts(args.len()) => {
                 return Err(errors::wrong_arity(spec.name).as_str().into());
             }
@@ -255,7 +256,7 @@ impl<'a> ScriptHost<'a> {
         if spec.publishes() && self.level() >= glob::BOUNDED_FROM {
             check_channel(args.get(1)).map_err(|error| ScriptError(error.into()))?;
         }
-        // A script that has begun to write is not stopped half-way.
+        // A script that has already written is not stopped halfway by the memory limit.
         let is_exempt = self.has_written || self.head.flags.has(ScriptFlags::ALLOW_OOM);
         if let Some(shortage) = self.head.shortage.filter(|_| spec.flags.has(Flag::DenyOom) && !is_exempt) {
             return Err(shortage.error().into());
@@ -272,7 +273,7 @@ impl<'a> ScriptHost<'a> {
         Ok(spec)
     }
 
-    /// Replicas cannot agree on how many listen, so the script is told that nobody does.
+    /// Publishes a message. Replicas cannot agree on the subscriber count, so the script always gets zero.
     fn publish(&mut self, lua: &mut Lua, spec: &CommandSpec, args: Args<'_>, out: &mut Vec<u8>) -> LuaResult<()> {
         lua.charge(prices::of_message(args.bytes().len() as u64))?;
         if let StateAccess::Logged(keyspace) = &mut self.state {
@@ -283,7 +284,7 @@ impl<'a> ScriptHost<'a> {
         Ok(())
     }
 
-    /// Of the commands of a connection a script has those that all replicas answer alike.
+    /// Handles connection commands. Scripts may use only those whose reply is the same on all replicas.
     fn answer_here(&mut self, spec: &CommandSpec, args: Args<'_>, out: &mut Vec<u8>) {
         let mut reply = ReplyWriter::new(out, self.resp3);
         match (spec.id, args.len()) {
@@ -313,8 +314,8 @@ impl<'a> ScriptHost<'a> {
         }
     }
 
-    /// Stands still within a script. Entries share their log time, and rate limiters take the time for a unique member: so the next
-    /// script in the log gets a later one.
+    /// The time for `TIME`, which is constant within a script. Entries can share a log time, and rate limiters use the time as a unique
+    /// member, so each logged script gets a later time than the previous one.
     fn time_us(&mut self) -> u64 {
         let distance_ms = self.keyspace().wall_distance_ms();
         *self.time_us.get_or_insert_with(|| {
@@ -329,7 +330,7 @@ impl<'a> ScriptHost<'a> {
 
     fn execute(&mut self, lua: &mut Lua, spec: &CommandSpec, args: Args<'_>, out: &mut Vec<u8>) -> LuaResult<()> {
         let (keyspace, database) = (self.keyspace(), self.at.selection.database);
-        // Any key of this shard is a random key. The others would be about some of the keys without saying so.
+        // `RANDOMKEY` may return any key of this shard. Other keyspace-wide commands would silently cover only some of the keys.
         let is_about_all =
             matches!(spec.route, Route::EveryShard(_) | Route::Cursor) && spec.id != CommandId::RandomKey;
         if is_about_all && !spec.is_about_home(database) && !keyspace.admits_all() {

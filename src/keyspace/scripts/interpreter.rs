@@ -1,6 +1,6 @@
-//! One run of a script, a function or the body of a library, from bytecode to reply.
+//! Runs a script, a function or a library body, from bytecode to reply.
 //!
-//! Each thread has one interpreter, since making one takes ten times as long as a short script. No run sees anything of the one before.
+//! Each thread reuses one interpreter, because creating one takes ten times as long as a short script. No state carries over between runs.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -48,7 +48,7 @@ fn with_run<R>(
     })
 }
 
-/// Runs a call and appends its reply, which may be the script's own error. After a stop, what was appended is no reply.
+/// Runs a call and appends its reply, which may be the script's own error. After a stop, the caller must discard the output.
 pub fn run_call(
     host: &mut ScriptHost<'_>,
     code: &Arc<Bytecode>,

@@ -1,7 +1,7 @@
-//! The body of a library, and `redis.register_function`.
+//! Runs library bodies, and implements `redis.register_function`.
 //!
-//! Nothing of a run outlives it, since it would be state that no snapshot has. So the body runs when the library is loaded, and again before
-//! each call of one of its functions.
+//! No Lua state outlives a run, because snapshots would not contain it. So the body runs when the library is loaded, and again before each
+//! call of one of its functions.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ pub struct Registered {
 }
 
 impl Registered {
-    /// What the registry keeps of it.
+    /// The metadata that the registry stores.
     pub fn record(&self, lua: &Lua) -> FunctionRecord {
         let description = self.description.map(|text| lua.bytes(text).into());
         FunctionRecord { name: lua.bytes(self.name).into(), flags: self.flags, description }
@@ -51,7 +51,7 @@ impl LuaHost for Loading {
     fn call(&mut self, lua: &mut Lua, id: u16) -> LuaResult<Option<LuaValue>> {
         match ApiFunction::of(id) {
             ApiFunction::RegisterFunction => self.register(lua)?,
-            // A body sees no third function.
+            // `redis.log` is the only other function available during loading.
             _ => api::log(lua)?,
         }
         Ok(None)

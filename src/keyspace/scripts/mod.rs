@@ -1,13 +1,13 @@
-//! Scripts and functions in a shard (docs/internals/scripts.md).
+//! Lua scripts and functions in a shard (docs/internals/scripts.md).
 //!
-//! A call that may write is in the log, and runs on every replica where its entry is applied. It sees nothing but entry and state, and is
-//! stopped by a count of steps, never by a clock (`prices`). A call that only reads runs on one replica, as any read.
+//! A call that may write is logged, and runs on every replica at apply. It is deterministic: it sees only the entry and the state, and is
+//! limited by a step budget, never by a clock (`prices`). A read-only call runs on one replica, like any read.
 //!
-//! An error of the script leaves what it wrote, as in Redis. Whatever is [stopped](ScriptStop) has changed nothing, and neither has the rest of its
-//! transaction (`undo`).
+//! As in Redis, a script that raises an error keeps its earlier writes. A script that is [stopped](ScriptStop) is rolled back, together
+//! with the rest of its transaction (`undo`).
 //!
-//! `interpreter` runs one call; `api`, `host` and `library` are the table `redis`; `convert` is between RESP and Lua; `registry` has what was
-//! loaded, and `shared` what proxies got by `EVAL`; `sources` and `state` have what a shard keeps.
+//! `interpreter` runs one call. `api`, `host` and `library` implement the `redis` table, and `convert` translates between RESP and Lua.
+//! `registry` stores loaded scripts and libraries, and `shared` those that proxies received by `EVAL`. `sources` and `state` are per shard.
 
 mod api;
 mod convert;
@@ -48,7 +48,7 @@ use crate::protocol::resp::request::Args;
 use crate::protocol::script::{CallHead, KeysRead, NO_SCRIPT, ScriptError, ScriptFlags, Sha, write_elsewhere};
 use crate::topology::{Database, Slot};
 
-/// Why a script was ended before its time. No `pcall` catches that.
+/// Why a script was aborted. `pcall` cannot catch this.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ScriptStop {
     Steps,
@@ -57,15 +57,15 @@ pub enum ScriptStop {
     Fault,
     /// It used a key that is not served here.
     ForeignKey,
-    /// The same, and it is to be sent to this slot.
+    /// It used a key that is not served here, and must be rerouted to this slot.
     Elsewhere(Slot),
-    /// It used a command over all keys, of which other shards have some.
+    /// It used a keyspace-wide command, but other shards hold some of the keys.
     AllKeys,
     /// As a read, it met a key that expires between log time and its clock.
     Unsettled,
-    /// It used a key that is not served here, and is to be run under locks.
+    /// It used a key that is not served here, and must be rerun as a cross-shard transaction.
     NeedsLocks,
-    /// Under locks, it called a command whose reply has not come.
+    /// In a cross-shard transaction, it called a command whose reply has not arrived.
     Waits,
 }
 
@@ -93,67 +93,67 @@ impl ScriptStop {
     }
 }
 
-/// What scripts did on one replica, reads too, since its state was made or loaded. It is no part of the state.
+/// Script metrics of one replica, including reads, since its state was created or loaded. Not replicated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ScriptCounts {
     /// Calls that began.
     pub runs: u64,
-    /// Steps that they took, and that compiling took.
+    /// Steps spent on running and compiling.
     pub steps: u64,
-    /// Calls that were stopped for their steps or their memory.
+    /// Calls stopped for exceeding the step or memory budget.
     pub over_budget: u64,
     /// Calls that were stopped for keys of other shards.
     pub foreign_keys: u64,
 }
 
-/// One run of a call whose commands other shards carry out.
+/// One run of a script whose commands execute on other shards.
 #[derive(Clone, Copy, Debug)]
 pub struct RemoteRun<'a> {
-    /// Of the call.
+    /// The call's header.
     pub head: CallHead<'a>,
-    /// Of the script, or of its library.
+    /// The source of the script, or of the function's library.
     pub source: &'a [u8],
     /// The client's protocol and database.
     pub at: ReadAt,
     /// The randomness that it may use.
     pub seed: u64,
-    /// What `TIME` tells.
+    /// The time that `TIME` returns.
     pub date_us: u64,
 }
 
-/// All that a keyspace has for scripts.
+/// A keyspace's scripting state, both replicated and local.
 #[derive(Debug, Default)]
 pub struct Scripts {
     pub(super) state: ScriptState,
-    /// What the entry that is being applied has changed, if that may have to be taken back.
+    /// The undo log of the entry being applied.
     pub(super) journal: super::apply::undo::Journal,
     budget: Budget,
     is_running: Cell<bool>,
-    /// Whether a call has run that gave no command which only reads.
+    /// Whether the last call issued no read command.
     read_nothing: Cell<bool>,
-    /// Collected for calls that ask for them. Whoever runs a call takes them, so this is empty between requests.
+    /// The keys read by calls that request this. The caller takes them after each run, so this is empty between requests.
     pub(super) keys_read: RefCell<KeysRead>,
     compiled: RefCell<CompiledCache>,
     buffers: RefCell<CallBuffers>,
     counts: Cell<ScriptCounts>,
 }
 
-/// Of the entry that is being applied.
+/// The step budget of the entry being applied.
 #[derive(Debug, Default)]
 struct Budget {
     steps_left: u64,
-    /// The sources whose compiling a transaction has paid for, whether it was needed or not.
+    /// The sources for which the transaction has been charged compilation, whether or not their bytecode was cached.
     paid: BTreeSet<Sha>,
     stop: Option<ScriptStop>,
 }
 
 impl Scripts {
-    /// Whether the command that is being carried out is a script's.
+    /// Whether the current command was issued by a script.
     pub(super) const fn is_running(&self) -> bool {
         self.is_running.get()
     }
 
-    /// Whether a script of the entry was stopped, so that the rest of it would be in vain.
+    /// Whether a script of this entry was stopped, so that the rest of the entry can be skipped.
     pub(super) const fn is_stopped(&self) -> bool {
         self.budget.stop.is_some()
     }
@@ -179,23 +179,23 @@ const fn kind_of(head: &CallHead<'_>) -> SourceKind {
 }
 
 impl Keyspace {
-    /// What scripts did here.
+    /// This replica's script metrics.
     pub const fn script_counts(&self) -> ScriptCounts {
         self.scripts.counts.get()
     }
 
-    /// Whether a script has run since this was asked, and has read no key: its client caches nothing by it.
+    /// Takes the flag that the last script read no key, in which case its client has nothing to cache.
     #[inline]
     pub fn take_read_nothing(&self) -> bool {
         self.scripts.read_nothing.take()
     }
 
-    /// A hash chained over all that logged scripts called, got and returned. It is the same on all replicas at one place of the log.
+    /// A running checksum of all logged scripts' commands, replies and results. It is equal on all replicas at the same log position.
     pub const fn script_sum(&self) -> u64 {
         self.scripts.state.sum
     }
 
-    /// The source of a call, if this replica happens to have it. Not for apply.
+    /// The source of a call, if this replica has it. Apply must not use this, because it depends on a local cache.
     pub fn source_for(&self, head: &CallHead<'_>) -> Option<Arc<[u8]>> {
         let compiled = self.scripts.compiled.borrow().get(head.sha, kind_of(head)).map(|it| Arc::clone(&it.source));
         compiled.or_else(|| self.scripts.state.sources.get(&head.sha).cloned())
@@ -209,7 +209,8 @@ impl Keyspace {
         self.scripts.state.sources.insert(Sha::of(source), source.into());
     }
 
-    /// Carries out all of an entry that has scripts, within one budget. If one is stopped, its error stands for the whole reply.
+    /// Executes an entry that contains scripts, under one budget. If a script is stopped, the entry is rolled back and replies with that
+    /// error.
     pub(super) fn with_scripts(
         &mut self,
         is_transaction: bool,
@@ -295,7 +296,7 @@ impl Keyspace {
         Ok(())
     }
 
-    /// Answers a call that only reads, or such a request to the registry, whose slots are served here.
+    /// Answers a read-only script call or registry request whose slots are served here.
     #[inline(never)]
     pub(super) fn read_scripting(&self, spec: &CommandSpec, args: Args<'_>, at: ReadAt, out: &mut Vec<u8>) -> Read {
         let read = if spec.keys.is_empty() {
@@ -325,7 +326,7 @@ impl Keyspace {
         Ok(Read::Answered)
     }
 
-    /// Runs a call without a look at any key here. `shards` appends the reply to a command, or says that it has none yet.
+    /// Runs a call without accessing local keys. `shards` appends each command's reply, or reports that it is not yet available.
     pub(super) fn run_remotely<'a>(
         &'a self,
         RemoteRun { head, source, at, seed, date_us }: RemoteRun<'a>,
@@ -345,7 +346,7 @@ impl Keyspace {
     }
 }
 
-/// Runs a call, and counts it.
+/// Runs a call and updates the metrics.
 fn run(
     mut host: ScriptHost<'_>,
     code: &Arc<Bytecode>,

@@ -1,10 +1,10 @@
-//! What an entry's scripts may spend, and what their commands cost. A step is about 20 ns at worst.
+//! Script metering (gas): the step budget of an entry, and the cost of each command. A step takes about 20 ns at worst.
 //!
-//! Prices follow from request and state alone, so all replicas stop a script at the same place. They are part of what an entry means: other
-//! prices need a new level.
+//! Costs depend only on the request and the state, so all replicas stop a script at the same point. They are part of an entry's meaning, so
+//! changing them requires a new feature level.
 //!
-//! Every command pays for its arguments, for its reply, and for what it adds. One whose work is more than that pays for it before it
-//! begins. A command that is not `fast` and not listed here pays for all that its keys hold.
+//! Every command is charged for its arguments, its reply, and the data that it adds. Any further work is charged in advance. A command that
+//! is neither `fast` nor listed here is charged for the full contents of its keys.
 
 use super::super::store::Keyspace;
 use super::super::value::{Collection, Stream, Value};
@@ -16,42 +16,42 @@ use crate::protocol::resp::reply_scan::integer;
 use crate::protocol::resp::request::Args;
 use crate::topology::{Database, SLOT_COUNT};
 
-/// Of one entry, or one read.
+/// The step budget of one entry or one read.
 pub const STEPS_MAX: u64 = 15_000_000;
-/// Of one run.
+/// The memory limit of one run.
 pub const MEMORY_BYTES_MAX: usize = 64 << 20;
-/// Beginning a run.
+/// The cost of starting a run.
 pub const RUN_STEPS: u64 = 100;
-/// Any command.
+/// The base cost of a command.
 pub const CALL_STEPS: u64 = 30;
-/// A value that is converted, or an item that is passed.
+/// The cost of converting a value or iterating over an item.
 pub const ITEM_STEPS: u64 = 4;
-/// An item that is looked for.
+/// The cost of looking up an item.
 const SEARCH_STEPS: u64 = 20;
-/// An item that goes into a collection, or out of one.
+/// The cost of inserting or removing a collection item.
 const BUILD_STEPS: u64 = 40;
-/// A place whose distance is computed, or whose coordinates are printed.
+/// The cost of computing a geo member's distance or formatting its coordinates.
 const PLACE_STEPS: u64 = 100;
-/// The registers of a HyperLogLog, read or written.
+/// The cost of reading or writing all registers of a HyperLogLog.
 const REGISTERS_STEPS: u64 = 5000;
-/// No number that `INCRBYFLOAT` takes has more digits.
+/// The maximum number of digits that `INCRBYFLOAT` accepts.
 const DIGITS_MAX: usize = 5120;
-/// A key that is kept for undo, and perhaps put back.
+/// The cost of saving a key in the undo log, and possibly restoring it.
 pub const KEPT_KEY_STEPS: u64 = 100;
-/// Bytes that a pattern is compared with in one step.
+/// The bytes matched against a pattern per step.
 pub const MATCHED_BYTES: u64 = 4;
 
-/// Compiling a source.
+/// The cost of compiling a source.
 pub const fn of_source(source: &[u8]) -> u64 {
     source.len() as u64 * 4
 }
 
-/// A message of so many bytes: it is kept, and copied for each worker that listens. So an entry publishes 30 MB at most.
+/// The cost of a message, which is buffered and copied for each subscribed worker. This limits an entry to publishing 30 MB.
 pub const fn of_message(bytes: u64) -> u64 {
     bytes / 2
 }
 
-/// Bytes that are written to memory which may be new.
+/// The cost of writing bytes to memory that may be newly allocated.
 pub const fn of_stored_bytes(bytes: u64) -> u64 {
     bytes / 16
 }
@@ -59,39 +59,39 @@ pub const fn of_stored_bytes(bytes: u64) -> u64 {
 /// What a command does beyond reading its arguments and writing its reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Work {
-    /// Nothing to speak of.
+    /// Negligible work.
     Little,
     /// It computes with long numbers.
     Arithmetic,
-    /// It may pass all that its keys hold.
+    /// It may iterate over the full contents of its keys.
     Passes,
-    /// It sorts, combines or builds anew what its keys hold.
+    /// It sorts, combines or rebuilds the contents of its keys.
     Combines,
-    /// The same, and looks up other keys for each item.
+    /// It sorts, and looks up other keys for each item.
     Sorts,
-    /// It takes as many items as its third argument says, also more than there are.
+    /// It samples as many items as its count argument requests, possibly more than exist.
     Draws,
-    /// It passes as many items as `COUNT` says.
+    /// It iterates over `COUNT` items.
     Scans,
     /// It compares each byte of a string with each of another.
     Compares,
     /// It decodes its third argument.
     Decodes,
-    /// It computes with each place that it names.
+    /// It does geo computations for each member that it names.
     Locates,
-    /// It computes with each place that is near a shape.
+    /// It does geo computations for each member near the search area.
     Searches,
     /// It looks for a register of a HyperLogLog for each element.
     Observes,
-    /// It passes all registers of each key, and those of the result.
+    /// It iterates over all HyperLogLog registers of each key and of the result.
     Unites,
-    /// It passes all slots.
+    /// It iterates over all slots.
     Slots,
-    /// It passes all keys.
+    /// It iterates over all keys.
     Keys,
     /// It looks for entries of streams, or delivers them.
     Streams,
-    /// It may bring tasks to where they belong, and passes as many as a number among its arguments says.
+    /// It may move tasks between states, and iterates over as many as a count argument requests.
     Tasks,
 }
 
@@ -135,7 +135,7 @@ static WORK: [Option<Work>; CommandId::COUNT] = {
     work
 };
 
-/// What a command pays before it begins.
+/// The cost charged before a command runs.
 pub fn of_command(keyspace: &Keyspace, database: Database, spec: &CommandSpec, args: Args<'_>) -> u64 {
     let values = || {
         let records = spec.key_positions(args).filter_map(|at| keyspace.record(FullKey::new(database, args.get(at))));
@@ -171,10 +171,10 @@ pub fn of_command(keyspace: &Keyspace, database: Database, spec: &CommandSpec, a
             let asked = (2..args.len()).filter(|at| args.is(*at, "count")).filter_map(|at| number(at + 1)).max();
             let asked = asked.map_or(10, i64::unsigned_abs).min(STEPS_MAX);
             if spec.id == CommandId::Scan {
-                // The fewer keys there are, the more slots lie between them.
+                // The fewer keys there are, the more slots must be skipped between them.
                 (asked.min(keys()) + slots.min(asked * slots / keys().max(1))) * ITEM_STEPS
             } else {
-                // A small collection is passed whole.
+                // A small collection is scanned in full.
                 asked.max(512).min(held(1, 0)) * ITEM_STEPS
             }
         }
@@ -200,22 +200,22 @@ pub fn of_command(keyspace: &Keyspace, database: Database, spec: &CommandSpec, a
     work.saturating_add(SEARCH_STEPS * (count - 1))
 }
 
-/// What a command pays when it is done. `before`: the bytes of all data when it began.
+/// The cost charged after a command has run. `before` is the keyspace's memory usage before it.
 pub fn of_change(keyspace: &Keyspace, spec: &CommandSpec, args: Args<'_>, before: u64, reply: &[u8]) -> u64 {
     let built = |value: &Value| items(value) * BUILD_STEPS + of_stored_bytes(value.heap_bytes() as u64);
     match spec.name {
-        // What these have built may have replaced as much.
+        // The new value may have replaced one of equal size, so net growth would undercharge.
         "restore" | "restore-asking" | "zrangestore" => {
             keyspace.peek(args.get(1)).map_or(0, |record| built(&record.value))
         }
         name if name.starts_with("zremrange") => integer(reply).map_or(0, i64::unsigned_abs) * BUILD_STEPS,
-        // These pass what they remove.
+        // These iterate over what they remove.
         "xadd" | "xtrim" | "xgroup|destroy" => of_stored_bytes(keyspace.usage().bytes.abs_diff(before)),
         _ => of_stored_bytes(keyspace.usage().bytes.saturating_sub(before)),
     }
 }
 
-/// How many digits a number has at most when it is written without an exponent.
+/// An upper bound on a number's digits when it is written without an exponent.
 fn digits(text: &[u8]) -> u64 {
     if text.len() > DIGITS_MAX {
         return DIGITS_MAX as u64;

@@ -1,5 +1,5 @@
-//! `SCRIPT` and `FUNCTION` at the shard of the hidden database. What they keep is in a few ordinary keys there, so it is replicated, snapshot
-//! and moved as any data is.
+//! The script registry: `SCRIPT` and `FUNCTION`, executed by the shard that owns the hidden database. The registry is stored in a few
+//! ordinary keys there, so it is replicated, snapshotted and migrated like any data.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,7 +35,7 @@ pub const LOADED_BYTES_MAX: u64 = 128 << 20;
 const FLUSHED: &[u8] = b"scripts:flushed";
 /// A hash from name to [`LibraryRecord`].
 const LIBRARIES: &[u8] = b"libraries";
-/// Each worker of each proxy has all libraries, and `FUNCTION RESTORE` compiles them within one entry.
+/// Bounded because every proxy worker holds all libraries, and `FUNCTION RESTORE` compiles them within one entry.
 const LIBRARIES_BYTES_MAX: usize = 3 << 20;
 
 type Done = Result<(), ScriptError>;
@@ -43,7 +43,7 @@ type Done = Result<(), ScriptError>;
 type Libraries = BTreeMap<Vec<u8>, Vec<u8>>;
 
 impl Keyspace {
-    /// Carries out a subcommand that is in the log.
+    /// Applies a logged subcommand.
     pub(super) fn apply_to_registry(
         &mut self,
         spec: &CommandSpec,
@@ -89,7 +89,7 @@ impl Keyspace {
         Ok(())
     }
 
-    /// Answers a subcommand that changes nothing.
+    /// Answers a read-only subcommand.
     pub(super) fn read_registry(&self, spec: &CommandSpec, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Done {
         match spec.name {
             "script|exists" => self.look_up(args).write(reply),
@@ -114,7 +114,7 @@ impl Keyspace {
         LookupReply { flushed_ms: self.flushed_ms(), version, libraries, sources }
     }
 
-    /// Counts the source of a script that is about to be loaded, unless it would pass a limit.
+    /// Accounts for the source of a script about to be loaded, or fails if that would exceed a limit.
     fn reserve_for_script(&mut self, length: usize) -> Done {
         if self.level < LIMITS_FROM {
             return Ok(());
@@ -166,7 +166,7 @@ impl Keyspace {
         self.add_libraries(&new, args.is(3, "flush"))
     }
 
-    /// Compiles a library and runs its body, at the entry's expense.
+    /// Compiles a library and runs its body, charging the entry's budget.
     fn library_of(&mut self, source: &[u8]) -> Result<Vec<u8>, ScriptError> {
         let before = self.scripts.budget.steps_left;
         let paid = before.checked_sub(prices::of_source(source) + prices::RUN_STEPS);
@@ -177,7 +177,7 @@ impl Keyspace {
         Ok(LibraryRecord { source, functions: functions? }.encode())
     }
 
-    /// Adds all of them, or none.
+    /// Adds the libraries atomically.
     fn add_libraries(&mut self, new: &Libraries, replaces_all: bool) -> Done {
         let staying = self.encoded_libraries().filter(|(name, _)| !replaces_all && !new.contains_key(*name));
         let all: Vec<&[u8]> = staying.map(|(_, library)| library).chain(new.values().map(Vec::as_slice)).collect();
@@ -249,7 +249,7 @@ impl Keyspace {
         self.encoded_libraries().filter_map(|(name, library)| Some((name, LibraryRecord::read(library)?))).collect()
     }
 
-    /// What is loaded here and what has run; none if there is nothing to tell.
+    /// Registry sizes and script metrics, or `None` if all are zero.
     pub fn scripts_report(&self) -> Option<ScriptsReport> {
         let [loaded, shared, libraries] =
             [SCRIPTS, SHARED, LIBRARIES].map(|key| self.hidden(key).map_or(0, |record| record.value.stream_size()));

@@ -1,4 +1,4 @@
-//! The part of the registry with the scripts that proxies got by `EVAL`: an LRU cache, since some programs put their data into their scripts.
+//! The registry's cache of scripts that proxies received by `EVAL`. It is a bounded LRU, because some programs embed data in their scripts.
 
 use super::super::store::Keyspace;
 use super::super::value::{Collection, Hash, SortedSet};
@@ -16,7 +16,7 @@ pub const SHARED_SCRIPTS_MAX: usize = 10_000;
 pub const SHARED_BYTES_MAX: u64 = 32 << 20;
 
 impl Keyspace {
-    /// The hidden database is selected.
+    /// Adds a script to the cache, or marks it as recently used. The hidden database must be selected.
     pub(super) fn share_script(&mut self, ScriptOffer { sha, upload }: ScriptOffer<'_>) -> ShareOutcome {
         if self.field(SCRIPTS, &sha.0).is_some() {
             return ShareOutcome::Loaded;

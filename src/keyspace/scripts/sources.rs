@@ -1,6 +1,6 @@
-//! Sources of scripts and libraries in a shard, and their bytecode.
+//! Compiles scripts and libraries, and caches their bytecode.
 //!
-//! Which sources the state has is decided by the leader's entries alone. Bytecode is a cache: no result and no price depends on it.
+//! Only log entries determine which sources are in the replicated state. The bytecode cache is local: no result or cost depends on it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,14 +16,14 @@ const COMPILED_BYTES_MAX: usize = 32 << 20;
 /// What a source is compiled as.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SourceKind {
-    /// Of `EVAL`.
+    /// A script, as for `EVAL`.
     Script,
-    /// Of `FUNCTION LOAD`.
+    /// A library, as for `FUNCTION LOAD`.
     Library,
 }
 
 impl SourceKind {
-    /// Compiles a source whose shebang is in order.
+    /// Compiles a source whose shebang has already been validated.
     pub fn compile(self, source: &[u8]) -> Result<Arc<Bytecode>, ScriptError> {
         let (name, before) = match self {
             Self::Script => ("@user_script", "ERR Error compiling script (new function): "),
@@ -41,7 +41,7 @@ pub struct Compiled {
     pub code: Arc<Bytecode>,
 }
 
-/// What was compiled lately. When it is full it begins anew: compiling a script costs about as much as a few calls of it.
+/// Recently compiled sources. The cache is simply cleared when full, since compiling a script costs only about as much as a few calls.
 #[derive(Debug, Default)]
 pub struct CompiledCache {
     by_sha: BTreeMap<(Sha, SourceKind), Compiled>,

@@ -1,5 +1,5 @@
-//! What scripts add to a shard's replicated state, and its items in a snapshot: `u64 sum | u64 told time`, then each source. A shard that
-//! never saw a script has no items.
+//! The replicated state of scripting, and its snapshot items: `u64 sum | u64 told time`, then each source. A shard that never saw a script
+//! writes no items.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,14 +7,14 @@ use std::sync::Arc;
 use crate::keyspace::snapshot::item_stream::{Fields, ItemPieces, ItemReader, ItemSource, put_numbers};
 use crate::protocol::script::Sha;
 
-/// See the module.
+/// The replicated part of a shard's scripting state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ScriptState {
-    /// A hash chained over all that logged scripts called, got and returned. Replicas whose scripts ran differently differ in it.
+    /// A running checksum of all logged scripts' commands, replies and results. It detects replicas whose scripts ran differently.
     pub(super) sum: u64,
-    /// The last log time that `TIME` has told.
+    /// The last log time that `TIME` returned.
     pub(super) told_time_us: u64,
-    /// The sources that calls may name.
+    /// The sources that calls may reference by SHA.
     pub(super) sources: BTreeMap<Sha, Arc<[u8]>>,
 }
 
@@ -26,7 +26,7 @@ pub struct ScriptItems {
 }
 
 impl ScriptState {
-    /// The state as it is now, for a snapshot or a digest.
+    /// A point-in-time copy, for a snapshot or a digest.
     pub fn freeze(&self) -> ItemPieces<ScriptItems> {
         let numbers = (*self != Self::default()).then_some([self.sum, self.told_time_us]);
         ItemPieces::new(ScriptItems { numbers, sources: Vec::from_iter(self.sources.values().cloned()).into_iter() })
@@ -40,7 +40,7 @@ impl ItemSource for ScriptItems {
     }
 }
 
-/// Puts the state together again.
+/// Rebuilds the state from snapshot bytes.
 #[derive(Debug, Default)]
 pub struct ScriptStateLoader {
     reader: ItemReader,

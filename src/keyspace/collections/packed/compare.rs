@@ -1,20 +1,20 @@
-//! Two trees side by side: what an earlier and a later state of one collection have in common. Copies share the leaves that were
-//! not changed since, so most of two such states is known to be the same without a look at it.
+//! Diffing support: finds what two versions of a collection have in common. Copies share their unmodified leaves, so most of the comparison
+//! needs only pointer equality.
 
 use std::collections::BTreeMap;
 
 use super::Packed;
 use super::leaf::Leaf;
 
-/// Leaves on each side among which a shared one is looked for at first; and by how much more each time that there is none.
+/// The initial number of leaves per side to search for a shared one. The window grows by `WINDOW_FACTOR` after each miss.
 const WINDOW_LEAVES: usize = 8;
 const WINDOW_FACTOR: usize = 8;
-/// No more than so many.
+/// The maximum window size.
 const WINDOW_LEAVES_MAX: usize = WINDOW_LEAVES * WINDOW_FACTOR * WINDOW_FACTOR;
 
 impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
-    /// How many items from `index` on are the same as those of `other` from `other_index` on. Stops early when `visits`,
-    /// which counts down items and shared leaves, is used up.
+    /// The length of the common run that starts at `index` here and at `other_index` in `other`. Stops early when the `visits` budget,
+    /// which counts items and shared leaves, runs out.
     pub fn same_from(&self, index: usize, other: &Self, other_index: usize, visits: &mut usize) -> usize {
         let mut same = 0;
         while *visits > 0 {
@@ -43,9 +43,9 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
         same
     }
 
-    /// Where both trees go on with the same leaf: the first such place in `other` from `other_index` on, here from `index` on. Where
-    /// there is none among as many leaves as are looked at: what is behind these, on both sides, so that a search costs little in
-    /// however large a tree. Each leaf that is looked at counts `visits` down.
+    /// Finds the next leaf that both trees share, from `index` here and `other_index` in `other`, and returns its position in each. If the
+    /// search window has none, returns the ends of the window, which bounds the cost for any tree size. Each leaf examined decrements
+    /// `visits`.
     pub fn next_shared(&self, index: usize, other: &Self, other_index: usize, visits: &mut usize) -> (usize, usize) {
         let mut window = WINDOW_LEAVES;
         loop {
@@ -67,7 +67,7 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
                 }
                 seen += 1;
                 if let Some((start, at)) = mine.get(&std::ptr::from_ref(leaf)) {
-                    // One of them may be in the middle of it already.
+                    // One side may already be partway through this leaf.
                     let from = other_at.max(*at);
                     found = Some((start + from - at, other_start + from - other_at));
                     break;
@@ -81,7 +81,7 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
         }
     }
 
-    /// The leaves from the item at `index` on: each with the index at which it is met, and the place there.
+    /// The leaves from item `index` on, each with the tree index and the in-leaf offset of its first visited item.
     fn leaves_from(&self, mut index: usize) -> impl Iterator<Item = (&Leaf, usize, usize)> {
         std::iter::from_fn(move || {
             let (leaf, at) = self.leaf_of(index)?;

@@ -1,4 +1,4 @@
-//! Walking a packed tree, leaf by leaf, from either end.
+//! A double-ended iterator over a packed tree.
 
 use std::ops::Range;
 

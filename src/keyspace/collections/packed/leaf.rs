@@ -1,10 +1,10 @@
-//! A run of items, packed: what the tree's leaves are.
+//! The leaves of the packed tree: runs of items in one byte buffer.
 //!
-//! An item is `PREFIX` big-endian bytes and then its parts, each a varint of `length << 1` and that many bytes; a part
-//! longer than [`INLINE_BYTES_MAX`] lies in `large`, and the varint is `place << 1 | 1`. So a leaf is copied cheaply
-//! whatever its items hold, and a large part is never copied at all.
+//! An item is a `PREFIX`-byte big-endian number followed by its parts, each a varint of `length << 1` and that many bytes. A part longer
+//! than [`INLINE_BYTES_MAX`] is stored out of line in `large`, and its varint is `index << 1 | 1`. So copying a leaf is always cheap, and a
+//! large part is never copied.
 //!
-//! Invariant: every place in `large` is used by exactly one part of one item, or empty.
+//! Invariant: every element of `large` is either empty or used by exactly one part of one item.
 
 use std::sync::Arc;
 
@@ -12,10 +12,10 @@ use std::sync::Arc;
 pub const LEAF_ITEMS_MAX: usize = 128;
 /// A leaf is split before its items would take more bytes than this.
 pub const LEAF_BYTES_MAX: usize = 2048;
-/// Longer parts lie outside of the leaf, shared by all copies of it.
+/// Longer parts are stored out of line, and shared by all copies of the leaf.
 pub const INLINE_BYTES_MAX: usize = 256;
 
-/// One part of an item on its way into a tree. A large one that is in a tree already is shared.
+/// One part of an item to insert. A large part that is already in a tree is shared rather than copied.
 #[derive(Clone, Debug)]
 pub enum PackedPart<'a> {
     /// Bytes to be copied.
@@ -37,7 +37,7 @@ impl<'a> PackedPart<'a> {
     }
 }
 
-/// A packed run of items (see the module).
+/// A packed run of items.
 #[derive(Clone, Debug, Default)]
 pub struct Leaf {
     bytes: Vec<u8>,
@@ -46,7 +46,7 @@ pub struct Leaf {
     large: Vec<Option<Arc<[u8]>>>,
 }
 
-/// One item where it lies.
+/// A borrowed view of one item.
 #[derive(Clone, Copy, Debug)]
 pub struct PackedItem<'a, const PREFIX: usize> {
     bytes: &'a [u8],
@@ -59,7 +59,7 @@ impl<'a, const PREFIX: usize> PackedItem<'a, PREFIX> {
         prefix_of::<PREFIX>(self.bytes)
     }
 
-    /// The part with this number. Later parts cost the reading of the lengths before them.
+    /// The part with this number. Reaching it requires reading the lengths of the parts before it.
     #[inline]
     pub fn part(&self, number: usize) -> &'a [u8] {
         let mut at = PREFIX;
@@ -107,7 +107,7 @@ impl<'a, const PREFIX: usize> PackedItem<'a, PREFIX> {
 }
 
 impl Leaf {
-    /// What it takes, but for large parts that other leaves have too; roughly, as a tree counts its bytes.
+    /// The approximate memory usage, excluding large parts shared with other leaves. Uses the same formula as the tree.
     pub fn own_bytes(&self) -> u64 {
         let large = self.large.iter().flatten().filter(|part| Arc::strong_count(part) == 1);
         let bytes = self.bytes.len() as u64 + large.map(|part| part.len() as u64).sum::<u64>();
@@ -127,7 +127,7 @@ impl Leaf {
         self.ends.len()
     }
 
-    /// Whether it should look for a neighbour to join.
+    /// Whether it is small enough to be merged with a neighbor.
     pub const fn is_sparse(&self) -> bool {
         self.ends.len() < LEAF_ITEMS_MAX / 4 && self.bytes.len() < LEAF_BYTES_MAX / 4
     }
@@ -155,7 +155,7 @@ impl Leaf {
         prefix_of::<PREFIX>(&self.bytes)
     }
 
-    /// The place of the first item that is at or after the wanted one, and whether it is the wanted one.
+    /// The index of the first item at or after the wanted one, and whether it matches exactly.
     pub fn search<const PREFIX: usize>(&self, prefix: u64, part: &[u8]) -> (usize, bool) {
         let (mut low, mut high) = (0, self.len());
         while low < high {
@@ -170,7 +170,7 @@ impl Leaf {
         (low, false)
     }
 
-    /// The place of the wanted item among items of any order.
+    /// Finds the wanted item by linear search, for unsorted leaves.
     #[inline]
     pub fn scan<const PREFIX: usize>(&self, prefix: u64, part: &[u8]) -> Option<usize> {
         let (wanted, mut start) = (prefix.to_be_bytes(), 0);
@@ -183,7 +183,7 @@ impl Leaf {
         None
     }
 
-    /// Puts an item in at `at`. The caller has made sure that it fits.
+    /// Inserts an item at `at`. The caller must have checked that it fits.
     pub fn insert<const PREFIX: usize>(&mut self, at: usize, prefix: u64, parts: &[PackedPart<'_>]) {
         let start = self.start(at);
         let before = self.bytes.len();
@@ -193,14 +193,14 @@ impl Leaf {
             self.write_part(part);
         }
         let added = self.bytes.len() - before;
-        // The item was written at the end; now it takes its place.
+        // The item was written at the end, so rotate it into position.
         self.bytes[start..].rotate_right(added);
         make_room(&mut self.ends, 1);
         self.ends.insert(at, (start + added) as u16);
         self.ends[at + 1..].iter_mut().for_each(|end| *end += added as u16);
     }
 
-    /// Puts other bytes in the place of a part, which is as long as they are.
+    /// Overwrites a part with bytes of the same length.
     pub fn overwrite<const PREFIX: usize>(&mut self, at: usize, part: usize, bytes: &[u8]) {
         let mut from = self.start(at) + PREFIX;
         for _ in 0..part {
@@ -218,7 +218,7 @@ impl Leaf {
         self.bytes[start..start + PREFIX].copy_from_slice(&prefix.to_be_bytes()[8 - PREFIX..]);
     }
 
-    /// Puts another item in the place of the one at `at`; false: it does not fit, and nothing happened.
+    /// Replaces the item at `at`. Returns false, changing nothing, if the new item does not fit.
     pub fn replace<const PREFIX: usize, const PARTS: usize>(
         &mut self,
         at: usize,
@@ -234,7 +234,7 @@ impl Leaf {
         true
     }
 
-    /// Takes out the items of a range.
+    /// Removes a range of items.
     pub fn remove_range<const PREFIX: usize, const PARTS: usize>(&mut self, range: std::ops::Range<usize>) {
         range.clone().for_each(|at| self.drop_large::<PREFIX, PARTS>(at));
         let (start, end) = (self.start(range.start), self.start(range.end));
@@ -243,7 +243,7 @@ impl Leaf {
         self.ends[range.start..].iter_mut().for_each(|other| *other -= (end - start) as u16);
     }
 
-    /// Gives the upper part of the items, from `at` on, to a new leaf.
+    /// Moves the items from `at` on into a new leaf.
     pub fn split_off<const PREFIX: usize, const PARTS: usize>(&mut self, at: usize) -> Self {
         let mut upper = Self::default();
         upper.append::<PREFIX, PARTS>(self, at);
@@ -272,7 +272,7 @@ impl Leaf {
         }
     }
 
-    /// Where to split: the first item past half of the bytes; neither end.
+    /// The split point: the first item past half of the bytes, but never either end.
     pub fn middle(&self) -> usize {
         let half = self.bytes.len() / 2;
         self.ends.partition_point(|&end| usize::from(end) <= half).clamp(1, self.len() - 1)
@@ -352,8 +352,8 @@ fn read_varint(bytes: &[u8], at: usize) -> (usize, usize) {
     }
 }
 
-/// Grows by an eighth, not by doubling: most memory of a node is in these vectors. And not past the size of a full leaf, for which
-/// the allocator would take a quarter more.
+/// Grows by an eighth rather than doubling, because these vectors hold most of a node's memory. Growth stops at the size of a full leaf,
+/// beyond which the allocator would use a quarter more.
 fn make_room<T>(items: &mut Vec<T>, more: usize) {
     if items.capacity() - items.len() < more {
         let left = (LEAF_BYTES_MAX / size_of::<T>()).saturating_sub(items.len());

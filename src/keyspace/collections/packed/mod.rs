@@ -1,17 +1,17 @@
-//! The packed tree: what every collection is made of.
+//! The packed tree, on which all collection types are built.
 //!
-//! A counted B+ tree of small byte records whose copies are free. A copy shares all nodes; a write copies the nodes on
-//! its path that a copy still shares, a few kilobytes, so that a collection of millions is frozen without a pause. Every
-//! child is counted, so an item's rank is found, and an item found by rank, in logarithmic time. Items are packed in
-//! leaves (`leaf`), so that small values cost little more than their bytes.
+//! It is a persistent (copy-on-write), counted B+ tree of small byte records. A clone shares all nodes, and a write copies only the shared
+//! nodes on its path, a few kilobytes. So a collection of millions of items is frozen without a pause. Each child stores its item count, so
+//! rank queries in both directions take logarithmic time. Items are packed into leaves (`leaf`), so small values cost little more than
+//! their bytes.
 //!
-//! A tree is a sequence: items go where the caller puts them ([`Packed::insert`]). A tree that is kept in order, by
-//! prefix and then by the bytes of the first part, is also a map ([`Packed::search`], [`Packed::put`]).
+//! A tree is a sequence: the caller chooses each item's position ([`Packed::insert`]). A tree kept sorted, by prefix and then by the bytes
+//! of the first part, is also a map ([`Packed::search`], [`Packed::put`]).
 //!
-//! `PREFIX` is how many bytes the number before each item's parts takes (0 to 8), `PARTS` how many parts an item has.
+//! `PREFIX` is the size in bytes (0 to 8) of the number that precedes each item's parts. `PARTS` is the number of parts per item.
 //!
-//! Invariants: no node but an empty root is empty; all leaves are equally deep; counts and `bytes` are sums over the
-//! items. The shape of a tree depends on its history, so nothing that replicas compare may depend on it.
+//! Invariants: only the root may be empty; all leaves have the same depth; counts and `bytes` are sums over the items. A tree's shape
+//! depends on its history, so nothing that replicas compare may depend on the shape.
 
 mod compare;
 mod iter;
@@ -30,10 +30,10 @@ pub use leaf::{PackedItem, PackedPart};
 
 /// An inner node is split before it would have more children than this.
 const CHILDREN_MAX: usize = 64;
-/// What a tree costs beside its items, roughly.
+/// The approximate fixed overhead of a tree.
 const TREE_BYTES: u64 = 160;
 
-/// A counted, copy-on-write sequence of packed items (see the module).
+/// A counted, copy-on-write sequence of packed items.
 #[derive(Clone, Debug)]
 pub struct Packed<const PREFIX: usize, const PARTS: usize> {
     root: Option<Node>,
@@ -55,7 +55,7 @@ enum Node {
 
 #[derive(Clone, Debug)]
 struct Child {
-    /// In a tree in order: at most the prefix of its first item, and at least that of the last item before it.
+    /// In a sorted tree, a separator: at most the prefix of this child's first item, and at least that of the preceding item.
     low: u64,
     count: usize,
     node: Node,
@@ -67,17 +67,17 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
         self.len
     }
 
-    /// Whether there is none.
+    /// Whether there are no items.
     pub const fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// What it costs in memory, roughly; it depends on the items alone.
+    /// The approximate memory usage. It depends only on the items, not on the tree's shape.
     pub const fn heap_bytes(&self) -> u64 {
         TREE_BYTES + self.bytes + self.bytes / 4 + 3 * self.len as u64
     }
 
-    /// The item with this many items before it.
+    /// The item at `index`.
     #[inline]
     pub fn get(&self, index: usize) -> Option<PackedItem<'_, PREFIX>> {
         let (leaf, at) = self.leaf_of(index)?;
@@ -89,7 +89,7 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
         self.get(self.len.checked_sub(1)?)
     }
 
-    /// In a tree in order: the index of the wanted item, or the one at which it would have to be put.
+    /// In a sorted tree, the index of the wanted item, or else its insertion point.
     pub fn search(&self, prefix: u64, part: &[u8]) -> Result<usize, usize> {
         let Some(mut node) = self.root.as_ref() else { return Err(0) };
         let mut before = 0;
@@ -108,7 +108,7 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
         }
     }
 
-    /// In a tree in order: the wanted item.
+    /// In a sorted tree, the wanted item.
     pub fn find(&self, prefix: u64, part: &[u8]) -> Option<PackedItem<'_, PREFIX>> {
         let mut node = self.root.as_ref()?;
         loop {
@@ -122,7 +122,7 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
         }
     }
 
-    /// In a small tree of any order: the wanted item and its index.
+    /// Finds the wanted item and its index by linear search, for small unsorted trees.
     pub fn scan(&self, prefix: u64, part: &[u8]) -> Option<(usize, PackedItem<'_, PREFIX>)> {
         self.root.as_ref()?.scan(prefix, part)
     }
@@ -135,7 +135,7 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
         sorted
     }
 
-    /// Puts an item in at `index`, which is at most the length.
+    /// Inserts an item at `index`, which must be at most the length.
     pub fn insert(&mut self, index: usize, prefix: u64, parts: &[PackedPart<'_>; PARTS]) {
         assert!(index <= self.len, "an item is put between others or at an end");
         self.len += 1;
@@ -151,12 +151,12 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
         }
     }
 
-    /// Adds an item behind all others.
+    /// Appends an item.
     pub fn push(&mut self, prefix: u64, parts: &[PackedPart<'_>; PARTS]) {
         self.insert(self.len, prefix, parts);
     }
 
-    /// In a tree in order: puts an item in, or in the place of its equal. Whether it is new.
+    /// In a sorted tree, inserts an item or replaces its equal. Returns whether it is new.
     pub fn put(&mut self, prefix: u64, parts: &[PackedPart<'_>; PARTS]) -> bool {
         let first = match &parts[0] {
             PackedPart::Bytes(bytes) => bytes,
@@ -174,11 +174,11 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
         }
     }
 
-    /// Puts another item in the place of the one at `index`.
+    /// Replaces the item at `index`.
     pub fn replace(&mut self, index: usize, prefix: u64, parts: &[PackedPart<'_>; PARTS]) {
         let old = self.get(index).expect("an item that is there is replaced");
         let old_bytes = bytes_of::<PREFIX, PARTS>(&old);
-        // With another prefix the bounds of nodes might not hold.
+        // A different prefix could violate the separators of inner nodes.
         if old.prefix() == prefix {
             let (leaf, at) = self.leaf_mut(index);
             if leaf.replace::<PREFIX, PARTS>(at, prefix, parts) {
@@ -190,18 +190,18 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
         self.insert(index, prefix, parts);
     }
 
-    /// Takes the item at `index` out.
+    /// Removes the item at `index`.
     pub fn remove(&mut self, index: usize) {
         self.remove_range(index..index + 1);
     }
 
-    /// In a tree in order: takes the wanted item out; false: there is none.
+    /// In a sorted tree, removes the wanted item. Returns whether it existed.
     pub fn remove_found(&mut self, prefix: u64, part: &[u8]) -> bool {
         let found = self.search(prefix, part);
         found.map(|index| self.remove(index)).is_ok()
     }
 
-    /// Takes out the items of a range, which ends at most at the length.
+    /// Removes a range of items, which must be within bounds.
     pub fn remove_range(&mut self, range: Range<usize>) {
         assert!(range.end <= self.len, "only items that are there are taken out");
         if range.is_empty() {
@@ -212,7 +212,7 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
             return;
         }
         let bytes_in = |range| -> u64 { self.range(range).map(|item| bytes_of::<PREFIX, PARTS>(&item)).sum() };
-        // What stays may be quicker to sum up than what goes.
+        // Sum whichever is smaller: the removed items or the remaining ones.
         self.bytes = if range.len() <= self.len / 2 {
             self.bytes - bytes_in(range.clone())
         } else {
@@ -243,7 +243,7 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
         self.iter_from(0)
     }
 
-    /// The leaf that has the item at `index`, and its place there.
+    /// The leaf that contains item `index`, and the item's offset in it.
     fn leaf_of(&self, index: usize) -> Option<(&Leaf, usize)> {
         if index >= self.len {
             return None;
@@ -294,8 +294,8 @@ impl Node {
     }
 }
 
-/// The child that has the item with `rest` items before it, of `count` in all; `rest` becomes its index there. It is
-/// looked for from the nearer end, so that queues do not walk over all children.
+/// The child that contains item `rest` of `count`. Updates `rest` to the index within that child. The search starts from the nearer end, so
+/// that queue operations do not walk all children.
 fn child_at(children: &[Child], count: usize, rest: &mut usize) -> usize {
     if *rest <= count / 2 {
         let mut child = 0;
@@ -314,8 +314,7 @@ fn child_at(children: &[Child], count: usize, rest: &mut usize) -> usize {
     child
 }
 
-/// The child into which an item is put that is to have `rest` items before it, as for [`child_at`]. An item between two
-/// children goes to the end of the first.
+/// Like [`child_at`], for inserting at index `rest`. An item between two children goes to the end of the first.
 fn child_to_put(children: &[Child], count: usize, rest: &mut usize) -> usize {
     match rest.checked_sub(1) {
         None => 0,
@@ -345,7 +344,7 @@ fn child_of<const PREFIX: usize>(children: &[Child], prefix: u64, part: &[u8]) -
     first.saturating_sub(1)
 }
 
-/// Puts an item into a subtree; what did not fit into the node comes back as its new right neighbour.
+/// Inserts an item into a subtree. If the node splits, returns its new right sibling.
 fn insert_into<const PREFIX: usize, const PARTS: usize>(
     node: &mut Node,
     count: usize,
@@ -359,7 +358,7 @@ fn insert_into<const PREFIX: usize, const PARTS: usize>(
                 Arc::make_mut(leaf).insert::<PREFIX>(index, prefix, parts);
                 return None;
             }
-            // At an end a new leaf begins, so that queues and ordered loads fill their leaves.
+            // At either end, start a new leaf instead of splitting, so that queues and sorted loads fill their leaves.
             let new = |leaf: Leaf| Child {
                 low: leaf.first_prefix::<PREFIX>(),
                 count: leaf.len(),
@@ -409,7 +408,7 @@ fn insert_into<const PREFIX: usize, const PARTS: usize>(
     }
 }
 
-/// Takes a range out of a subtree of `count` items that keeps at least one of them.
+/// Removes a range from a subtree of `count` items. At least one item must remain.
 fn remove_from<const PREFIX: usize, const PARTS: usize>(node: &mut Node, count: usize, range: Range<usize>) {
     let children = match node {
         Node::Leaf(leaf) => return Arc::make_mut(leaf).remove_range::<PREFIX, PARTS>(range),
@@ -428,7 +427,7 @@ fn remove_from<const PREFIX: usize, const PARTS: usize>(node: &mut Node, count: 
             remove_from::<PREFIX, PARTS>(&mut child.node, child.count, start..start + here);
             child.count -= here;
             if PREFIX > 0 && start == 0 {
-                // Too low a bound would send a search past the items that later come to the end of the child before.
+                // A stale separator would send searches past items later appended to the previous child.
                 child.low = child.node.first_prefix::<PREFIX>();
             }
         }
@@ -437,13 +436,13 @@ fn remove_from<const PREFIX: usize, const PARTS: usize>(node: &mut Node, count: 
     }
     at -= emptied.len();
     children.drain(emptied);
-    // Where the range ended, and where it began.
+    // Try to merge at both ends of the removed range.
     for at in [at, first + 1, first] {
         join_with_previous::<PREFIX, PARTS>(children, at);
     }
 }
 
-/// Joins a child with the one before it where one of them is sparse and both fit well into one.
+/// Merges a child into its left sibling if one of them is sparse and both fit comfortably in one node.
 fn join_with_previous<const PREFIX: usize, const PARTS: usize>(children: &mut Vec<Child>, at: usize) {
     if at == 0 || at >= children.len() {
         return;
@@ -472,7 +471,7 @@ fn part_length(part: &PackedPart<'_>) -> usize {
     }
 }
 
-/// What an item counts for.
+/// The accounted size of an item.
 fn item_bytes<const PREFIX: usize>(lengths: impl Iterator<Item = usize>) -> u64 {
     PREFIX as u64 + lengths.map(|length| length as u64 + 1).sum::<u64>()
 }

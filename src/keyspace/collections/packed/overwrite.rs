@@ -1,4 +1,4 @@
-//! Changes of an item where it lies: nothing in its leaf moves.
+//! In-place updates of an item, which move nothing within its leaf.
 
 use std::sync::Arc;
 
@@ -6,14 +6,14 @@ use super::leaf::Leaf;
 use super::{Node, Packed, child_at};
 
 impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
-    /// Puts other bytes in the place of a part, which is as long as they are, and short.
+    /// Overwrites an inline part with bytes of the same length.
     pub fn overwrite(&mut self, index: usize, part: usize, bytes: &[u8]) {
         let (leaf, at) = self.leaf_mut(index);
         leaf.overwrite::<PREFIX>(at, part, bytes);
     }
 
-    /// In a tree in order: gives an item another prefix if it stays where it is, between two others of its leaf. False:
-    /// it would have to move, or may have to, and is as it was.
+    /// In a sorted tree, changes an item's prefix if it stays between its two neighbors in the same leaf. Returns false, changing nothing,
+    /// if the item might have to move.
     pub fn change_prefix(&mut self, index: usize, prefix: u64) -> bool {
         let Some((leaf, at)) = self.leaf_of(index) else { return false };
         if at == 0 || at + 1 == leaf.len() {
@@ -32,7 +32,7 @@ impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
         stays
     }
 
-    /// The leaf that has the item at `index`, to be changed, and its place there.
+    /// The leaf that contains item `index`, mutably, and the item's offset in it.
     pub(super) fn leaf_mut(&mut self, index: usize) -> (&mut Leaf, usize) {
         let mut node = self.root.as_mut().expect("a tree with items has a root");
         let (mut count, mut rest) = (self.len, index);

@@ -1,7 +1,7 @@
-//! What a tree takes in memory beside another one that has much in common with it: a copy that was made when they were the same.
+//! Measures the memory that a tree does not share with a copy-on-write copy of it.
 //!
-//! Both are walked down level by level, and what both have is left out with all that is below it; so this costs as much as there are
-//! nodes that differ. All leaves are equally deep, and a node that is in both is under nodes of equal height.
+//! Both trees are walked level by level, skipping shared subtrees, so the cost is proportional to the number of differing nodes. This works
+//! because all leaves have the same depth, so a shared node has the same height in both trees.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -45,7 +45,7 @@ impl Node {
         height
     }
 
-    /// What tells it from all other nodes that there are now.
+    /// The node's address, which identifies it among live nodes.
     fn place(&self) -> usize {
         match self {
             Self::Leaf(leaf) => Arc::as_ptr(leaf) as usize,
@@ -56,7 +56,7 @@ impl Node {
     fn own_bytes(&self) -> u64 {
         match self {
             Self::Leaf(leaf) => leaf.own_bytes(),
-            // As for a whole tree, they are in the quarter that is added to the leaves.
+            // As for a whole tree, inner nodes are covered by the 25% overhead added to the leaves.
             Self::Inner(_) => 0,
         }
     }
