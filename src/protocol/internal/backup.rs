@@ -1,7 +1,7 @@
-//! What `pontoon backup` and `pontoon restore` ask of a node, on a connection of its own ([`Kind::Backup`](super::frame::Kind::Backup)).
+//! The protocol of `pontoon backup` and `pontoon restore`, on a dedicated connection to a node ([`Kind::Backup`](super::frame::Kind::Backup)).
 //!
-//! Each question has one answer, and the next is asked after that. So the asking end sets the pace, and nothing piles up at the node. What a
-//! node keeps for a connection, a frozen state or half a file, ends with it.
+//! Each request has one response, and only one request is in flight. The client therefore sets the pace (backpressure), and nothing queues
+//! up at the node. When the connection closes, the node drops the snapshot or partial file that it kept for it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,74 +11,72 @@ use serde::{Deserialize, Serialize};
 use crate::protocol::wire::{Wire, wire_enum, wire_struct};
 use crate::topology::{ClusterId, Level, LogIndex, ShardId, Term};
 
-/// The level from which on there are backups.
+/// The feature level that introduces backups.
 pub const BACKUPS_FROM: Level = Level(1);
-/// Bytes of a log or of a state in one answer, about.
+/// The approximate number of log or snapshot bytes in one response.
 pub const ANSWERED_BYTES: usize = 1 << 20;
-/// Bytes of a state in one question at most: it is one frame.
+/// The maximum number of snapshot bytes in one request, which must fit one frame.
 pub const SENT_BYTES_MAX: usize = 192 << 10;
 
 wire_struct! {
-    /// An entry of a log. With its term it is the same on every replica.
+    /// Identifies a log entry. Index and term together denote the same entry on every replica.
     #[derive(Serialize, Deserialize)]
     pub struct EntryId {
-        /// Its position.
         pub index: LogIndex,
-        /// Its term.
         pub term: Term,
     }
 }
 
 wire_enum! {
-    /// A question.
+    /// A backup or restore request.
     pub enum BackupRequest<'a> {
-        /// The applied entries `after` one, without the first `skip` bytes; none: from where the replica is now. They are kept for this
-        /// `backup` from now on.
+        /// Reads the applied entries `after` the given one (`None`: after the replica's current position), skipping the first `skip` bytes.
+        /// From now on, the replica retains entries for this `backup`.
         Log { backup: u64, shard: ShardId, after: Option<EntryId>, skip: u64 } = 0,
-        /// Freeze the state, if it has the entry `at_least`.
+        /// Takes a snapshot, if the replica has applied entry `at_least`.
         State { shard: ShardId, at_least: LogIndex } = 1,
-        /// The next bytes of that state.
+        /// Reads the next chunk of the snapshot.
         Next = 2,
-        /// The state follows that a shard of a restored cluster is to be born with.
+        /// Starts the upload of the snapshot from which a shard of a restored cluster is bootstrapped.
         Birth { cluster: ClusterId, shard: ShardId } = 3,
-        /// The next bytes of it.
+        /// The next chunk of the upload.
         Put { bytes: &'a [u8] } = 4,
-        /// That was all, and had this CRC-32. Answered when it is on disk.
+        /// Ends the upload and gives its CRC-32. The node responds once the snapshot is on disk.
         End { checksum: u32 } = 5,
     }
 }
 
 wire_enum! {
-    /// An answer.
+    /// The response to a `BackupRequest`.
     pub enum BackupAnswer<'a> {
-        /// Not here, or not now, and why.
+        /// This node cannot serve the request, or not at present.
         Refused { reason: &'a [u8] } = 0,
-        /// The replica does not have the entries that were asked for any more.
+        /// The replica no longer has the requested entries.
         Forgotten = 1,
-        /// Entries up to `last`, each a [byte string](Wire). With them all is there that was acknowledged `age` ago, if that is known.
-        /// `is_drained`: the shard has given all away, and never takes anything again.
+        /// Entries up to `last`, each a [byte string](Wire). They complete everything that was acknowledged `age` ago, if that is known.
+        /// `is_drained`: the shard has given away all its slots and will never receive any again.
         Entries { last: EntryId, age: Option<Duration>, is_drained: bool, bytes: &'a [u8] } = 2,
-        /// Bytes of a long entry: ask again, and skip them.
+        /// Part of a long entry. Repeat the request and skip these bytes.
         Unfinished { bytes: &'a [u8] } = 3,
-        /// The state is frozen after this entry. It has given slots to no shard with a higher id than `newest_target`.
+        /// The snapshot was taken after this entry. The shard has given no slots to a shard with an ID above `newest_target`.
         Frozen { index: LogIndex, newest_target: ShardId } = 4,
-        /// Bytes of the state; none: that was all.
+        /// A chunk of the snapshot. An empty chunk marks the end.
         Piece { bytes: &'a [u8] } = 5,
-        /// It was done.
+        /// The request succeeded.
         Done = 6,
     }
 }
 
-/// What a backup tells all nodes now and then.
+/// The progress that a backup periodically reports to all nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupProgress {
-    /// Which backup.
+    /// The backup's ID.
     pub backup: u64,
-    /// The last entry that is stored, of each shard whose later entries it wants.
+    /// The last stored entry of each shard whose later entries the backup still needs.
     pub stored: Vec<(ShardId, LogIndex)>,
-    /// Of the other shards with lower ids than this it wants nothing more.
+    /// The backup needs nothing more from unlisted shards with an ID below this one.
     pub next_shard: ShardId,
-    /// The last moment that can be restored, in milliseconds since 1970.
+    /// The latest restorable point in time, in Unix milliseconds.
     pub until_ms: Option<u64>,
 }
 

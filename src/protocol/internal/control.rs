@@ -1,9 +1,9 @@
-//! What the JSON frames of the internal protocol say: the handshake (`Hello`, `Welcome`) and what operators' commands
-//! and nodes ask of a node (`Control`, `ControlReply`).
+//! The JSON frames of the internal protocol: the handshake (`Hello`, `Welcome`) and the control RPCs that operator commands and nodes send
+//! to a node (`Control`, `ControlReply`).
 //!
-//! One answer to each question, and the error forms are the same for all: `{"error": text}`, or
-//! `{"not_leader": {"leader": name}}` where only the leader of the group can answer. Unknown fields are ignored, so that
-//! an older end understands a newer one; an unknown question is an error. Bytes that go with an answer follow its JSON, behind a zero.
+//! Each request gets one reply. All requests share two error forms: `{"error": text}`, and `{"not_leader": {"leader": name}}` if only the
+//! group's leader can answer. Unknown fields are ignored for forward compatibility; an unknown request is an error. A reply's binary
+//! payload follows its JSON, after a zero byte.
 
 use std::collections::BTreeMap;
 
@@ -20,11 +20,11 @@ use crate::topology::{
     ReplicaId, Revision, ShardId, ShardName, Slot, Term,
 };
 
-/// What the connecting end of a connection is.
+/// The role of the process that opens a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum PeerRole {
-    /// A command that somebody typed, or a node that only wants to hear the catalog; sends `Control` and heartbeats.
+    /// An operator's command, or a node that only wants to fetch the catalog; sends `Control` and heartbeats.
     Operator,
     /// A proxy; sends requests and heartbeats.
     Proxy,
@@ -35,17 +35,16 @@ pub enum PeerRole {
 /// The first frame of the connecting end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
-    /// What it is.
     pub role: PeerRole,
-    /// The cluster that it belongs to; none while it belongs to none, which every node takes.
+    /// The sender's cluster. `None` until it has joined one; every node accepts that.
     pub cluster: Option<ClusterId>,
     /// Its name: a node's name, or a label for logs.
     pub name: String,
-    /// Its incarnation, of nodes.
+    /// The sender's incarnation, if it is a node.
     pub incarnation: Option<Incarnation>,
-    /// The node that it means to reach; none: any node that listens there.
+    /// The intended receiver. `None` accepts any node at the address.
     pub to: Option<NodeName>,
-    /// What it runs.
+    /// The sender's release.
     #[serde(flatten)]
     pub release: Release,
 }
@@ -55,34 +54,33 @@ pub struct Hello {
 pub struct Welcome {
     /// The cluster that the node belongs to; none before `pontoon init` reached it.
     pub cluster: Option<ClusterId>,
-    /// The node's name.
     pub node: NodeName,
     /// The node's incarnation.
     pub incarnation: Incarnation,
-    /// Whether leaders may count on its replicas for their leases.
+    /// Whether leaders may count this node's replicas toward their leader leases.
     #[serde(default)]
     pub keeps_leases: bool,
-    /// What it runs.
+    /// The node's release.
     #[serde(flatten)]
     pub release: Release,
 }
 
-/// A question to a node.
+/// A control request to a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "op", rename_all = "snake_case")]
 pub enum ControlRequest {
-    /// Who are you? Answered with [`ControlReply::Identity`].
+    /// Requests the node's identity. Answered with [`ControlReply::Identity`].
     Identify,
-    /// How are your replicas? Answered with [`ControlReply::Status`].
+    /// Requests the status of the node's replicas. Answered with [`ControlReply::Status`].
     Status,
-    /// What do you know of the load? Answered with [`ControlReply::Measures`].
+    /// Requests the node's load measurements. Answered with [`ControlReply::Measures`].
     Measures,
-    /// What has the cluster agreed on, as far as you know? Answered with [`ControlReply::Catalog`].
+    /// Requests the node's copy of the catalog. Answered with [`ControlReply::Catalog`].
     Catalog,
-    /// Form the catalog of a new cluster, with this content, on this node alone. Answered with
-    /// [`ControlReply::Initialized`] once it is durable; an error where the node belongs to a cluster.
+    /// Bootstraps the catalog of a new cluster on this node alone. Answered with [`ControlReply::Initialized`] once it is durable, or with an
+    /// error if the node already belongs to a cluster.
     Init {
-        /// What the new cluster starts with.
+        /// The initial catalog.
         catalog: Box<Catalog>,
     },
     /// Propose this `shards.toml` to the catalog. Answered with [`ControlReply::Decided`].
@@ -92,90 +90,79 @@ pub enum ControlRequest {
         /// Where it comes from, for logs.
         origin: String,
     },
-    /// What would this `shards.toml` wait for, if it were proposed now? The catalog's leader asks the nodes that the change needs.
+    /// Dry run of `Propose`: reports what would block this `shards.toml`. The catalog's leader queries the nodes that the change needs.
     /// Answered with [`ControlReply::Foreseen`].
     Foresee {
         /// The file's text.
         text: String,
     },
-    /// Record a node's incarnation in the catalog, in the place of an earlier one if that is gone: the leader asks at the
-    /// node's address. Answered with [`ControlReply::Decided`].
+    /// Records a node's incarnation in the catalog. It replaces an earlier incarnation only if that one is gone, which the leader checks at
+    /// the node's address. Answered with [`ControlReply::Decided`].
     Register {
         /// The node's name.
         name: NodeName,
         /// The incarnation of its data directory.
         incarnation: Incarnation,
-        /// Whether an operator says that the earlier one is lost, so that it is not waited for though shards need it.
+        /// The operator declares the earlier incarnation lost, so the cluster does not wait for it even if shards need it.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         disk_lost: bool,
     },
-    /// Is the directory with this incarnation connected to you? Answered with [`ControlReply::Hears`].
+    /// Checks whether the data directory with this incarnation is connected to the node. Answered with [`ControlReply::Hears`].
     Hears {
-        /// The incarnation.
         incarnation: Incarnation,
     },
-    /// Have leaders leave a node, or let them come back. Answered with [`ControlReply::Decided`].
+    /// Moves all leaders off a node, or allows them back. Answered with [`ControlReply::Decided`].
     EvictLeaders {
-        /// The node.
         node: NodeName,
-        /// Whether they are to leave.
+        /// `true` moves leaders off the node.
         evicted: bool,
     },
-    /// Use this level from now on, for ever, if all nodes and the proxies that are connected understand it: the catalog's leader asks them.
+    /// Permanently raises the feature level, if all nodes and connected proxies support it. The catalog's leader checks that.
     /// Answered with [`ControlReply::Decided`].
     Raise {
-        /// The level.
         level: Level,
     },
-    /// What has happened lately, and since when is something wrong? Answered with [`ControlReply::Vitals`].
+    /// Requests recent events and how long each problem has lasted. Answered with [`ControlReply::Vitals`].
     Vitals {
-        /// How many events at most.
+        /// The maximum number of events.
         events: usize,
     },
-    /// Who leads on your node, and who could take over? Answered with [`ControlReply::Leaders`].
+    /// Lists the node's leaders and their possible successors. Answered with [`ControlReply::Leaders`].
     Leaders,
-    /// Give the leadership of a shard to another of its voters, unless something else is going on with it. Answered with
-    /// [`ControlReply::Done`] when that has begun.
+    /// Transfers a shard's leadership to another voter, unless the shard is busy with another operation. Answered with
+    /// [`ControlReply::Done`] once the transfer has started.
     GiveLeadership {
-        /// The shard.
         shard: ShardId,
-        /// The voter.
+        /// The voter that should become leader.
         to: ReplicaId,
-        /// The term in which the node leads: what was planned for another one is not done.
+        /// The expected term of the current leader. The transfer is skipped in any other term.
         term: Term,
-        /// Why, for the log.
+        /// The reason, for logging.
         reason: String,
     },
-    /// Take to the catalog what the leaders on a node have to say of their shards: owners, members, retired shards; nothing else.
-    /// Answered with [`ControlReply::Decided`], which is about the last of them.
+    /// Forwards reports from a node's shard leaders to the catalog. Only slot owners, members and retired shards may be reported.
+    /// Answered with [`ControlReply::Decided`] for the last command.
     Report {
-        /// What they say.
         commands: Vec<CatalogCommand>,
     },
     /// Log a mark, at which the replicas of a shard can be compared. Answered by the shard's leader with
     /// [`ControlReply::Marked`], by others with [`ControlReply::NotLeader`].
     Mark {
-        /// The shard.
         shard: ShardId,
-        /// A number never used before.
+        /// A unique ID.
         id: MarkId,
     },
-    /// What was your replica of a shard at this mark? Answered with [`ControlReply::Digests`].
+    /// Requests the digests of a replica at this mark. Answered with [`ControlReply::Digests`].
     Digests {
-        /// The shard.
         shard: ShardId,
-        /// The mark.
         id: MarkId,
-        /// Where it stands.
+        /// The mark's log index.
         index: LogIndex,
     },
-    /// What were the keys of a slot like at this mark? Answered with [`ControlReply::SlotKeys`].
+    /// Lists the keys of a slot as of this mark. Answered with [`ControlReply::SlotKeys`].
     SlotKeys {
-        /// The shard.
         shard: ShardId,
-        /// The mark.
         id: MarkId,
-        /// The slot.
         slot: Slot,
         /// How many keys to skip, in hash order.
         from: u64,
@@ -184,37 +171,32 @@ pub enum ControlRequest {
     Export {
         /// The id of its marks.
         id: MarkId,
-        /// The step.
         question: ExportRequest,
     },
-    /// A backup has come so far. Answered with [`ControlReply::Done`].
+    /// Reports a backup's progress. Answered with [`ControlReply::Done`].
     Backup(super::backup::BackupProgress),
-    /// Take what workers have made of tasks while a replica had no leader. Answered by the shard's leader with [`ControlReply::Settled`].
+    /// Submits task results that a replica collected while it had no leader. The shard's leader answers with [`ControlReply::Settled`].
     OfferResults {
-        /// The owner of their slots.
+        /// The shard that owns the tasks' slots.
         shard: ShardId,
-        /// What they have made.
         results: Vec<super::orphan::OrphanResult>,
     },
-    /// What does each slot of a shard hold? Answered by any of its replicas with [`ControlReply::SlotUsage`].
+    /// Requests the key count and size of each slot of a shard. Any replica answers with [`ControlReply::SlotUsage`].
     SlotUsage {
-        /// The shard.
         shard: ShardId,
     },
-    /// End the locks that a lost shard has in another, without their work. Answered by that one's leader with [`ControlReply::Released`].
+    /// Releases the locks of a lost coordinator without applying their write sets. The leader answers with [`ControlReply::Released`].
     ReleaseLocks {
-        /// Where the locks are.
+        /// The participant that holds the locks.
         shard: ShardId,
-        /// Whose they are.
+        /// The lost coordinator.
         coordinator: ShardId,
     },
-    /// Let go of what is kept for a mark, and count how the comparison ended. Answered with [`ControlReply::Done`].
+    /// Frees the state retained for a mark and counts the verdict. Answered with [`ControlReply::Done`].
     EndVerification {
-        /// The shard.
         shard: ShardId,
-        /// The mark.
         id: MarkId,
-        /// What the comparison came to.
+        /// The result of the comparison.
         verdict: Verdict,
     },
 }
@@ -223,82 +205,80 @@ pub enum ControlRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ControlReply {
-    /// It cannot be done, and why.
+    /// The request failed for this reason.
     Error(String),
-    /// Only the leader of the group, mostly the catalog's, can answer: ask there.
+    /// Only the group's leader (usually the catalog's) can answer. Retry there.
     NotLeader {
         /// The node of that leader, where it is known.
         leader: Option<NodeName>,
     },
-    /// Who the node is.
+    /// The node's identity.
     Identity(Welcome),
     /// The node's replicas.
     Status(Box<NodeReport>),
-    /// What the node knows of the load.
+    /// The node's load measurements.
     Measures(crate::protocol::reports::measures::MeasuresReport),
-    /// Who leads there.
+    /// The leaders on the node.
     Leaders(LeadersReport),
-    /// What has happened there.
+    /// The node's recent events and current problems.
     Vitals(crate::protocol::reports::vitals::VitalsReport),
     /// Whether the directory is connected.
     Hears(bool),
     /// The node's copy of the catalog; none before it has one.
     Catalog(Option<Box<Catalog>>),
-    /// The cluster exists from here on.
+    /// The cluster is bootstrapped.
     Initialized,
     /// What the catalog decided about a proposal.
     Decided(CatalogOutcome),
-    /// What the file would wait for; nothing: it would not wait.
+    /// What would block the file. Empty if nothing would.
     Foreseen(Vec<Hindrance>),
-    /// The mark is in the shard's log, and the leader has come to it.
+    /// The mark is in the shard's log, and the leader has applied it.
     Marked(MarkPlace),
-    /// What the replica was at the mark.
+    /// The replica's digests at the mark.
     Digests(MarkDigests),
-    /// What the slot's keys were like; none: the replica did not own the slot.
+    /// The slot's keys at the mark, or `None` if the replica did not own the slot.
     SlotKeys(Option<SlotKeys>),
-    /// What came of a step of an export.
+    /// The result of an export step.
     Export(ExportAnswer),
-    /// Of each result whether it is merged or of no use. The others are to be offered again.
+    /// For each result, whether it is settled (merged or obsolete). The others must be offered again.
     Settled(Vec<bool>),
-    /// What the slots hold that have any key.
+    /// The usage of each non-empty slot.
     SlotUsage(Vec<SlotUsage>),
-    /// The locks of these slots are being ended.
+    /// The locks on these slots are being released.
     Released(Vec<ReleasedSlot>),
-    /// It was done.
+    /// The request succeeded.
     Done,
 }
 
-/// A slot whose lock was ended without its work.
+/// A slot whose lock was released without applying its write set.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReleasedSlot {
-    /// The slot.
     pub slot: Slot,
-    /// Some of its keys, with everything escaped that is not printable ASCII.
+    /// A sample of its keys, escaped to printable ASCII.
     pub keys: Vec<String>,
-    /// Whether it has others.
+    /// Whether the slot has more keys.
     pub has_more: bool,
 }
 
 /// The locks that the transactions of one coordinator have in a shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LockReport {
-    /// The coordinator.
     pub coordinator: ShardId,
-    /// Their slots.
+    /// The locked slots.
     pub slots: Vec<Slot>,
-    /// The age of the oldest.
+    /// The age of the oldest lock.
     pub oldest_ms: u64,
 }
 
-/// Why a change of a shard cannot be made while the nodes are as they are.
+/// The reason why the current state of the nodes blocks a change to a shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hindrance {
-    /// The shard; of the catalog's group, its name.
+    /// The shard, or the name of the catalog's group.
     pub shard: ShardName,
-    /// The node that it is about, where it is about none of the shards; that is then the catalog's.
+    /// Set if the problem concerns a node and no particular shard. `shard` then names the catalog.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeName>,
-    /// The reason, for people.
+    /// A human-readable reason.
     pub reason: String,
 }
 
@@ -315,12 +295,10 @@ impl std::fmt::Display for Hindrance {
     }
 }
 
-/// A node's account of itself and its replicas, for people.
+/// A node's status report on itself and its replicas, for operators.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeReport {
-    /// The node.
     pub node: NodeName,
-    /// Its cluster.
     pub cluster: Option<ClusterId>,
     /// The incarnation of its data directory.
     #[serde(default)]
@@ -334,37 +312,34 @@ pub struct NodeReport {
     /// Bytes of memory that count against its limit.
     #[serde(default)]
     pub memory_bytes: u64,
-    /// The limit; zero: none.
+    /// The memory limit, or zero for no limit.
     #[serde(default)]
     pub memory_limit_bytes: u64,
     /// Keys that its leaders evicted since it started.
     #[serde(default)]
     pub evicted_keys: u64,
-    /// Its disk.
     #[serde(flatten)]
     pub disk: DiskReport,
-    /// Its clock.
     #[serde(flatten)]
     pub clock: ClockReport,
-    /// How many bytes a second it sends at most when slots move; zero: as many as it can.
+    /// The rate limit for slot migration, or zero for no limit.
     #[serde(default)]
     pub move_bytes_per_second: u64,
-    /// Why its `shards.toml` is not what is accepted, if it is not.
+    /// Why its `shards.toml` differs from the accepted one, if it does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file_trouble: Option<String>,
-    /// What it leads, and who could take over.
+    /// Its leaders and their possible successors.
     #[serde(default)]
     pub leaders: LeadersReport,
     /// The proxies that are connected to it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub proxies: Vec<ProxyReport>,
-    /// Who uses its own RESP port.
+    /// The users of the node's own RESP port.
     #[serde(default, skip_serializing_if = "UsersReport::is_empty")]
     pub users: UsersReport,
-    /// What it runs.
     #[serde(flatten)]
     pub release: Release,
-    /// How long it has been running.
+    /// The uptime.
     #[serde(default)]
     pub up_ms: u64,
     /// Its secrets, its certificate and its links.
@@ -375,142 +350,134 @@ pub struct NodeReport {
 /// A node's wall clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClockReport {
-    /// What it shows, in milliseconds since 1970. Release 0.1.0 does not say.
+    /// The time in Unix milliseconds. Release 0.1.0 does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub date_ms: Option<u64>,
-    /// How far it is ahead of the median of those that it hears of, in milliseconds.
+    /// Clock skew: the offset from the median of the clocks that the node receives, in milliseconds. Positive means ahead.
     #[serde(default, rename = "clock_off_ms")]
     pub off_ms: i64,
-    /// Whether that is so far that it leads no shard.
+    /// Whether the skew is so large that the node leads no shard.
     #[serde(default, rename = "clock_is_far")]
     pub is_far: bool,
 }
 
-/// The room on a node's disk.
+/// A node's free disk space.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskReport {
-    /// What is free on its disk, as far as it knows.
+    /// The free space, if known.
     #[serde(default, skip_serializing_if = "Option::is_none", rename = "disk_free_bytes")]
     pub free_bytes: Option<u64>,
-    /// What must be free there for all writes to go on.
+    /// The free space required to accept all writes.
     #[serde(default, rename = "disk_wanted_bytes")]
     pub wanted_bytes: u64,
-    /// Whether it has less, so that it takes no writes that add.
+    /// Whether free space is below that, so the node rejects writes that add data.
     #[serde(default, rename = "disk_is_full")]
     pub is_full: bool,
 }
 
-/// A proxy's account of itself: the first that nodes hear of it, and again whenever it changes.
+/// A proxy's report on itself, sent to nodes on connecting and after every change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProxyReport {
     /// Its label.
     pub name: String,
-    /// What tells its process from all others; its workers have it in common.
+    /// The unique ID of the proxy process, shared by its workers.
     pub run_id: String,
     /// Where its connection comes from, as the node sees it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<String>,
     /// The port that clients connect to.
     pub port: u16,
-    /// Those for clients of other protocols, by the names of these.
+    /// The ports for other protocols, by protocol name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub other_ports: BTreeMap<String, u16>,
-    /// Where clients of Redis Cluster are sent to, if it takes a share of the slots.
+    /// The address advertised to Redis Cluster clients, if the proxy takes a share of the slots.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<super::roster::ProxyEndpoint>,
     /// Its secrets and its certificate.
     #[serde(default, skip_serializing_if = "TlsReport::is_empty")]
     pub tls: TlsReport,
-    /// Who uses it.
+    /// The proxy's users.
     #[serde(default, skip_serializing_if = "UsersReport::is_empty")]
     pub users: UsersReport,
-    /// Its channels and patterns, and its clients that track keys, if it has any.
+    /// The number of subscribed channels and patterns plus clients that track keys, if there are any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listeners: Option<u64>,
-    /// Why its `shards.toml` is not what is accepted, if it is not.
+    /// Why its `shards.toml` differs from the accepted one, if it does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file_trouble: Option<String>,
     /// Whether other machines can reach its ports.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_exposed: bool,
-    /// Whether it was told to end, so that nobody need miss it.
+    /// Whether it is shutting down on request, so its disappearance is expected.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_ending: bool,
     /// The feature level whose commands it offers to clients. Reported from level 2 on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub offered_level: Option<Level>,
-    /// What it runs.
     #[serde(flatten)]
     pub release: Release,
 }
 
 impl ProxyReport {
-    /// The longest one, as JSON, with all users that there may be. Nodes of the first release take 16 KiB, and are told of no users.
+    /// The maximum JSON size, with the maximum number of users. Nodes of the first release accept 16 KiB and are sent no users.
     pub const BYTES_MAX: usize = 96 * 1024;
-    /// The longest reason; what is longer is cut.
+    /// Longer reasons are truncated.
     pub const REASON_BYTES_MAX: usize = 2 * 1024;
 }
 
-/// What a node leads, and what there is to know before a leader is asked to give way.
+/// A node's leaders, with the facts needed to plan leadership transfers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeadersReport {
-    /// Whether its clock is so far off that it is to lead nothing.
+    /// Whether clock skew bars the node from leading.
     pub clock_is_far: bool,
     /// Whether its disk is nearly full.
     #[serde(default)]
     pub disk_is_full: bool,
-    /// What it leads, but for the catalog.
+    /// The shards that it leads, excluding the catalog.
     pub leading: Vec<LeaderReport>,
 }
 
-/// A leader.
+/// The state of one shard leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaderReport {
-    /// Its shard.
     pub shard: ShardId,
-    /// The member of the group.
     pub replica: ReplicaId,
     /// The term that it leads in.
     pub term: Term,
-    /// The voters that live and are in step; none: it does not know yet, as it has just been elected.
+    /// The live, caught-up voters that could take over. `None` if the leader was just elected and does not know yet.
     pub heirs: Option<Vec<ReplicaId>>,
-    /// Why it is to stay, if it is.
+    /// The reason why leadership must not be transferred now, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held: Option<String>,
-    /// Entries per second, of late.
+    /// The recent rate of log entries.
     pub writes_per_second: u64,
 }
 
-/// What a slot holds.
+/// The key count and size of a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlotUsage {
-    /// The slot.
     pub slot: Slot,
-    /// Its keys.
     pub keys: u64,
-    /// Their bytes and those of their values, as the keyspace counts them.
+    /// The size of keys and values, as the keyspace counts it.
     pub bytes: u64,
 }
 
 /// Keys of one type.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TypeReport {
-    /// How many.
     pub keys: u64,
-    /// Their bytes and those of their values, as the keyspace counts them.
+    /// The size of keys and values, as the keyspace counts it.
     pub bytes: u64,
 }
 
 /// What a replica holds of one database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DatabaseReport {
-    /// Which.
     pub database: Database,
-    /// Its keys.
     pub keys: u64,
-    /// Their bytes and those of their values, of one that is whole.
+    /// The size of keys and values. Only reported for a whole (single-slot) database.
     pub bytes: Option<u64>,
-    /// Whether its expiry is held for an import.
+    /// Whether key expiry is suspended for an import.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_held: bool,
 }
@@ -530,7 +497,7 @@ pub struct ActivityReport {
     /// Its locked slots.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub locks: Vec<LockReport>,
-    /// The last moment that a backup has said it can restore, in milliseconds since 1970.
+    /// The latest restorable point in time that a backup has reported, in Unix milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_until_ms: Option<u64>,
     /// Its queues, if it leads.
@@ -550,9 +517,7 @@ pub struct ReplicaReport {
     pub name: ShardName,
     /// The member of the group.
     pub replica: ReplicaId,
-    /// What it does there.
     pub role: Role,
-    /// Its term.
     pub term: Term,
     /// The leader that it follows, or itself.
     pub leader: Option<ReplicaId>,
@@ -564,32 +529,31 @@ pub struct ReplicaReport {
     pub keys: u64,
     /// Bytes of keys and values, as the keyspace counts them.
     pub bytes: u64,
-    /// Of these, by type; types without keys are left out.
+    /// Keys and bytes by type. Types without keys are omitted.
     #[serde(default)]
     pub types: BTreeMap<String, TypeReport>,
-    /// And by database, likewise.
+    /// Keys and bytes by database. Empty databases are omitted.
     #[serde(default)]
     pub databases: Vec<DatabaseReport>,
-    /// What its clients do.
     #[serde(flatten)]
     pub activity: ActivityReport,
     /// How many slots it owns.
     pub slots: u32,
     /// Whether it can serve reads now.
     pub readable: bool,
-    /// Who votes in the group, as far as it knows; while one voter takes the place of another, both do.
+    /// The voters known to this replica. During a replacement, both the old and the new voter are listed.
     #[serde(default)]
     pub voters: Vec<ReplicaId>,
-    /// What the leader is doing about the group's members, or waits for, in words; nothing where they are as they should be.
+    /// Describes the membership change that the leader is making or waiting for. `None` if no change is needed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub change: Option<String>,
-    /// Why the replica stopped, for good or until it has its leader's state, if it did.
+    /// Why the replica stopped, either permanently or until it installs a snapshot from its leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed: Option<String>,
-    /// Whether it has no leader and answers reads of level `any` all the same.
+    /// Whether it serves reads at read level `any` despite having no leader.
     #[serde(default)]
     pub orphan: bool,
-    /// Slots on their way between this shard and others, told by its leader.
+    /// Slot migrations to and from this shard. Only the leader reports them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub moves: Vec<MovesReport>,
 }
@@ -604,45 +568,42 @@ pub enum MoveDirection {
     In,
 }
 
-/// The slots that move between a shard and another one, since the rebalancing began that is under way.
+/// The progress of slot migration between two shards since the current rebalancing began.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MovesReport {
     /// The other shard.
     pub peer: ShardId,
-    /// Its label.
+    /// The other shard's label.
     pub name: ShardName,
-    /// Which way.
     pub direction: MoveDirection,
     /// Slots that are still to move.
     pub slots_left: u32,
     /// Slots that have moved.
     pub slots_done: u32,
-    /// Keys that were sent, or came; those that were sent again after a change count again.
+    /// Keys sent or received. A key that is resent after a change counts again.
     pub keys_moved: u64,
-    /// Their bytes.
     pub bytes_moved: u64,
-    /// Keys in the last second or so.
+    /// The rate over roughly the last second.
     pub keys_per_second: u64,
-    /// Their bytes.
     pub bytes_per_second: u64,
-    /// How long the rest takes at this speed, where that can be said.
+    /// The estimated time remaining at the current rate, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub eta_ms: Option<u64>,
     /// Batches of slots that are being copied, while this shard or the other one serves them.
     pub copying: u32,
     /// Batches whose requests wait for the last piece.
     pub frozen: u32,
-    /// Why nothing goes on, if nothing does.
+    /// Set if the migration is stalled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stall: Option<StallReport>,
 }
 
-/// Why a move does not go on.
+/// Why a migration is stalled.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StallReport {
-    /// The reason, for people.
+    /// A human-readable reason.
     pub reason: String,
-    /// For how long it has been like that.
+    /// The duration of the stall.
     pub for_ms: u64,
 }
 

@@ -1,17 +1,17 @@
-//! Commands over all keys go per slot (docs/internals/consistency.md: each slot once, R15): a part says which slots it is wanted for, its
-//! answer which of them it covered. The proxy asks again for the rest, until every slot was covered once.
+//! Slot coverage for commands over all keys (docs/internals/consistency.md: each slot once, R15). Each sub-request lists the slots that it
+//! asks for, and its response lists the slots that it covered. The proxy retries the rest until every slot is covered exactly once.
 //!
-//! A wish and an answer look alike, little endian: `u16 count`, as often `u16 first slot | u16 last slot`; then the request as
+//! Requests and responses share one little-endian format: `u16 count`, `count` times `u16 first slot | u16 last slot`, then the request as
 //! one RESP array, or the reply.
 //!
-//! Invariant: runs ascend and do not touch.
+//! Invariant: runs are ascending and never adjacent.
 
 use crate::topology::Slot;
 
 const COUNT_BYTES: usize = 2;
 const RUN_BYTES: usize = 4;
 
-/// Bytes that begin with no runs of slots.
+/// The input does not start with a valid list of slot runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed slots of a command over all keys")]
 pub struct MalformedSlots;
@@ -26,7 +26,7 @@ impl SlotRuns {
         Self::of(Slot::all())
     }
 
-    /// These slots, which ascend.
+    /// Builds a set from slots in ascending order.
     pub fn of(slots: impl IntoIterator<Item = Slot>) -> Self {
         let mut runs: Vec<(Slot, Slot)> = Vec::new();
         for slot in slots {
@@ -65,7 +65,7 @@ impl SlotRuns {
     }
 }
 
-/// Begins a wish or an answer; the request or the reply follows.
+/// Appends the slot prefix of a request or response. The caller appends the RESP bytes.
 pub fn put(out: &mut Vec<u8>, slots: &SlotRuns) {
     out.extend_from_slice(&(slots.0.len() as u16).to_le_bytes());
     for (first, last) in &slots.0 {
@@ -74,10 +74,10 @@ pub fn put(out: &mut Vec<u8>, slots: &SlotRuns) {
     }
 }
 
-/// The slots, and the request or the reply.
+/// Splits off the slot prefix, and returns it with the request or reply.
 ///
 /// # Errors
-/// There are no slots.
+/// The slot prefix is malformed.
 pub fn split(bytes: &[u8]) -> Result<(SlotRuns, &[u8]), MalformedSlots> {
     let (count, rest) = bytes.split_first_chunk::<COUNT_BYTES>().ok_or(MalformedSlots)?;
     let length = usize::from(u16::from_le_bytes(*count)) * RUN_BYTES;

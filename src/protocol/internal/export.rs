@@ -1,16 +1,16 @@
-//! What an exporter and a node say to each other: the questions by which a cluster's data becomes an RDB file.
+//! The protocol between an exporter and a node, which turns a cluster's data into an RDB file.
 //!
-//! All questions of one export carry the id of its marks. A piece of the file travels behind the JSON of its answer.
+//! All requests of one export carry the ID of its marks. A chunk of the file follows the JSON of its response.
 
 use serde::{Deserialize, Serialize};
 
 use crate::topology::{ShardId, Slot, Spread, Term};
 
-/// Which servers are to load a file.
+/// The servers that must be able to load the file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ExportDialect {
-    /// As many as can: all since Redis 4.0, or since 7.0 if there are streams or functions. Fields of hashes do not expire in it.
+    /// The most portable format: Redis 4.0 and later, or 7.0 if there are streams or functions. It omits hash field expiries.
     #[default]
     Plain,
     /// Redis 7.4 and later.
@@ -22,26 +22,25 @@ pub enum ExportDialect {
 /// What goes into a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExportPlan {
-    /// Who is to load it.
     pub dialect: ExportDialect,
     /// Which databases clients see.
     pub spread: Spread,
-    /// Whether it has nothing but libraries of functions.
+    /// Whether to export only function libraries.
     pub functions_only: bool,
 }
 
-/// A question about one export.
+/// One step of an export.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ExportRequest {
-    /// Begin no transaction over shards and freeze no slot of this shard, for a second at most. Answered with [`ExportAnswer::Still`]
-    /// when none is under way, else with [`ExportAnswer::Pending`].
+    /// Quiesces the shard for at most a second: it starts no cross-shard transaction and freezes no slot. Answered with
+    /// [`ExportAnswer::Still`] when none is in progress, otherwise with [`ExportAnswer::Pending`].
     StandStill(ShardId),
-    /// Go on with both. Answered with [`ExportAnswer::Still`] if the shard has stood still until now.
+    /// Resumes both. Answered with [`ExportAnswer::Still`] if the shard stayed quiesced until now.
     GoOn(ShardId),
-    /// Of the states at these marks keep those of these shards, for another minute.
+    /// Retains the snapshots at these marks for another minute, for these shards only.
     Keep(Vec<ShardId>),
-    /// Begin to read the state of a shard, or begin again. Answered with [`ExportAnswer::Contents`].
+    /// Starts or restarts reading a shard's snapshot. Answered with [`ExportAnswer::Contents`].
     Begin(ShardId, ExportPlan),
     /// Send the next piece. Answered with [`ExportAnswer::Piece`], [`ExportAnswer::Pending`] or [`ExportAnswer::End`].
     Next(ShardId),
@@ -51,21 +50,21 @@ pub enum ExportRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ExportAnswer {
-    /// Ask again.
+    /// Not ready. Retry.
     Pending,
-    /// Nothing spans shards, says the leader of this term.
+    /// The leader of this term confirms that no cross-shard operation is in progress.
     Still(Term),
-    /// It is done.
+    /// The snapshots are retained.
     Kept,
-    /// What the state has.
+    /// A summary of the snapshot.
     Contents(ExportContents),
     /// Bytes of the file follow.
     Piece,
-    /// That was all.
+    /// The end of the data.
     End(ExportCounts),
 }
 
-/// What has to be known of a state before the first byte of a file is written.
+/// What the exporter must know about a snapshot before it writes the first byte of the file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExportContents {
     /// The slots that it serves.
@@ -76,18 +75,17 @@ pub struct ExportContents {
     pub needs_redis_7: bool,
 }
 
-/// What a file has, and what it lacks.
+/// Counts of what the file contains and omits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExportCounts {
-    /// Keys.
     pub keys: u64,
     /// Libraries of functions.
     pub libraries: u64,
-    /// Hashes whose fields are in it without their expiries.
+    /// Hashes exported without their field expiries.
     pub without_field_expiries: u64,
-    /// Strings that are in it without memcached's flags.
+    /// Strings exported without their memcached flags.
     pub without_flags: u64,
-    /// Queues and groups, which are not in it.
+    /// Queues and groups, which are not exported.
     pub queues_left_out: u64,
 }
 

@@ -1,18 +1,17 @@
-//! What names a write for ever, and why a wait ends: the same bytes in frames and log entries.
+//! Write IDs for exactly-once retries, and the reasons for cancelling a blocked request. Frames and log entries encode them identically.
 //!
-//! A write with an identity may be sent again, through broken connections and leader changes, until its outcome is
-//! known: the shard executes it once and gives the same reply every time (docs/internals/consistency.md: named writes, R9).
+//! A write with an ID may be retried across broken connections and leader changes until its outcome is known. The shard executes it once
+//! and returns the same reply every time (docs/internals/consistency.md: named writes, R9).
 
 use crate::topology::{LogTime, SessionId, WriteId};
 
-/// A write's name, and what its sender says of its others.
+/// A write ID, with the metadata that the shard needs to deduplicate retries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The name.
     pub id: WriteId,
-    /// Every sequence of the session below this one is answered: nobody asks for its reply again.
+    /// Low-water mark: all of the session's sequence numbers below this one are answered and will never be retried.
     pub low: u64,
-    /// The shard's log time as the sender knew it when the write was first sent; never refreshed.
+    /// First-sent time: the shard's log time as the sender knew it on the first attempt. Retries keep it unchanged.
     pub born: LogTime,
 }
 
@@ -28,7 +27,7 @@ impl Identity {
         out.extend_from_slice(&self.born.get().to_le_bytes());
     }
 
-    /// Reads an identity; any bytes are one.
+    /// Decodes an identity. Every byte pattern is valid.
     pub fn decode(bytes: &[u8; IDENTITY_BYTES]) -> Self {
         let number = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"));
         let session = u128::from_le_bytes(bytes[..16].try_into().expect("sixteen bytes"));
@@ -37,23 +36,23 @@ impl Identity {
     }
 }
 
-/// Why a blocked client waits no longer.
+/// Why a blocked client stops waiting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum CancelHow {
-    /// Its time is over, or `CLIENT UNBLOCK` says so: it gets the nil of its command.
+    /// The timeout expired, or `CLIENT UNBLOCK` was called. The client gets its command's nil reply.
     Timeout = 1,
     /// `CLIENT UNBLOCK ERROR`: it gets that error.
     Unblocked = 2,
-    /// It is gone, and so is whoever would take its answer.
+    /// The client is gone, and nothing will receive its reply.
     Gone = 3,
-    /// The same, of a client that waited for tasks or, from level 2 on, for a place in a group: what it was given is given back. From
-    /// level 1 on.
+    /// Like `Gone`, but anything granted to the client is returned. Applies to a wait for tasks (feature level 1) or for a place in a group
+    /// (feature level 2).
     Unread = 4,
 }
 
 impl CancelHow {
-    /// The reason of this number.
+    /// Decodes the wire value.
     pub fn from_byte(byte: u8) -> Option<Self> {
         [Self::Timeout, Self::Unblocked, Self::Gone, Self::Unread].into_iter().find(|how| *how as u8 == byte)
     }

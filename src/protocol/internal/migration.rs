@@ -1,4 +1,4 @@
-//! What leaders say to each other while slots move from one shard to another (docs/internals/slot-moves.md): frames of
+//! The messages that shard leaders exchange during slot migration (docs/internals/slot-moves.md). They are sent as frames of
 //! [`Kind::Move`](super::frame::Kind::Move) on the links between nodes.
 //!
 //! Little endian: `u64 receiver's shard | u64 sender's shard | u64 sender's replica | u8 kind | u64 source | u64 number |`
@@ -17,35 +17,35 @@
 //! where slots are `u16 count`, then `u16 slot | u64 epoch` each, in ascending order, and a seal is
 //! `u64 version | u64 last removal version | u64 digest`.
 //!
-//! Messages may be lost, come twice, late, or out of order with those of an earlier leader: they are judged where the entries
-//! that they ask for are applied, and what is said of a move is read from applied state. What cannot be read is an error.
+//! Messages may be lost, duplicated, delayed, or reordered with those of an earlier leader. They are therefore validated when the resulting
+//! log entries are applied, and a move's status is always reported from applied state. A malformed message is an error.
 
 use crate::topology::{Epoch, LogTime, MoveId, ReplicaId, ShardId, Slot, SlotEpoch};
 
-/// Slots that one move has at most.
+/// The maximum number of slots in one move.
 pub const MOVE_SLOTS_MAX: usize = 64;
-/// The longest cursor (a place in a slot, with a key of any length), and the longest seals.
+/// The maximum size of a cursor (a position in a slot, which includes a key of any length), and of the list of seals.
 pub const CURSOR_BYTES_MAX: usize = 128 * 1024;
 
-/// What a shard knows of an attempt to bring slots to it.
+/// The state of a move attempt at the target shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ImportState {
     /// It owns the slots, or did: the attempt succeeded.
     Taken,
-    /// It will never take them under these epochs.
+    /// The target will never accept the slots under these epochs.
     Refused,
-    /// It takes pieces.
+    /// The target is accepting pieces.
     Importing {
         /// The sequence of the next piece.
         next: u64,
-        /// What came with the last one, for the source to go on from; empty before the first.
+        /// The cursor of the last piece, from which the source resumes. Empty before the first piece.
         cursor: Vec<u8>,
     },
-    /// It has not heard of the attempt.
+    /// The target has no record of the attempt.
     Unknown,
 }
 
-/// What a slot must be like when all of it came.
+/// The counters and digest that a slot must have once all of it has arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SlotSeal {
     /// Its version counter.
@@ -56,76 +56,69 @@ pub struct SlotSeal {
     pub digest: u64,
 }
 
-/// One message.
+/// A migration message with its addressing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MoveMessage<'a> {
     /// The shard of the receiver.
     pub to: ShardId,
     /// The shard of the sender.
     pub from: ShardId,
-    /// The replica that sends it, so that its node can be answered.
+    /// The sending replica, which identifies the node to reply to.
     pub replica: ReplicaId,
     /// The attempt that it is about.
     pub id: MoveId,
-    /// What it says.
     pub body: MoveBody<'a>,
 }
 
-/// What a message says.
+/// The payload of a migration message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MoveBody<'a> {
-    /// To any replica of the target: what do you know of this attempt?
+    /// To any replica of the target: report the state of this attempt.
     Ask {
-        /// Its slots.
         slots: Vec<SlotEpoch>,
     },
-    /// To the target's leader: log that it begins.
+    /// To the target's leader: log the start of the attempt.
     Start {
-        /// Its slots.
         slots: Vec<SlotEpoch>,
     },
     /// To the target's leader: log this piece.
     Piece {
         /// Whether requests wait for it.
         urgent: bool,
-        /// Its number in the attempt.
+        /// The piece's sequence number within the attempt.
         sequence: u64,
-        /// Kept for the source.
+        /// Stored by the target so that the source can resume.
         cursor: &'a [u8],
-        /// Its contents.
         body: &'a [u8],
     },
-    /// To the target's leader: log the last piece, which decides.
+    /// To the target's leader: log the last piece, which decides the attempt's outcome.
     Finish {
-        /// Its number in the attempt.
+        /// The piece's sequence number within the attempt.
         sequence: u64,
         /// The clock of the source.
         log_time: LogTime,
-        /// What the slots must be like, in order.
+        /// The expected seal of each slot, in slot order.
         seals: Vec<SlotSeal>,
-        /// Its contents.
         body: &'a [u8],
     },
-    /// To the target's leader: log that these are not wanted any more.
+    /// To the target's leader: log that the move of these slots is aborted.
     Refuse {
-        /// The slots.
         slots: Vec<SlotEpoch>,
     },
-    /// To the source's leader: this is known of the attempt here.
+    /// To the source's leader: the state of the attempt at the target.
     State {
-        /// Whether the sender leads, so that what it does not know was not.
+        /// Whether the sender is the leader, so that anything it does not know of did not happen.
         leads: bool,
-        /// What is known.
         state: ImportState,
     },
-    /// To the source's leader: another one leads here.
+    /// To the source's leader: the receiver is not the target's leader.
     NotLeader {
-        /// Which one.
+        /// The leader, if known.
         leader: Option<ReplicaId>,
     },
 }
 
-/// Bytes that are no message.
+/// A migration message could not be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed message about a move: {0}")]
 pub struct MalformedMove(&'static str);
@@ -179,7 +172,7 @@ impl<'a> MoveMessage<'a> {
     /// Reads one message that fills `bytes`.
     ///
     /// # Errors
-    /// They are none.
+    /// The message is malformed.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, MalformedMove> {
         let mut rest = bytes;
         let (to, from) = (ShardId(take_u64(&mut rest)?), ShardId(take_u64(&mut rest)?));
@@ -194,10 +187,10 @@ impl<'a> MoveMessage<'a> {
     }
 }
 
-/// Where the end of a move says what time it is at the source.
+/// The byte range of the source's log time in an encoded `Finish` message.
 const FINISH_TIME: std::ops::Range<usize> = 49..57;
 
-/// An end of a move that is sent says what time it is, however long ago it was made. Other messages stay as they are.
+/// Updates the time in an encoded `Finish` message, which may have been built long before it is sent. Leaves other messages unchanged.
 pub fn set_finish_time(message: &mut [u8], time: LogTime) {
     if message.get(24) == Some(&KIND_FINISH)
         && let Some(place) = message.get_mut(FINISH_TIME)
@@ -222,7 +215,7 @@ impl<'a> MoveBody<'a> {
         }
     }
 
-    /// Whether it is for the end that gives slots away.
+    /// Whether the message is addressed to the source shard.
     pub const fn is_for_source(&self) -> bool {
         matches!(self, Self::State { .. } | Self::NotLeader { .. })
     }

@@ -1,4 +1,4 @@
-//! What Pontoon's own processes send to each other: frames, and the payloads of each mechanism.
+//! The internal wire protocol between Pontoon's processes: framing, and the payloads of each mechanism.
 
 pub mod backup;
 pub mod control;

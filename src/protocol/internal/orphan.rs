@@ -1,14 +1,14 @@
-//! Work that goes on without a majority: what a proxy that knows of no leader asks a replica, and what its node keeps of the results.
+//! Task queues without a quorum: the requests that a proxy sends to a replica when it knows no leader, and the results that the node keeps.
 //!
-//! The question is a [`Kind::Orphan`](super::frame::Kind::Orphan) frame behind the id of a waiting request. The answer has the same id, and
-//! the client's reply or nothing: then the request waits on for a leader.
+//! A request is a [`Kind::Orphan`](super::frame::Kind::Orphan) frame that starts with the ID of a waiting request. The response has the same
+//! ID, followed by the client's reply. If the reply is empty, the request keeps waiting for a leader.
 
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::wire::{Wire, wire_struct};
 use crate::topology::Database;
 
-/// A token that a replica without a leader gave out has this bit, and the number of its task. No version comes so far.
+/// Marks a token issued by a leaderless replica; the other bits hold the task's number. No version ever reaches this bit.
 pub const ORPHAN_TOKEN: u64 = 1 << 52;
 
 wire_struct! {
@@ -16,25 +16,25 @@ wire_struct! {
     pub struct OrphanRequest<'a> {
         /// Its client's database.
         pub database: Database,
-        /// Whether that speaks RESP3.
+        /// Whether the client uses RESP3.
         pub resp3: bool,
         /// The request as one RESP array.
         pub request: &'a [u8],
     }
 }
 
-/// What a worker has made of a task.
+/// A worker's result for a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrphanResult {
     /// The database of the queue.
     pub database: Database,
-    /// Its key.
+    /// The queue's key.
     #[serde(with = "as_text")]
     pub key: Vec<u8>,
     /// The task's id.
     #[serde(with = "as_text")]
     pub id: Vec<u8>,
-    /// Its number then.
+    /// The task's number at the time.
     pub number: u64,
     /// Its new deadline.
     pub deadline_ms: u64,
@@ -43,7 +43,7 @@ pub struct OrphanResult {
     pub data: Vec<u8>,
 }
 
-/// Bytes as the characters of their numbers, so that text stays readable.
+/// Serializes each byte as the character with that code point, so that text stays readable.
 mod as_text {
     use serde::de::Error;
     use serde::{Deserialize, Deserializer, Serializer};

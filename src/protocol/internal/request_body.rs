@@ -1,16 +1,16 @@
-//! The commands in a request's bytes, and the slots that they are about. Proxy and node ask here, so that they agree.
+//! Extracts the commands and slots from a request's body. The proxy and the node share this code so that they always agree.
 
 use super::{coverage, split, transaction};
 use crate::protocol::command::resolve;
 use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::topology::{Selection, Slot};
 
-/// The bytes of a request, by what they are. `spans` is room to work in, wherever it is asked for.
+/// A request's body, by encoding. In all methods, `spans` is scratch space.
 #[derive(Clone, Copy, Debug)]
 pub enum RequestBody<'a> {
-    /// One command. The end of a wait has none: it is no array.
+    /// One command. A cancellation has no command, so its body is not an array.
     Command(&'a [u8]),
-    /// A command behind the [slots](coverage) that it is wanted for.
+    /// A command prefixed with the [slots](coverage) that it should cover.
     Cover(&'a [u8]),
     /// A [split command](split).
     Split(&'a [u8]),
@@ -19,7 +19,7 @@ pub enum RequestBody<'a> {
 }
 
 impl RequestBody<'_> {
-    /// Whether it can be read to its last byte.
+    /// Whether the entire body is well-formed.
     pub fn is_whole(self, spans: &mut Vec<Span>) -> bool {
         match self {
             Self::Command(request) => parse_array(request, spans).is_ok(),
@@ -29,12 +29,12 @@ impl RequestBody<'_> {
         }
     }
 
-    /// Whether `is_it` says so of one of the commands. It sees them in their order, and none behind that one.
+    /// Whether any command satisfies `is_it`. Visits commands in order and stops at the first match.
     pub fn any_command(self, spans: &mut Vec<Span>, mut is_it: impl FnMut(Args<'_>) -> bool) -> bool {
         self.any_selected(Selection::DEFAULT, spans, |args, _| is_it(args))
     }
 
-    /// The same of a request that comes with `selection`. `is_it` is told what is selected for each command.
+    /// Like `any_command`, but also passes each command's selected database, starting from `selection`.
     pub fn any_selected(
         self,
         selection: Selection,
@@ -64,7 +64,7 @@ impl RequestBody<'_> {
         }
     }
 
-    /// Appends the slots of its keys, first the one that its record belongs to. One may be there several times.
+    /// Appends the slots of the request's keys, possibly with duplicates. The first is the slot that stores the write's reply.
     pub fn put_slots(self, selection: Selection, spans: &mut Vec<Span>, slots: &mut Vec<Slot>) {
         self.find_slot(selection, spans, |slot| {
             slots.push(*slot);
@@ -72,7 +72,7 @@ impl RequestBody<'_> {
         });
     }
 
-    /// The first of those slots of which `is_it` says so.
+    /// The first slot of the request that satisfies `is_it`.
     pub fn find_slot(
         self,
         selection: Selection,
@@ -89,7 +89,7 @@ impl RequestBody<'_> {
             && self.any_selected(selection, spans, |args, selection| {
                 let Ok(spec) = resolve(args) else { return false };
                 found = spec.slots(args, selection).find(&mut is_it);
-                // Alone it is sent for some slots.
+                // Outside a transaction, such a command is sent with an explicit set of slots.
                 found.is_some() || matches!(self, Self::Transaction(_)) && spec.is_about_all_slots(selection.database)
             });
         found.or_else(|| is_about_all.then(|| Slot::all().find(is_it)).flatten())

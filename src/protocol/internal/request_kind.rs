@@ -1,7 +1,7 @@
-//! What a request is: one value from a proxy's frame to the shard's log, so that nobody has to tell it from flags.
+//! The type of a request, as one value that is passed from the proxy's frame to the shard's log, so that no other code interprets flags.
 //!
-//! Each kind carries what only it has. What makes no sense, like a split command without a name, is no value here: the bytes that
-//! would say so are refused where a frame is read ([`RequestHead::decode`](super::frame::RequestHead::decode)).
+//! Each variant carries only its own data. Invalid combinations, such as a split command without a write ID, cannot be represented and are
+//! rejected when the frame is decoded ([`RequestHead::decode`](super::frame::RequestHead::decode)).
 
 use super::identity::{CancelHow, Identity};
 use super::request_body::RequestBody;
@@ -10,14 +10,14 @@ use crate::topology::Slot;
 /// What a request wants of its shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestKind {
-    /// To be answered from the state.
+    /// Served from the state machine.
     Read(ReadKind),
-    /// To change the state, by an entry of the log.
+    /// Changes the state machine through a log entry.
     Write(WriteKind),
-    /// To be carried out over the shards of its keys, with this one as [coordinator](super::txn). From level 1 on.
+    /// A cross-shard transaction with this shard as [coordinator](super::txn). Requires feature level 1.
     CrossShard(TxnKind),
-    /// A read of one key that is to wait for a while as long as it finds nothing. Without a body: the client's others wait no longer. From
-    /// level 1 on.
+    /// A read of one key that waits for a limited time while it finds nothing (a long poll). An empty body cancels the client's other waits.
+    /// Requires feature level 1.
     Listen,
 }
 
@@ -26,56 +26,54 @@ pub enum RequestKind {
 pub struct ReadKind {
     /// Whether earlier writes of the client to this shard are unanswered: the read must follow them.
     pub after_writes: bool,
-    /// Whether it is about all keys, so that the [slots](super::coverage) that it is wanted for come first.
+    /// Whether it is a command over all keys, prefixed with the [slots](super::coverage) that it should cover.
     pub covers: bool,
 }
 
-/// A request that goes into the log. Some have no name, where the sender does not ask again.
+/// A request that is appended to the log. The write ID may be absent if the sender never retries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteKind {
     /// One command.
     Command(Option<Named>),
     /// A [transaction](super::transaction): all or nothing.
     Transaction(Option<Named>),
-    /// A command over all keys, behind the [slots](super::coverage) that it is wanted for.
+    /// A command over all keys, prefixed with the [slots](super::coverage) that it should cover.
     Cover(Option<Named>),
-    /// A [split command](super::split). The names of its parts follow from this one.
+    /// A [split command](super::split). The write IDs of its parts are derived from this one.
     Split(Named),
     /// A blocking command: it is answered when there is something for it.
     Block(Named),
-    /// The end of a wait. Its own reply says nothing: the waiting request gets what became of it.
+    /// Cancels a blocked request. Its own reply carries no information; the outcome goes to the blocked request.
     Cancel {
-        /// The name of the request that waits.
+        /// The write ID of the blocked request.
         named: Named,
         /// The slot of that request's first key.
         slot: Slot,
-        /// Why it waits no longer.
         how: CancelHow,
     },
 }
 
-/// A command or a [transaction](super::transaction) whose keys may be of any shards.
+/// A command or a [transaction](super::transaction) whose keys may span shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TxnKind {
-    /// It has a name, also if it only reads.
+    /// The write ID, which is present even if the request only reads.
     pub named: Named,
-    /// Which of the two it is.
     pub is_transaction: bool,
 }
 
 impl TxnKind {
-    /// How the bytes behind its head are to be read.
+    /// Interprets the bytes after the request header.
     pub const fn body<'a>(&self, bytes: &'a [u8]) -> RequestBody<'a> {
         if self.is_transaction { RequestBody::Transaction(bytes) } else { RequestBody::Command(bytes) }
     }
 }
 
-/// What is known of a write that may be sent again.
+/// The write ID and retry state of a retryable write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Named {
-    /// Its name for ever.
+    /// Stays the same in every retry.
     pub identity: Identity,
-    /// Whether it was sent before and may have been taken.
+    /// Whether an earlier attempt may have been accepted.
     pub retried: bool,
 }
 
@@ -88,7 +86,7 @@ impl RequestKind {
 }
 
 impl WriteKind {
-    /// The write's name, if it has one.
+    /// The write ID, if there is one.
     #[inline]
     pub const fn named(&self) -> Option<&Named> {
         match self {
@@ -97,7 +95,7 @@ impl WriteKind {
         }
     }
 
-    /// Whether it was sent before and may have been taken.
+    /// Whether an earlier attempt may have been accepted.
     pub const fn is_retried(&self) -> bool {
         matches!(self.named(), Some(Named { retried: true, .. }))
     }
@@ -107,7 +105,7 @@ impl WriteKind {
         matches!(self, Self::Block(_) | Self::Cancel { .. })
     }
 
-    /// How the bytes behind its head are to be read.
+    /// Interprets the bytes after the request header.
     pub const fn body<'a>(&self, bytes: &'a [u8]) -> RequestBody<'a> {
         match self {
             Self::Command(_) | Self::Block(_) | Self::Cancel { .. } => RequestBody::Command(bytes),

@@ -1,5 +1,5 @@
-//! Which proxies clients of Redis Cluster may use: what a proxy says of itself, and the JSON of
-//! [`Kind::Roster`](super::frame::Kind::Roster), in which a node lists those that it hears.
+//! Proxy discovery for Redis Cluster clients: the endpoint that a proxy advertises, and the JSON of
+//! [`Kind::Roster`](super::frame::Kind::Roster), in which a node lists the proxies that it hears from.
 
 use std::net::IpAddr;
 
@@ -10,9 +10,8 @@ use serde::{Deserialize, Serialize};
 pub struct ProxyEndpoint {
     /// A name or an IP address.
     pub host: String,
-    /// The port.
     pub port: u16,
-    /// Whether an operator said so. Else it is what the proxy listens on, which may be all addresses of its machine, or loopback.
+    /// Whether an operator configured this address. Otherwise it is the listen address, which may be a wildcard or loopback.
     pub is_announced: bool,
 }
 
@@ -26,10 +25,10 @@ impl ProxyEndpoint {
 /// A proxy that takes a share of the slots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RosterEntry {
-    /// What tells its process from all others.
+    /// The unique ID of the proxy process.
     pub run_id: String,
-    /// Its machine, as the node sees it.
+    /// The proxy's IP address, as the node sees it.
     pub from: IpAddr,
-    /// What it says of itself.
+    /// The endpoint that the proxy advertises.
     pub endpoint: ProxyEndpoint,
 }

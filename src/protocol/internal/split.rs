@@ -1,9 +1,9 @@
-//! A command over several slots of one shard, on its way there and in the log: the command for the keys of each slot, so
-//! that each is a write with a name of its own and can go another way when its slot has moved
+//! The wire and log encoding of a command over several slots of one shard. It is split into one command per slot, so that each part has
+//! its own write ID and can be rerouted if its slot has moved
 //! (docs/internals/consistency.md: a number per slot, R10).
 //!
-//! Little endian, one after the other to the end: `u32 ordinal | one canonical RESP array`. The sequence of a part is that
-//! of the frame plus its ordinal. The answer is as many replies, in the same order.
+//! The body is a sequence of `u32 ordinal | one canonical RESP array`, little endian. A part's sequence number is the frame's plus its
+//! ordinal. The response has one reply per part, in the same order.
 
 use crate::protocol::command::Merge;
 use crate::protocol::resp::reply::ReplyWriter;
@@ -11,10 +11,10 @@ use crate::protocol::resp::reply_scan::{integer, is_error, reply_end};
 use crate::protocol::resp::request::{Span, parse_first};
 
 const ORDINAL_BYTES: usize = 4;
-/// More parts than there are slots make no sense.
+/// A command has at most one part per slot.
 const PARTS_MAX: u32 = crate::topology::SLOT_COUNT as u32;
 
-/// Bytes that are no split command, or no answer to one.
+/// A split command or its response is malformed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed split command")]
 pub struct MalformedSplit;
@@ -22,7 +22,7 @@ pub struct MalformedSplit;
 /// The command for the keys of one slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SplitPart<'a> {
-    /// Which of the whole command's parts it is.
+    /// The part's position in the whole command.
     pub ordinal: u32,
     /// The command.
     pub request: &'a [u8],
@@ -33,10 +33,10 @@ pub fn put_ordinal(out: &mut Vec<u8>, ordinal: u32) {
     out.extend_from_slice(&ordinal.to_le_bytes());
 }
 
-/// Whether `body` is a split command to its last byte, with parts in order. `spans` is room to work in.
+/// Checks that all of `body` is a split command with its parts in order. `spans` is scratch space.
 ///
 /// # Errors
-/// It is none.
+/// The body is malformed.
 pub fn check(body: &[u8], spans: &mut Vec<Span>) -> Result<(), MalformedSplit> {
     let (mut rest, mut before) = (body, None);
     while !rest.is_empty() {
@@ -49,7 +49,7 @@ pub fn check(body: &[u8], spans: &mut Vec<Span>) -> Result<(), MalformedSplit> {
     before.map(|_| ()).ok_or(MalformedSplit)
 }
 
-/// Cuts the first part off `rest` and replaces `spans` by where its arguments lie in its request.
+/// Removes the first part from `rest`, and fills `spans` with the positions of its arguments.
 pub fn next_part<'a>(rest: &mut &'a [u8], spans: &mut Vec<Span>) -> Option<SplitPart<'a>> {
     let (ordinal, body) = rest.split_first_chunk::<ORDINAL_BYTES>()?;
     let end = parse_first(body, spans).ok()?;
@@ -64,10 +64,10 @@ pub fn count(body: &[u8], spans: &mut Vec<Span>) -> usize {
     std::iter::from_fn(|| next_part(&mut rest, spans).map(|_| ())).count()
 }
 
-/// Appends the one reply that the replies to the parts make. The first error is the whole's.
+/// Merges the parts' replies into one and appends it. If any part failed, the first error becomes the reply.
 ///
 /// # Errors
-/// They are not replies to a command that is put together like this.
+/// The replies are malformed, or do not fit this kind of merge.
 pub fn merge(replies: &[u8], merge: Merge, out: &mut Vec<u8>) -> Result<(), MalformedSplit> {
     let (mut rest, mut sum) = (replies, 0_i64);
     while !rest.is_empty() {
@@ -92,7 +92,7 @@ pub fn merge(replies: &[u8], merge: Merge, out: &mut Vec<u8>) -> Result<(), Malf
     Ok(())
 }
 
-/// Appends the whole command as its client might have sent it, for whoever reads logs.
+/// Reassembles the command as the client might have sent it, for consumers of the log.
 pub fn join(body: &[u8], spans: &mut Vec<Span>, out: &mut Vec<u8>) {
     let (mut rest, mut arguments, mut name): (_, Vec<&[u8]>, &[u8]) = (body, Vec::new(), b"");
     while let Some(SplitPart { request, .. }) = next_part(&mut rest, spans) {

@@ -1,13 +1,12 @@
-//! A transaction on its way from a client's connection to its shard, and in that shard's log: which keys were watched at
-//! which versions, then the requests.
+//! The wire and log encoding of a `MULTI`/`EXEC` transaction: the watched keys with their versions, then the requests.
 //!
 //! Little endian: `u32 watched keys`, for each `u64 version | u32 length | key`; then the requests as canonical RESP
 //! arrays, one after the other, to the end.
 //!
-//! From level 1 on: if the top bit of the number of watched keys is set, `u8 database` stands before each. A `SELECT` among the requests
-//! holds for those behind it. It is not counted, and the shard does not answer it.
+//! From feature level 1: if the top bit of the watched-key count is set, `u8 database` precedes each key. A `SELECT` among the requests
+//! applies to those after it. It is not counted, and the shard does not reply to it.
 //!
-//! Invariant: what [`split`] returns is well-formed to the last byte, so a transaction never fails half-way because of its form.
+//! Invariant: [`split`] validates every byte, so a transaction never fails halfway because of its encoding.
 
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::{Args, Span, parse_first, write_array};
@@ -18,7 +17,7 @@ const WITH_DATABASES: u32 = 1 << 31;
 /// A watched key: its database, its bytes, its version.
 pub type Watched<'a> = (Database, &'a [u8], u64);
 
-/// Bytes that are no transaction.
+/// A transaction could not be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed transaction")]
 pub struct MalformedTransaction;
@@ -45,15 +44,15 @@ pub fn put<'a>(out: &mut Vec<u8>, watched: impl ExactSizeIterator<Item = Watched
     out.extend_from_slice(requests);
 }
 
-/// Appends to `requests` that those behind are for this database.
+/// Appends a `SELECT`, so that the following requests use this database.
 pub fn put_select(requests: &mut Vec<u8>, database: Database) {
     write_array(requests, [&b"SELECT"[..], database.number().to_string().as_bytes()].into_iter());
 }
 
-/// Reads a transaction that fills `bytes`. `spans` is room to work in.
+/// Decodes a transaction that fills `bytes`. `spans` is scratch space.
 ///
 /// # Errors
-/// It is none.
+/// The transaction is malformed.
 pub fn split<'a>(bytes: &'a [u8], spans: &mut Vec<Span>) -> Result<EncodedTransaction<'a>, MalformedTransaction> {
     let (watched_count, rest) = bytes.split_first_chunk().ok_or(MalformedTransaction)?;
     let watched_count = u32::from_le_bytes(*watched_count);
@@ -87,7 +86,7 @@ impl<'a> EncodedTransaction<'a> {
         self.count
     }
 
-    /// What `find` first finds in a request. It sees them in their order, each with what is selected then.
+    /// Calls `find` on each request in order, with the selection in effect for it, and returns the first `Some`.
     pub fn find_map<T>(
         &self,
         mut selection: Selection,
@@ -112,7 +111,7 @@ impl<'a> EncodedTransaction<'a> {
     }
 }
 
-/// Cuts the first request off `rest` and replaces `spans` by where its arguments lie in it.
+/// Removes the first request from `rest`, and fills `spans` with the positions of its arguments.
 pub fn next_request<'a>(rest: &mut &'a [u8], spans: &mut Vec<Span>) -> Option<&'a [u8]> {
     let end = if rest.is_empty() { None } else { parse_first(rest, spans).ok() }?;
     let (request, after) = rest.split_at(end);
@@ -120,7 +119,7 @@ pub fn next_request<'a>(rest: &mut &'a [u8], spans: &mut Vec<Span>) -> Option<&'
     Some(request)
 }
 
-/// What is selected after a request, if that is a `SELECT` of a database.
+/// Returns the new selection if the request is a valid `SELECT`.
 pub fn selected(args: Args<'_>, before: Selection) -> Option<Selection> {
     if args.len() == 2 && args.is(0, "select") { before.select(parse_i64(args.get(1))?) } else { None }
 }

@@ -1,16 +1,16 @@
-//! What comes before the RESP bytes of requests and replies.
+//! The binary headers that precede the RESP bytes of requests and replies.
 
 use super::{FrameError, u32_at, u64_at};
 use crate::protocol::internal::identity::{CancelHow, IDENTITY_BYTES, Identity};
 use crate::protocol::internal::request_kind::{Named, ReadKind, RequestKind, TxnKind, WriteKind};
 use crate::topology::{Epoch, LogIndex, Selection, ShardId, Slot};
 
-/// The level that a read was asked at (docs/internals/consistency.md: read levels, P3). The numbers are those of frames.
+/// The consistency level of a read (docs/internals/consistency.md: read levels, P3). The discriminants are the wire values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[repr(u8)]
 pub enum ReadLevel {
-    /// One client connection sees its own answered writes and never goes back in time.
+    /// Read-your-writes and monotonic reads for one client connection.
     Session = 0,
     /// Linearizable per key: all connections of a pool see one database.
     #[default]
@@ -20,7 +20,7 @@ pub enum ReadLevel {
 }
 
 impl ReadLevel {
-    /// The level of this name, in any case.
+    /// Parses a read level name, ignoring case.
     pub fn from_name(name: &[u8]) -> Option<Self> {
         [Self::Session, Self::Strong, Self::Any].into_iter().find(|l| name.eq_ignore_ascii_case(l.name().as_bytes()))
     }
@@ -44,30 +44,29 @@ pub struct RequestHead {
     pub shard: ShardId,
     /// The client connection, unique for the life of the proxy connection.
     pub client: u64,
-    /// Raised by the proxy after each refusal for (client, shard): in order, R1.
+    /// Incremented by the proxy after each refusal for this (client, shard) pair (in order, R1).
     pub generation: u32,
     /// Whether the client speaks RESP3.
     pub resp3: bool,
     /// The client's database.
     pub selection: Selection,
-    /// The level at which the client reads. Writes carry it and the floor too, but only reads are judged by them.
+    /// The client's read level. Writes also carry it and `floor`, but both affect only reads.
     pub level: ReadLevel,
     /// The slot of the first key; none for requests about a whole shard.
     pub slot: Option<Slot>,
     /// The slot's epoch as the proxy knows it; zero: not known.
     pub epoch: Epoch,
-    /// How much longer the answer is of use, in milliseconds.
+    /// The time left until the request's deadline, in milliseconds.
     pub remaining_ms: u32,
-    /// The lowest applied index at which a `session` read may be answered.
+    /// The minimum read index: a replica must have applied it to serve a `session` read.
     pub floor: LogIndex,
-    /// What the request is.
     pub kind: RequestKind,
 }
 
-/// The length of an encoded [`RequestHead`] without a selection and a name.
+/// The length of an encoded [`RequestHead`] without a selection and a write ID.
 pub const REQUEST_HEAD_BYTES: usize = 8 * 5 + 4 + 4 + 2 + 1 + 1;
 const NO_SLOT: u16 = u16::MAX;
-/// Nobody counts that far, and what is next to a sequence is one as well.
+/// No session reaches this limit. It keeps arithmetic on sequence numbers from overflowing.
 const SEQUENCE_MAX: u64 = u64::MAX >> 1;
 
 const FLAG_WRITE: u8 = 1;
@@ -81,11 +80,11 @@ const FLAG_IDENTITY: u8 = 128;
 const WRITE_TRANSACTION: u8 = FLAG_WRITE | FLAG_TRANSACTION;
 const WRITE_SPLIT: u8 = FLAG_WRITE | FLAG_SPLIT;
 const WRITE_COVER: u8 = FLAG_WRITE | FLAG_COVERS;
-/// Beside the level of reads: a selection follows, before the name. From level 1 on.
+/// A flag in the read level's byte: a selection follows, before the write ID. Requires feature level 1.
 const SELECTS: u8 = 8;
-/// In the place of a reason to cancel: a blocking command.
+/// Marks a blocking command. Shares its field with the cancel reason.
 const BLOCKS: u8 = 8;
-/// In the same place: a request over several shards, and a listener.
+/// In the same field, these mark a cross-shard request and a `Listen` request.
 const ACROSS: u8 = 9;
 const LISTENS: u8 = 10;
 
@@ -213,7 +212,7 @@ impl RequestHead {
     }
 }
 
-/// What flags stand for, with what is said of a wait; nothing, where they make no sense together.
+/// Decodes the request kind from the flags and the `wait` field. Returns `None` for an invalid combination.
 fn kind_of(flags: u8, wait: u8, slot: Option<Slot>, named: Option<Named>) -> Option<RequestKind> {
     let write = match (flags & (FLAG_WRITE | FLAG_TRANSACTION | FLAG_SPLIT | FLAG_COVERS), wait) {
         (0 | FLAG_COVERS, 0) => {
@@ -241,7 +240,7 @@ fn kind_of(flags: u8, wait: u8, slot: Option<Slot>, named: Option<Named>) -> Opt
 pub struct ReplyHead {
     /// The id of the request.
     pub id: u64,
-    /// The applied index at which the request was answered; it raises the client's floor for the shard.
+    /// The applied index at which the request was answered. It raises the client's minimum read index for the shard.
     pub index: LogIndex,
 }
 

@@ -1,15 +1,15 @@
 //! The internal protocol between a proxy and a node, between nodes, and between an operator's command and a node.
 //!
-//! A connection starts with [`PREAMBLE`] (a byte no RESP client starts with, so one port serves both), then frames in
+//! A connection starts with [`PREAMBLE`] (no RESP client sends its first byte, so one port serves both), followed by frames in
 //! both directions: `u32 length | u8 kind | u8 flags | payload`, little endian, the length counting what follows it.
-//! A message larger than [`PIECE_BYTES_MAX`] is cut into frames of the same kind, all but the last with
-//! [`FLAG_MORE`]; only [urgent](Kind::is_urgent) frames may come between them, so that a large value never delays a
-//! heartbeat. The first frames are `Hello` and `Welcome`, or `Goodbye` with the reason.
+//! A message larger than [`PIECE_BYTES_MAX`] is fragmented into frames of the same kind, all but the last with [`FLAG_MORE`]. Only
+//! [urgent](Kind::is_urgent) frames may come between them, so that a large value never delays a heartbeat (no head-of-line blocking).
+//! The first frames are `Hello` and `Welcome`, or `Goodbye` with the reason.
 //!
-//! Invariants: memory follows the bytes received, never a claimed length; an unknown kind, a short payload or an
+//! Invariants: memory grows with the bytes received, never with a claimed length; an unknown kind, a short payload or an
 //! oversized message is an error that ends the connection.
 //!
-//! Deliberately absent: which end may send which frame at which moment. The two ends decide that.
+//! This module does not check which end may send which frame, or when. The two ends enforce that.
 
 mod head;
 mod pieces;
@@ -25,20 +25,20 @@ pub use status::{Heartbeat, NodeStatus, Progress, ReplicaStatus, Role};
 
 /// The first bytes of a connection that speaks this protocol, format version last.
 pub const PREAMBLE: [u8; 8] = *b"\0PONTOO\x04";
-/// The longest payload of one frame; longer messages are cut.
+/// The maximum payload of one frame. Longer messages are fragmented.
 pub const PIECE_BYTES_MAX: usize = 256 * 1024;
 /// `u32 length | u8 kind | u8 flags`.
 pub const HEADER_BYTES: usize = 6;
-/// The flag of a frame whose message goes on in the next frame of its kind.
+/// Set if the message continues in the next frame of the same kind.
 pub const FLAG_MORE: u8 = 1;
 
-/// What a frame is.
+/// The frame type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Kind {
-    /// Connecting end: who it is, JSON [`Hello`](super::control::Hello).
+    /// The connecting end's handshake: JSON [`Hello`](super::control::Hello).
     Hello = 1,
-    /// Accepting end: who it is, JSON [`Welcome`](super::control::Welcome).
+    /// The accepting end's handshake: JSON [`Welcome`](super::control::Welcome).
     Welcome = 2,
     /// Either end, last frame: the reason for closing, UTF-8 text.
     Goodbye = 3,
@@ -52,45 +52,46 @@ pub enum Kind {
     Heartbeat = 32,
     /// Node to proxy, in answer to a heartbeat or at once after a change: [`NodeStatus`].
     Status = 33,
-    /// Whoever knows the newer catalog: `u64 revision`, then the catalog as JSON.
+    /// From the end with the newer catalog: `u64 revision`, then the catalog as JSON.
     Catalog = 34,
-    /// Proxy to node, after the welcome and whenever it changes: what it is, JSON [`ProxyReport`](super::control::ProxyReport).
+    /// Proxy to node, after the welcome and after each change: JSON [`ProxyReport`](super::control::ProxyReport).
     Proxy = 35,
-    /// Proxy to node and back, from level 1 on: `u64 number`, then a question about [memory](crate::protocol::reports::memory) or its answer.
+    /// Proxy to node and back (feature level 1): `u64 number`, then a [memory](crate::protocol::reports::memory) request or response.
     Memory = 36,
-    /// Proxy to node and back, from level 1 on: about [messages](super::pubsub).
+    /// Proxy to node and back (feature level 1): [pub/sub](super::pubsub).
     Messages = 37,
-    /// Proxy to node, from level 1 on: empty. Back: the [roster](super::roster), as JSON.
+    /// Proxy to node (feature level 1): empty. The response is the [roster](super::roster), as JSON.
     Roster = 39,
-    /// Proxy to node and back, from level 1 on: `u64 id`, then a question about a [queue without a majority](super::orphan), or its answer.
+    /// Proxy to node and back (feature level 1): `u64 id`, then a request to a [queue without a majority](super::orphan), or its response.
     Orphan = 40,
-    /// Proxy to node, from level 1 on: `u64`, which is 1 if no other follows soon, then a JSON [`LoadReport`](crate::protocol::reports::measures::LoadReport).
+    /// Proxy to node (feature level 1): a `u64` that is 1 if no other report follows soon, then a JSON
+    /// [`LoadReport`](crate::protocol::reports::measures::LoadReport).
     Load = 41,
     /// Node to node: one message of one Raft group (`consensus::codec`).
     Raft = 48,
-    /// Node to node on a connection of its own: a piece of a snapshot, whose first piece says what it is.
+    /// Node to node, on a dedicated connection: a snapshot chunk. The first chunk describes the snapshot.
     Snapshot = 49,
-    /// Node to node: `u64 milliseconds` that its wall clock shows, then its name.
+    /// Node to node: the sender's wall clock as `u64 milliseconds`, then its name.
     Clock = 50,
-    /// Node to node: one message about slots that move ([`moves`](super::migration)).
+    /// Node to node: one [slot migration](super::migration) message.
     Move = 51,
-    /// Node to node, from level 1 on: one byte that says how much room its disk has, then its name.
+    /// Node to node (feature level 1): one byte that describes the sender's free disk space, then its name.
     Room = 52,
-    /// Node to node, from level 1 on, before all else: `u64 replica | u64 term | u64 index` of each replica of the other node whose leader this one was.
+    /// Node to node (feature level 1), sent first: `u64 replica | u64 term | u64 index` for each of the receiver's replicas that the sender led.
     Acknowledged = 53,
-    /// Node to node, from level 1 on: a piece of a long message of a group, after a byte that is 1 before the last. Other messages come between.
+    /// Node to node (feature level 1): a byte that is 1 if more follows, then a fragment of a long Raft message. Other messages may interleave.
     LongRaft = 54,
-    /// Node to node, from level 1 on: `u64 shard`, then the keys that were read there (`keyspace::eviction`).
+    /// Node to node (feature level 1): `u64 shard`, then the keys that were read there (`keyspace::eviction`).
     Reads = 55,
-    /// Follower to leader, from level 1 on: `u64 shard | u64 bytes to evict | u64 bytes held | u64 index`.
+    /// Follower to leader (feature level 1), the eviction target: `u64 shard | u64 bytes to evict | u64 bytes held | u64 index`.
     Debt = 56,
-    /// Node to node, from level 1 on: one message about a transaction over several shards ([`across`](super::txn)).
+    /// Node to node (feature level 1): one two-phase commit message of a [cross-shard transaction](super::txn).
     CrossShard = 57,
     /// Operator or node to node: `u64 id`, then a JSON request.
     Control = 64,
-    /// Its answer: `u64 id`, then JSON.
+    /// The response to `Control`: `u64 id`, then JSON.
     ControlReply = 65,
-    /// Operator to node and back, from level 1 on, on a connection of its own: about a [backup](super::backup).
+    /// Operator to node and back (feature level 1), on a dedicated connection: a [backup](super::backup) request or response.
     Backup = 70,
 }
 
@@ -129,13 +130,13 @@ impl Kind {
         })
     }
 
-    /// Whether a frame of this kind may come between the pieces of another message. Urgent messages are never cut.
+    /// Whether this kind of frame may come between the fragments of another message. Urgent messages are never fragmented.
     pub const fn is_urgent(self) -> bool {
         matches!(self, Self::Heartbeat | Self::Status | Self::Goodbye)
     }
 }
 
-/// Why bytes are not a frame. Each ends the connection.
+/// A framing error. Each one closes the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// The first bytes are not [`PREAMBLE`].
@@ -144,10 +145,10 @@ pub enum FrameError {
     /// A kind that this version does not know.
     #[error("unknown frame kind {0}")]
     Kind(u8),
-    /// A frame longer than a piece may be.
+    /// A frame exceeds the maximum frame size.
     #[error("frame of {0} bytes, more than a piece may have")]
     Oversized(usize),
-    /// A piece of one message between the pieces of another.
+    /// A fragment of one message arrived between the fragments of another.
     #[error("a message was cut by another one")]
     Interleaved,
     /// A message longer than the receiver allows.

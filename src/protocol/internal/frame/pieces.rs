@@ -1,21 +1,19 @@
-//! Frames and messages: where a frame ends, how long messages are cut and put together again.
+//! Framing: finds frame boundaries, and fragments and reassembles long messages.
 
 use super::{FLAG_MORE, FrameError, HEADER_BYTES, Kind, PIECE_BYTES_MAX};
 
-/// One frame as it lies in a receive buffer.
+/// One frame, borrowed from a receive buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RawFrame<'a> {
-    /// What it is.
     pub kind: Kind,
-    /// Whether the message goes on in the next frame of this kind.
+    /// Whether the message continues in the next frame of this kind.
     pub more: bool,
-    /// The payload.
     pub payload: &'a [u8],
     /// How many bytes the frame takes in the buffer.
     pub consumed: usize,
 }
 
-/// Cuts the first frame off `buffer`; `None`: not all of it is there yet.
+/// Parses the first frame in `buffer`. Returns `None` if it is incomplete.
 ///
 /// # Errors
 /// [`FrameError::Kind`] and [`FrameError::Oversized`] as soon as the header shows it.
@@ -38,13 +36,12 @@ pub fn split_frame(buffer: &[u8]) -> Result<Option<RawFrame<'_>>, FrameError> {
 /// One whole message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WholeMessage<'a> {
-    /// What it is.
     pub kind: Kind,
-    /// The payload, of all its pieces.
+    /// The reassembled payload.
     pub payload: &'a [u8],
 }
 
-/// Puts messages together from frames; one per direction of a connection.
+/// Reassembles messages from frames. Each direction of a connection has its own.
 #[derive(Debug)]
 pub struct Assembler {
     bytes_max: usize,
@@ -81,7 +78,7 @@ impl Assembler {
         Ok((!frame.more).then_some(WholeMessage { kind: frame.kind, payload: &self.pieces }))
     }
 
-    /// Gives the memory of a large message back once it was handled.
+    /// Frees the buffer of a large message after it has been handled.
     pub fn release(&mut self) {
         if self.cut.is_none() && self.pieces.capacity() > 0 {
             self.pieces = Vec::new();
@@ -89,8 +86,7 @@ impl Assembler {
     }
 }
 
-/// Adds to what has come of a long message. Room is taken for eight times as much, so that it is seldom moved; memory that nobody writes to is
-/// none.
+/// Appends a fragment to a partial message. The buffer grows eightfold so that it is rarely copied; untouched pages use no physical memory.
 pub fn append_piece(kept: &mut Vec<u8>, piece: &[u8]) {
     if kept.capacity() - kept.len() < piece.len() {
         kept.reserve(7 * kept.len() + piece.len());
@@ -98,7 +94,7 @@ pub fn append_piece(kept: &mut Vec<u8>, piece: &[u8]) {
     kept.extend_from_slice(piece);
 }
 
-/// Appends one message to `out`, cut into pieces where it is long. `write` appends the payload.
+/// Appends one message to `out`, fragmenting it if necessary. `write` appends the payload.
 ///
 /// Urgent messages must fit one frame; that is the caller's invariant.
 pub fn put_message(out: &mut Vec<u8>, kind: Kind, write: impl FnOnce(&mut Vec<u8>)) {
@@ -112,7 +108,7 @@ pub fn put_message(out: &mut Vec<u8>, kind: Kind, write: impl FnOnce(&mut Vec<u8
         return;
     }
     assert!(!kind.is_urgent(), "urgent messages are never cut");
-    // The last piece moves first, each to make room for the headers before it: no second buffer for a large value.
+    // Shift the fragments in place, last first, to make space for their headers. This avoids a second buffer for a large value.
     let pieces = payload_bytes.div_ceil(PIECE_BYTES_MAX);
     out.resize(out.len() + (pieces - 1) * HEADER_BYTES, 0);
     for piece in (0..pieces).rev() {

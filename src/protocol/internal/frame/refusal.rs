@@ -1,4 +1,4 @@
-//! Answers to requests that were not executed.
+//! Refusals: a replica's response that it will not serve a request.
 
 use super::{FrameError, Kind, put_message, u64_at};
 use crate::topology::{Epoch, Level, ReplicaId, ShardId, Slot, SlotLocation};
@@ -16,13 +16,13 @@ pub enum RefusalReason {
     Superseded = 3,
     /// The replica is starting or installing a snapshot.
     Loading = 4,
-    /// The replica has not applied the floor, or is not fresh enough for the level.
+    /// The replica has not applied the minimum read index, or is too stale for the read level.
     Behind = 5,
     /// The answer depends on an expiry between log time and this follower's clock: only the leader can tell.
     ExpiryUnsettled = 6,
     /// The remaining time passed before the request was proposed or answered.
     DeadlinePassed = 7,
-    /// The shard has as many unfinished writes as it may.
+    /// The shard has reached its limit of in-flight writes.
     Busy = 8,
     /// The write was overwritten by another leader's entry.
     Dropped = 9,
@@ -30,15 +30,15 @@ pub enum RefusalReason {
     Unknown = 10,
     /// This node has no replica of the shard.
     NoReplica = 11,
-    /// The write is older than what the shard remembers: only its sender can tell whether it was answered.
+    /// The write is older than the shard's reply cache. Only its sender can tell whether it was answered.
     Forgotten = 12,
-    /// The client was taken for gone while nobody held its request: it got nothing, and has to wait anew.
+    /// The blocked client was presumed gone while no proxy held its request. It received nothing and must block again.
     Cancelled = 13,
-    /// The shard's disks are nearly full. Known from level 1 on.
+    /// The shard's disks are nearly full. Requires feature level 1.
     DiskFull = 14,
-    /// The replica lacks the source of a script: the call is to be sent with it. Known from level 1 on.
+    /// The replica lacks the script's source, so the call must be resent with it. Requires feature level 1.
     NoSource = 15,
-    /// The node has many replies to send to this proxy, or has spent its turn on expensive reads. Known from level 2 on, as are those below.
+    /// The node has a reply backlog for this proxy, or has spent its turn on expensive reads. This and all later reasons need feature level 2.
     Backpressure = 16,
     /// The deadline passed while the request waited for locks.
     Locked = 17,
@@ -121,16 +121,15 @@ impl RefusalReason {
     }
 }
 
-/// The answer to a request that a replica did not execute.
+/// A replica's response that it will not serve a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Refusal {
     /// The id of the request.
     pub id: u64,
-    /// Why.
     pub reason: RefusalReason,
     /// The shard's leader as this replica knows it.
     pub leader: Option<ReplicaId>,
-    /// Where a slot of the request is by now, with [`RefusalReason::NotOwner`] if the shard knows.
+    /// The new location of one of the request's slots. Sent with [`RefusalReason::NotOwner`] if the shard knows it.
     pub moved: Option<SlotLocation>,
 }
 

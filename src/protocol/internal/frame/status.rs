@@ -1,16 +1,16 @@
-//! Signs of life: a proxy's heartbeat, and how a node's replicas are.
+//! Liveness: a proxy's heartbeat, and the replica status with which a node responds.
 
 use super::{FrameError, Kind, PIECE_BYTES_MAX, put_message, u64_at};
 use crate::topology::{LogIndex, LogTime, ReplicaId, Revision, ShardId, Term};
 
-/// A proxy's sign of life and question.
+/// A proxy's heartbeat, which also requests the node's status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Heartbeat {
-    /// Echoed by the answer: the proxy measures the round trip by it.
+    /// Echoed in the response, so that the proxy can measure the round-trip time.
     pub sequence: u64,
     /// The revision of the catalog that the proxy has.
     pub revision: Revision,
-    /// What of this node's statuses it has: the version of the last one; zero: nothing.
+    /// The version of the last status received from this node, or zero if there is none.
     pub known: u64,
 }
 
@@ -34,7 +34,7 @@ impl Heartbeat {
     }
 }
 
-/// What a replica is in its group.
+/// A replica's role in its Raft group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[repr(u8)]
@@ -61,21 +61,18 @@ impl Role {
 /// One replica in a node's status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaStatus {
-    /// The shard.
     pub shard: ShardId,
     /// The replica on the answering node.
     pub replica: ReplicaId,
-    /// What it is.
     pub role: Role,
     /// Whether it may be read: neither starting nor installing a snapshot.
     pub readable: bool,
-    /// Whether it can answer reads of level `any` now.
+    /// Whether it can serve reads at read level `any` now.
     pub fresh: bool,
-    /// Whether it answers them though it knows no leader and may be of any age.
+    /// Whether it serves those reads despite having no leader, with unbounded staleness.
     pub orphan: bool,
-    /// Whether it answers `strong` reads without asking others.
+    /// Whether it serves `strong` reads under a lease, without contacting other replicas.
     pub leases: bool,
-    /// Its term.
     pub term: Term,
     /// The leader as it knows it.
     pub leader: Option<ReplicaId>,
@@ -87,10 +84,9 @@ pub struct ReplicaStatus {
     pub log_time: LogTime,
 }
 
-/// How far one replica is, of which all else is known.
+/// The log progress of a replica whose status is otherwise unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
-    /// The shard.
     pub shard: ShardId,
     /// The highest index that the replica has applied.
     pub applied: LogIndex,
@@ -101,14 +97,14 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// That of this replica.
+    /// Extracts the progress from a full status.
     pub const fn of(status: &ReplicaStatus) -> Self {
         let ReplicaStatus { shard, applied, committed, log_time, .. } = *status;
         Self { shard, applied, committed, log_time }
     }
 }
 
-/// Sequence, revision, base, version, and how many replicas follow whole.
+/// Sequence, revision, base, version, and the number of full replica statuses.
 const HEAD_BYTES: usize = 4 * 8 + 4;
 const REPLICA_STATUS_BYTES: usize = 7 * 8 + 2;
 const PROGRESS_BYTES: usize = 4 * 8;
@@ -120,18 +116,18 @@ pub struct NodeStatus {
     pub sequence: u64,
     /// The revision of the catalog that the node has.
     pub revision: Revision,
-    /// What this builds on: whoever has that version or a later one has this version afterwards. Zero: on nothing, it names all replicas.
+    /// The base of this delta: it brings a receiver with that version or a later one up to `version`. Zero means a full status of all replicas.
     pub base: u64,
-    /// The version of what the node told.
+    /// The version of this status.
     pub version: u64,
     /// The replicas that have changed, by shard.
     pub replicas: Vec<ReplicaStatus>,
-    /// Those of which only that has changed how far they are.
+    /// The replicas for which only the log progress has changed.
     pub progress: Vec<Progress>,
 }
 
 impl NodeStatus {
-    /// The most replicas that fit a status, which is never cut.
+    /// The most replicas that fit in a status, which is never fragmented.
     pub const REPLICAS_MAX: usize = (PIECE_BYTES_MAX - HEAD_BYTES) / REPLICA_STATUS_BYTES;
 
     /// Appends a whole frame. Replicas beyond [`Self::REPLICAS_MAX`] are left out.

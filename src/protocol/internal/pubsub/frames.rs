@@ -1,4 +1,4 @@
-//! What a proxy's worker and a node's hub say to each other, in frames of [`Kind::Messages`].
+//! The pub/sub protocol between a proxy worker and a node's hub, in frames of [`Kind::Messages`].
 
 use std::time::Duration;
 
@@ -7,36 +7,36 @@ use crate::protocol::internal::frame::{FrameError, Kind, put_message};
 use crate::protocol::wire::{Wire, wire_enum};
 use crate::topology::{SessionId, ShardId};
 
-/// Names the feed of what a node relays. The catalog has no feed, so its id is free.
+/// Identifies the feed of messages that a node relays. The catalog has no feed, so its ID is available.
 pub const RELAY: ShardId = ShardId::CATALOG;
-/// How many orders a worker publishes in: one for `PUBLISH`, the others for sharded channels.
+/// The number of independently ordered lanes per worker: one for `PUBLISH`, the others for sharded channels.
 pub const LANES: usize = 16;
 
-/// A place in a feed. The default is before all.
+/// A position in a feed. The default precedes all others.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FeedPosition {
-    /// In the shard's log, or among the messages that the node has relayed.
+    /// The index in the shard's log, or among the messages that the node has relayed.
     pub index: u64,
-    /// Of a pack of entries; in a relay's feed it tells the runs of the node apart.
+    /// The position within a pack of entries. In a relay feed, it distinguishes restarts of the node.
     pub part: u32,
 }
 
 wire_enum! {
     /// From a worker.
     pub enum ToHub<'a> {
-        /// Before all else. A worker's later connections have higher numbers.
+        /// The first message. A worker's later connections have higher numbers.
         Join { session: SessionId, number: u64 } = 0,
-        /// So many of its clients listen to a topic now.
+        /// Sets the number of the worker's clients that subscribe to a topic.
         Topic { kind: TopicKind, name: &'a [u8], clients: u32 } = 1,
-        /// It wants what a feed has after a position; without one, from now on.
+        /// Follows a feed after a position, or from now if there is none.
         Follow { feed: ShardId, after: Option<FeedPosition> } = 2,
-        /// It follows this feed at another node.
+        /// The worker now follows this feed at another node.
         Unfollow { feed: ShardId } = 3,
-        /// It wants to hear when all before this is in effect.
+        /// A barrier: requests a confirmation once all earlier messages have taken effect.
         Sync { number: u64 } = 4,
         /// A client's `PUBLISH`, `SPUBLISH` or `PUBSUB`, which came `age` ago.
         Relay { lane: u8, sequence: u64, age: Duration, request: &'a [u8] } = 5,
-        /// It has the relay's feed up to here.
+        /// Acknowledges the relay feed up to this index.
         Confirm { index: u64 } = 6,
     }
 }
@@ -44,17 +44,17 @@ wire_enum! {
 wire_enum! {
     /// From a node.
     pub enum FromHub<'a> {
-        /// The notices at a position, of `age` ago. Without any: there is nothing more for this worker up to there.
+        /// The notifications at a position, `age` old. An empty batch means that the feed has nothing more for this worker up to that position.
         Batch { feed: ShardId, position: FeedPosition, age: Duration, notices: &'a [u8] } = 0,
-        /// Notices of a kind may be missing, the last of them of `age` ago.
+        /// Notifications of this kind may have been lost, the latest one `age` ago.
         Gap { kind: NoticeKind, age: Duration } = 1,
         /// Answers `Sync`.
         Synced { number: u64 } = 2,
-        /// Answers `Relay`. What is settled need not be sent again when this node goes.
+        /// Answers `Relay`. A settled request need not be resent if this node fails.
         Relayed { lane: u8, sequence: u64, is_settled: bool, reply: &'a [u8] } = 3,
         /// A request that was answered before is settled now.
         Settled { lane: u8, sequence: u64 } = 4,
-        /// Before the reply to a script: it has read no key, so none is to be tracked.
+        /// Precedes the reply to a script that read no key, so no key is to be tracked.
         ReadNothing { request: u64 } = 5,
     }
 }

@@ -1,4 +1,4 @@
-//! Messages, keyspace events and invalidations between nodes and proxies (docs/internals/messages.md).
+//! Pub/sub messages, keyspace events and cache invalidations between nodes and proxies (docs/internals/messages.md).
 
 mod frames;
 mod notice;
@@ -10,5 +10,5 @@ pub use topics::{TopicKind, Topics, check_channel, check_pattern};
 
 use crate::topology::Level;
 
-/// The level from which on a cluster has messages.
+/// The feature level that introduces pub/sub.
 pub const MESSAGES_FROM: Level = Level(1);

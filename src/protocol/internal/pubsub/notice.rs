@@ -1,4 +1,4 @@
-//! What listeners are told. The notices of one log entry, or of one `PUBLISH`, travel together as a *batch*.
+//! Notifications for subscribers. The notifications of one log entry, or of one `PUBLISH`, are sent together as a *batch*.
 
 use std::io::Write;
 
@@ -6,19 +6,19 @@ use crate::protocol::wire::{Wire, wire_enum};
 use crate::topology::SessionId;
 
 wire_enum! {
-    /// One thing that happened.
+    /// One notification.
     pub enum Notice<'a> {
         /// A message was published.
         Message { is_sharded: bool, channel: &'a [u8], body: &'a [u8] } = 0,
         /// A keyspace event, in the database of this number.
         Event { class: EventClass, database: u8, name: &'a [u8], key: &'a [u8] } = 1,
-        /// A key has changed: by the batch's write itself, or beside it.
+        /// A key has changed, either by the batch's write (`by_writer`) or for another reason.
         Changed { key: &'a [u8], by_writer: bool } = 2,
         /// A database was flushed.
         Flushed = 3,
-        /// Before changes: the write id of the batch.
+        /// Precedes changes and gives the batch's write ID.
         Writer { session: SessionId, sequence: u64 } = 4,
-        /// Before a relayed message: its name, by which a repeat is known.
+        /// Precedes a relayed message and gives its ID, for deduplication.
         Publisher { session: SessionId, lane: u8, sequence: u64 } = 5,
         /// The entry has raised more events than a batch holds.
         EventsLost = 6,
@@ -42,7 +42,7 @@ wire_enum! {
 }
 
 wire_enum! {
-    /// Notices by who needs them. Each kind is recorded, and may be lost, apart from the others.
+    /// Classifies notifications by consumer. Each kind is recorded, and may be lost, independently of the others.
     pub enum NoticeKind {
         Messages = 0,
         Events = 1,
@@ -51,7 +51,6 @@ wire_enum! {
 }
 
 impl NoticeKind {
-    /// All of them.
     pub const ALL: [Self; 3] = [Self::Messages, Self::Events, Self::Changes];
 }
 
@@ -61,7 +60,6 @@ impl Notice<'_> {
         self.put(batch);
     }
 
-    /// Who needs it.
     pub const fn kind(&self) -> NoticeKind {
         match self {
             Self::Message { .. } | Self::Publisher { .. } => NoticeKind::Messages,
@@ -83,7 +81,7 @@ impl EventClass {
     }
 }
 
-/// Gives `each` the two messages of an event: their letter in `notify-keyspace-events`, channel and body. `channel` is scratch space.
+/// Calls `each` for both messages of an event, with the `notify-keyspace-events` letter, channel and body. `channel` is scratch space.
 pub fn event_messages(
     (database, name, key): (u8, &[u8], &[u8]),
     channel: &mut Vec<u8>,

@@ -1,4 +1,4 @@
-//! Who listens to what. A worker keeps this of its clients, and a node of workers.
+//! The subscription index. A worker uses it for its clients, and a node for its workers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -8,9 +8,9 @@ use crate::protocol::wire::{Wire, wire_enum};
 use crate::protocol::{errors, glob};
 
 const KINDS: usize = 6;
-/// Of a channel or a pattern: as long as a key.
+/// The maximum length of a channel name or pattern, the same as for a key.
 const NAME_BYTES_MAX: usize = 64 << 10;
-/// A message cannot be refused for a subscriber's pattern. So this and the length of a channel bound the work of matching the two.
+/// A publish cannot be rejected because of a subscriber's pattern, so this limit and the channel length bound the cost of matching.
 const RETRIED_BYTES_MAX: usize = 256;
 
 /// Checks the name of a channel.
@@ -36,24 +36,24 @@ pub fn check_pattern(pattern: &[u8]) -> Result<(), String> {
 }
 
 wire_enum! {
-    /// What one can listen to. Each kind has names of its own.
+    /// The kinds of subscription. Each kind has its own namespace.
     pub enum TopicKind {
         /// One channel.
         Channel = 0,
-        /// All channels whose names fit.
+        /// All channels that match a glob pattern.
         Pattern = 1,
         /// One sharded channel.
         Sharded = 2,
-        /// Changes of the keys that begin so.
+        /// Changes to keys with this prefix.
         Prefix = 3,
         /// Without a name: changes of the keys that were read.
         Reads = 4,
-        /// Without a name: keyspace events, as far as channels and patterns fit.
+        /// Without a name: keyspace events that match the subscribed channels and patterns.
         Events = 5,
     }
 }
 
-/// Topics and their listeners, with a `T` for each pair.
+/// Topics and their subscribers, with a `T` for each subscription.
 #[derive(Debug, Default)]
 pub struct Topics<T> {
     by_name: [BTreeMap<Arc<[u8]>, Listeners<T>>; KINDS],
@@ -63,7 +63,6 @@ pub struct Topics<T> {
 type Listeners<T> = BTreeMap<u32, T>;
 
 impl TopicKind {
-    /// All of them.
     pub const ALL: [Self; KINDS] =
         [Self::Channel, Self::Pattern, Self::Sharded, Self::Prefix, Self::Reads, Self::Events];
     /// Those that clients subscribe to.
@@ -71,14 +70,14 @@ impl TopicKind {
 }
 
 impl<T> Topics<T> {
-    /// Lets somebody listen, or replaces what is kept of that.
+    /// Adds a subscription, or replaces its value.
     pub fn insert(&mut self, kind: TopicKind, name: &[u8], listener: u32, value: T) {
         let topic = self.by_name[kind as usize].entry(name.into());
         self.by_listener[kind as usize].entry(listener).or_default().insert(Arc::clone(topic.key()));
         topic.or_default().insert(listener, value);
     }
 
-    /// Ends that.
+    /// Removes a subscription.
     pub fn remove(&mut self, kind: TopicKind, name: &[u8], listener: u32) {
         let (by_name, by_listener) = (&mut self.by_name[kind as usize], &mut self.by_listener[kind as usize]);
         if by_name.get_mut(name).is_some_and(|all| all.remove(&listener).is_some() && all.is_empty()) {
@@ -89,12 +88,12 @@ impl<T> Topics<T> {
         }
     }
 
-    /// Who listens to a topic, if anybody does.
+    /// The subscribers of a topic, if it has any.
     pub fn listeners(&self, kind: TopicKind, name: &[u8]) -> Option<&Listeners<T>> {
         self.by_name[kind as usize].get(name)
     }
 
-    /// Whether somebody listens to a topic.
+    /// Whether `listener` subscribes to the topic.
     pub fn has(&self, kind: TopicKind, name: &[u8], listener: u32) -> bool {
         self.listeners(kind, name).is_some_and(|all| all.contains_key(&listener))
     }
@@ -104,29 +103,29 @@ impl<T> Topics<T> {
         self.by_name[kind as usize].iter().map(|(name, listeners)| (&**name, listeners))
     }
 
-    /// How many listen to topics of a kind.
+    /// The number of subscribers to topics of this kind.
     pub fn listener_count(&self, kind: TopicKind) -> usize {
         self.by_listener[kind as usize].len()
     }
 
-    /// To how many topics of a kind somebody listens.
+    /// The number of topics of this kind that `listener` subscribes to.
     pub fn count_of(&self, kind: TopicKind, listener: u32) -> usize {
         self.by_listener[kind as usize].get(&listener).map_or(0, BTreeSet::len)
     }
 
-    /// Their names.
+    /// The topics of this kind that `listener` subscribes to.
     pub fn names_of(&self, kind: TopicKind, listener: u32) -> Vec<Arc<[u8]>> {
         self.by_listener[kind as usize].get(&listener).into_iter().flatten().cloned().collect()
     }
 
-    /// Whether one of those begins so.
+    /// Whether `listener` subscribes to a topic whose name begins with `start`.
     pub fn has_name_starting(&self, kind: TopicKind, start: &[u8], listener: u32) -> bool {
         let names = self.by_listener[kind as usize].get(&listener);
         let next = names.and_then(|names| names.range::<[u8], _>((Bound::Included(start), Bound::Unbounded)).next());
         next.is_some_and(|name| name.starts_with(start))
     }
 
-    /// Who gets a message: the listeners of its channel, then those of each pattern that fits, with that.
+    /// The recipients of a message: the channel's subscribers, then each matching pattern with its subscribers.
     pub fn matching<'a>(
         &'a self,
         is_sharded: bool,

@@ -1,4 +1,4 @@
-//! Commands that take something from one or some of their keys. They are asked key by key, so that no list or stream has to travel.
+//! Rewrites multi-key pops, moves and stream reads as one request per key, so that no list or stream has to be sent between shards.
 
 use crate::protocol::command::{CommandId, CommandSpec, KeyPlace, TakeRequest};
 use crate::protocol::numbers::parse_i64;
@@ -8,15 +8,15 @@ use crate::protocol::resp::request::{Args, write_array};
 /// How a command takes from its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Taking {
-    /// From the first that has something.
+    /// From the first non-empty key.
     First,
-    /// From its first key, and it puts that into its second.
+    /// From the first key, pushing the element to the second.
     Moving,
     /// From each stream that has something.
     Streams,
 }
 
-/// How this command does, if it is one of them.
+/// Classifies a command. Returns `None` if it is not executed key by key.
 pub fn taking(spec: &CommandSpec) -> Option<Taking> {
     match spec.name {
         "blpop" | "brpop" | "bzpopmin" | "bzpopmax" | "lmpop" | "zmpop" | "blmpop" | "bzmpop" | "task.take" => {
@@ -33,7 +33,7 @@ pub fn is_nothing(reply: &[u8]) -> bool {
     is_null(reply) || reply == b"*0\r\n"
 }
 
-/// A request as it would be with only the key at `position`; none: it has not as many keys or ids as it says, or too few words.
+/// Rewrites a request to use only the key at `position`. Returns `None` if its key count, ID count or arity is wrong.
 pub fn for_one_key(spec: &CommandSpec, args: Args<'_>, position: usize) -> Option<Vec<u8>> {
     let (first, count) = (spec.key_positions(args).next()?, spec.key_positions(args).count());
     let mut words: Vec<&[u8]> = args.from(0).take(first).chain([args.get(position)]).collect();

@@ -1,62 +1,62 @@
-//! What the leaders of a coordinator and a participant tell each other, as [`Kind::CrossShard`](crate::protocol::internal::frame::Kind::Across).
+//! The two-phase commit messages between the leaders of a coordinator and a participant, sent as
+//! [`Kind::CrossShard`](crate::protocol::internal::frame::Kind::CrossShard).
 //!
-//! Any message may be lost, doubled or late. Who waits for an answer says it again.
+//! Any message may be lost, duplicated or delayed. A sender retransmits while it waits for a response.
 
 use crate::protocol::script::Shortage;
 use crate::protocol::wire::{Wire, wire_enum, wire_struct};
 use crate::topology::{ReplicaId, ShardId, Slot, SlotLocation, Term};
 
 wire_struct! {
-    /// Who wants a lock. No two parts of attempts ever have the same name.
+    /// Identifies a lock request. It is unique across all parts of all attempts.
     #[derive(PartialOrd, Ord)]
     pub struct LockName {
         /// The shard that decides.
         pub coordinator: ShardId,
         /// The term of its leader.
         pub term: Term,
-        /// Which attempt of that leader.
+        /// The attempt number within that term.
         pub attempt: u64,
-        /// Which part of that attempt.
+        /// The part number within that attempt.
         pub part: u32,
     }
 }
 
 wire_struct! {
-    /// One message.
+    /// A two-phase commit message with its addressing.
     pub struct TxnMessage<'a> {
         /// The shard that it is for.
         pub to: ShardId,
         /// The shard that it is from.
         pub from: ShardId,
-        /// The replica that leads there, or believes so.
+        /// The sending replica, which believes that it leads `from`.
         pub replica: ReplicaId,
-        /// What is said.
         pub body: TxnBody<'a>,
     }
 }
 
 wire_enum! {
-    /// What is said.
+    /// The payload of a message. Each variant's comment starts with its sender.
     pub enum TxnBody<'a> {
-        /// Coordinator: lock these slots, and try these operations. Do not wait for a lock that is `patience_ms` old.
+        /// Coordinator: lock these slots and prepare these operations. Do not wait for a lock that is already `patience_ms` old.
         Lock { name: LockName, slots: SlotList<'a>, patience_ms: u32, operations: &'a [u8] } = 0,
-        /// Coordinator: try more operations, behind the first `from`.
+        /// Coordinator: prepare more operations, after the first `from`.
         Try { name: LockName, lock: u64, from: u32, operations: &'a [u8] } = 1,
-        /// Coordinator: it is committed. Do this work, and end the lock.
+        /// Coordinator: commit. Apply this write set and release the lock.
         Finish { lock: u64, work: &'a [u8] } = 2,
-        /// Coordinator: no work will ever come. End the lock, or the wait for it.
+        /// Coordinator: abort. Release the lock, or stop waiting for it.
         Withdraw { name: LockName } = 3,
-        /// Participant: the answer will come.
+        /// Participant: the request is waiting, and a response will follow.
         Waiting { name: LockName } = 4,
-        /// Participant: it will not. If a slot has moved, it is there.
+        /// Participant: the request is refused. `moved` gives the new location of a slot that has moved.
         Refused { name: LockName, moved: Option<SlotLocation> } = 5,
-        /// Participant: the slots are locked. These are the answers to the operations behind the first `from`.
+        /// Participant: the slots are locked. These are the results of the operations after the first `from`.
         Tried { name: LockName, lock: u64, from: u32, shortage: Option<Shortage>, answers: &'a [u8] } = 6,
-        /// Participant: the lock has ended.
+        /// Participant: the lock is released.
         Finished { lock: u64 } = 7,
-        /// Participant: what is to become of this lock? No answer: it is still needed.
+        /// Participant: requests the outcome for this lock. No response means that the lock is still needed.
         Ask { name: LockName, lock: u64 } = 8,
-        /// Participant: its disks have no room for a lock.
+        /// Participant: there is not enough disk space to take a lock.
         DiskFull { name: LockName } = 9,
     }
 }
@@ -66,14 +66,13 @@ wire_enum! {
 pub struct SlotList<'a>(&'a [u8]);
 
 impl<'a> SlotList<'a> {
-    /// These slots, written into `room`.
+    /// Encodes the slots into the buffer `room`.
     pub fn new(slots: &[Slot], room: &'a mut Vec<u8>) -> Self {
         room.clear();
         slots.iter().for_each(|slot| slot.put(room));
         Self(room)
     }
 
-    /// All of them.
     pub fn iter(self) -> impl Iterator<Item = Slot> + 'a {
         Slot::all_in(self.0)
     }

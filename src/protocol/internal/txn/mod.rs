@@ -1,7 +1,7 @@
-//! Transactions over several shards (docs/internals/transactions.md): what their leaders tell each other, and what they log.
+//! Two-phase commit for cross-shard transactions (docs/internals/transactions.md): the messages between leaders, and the log entries.
 //!
-//! `operation` is what is asked of locked slots, `message` goes from leader to leader, `step` into a log. `by_key` takes commands apart
-//! that take something from one of several keys.
+//! `operation` defines what runs on locked slots, `message` what leaders exchange, and `step` what they log. `by_key` splits commands that
+//! take from one of several keys.
 
 mod by_key;
 mod message;
@@ -15,14 +15,13 @@ pub use step::{LockDecision, TxnStep};
 
 use crate::topology::Level;
 
-/// The level from which on a request may be about keys of several shards.
+/// The feature level that introduces cross-shard transactions.
 pub const ACROSS_FROM: Level = Level(1);
-/// What one transaction may ask of shards, and what they may answer, in bytes. Heartbeats wait behind it on the links between nodes.
+/// The size limit for a transaction's requests to shards and for their responses. It bounds how long heartbeats queue on node links.
 pub const TRAVEL_BYTES_MAX: usize = 16 << 20;
-/// The reply to a script that has done nothing, since it needs keys that it did not declare and that are not free at its shard. No client
-/// gets it.
+/// The internal reply of a script that had no effect because it needs undeclared keys that are not free at its shard. Clients never see it.
 pub const NEEDS_LOCKS: &[u8] = b"@";
-/// The reply to a listener whose time is over, and whose key still has nothing.
+/// The reply to a `Listen` request that timed out while its key still had nothing.
 pub const NOTHING_CAME: &[u8] = b":0\r\n";
-/// The reply to a listener who is to look again.
+/// The reply to a `Listen` request whose sender should check the key again.
 pub const LOOK_AGAIN: &[u8] = b":1\r\n";

@@ -1,58 +1,58 @@
-//! What a coordinator asks of the slots of one lock, and what it is answered.
+//! The operations that a coordinator runs on the slots of one lock, and their results.
 //!
-//! A participant *tries* operations on a copy of the slots. Those that change something are the lock's *work*: it is carried out on the
-//! slots themselves when the transaction is committed, and does there what it did to the copy.
+//! A participant prepares operations by running them on a scratch copy of the slots. Those that change data form the lock's write set
+//! (`work`). On commit, the write set is applied to the real slots, with the same effect as on the copy.
 
 use crate::protocol::internal::pubsub::EventClass;
 use crate::protocol::wire::{Wire, wire_enum};
 use crate::topology::{Database, Selection};
 
 wire_enum! {
-    /// One thing to do.
+    /// One operation on locked slots.
     pub enum Operation<'a> {
-        /// Carry out a request whose keys are all in these slots.
+        /// Executes a request whose keys are all in these slots.
         Command { selection: Selection, resp3: bool, seed: u64, request: &'a [u8] } = 0,
-        /// Say what it would answer, and change nothing.
+        /// Returns the reply that the request would give, without changing anything.
         Probe { selection: Selection, resp3: bool, request: &'a [u8] } = 1,
-        /// Say the version of a key that is watched.
+        /// Returns the version of a watched key.
         Version { database: Database, key: &'a [u8] } = 2,
-        /// Give a copy of a key's value, unless it is longer. With zero bytes any value stands for it.
+        /// Returns a copy of a key's value, unless it exceeds `bytes_max`. If `bytes_max` is zero, any placeholder value will do.
         Lend { database: Database, key: &'a [u8], bytes_max: u32 } = 3,
-        /// Say what a request would answer and change, if the keys of other locks were here too: `guests` are `Put`s.
+        /// Returns the reply and changes of a request as if the keys of other locks were here too. `guests` holds those keys as `Put`s.
         Host { selection: Selection, resp3: bool, seed: u64, request: &'a [u8], guests: &'a [u8] } = 4,
-        /// Set a key to a value that was lent.
+        /// Sets a key to a value from `Lend`.
         Put { database: Database, key: &'a [u8], value: &'a [u8] } = 5,
-        /// Remove a key.
+        /// Removes a key.
         Remove { database: Database, key: &'a [u8] } = 6,
-        /// Raise a keyspace event.
+        /// Raises a keyspace event.
         Event { class: EventClass, name: &'a [u8], database: Database, key: &'a [u8] } = 7,
-        /// Send the message of a script.
+        /// Publishes a script's message.
         Publish { is_sharded: bool, channel: &'a [u8], body: &'a [u8] } = 8,
     }
 }
 
 wire_enum! {
-    /// What came of one [`Operation`].
+    /// The result of one [`Operation`].
     pub enum OperationAnswer<'a> {
-        /// There is nothing to say, or no such key.
+        /// No result, or no such key.
         Nothing = 0,
-        /// What a client would read.
+        /// The RESP reply for the client.
         Reply { reply: &'a [u8] } = 1,
         /// The version of a key.
         Version { version: u64 } = 2,
         /// The copy of a value.
         Lent { value: &'a [u8] } = 3,
-        /// The answer would have about so many bytes, which is too many.
+        /// The result would be too large, at about this many bytes.
         TooLong { bytes: u64 } = 4,
-        /// The reply to a hosted request, and the operations that do to each key what it did.
+        /// The reply to a hosted request, and the operations that reproduce its effect on each key.
         Hosted { reply: &'a [u8], changes: &'a [u8] } = 5,
-        /// It was not tried: those before it have added more than there is memory for.
+        /// Not executed, because earlier operations exceeded the available memory.
         NoRoom = 6,
     }
 }
 
 impl<'a> Operation<'a> {
-    /// The key that it changes, or tells of.
+    /// The key that the operation changes or raises an event for.
     pub const fn key(&self) -> Option<(Database, &'a [u8])> {
         match *self {
             Self::Put { database, key, .. } | Self::Remove { database, key } | Self::Event { database, key, .. } => {

@@ -1,4 +1,4 @@
-//! What a transaction over several shards leaves in their logs.
+//! The log entries of two-phase commit.
 
 use super::{LockName, SlotList};
 use crate::protocol::internal::identity::Identity;
@@ -6,26 +6,26 @@ use crate::protocol::wire::{Wire, wire_enum};
 use crate::topology::{ShardId, Slot};
 
 wire_enum! {
-    /// One entry. One that does not fit the state does nothing.
+    /// One log entry. An entry that does not match the current state is a no-op.
     pub enum TxnStep<'a> {
-        /// Participant: the slots are locked under this number, if all are served and free.
+        /// Participant: locks the slots under this number, if all of them are served here and unlocked.
         Lock { lock: u64, name: LockName, slots: SlotList<'a> } = 0,
-        /// Coordinator: the write of this name, whose record belongs to `slot`, has this reply and these [decisions](LockDecision), unless it has
-        /// another already. The shard's own locks end either way.
+        /// Coordinator: the commit record. Stores the write's reply (in `slot`) and its [decisions](LockDecision), unless this write ID
+        /// already has a reply. The coordinator's own locks are released either way.
         Decide { attempt: u64, identity: Identity, slot: Slot, reply: &'a [u8], decisions: &'a [u8] } = 1,
-        /// Participant: the lock ends, after this work.
+        /// Participant: applies this write set and releases the lock.
         Finish { lock: u64, work: &'a [u8] } = 2,
-        /// Coordinator: these [decisions](LockDecision), without their work, are needed no more.
+        /// Coordinator: discards these [decisions](LockDecision), which are listed without their write sets.
         Forget { decisions: &'a [u8] } = 3,
     }
 }
 
 wire_enum! {
-    /// The work that a lock ends with.
+    /// The write set to apply when a lock is released.
     pub enum LockDecision<'a> {
-        /// It is a lock of the coordinator itself.
+        /// A lock on the coordinator itself.
         Here { lock: u64, work: &'a [u8] } = 0,
-        /// It is one of that participant.
+        /// A lock on a participant.
         There { shard: ShardId, lock: u64, work: &'a [u8] } = 1,
     }
 }
