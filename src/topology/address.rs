@@ -1,16 +1,16 @@
-//! Where a node listens and others connect: `host:port`, validated when it is read.
+//! A node's network address, `host:port`, validated on parsing.
 //!
 //! A host is an IPv4 address, an IPv6 address in brackets, or a name to be resolved at each connection. Two addresses
-//! are equal when they are written alike after case and IPv6 spelling are made one; names are not resolved here.
+//! are equal if they match after normalizing case and IPv6 notation; names are not resolved here.
 
 use std::fmt;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
 
-/// The longest name of a host that DNS allows.
+/// The maximum length of a DNS host name.
 const HOST_NAME_BYTES_MAX: usize = 253;
 
-/// A host and a port that is not zero.
+/// A host and a non-zero port.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct HostPort {
     host: Host,
@@ -34,12 +34,11 @@ impl HostPort {
         }
     }
 
-    /// The port.
     pub const fn port(&self) -> u16 {
         self.port
     }
 
-    /// The same host with a port that is higher by so much, if there is one.
+    /// The same host with the port increased by `distance`, or `None` on overflow.
     pub fn above(&self, distance: u16) -> Option<Self> {
         Some(Self { host: self.host.clone(), port: self.port.checked_add(distance)? })
     }
@@ -55,7 +54,7 @@ impl fmt::Display for HostPort {
     }
 }
 
-/// Why a text is not an address.
+/// An address could not be parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidAddress {
     /// No host, no port, or no colon between them.
@@ -64,13 +63,13 @@ pub enum InvalidAddress {
     /// Several colons without brackets.
     #[error("an IPv6 address is written in brackets, like `[::1]:7001`")]
     Brackets,
-    /// Brackets around something else than an IPv6 address.
+    /// The brackets do not contain an IPv6 address.
     #[error("what is in brackets is not an IPv6 address")]
     Ipv6,
-    /// Four numbers that are not an IPv4 address, or fewer or more of them.
+    /// The host is numeric but not a valid IPv4 address.
     #[error("the host is not an IPv4 address")]
     Ipv4,
-    /// A character or length that no host name has.
+    /// The host name has an invalid character or length.
     #[error("the host is not a name that can be resolved")]
     Name,
     /// Not a number from 1 to 65535.

@@ -1,7 +1,7 @@
-//! Which shard gets how many slots, and which: pure arithmetic over weights and present owners.
+//! Slot assignment: computes which slots each shard should own, from the weights and current owners. No I/O.
 //!
-//! [`apportion`] divides the slots of a new cluster. [`assign`] says where the slots of a living one are to be: every shard within
-//! one of its exact share, and no slot moves that need not. Both decide the same for the same input on every machine.
+//! [`apportion`] divides the slots of a new cluster. [`assign`] rebalances a running one: every shard ends within one slot of its exact
+//! share, and no slot moves unnecessarily. Both are deterministic on every machine.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ShardId, Slot, SlotRange};
 
-/// A run of slots and the shard that is to own them.
+/// A range of slots and their target owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TargetRange {
     /// The first slot.
@@ -27,17 +27,17 @@ impl TargetRange {
     }
 }
 
-/// Where the slots of `actual` are to be: the slots of every shard are within one of its exact share of them, a shard without weight
-/// or that is not named gets none, and over all such distributions the fewest slots move. Among equal ones the shares are
-/// as even as can be, and few runs are made: at most one more per shard that gives and per shard that takes.
+/// Computes the target owners of the slots in `actual`. Every shard ends within one slot of its exact share, an unlisted or zero-weight
+/// shard gets none, and the number of moved slots is minimal. Ties prefer the most even shares and little fragmentation: at most one
+/// additional range per shard that gives or receives slots.
 ///
-/// Where no shard has a weight, all stays where it is. `actual` is in order and names each slot at most once; what comes out is
-/// in order, covers the same slots, and neighbours differ in their shard.
+/// If all weights are zero, nothing moves. `actual` must be sorted and list each slot at most once. The result is sorted and covers the
+/// same slots, and adjacent ranges have different shards.
 pub fn assign(actual: &[SlotRange], shards: &[(ShardId, u32)]) -> Vec<TargetRange> {
     assign_keeping(actual, shards, &[])
 }
 
-/// As [`assign`], and the `heavy` slots are the last that their owners give away. Each may cost two more runs.
+/// Like [`assign`], but owners give away the `heavy` slots last. Each heavy slot may add two ranges.
 pub fn assign_keeping(actual: &[SlotRange], shards: &[(ShardId, u32)], heavy: &[Slot]) -> Vec<TargetRange> {
     let mut map = Map::of(actual);
     let weights: BTreeMap<ShardId, u32> = shards.iter().copied().collect();
@@ -57,10 +57,10 @@ pub fn assign_keeping(actual: &[SlotRange], shards: &[(ShardId, u32)], heavy: &[
     map.ranges()
 }
 
-/// How many slots each shard is to own.
+/// The target number of slots for each shard.
 ///
-/// Each stays as near to what it has as its bounds allow; if the sum is then too small or too large, every single slot more or less
-/// costs the same wherever it is added or taken, so the share that is missed most decides.
+/// Each shard stays as close to its current count as its bounds allow. If the total is then off, adjusting any shard by one slot costs
+/// the same, so the shard furthest from its exact share is adjusted first.
 fn wanted_counts(counts: &BTreeMap<ShardId, u32>, weights: &BTreeMap<ShardId, u32>) -> BTreeMap<ShardId, u32> {
     let total: u32 = counts.values().sum();
     let sum: u64 = weights.values().map(|weight| u64::from(*weight)).sum();
@@ -75,7 +75,7 @@ fn wanted_counts(counts: &BTreeMap<ShardId, u32>, weights: &BTreeMap<ShardId, u3
         let (low, high) = bounds(*weight);
         wanted.insert(*shard, counts.get(shard).copied().unwrap_or(0).clamp(low, high));
     }
-    // What a shard has above its exact share; negative where it lacks.
+    // A shard's surplus over its exact share; negative for a deficit.
     let excess = |shard: &ShardId, count: u32| i128::from(count) * i128::from(sum) - i128::from(share(weights[shard]));
     let sum_wanted = |wanted: &BTreeMap<ShardId, u32>| wanted.values().sum::<u32>();
     let lower = sum_wanted(&wanted) > total;
@@ -97,14 +97,14 @@ fn wanted_counts(counts: &BTreeMap<ShardId, u32>, weights: &BTreeMap<ShardId, u3
     wanted
 }
 
-/// A slot on its way from `actual` to the result.
+/// The state of a slot during the computation.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Holder {
-    /// No slot of this number is given.
+    /// The slot is not in the input.
     Absent,
     /// It stays with, or goes to, this shard.
     Shard(ShardId),
-    /// Its owner has too many; nobody has it yet.
+    /// Released by an owner with a surplus, and not yet reassigned.
     Free,
 }
 
@@ -133,7 +133,7 @@ impl Map {
         counts
     }
 
-    /// The longest runs of one holder, in order.
+    /// The maximal runs with the same holder, in order.
     fn runs(&self) -> Vec<(Holder, Run)> {
         let mut runs: Vec<(Holder, Run)> = Vec::new();
         for (slot, holder) in self.0.iter().enumerate() {
@@ -164,8 +164,8 @@ impl Map {
         self.0[run.0..run.1].fill(holder);
     }
 
-    /// Frees what each shard has too many: its shortest runs whole, then one cut at the end of a run, on the side of a shard
-    /// that lacks slots if there is one.
+    /// Releases each shard's surplus: whole runs first, shortest first, then the end of one more run, preferably next to a shard with a
+    /// deficit.
     fn release(
         &mut self,
         counts: &BTreeMap<ShardId, u32>,
@@ -189,7 +189,7 @@ impl Map {
         }
     }
 
-    /// Gives each heavy slot that was freed back to its owner, which frees the nearest of its others instead.
+    /// Returns each released heavy slot to its owner, which releases its nearest other slot instead.
     fn take_back(&mut self, before: &Self, heavy: &[Slot]) {
         let heavy: BTreeSet<usize> = heavy.iter().map(|slot| slot.index()).collect();
         for &slot in &heavy {
@@ -203,7 +203,7 @@ impl Map {
         }
     }
 
-    /// Gives free runs to those that lack slots and have the slot before or behind.
+    /// Assigns free runs to adjacent shards that have a deficit.
     fn hand_to_neighbours(&mut self, lacking: &mut BTreeMap<ShardId, u32>) {
         for mut run in self.free_runs() {
             if let Some(shard) = self.before(run) {
@@ -218,8 +218,7 @@ impl Map {
         }
     }
 
-    /// Gives the free runs that are left: to who lacks most first, the longest run that fits, else a part of the shortest
-    /// that does not.
+    /// Assigns the remaining free runs, largest deficit first: the longest run that fits, or else part of the shortest run that does not.
     fn hand_to_others(&mut self, lacking: BTreeMap<ShardId, u32>) {
         let mut free: BTreeSet<(usize, usize)> = self.free_runs().map(|run| (run.1 - run.0, run.0)).collect();
         let mut order: Vec<(ShardId, usize)> =
@@ -251,7 +250,7 @@ impl Map {
     }
 }
 
-/// How many slots of the run the shard takes, of those that it lacks.
+/// Returns how many slots of the run the shard takes, and reduces its deficit accordingly.
 fn taken(lacking: &mut BTreeMap<ShardId, u32>, shard: ShardId, run: Run) -> usize {
     let Some(lack) = lacking.get_mut(&shard) else { return 0 };
     let take = (run.1 - run.0).min(*lack as usize);
@@ -262,7 +261,7 @@ fn taken(lacking: &mut BTreeMap<ShardId, u32>, shard: ShardId, run: Run) -> usiz
     take
 }
 
-/// Divides `total` over `weights`: largest remainders, the earlier first among equals.
+/// Divides `total` by `weights` with the largest remainder method. Ties go to the earlier entry.
 ///
 /// Each part is within one of its exact share, a weight of zero gets nothing, and the parts add up to `total` unless
 /// all weights are zero, when nothing is given out.

@@ -1,8 +1,8 @@
-//! Databases: what `SELECT` chooses, and in which slots the keys of each lie.
+//! Logical databases (`SELECT`), and how each maps its keys to slots.
 //!
-//! A database is *spread* over all slots by the hash tags of its keys, or *whole*: all of it lies in one slot, so that any of its keys work
-//! together on any number of shards. `shards.toml` says which numbers are spread. The spread and the whole database of a number are two
-//! databases to a shard, so what is stored never depends on the file.
+//! A database is either *spread* over all slots by hash tag, or *whole*: kept in one slot, so that multi-key commands work on any of its
+//! keys with any number of shards. `shards.toml` lists the spread numbers. A shard treats the spread and whole variants of a number as
+//! separate databases, so stored data never depends on the file.
 
 use std::fmt;
 
@@ -12,7 +12,7 @@ use super::{Level, Slot};
 
 /// How many databases a client may select.
 pub const DATABASE_NUMBERS: u8 = 16;
-/// The level from which on there are others than number 0.
+/// The feature level that introduces databases other than 0.
 pub const DATABASES_FROM: Level = Level(1);
 
 /// The slots of the whole databases, and of the hidden one: those of the keys `db0` to `db16`.
@@ -25,19 +25,19 @@ const HOMES: [u16; DATABASE_NUMBERS as usize + 1] =
 pub struct Database(u8);
 
 impl Database {
-    /// Number 0, spread: what is meant where no database is named.
+    /// Spread database 0, the default.
     pub const FIRST: Self = Self(0);
-    /// What the cluster keeps for itself. It is whole, and no command over all keys sees it.
+    /// Holds the cluster's internal data. It is whole, and invisible to commands over all keys.
     pub const HIDDEN: Self = Self(2 * DATABASE_NUMBERS);
     /// How many there are.
     pub const COUNT: usize = Self::HIDDEN.0 as usize + 1;
 
-    /// The one that is written down as this byte.
+    /// Decodes the wire and disk value.
     pub const fn from_byte(byte: u8) -> Option<Self> {
         if byte <= Self::HIDDEN.0 { Some(Self(byte)) } else { None }
     }
 
-    /// As it is written down.
+    /// The wire and disk value.
     pub const fn byte(self) -> u8 {
         self.0
     }
@@ -47,7 +47,7 @@ impl Database {
         (0..=Self::HIDDEN.0).map(Self)
     }
 
-    /// What clients call it.
+    /// The number that clients pass to `SELECT`.
     pub const fn number(self) -> u8 {
         self.0 % DATABASE_NUMBERS
     }
@@ -91,23 +91,23 @@ impl fmt::Display for Database {
     }
 }
 
-/// Which numbers are spread, a bit for each.
+/// A bitmap of the database numbers that are spread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Spread(pub u16);
 
 impl Spread {
-    /// Number 0 alone: where the file says nothing.
+    /// Only database 0 is spread, unless the file says otherwise.
     pub const DEFAULT: Self = Self(1);
-    /// All.
+    /// All databases are spread.
     pub const ALL: Self = Self(u16::MAX);
 
-    /// Whether it is [`DEFAULT`](Self::DEFAULT), which is never written down.
+    /// Whether it is [`DEFAULT`](Self::DEFAULT), which is never serialized.
     pub const fn is_default(&self) -> bool {
         self.0 == Self::DEFAULT.0
     }
 
-    /// What a client has selected who said this number, which is below [`DATABASE_NUMBERS`].
+    /// The selection for a client's database number, which must be below [`DATABASE_NUMBERS`].
     #[inline]
     pub const fn selection(self, number: u8) -> Selection {
         let number = number % DATABASE_NUMBERS;
@@ -132,29 +132,28 @@ impl Default for Spread {
     }
 }
 
-/// The database of a request, and what the numbers of others mean. Both go along with it into the log, so that apply needs no catalog for
+/// A request's database, and which database numbers are spread. Both are logged with the request, so that apply needs no catalog for
 /// `MOVE`, or for a `SELECT` within a transaction or a script.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Selection {
-    /// The database.
     pub database: Database,
     /// Which numbers are spread.
     pub spread: Spread,
 }
 
 impl Selection {
-    /// What a request has that says nothing.
+    /// The selection of a request that specifies none.
     pub const DEFAULT: Self = Spread::DEFAULT.selection(0);
-    /// The length of an encoded one.
+    /// The encoded length.
     pub const BYTES: usize = 3;
 
-    /// Whether it is [`DEFAULT`](Self::DEFAULT), which is never written down.
+    /// Whether it is [`DEFAULT`](Self::DEFAULT), which is never serialized.
     #[inline]
     pub const fn is_default(self) -> bool {
         self.database.is_first() && self.spread.is_default()
     }
 
-    /// What it is after a `SELECT` of this number; none: there is no such database.
+    /// The selection after a `SELECT` of this number, or `None` if it is out of range.
     pub const fn select(self, number: i64) -> Option<Self> {
         if 0 <= number && number < DATABASE_NUMBERS as i64 { Some(self.spread.selection(number as u8)) } else { None }
     }
@@ -165,7 +164,7 @@ impl Selection {
         [self.database.0, low, high]
     }
 
-    /// Reads what [`encode`](Self::encode) wrote of one that is not the default.
+    /// Decodes the output of [`encode`](Self::encode). Rejects the default selection, which is never encoded.
     pub fn decode([database, low, high]: [u8; Self::BYTES]) -> Option<Self> {
         let (database, spread) = (Database::from_byte(database)?, Spread(u16::from_le_bytes([low, high])));
         Some(Self { database, spread }).filter(|selection| !selection.is_default())

@@ -3,7 +3,7 @@
 use crate::topology::config::{check_name, parse_bytes};
 use crate::topology::{HostPort, NodeName, ShardName};
 
-/// As in `maxmemory` of a redis.conf.
+/// Parses a size, with the units of `maxmemory` in redis.conf.
 pub fn bytes(text: &str) -> Result<u64, String> {
     parse_bytes(text).ok_or_else(|| "a number of bytes is like 1000000, 512mb or 4gb".to_owned())
 }
@@ -13,7 +13,7 @@ pub fn rate(text: &str) -> Result<u64, String> {
     bytes(text).and_then(|rate| if rate > 0 { Ok(rate) } else { Err("nothing would ever move".to_owned()) })
 }
 
-/// A name of the kind that nodes and shards have.
+/// Validates a node or shard name.
 pub fn name(text: &str) -> Result<&str, String> {
     check_name(text).map(|()| text).map_err(str::to_owned)
 }

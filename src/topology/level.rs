@@ -1,23 +1,23 @@
-//! What a release understands, as one number: log entries, frames, files, commands, keys of `shards.toml`.
+//! Feature levels: one number that identifies the log entries, frames, files, commands and `shards.toml` keys that a release supports.
 //!
-//! A cluster has a level too, a field of its catalog that only `pontoon upgrade --finish` raises, when all processes understand
-//! the next one. Until then no process sends, logs or stores what came with the next level, though it can read that. So releases work side by
-//! side, and each process can go back to the release before.
+//! The cluster's feature level is stored in the catalog. Only `pontoon upgrade --finish` raises it, once all processes support the next
+//! one. Until then, processes can read the newer formats but do not send, log or store them. This allows rolling upgrades, and lets each
+//! process roll back to the previous release.
 
 use serde::{Deserialize, Serialize};
 
-/// See the module. The first release says nothing about levels, and has zero.
+/// A feature level. The first release does not report one and counts as zero.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Level(pub u8);
 
 impl Level {
-    /// What the first release understands.
+    /// The feature level of the first release.
     pub const FIRST: Self = Self(0);
-    /// All that this release understands.
+    /// The highest feature level that this release supports.
     pub const NEWEST: Self = Self(2);
 
-    /// The release that it came with.
+    /// The release that introduced this feature level.
     pub const fn came_with(self) -> &'static str {
         match self.0 {
             0 => FIRST_VERSION,
@@ -26,7 +26,7 @@ impl Level {
         }
     }
 
-    /// Whether it is that of the first release, which is never written down.
+    /// Whether it is the first release's feature level, which is never serialized.
     pub const fn is_first(&self) -> bool {
         self.0 == 0
     }
@@ -40,27 +40,27 @@ impl std::fmt::Display for Level {
 
 const FIRST_VERSION: &str = "0.1.0";
 
-/// What a process runs, as it tells others.
+/// The release that a process reports to its peers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Release {
-    /// What it understands.
+    /// The highest feature level that it supports.
     #[serde(default)]
     pub level: Level,
-    /// Its version, for people.
+    /// The version string, for display.
     #[serde(default = "first_version", rename = "release")]
     pub version: String,
 }
 
 impl Release {
-    /// This process's.
+    /// The release of this process.
     pub fn own() -> Self {
         Self { level: Level::NEWEST, version: env!("CARGO_PKG_VERSION").to_owned() }
     }
 
-    /// Whether it may take part in a cluster of this level.
+    /// Checks that the release may join a cluster at this feature level.
     ///
     /// # Errors
-    /// It is too old, and which one is not, for people.
+    /// The release is too old. The message names the minimum release.
     pub fn check(&self, cluster: Level) -> Result<(), String> {
         if self.level >= cluster {
             return Ok(());
@@ -74,7 +74,7 @@ impl Release {
 }
 
 impl Default for Release {
-    /// Of who says nothing: the first release did not.
+    /// Assumed for a peer that reports no release, as the first release did not.
     fn default() -> Self {
         Self { level: Level::FIRST, version: first_version() }
     }

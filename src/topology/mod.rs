@@ -1,4 +1,4 @@
-//! What a cluster is made of, as validated types: ids, slots, `shards.toml`, the catalog. Pure: no IO, no clock.
+//! The cluster's topology as validated types: IDs, slots, `shards.toml` and the catalog. No I/O and no clock.
 
 pub mod address;
 pub mod assignment;

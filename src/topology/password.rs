@@ -1,13 +1,13 @@
-//! Passwords as `shards.toml` has them: their SHA-256, as in Redis. Printed, a hash shows four digits only.
+//! Password hashes in `shards.toml`: SHA-256, as in Redis. A printed hash is masked to four digits.
 
 use std::fmt;
 
 use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use subtle::ConstantTimeEq;
 
-/// Digits of a hash that people may see: enough to tell two apart.
+/// The number of digits shown of a masked hash, enough to tell two apart.
 const SHOWN_DIGITS: usize = 4;
-/// So many hexadecimal digits in a row are taken for a secret.
+/// A run of this many hexadecimal digits is treated as a secret.
 const SECRET_DIGITS_MIN: usize = 32;
 
 /// The SHA-256 of a password. Compared in constant time.
@@ -29,7 +29,7 @@ impl PasswordHash {
         Some(Self(std::array::from_fn(byte)))
     }
 
-    /// All digits.
+    /// The full hash in hexadecimal.
     pub fn reveal(&self) -> String {
         self.0.map(|byte| format!("{byte:02x}")).concat()
     }
@@ -47,17 +47,17 @@ impl fmt::Debug for PasswordHash {
     }
 }
 
-/// A text in which all that looks like a hash is cut short. That finds those in comments too.
+/// Truncates everything in a text that looks like a hash, including in comments.
 pub fn masked(text: &str) -> String {
     masked_from(text, SECRET_DIGITS_MIN)
 }
 
-/// The same of runs that are as long as a whole hash, so that names which only look like a piece of one stay.
+/// Like `masked`, but only for runs as long as a full hash, so that names that resemble part of one are kept.
 pub fn without_hashes(text: &str) -> String {
     masked_from(text, 2 * SHA256_OUTPUT_LEN)
 }
 
-/// A text whose hashes, cut short or not, are made up of their first digits alone. It is valid again, and tells no more than was shown.
+/// Replaces each hash, masked or not, with its visible digits padded by zeros. The result parses again but reveals nothing more.
 pub fn with_stand_ins(text: &str) -> String {
     let mut out = String::new();
     for piece in without_hashes(text).split_inclusive('…') {

@@ -1,7 +1,7 @@
-//! What a `shards.toml` would change if the catalog accepted it: pure, from the catalog alone. The command line asks the nodes and adds what
-//! that costs in keys, bytes and time.
+//! A dry run of a `shards.toml`: computes from the catalog alone what accepting it would change. The CLI queries the nodes and adds the
+//! cost in keys, bytes and time.
 //!
-//! Invariant: a plan says what the catalog itself would do, since it is read off a copy of the catalog that accepted the file.
+//! Invariant: a plan matches what the catalog would do, because it is derived from a copy of the catalog that accepted the file.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,17 +20,17 @@ pub struct Plan {
     pub accepted: u64,
     /// The version of the file.
     pub version: u64,
-    /// What the catalog would say. Unless that is `Accepted` or `Same`, nothing else is planned.
+    /// The catalog's verdict. Unless it is `Accepted` or `Same`, the rest of the plan is empty.
     pub outcome: CatalogOutcome,
-    /// The slots that would have to move, by source and target; also those that are on their way already.
+    /// The slots that would move, by source and target, including those already moving.
     pub moves: Vec<PlannedMove>,
     /// The groups that would change, the catalog's own included.
     pub shards: Vec<PlannedShard>,
-    /// The nodes that would come, change or go.
+    /// The nodes that would be added, changed or removed.
     pub nodes: Vec<PlannedNode>,
-    /// The shards whose slots would be in several shards.
+    /// The shards whose slots would be split across several shards.
     pub parting: Vec<Parting>,
-    /// The limit of memory and the eviction policy, if they would change.
+    /// The memory limit and eviction policy, if they would change.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub memory: Option<MemoryConfig>,
 }
@@ -44,9 +44,8 @@ pub struct PlannedMove {
     pub from_id: ShardId,
     /// The target's name.
     pub to: ShardName,
-    /// The target; of a shard that is not formed yet, the id that it would get now.
+    /// The target. For a new shard, this is the ID that it would get now.
     pub to_id: ShardId,
-    /// How many.
     pub slots: u32,
     /// The slots as runs: first and last.
     pub runs: Vec<(u16, u16)>,
@@ -60,56 +59,47 @@ pub enum Fate {
     Comes,
     /// It stays, and something about it changes.
     Changes,
-    /// It goes, once it is not needed any more.
+    /// It is removed once it is no longer needed.
     Goes,
 }
 
 /// A group that would change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct PlannedShard {
-    /// Its name.
     pub name: ShardName,
-    /// Its id.
     pub id: ShardId,
-    /// What becomes of it.
     pub fate: Fate,
     /// The slots that it owns.
     pub slots_before: u32,
-    /// The slots that it is to own.
+    /// The target number of slots.
     pub slots_after: u32,
-    /// Its weight now; none of one that is new.
+    /// The current weight, or `None` for a new shard.
     pub weight_before: Option<u32>,
-    /// Its weight then.
     pub weight_after: u32,
-    /// Where its replicas are to be.
+    /// The nodes of its replicas after the change.
     pub nodes: Vec<NodeName>,
-    /// Where a replica comes to.
+    /// The nodes that gain a replica.
     pub replicas_added: Vec<NodeName>,
-    /// Where one leaves.
+    /// The nodes that lose a replica.
     pub replicas_removed: Vec<NodeName>,
 }
 
-/// A node that would come, change or go.
+/// A node that would be added, changed or removed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct PlannedNode {
-    /// Its name.
     pub name: NodeName,
-    /// What becomes of it.
     pub fate: Fate,
-    /// Where it is reached.
     pub addr: String,
-    /// How many replicas come to it.
     pub replicas_added: usize,
-    /// How many leave it.
     pub replicas_removed: usize,
 }
 
-/// A shard whose slots would be in several shards: commands over several keys of different slots stop working where these part.
+/// A shard whose slots would be split across several shards. Multi-key commands over slots that become separated stop working.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Parting {
     /// The shard that has all of them now.
     pub shard: ShardName,
-    /// How many of them would be where.
+    /// The number of its slots that each shard would own.
     pub parts: Vec<(ShardName, u32)>,
 }
 
@@ -137,7 +127,7 @@ impl Plan {
         plan
     }
 
-    /// Whether the catalog would take the file, or has it.
+    /// Whether the catalog would accept the file, or already has.
     pub const fn is_possible(&self) -> bool {
         matches!(self.outcome, CatalogOutcome::Accepted { .. } | CatalogOutcome::Same { .. })
     }
@@ -153,7 +143,7 @@ impl Plan {
     }
 }
 
-/// A copy of the catalog that the file was proposed to, and what it said.
+/// Proposes the file to a copy of the catalog, and returns the copy and the outcome.
 pub fn accepting(catalog: &Catalog, file: &ShardsConfig) -> (Catalog, CatalogOutcome) {
     let mut after = catalog.clone();
     let (text, origin, level) = (file.text.to_string(), "plan".to_owned(), catalog.level);
@@ -264,7 +254,7 @@ fn nodes_of(replicas: &[ReplicaRecord]) -> Vec<&NodeName> {
     replicas.iter().map(|replica| &replica.node).collect()
 }
 
-/// Where replicas come to. Those that were to leave and may stay after all come too.
+/// The nodes that gain a replica, including leaving replicas that are restored.
 fn added(before: Option<&ShardRecord>, after: &ShardRecord) -> Vec<NodeName> {
     let there = before.map_or_else(Vec::new, |before| nodes_of(&before.replicas));
     nodes_of(&after.replicas).into_iter().filter(|node| !there.contains(node)).cloned().collect()
@@ -279,7 +269,7 @@ fn removed(before: Option<&ShardRecord>, after: &ShardRecord) -> Vec<NodeName> {
     there.into_iter().filter(|node| !stay.contains(node)).cloned().collect()
 }
 
-/// What a file can change of a node.
+/// The fields of a node that a file can change.
 fn place(record: &NodeRecord) -> (&str, Option<&String>, Option<&String>, u32) {
     let NodeRecord { addr, zone, host, weight, incarnation: _, leaving: _, evicted: _ } = record;
     (addr, zone.as_ref(), host.as_ref(), *weight)

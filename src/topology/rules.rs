@@ -1,15 +1,15 @@
-//! A user's rules, in the language of Redis 7.2's `ACL SETUSER`: read from a text, and written as `ACL LIST` does.
+//! ACL rules in the syntax of Redis 7.2's `ACL SETUSER`: parsing, and formatting as in `ACL LIST`.
 //!
-//! Only their form is known here. Which commands there are, and what the rules allow, is in `protocol/access/`. So what the catalog
-//! accepts does not depend on the commands of a release.
+//! This module handles only the syntax. Command names and enforcement are in `protocol/access/`, so that what the catalog accepts does
+//! not depend on a release's command set.
 //!
-//! Invariant: an error quotes no word, since any word may be a password in the wrong place.
+//! Invariant: errors never quote the input, since any word may be a misplaced password.
 
 use std::fmt;
 
 use super::password::PasswordHash;
 
-/// What a user's rules come to. By default: off, without a password, and nothing allowed.
+/// A user's parsed ACL rules. The default is disabled, with no password and no permissions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UserRules {
     /// Whether the user may log in.
@@ -20,9 +20,9 @@ pub struct UserRules {
     pub passwords: Vec<PasswordHash>,
     /// `skip-sanitize-payload`, which is kept and has no effect.
     skips_sanitizing: bool,
-    /// What stands outside of parentheses.
+    /// The rules outside parentheses.
     pub root: Selector,
-    /// What stands in parentheses.
+    /// The rules in parentheses.
     pub selectors: Vec<Selector>,
 }
 
@@ -37,9 +37,9 @@ pub struct Selector {
     pub all_channels: bool,
     /// Patterns of channels, if not all.
     pub channels: Vec<String>,
-    /// Whether a command is allowed that no rule is about.
+    /// Whether commands that match no rule are allowed.
     pub all_commands: bool,
-    /// The last one that is about a command counts.
+    /// The last matching rule wins.
     pub commands: Vec<CommandRule>,
 }
 
@@ -63,7 +63,7 @@ pub struct CommandRule {
     pub name: String,
 }
 
-/// The first word that is no rule.
+/// The first invalid word in a list of rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("word {word} of the rules: {reason}")]
 pub struct RuleError {
@@ -88,7 +88,7 @@ impl UserRules {
         Self::default().with(text)
     }
 
-    /// These rules and then some more.
+    /// Applies additional rules.
     ///
     /// # Errors
     /// [`RuleError`].
@@ -106,7 +106,7 @@ impl UserRules {
                 self.apply(rule).map_err(error)?;
                 continue;
             };
-            // Written again, such a pattern would end its selector.
+            // When formatted again, such a pattern would close its selector.
             if rule.ends_with("))") {
                 return Err(error("it has a `)` too many"));
             }
@@ -136,7 +136,7 @@ impl UserRules {
         Ok(())
     }
 
-    /// One password more.
+    /// Adds a password and clears `nopass`.
     pub fn add_password(&mut self, hash: PasswordHash) {
         self.nopass = false;
         if !self.passwords.contains(&hash) {
@@ -144,7 +144,7 @@ impl UserRules {
         }
     }
 
-    /// Whether a client gets in that gave this password, or none.
+    /// Whether a client with this password, or without one, may log in.
     pub fn admits(&self, password: Option<&PasswordHash>) -> bool {
         self.is_on && (self.nopass || password.is_some_and(|hash| self.passwords.contains(hash)))
     }
@@ -173,7 +173,7 @@ impl UserRules {
         format!("{}{} {}", self.flags().join(" "), hashes.concat(), self.permissions())
     }
 
-    /// The same, without the words that go without saying.
+    /// Like `reveal`, but omits default words.
     pub fn reveal_briefly(&self) -> String {
         let text = self.reveal().replace(" (resetchannels ", " (");
         text.split(' ')
@@ -248,7 +248,7 @@ impl Selector {
         let words = self.keys.iter().map(|rule| match (rule.read, rule.write) {
             (true, false) => format!("%R~{}", rule.pattern),
             (false, true) => format!("%W~{}", rule.pattern),
-            // Redis writes `~*`, behind which no pattern could be read again.
+            // Redis writes `~*`, but no further pattern could be parsed after that.
             _ if rule.pattern == "*" => "%RW~*".to_owned(),
             _ => format!("~{}", rule.pattern),
         });

@@ -1,4 +1,4 @@
-//! Slots: what a key is routed, owned and moved by.
+//! Hash slots: the unit of routing, ownership and migration.
 //!
 //! `crc32(hashtag(key)) % 16384`, CRC-32/ISO-HDLC. Hash tags follow Redis Cluster's rule: the bytes between the first
 //! `{` and the first `}` after it, unless there are none.
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 /// How many slots there are.
 pub const SLOT_COUNT: usize = 16384;
 
-/// Where the slot begins in a cursor of `SCAN`. Cursors stay below 2^53: some clients read them as floating point numbers.
+/// The bit offset of the slot in a `SCAN` cursor. Cursors stay below 2^53, because some clients parse them as floating point numbers.
 pub const CURSOR_SLOT_SHIFT: u32 = 32;
 
 /// One of the [`SLOT_COUNT`] slots.
@@ -26,7 +26,7 @@ impl Slot {
 
     /// The slot of a key.
     pub fn of_key(key: &[u8]) -> Self {
-        // A new one asks what the processor can do, which takes as long as the sum of a key.
+        // Creating a hasher runs CPU feature detection, which takes as long as hashing a key.
         static EMPTY: std::sync::LazyLock<crc32fast::Hasher> = std::sync::LazyLock::new(crc32fast::Hasher::new);
         let mut sum = EMPTY.clone();
         sum.update(hash_tag(key));
@@ -38,17 +38,17 @@ impl Slot {
         self.0
     }
 
-    /// The slot's number as an index into a table of [`SLOT_COUNT`] places.
+    /// The slot's number as an index into a table of [`SLOT_COUNT`] entries.
     pub const fn index(self) -> usize {
         self.0 as usize
     }
 
-    /// The cursor from which a `SCAN` goes on at the slot's first key. Bits below are a place in the slot.
+    /// The `SCAN` cursor for the slot's first key. The lower bits hold a position within the slot.
     pub const fn cursor(self) -> u64 {
         (self.0 as u64) << CURSOR_SLOT_SHIFT
     }
 
-    /// The slot at which a `SCAN` goes on from a cursor, if there is one.
+    /// The slot at which a `SCAN` resumes from this cursor, if it is valid.
     pub const fn of_cursor(cursor: u64) -> Option<Self> {
         let number = cursor >> CURSOR_SLOT_SHIFT;
         if number < SLOT_COUNT as u64 { Some(Self(number as u16)) } else { None }
@@ -81,7 +81,7 @@ pub fn hash_tag(key: &[u8]) -> &[u8] {
     }
 }
 
-/// Whether there may be a `{` among these bytes, all looked at at once: true where there is one, seldom where there is none
+/// Tests all eight bytes at once for a `{`. It has no false negatives and few false positives
 /// (<https://graphics.stanford.edu/~seander/bithacks.html#ZeroInWord>).
 const fn may_open(bytes: [u8; 8]) -> bool {
     const LOW: u64 = u64::from_ne_bytes([1; 8]);

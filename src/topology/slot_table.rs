@@ -1,14 +1,14 @@
-//! From a slot to its owner in one step, for routing: built from a catalog, never changed.
+//! An immutable routing table, built from a catalog, that maps a slot to its owner in constant time.
 
 use std::fmt;
 
 use super::{Catalog, SLOT_COUNT, Slot, SlotRange};
 
-/// The owner of every slot. 32 KiB and the ranges; share it.
+/// The owner of every slot. It takes 32 KiB plus the ranges, so share it instead of cloning it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SlotTable {
     ranges: Box<[SlotRange]>,
-    /// Of each slot, the position of its range.
+    /// For each slot, the index of its range.
     position: Box<[u16]>,
 }
 
@@ -23,7 +23,7 @@ impl SlotTable {
         Self { ranges: catalog.slots.as_slice().into(), position: position.into() }
     }
 
-    /// The run of slots that this one is in: its owner and epoch.
+    /// The range that contains the slot, with its owner and epoch.
     pub fn range(&self, slot: Slot) -> &SlotRange {
         &self.ranges[usize::from(self.position[slot.index()])]
     }

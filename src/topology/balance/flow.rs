@@ -1,16 +1,16 @@
-//! The cheapest maximum flow through a small network: what it is used for is in the [module](super).
+//! Min-cost max-flow on a small network. The [parent module](super) explains its use.
 //!
-//! Primal-dual: the distances from the source by cost, then as much flow as goes along shortest paths, until none is left. Costs
-//! are not negative, and few different ones, so there are few distances, whatever the flow.
+//! Primal-dual method: compute the distances from the source by cost, saturate all shortest paths, and repeat until no path is left.
+//! Costs are non-negative and have few distinct values, so the number of rounds is small regardless of the flow.
 
 use std::collections::VecDeque;
 
-/// Farther than any path.
+/// The distance of an unreachable vertex.
 const FAR: i64 = i64::MAX;
 
-/// A place of the network.
+/// A vertex index.
 pub type Vertex = usize;
-/// A way from one to another.
+/// An edge index.
 pub type Way = usize;
 
 #[derive(Clone, Copy, Debug)]
@@ -20,7 +20,7 @@ struct Edge {
     cost: i64,
 }
 
-/// A network. Each way has a twin back, which is the next by number and undoes it.
+/// A flow network. Each edge is followed by its reverse (residual) edge at the next index.
 #[derive(Clone, Debug)]
 pub struct Network {
     edges: Vec<Edge>,
@@ -28,12 +28,12 @@ pub struct Network {
 }
 
 impl Network {
-    /// Without ways.
+    /// Creates a network without edges.
     pub fn new(vertices: usize) -> Self {
         Self { edges: Vec::new(), out: vec![Vec::new(); vertices] }
     }
 
-    /// Adds a way that takes so much at this cost for each unit.
+    /// Adds an edge with capacity `room` and a cost per unit.
     pub fn add(&mut self, from: Vertex, to: Vertex, room: u64, cost: i64) -> Way {
         let way = self.edges.len();
         self.edges.push(Edge { to, room, cost });
@@ -43,12 +43,12 @@ impl Network {
         way
     }
 
-    /// What flows along a way.
+    /// The flow on an edge.
     pub fn flow(&self, way: Way) -> u64 {
         self.edges[way ^ 1].room
     }
 
-    /// Sends as much as it can, at the least cost. Returns how much that is.
+    /// Sends the maximum flow at minimum cost, and returns the amount.
     pub fn fill(&mut self, source: Vertex, sink: Vertex) -> u64 {
         let mut sent = 0;
         loop {
@@ -71,7 +71,7 @@ impl Network {
         }
     }
 
-    /// What can be reached from here over ways that have room left.
+    /// The vertices reachable from `from` in the residual network.
     pub fn reached(&self, from: Vertex) -> Vec<bool> {
         self.levels(from, |_, _| true).iter().map(|level| *level != usize::MAX).collect()
     }
@@ -96,7 +96,7 @@ impl Network {
         distances
     }
 
-    /// How many ways of this kind lead from the source to each vertex at least.
+    /// The BFS level of each vertex, using only residual edges that satisfy `fits`.
     fn levels(&self, source: Vertex, fits: impl Fn(&Edge, Vertex) -> bool) -> Vec<usize> {
         let mut levels = vec![usize::MAX; self.out.len()];
         levels[source] = 0;
@@ -114,7 +114,7 @@ impl Network {
     }
 }
 
-/// One filling of all shortest paths of one length.
+/// Computes a blocking flow over the shortest paths of one length.
 struct Push<'a, F> {
     network: &'a mut Network,
     levels: &'a [usize],
@@ -124,7 +124,7 @@ struct Push<'a, F> {
 }
 
 impl<F: Fn(&Edge, Vertex) -> bool> Push<'_, F> {
-    /// Sends up to `limit` from a vertex to the sink. As deep as the path is long, which is twice the number of hosts at most.
+    /// Sends up to `limit` from a vertex to the sink. The recursion depth is the path length, at most twice the number of hosts.
     fn from(&mut self, vertex: Vertex, limit: u64) -> u64 {
         if vertex == self.sink {
             return limit;

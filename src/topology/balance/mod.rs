@@ -1,22 +1,22 @@
-//! Which leaders should change hands so that no host leads more than its fair share (docs/internals/membership.md): pure.
+//! Leader balancing: plans leadership transfers so that no host leads more than its fair share (docs/internals/membership.md). No I/O.
 //!
-//! A leader can only go to another member of its shard. So leaders move inside an **island**: hosts that are joined by shards, maybe
-//! through others. The **fair share** of a host is its part of the island's leaders, by weight, rounded up. What is sought is the
-//! least number of transfers after which no host leads more than that: the cheapest maximum flow from the hosts that lead too much
-//! to those that lead too little, where each shard lets one leader through, for a cost of one. Its paths are the chains
-//! A -> B -> C by which a host gives to one that it shares no shard with. Where everything is fair nothing flows: ties stay.
+//! Leadership can only move to another member of the same shard, so it stays within an **island**: a connected component of hosts that
+//! share shards. A host's **fair share** is its weighted part of the island's leaders, rounded up. The planner finds the fewest transfers
+//! that bring every host within its share. This is a min-cost max-flow from overloaded to underloaded hosts, in which each shard carries
+//! one leader at a cost of one. A path A -> B -> C lets a host shed load to one with which it shares no shard. If all hosts are within
+//! their shares, nothing moves.
 //!
-//! Not every share can be reached: C cannot lead a shard that only A and B have. If a host still leads too much after the flow, then it and all
-//! hosts that it could give leaders to form a group that has to lead these leaders in any case. They are divided evenly over that group
-//! (`shares`), so that the host with the most leaders has as few as possible.
+//! Some shares are unreachable: C cannot lead a shard that only A and B hold. If a host is still overloaded after the flow, it and all
+//! hosts it could transfer to form a group that must lead those shards anyway. The leaders are divided evenly over that group (`shares`),
+//! which minimizes the maximum load.
 //!
-//! A host's share is divided over its nodes in the same way, and the fewest transfers are sought after which both hold: where each shard has one
-//! replica on a host, leaders change places with those of other hosts.
+//! A host's share is divided over its nodes in the same way, and the plan uses the fewest transfers that satisfy both kinds of share. If
+//! each shard has only one replica per host, that requires swapping leaders with other hosts.
 //!
-//! An **unfit** host or node gets no leaders; if it was evicted, it gives all of its leaders away. A shard that is *held* (its slots
-//! or members are moving) keeps its leader, and counts where it is.
+//! An **unfit** host or node receives no leaders; if it was evicted, it gives up all of them. A *held* shard (one whose slots or members
+//! are moving) keeps its leader, which still counts toward its host's load.
 //!
-//! Used for shards of Pontoon and for masters of a Redis Cluster alike. Leaders may be weighed by what is written to their shards
+//! The planner serves both Pontoon's shards and the masters of a Redis Cluster. Leaders may be weighted by their shards' write rates
 //! ([`Weigh::Writes`], `weighed`).
 
 mod flow;
@@ -34,13 +34,11 @@ use shares::IslandLoads;
 /// A process that may lead: a node, or an instance of a Redis Cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
-    /// Its name.
     pub name: String,
-    /// The machine that it runs on: what the leaders are spread over.
+    /// The machine that it runs on. Leaders are balanced across hosts.
     pub host: String,
-    /// Its zone.
     pub zone: Option<String>,
-    /// The share of its host beside others; the largest of a host's candidates counts. Zero: it is to lead nothing.
+    /// The relative weight of its host, which uses the largest weight among its candidates. Zero means that it should lead nothing.
     pub weight: u32,
     /// Why it takes no leaders, if it takes none.
     pub unfit: Option<Unfit>,
@@ -52,20 +50,20 @@ pub struct Candidate {
 pub enum Unfit {
     /// It does not answer.
     Silent,
-    /// Some of its replicas do not have what they should: it keeps what it leads, and takes no more.
+    /// Some of its replicas lag. It keeps its leaders but receives no more.
     CatchingUp,
     /// An operator wants leaders to leave it.
     Evicted,
     /// Its clock is wrong.
     WrongClock,
-    /// Its disk is nearly full: it gives away what others with more room can lead.
+    /// Its disk is nearly full. It gives up the shards that candidates with more free space can lead.
     FullDisk,
     /// It is being removed.
     Leaving,
 }
 
 impl Unfit {
-    /// In words, for people.
+    /// A human-readable description.
     pub const fn text(self) -> &'static str {
         match self {
             Self::Silent => "does not answer",
@@ -79,7 +77,7 @@ impl Unfit {
 }
 
 impl Candidate {
-    /// Whether it may lead what it leads.
+    /// Whether it may keep its current leaders.
     fn keeps(&self) -> bool {
         self.weight > 0 && matches!(self.unfit, None | Some(Unfit::Silent | Unfit::CatchingUp | Unfit::FullDisk))
     }
@@ -90,45 +88,42 @@ impl Candidate {
     }
 }
 
-/// A shard and who could lead it. Numbers are those of [`Situation::candidates`].
+/// A shard and its possible leaders, as indexes into [`Situation::candidates`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LedShard {
-    /// Its name.
     pub name: String,
-    /// Who leads it; none: nobody, and it is left out.
+    /// The current leader. A shard without one is ignored.
     pub leader: Option<usize>,
-    /// All who have it, dead or alive: they make the islands.
+    /// All candidates with a replica, dead or alive. They determine the islands.
     pub members: Vec<usize>,
-    /// Who could take it over now, in the leader's eyes: voters that live and are in step.
+    /// The possible successors according to the leader: live, caught-up voters.
     pub heirs: Vec<usize>,
-    /// Why its leader stays, if it has to.
+    /// The reason why leadership must not move, if any.
     pub held: Option<String>,
     /// Writes per second.
     pub writes: u64,
 }
 
-/// All that is known.
+/// The planner's input.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Situation {
-    /// Who may lead.
     pub candidates: Vec<Candidate>,
-    /// What is led.
     pub shards: Vec<LedShard>,
 }
 
-/// What is spread evenly.
+/// The quantity to balance.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Weigh {
-    /// Leaders, by number.
+    /// The number of leaders.
     #[default]
     Leaders,
-    /// What is written to them.
+    /// The write rate of the leaders.
     Writes,
 }
 
 impl Weigh {
-    /// Its word in `shards.toml`.
+    /// The value in `shards.toml`.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Leaders => "leaders",
@@ -137,18 +132,17 @@ impl Weigh {
     }
 }
 
-/// One change of hands. Numbers are those of the [`Situation`].
+/// One leadership transfer. The fields are indexes into the [`Situation`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Transfer {
-    /// The shard.
     pub shard: usize,
-    /// The candidate that leads it.
+    /// The current leader.
     pub from: usize,
-    /// The one that is to.
+    /// The new leader.
     pub to: usize,
 }
 
-/// Hosts that can give each other leaders, maybe through others.
+/// A connected component of hosts that can transfer leaders to each other, directly or indirectly.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Island {
     /// Its hosts by name.
@@ -157,39 +151,38 @@ pub struct Island {
     pub shards: usize,
     /// How many leaders hosts have beyond their shares.
     pub excess: u64,
-    /// How many transfers end that.
+    /// The number of transfers that remove the excess.
     pub transfers: usize,
 }
 
 /// A host in its island.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct HostShare {
-    /// Its name.
     pub host: String,
     /// The zones of its candidates.
     pub zones: Vec<String>,
     /// Its candidates.
     pub nodes: Vec<String>,
-    /// Why those of them that take no leaders take none.
+    /// The unfit candidates, with the reason for each.
     pub unfit: BTreeMap<String, Unfit>,
-    /// What it may lead at most.
+    /// The maximum number of shards that it should lead.
     pub share: u64,
-    /// What it leads.
+    /// The current number of leaders.
     pub leaders: u64,
-    /// What it leads after the transfers.
+    /// The number of leaders after the transfers.
     pub leaders_after: u64,
-    /// Writes per second to what it leads.
+    /// The total write rate of its leaders, per second.
     pub writes: u64,
-    /// The same after the transfers.
+    /// The write rate after the transfers.
     pub writes_after: u64,
 }
 
-/// What should be done.
+/// The planner's output.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Placement {
-    /// The islands by their first hosts.
+    /// The islands, sorted by their first host.
     pub islands: Vec<Island>,
-    /// The transfers, in an order in which no host takes more than it has to on the way.
+    /// The transfers, ordered so that no host is temporarily loaded more than necessary.
     pub transfers: Vec<Transfer>,
     is_by_writes: bool,
 }
@@ -222,7 +215,7 @@ impl Placement {
         placement
     }
 
-    /// Why a transfer is made, in words.
+    /// A human-readable reason for a transfer.
     pub fn reason(&self, situation: &Situation, transfer: Transfer) -> String {
         let name = |number: usize| situation.candidates[number].host.as_str();
         let (from, to) = (name(transfer.from), name(transfer.to));
@@ -252,13 +245,13 @@ impl Placement {
     }
 }
 
-/// The hosts by name, and which candidate is where.
+/// The sorted host names, and the host of each candidate.
 struct Hosts {
     names: Vec<String>,
     of_candidate: Vec<usize>,
 }
 
-/// The hosts and shards of an island, by number.
+/// The host and shard indexes of an island.
 struct IslandParts {
     hosts: Vec<usize>,
     shards: Vec<usize>,
@@ -273,7 +266,7 @@ impl Hosts {
         Self { of_candidate: candidates.iter().map(number).collect(), names }
     }
 
-    /// As if each candidate had a host of its own.
+    /// Treats each candidate as a separate host.
     fn each(candidates: &[Candidate]) -> Self {
         let names = candidates.iter().map(|candidate| candidate.name.clone()).collect();
         Self { names, of_candidate: (0..candidates.len()).collect() }
@@ -315,7 +308,7 @@ fn root(joined: &mut [usize], mut host: usize) -> usize {
 }
 
 impl IslandParts {
-    /// What the nodes of each host give each other, so that as much is written to the leaders of each.
+    /// The transfers between the nodes of each host that even out their write rates.
     fn by_writes_inside(&self, situation: &Situation, hosts: &Hosts, nodes: &Hosts) -> Vec<Transfer> {
         let mut inside = situation.clone();
         for shard in &mut inside.shards {

@@ -1,59 +1,57 @@
-//! The network of one island: what each host leads, what it may lead, and how leaders get from one host to another.
+//! The flow network of one island: each host's load and share, and the possible transfers between hosts.
 //!
-//! Leaders are in *bins*. A host is a bin. Leaders on nodes of it that may lead nothing are in a second bin, with a share of zero. Leaders that
-//! cannot move count where they are.
+//! Leaders are placed in *bins*. Each host is a bin. Leaders on its nodes that may lead nothing go in a second bin, with a share of zero.
+//! Leaders that cannot move still count toward their bin's load.
 //!
-//! If hosts have several nodes, the shares of hosts are found first. Then come the fewest transfers after which nodes have their shares, too.
-//! In that second step a bin is a node, and its host is a vertex that lets through as many leaders as the host may lead ([`Groups`]).
+//! If hosts have several nodes, host shares are computed first. A second pass finds the fewest transfers that also satisfy node shares.
+//! In that pass each node is a bin, and its host is a vertex whose capacity is the host's share ([`Groups`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Hosts, Situation, Transfer, flow};
 
-/// Where leaders lie, by number.
+/// A bin index.
 pub(super) type Bin = usize;
 
-/// The cost of a transfer: more than all that evenness may come to.
+/// The cost of a transfer. It outweighs the sum of all `FULLNESS` costs.
 const TRANSFER: i64 = 1 << 40;
-/// What it costs that one more lies in a bin of weight 1 for each that lies there already: of as few transfers, those that fill
-/// the emptiest.
+/// The cost of adding a leader to a bin of weight 1, per leader already there. Among equally short plans, this favours the emptiest bins.
 const FULLNESS: u64 = 1_000;
-/// What it costs that a node leads one more than its part of what its host may, and again for each that it does already: more than all
-/// transfers on the way. Not every part can be reached, and what a host may lead must not depend on it.
+/// The cost of each leader beyond a node's part of its host's share. It grows with the excess and outweighs all transfers on a path.
+/// This is a soft limit because some node shares are unreachable, and the host's share must not depend on them.
 const OVER: i64 = 1 << 52;
-/// So often it rises.
+/// The number of steps in which the `OVER` cost grows.
 const OVER_STEPS: i64 = 16;
 
 /// A shard whose leader could go elsewhere.
 pub(super) struct Movable {
-    /// Its number in the situation.
+    /// The shard's index in the situation.
     pub shard: usize,
-    /// Where its leader is.
+    /// The bin of its current leader.
     pub from: Bin,
-    /// Where it could go, each once.
+    /// The possible destination bins, without duplicates.
     pub to: Vec<Bin>,
 }
 
-/// One island.
+/// The bins and leaders of one island.
 pub(super) struct IslandLoads {
     /// The host of each bin, and its weight; a bin of weight 0 may lead nothing.
     pub bins: Vec<(usize, u64)>,
-    /// What lies in each bin.
+    /// The number of leaders in each bin.
     pub loads: Vec<u64>,
-    /// What may lie in each bin.
+    /// The share of each bin.
     caps: Vec<u64>,
-    /// What can move.
     pub movable: Vec<Movable>,
-    /// What cannot, and counts: its shard and its bin.
+    /// The shard and bin of each leader that cannot move but counts toward the load.
     pub fixed: Vec<(usize, Bin)>,
-    /// Where bins are nodes, their hosts.
+    /// The hosts of the bins, if the bins are nodes.
     groups: Option<Groups>,
 }
 
 /// The hosts of bins that are nodes.
 struct Groups {
     of_bin: Vec<usize>,
-    /// What each host may lead.
+    /// The share of each host.
     caps: BTreeMap<usize, u64>,
 }
 
@@ -63,7 +61,7 @@ impl Groups {
         !self.of_bin.iter().all(|group| seen.insert(group))
     }
 
-    /// The hosts that lead all that they may.
+    /// The hosts that have reached their share.
     fn crowded(&self, loads: &[i64]) -> BTreeSet<usize> {
         let mut room: BTreeMap<usize, i64> = self.caps.iter().map(|(host, cap)| (*host, *cap as i64)).collect();
         self.of_bin.iter().zip(loads).for_each(|(host, load)| *room.entry(*host).or_default() -= load);
@@ -100,7 +98,7 @@ impl IslandLoads {
                     movable.push(Movable { shard: *number, from, to });
                 }
                 (true, _, Some(bin)) => fixed.push((*number, *bin)),
-                // Nothing else lies there: it is of no concern to others.
+                // The bin holds nothing else, so this leader does not affect other hosts.
                 (true, _, None) => {}
             }
         }
@@ -113,7 +111,7 @@ impl IslandLoads {
         network
     }
 
-    /// The same island with nodes for bins, once [`Self::assign`] has found what hosts may lead. None where each host has one.
+    /// The same island with nodes as bins, after [`Self::assign`] has computed the host shares. `None` if each host has one node.
     pub fn of_nodes(&self, situation: &Situation, hosts: &Hosts, nodes: &Hosts, shards: &[usize]) -> Option<Self> {
         let mut network = Self::new(situation, nodes, shards);
         let of_bin: Vec<usize> = network.bins.iter().map(|(node, _)| hosts.of_candidate[*node]).collect();
@@ -131,12 +129,12 @@ impl IslandLoads {
         Some(network)
     }
 
-    /// What a host may lead.
+    /// A host's share of the leaders.
     pub fn share(&self, host: usize) -> u64 {
         self.bins.iter().zip(&self.caps).filter(|((of, _), _)| *of == host).map(|(_, cap)| cap).sum()
     }
 
-    /// Where each movable leader is to lie, by the fewest transfers.
+    /// Computes the bin of each movable leader, using the fewest transfers.
     pub fn assign(&mut self) -> Vec<Bin> {
         loop {
             let (assigned, stuck) = self.flow();
@@ -148,8 +146,8 @@ impl IslandLoads {
         }
     }
 
-    /// Lets as much flow as the shares ask for. Returns where each movable leader lies then, and the bins that still have more than
-    /// their shares, with all that they could give to.
+    /// Runs the flow for the current shares. Returns the resulting bin of each movable leader, and the bins that are still overloaded
+    /// together with all bins that they could transfer to.
     fn flow(&self) -> (Vec<Bin>, Vec<Bin>) {
         let (source, sink, count) = (0, 1, self.bins.len());
         let (bin_at, shard_at) = (|bin: Bin| 2 + bin, |shard: usize| 2 + count + shard);
@@ -176,7 +174,7 @@ impl IslandLoads {
                 for over in (1..=OVER_STEPS).filter(|_| self.bins[bin].1 > 0) {
                     network.add(bin_at(bin), out, if over < OVER_STEPS { 1 } else { u64::MAX }, over * OVER);
                 }
-                // One that a node gives away makes room for another one of its host.
+                // A leader that one node gives up frees capacity for another node of the same host.
                 network.add(out, bin_at(bin), load.min(cap), 0);
                 kept[group] += load.min(cap);
             }
@@ -199,7 +197,7 @@ impl IslandLoads {
         (assigned, (0..count).filter(|bin| reached[bin_at(*bin)]).collect())
     }
 
-    /// Divides so many leaders over these bins by weight. Returns whether that let any of them have more.
+    /// Divides `total` leaders over these bins by weight. Returns whether any share increased.
     fn raise(&mut self, bins: &[Bin], total: u64) -> bool {
         let weight: u64 = bins.iter().map(|bin| self.bins[*bin].1).sum();
         let mut is_more = false;
@@ -211,7 +209,7 @@ impl IslandLoads {
         is_more
     }
 
-    /// The transfers to this assignment. First those that a host with room takes, from the host that has most too much.
+    /// Orders the transfers for this assignment: first those to a host with spare capacity, from the most overloaded host.
     pub fn in_order(&self, wanted: &[Bin], situation: &Situation, hosts: &Hosts) -> Vec<Transfer> {
         let moved = self.movable.iter().zip(wanted).filter(|(shard, to)| shard.from != **to);
         let mut left: Vec<(&Movable, Bin)> = moved.map(|(shard, to)| (shard, *to)).collect();
@@ -249,7 +247,7 @@ impl IslandLoads {
     }
 }
 
-/// The weight of each host that counts: where somebody leads and may, or could take over something.
+/// The weights of the relevant hosts: those that lead a shard and may keep it, or could take one over.
 fn weights(situation: &Situation, hosts: &Hosts, shards: &[usize]) -> BTreeMap<usize, u64> {
     let mut weights: BTreeMap<usize, u64> = BTreeMap::new();
     for number in shards {

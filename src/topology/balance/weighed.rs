@@ -1,39 +1,39 @@
-//! Leaders weighed by what is written to them.
+//! Leader balancing weighted by write rate.
 //!
-//! An even division of weights is a hard problem, unlike that of numbers. So this goes step by step. Each step takes something from a host that
-//! has too much: by one transfer, by two if the host that gets a leader passes another one on, or by a swap. It always takes the step that evens
-//! out most. It ends when no host has more than [`OVER_PERCENT`] beyond its share, or no step is worth its transfers. This margin also keeps the
-//! next plan from moving leaders again because of small changes of weights.
+//! Unlike balancing by count, partitioning weights evenly is a hard problem, so this is a greedy local search. Each step moves load off an
+//! overloaded host by one transfer, by a chain of two, or by a swap, and always picks the greatest improvement. The search ends when no
+//! host is more than [`OVER_PERCENT`] above its share, or no step is worth its transfers. The margin also provides hysteresis: small
+//! changes in write rates do not make the next plan move leaders again.
 //!
 //! Leaders without writes have a small weight, so idle ones are spread by number.
 
 use super::shares::{IslandLoads, Movable};
 use super::{Situation, shares};
 
-/// How much more than its share a host may have.
+/// The tolerated load above a host's share.
 const OVER_PERCENT: i128 = 15;
 /// The weight of a leader of average writes.
 const AVERAGE: u64 = 1_000;
-/// The weight of one that nobody writes to.
+/// The weight of an idle leader.
 const IDLE: u64 = 100;
-/// Fewer writes per second and shard than that say nothing.
+/// Below this average write rate per shard, weights are not meaningful.
 const WRITES_MIN: u64 = 10;
-/// What a transfer must even out at least, in parts of what a leader of average weight evens out between an empty host and one
-/// that has just it.
+/// A transfer must gain at least 1/`WORTH_PARTS` of a reference gain: the imbalance that one average leader makes between an empty host
+/// and a host with only that leader.
 const WORTH_PARTS: i128 = 20;
-/// Steps for each leader after which a plan is good enough.
+/// Limits the search to this many steps per leader.
 const STEPS_PER_LEADER_MAX: usize = 8;
 
-/// Whether so much is written that weights mean something.
+/// Whether the write rate is high enough for weights to be meaningful.
 pub(super) fn is_written(situation: &Situation, shards: &[usize]) -> bool {
     let led = || shards.iter().map(|shard| &situation.shards[*shard]).filter(|shard| shard.leader.is_some());
     led().map(|shard| shard.writes).sum::<u64>() >= WRITES_MIN * (led().count() as u64).max(1)
 }
 
-/// Where each movable leader is to lie.
+/// Computes the bin of each movable leader.
 pub(super) fn assign(network: &IslandLoads, situation: &Situation) -> Vec<shares::Bin> {
     let mut state = State::of(network, situation);
-    // Each step evens out more, so none comes twice; a leader may go on to a better place, and has then still moved once.
+    // Each step improves the balance, so the search cannot cycle. A leader that is reassigned twice still needs only one transfer.
     for _ in 0..network.movable.len() * STEPS_PER_LEADER_MAX {
         let Some(step) = state.best_step() else { break };
         for (number, to) in step {
@@ -46,17 +46,17 @@ pub(super) fn assign(network: &IslandLoads, situation: &Situation) -> Vec<shares
 struct State<'a> {
     movable: &'a [Movable],
     weights: Vec<i128>,
-    /// Where each leader lies by now.
+    /// The current bin of each leader.
     lies: Vec<shares::Bin>,
     loads: Vec<i128>,
-    /// The weights of the bins; zero: it is to have nothing.
+    /// The weight of each bin. A bin with zero should be empty.
     parts: Vec<i128>,
     total: i128,
-    /// Which leaders lie in each bin.
+    /// The leaders in each bin.
     inside: Vec<Vec<usize>>,
 }
 
-/// Changes of hands that belong together: the leader, and where it goes.
+/// Transfers that are made together, each as a leader and its destination.
 type Step = Vec<(usize, shares::Bin)>;
 
 impl<'a> State<'a> {
@@ -97,14 +97,14 @@ impl<'a> State<'a> {
         self.loads[bin] > 0 && self.loads[bin] * whole * 100 > self.total * self.parts[bin] * (100 + OVER_PERCENT)
     }
 
-    /// Where a leader could go from where it lies now.
+    /// The bins that a leader could move to from its current one.
     fn ways(&self, number: usize) -> impl Iterator<Item = shares::Bin> {
         let movable = &self.movable[number];
         let back = (self.parts[movable.from] > 0).then_some(movable.from);
         movable.to.iter().copied().chain(back).filter(move |bin| *bin != self.lies[number])
     }
 
-    /// What these changes of loads even out: the loss of the sum of load squared by weight of the host.
+    /// The improvement from these load changes: the decrease in the sum of squared load divided by host weight.
     fn gain(&self, changes: &[(shares::Bin, i128)]) -> i128 {
         let mut gain = 0;
         for (at, (bin, _)) in changes.iter().enumerate() {
@@ -113,7 +113,7 @@ impl<'a> State<'a> {
             }
             let change: i128 = changes.iter().filter(|(other, _)| other == bin).map(|(_, change)| change).sum();
             let (load, part) = (self.loads[*bin], self.parts[*bin]);
-            // What may have nothing is worth leaving whatever comes of it.
+            // Leaving a zero-weight bin is always worthwhile.
             let scale = if part > 0 { SCALE / part } else { SCALE * 1_000 };
             gain += (load * load - (load + change) * (load + change)) * scale;
         }
@@ -140,7 +140,7 @@ impl<'a> State<'a> {
         })
     }
 
-    /// The leader goes, and where it comes to another one makes room.
+    /// Two-transfer steps: this leader moves to a bin, and another leader leaves that bin.
     fn pairs(&self, number: usize) -> impl Iterator<Item = (i128, Step)> {
         let (from, weight) = (self.lies[number], self.weights[number]);
         self.ways(number).flat_map(move |through| {
@@ -155,5 +155,5 @@ impl<'a> State<'a> {
     }
 }
 
-/// So that weights of hosts can divide without fractions.
+/// A fixed-point scale for dividing by host weights.
 const SCALE: i128 = 1_000_000;

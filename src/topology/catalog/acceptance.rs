@@ -1,9 +1,8 @@
-//! What a file changes when the catalog accepts it.
+//! Applies an accepted `shards.toml` to the catalog.
 //!
-//! Nothing of what a file takes away vanishes at once. A shard that it does not have any more is closing until it owns no slots,
-//! a replica is leaving until the group is known to be without it, a node is kept with its address until nothing is there;
-//! `reports` ends each of these. A later file may want a replica or a node back while it leaves: then it stays what it was. A
-//! shard that is closing never comes back: its name is free at once, and another shard may have it.
+//! Removal is never immediate. A removed shard is *closing* until it owns no slots, a replica is *leaving* until its group is known to
+//! have dropped it, and a node keeps its record and address until it has no replicas. `reports` completes each of these. A later file may
+//! restore a leaving replica or node, which then keeps its identity. A closing shard never returns: its name is free at once for a new one.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +12,7 @@ use crate::topology::{
 };
 
 impl Catalog {
-    /// Makes the catalog what the file says.
+    /// Updates the catalog to match the file.
     pub(super) fn accept(&mut self, wanted: &ShardsConfig) {
         self.revision = self.revision.next();
         self.version = wanted.version;
@@ -27,14 +26,14 @@ impl Catalog {
         self.accept_shards(wanted);
         self.set_replicas(ShardId::CATALOG, &self.catalog_nodes(wanted));
         let wanted_shares = self.shares();
-        // Slots that are on their way go on, unless the shares changed.
+        // Keep the current targets, and so any moves in progress, unless the weights changed.
         if wanted_shares != shares {
             self.targets = assign_keeping(&self.slots, &wanted_shares, &self.homes());
         }
         self.drop_empty_nodes();
     }
 
-    /// The slots of whole databases. Each may hold more than all others together, so a new shard must not draw one by chance.
+    /// The home slots of whole databases. Each may hold more data than all other slots together, so it must not move by chance.
     fn homes(&self) -> Vec<Slot> {
         self.spread.databases().filter(|_| self.level >= DATABASES_FROM).filter_map(Database::home).collect()
     }
@@ -76,8 +75,8 @@ impl Catalog {
         }
     }
 
-    /// The nodes that are to keep the catalog: those that the file names for it. If it names none, the present ones that are still in the
-    /// file, and the first nodes of the file to make up the number.
+    /// The nodes that should host the catalog: those that the file lists for it. If it lists none, the current members that are still in
+    /// the file, topped up with the file's first nodes.
     pub fn catalog_nodes(&self, wanted: &ShardsConfig) -> Vec<NodeName> {
         if let Some(named) = &wanted.catalog_nodes {
             return named.clone();
@@ -89,7 +88,7 @@ impl Catalog {
         kept.iter().copied().chain(others).take(count).cloned().collect()
     }
 
-    /// A replica on each of the nodes: the one that is there, or a fresh one. All others leave.
+    /// Places a replica on each of the nodes, reusing an existing one if possible. All other replicas are marked as leaving.
     fn set_replicas(&mut self, shard: ShardId, nodes: &[NodeName]) {
         let Some(at) = self.shards.iter().position(|s| s.id == shard) else { return };
         let wanted = nodes.iter().map(|node| match self.shards[at].any_replica_on(node).cloned() {
@@ -106,8 +105,7 @@ impl Catalog {
         record.replicas = wanted;
     }
 
-    /// Nodes that the file does not have go when nothing is there any more. Should such a name come back, it must not meet its
-    /// past.
+    /// Drops removed nodes that have no replicas left, and retires their incarnations so that a reused name cannot revive the old data.
     pub(super) fn drop_empty_nodes(&mut self) {
         let in_use: BTreeSet<&NodeName> =
             self.shards.iter().flat_map(|shard| shard.all_replicas()).map(|replica| &replica.node).collect();

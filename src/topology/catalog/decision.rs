@@ -1,11 +1,10 @@
-//! What the catalog decides: the commands of its log and their outcomes.
+//! The commands of the catalog's Raft log, and their outcomes.
 //!
-//! [`Catalog::apply`] is the catalog's state machine. It reads nothing but the command and the catalog, so all replicas
-//! decide alike, and it changes the catalog only when it answers [`Accepted`](CatalogOutcome::Accepted).
-//! The rules of `config` are part of that: replicas of different releases must judge a text alike, so stricter rules
-//! need a command of their own.
+//! [`Catalog::apply`] is the catalog's deterministic state machine. It reads only the command and the catalog, and changes the catalog
+//! only when it returns [`Accepted`](CatalogOutcome::Accepted). The validation rules in `config` are part of the state machine: replicas
+//! of different releases must reach the same verdict on a file, so stricter rules need a new command.
 //!
-//! What can only be known from outside, as whether a node answers, is asked before a command is proposed, by the catalog's leader.
+//! The catalog's leader checks external facts, such as whether a node responds, before it proposes a command.
 
 use serde::{Deserialize, Serialize};
 
@@ -24,19 +23,19 @@ pub enum CatalogCommand {
         text: String,
         /// Where it comes from, for logs.
         origin: String,
-        /// The cluster's level by which its nodes were judged; the first is not written down.
+        /// The feature level against which the file's nodes were checked. Omitted for the first one.
         #[serde(default, skip_serializing_if = "Level::is_first")]
         level: Level,
     },
-    /// Record the incarnation of a node's data directory, the first under its name.
+    /// Records the first incarnation (data directory) under a node's name.
     RegisterNode {
         /// The node's name.
         name: NodeName,
         /// Its incarnation.
         incarnation: Incarnation,
     },
-    /// A node lost its disk: another incarnation acts under its name from here on, with a new replica of each shard.
-    /// Whether the old one is really gone is for the proposer to find out.
+    /// Replaces the incarnation of a node that lost its disk, and gives it a new replica of each of its shards. The proposer must verify
+    /// that the old incarnation is gone.
     ReplaceNode {
         /// The node's name.
         name: NodeName,
@@ -45,91 +44,75 @@ pub enum CatalogCommand {
         /// The incarnation of the empty directory.
         new: Incarnation,
     },
-    /// A shard owns these slots under these epochs. What is known already, or newer, stays.
+    /// Records that a shard owns these slots under these epochs. Existing records with the same or a higher epoch are kept.
     RecordOwners {
-        /// The shard.
         shard: ShardId,
-        /// What it owns.
         owned: Vec<SlotRange>,
     },
-    /// These are the members of a shard's group, with no change of them under way.
+    /// Records the members of a shard's Raft group, with no membership change in progress.
     RecordMembers {
-        /// The shard.
         shard: ShardId,
-        /// The position of its log at which that is so. A lower one than was heard of before says nothing.
+        /// The shard's log index for this membership. A report with a lower index than an earlier one is ignored.
         index: LogIndex,
-        /// The revision of the catalog that the leader went by.
+        /// The catalog revision that the leader acted on.
         revision: Revision,
         /// All members: voters and learners.
         members: Vec<ReplicaId>,
     },
-    /// A closing shard owns nothing and never will again, and the catalog knows all that it ever gave away: its
-    /// record goes, and so do its replicas.
+    /// Removes a closing shard and its replicas, once it will never own slots again and the catalog has recorded all that it gave away.
     RetireShard {
-        /// The shard.
         shard: ShardId,
     },
-    /// Leaders are to leave a node, or may come back to it.
+    /// Moves all leaders off a node, or allows them back.
     EvictLeaders {
-        /// The node.
         node: NodeName,
-        /// Whether they are to leave.
+        /// `true` moves leaders off the node.
         evicted: bool,
     },
-    /// A client sets the limit of memory or the eviction policy; from level 1 on.
+    /// Sets the memory limit or eviction policy for a client. Requires feature level 1.
     SetMemory {
-        /// To what.
         change: MemoryChange,
     },
-    /// All processes of the cluster understand this level: it is used from here on. Whether they do is for the proposer to find out.
-    /// The first release does not know this command and stops at it.
+    /// Raises the cluster's feature level. The proposer must verify that all processes support it. The first release does not know this
+    /// command and stops when it reaches it.
     Raise {
-        /// The level.
         level: Level,
-        /// The version of `shards.toml` whose nodes were asked.
+        /// The version of the `shards.toml` whose nodes were checked.
         version: u64,
     },
 }
 
-/// What became of a [`CatalogCommand`]. `version` is that of the accepted `shards.toml` afterwards.
+/// The result of a [`CatalogCommand`]. `version` is that of the accepted `shards.toml` afterwards.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "outcome", rename_all = "snake_case")]
 pub enum CatalogOutcome {
     /// The catalog changed.
     Accepted {
-        /// The accepted version.
         version: u64,
     },
-    /// It is so already.
+    /// The catalog already matches the command.
     Same {
-        /// The accepted version.
         version: u64,
     },
     /// The file's version is lower than the accepted one.
     Stale {
-        /// The accepted version.
         version: u64,
     },
-    /// The file has the accepted version and another meaning.
+    /// The file has the accepted version number but different content.
     Conflict {
-        /// The accepted version.
         version: u64,
         /// What differs.
         reason: String,
     },
-    /// It cannot be done; nothing changed.
+    /// The command was rejected and changed nothing.
     Refused {
-        /// The accepted version.
         version: u64,
-        /// Why.
         reason: String,
     },
-    /// It cannot be done now, since some node does not answer. The proposer should ask again. Usually the catalog's leader says so before it
-    /// proposes anything. From level 1 on the log says it, if what the nodes were asked has changed by then.
+    /// The command must be retried later, because a node does not respond. The catalog's leader usually returns this without proposing.
+    /// From feature level 1, apply also returns it if the leader's checks have become outdated in the meantime.
     Unready {
-        /// The accepted version.
         version: u64,
-        /// Why.
         reason: String,
     },
 }
@@ -166,12 +149,12 @@ impl Catalog {
         }
     }
 
-    /// What [`apply`](Self::apply) would answer, without a change: spares the log a proposal that would be refused.
+    /// A dry run of [`apply`](Self::apply), which keeps proposals that would be rejected out of the log.
     pub fn foresee(&self, command: &CatalogCommand) -> CatalogOutcome {
         self.clone().apply(command)
     }
 
-    /// The catalog as it will be when this file is accepted; none where the file is not one that would change it.
+    /// The catalog after accepting this file, or `None` if the file would not change it.
     pub fn after(&self, wanted: &ShardsConfig) -> Option<Self> {
         let mut after = self.clone();
         let outcome = after.apply_config(&wanted.text, "shards.toml", self.level);
@@ -188,7 +171,7 @@ impl Catalog {
     fn apply_file(&mut self, wanted: &ShardsConfig, judged_by: Level) -> CatalogOutcome {
         let version = self.version;
         let refused = |reason| CatalogOutcome::Refused { version, reason };
-        // Older members of the catalog's group cannot read such a file, and refuse it.
+        // Catalog replicas of an older release cannot parse such a file and reject it, so all replicas must.
         if wanted.level > self.level {
             let (release, level) = (wanted.level.came_with(), self.level);
             return refused(format!(
@@ -217,7 +200,7 @@ impl Catalog {
         CatalogOutcome::Accepted { version: self.version }
     }
 
-    /// In what a file of the accepted version differs from the accepted one.
+    /// Describes how a file with the accepted version number differs from the accepted file.
     pub fn conflict(&self, file: &ShardsConfig) -> Option<String> {
         match self.accepted() {
             Some(accepted) => accepted.difference(file),

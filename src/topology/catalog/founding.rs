@@ -1,4 +1,4 @@
-//! The first catalog of a cluster: what `pontoon init` makes of a `shards.toml`.
+//! Bootstrapping: builds the first catalog from a `shards.toml`, for `pontoon init`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,16 +10,16 @@ use crate::topology::{
     SLOT_COUNT, ShardConfig, ShardId, ShardName, ShardRecord, ShardSettings, ShardsConfig, SlotRange,
 };
 
-/// The epoch under which slots are owned from the beginning.
+/// The initial ownership epoch of all slots.
 const FIRST_EPOCH: Epoch = Epoch(1);
 
 impl Catalog {
-    /// The catalog of a new cluster: ids given out, slots divided by weight in the order of the file.
+    /// Builds the catalog of a new cluster. Allocates IDs and divides the slots by weight, in file order.
     ///
-    /// The catalog's own group is born with one voter, so that forming it is an act of one node; its other members join
-    /// later. Every other shard is born with all of its replicas.
+    /// The catalog's own group starts with one voter, so that a single node can bootstrap it; its other members join later. Every other
+    /// shard starts with all of its replicas.
     ///
-    /// It has the level that the file needs: a process that would overlook a key of the file must never take part.
+    /// The cluster starts at the feature level that the file needs, which excludes any process that would ignore one of its keys.
     pub fn found(
         cluster: ClusterId,
         seed: u64,

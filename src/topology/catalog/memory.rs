@@ -1,40 +1,40 @@
 //! The cluster's memory limit and eviction policy, as the catalog keeps them.
 //!
-//! They have two sources, `[memory]` of the file and `CONFIG SET`, and the later change counts: an edit of another part of the file leaves
-//! alone what a client set.
+//! Both `[memory]` in the file and `CONFIG SET` can change them, and the later change wins. Editing another part of the file does not undo
+//! a `CONFIG SET`.
 
 use serde::{Deserialize, Serialize};
 
 use crate::topology::config::MemoryConfig;
 use crate::topology::{Catalog, CatalogOutcome, Revision};
 
-/// See the module.
+/// The memory settings in the catalog.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemoryRecord {
-    /// What counts.
+    /// The settings in effect.
     pub config: MemoryConfig,
-    /// What the accepted file says.
+    /// The settings in the accepted file.
     pub filed: MemoryConfig,
     /// The revision of the last change; zero: there was none.
     pub changed: Revision,
 }
 
-/// What a client sets.
+/// A change requested by `CONFIG SET`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemoryChange {
-    /// What is to count.
+    /// The new settings.
     pub config: MemoryConfig,
-    /// The last change that its sender knew: a late copy must not undo what came after it.
+    /// The revision of the last change that the sender knew. This compare-and-set keeps a delayed duplicate from undoing later changes.
     pub base: Revision,
 }
 
 impl MemoryRecord {
-    /// As a file says.
+    /// Takes the settings from a file.
     pub const fn of_file(filed: MemoryConfig, changed: Revision) -> Self {
         Self { config: filed, filed, changed }
     }
 
-    /// Whether nobody ever said anything, so that nothing is written down.
+    /// Whether the settings were never configured, in which case they are not serialized.
     pub fn is_unset(&self) -> bool {
         *self == Self::default()
     }

@@ -1,10 +1,11 @@
-//! The catalog: what the cluster has agreed on (docs/internals/membership.md). The state machine of shard 0, and, as a
-//! read-only copy, what every process routes by.
+//! The catalog: the cluster's replicated metadata (docs/internals/membership.md). It is the state machine of shard 0, and every process
+//! routes by a read-only copy of it.
 //!
-//! Invariants, checked whenever a catalog is read from bytes, on its own or in another message: the slots are covered once and in
-//! order, and so are the targets; owners, nodes and ids that are mentioned exist; every id is below the next one to be given
-//! out; a node holds at most one replica of a shard. How it is made is in `founding`, how it changes in `decision`
-//! (`acceptance`: by files, `reports`: by what the shards say, `registration`: by nodes).
+//! Invariants, checked on every deserialization: `slots` and `targets` each cover all slots once, in order; every referenced owner, node
+//! and ID exists; every ID is below the next one to be allocated; a node holds at most one replica of a shard.
+//!
+//! `founding` creates the catalog. `decision` applies changes, which come from files (`acceptance`), shard leaders (`reports`) and nodes
+//! (`registration`).
 
 mod acceptance;
 pub mod decision;
@@ -36,19 +37,19 @@ pub struct NodeRecord {
     /// The zone, for placement and nearest reads.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
-    /// The machine that it runs on, where the file says so.
+    /// The machine that it runs on, if the file specifies one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host: Option<String>,
-    /// Its share of the leaders; 0: it is to lead nothing.
+    /// Its weight in leader balancing. Zero means that it should lead nothing.
     #[serde(default = "one", skip_serializing_if = "is_one")]
     pub weight: u32,
-    /// The one incarnation that may act under this name; none until the node was first heard of.
+    /// The only incarnation that may act under this name. `None` until the node first registers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub incarnation: Option<Incarnation>,
-    /// The accepted file has it no more: it is kept, with its address, until no replica is there.
+    /// The node was removed from the file. Its record and address are kept until it has no replicas.
     #[serde(default, skip_serializing_if = "is_not")]
     pub leaving: bool,
-    /// It is evicted: leaders leave it, and none is elected there without need.
+    /// Leaders move off this node, and it is elected only if necessary.
     #[serde(default, skip_serializing_if = "is_not")]
     pub evicted: bool,
 }
@@ -73,7 +74,7 @@ const fn one() -> u32 {
 }
 
 impl NodeRecord {
-    /// A node that the file has: nothing is known of its incarnation.
+    /// The record for a node in the file, without an incarnation.
     pub fn of(node: &NodeConfig) -> Self {
         Self {
             addr: node.addr.to_string(),
@@ -86,19 +87,18 @@ impl NodeRecord {
         }
     }
 
-    /// The machine that it runs on: what the file says, or what its address does.
+    /// The machine that it runs on: the configured host, or else the host of its address.
     pub fn host(&self) -> String {
         let host = self.host.clone();
         host.or_else(|| self.addr.parse().ok().map(|addr: HostPort| addr.host())).unwrap_or_else(|| self.addr.clone())
     }
 }
 
-/// A replica as the catalog gave it out.
+/// A replica as allocated by the catalog.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaRecord {
-    /// Its id in the Raft group, never used again.
+    /// Its ID in the Raft group, which is never reused.
     pub id: ReplicaId,
-    /// Where it lives.
     pub node: NodeName,
 }
 
@@ -118,27 +118,27 @@ pub struct SlotRange {
 /// A shard, or (with id 0 and name `catalog`) the catalog itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardRecord {
-    /// Its Raft group, never used again.
+    /// The ID of its Raft group, which is never reused.
     pub id: ShardId,
     /// Its label in `shards.toml`.
     pub name: ShardName,
-    /// What the file says of it besides.
+    /// Its other settings from the file.
     #[serde(flatten)]
     pub settings: ShardSettings,
-    /// Its replicas. The first configuration of the Raft group, for ever, is `birth`.
+    /// The desired replicas.
     pub replicas: Vec<ReplicaRecord>,
-    /// The voters that the group is formed from.
+    /// The initial membership of the Raft group, which never changes.
     pub birth: Vec<ReplicaRecord>,
-    /// The slots that the group is formed with.
+    /// The slots that the group is bootstrapped with.
     pub birth_slots: Vec<SlotRange>,
-    /// The accepted file has it no more: it gives its slots away, and its record goes when it has none. Another shard may
-    /// have its name meanwhile.
+    /// The shard was removed from the file. It gives its slots away, and its record is deleted when it has none. Another shard may reuse
+    /// its name in the meantime.
     #[serde(default, skip_serializing_if = "is_not")]
     pub closing: bool,
-    /// Replicas that are wanted no more and may still be members of the group.
+    /// Removed replicas that may still be members of the group.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub leaving: Vec<ReplicaRecord>,
-    /// The revision by which the newest of these left. A report of members that was made by an older one says nothing of them.
+    /// The revision at which the latest replica started leaving. Membership reports based on older revisions cannot confirm the removal.
     #[serde(default)]
     pub leaving_since: Revision,
     /// The position of the shard's log at which its members were last reported.
@@ -146,7 +146,7 @@ pub struct ShardRecord {
     pub members_at: LogIndex,
 }
 
-/// All that the cluster has agreed on. Serialized as JSON in the catalog's log, its snapshots, and on the wire.
+/// The cluster's replicated metadata. Serialized as JSON in the catalog's log, its snapshots, and on the wire.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub struct Catalog {
@@ -166,35 +166,35 @@ pub struct Catalog {
     pub shards: Vec<ShardRecord>,
     /// The highest known owner and epoch of all slots, in order and without gaps.
     pub slots: Vec<SlotRange>,
-    /// Where each slot is to be, in order and without gaps: what the accepted weights came to when they were accepted.
+    /// The target owner of each slot, in order and without gaps. Computed from the weights when they were accepted.
     #[serde(default)]
     pub targets: Vec<TargetRange>,
     /// The next shard id.
     pub next_shard: ShardId,
     /// The next replica id (one sequence for all shards).
     pub next_replica: ReplicaId,
-    /// Incarnations that acted under some name once and never may again: their disks were replaced, or their nodes removed.
+    /// Incarnations that are permanently fenced off, because their disks were replaced or their nodes removed.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub retired: BTreeSet<Incarnation>,
-    /// What is demanded of connections.
+    /// The security requirements for connections.
     #[serde(default, skip_serializing_if = "AccessConfig::is_open")]
     pub access: AccessConfig,
-    /// Where leaders are to be.
+    /// The leader balancing settings.
     #[serde(default)]
     pub balance: BalanceConfig,
     /// Which databases are spread.
     #[serde(default, skip_serializing_if = "Spread::is_default")]
     pub spread: Spread,
-    /// What all processes of the cluster understand, and may therefore be logged, sent and stored.
+    /// The cluster's feature level. All processes support it, and it determines what may be logged, sent and stored.
     #[serde(default, skip_serializing_if = "Level::is_first")]
     pub level: Level,
-    /// The revision by which that was raised.
+    /// The revision at which the feature level was last raised.
     #[serde(default, skip_serializing_if = "is_never")]
     pub raised: Revision,
-    /// The limit of memory, and what is evicted at it.
+    /// The memory limit and eviction policy.
     #[serde(default, skip_serializing_if = "MemoryRecord::is_unset")]
     pub memory: MemoryRecord,
-    /// The cluster of whose backup this one was made. Its first shards are born with the states that `pontoon restore` has sent.
+    /// The cluster whose backup this one was restored from. Its first shards are bootstrapped from the snapshots of `pontoon restore`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored_from: Option<ClusterId>,
 }
@@ -209,7 +209,7 @@ impl<'de> Deserialize<'de> for Catalog {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let mut catalog = Self::deserialize(deserializer)?;
         if catalog.targets.is_empty() {
-            // Written by a release that moved no slots.
+            // The catalog was written by a release without slot migration.
             catalog.targets = catalog.slots.iter().map(SlotRange::as_target).collect();
         }
         catalog.validate().map_err(serde::de::Error::custom)?;
@@ -217,7 +217,7 @@ impl<'de> Deserialize<'de> for Catalog {
     }
 }
 
-/// Why bytes are not a catalog: not JSON, not of this shape, or an invariant is broken.
+/// A catalog could not be decoded: the JSON is invalid, has the wrong shape, or breaks an invariant.
 #[derive(Debug, thiserror::Error)]
 #[error("not a catalog: {0}")]
 pub struct CatalogError(#[from] serde_json::Error);
@@ -228,22 +228,22 @@ impl ShardRecord {
         self.replicas.iter().find(|r| r.id == id)
     }
 
-    /// The replicas that may be members of the group: those that are wanted, then those that leave.
+    /// The replicas that may be members of the group: the desired ones, then the leaving ones.
     pub fn all_replicas(&self) -> impl Iterator<Item = &ReplicaRecord> {
         self.replicas.iter().chain(&self.leaving)
     }
 
-    /// The place of a replica among the shard's, which no other of them has.
+    /// The replica's unique index among the shard's replicas.
     pub fn place(&self, id: ReplicaId) -> usize {
         self.all_replicas().position(|r| r.id == id).unwrap_or(self.replicas.len() + self.leaving.len())
     }
 
-    /// The replica that is wanted on this node.
+    /// The desired replica on this node.
     pub fn replica_on(&self, node: &NodeName) -> Option<&ReplicaRecord> {
         self.replicas.iter().find(|r| r.node == *node)
     }
 
-    /// The replica on this node, also one that leaves.
+    /// The replica on this node, even if it is leaving.
     pub fn any_replica_on(&self, node: &NodeName) -> Option<&ReplicaRecord> {
         self.all_replicas().find(|r| r.node == *node)
     }
@@ -255,7 +255,7 @@ impl SlotRange {
         self.last as u32 - self.first as u32 + 1
     }
 
-    /// The same slots, to stay where they are.
+    /// A target range that keeps these slots with their current owner.
     pub const fn as_target(&self) -> TargetRange {
         TargetRange { first: self.first, last: self.last, shard: self.owner }
     }
@@ -282,17 +282,17 @@ impl Catalog {
         self.shards.iter().find(|s| s.id == id)
     }
 
-    /// What people call a shard: its name, or its id where the name is not known.
+    /// A shard's display name, or its ID if the shard is unknown.
     pub fn label_of(&self, id: ShardId) -> String {
         self.shard(id).map_or_else(|| id.to_string(), |shard| shard.name.to_string())
     }
 
-    /// The shard with this name; one that is closing has it no more.
+    /// The shard with this name, ignoring closing shards.
     pub fn shard_named(&self, name: &ShardName) -> Option<&ShardRecord> {
         self.shards.iter().find(|s| s.name == *name && !s.closing)
     }
 
-    /// The run of slots that this one is in.
+    /// The range that contains the slot.
     pub fn range_of(&self, slot: Slot) -> &SlotRange {
         &self.slots[self.slots.partition_point(|range| range.last < slot.number())]
     }
@@ -302,12 +302,12 @@ impl Catalog {
         self.shard(self.range_of(slot).owner).expect("owners exist")
     }
 
-    /// The shard that is to own this slot.
+    /// The target owner of this slot.
     pub fn target(&self, slot: Slot) -> ShardId {
         self.targets[self.targets.partition_point(|range| range.last < slot.number())].shard
     }
 
-    /// What a shard owns, as far as is known here, and others are to own, in order: runs with their new owners.
+    /// The ranges that this shard owns, according to this copy, and must give away, in order and with their target owners.
     pub fn moves_wanted(&self, shard: ShardId) -> Vec<TargetRange> {
         let mut moves: Vec<TargetRange> = Vec::new();
         for owned in self.slots.iter().filter(|range| range.owner == shard) {
@@ -324,7 +324,7 @@ impl Catalog {
         moves
     }
 
-    /// How many slots a shard is to own.
+    /// The target number of slots for a shard.
     pub fn target_count(&self, shard: ShardId) -> u32 {
         self.targets.iter().filter(|range| range.shard == shard).map(TargetRange::slot_count).sum()
     }
@@ -334,12 +334,12 @@ impl Catalog {
         self.slots.iter().filter(|range| range.owner == shard).map(SlotRange::slot_count).sum()
     }
 
-    /// Where a node is reached.
+    /// A node's address.
     pub fn addr(&self, node: &NodeName) -> Option<&str> {
         self.nodes.get(node).map(|record| record.addr.as_str())
     }
 
-    /// The shards with a replica on this node, also one that leaves, with that replica.
+    /// The replicas on this node with their shards, including leaving replicas.
     pub fn replicas_on(&self, node: &NodeName) -> impl Iterator<Item = (&ShardRecord, &ReplicaRecord)> {
         self.shards.iter().filter_map(move |shard| shard.any_replica_on(node).map(|replica| (shard, replica)))
     }
@@ -387,7 +387,7 @@ impl Catalog {
         Ok(serde_json::from_slice(bytes)?)
     }
 
-    /// Checks the invariants; else says the first that is broken.
+    /// Checks the invariants and describes the first violation.
     ///
     /// The accepted text need not be valid any more: a later release may have other rules.
     pub fn validate(&self) -> Result<(), String> {
@@ -409,12 +409,12 @@ impl Catalog {
         }
     }
 
-    /// The accepted `shards.toml`; none where the rules have changed since.
+    /// Parses the accepted `shards.toml`. Returns `None` if it is invalid under this release's rules.
     pub fn accepted(&self) -> Option<ShardsConfig> {
         ShardsConfig::parse(&self.config_text, "shards.toml").ok()
     }
 
-    /// The accepted users; none if the text may have some that this release cannot read.
+    /// The accepted users, or `None` if the file may define users that this release cannot parse.
     pub fn users(&self) -> Option<UserList> {
         self.accepted().map(|config| config.users).or_else(|| self.level.is_first().then(UserList::default))
     }

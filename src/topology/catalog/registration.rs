@@ -1,11 +1,11 @@
-//! Which data directory acts under a node's name.
+//! Node registration: binds a node's name to one incarnation (data directory) and fences off earlier ones.
 //!
 //! Invariants:
-//! - A name has one incarnation at a time. One that was replaced, or whose node was removed, is retired for ever: two
-//!   directories can follow each other under a name, and never take turns.
-//! - With a new incarnation all replicas of the node get fresh ids. The old ids are never used again: a voter that lost
-//!   its log cannot vote as if it still had it, and none of the new replicas is one of its shard's
-//!   first members, so no shard is formed a second time, empty. A shard whose only replica is lost stays lost.
+//! - A name has one incarnation at a time. An incarnation that was replaced, or whose node was removed, is retired permanently, so two
+//!   directories can never alternate under one name.
+//! - A new incarnation gets new IDs for all of the node's replicas, and old IDs are never reused. A voter that lost its log therefore
+//!   cannot vote as if it still had it. No new replica is in its shard's initial membership, so no shard is bootstrapped a second
+//!   time without its data. A shard whose only replica is lost stays lost.
 
 use crate::topology::{Catalog, CatalogOutcome, Incarnation, NodeName};
 
@@ -51,7 +51,7 @@ impl Catalog {
                 replica.id = self.next_replica;
                 self.next_replica = self.next_replica.next();
             }
-            // What was to leave is gone with its disk.
+            // Leaving replicas were lost with the disk.
             shard.leaving.retain(|replica| replica.node != *name);
         }
         self.drop_empty_nodes();

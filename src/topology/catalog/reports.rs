@@ -1,10 +1,10 @@
 //! What the shards' leaders report to the catalog: which slots they own, which members they have, and that a closing shard is empty.
 //!
 //! Invariants:
-//! - An epoch only rises. A report may come late, twice or out of order and changes nothing then.
-//! - A replica that leaves is dropped by a report that was made with knowledge of its leaving, and not before. Only then may its
-//!   node destroy it (docs/internals/consistency.md: named removal, R16).
-//! - A shard's record goes when it is closing and owns no slot, and never otherwise.
+//! - Epochs only increase, so late, duplicate or reordered reports change nothing.
+//! - A leaving replica is dropped only by a report whose leader knew that it was leaving. Only then may its node destroy it
+//!   (docs/internals/consistency.md: named removal, R16).
+//! - A shard's record is deleted only when the shard is closing and owns no slot.
 
 use crate::topology::{
     Catalog, CatalogOutcome, Level, LogIndex, NodeName, ReplicaId, Revision, SLOT_COUNT, ShardId, SlotRange,
@@ -93,7 +93,7 @@ impl Catalog {
         let version = self.version;
         match level {
             level if level <= self.level => CatalogOutcome::Same { version },
-            // Nobody proposes it who does not know it.
+            // A proposer never proposes a feature level that it does not support.
             level if level > Level::NEWEST => self.refused(format!("this release does not know level {level}")),
             _ if asked != version => {
                 let reason =
@@ -118,7 +118,7 @@ impl Catalog {
     }
 }
 
-/// What is known of all slots after a report: of two ownerships of a slot, the one with the higher epoch.
+/// Merges a report into the known slot owners. For each slot, the higher epoch wins.
 fn raised(known: &[SlotRange], owned: &[SlotRange]) -> Vec<SlotRange> {
     let mut slots: Vec<SlotRange> = Vec::with_capacity(SLOT_COUNT);
     for range in known {

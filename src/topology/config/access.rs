@@ -1,4 +1,4 @@
-//! What a `shards.toml` demands of connections: `[access]`.
+//! The `[access]` table of `shards.toml`: security requirements for connections.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +15,7 @@ pub struct AccessConfig {
     pub links: LinkPolicy,
 }
 
-/// How clients have to connect. A later one demands more.
+/// How clients must connect. The variants are ordered from least to most strict.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ClientPolicy {
@@ -24,11 +24,11 @@ pub enum ClientPolicy {
     Any,
     /// With TLS.
     Tls,
-    /// With TLS and a certificate of their own.
+    /// With TLS and a client certificate.
     Certificate,
 }
 
-/// How proxies, nodes and operators have to connect to nodes. A later one demands more.
+/// How proxies, nodes and operators must connect to nodes. The variants are ordered from least to most strict.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LinkPolicy {
@@ -47,7 +47,7 @@ impl AccessConfig {
 }
 
 impl ClientPolicy {
-    /// Its word in the file.
+    /// The value in `shards.toml`.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Any => "any",
@@ -58,7 +58,7 @@ impl ClientPolicy {
 }
 
 impl LinkPolicy {
-    /// Its word in the file.
+    /// The value in `shards.toml`.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Any => "any",
@@ -68,7 +68,7 @@ impl LinkPolicy {
 }
 
 impl Reader<'_> {
-    /// A wrong value is not quoted: somebody may have taken `links = "secret"` for the place of the secret.
+    /// Errors never quote an invalid value, because an operator may have mistaken `links = "secret"` for the place to put the secret.
     pub(super) fn access(&mut self, root: &Section<'_>, has_nodes: bool) -> AccessConfig {
         let mut access = AccessConfig::default();
         let Some(value) = root.get("access") else { return access };

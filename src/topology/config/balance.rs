@@ -1,4 +1,4 @@
-//! What a `shards.toml` says of where leaders are to be: `[balance]`, and `host` and `weight` of a node.
+//! Leader balancing settings in `shards.toml`: `[balance]`, and a node's `host` and `weight`.
 
 use serde::{Deserialize, Serialize};
 use toml::Spanned;
@@ -13,9 +13,9 @@ const BALANCE_KEYS: Keys = Keys::of_first_release(&["auto", "weigh"]);
 /// `[balance]`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BalanceConfig {
-    /// Whether the cluster spreads its leaders by itself.
+    /// Whether the cluster balances its leaders automatically.
     pub auto: bool,
-    /// What counts.
+    /// The quantity to balance.
     pub weigh: Weigh,
 }
 
@@ -50,7 +50,7 @@ impl Reader<'_> {
         balance
     }
 
-    /// The machine that a node runs on, where that is not what its address says.
+    /// Parses a node's `host`, which overrides the host of its address.
     pub(super) fn host(&mut self, value: &Spanned<DeValue<'_>>) -> Option<String> {
         let word = self.word(value, "host")?;
         if let Err(rule) = check_name(word.text) {

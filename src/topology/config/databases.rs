@@ -1,4 +1,4 @@
-//! `[databases]` of a `shards.toml`: which are spread over all shards.
+//! The `[databases]` table of `shards.toml`: which databases are spread over all shards.
 
 use super::parse::{Keys, Reader, Section};
 use crate::topology::{DATABASE_NUMBERS, Spread};

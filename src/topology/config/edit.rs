@@ -1,7 +1,7 @@
-//! Edits of a `shards.toml` that leave comments, order and form of everything else as they are.
+//! Format-preserving edits of a `shards.toml`: comments, order and layout are kept.
 //!
-//! Invariants: the result is always a valid file; only the edit and the version differ from the old text. Comments directly above a removed
-//! table go with it; those with an empty line in between stay.
+//! Invariants: the result is always a valid file, and differs from the old text only in the edit and the version. Comments directly above
+//! a removed table are removed with it; comments separated from it by an empty line stay.
 
 use toml_edit::{Array, ArrayOfTables, Decor, DocumentMut, Item, Table, Value};
 
@@ -9,36 +9,32 @@ use super::room::FREE_MAX;
 use super::{CATALOG_NAME, ConfigError, NodeConfig, ShardConfig, ShardsConfig, ShardsFile};
 use crate::topology::{HostPort, NodeName, ShardName};
 
-/// What is to change.
+/// An edit of a cluster's file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Edit {
-    /// A shard more. If it names no nodes, it gets as many as the largest shard has, chosen as for a node that is removed.
+    /// Adds a shard. If it lists no nodes, it gets as many as the largest shard has, chosen as for `RemoveNode`.
     AddShard(ShardConfig),
-    /// A shard less: its slots go to the others.
+    /// Removes a shard. Its slots go to the others.
     RemoveShard(ShardName),
-    /// Another share of the slots.
+    /// Sets a shard's share of the slots.
     SetWeight(ShardName, u32),
-    /// Other replicas of a shard; of the catalog, with the name `catalog`.
+    /// Sets the nodes of a shard, or of the catalog if the name is `catalog`.
     SetNodes(ShardName, Vec<NodeName>),
-    /// More nodes; no shard uses them by that.
+    /// Adds nodes without placing replicas on them.
     AddNodes(Vec<NodeConfig>),
-    /// A node less. Each replica on it goes to the node that has the fewest, on a host and in a zone of its own if there is one.
+    /// Removes a node. Each of its replicas moves to the node with the fewest, on a separate host and in a separate zone if possible.
     RemoveNode {
-        /// The node.
         name: NodeName,
-        /// Whether a shard for whose replica no node is free may have one less.
+        /// Whether a shard may lose a replica if no node is available for it.
         shrink: bool,
     },
-    /// One node in the place of another, wherever that is named. Where both are, the replica goes to a third, as if the node were
-    /// removed.
+    /// Replaces a node everywhere. If a shard already uses both nodes, its replica moves to a third, as for `RemoveNode`.
     ReplaceNode {
-        /// The node that goes.
         old: NodeName,
-        /// The node that comes.
         new: NodeName,
-        /// Where it is reached, if the file does not have it yet.
+        /// The new node's address, if it is not in the file yet.
         addr: Option<HostPort>,
-        /// Its zone, if the file does not have it yet; else that of the old one.
+        /// The new node's zone, if it is not in the file yet. Defaults to the old node's zone.
         zone: Option<String>,
     },
 }
@@ -46,41 +42,41 @@ pub enum Edit {
 /// Why a file cannot be edited in this way.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EditError {
-    /// What is to be changed is not there.
+    /// The item to change does not exist.
     #[error("there is no {0} `{1}` in the file")]
     Missing(&'static str, String),
-    /// What is to be added is there.
+    /// The item to add already exists.
     #[error("there is a {0} `{1}` in the file already")]
     Exists(&'static str, String),
-    /// The node that comes is new, and nobody said where it is.
+    /// The replacement node is not in the file, and no address was given.
     #[error("node `{0}` is not in the file: give its address, too")]
     NoAddress(NodeName),
-    /// The node that comes has its place in the file, with another address.
+    /// The replacement node is already in the file with a different address.
     #[error("node `{0}` is in the file already, with address {1}")]
     OtherAddress(NodeName, HostPort),
-    /// A node would come in its own place.
+    /// A node cannot replace itself.
     #[error("node `{0}` cannot take its own place: name another one")]
     Itself(NodeName),
     /// A replica has nowhere to go.
     #[error("{0}: no other node is free for its replica on `{1}`; add a node first, or let it have one replica less")]
     NoNodeFree(String, NodeName),
-    /// The file has its tables in a form that is not edited in place.
+    /// The file writes its tables in a syntax that cannot be edited in place.
     #[error("`{0}` is not written as tables of its own ([[{0}]]): edit the file by hand")]
     Form(&'static str),
-    /// What comes out breaks a rule.
+    /// The edited file fails validation.
     #[error("the edited file would not be valid: {0}")]
     Invalid(ConfigError),
 }
 
-/// Makes an edit and gives the file this version; where the file names its `base`, or has to, that becomes `base`.
+/// Applies an edit and sets the version. Also sets `base` if the file has that key or needs it.
 ///
 /// # Errors
-/// [`EditError`]; the file is as good as before.
+/// [`EditError`]. The file is unchanged.
 pub fn edited(file: &ShardsConfig, edit: &Edit, version: u64, base: u64) -> Result<String, EditError> {
     rewritten(&file.text, version, base, |document| document.make(file, edit))
 }
 
-/// A file of either kind as it is, with the next version.
+/// Increments the version of a file of either kind, without other changes.
 ///
 /// # Errors
 /// As [`edited`].
@@ -241,7 +237,7 @@ impl Document {
         let addr = addr.ok_or_else(|| EditError::NoAddress(new.clone()))?;
         set(table, "name", new.as_str().into());
         set(table, "addr", addr.to_string().into());
-        // It runs elsewhere.
+        // The new node runs on a different host.
         table.remove("host");
         if let Some(zone) = zone {
             set(table, "zone", zone.as_str().into());
@@ -249,14 +245,14 @@ impl Document {
         Ok(())
     }
 
-    /// Removes a table; what stands above it and belongs to more than it goes to the table that follows.
+    /// Removes a table. Comments above it that are not specific to it move to the next table.
     pub(super) fn remove(&mut self, kind: &'static str, name: &str) -> Result<(), EditError> {
         let tables = self.tables(kind)?;
         let index = tables.iter().position(|table| is_named(table, name));
         let index = index.ok_or_else(|| EditError::Missing(kind, name.to_owned()))?;
         let removed = tables.remove(index);
         let above = removed.decor().prefix().and_then(|prefix| prefix.as_str()).unwrap_or_default();
-        // The comment that ends with the header is the table's own; an empty line parts it from the rest.
+        // The comment directly above the header belongs to the table; an empty line separates it from the rest.
         let kept = above.rfind("\n\n").or_else(|| above.rfind("\n\r\n")).map_or("", |end| &above[..=end]);
         if !kept.trim().is_empty() {
             self.prepend_after(removed.position(), kept);
@@ -264,7 +260,7 @@ impl Document {
         Ok(())
     }
 
-    /// Puts a text above the first table that stands behind this position.
+    /// Inserts text above the first table after this position.
     fn prepend_after(&mut self, position: Option<isize>, text: &str) {
         let mut tables: Vec<&mut Table> = Vec::new();
         for (_, item) in self.0.iter_mut() {
@@ -300,7 +296,7 @@ fn is_named(table: &Table, name: &str) -> bool {
     table.get("name").and_then(Item::as_str) == Some(name)
 }
 
-/// Sets a value and keeps the spaces and the comment around the one that was there.
+/// Sets a value, keeping the whitespace and comment around the old one.
 pub(super) fn set(table: &mut Table, key: &str, mut value: Value) {
     match table.get_mut(key).and_then(Item::as_value_mut) {
         Some(there) => {
@@ -313,7 +309,7 @@ pub(super) fn set(table: &mut Table, key: &str, mut value: Value) {
     }
 }
 
-/// Makes these the elements: those that stay keep what stands around them, a new one in the place of one that goes takes that over.
+/// Replaces the array's elements. Kept elements keep their formatting, and a new element inherits that of the one it replaces.
 fn set_members(array: &mut Array, nodes: &[NodeName]) {
     let old: Vec<Value> = array.iter().cloned().collect();
     array.clear();
@@ -321,7 +317,7 @@ fn set_members(array: &mut Array, nodes: &[NodeName]) {
         let mut value = Value::from(node.as_str());
         let same = old.iter().position(|value| value.as_str() == Some(node.as_str()));
         let model = match (same, old.get(place)) {
-            // The first one has no space before it, all others have.
+            // Only the first element has no leading space.
             (Some(found), _) if (found == 0) == (place == 0) => old.get(found),
             (_, Some(there)) => Some(there),
             (_, None) => old.last().filter(|_| old.len() > 1),
@@ -352,7 +348,7 @@ fn chosen_nodes(file: &ShardsConfig) -> Vec<NodeName> {
     nodes
 }
 
-/// The lists that name a node, with another in its place: the successor, if there is one and the list does not have it yet.
+/// The node lists that contain `name`, with it replaced: by `successor` if one is given and is not in the list yet.
 fn moved_off(
     file: &ShardsConfig,
     name: &NodeName,

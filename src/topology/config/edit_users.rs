@@ -1,11 +1,11 @@
-//! Edits of the `[[user]]` tables of a `shards.toml` of either kind. All else stays as it is written, as in [`edit`](super::edit).
+//! Format-preserving edits of the `[[user]]` tables in a `shards.toml` of either kind, as in [`edit`](super::edit).
 
 use toml_edit::{ArrayOfTables, Item, Table, Value};
 
 use super::edit::{Document, EditError, rewritten, set};
 use super::{ShardsFile, UserConfig};
 
-/// Gives a file these users and no others, and this version. `base` is as for [`edited`](super::edit::edited).
+/// Replaces the file's users and sets its version. `base` is as for [`edited`](super::edit::edited).
 ///
 /// # Errors
 /// [`EditError`].

@@ -1,18 +1,16 @@
-//! The one error of a file: `FILE:LINE:COLUMN: rule`, as `pontoon check` prints it and logs carry it.
+//! The error type for `shards.toml`, formatted as `FILE:LINE:COLUMN: rule` in `pontoon check` and in logs.
 
 use std::fmt;
 
-/// A place in a text. Columns count characters; both start at 1.
+/// A position in a text. Lines and columns start at 1, and columns count characters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LineColumn {
-    /// The line.
     pub line: usize,
-    /// The character in the line.
     pub column: usize,
 }
 
 impl LineColumn {
-    /// The place of the byte at `offset`. A byte order mark at the start has no column of its own.
+    /// The position of the byte at `offset`. A leading byte order mark does not count as a column.
     pub fn of(text: &str, offset: usize) -> Self {
         let mut end = offset.min(text.len());
         while !text.is_char_boundary(end) {
@@ -29,16 +27,16 @@ impl LineColumn {
 /// The first rule that a file breaks.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub struct ConfigError {
-    /// The file as it was named.
+    /// The file name as given.
     pub file: String,
-    /// Where; none when there was no text to look at.
+    /// The position of the error, or `None` if it is not about the text.
     pub place: Option<LineColumn>,
     /// The rule that it breaks.
     pub rule: String,
 }
 
 impl ConfigError {
-    /// A broken rule at a place of the file.
+    /// A validation error at a position in the file.
     pub fn at(file: &str, place: LineColumn, rule: String) -> Self {
         Self { file: file.to_owned(), place: Some(place), rule }
     }
@@ -53,7 +51,7 @@ impl ConfigError {
         Self { file: file.to_owned(), place: None, rule: format!("cannot be written: {reason}") }
     }
 
-    /// A file that is too large to be one.
+    /// A file that exceeds the size limit.
     pub fn too_large(file: &str) -> Self {
         let rule = format!("the file has more than {} bytes", super::FILE_BYTES_MAX);
         Self::at(file, LineColumn { line: 1, column: 1 }, rule)

@@ -1,4 +1,4 @@
-//! Which nodes of a file share a machine, and so fail together: where replicas should go, and where they should not be.
+//! Failure-domain-aware replica placement: nodes that share a host fail together, so a shard's replicas should be on different hosts.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -6,11 +6,11 @@ use std::net::IpAddr;
 use super::{NodeConfig, ShardsConfig, check_name};
 use crate::topology::NodeName;
 
-/// Shards that one warning names.
+/// The maximum number of shards listed in one warning.
 const NAMED_MAX: usize = 5;
 
 impl NodeConfig {
-    /// The machine that it runs on: what the file says, or what its address does.
+    /// The machine that it runs on: the configured host, or else the host of its address.
     pub fn host(&self) -> String {
         self.host.clone().unwrap_or_else(|| self.addr.host())
     }
@@ -18,7 +18,7 @@ impl NodeConfig {
     /// One node for each core of its machine: `n4` at port 7001 becomes `n4-1` at 7001, `n4-2` at 7002, and so on.
     ///
     /// # Errors
-    /// There are not so many ports, or the names get too long.
+    /// There are not enough ports, or the names get too long.
     pub fn for_cores(&self, cores: u16) -> Result<Vec<Self>, String> {
         let node = |core: u16| {
             let name = format!("{}-{}", self.name, core + 1);
@@ -32,8 +32,8 @@ impl NodeConfig {
 }
 
 impl ShardsConfig {
-    /// The node that should get a replica beside these: on another host, then in another zone, then the one that has the fewest, then on the host
-    /// that has the fewest. `lists` are the nodes of all shards. None: no node is free.
+    /// Picks the node for a replica in addition to `others`. Prefers another host, then another zone, then the node with the fewest
+    /// replicas, then the host with the fewest. `lists` holds the nodes of all shards. Returns `None` if no node is available.
     pub(super) fn best_beside<'a>(
         &self,
         others: &[&NodeName],
@@ -53,7 +53,7 @@ impl ShardsConfig {
         self.nodes.iter().filter(|node| !barred.contains(&node.name)).min_by_key(cost).map(|node| &node.name)
     }
 
-    /// The nodes that keep the catalog of a new cluster: [`Self::catalog_members`], but of each host the first before any second.
+    /// The catalog's nodes in a new cluster: like [`Self::catalog_members`], but uses every host once before any host twice.
     pub fn first_catalog_members(&self) -> Vec<NodeName> {
         if let Some(named) = &self.catalog_nodes {
             return named.clone();
@@ -73,8 +73,8 @@ impl ShardsConfig {
         (2..self.nodes.len()).contains(&hosts.len())
     }
 
-    /// A warning for each host with several replicas of one shard, or of the catalog, which is on these nodes. Who runs a cluster on loopback
-    /// knows that it is one machine.
+    /// Returns a warning for each host with several replicas of one shard or of the catalog, whose nodes are given. Loopback hosts are
+    /// exempt, since the operator knows that they are one machine.
     pub fn crowded_hosts(&self, catalog: &[NodeName]) -> Vec<String> {
         let hosts: BTreeMap<&NodeName, String> = self.nodes.iter().map(|node| (&node.name, node.host())).collect();
         let shards = self.shards.iter().map(|shard| (format!("shard {}", shard.name), &shard.nodes[..]));

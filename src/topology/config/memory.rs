@@ -1,4 +1,4 @@
-//! What a `shards.toml` says of memory: `[memory]`.
+//! The `[memory]` table of `shards.toml`: the memory limit and eviction policy.
 
 use serde::{Deserialize, Serialize};
 use toml::Spanned;
@@ -11,7 +11,7 @@ const MEMORY_KEYS: Keys = Keys::of_first_release(&["limit", "policy"]);
 /// `[memory]`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemoryConfig {
-    /// What each node may use, unless it has a lower limit of its own; zero: no limit.
+    /// The limit per node, unless the node has a lower one. Zero means no limit.
     pub limit_bytes: u64,
     /// What a node does at its limit.
     pub policy: EvictionPolicy,
@@ -24,31 +24,30 @@ impl std::fmt::Display for MemoryConfig {
     }
 }
 
-/// Which keys go when memory is full: Redis's `maxmemory-policy`.
+/// Which keys are evicted when memory is full: Redis's `maxmemory-policy`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum EvictionPolicy {
-    /// None: writes that add are refused.
+    /// No eviction: writes that add data are rejected.
     #[default]
     Noeviction,
     /// The least recently used.
     AllkeysLru,
     /// The least frequently used.
     AllkeysLfu,
-    /// Any.
+    /// Random keys.
     AllkeysRandom,
     /// The least recently used of those with an expiry.
     VolatileLru,
     /// The least frequently used of those with an expiry.
     VolatileLfu,
-    /// Any with an expiry.
+    /// Random keys with an expiry.
     VolatileRandom,
     /// Those that expire first.
     VolatileTtl,
 }
 
 impl EvictionPolicy {
-    /// All of them.
     pub const ALL: [Self; 8] = [
         Self::Noeviction,
         Self::AllkeysLru,
@@ -60,7 +59,7 @@ impl EvictionPolicy {
         Self::VolatileTtl,
     ];
 
-    /// What Redis calls it.
+    /// The policy's name in Redis.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Noeviction => "noeviction",
@@ -74,22 +73,22 @@ impl EvictionPolicy {
         }
     }
 
-    /// Whether any keys go.
+    /// Whether the policy evicts keys.
     pub const fn evicts(self) -> bool {
         !matches!(self, Self::Noeviction)
     }
 
-    /// Whether only keys with an expiry go.
+    /// Whether it evicts only keys with an expiry.
     pub const fn is_volatile(self) -> bool {
         matches!(self, Self::VolatileLru | Self::VolatileLfu | Self::VolatileRandom | Self::VolatileTtl)
     }
 
-    /// Whether it goes by how often keys are used.
+    /// Whether it evicts by access frequency.
     pub const fn is_lfu(self) -> bool {
         matches!(self, Self::AllkeysLfu | Self::VolatileLfu)
     }
 
-    /// Whether it goes by when keys were used.
+    /// Whether it evicts by last access time.
     pub const fn is_lru(self) -> bool {
         matches!(self, Self::AllkeysLru | Self::VolatileLru)
     }

@@ -1,8 +1,8 @@
-//! `shards.toml` as validated types: what an operator wants the cluster to be (docs/internals/membership.md), or which groups of
-//! Redis servers are its shards ([`RedisConfig`]).
+//! `shards.toml` as validated types: the desired state of a cluster (docs/internals/membership.md), or the groups of Redis servers that
+//! serve as shards ([`RedisConfig`]).
 //!
-//! Invariant: a [`ShardsConfig`] obeys every rule that one file alone can break. What depends on the cluster's present
-//! state (versions, what may change now) is decided by the catalog when it applies a proposal.
+//! Invariant: a [`ShardsConfig`] has passed every check that needs only the file. Checks against the cluster's current state (versions,
+//! permitted changes) are made by the catalog when it applies a proposal.
 
 mod access;
 mod balance;
@@ -37,19 +37,19 @@ use super::{HostPort, Level, NodeName, ShardName, Spread};
 pub const FILE_BYTES_MAX: usize = 1024 * 1024;
 /// The longest name of a node, shard or zone.
 pub const NAME_BYTES_MAX: usize = 64;
-/// The most nodes of a cluster.
+/// The maximum number of nodes in a cluster.
 pub const NODES_MAX: usize = 1024;
-/// The most shards of a cluster.
+/// The maximum number of shards in a cluster.
 pub const SHARDS_MAX: usize = 1024;
-/// The most replicas of a shard, and of the catalog.
+/// The maximum number of replicas of a shard or of the catalog.
 pub const REPLICAS_MAX: usize = 9;
 /// The largest weight of a shard.
 pub const WEIGHT_MAX: u32 = 1_000_000;
 /// The largest weight of a node.
 pub const NODE_WEIGHT_MAX: u32 = 1_000;
-/// The name that no shard may have, since the catalog's own group has it.
+/// The reserved name of the catalog's own group.
 pub const CATALOG_NAME: &str = "catalog";
-/// How many nodes hold the catalog where the file does not say.
+/// The default number of catalog replicas.
 const CATALOG_NODES_DEFAULT: usize = 3;
 
 /// A valid `shards.toml` of either kind.
@@ -65,15 +65,15 @@ impl ShardsFile {
     /// Reads a file's text.
     ///
     /// # Errors
-    /// The first broken rule by its place in the file.
+    /// The first validation error in file order.
     pub fn parse(text: &str, file: &str) -> Result<Self, ConfigError> {
         parse::parse(text, file)
     }
 
-    /// Reads what this release knows of the text of a cluster's file, which may be for a later one.
+    /// Parses a cluster's file that may be written for a later release, tolerating unknown keys.
     ///
     /// # Errors
-    /// As [`parse`](Self::parse), but for keys that are not known and stand for none that is missing.
+    /// As for [`parse`](Self::parse), except that an unknown key is an error only if it looks like a misspelled required key.
     pub fn parse_known(text: &str, file: &str) -> Result<Self, ConfigError> {
         parse::parse_known(text, file)
     }
@@ -81,7 +81,7 @@ impl ShardsFile {
     /// Reads a file's bytes.
     ///
     /// # Errors
-    /// Like [`parse`](Self::parse), and where the bytes are too many or not UTF-8.
+    /// As for [`parse`](Self::parse), or the file is too large or not UTF-8.
     pub fn parse_bytes(bytes: &[u8], file: &str) -> Result<Self, ConfigError> {
         Self::parse(text_of(bytes, file)?, file)
     }
@@ -90,7 +90,7 @@ impl ShardsFile {
 /// A file's bytes as text.
 ///
 /// # Errors
-/// They are too many or not UTF-8.
+/// The file is too large or not UTF-8.
 pub fn text_of<'a>(bytes: &'a [u8], file: &str) -> Result<&'a str, ConfigError> {
     if bytes.len() > FILE_BYTES_MAX {
         return Err(ConfigError::too_large(file));
@@ -102,7 +102,6 @@ pub fn text_of<'a>(bytes: &'a [u8], file: &str) -> Result<&'a str, ConfigError> 
 }
 
 impl ShardsFile {
-    /// The version.
     pub const fn version(&self) -> u64 {
         match self {
             Self::Cluster(config) => config.version,
@@ -110,7 +109,7 @@ impl ShardsFile {
         }
     }
 
-    /// What it demands of connections.
+    /// The security requirements for connections.
     pub const fn access(&self) -> AccessConfig {
         match self {
             Self::Cluster(config) => config.access,
@@ -118,7 +117,6 @@ impl ShardsFile {
         }
     }
 
-    /// The text.
     pub fn text(&self) -> &str {
         match self {
             Self::Cluster(config) => &config.text,
@@ -129,7 +127,7 @@ impl ShardsFile {
     /// The file of a cluster of nodes.
     ///
     /// # Errors
-    /// It is one of Redis shards; the place is where it says so.
+    /// The file describes Redis shards. The error points to its `kind` key.
     pub fn cluster(self, file: &str) -> Result<ShardsConfig, ConfigError> {
         match self {
             Self::Cluster(config) => Ok(config),
@@ -163,19 +161,18 @@ pub struct ShardsConfig {
     pub nodes: Vec<NodeConfig>,
     /// The shards in the order of the file; at least one, names unique, one weight not 0.
     pub shards: Vec<ShardConfig>,
-    /// Who may log in.
     pub users: UserList,
     /// The nodes of the catalog, where the file names them.
     pub catalog_nodes: Option<Vec<NodeName>>,
-    /// What is demanded of connections.
+    /// The security requirements for connections.
     pub access: AccessConfig,
-    /// The limit of memory, and what is evicted at it.
+    /// The memory limit and eviction policy.
     pub memory: MemoryConfig,
-    /// Where leaders are to be.
+    /// The leader balancing settings.
     pub balance: BalanceConfig,
     /// Which databases are spread.
     pub spread: Spread,
-    /// The level that a cluster must have to take it: that of the newest key in it.
+    /// The feature level that a cluster needs to accept the file: that of its newest key.
     pub level: Level,
     /// The first key that this release does not know. Such a file may still [be read](ShardsFile::parse_known) for its addresses, and is
     /// never proposed.
@@ -185,15 +182,12 @@ pub struct ShardsConfig {
 /// A `[[node]]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeConfig {
-    /// Its name.
     pub name: NodeName,
-    /// Where it is reached.
     pub addr: HostPort,
-    /// Its zone.
     pub zone: Option<String>,
-    /// The machine that it runs on, where the file says so; else that is what its address says.
+    /// The machine that it runs on. Defaults to the host of its address.
     pub host: Option<String>,
-    /// Its share of the leaders; 0: it is to lead nothing.
+    /// Its weight in leader balancing. Zero means that it should lead nothing.
     pub weight: u32,
 }
 
@@ -204,12 +198,11 @@ pub struct ShardConfig {
     pub name: ShardName,
     /// The nodes of its replicas; at least one, all known, each once.
     pub nodes: Vec<NodeName>,
-    /// What else it says.
     pub settings: ShardSettings,
 }
 
 impl ShardConfig {
-    /// Whether both ask for the same shard, in whatever order they name its nodes.
+    /// Whether both describe the same shard, ignoring the order of nodes.
     fn same_meaning(&self, other: &Self) -> bool {
         let Self { name, nodes, settings } = self;
         (name, as_set(nodes), settings) == (&other.name, as_set(&other.nodes), &other.settings)
@@ -220,7 +213,7 @@ impl ShardsConfig {
     /// Reads a file's text.
     ///
     /// # Errors
-    /// The first broken rule by its place in the file, or that it is a file of Redis shards.
+    /// The first validation error in file order, or the file describes Redis shards.
     pub fn parse(text: &str, file: &str) -> Result<Self, ConfigError> {
         ShardsFile::parse(text, file)?.cluster(file)
     }
@@ -228,7 +221,7 @@ impl ShardsConfig {
     /// Reads a file's bytes.
     ///
     /// # Errors
-    /// Like [`parse`](Self::parse), and where the bytes are too many or not UTF-8.
+    /// As for [`parse`](Self::parse), or the file is too large or not UTF-8.
     pub fn parse_bytes(bytes: &[u8], file: &str) -> Result<Self, ConfigError> {
         ShardsFile::parse_bytes(bytes, file)?.cluster(file)
     }
@@ -252,12 +245,12 @@ impl ShardsConfig {
         self.nodes.iter().take(count).map(|n| n.name.clone()).collect()
     }
 
-    /// Whether both files ask for the same cluster. Versions, order and comments do not count.
+    /// Whether both files describe the same cluster, ignoring versions, order and comments.
     pub fn same_meaning(&self, other: &Self) -> bool {
         self.difference(other).is_none()
     }
 
-    /// The first thing that differs in meaning, for a message.
+    /// Describes the first semantic difference.
     pub fn difference(&self, other: &Self) -> Option<String> {
         let ours: BTreeMap<_, _> = self.nodes.iter().map(|n| (&n.name, n)).collect();
         let theirs: BTreeMap<_, _> = other.nodes.iter().map(|n| (&n.name, n)).collect();
@@ -292,7 +285,7 @@ impl ShardsConfig {
     }
 }
 
-/// Whether `name` is one that a node, a shard or a zone may have; else the rule that it breaks.
+/// Validates the name of a node, shard or zone. The error is the rule that it breaks.
 pub fn check_name(name: &str) -> Result<(), &'static str> {
     let known = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'.' | b'-');
     match name.len() {

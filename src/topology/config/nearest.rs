@@ -1,13 +1,13 @@
-//! The known word that is nearest to a misspelled one.
+//! Spelling suggestions by edit distance.
 
-/// The candidate with the fewest edits from `word`, the first of equals; none when there are no candidates.
+/// The candidate with the smallest edit distance from `word`. Ties go to the first.
 pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-    // A hostile word costs no more than a long one: only its start is looked at.
+    // Only a prefix is compared, which bounds the cost for hostile input.
     let word: Vec<char> = word.chars().take(super::NAME_BYTES_MAX).collect();
     candidates.into_iter().min_by_key(|candidate| edits(&word, candidate))
 }
 
-/// Insertions, deletions, replacements and swaps of neighbours that turn one word into the other, case ignored.
+/// The case-insensitive edit distance, counting insertions, deletions, substitutions and adjacent transpositions.
 fn edits(word: &[char], candidate: &str) -> usize {
     let candidate: Vec<char> = candidate.chars().collect();
     let mut rows = vec![(0..=candidate.len()).collect::<Vec<_>>()];

@@ -1,8 +1,7 @@
-//! From the text of `shards.toml` to [`ShardsFile`]; what only a file of Redis shards has is read in `redis`.
+//! Parses and validates `shards.toml` into a [`ShardsFile`]. The parts specific to Redis shards are in `redis`.
 //!
-//! The text is parsed once, into values that know their place. Every broken rule is collected with its place, and the
-//! first by place is the error, so that an operator who reads the file from the top meets it first. Broken TOML goes
-//! before broken rules: what follows it cannot be trusted.
+//! The text is parsed once into values with source spans. All validation errors are collected and the earliest in the file is reported,
+//! so that an operator can fix the file from the top. TOML syntax errors take priority, because nothing after one can be trusted.
 
 use std::borrow::Cow;
 use std::collections::{BTreeSet, HashMap};
@@ -25,7 +24,7 @@ const ROOT_KEYS: Keys = Keys {
 };
 const NODE_KEYS: Keys = Keys::of_first_release(&["name", "addr", "zone", "host", "weight"]);
 const CATALOG_KEYS: Keys = Keys::of_first_release(&["nodes"]);
-/// TOML's own integers end here.
+/// The largest TOML integer.
 const VERSION_MAX: u64 = i64::MAX as u64;
 
 pub fn parse(text: &str, file: &str) -> Result<ShardsFile, ConfigError> {
@@ -35,12 +34,12 @@ pub fn parse(text: &str, file: &str) -> Result<ShardsFile, ConfigError> {
     }
 }
 
-/// The same, and keys that are not known are no error of a cluster's file where nothing is missing for them.
+/// Like `parse`, but tolerates unknown keys in a cluster's file unless they look like misspelled required keys.
 pub fn parse_known(text: &str, file: &str) -> Result<ShardsFile, ConfigError> {
     if text.len() > FILE_BYTES_MAX {
         return Err(ConfigError::too_large(file));
     }
-    // A byte order mark is no part of the text; dropping it moves offsets, not places.
+    // Dropping a byte order mark shifts byte offsets, but not lines and columns.
     let bare = text.strip_prefix('\u{feff}').unwrap_or(text);
     let (document, syntax) = DeTable::parse_recoverable(bare);
     let syntax = syntax.iter().min_by_key(|e| e.span().map_or(0, |s| s.start));
@@ -70,7 +69,7 @@ pub fn parse_known(text: &str, file: &str) -> Result<ShardsFile, ConfigError> {
 pub(super) struct Keys {
     /// Those that all releases know.
     pub(super) first: &'static [&'static str],
-    /// Those that came later, with their [level](crate::topology::Level): no cluster below it takes a file that has them.
+    /// Later keys with their [feature level](crate::topology::Level). A cluster below it rejects a file that uses them.
     pub(super) later: &'static [(&'static str, Level)],
 }
 
@@ -84,7 +83,7 @@ impl Keys {
     }
 }
 
-/// A table of the document and how messages call it.
+/// A TOML table, with its name for error messages.
 pub(super) struct Section<'a> {
     pub(super) what: &'static str,
     pub(super) known: Keys,
@@ -107,7 +106,7 @@ impl<'a> Section<'a> {
         nearest(key, self.known.names()).expect("every section has a key")
     }
 
-    /// Whether an unknown key, which is a broken rule already, explains why this key is missing.
+    /// Whether an unknown key, which is already reported, is a misspelling of this missing key.
     fn misspells(&self, missing: &str) -> bool {
         self.unknown_keys().any(|key| self.meant(key.get_ref()) == missing)
     }
@@ -115,17 +114,17 @@ impl<'a> Section<'a> {
 
 pub(super) struct Reader<'t> {
     pub(super) text: &'t str,
-    /// Broken rules and the offsets of their places.
+    /// Validation errors with their byte offsets.
     broken: Vec<(usize, String)>,
-    /// Keys that are not known, likewise: a later release may know them.
+    /// Unknown keys with their byte offsets. A later release may know them.
     unknown: Vec<(usize, String)>,
-    /// Whether one of these stands where a key is missing that must be there.
+    /// Whether an unknown key looks like a misspelling of a missing required key.
     is_misspelled: bool,
-    /// The level of the newest key.
+    /// The feature level of the newest key.
     level: Level,
 }
 
-/// A text value and the offset of its place.
+/// A string value and its byte offset.
 pub(super) struct TextValue<'a> {
     pub(super) text: &'a str,
     pub(super) start: usize,
@@ -188,7 +187,7 @@ impl Reader<'_> {
         Some(base)
     }
 
-    /// The valid nodes, and the names of all: a shard may name a node whose address is what is broken.
+    /// Returns the valid nodes and the names of all nodes, since a shard may refer to a node that only has an invalid address.
     fn nodes<'a>(&mut self, root: &Section<'a>) -> (Vec<NodeConfig>, Vec<&'a str>) {
         let (mut seen_names, mut seen_addresses) = (Definitions::default(), Definitions::default());
         let (mut nodes, mut names) = (Vec::new(), Vec::new());
@@ -265,7 +264,7 @@ impl Reader<'_> {
         }
     }
 
-    /// No shard has a weight.
+    /// Reports that all shards have weight zero.
     pub(super) fn weightless(&mut self, sections: &[Section<'_>]) {
         if let Some(value) = sections.iter().find_map(|section| section.get("weight")) {
             self.broken(value.span().start, "every shard has weight 0: no shard would own the slots");
@@ -396,7 +395,7 @@ impl Reader<'_> {
         }
     }
 
-    /// Whether a missing key is there under another name, which is said of that one.
+    /// Whether a missing key is present but misspelled. The error is then reported for the misspelled key.
     fn is_misspelled(&mut self, section: &Section<'_>, missing: &str) -> bool {
         let is_misspelled = section.misspells(missing);
         self.is_misspelled |= is_misspelled;
@@ -463,7 +462,7 @@ impl Reader<'_> {
     }
 }
 
-/// Names and addresses that the file has used so far, with their places.
+/// The names and addresses seen so far, with their offsets, for detecting duplicates.
 #[derive(Default)]
 pub(super) struct Definitions(HashMap<String, (String, usize)>);
 
@@ -492,7 +491,7 @@ const fn kind(value: &DeValue<'_>) -> &'static str {
     }
 }
 
-/// A word of the file as a message may carry it: short and on one line.
+/// Escapes and truncates a word from the file for an error message.
 pub(super) fn shown(word: &str) -> String {
     const CHARACTERS_MAX: usize = 64;
     let mut shown: String = word.chars().take(CHARACTERS_MAX).flat_map(char::escape_debug).collect();

@@ -1,10 +1,9 @@
-//! Files whose shards are groups of Redis or Valkey servers: who they are, and which slots each group has.
+//! The variant of `shards.toml` whose shards are groups of Redis or Valkey servers.
 //!
-//! Such a file needs no node and no catalog, and nobody agrees on it: each proxy follows its own copy. So what a file means
-//! follows from the file alone: slots are divided by weight in the order of the file, whatever was before.
+//! Such a file needs no nodes, catalog or consensus: each proxy follows its own copy. The slot assignment therefore depends only on the
+//! file: slots are divided by weight in file order, regardless of earlier versions.
 //!
-//! Invariant: a group is named by its shard's name. Its servers may change; slots are re-mapped only where another
-//! name gets them.
+//! Invariant: a group is identified by its shard's name. Its servers may change; a slot counts as remapped only if another name gets it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,7 +18,7 @@ use super::{AccessConfig, LineColumn, SHARDS_MAX, UserList};
 use crate::topology::assignment::apportion;
 use crate::topology::{HostPort, SLOT_COUNT, ShardName};
 
-/// The most servers of a group, and the most sentinels.
+/// The maximum number of servers in a group, and of sentinels.
 pub const SERVERS_MAX: usize = 16;
 const ROOT_KEYS: Keys =
     Keys::of_first_release(&["version", "base", "shard", "remap", "node", "catalog", "access", "user"]);
@@ -48,26 +47,25 @@ pub struct RedisConfig {
     pub base: Option<u64>,
     /// Whether the edit may give slots to other groups than before, whose servers do not have their keys.
     pub remap: bool,
-    /// What is demanded of clients' connections.
+    /// The security requirements for client connections.
     pub access: AccessConfig,
     /// The shards in the order of the file; at least one, names unique, one weight not 0.
     pub shards: Vec<RedisShard>,
-    /// Who may log in.
     pub users: UserList,
-    /// Where the file says that its shards are of this kind.
+    /// The position of the `kind` key that marks the shards as Redis groups.
     pub kind_place: LineColumn,
 }
 
 /// A `[[shard]]` that is a group of Redis servers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RedisShard {
-    /// Its label, and what it is known by.
+    /// The name that identifies the group.
     pub name: ShardName,
     /// Its servers, one of which leads; at least one, each in one group only.
     pub servers: Vec<HostPort>,
     /// Its share of the slots.
     pub weight: u32,
-    /// How to log in at the servers, if that is needed.
+    /// The credentials for the servers, if needed.
     pub login: Option<Login>,
     /// The sentinels, which also say which server leads.
     pub sentinels: Option<Sentinels>,
@@ -76,36 +74,34 @@ pub struct RedisShard {
 /// The sentinels of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sentinels {
-    /// Where they are; at least one.
+    /// Their addresses; at least one.
     pub addrs: Vec<HostPort>,
-    /// What they call the group.
+    /// The group's master name in Sentinel.
     pub master: String,
-    /// How to log in at them, if that is needed.
+    /// The credentials for the sentinels, if needed.
     pub login: Option<Login>,
 }
 
-/// How to log in.
+/// Credentials for a Redis server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Login {
     /// The user; none: the default user.
     pub username: Option<String>,
-    /// The password for that.
     pub password: Secret,
 }
 
 impl Login {
-    /// The words of the request.
+    /// The arguments of the `AUTH` request.
     pub fn words(&self) -> Vec<&str> {
         ["AUTH"].into_iter().chain(self.username.as_deref()).chain([self.password.reveal()]).collect()
     }
 }
 
-/// A text that is not to be printed.
+/// A string that is redacted in debug output.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(String);
 
 impl Secret {
-    /// The text.
     pub fn reveal(&self) -> &str {
         &self.0
     }
@@ -124,7 +120,7 @@ pub struct SlotRun {
     pub first: u16,
     /// The last slot, included.
     pub last: u16,
-    /// The shard's place in the file.
+    /// The shard's index in the file.
     pub shard: usize,
 }
 
@@ -135,7 +131,6 @@ pub struct Remapped {
     pub from: ShardName,
     /// The group that gets them.
     pub to: ShardName,
-    /// How many.
     pub slots: u32,
 }
 
@@ -160,7 +155,7 @@ impl RedisConfig {
         runs
     }
 
-    /// What `later` gives to other groups than this file does, most first. Empty: each slot stays where it is.
+    /// The slots that `later` assigns to different groups than this file, largest count first. Empty if no slot changes its group.
     pub fn remapped_by(&self, later: &Self) -> Vec<Remapped> {
         let (mine, theirs) = (self.slots(), later.slots());
         let mut counts: BTreeMap<(&ShardName, &ShardName), u32> = BTreeMap::new();
@@ -184,10 +179,10 @@ impl RedisConfig {
         self.shards == other.shards && self.access == other.access && self.users == other.users
     }
 
-    /// Why this file may not follow `current`, if it may not; one that means the same may. With it, what it re-maps.
+    /// Checks whether this file may replace `current`, and returns the slots that it remaps. An equivalent file is allowed.
     ///
     /// # Errors
-    /// The reason, for people.
+    /// A human-readable reason why it may not.
     pub fn may_follow(&self, current: &Self) -> Result<Vec<Remapped>, String> {
         if self.version < current.version {
             return Err(format!("version {} is older than version {}, which is in use", self.version, current.version));
@@ -225,7 +220,7 @@ pub fn listed(remapped: &[Remapped]) -> String {
 }
 
 impl Reader<'_> {
-    /// Where the file says that its shards are groups of Redis servers; none where it does not.
+    /// The position of the key that marks the shards as Redis groups, if there is one.
     pub(super) fn redis_place(&mut self, root: &DeTable<'_>) -> Option<LineColumn> {
         let items = root.get("shard").and_then(|value| value.get_ref().as_array())?;
         let (mut redis_start, mut first_is_redis) = (None, None);

@@ -1,20 +1,20 @@
-//! Room for the next version: a number that was typed or generated too large must not be the last one.
+//! Version headroom: a mistyped or generated version number must not exhaust the range and block all later edits.
 //!
-//! A file that the catalog has accepted stays valid, whatever its version. So this is a rule for edits and not for files, and is checked before an
-//! edit is proposed.
+//! A file that the catalog has accepted must stay valid whatever its version. This check therefore applies to edits before they are
+//! proposed, and is not part of file validation.
 
 use toml::de::DeTable;
 
 use super::{ConfigError, LineColumn, ShardsFile};
 
-/// Higher versions are taken one after the other only. Even nanoseconds since 1970 are far below.
+/// Above this, the version may only increase by one. Even Unix time in nanoseconds is far below it.
 pub(super) const FREE_MAX: u64 = 9_000_000_000_000_000_000;
 
 impl ShardsFile {
-    /// Whether there is room for edits after this one.
+    /// Checks that the version leaves headroom for later edits.
     ///
     /// # Errors
-    /// There is none; the place is that of the version.
+    /// The version is too high. The error points to it.
     pub fn check_room(&self, file: &str) -> Result<(), ConfigError> {
         let (version, base, text) = match self {
             Self::Cluster(config) => (config.version, config.base, &config.text),

@@ -1,7 +1,6 @@
-//! What a `[[shard]]` says besides its name and its nodes.
+//! The settings of a `[[shard]]` other than its name and nodes.
 //!
-//! The same value goes from the file into the catalog. Shards are compared, copied and stored with the whole value, so a new key cannot be
-//! forgotten.
+//! The file and the catalog share this type. It is compared, copied and stored as a whole, so a new key cannot be forgotten anywhere.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,8 +8,8 @@ use super::parse::{Keys, Reader, Section};
 
 pub(super) const SHARD_KEYS: Keys = Keys::of_first_release(&["name", "nodes", "weight", "kind"]);
 
-/// The settings of a shard. In the catalog they are fields of its record, so one that is new needs a `serde(default)` and is left out where it
-/// has that.
+/// The settings of a shard. They are flattened into its catalog record, so a new field needs `serde(default)` and must be omitted when it
+/// has the default value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardSettings {
     /// Its share of the slots.

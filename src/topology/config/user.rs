@@ -1,19 +1,19 @@
-//! `[[user]]` of a `shards.toml`, of either kind.
+//! The `[[user]]` tables of a `shards.toml` of either kind.
 //!
-//! Invariant: a file with users has one called `default`, so that nobody is shut out or let in by silence.
+//! Invariant: a file with users must define `default`, so that an omission never locks clients out or lets them in.
 
 use super::parse::{Definitions, Keys, Reader, Section};
 use super::{LineColumn, ShardsFile};
 use crate::topology::rules::UserRules;
 
-/// Who a client is that does not log in.
+/// The user of a client that has not authenticated.
 pub const DEFAULT_USER: &str = "default";
-/// The most users. They travel with every revision of the catalog.
+/// The maximum number of users. They are sent with every revision of the catalog.
 const USERS_MAX: usize = 256;
-/// The longest rules of one user.
+/// The maximum length of one user's rules.
 const RULES_BYTES_MAX: usize = 1024;
 const LIMIT_MAX: u64 = 1_000_000_000;
-/// They came together with `user`, which has their level.
+/// These keys were introduced with `user`, which carries their feature level.
 const USER_KEYS: Keys =
     Keys::of_first_release(&["name", "rules", "connections", "requests_per_second", "unchecked_scripts"]);
 
@@ -22,25 +22,25 @@ const USER_KEYS: Keys =
 pub struct UserConfig {
     /// What clients log in as.
     pub name: String,
-    /// Passwords, and what is allowed.
+    /// The ACL rules: passwords and permissions.
     pub rules: UserRules,
-    /// The most connections at each proxy.
+    /// The connection limit per proxy.
     pub connections: Option<u64>,
-    /// The most requests at each proxy.
+    /// The rate limit per proxy.
     pub requests_per_second: Option<u64>,
-    /// Whether the user may run scripts on Redis servers, where the rules do not hold for what these call.
+    /// Whether the user may run scripts on Redis servers, where the ACL rules cannot be enforced on the commands that they call.
     pub unchecked_scripts: bool,
 }
 
 impl UserConfig {
-    /// Who everybody is where there are no users.
+    /// The unrestricted default user of a file without users.
     pub fn open_default() -> Self {
         let rules = UserRules::parse("on nopass ~* &* +@all").expect("these are rules");
         Self { name: DEFAULT_USER.to_owned(), rules, ..Self::default() }
     }
 }
 
-/// The users of a file in its order, each with the place of its rules. Equal where they mean the same.
+/// The users in file order, each with the position of its rules. Equality ignores order and positions.
 #[derive(Clone, Debug, Default)]
 pub struct UserList(Vec<(UserConfig, LineColumn)>);
 
@@ -50,12 +50,11 @@ impl UserList {
         self.0.is_empty()
     }
 
-    /// All of them.
     pub fn iter(&self) -> impl Iterator<Item = &UserConfig> {
         self.0.iter().map(|(user, _)| user)
     }
 
-    /// All of them, and where their rules stand.
+    /// The users with the positions of their rules.
     pub fn with_places(&self) -> &[(UserConfig, LineColumn)] {
         &self.0
     }
@@ -83,7 +82,6 @@ impl PartialEq for UserList {
 }
 
 impl ShardsFile {
-    /// Its users.
     pub const fn users(&self) -> &UserList {
         match self {
             Self::Cluster(config) => &config.users,
