@@ -1,6 +1,6 @@
-//! The five fields of a crontab, and the next time that they name.
+//! Parses five-field cron expressions and computes their next occurrence.
 //!
-//! It is our own, since apply accepts or refuses an expression: that must not change with a library's release.
+//! This does not use a library, because apply accepts or rejects expressions and that verdict must not change with a library's version.
 
 use jiff::civil::{Date, DateTime};
 use jiff::tz::{AmbiguousOffset, TimeZone};
@@ -22,7 +22,7 @@ const SHORT_FORMS: [(&str, &str); 7] = [
     ("@hourly", "0 * * * *"),
 ];
 
-/// An expression: for each field a bit for each value that it names.
+/// A parsed expression, with one bitmap of values per field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cron {
     minutes: u64,
@@ -36,7 +36,7 @@ pub struct Cron {
 
 impl Cron {
     /// # Errors
-    /// What is wrong, and in which field.
+    /// A message that describes the problem and names the field.
     pub fn parse(text: &[u8]) -> Result<Self, String> {
         let text = std::str::from_utf8(text).ok().filter(|text| text.len() <= BYTES_MAX);
         let text = text.ok_or("it is no text of at most 200 bytes")?.trim();
@@ -67,12 +67,12 @@ impl Cron {
         }
     }
 
-    /// The first time after this date. One that a change of the clocks leaves out comes with the change. One that there is twice comes once,
-    /// unless every hour is named.
+    /// The first occurrence after `date_ms`. A time skipped by a daylight saving change fires at the change. A repeated time fires once,
+    /// unless the expression matches every hour.
     pub fn next_after(&self, date_ms: u64, zone: &TimeZone) -> Option<u64> {
         let after = Timestamp::from_millisecond(date_ms.try_into().ok()?).ok()?;
         let now = zone.to_datetime(after);
-        // Clocks that are set back bring earlier times of day once more.
+        // Start earlier, because setting the clocks back repeats earlier times of day.
         let from = now.checked_sub(3.hours()).ok()?;
         let days = from.date().series(1.day()).take(40 * 366).filter(|day| self.names(*day)).take(DAYS_MAX);
         let times = days.flat_map(|day| {
@@ -102,7 +102,7 @@ impl Cron {
             && if self.is_either { is_day || is_weekday } else { is_day && is_weekday }
     }
 
-    /// When clocks show a time, and when they do once more.
+    /// The instant of a local time, and its second instant if the time is repeated.
     fn moments(&self, time: DateTime, zone: &TimeZone) -> [Option<Timestamp>; 2] {
         match zone.to_ambiguous_timestamp(time).offset() {
             AmbiguousOffset::Unambiguous { offset } => [offset.to_timestamp(time).ok(), None],
@@ -122,7 +122,7 @@ const fn has(bits: u64, value: u32) -> bool {
     bits >> value & 1 == 1
 }
 
-/// The values that a field names. `names` are those of the values from `least` on.
+/// Parses a field into a bitmap. `names` gives the names of the values starting at `least`.
 fn values(field: &str, least: u32, most: u32, names: &[&str]) -> Option<u64> {
     let value = |text: &str| match names.iter().position(|name| name.eq_ignore_ascii_case(text)) {
         Some(at) => Some(least + at as u32),

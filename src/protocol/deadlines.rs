@@ -1,28 +1,27 @@
-//! How long a request may wait for its answer before the client gets an error.
+//! Request timeouts: how long a request may wait before the client gets an error.
 //!
-//! Common clients give up by themselves, and some then ask again on their own: redis-py 8 after 5 s and ten times, go-redis
-//! after 5 s (3 s before) and three times. What they ask again is a new write, so an `INCR` counts twice. A client that hears in time that
-//! the outcome is unknown can decide what to do.
+//! Common clients have their own timeouts, and some then retry automatically: redis-py 8 after 5 s, ten times; go-redis after 5 s
+//! (formerly 3 s), three times. Such a retry is a new write, so an `INCR` is applied twice. A client that learns in time that the outcome
+//! is unknown can decide what to do.
 //!
-//! Large requests take longer on their way, to followers and to disks; so does a large reply. Both get what a slow link
-//! needs for them.
+//! Large requests take longer to reach followers and disks, and large replies take longer too. Both get extra time based on a slow link.
 
 use std::time::Duration;
 
-/// For a request of a few bytes, unless a process is told otherwise. Elections take 0.7 s after a leader hung.
+/// The default timeout for a small request. An election takes 0.7 s after a leader hangs.
 pub const SHORT: Duration = Duration::from_millis(2500);
-/// For any request, however large. A write counts as forgotten, and is not asked for again, 60 s after it was born.
+/// The maximum timeout for any request. A write counts as forgotten, and is no longer retried, 60 s after it was first sent.
 pub const LONGEST: Duration = Duration::from_secs(30);
-/// What even a link of 100 Mbit/s carries.
+/// A throughput that even a 100 Mbit/s link achieves.
 const BYTES_PER_MS: usize = 8 * 1024;
 
-/// What so many bytes need on their way.
+/// The time allowed for transferring this many bytes.
 #[inline]
 pub const fn for_bytes(bytes: usize) -> Duration {
     Duration::from_millis((bytes / BYTES_PER_MS) as u64)
 }
 
-/// How long a request waits that needs `short` without its bytes.
+/// The timeout `short`, extended by the transfer time of `bytes`.
 #[inline]
 pub fn with_bytes(short: Duration, bytes: usize) -> Duration {
     (short + for_bytes(bytes)).min(LONGEST)

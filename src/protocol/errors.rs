@@ -1,16 +1,16 @@
-//! Every error text that a client may see, to the letter Redis 7.2's where Redis has it.
+//! The error messages that clients can see. They match Redis 7.2 exactly wherever Redis has the same error.
 //!
-//! A text is an error code and a sentence, without the leading `-` and the line's end ([`ReplyWriter::error`] adds
-//! them). Where a text quotes what the client sent, the bytes are the client's own, so those are written whole.
+//! A message is an error code and a sentence, without the leading `-` and the CRLF ([`ReplyWriter::error`] adds them). Messages that
+//! quote the client's raw bytes are written as complete replies.
 //!
 //! [`ReplyWriter::error`]: super::resp::reply::ReplyWriter::error
 
 use super::internal::frame::RefusalReason;
 use super::resp::request::Args;
 
-/// A value that is not a string where a string is needed.
+/// A key holds the wrong type for the command.
 pub const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
-/// Arguments in no known order.
+/// Arguments that do not match the command's syntax.
 pub const SYNTAX: &str = "ERR syntax error";
 /// An argument or a value that should be an integer.
 pub const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
@@ -22,7 +22,7 @@ pub const OUT_OF_RANGE: &str = "ERR value is out of range";
 pub const NOT_32_BITS: &str = "ERR value is out of range, value must between -2147483648 and 2147483647";
 /// An integer that must not be negative.
 pub const NOT_POSITIVE: &str = "ERR value is out of range, must be positive";
-/// A count whose magnitude must be one too.
+/// A count whose absolute value does not fit an `i64`.
 pub const COUNT_OUT_OF_RANGE: &str =
     "ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807";
 /// A number of keys below one.
@@ -41,7 +41,7 @@ pub const SORT_BY_SLOTS: &str = "ERR BY option of SORT denied in cluster mode wh
 /// SORT GET with a pattern that may name keys of other slots.
 pub const SORT_GET_SLOTS: &str = "ERR GET option of SORT denied in cluster mode when keys formed by the pattern may be \
     in different slots.";
-/// SORT by number of what is none.
+/// A numeric SORT of non-numeric values.
 pub const SORT_SCORES: &str = "ERR One or more scores can't be converted into double";
 /// COPY onto itself.
 pub const SAME_OBJECT: &str = "ERR source and destination objects are the same";
@@ -51,9 +51,9 @@ pub const STRING_TOO_LONG: &str = "ERR string exceeds maximum allowed size (prot
 pub const OFFSET_OUT_OF_RANGE: &str = "ERR offset is out of range";
 /// INCR past 64 bits.
 pub const INCREMENT_OVERFLOW: &str = "ERR increment or decrement would overflow";
-/// DECRBY by the one number that has no opposite.
+/// DECRBY by `i64::MIN`, which cannot be negated.
 pub const DECREMENT_OVERFLOW: &str = "ERR decrement would overflow";
-/// INCRBYFLOAT past all numbers.
+/// INCRBYFLOAT with a non-finite result.
 pub const INCREMENT_NOT_FINITE: &str = "ERR increment would produce NaN or Infinity";
 /// A bit's position.
 pub const BIT_OFFSET: &str = "ERR bit offset is not an integer or out of range";
@@ -97,12 +97,12 @@ pub const SWAPDB_SECOND: &str = "ERR invalid second DB index";
 pub const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 /// A write that would need more memory than there is.
 pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
-/// OBJECT IDLETIME under a policy that goes by frequency.
+/// OBJECT IDLETIME under an LFU policy.
 pub const NO_IDLE_TIME: &str = "ERR An LFU maxmemory policy is selected, idle time not tracked. \
     Please note that when switching between policies at runtime LRU and LFU data will take some time to adjust.";
-/// CONFIG SET of what the catalog keeps.
+/// CONFIG SET of a setting stored in the catalog timed out.
 pub const CONFIG_TIMEOUT: &str = "TIMEOUT the nodes did not confirm the new setting in time; it may still take effect";
-/// A write that would need more space on disk than there is. Redis says `MISCONF` while it cannot write to its disk.
+/// A write while the disks are nearly full. Redis also returns `MISCONF` while it cannot write to its disk.
 pub const DISK_FULL: &str =
     "MISCONF the disks of this shard are nearly full; nothing was changed. Reads and deletions go on";
 /// `FUNCTION FLUSH` with another word.
@@ -126,9 +126,9 @@ pub const HELLO_NO_AUTH: &str = "NOAUTH HELLO must be called with the client alr
 pub const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 /// A request that needs to know the users, while no catalog is known.
 pub const USERS_UNKNOWN: &str = "UNAVAILABLE the users are not known yet: no node has told of the cluster";
-/// ACL SETUSER and its like.
+/// ACL SETUSER and similar commands.
 pub const USERS_IN_FILE: &str = "ERR users are kept in shards.toml";
-/// A script for Redis servers, of a user who may not do everything.
+/// A restricted user sent a script to Redis servers.
 pub const UNCHECKED_SCRIPT: &str = "NOPERM scripts on Redis servers are not held to the rules of this user: \
     `unchecked_scripts = true` in shards.toml allows them all the same";
 /// HELLO with a version that is not 2 or 3.
@@ -137,7 +137,7 @@ pub const NO_PROTOCOL: &str = "NOPROTO unsupported protocol version";
 pub const PROTOCOL_NOT_A_NUMBER: &str = "ERR Protocol version is not an integer or out of range";
 /// CLIENT SETNAME.
 pub const CLIENT_NAME: &str = "ERR Client names cannot contain spaces, newlines or special characters.";
-/// CLIENT KILL of one who is not there.
+/// CLIENT KILL of an unknown client.
 pub const NO_SUCH_CLIENT: &str = "ERR No such client";
 /// CLIENT READS with an unknown word.
 pub const READ_LEVEL: &str = "ERR unknown read level: it is one of strong, session, any";
@@ -155,14 +155,14 @@ pub const NOT_IN_MULTI: &str = "ERR Command not allowed inside a transaction";
 /// EXEC of a transaction of which a command could not be queued.
 pub const EXEC_ABORT: &str = "EXECABORT Transaction discarded because of previous errors.";
 
-// Pontoon's own. `TIMEOUT` says that a request may have been done, `UNAVAILABLE` that it surely was not.
+// Errors specific to Pontoon. `TIMEOUT` means that a request may have been executed, `UNAVAILABLE` that it certainly was not.
 
 /// A write was sent and its answer did not come in time.
 pub const OUTCOME_UNKNOWN: &str = "TIMEOUT the outcome of this write is unknown: it was sent, and its shard did not \
     answer in time; it may or may not have been applied";
 /// A read was sent and its answer did not come in time.
 pub const READ_TIMED_OUT: &str = "TIMEOUT this read was not answered in time";
-/// A read of level `any` that no replica could answer.
+/// No replica could serve a read at read level `any`.
 pub const NOT_FRESH: &str = "UNAVAILABLE this read was not answered in time: its shard has no reachable leader, and no \
     reachable replica is sure to be as fresh as its node's --max-staleness-ms demands";
 /// A read that needed a leader.
@@ -178,7 +178,7 @@ pub const NOT_SENT: &str = "UNAVAILABLE this request was not sent: its shard had
 pub fn not_sent(reason: &str) -> String {
     if reason.is_empty() { NOT_SENT.to_owned() } else { format!("{NOT_SENT} ({reason})") }
 }
-/// How the error for a write begins that was not executed although its shard has a leader.
+/// The error prefix for a write that was not executed although its shard has a leader.
 const NOT_EXECUTED: &str = "UNAVAILABLE this request was not executed: ";
 
 /// Why a request was not executed by its deadline.
@@ -263,21 +263,21 @@ pub fn is_not_executed(error: &[u8]) -> bool {
     error.starts_with(NOT_SENT.as_bytes()) || error.starts_with(NOT_EXECUTED.as_bytes())
 }
 
-/// A command that a server knows, whose keys cannot be told from its arguments.
+/// A Redis server's command whose keys cannot be determined from its arguments.
 pub fn keys_unknown(name: &str) -> String {
     format!(
         "ERR the keys of '{name}' cannot be told from its arguments, so that no shard of several is known to have them"
     )
 }
-/// A command that a server knows, without keys.
+/// A Redis server's command that has no keys to route by.
 pub fn keyless_for_one_shard(name: &str) -> String {
     format!("ERR '{name}' names no keys, so that no shard of several is the one that it is for")
 }
-/// A command that a server knows, which concerns its connection or is an operator's.
+/// A Redis server's command that is administrative or affects the server connection.
 pub fn not_through_proxy(name: &str) -> String {
     format!("ERR '{name}' is not for clients of a proxy: ask the servers themselves")
 }
-/// A command of a client that listens in RESP2, where messages and replies cannot be told apart.
+/// A command from a RESP2 client in subscribed mode, where messages and replies cannot be told apart.
 pub fn only_listens(name: &str) -> String {
     format!(
         "ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this \
@@ -286,7 +286,7 @@ pub fn only_listens(name: &str) -> String {
 }
 /// SHUTDOWN.
 pub const SHUTDOWN_REFUSED: &str = "ERR SHUTDOWN is not for clients: an operator stops the process by its signal";
-/// More waiting requests than there is room for.
+/// The queue of waiting requests is full.
 pub const OVERLOADED: &str = "UNAVAILABLE too many requests are waiting for this shard; nothing was changed";
 /// A request for a slot that no shard is known to own.
 pub const NO_OWNER: &str = "UNAVAILABLE the slot of this key has no known owner yet; nothing was changed";
@@ -304,13 +304,13 @@ pub const TIMEOUT_NOT_A_FLOAT: &str = "ERR timeout is not a float or out of rang
 pub const TIMEOUT_NEGATIVE: &str = "ERR timeout is negative";
 /// A blocking command's time-out past all time.
 pub const TIMEOUT_OUT_OF_RANGE: &str = "ERR timeout is out of range";
-/// What a client gets that another one unblocked.
+/// The reply to a client that was unblocked by `CLIENT UNBLOCK ERROR`.
 pub const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 /// More blocked clients than a shard keeps.
 pub const TOO_MANY_BLOCKED: &str = "ERR too many clients are blocked in this shard";
 /// A blocking command on a node's own port.
 pub const BLOCKING_NEEDS_A_PROXY: &str = "ERR blocking pops need a proxy: a node's own port waits only for streams";
-/// A command about messages on a node's own port.
+/// A pub/sub command on a node's own port.
 pub const MESSAGES_NEED_A_PROXY: &str = "ERR messages need a proxy: a node's own port has none";
 /// A command about all keys on a node's own port, where there are several shards.
 pub const EVERY_SHARD_NEEDS_A_PROXY: &str = "ERR this command concerns every shard: ask a proxy";
@@ -348,7 +348,7 @@ pub fn part_failed(shard: &str, error: &str) -> String {
     format!("{code} the part of this request for shard {shard} failed: {text}")
 }
 
-/// A command over all keys that `left` slots were not asked for in time, as they were on their way from shard to shard.
+/// A command over all keys timed out with `left` slots not covered, because they were migrating.
 pub fn not_covered(write: bool, left: usize) -> String {
     let all = "of the 16384 slots could not be asked in time, since nobody served them";
     if write {
@@ -363,10 +363,10 @@ pub fn exec_abort(error: &str) -> String {
     format!("{EXEC_ABORTED}{error}")
 }
 
-/// What stands before that error.
+/// The prefix of that error.
 const EXEC_ABORTED: &str = "EXECABORT Transaction discarded because of: ";
 
-/// The codes of errors that the cluster is to blame for, and not the client.
+/// The error codes that indicate a cluster failure, as opposed to a client error.
 pub const FAILURE_CODES: [&str; 4] = ["MISCONF", "OOM", "TIMEOUT", "UNAVAILABLE"];
 
 /// Which of [`FAILURE_CODES`] a reply has, itself or as the reason why a transaction was discarded.
@@ -382,7 +382,7 @@ pub fn every_shard_in_multi(command: &str) -> String {
     format!("CROSSSLOT '{command}' concerns every shard and cannot be part of a transaction")
 }
 
-/// More would have to go from shard to shard than may.
+/// A cross-shard transaction would transfer more data between shards than the limit allows.
 pub fn too_long_to_travel(bytes: u64) -> String {
     let (mebibytes, most) = (bytes.div_ceil(1 << 20), super::internal::txn::TRAVEL_BYTES_MAX >> 20);
     format!(
@@ -396,7 +396,7 @@ pub const NON_LOCAL_KEY: &str =
 
 /// A read that found more than a reply can hold.
 pub const REPLY_TOO_LONG: &str = "ERR the reply is too long: ask for less at a time";
-/// A write of which the same holds.
+/// A write that took effect but whose reply is too long.
 pub const WRITTEN_REPLY_TOO_LONG: &str = "ERR the reply is too long and is lost, but the command took effect";
 
 /// A redirect, shown to clients who talk to a node without a proxy.

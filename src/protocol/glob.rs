@@ -1,11 +1,11 @@
 //! Glob patterns as Redis matches them (`stringmatchlen`), oddities included.
 //!
 //! `*`, `?`, `[abc]`, `[^a-c]`, `\` before any byte. An unclosed class ends with the pattern, a reversed range is turned
-//! around, no pattern but `*` and the empty one matches the empty text. Work is
-//! bounded by pattern times text (one star at a time is tried again, which for globs is enough).
+//! around, and only `*` and the empty pattern match the empty text. The cost is bounded by pattern length times text length, because only
+//! the most recent star is backtracked, which is sufficient for globs.
 //!
-//! That product can take minutes, so patterns from clients are limited: a command that can fail matches by a [`Matcher`], and a pattern
-//! that is kept for later is checked by [`longest_retried_bytes`].
+//! That can still take minutes, so client patterns are limited: a command that can fail uses a [`Matcher`], and a pattern that is stored
+//! for later is checked with [`longest_retried_bytes`].
 
 use std::cell::Cell;
 
@@ -19,16 +19,16 @@ const STEPS_AT_START: u64 = 1_000_000;
 const STEPS_PER_BYTE: u64 = 256;
 const TOO_COSTLY: &str = "ERR the pattern takes too long to match: shorten the parts that follow a '*'";
 
-/// Redis matches a star by recursion, and with more of them nothing.
+/// Redis matches stars recursively, and a pattern with more than this many matches nothing.
 const STARS_MAX: usize = 1000;
 
 thread_local! {
-    /// Bytes of patterns that may still be compared, within [`metered`].
+    /// The remaining budget of pattern bytes to compare, inside [`metered`].
     static ALLOWANCE: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
-/// Lets all matching within `work` compare so many bytes of patterns, and returns how many it did. After that nothing matches. For commands
-/// of scripts, whose patterns could else keep all replicas busy for minutes.
+/// Runs `work` with a budget of pattern bytes to compare, and returns the amount used. Nothing matches once the budget is spent. This is
+/// for commands in scripts, whose patterns could otherwise keep all replicas busy for minutes.
 pub fn metered<R>(allowance: u64, work: impl FnOnce() -> R) -> (R, u64) {
     ALLOWANCE.set(Some(allowance));
     let result = work();
@@ -85,7 +85,7 @@ impl<'a> Matcher<'a> {
     pub fn matches(&self, text: &[u8]) -> bool {
         let Some(pattern) = self.pattern else { return true };
         if !self.ignores_case && ALLOWANCE.get().is_some() {
-            // A script pays for the work instead.
+            // A script's own budget is charged instead.
             return matches(pattern, text);
         }
         if self.steps_left.get() == 0 {
@@ -109,7 +109,7 @@ impl<'a> Matcher<'a> {
         found
     }
 
-    /// Checks that all answers were true.
+    /// Checks that the limit was not reached, so that all results were correct.
     ///
     /// # Errors
     /// The error for the client, if the limit was reached.
@@ -140,7 +140,7 @@ fn element_bytes(pattern: &[u8]) -> usize {
     }
 }
 
-/// Before each step `pay` gets the rest of the pattern, and whether the text is at its end. It can stop the match.
+/// Calls `pay` before each step with the rest of the pattern and whether the text is exhausted. `pay` can abort the match.
 fn matches_with<const NOCASE: bool>(pattern: &[u8], text: &[u8], mut pay: impl FnMut(&[u8], bool) -> bool) -> bool {
     if text.is_empty() {
         return pattern.is_empty() || pattern == b"*";
@@ -160,7 +160,7 @@ fn matches_with<const NOCASE: bool>(pattern: &[u8], text: &[u8], mut pay: impl F
             if after.is_empty() {
                 return true;
             }
-            // A run of stars is one.
+            // Consecutive stars count as one.
             stars += usize::from(after[0] != b'*');
             if stars > STARS_MAX {
                 return false;
@@ -179,7 +179,7 @@ fn matches_with<const NOCASE: bool>(pattern: &[u8], text: &[u8], mut pay: impl F
     }
 }
 
-/// The pattern behind its first element, if that matches the byte.
+/// Returns the rest of the pattern if its first element matches the byte.
 fn match_one<const NOCASE: bool>(pattern: &[u8], byte: u8) -> Option<&[u8]> {
     let (literal, after) = match pattern {
         [] => return None,
@@ -194,7 +194,7 @@ fn match_one<const NOCASE: bool>(pattern: &[u8], byte: u8) -> Option<&[u8]> {
     (fold::<NOCASE>(*literal) == fold::<NOCASE>(byte)).then_some(after)
 }
 
-/// Whether a class, from behind its opening bracket, matches the byte; and the pattern behind it.
+/// Matches a character class, starting after its opening bracket. Also returns the rest of the pattern.
 fn match_class<const NOCASE: bool>(class: &[u8], byte: u8) -> (bool, &[u8]) {
     let (negated, mut rest) = match class {
         [b'^', rest @ ..] => (true, rest),

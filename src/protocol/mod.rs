@@ -1,4 +1,4 @@
-//! Bytes and their meaning, without IO: RESP, the protocols of memcached and beanstalkd, the proxy-node frames, the command table, the texts of errors.
+//! Wire formats without I/O: RESP, the memcached and beanstalkd protocols, the internal frames, the command table and error messages.
 
 pub mod access;
 pub mod beanstalk;
@@ -17,5 +17,5 @@ pub mod resp;
 pub mod script;
 pub mod wire;
 
-/// The Redis whose commands and replies these are.
+/// The Redis version whose commands and replies Pontoon implements.
 pub const REDIS_VERSION: &str = "7.2.6";

@@ -1,11 +1,11 @@
-//! Lists and counts in sentences for people.
+//! Formats lists, counts, sizes and durations for human-readable output.
 
 use std::fmt::Display;
 
-/// So many are named in a line.
+/// The maximum number of names listed on one line.
 const NAMED_MAX: usize = 8;
 
-/// On one line, like `a, b and 300 more`; none where there are none.
+/// Formats a list like `a, b and 300 more`. Returns `None` if it is empty.
 pub fn named(names: impl IntoIterator<Item = impl Display>) -> Option<String> {
     let mut names = names.into_iter();
     let named = names.by_ref().take(NAMED_MAX).map(|name| name.to_string()).reduce(|text, name| text + ", " + &name)?;
@@ -24,7 +24,7 @@ pub fn count_of(count: usize, thing: &str) -> String {
     }
 }
 
-/// A number of bytes for people.
+/// Formats a size with a binary unit.
 pub fn size(bytes: u64) -> String {
     const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];
     let mut value = bytes as f64;
@@ -38,7 +38,7 @@ pub fn size(bytes: u64) -> String {
     if unit == "bytes" { format!("{bytes} bytes") } else { format!("{value:.1} {unit}") }
 }
 
-/// A duration for people.
+/// Formats a duration for display.
 pub fn duration(ms: u64) -> String {
     let seconds = ms.div_ceil(1000);
     match seconds {
@@ -48,7 +48,7 @@ pub fn duration(ms: u64) -> String {
     }
 }
 
-/// Columns of one width each.
+/// Pads the cells so that the columns line up.
 pub fn rows_aligned(rows: &[Vec<String>]) -> Vec<String> {
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     let width = |column: usize| rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max();

@@ -1,36 +1,36 @@
-//! Queues over several shards. A name that ends in `#n` stands for `n` queues, its *parts*: `tokens#64` for `tokens#64:0` to `:63`.
+//! Partitioned queues. A name that ends in `#n` stands for `n` queues, its *parts*: `tokens#64` for `tokens#64:0` to `:63`.
 //!
-//! A request that names the whole becomes requests to parts before it is routed. A named task is in the part that its name's CRC-32 says.
-//! Another one is in that of its lane, or in any, and has the part in its id: `:17:4711`.
+//! A request to the whole queue is rewritten into requests to parts before routing. A named task goes to the part given by the CRC-32 of
+//! its name. An unnamed task goes to its lane's part, or to any part, and carries the part number in its ID: `:17:4711`.
 
 use super::command::{Merge, TakeRequest};
 use super::errors;
 use super::numbers::parse_i64;
 use super::resp::request::{Args, request_of};
 
-/// The most parts.
+/// The maximum number of parts.
 pub const PARTS_MAX: u32 = 1024;
-/// Said of a request that names the whole where only one part can be meant.
+/// The error for a request to the whole queue where only a single part is allowed.
 pub const SEVERAL_PARTS: &str = "ERR in a transaction or a script this command can be about one part of the queue only";
 const BAD_COUNT: &str = "ERR a queue has 1 to 1024 parts";
-/// Of the name, and of other words that are repeated for each part.
+/// The size limit for the name and other arguments that are repeated for each part.
 const REPEATED_BYTES_MAX: usize = 1024;
 const LONG_NAME: &str = "ERR the name of a queue with parts has 1024 bytes at most";
 const ID_WITH_LANE: &str = "ERR in a queue with parts a task cannot have both an ID and a LANE";
 
-/// The name of a queue with parts, or of one of these.
+/// The name of a partitioned queue, or of one of its parts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PartedName<'a> {
     /// The name of the whole.
     pub whole: &'a [u8],
-    /// How many parts it says.
+    /// The number of parts.
     pub count: u32,
-    /// Which of them is meant; none: the whole.
+    /// The part, or `None` for the whole queue.
     pub part: Option<u32>,
 }
 
 impl<'a> PartedName<'a> {
-    /// None: it is the name of an ordinary queue.
+    /// Returns `None` for the name of an ordinary queue.
     pub fn of(key: &'a [u8]) -> Option<Self> {
         key.last().filter(|last| last.is_ascii_digit())?;
         let sign = memchr::memrchr(b'#', key)?;
@@ -50,7 +50,7 @@ impl<'a> PartedName<'a> {
         id.strip_prefix(b":").map_or_else(|| self.part_for(id), |rest| self.leading_part(rest))
     }
 
-    /// The part that an id or a cursor begins with. Any will say that there is no such thing.
+    /// The part number at the start of an ID or cursor. Invalid input maps to part 0, since any part will report it as not found.
     fn leading_part(self, text: &[u8]) -> u32 {
         split_part(text).map(|(part, _)| part).filter(|part| *part < self.count).unwrap_or(0)
     }
@@ -72,21 +72,21 @@ fn number(digits: &[u8]) -> Option<u32> {
     Some(u32::try_from(number).unwrap_or(u32::MAX))
 }
 
-/// What a request for a whole queue becomes.
+/// The per-part requests for a request to a whole queue.
 #[derive(Debug, PartialEq, Eq)]
 pub struct PartRequests {
     /// At least one.
     pub requests: Vec<Vec<u8>>,
-    /// How their replies become one.
+    /// How to merge their replies.
     pub merge: Merge,
     /// Which request each id went to.
     pub request_of_id: Vec<u16>,
 }
 
-/// The requests that stand for one of `TASK.*`; none: it names no whole. `chance`: any number.
+/// Rewrites a `TASK.*` request for the parts. Returns `None` if it names no whole queue. `chance` supplies a random number.
 ///
 /// # Errors
-/// What is wrong with it.
+/// The error for the client.
 pub fn to_parts(args: Args<'_>, chance: impl FnOnce() -> u64) -> Result<Option<PartRequests>, &'static str> {
     let one = |request| PartRequests { requests: vec![request], merge: Merge::Sum, request_of_id: Vec::new() };
     if args.is(0, "task.take") {
@@ -140,7 +140,7 @@ fn whole(key: &[u8]) -> Result<Option<PartedName<'_>>, &'static str> {
     }
 }
 
-/// It begins with any part, or all workers would ask the same one first.
+/// Starts at a random part, so that workers do not all poll the same part first.
 fn take_from_parts(args: Args<'_>, chance: impl FnOnce() -> u64) -> Result<Option<Vec<u8>>, &'static str> {
     let Some(take) = (args.len() > 1).then(|| TakeRequest::parse(args).ok()).flatten() else { return Ok(None) };
     if take.queues(args).all(|key| whole(key) == Ok(None)) {
@@ -161,7 +161,7 @@ fn take_from_parts(args: Args<'_>, chance: impl FnOnce() -> u64) -> Result<Optio
     Ok(Some(request(args, &keys[0], words)))
 }
 
-/// Of a request whose ids begin at `first`, with so many words each.
+/// Splits a request by task ID. The IDs start at argument `first`, `step` arguments apart.
 fn by_ids(
     args: Args<'_>,
     name: PartedName<'_>,
@@ -174,7 +174,7 @@ fn by_ids(
     }
     let (mut parts, mut request_of_id) = (Vec::<(u32, Vec<&[u8]>)>::new(), Vec::new());
     for at in (first..args.len()).step_by(step) {
-        // Else one part refuses a token that is no number, and the others have changed.
+        // Validate up front, or one part would reject a non-numeric token after others have already changed.
         if step > 1 && parse_i64(args.get(at + 1)).is_none() {
             return Err(errors::NOT_AN_INTEGER);
         }

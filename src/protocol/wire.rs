@@ -1,4 +1,5 @@
-//! Enums and structs as bytes: a tag for the variant, then the fields in order. Numbers are little endian, and byte strings follow their `u32` length.
+//! Binary serialization of enums and structs: a variant tag, then the fields in order. Numbers are little endian, and byte strings have a
+//! `u32` length prefix.
 
 use std::time::Duration;
 
@@ -8,31 +9,31 @@ use crate::topology::{
     ClusterId, Database, Epoch, LogIndex, LogTime, ReplicaId, Selection, SessionId, ShardId, Slot, SlotLocation, Term,
 };
 
-/// What can be a field.
+/// A type with a wire encoding.
 pub trait Wire<'a>: Sized {
-    /// Appends it.
+    /// Appends the encoded value.
     fn put(&self, out: &mut Vec<u8>);
-    /// Cuts one off `rest`; none: that starts with something else.
+    /// Decodes one value and advances `rest`. Returns `None` if the input is malformed.
     fn take(rest: &mut &'a [u8]) -> Option<Self>;
 
-    /// Its bytes.
+    /// Encodes into a new buffer.
     fn encoded(&self) -> Vec<u8> {
         let mut out = Vec::new();
         self.put(&mut out);
         out
     }
 
-    /// The one that is all of `bytes`.
+    /// Decodes a value that fills `bytes`.
     fn decoded(mut bytes: &'a [u8]) -> Option<Self> {
         Self::take(&mut bytes).filter(|_| bytes.is_empty())
     }
 
-    /// Those that follow each other in `bytes`.
+    /// Decodes consecutive values.
     fn all_in(mut bytes: &'a [u8]) -> impl Iterator<Item = Self> {
         std::iter::from_fn(move || Self::take(&mut bytes))
     }
 
-    /// Whether `bytes` has nothing else.
+    /// Whether `bytes` consists entirely of valid values.
     fn fill(mut bytes: &'a [u8]) -> bool {
         while !bytes.is_empty() {
             if Self::take(&mut bytes).is_none() {
@@ -58,7 +59,7 @@ macro_rules! numbers {
 }
 numbers!(u8 u16 u32 u64 u128 i64);
 
-/// Types that are written as another one.
+/// Implements `Wire` by converting to and from another type.
 macro_rules! written_as {
     ($($own:ty => $other:ty: $to:expr, $from:expr;)*) => {$(
         impl Wire<'_> for $own {
@@ -146,7 +147,7 @@ impl<'a, T: Wire<'a>> Wire<'a> for Option<T> {
     }
 }
 
-/// Defines an enum together with its bytes, so that the two cannot differ.
+/// Defines an enum together with its encoding, so that the two cannot diverge.
 macro_rules! wire_enum {
     (
         $(#[$doc:meta])* pub enum $name:ident $(<$life:lifetime>)? {
@@ -189,7 +190,7 @@ macro_rules! wire_enum {
 }
 pub(crate) use wire_enum;
 
-/// The same for a struct.
+/// Defines a struct together with its encoding.
 macro_rules! wire_struct {
     (
         $(#[$doc:meta])* pub struct $name:ident $(<$life:lifetime>)? {

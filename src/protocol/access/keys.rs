@@ -1,7 +1,7 @@
-//! Whether a request keeps to the keys that a selector allows.
+//! ACL checks on the keys of a request.
 //!
-//! Redis looks only at keys that a request names, so a user of `~shop:*` may list and flush the keys of all others. Here a request that
-//! reaches keys without naming them needs the right to all that it could reach. So no reply has to be filtered.
+//! Redis checks only the keys that a request names, so a user with `~shop:*` can list and flush everyone's keys. Here, a request that
+//! reaches keys without naming them needs permission for every key it could reach. No reply therefore has to be filtered.
 
 use super::Denial;
 use crate::protocol::command::flags::KeyFlags;
@@ -15,16 +15,16 @@ const WRITE: KeyFlags = KeyFlags::of(&[KeyFlag::Insert, KeyFlag::Update, KeyFlag
 /// Options that say which keys a request reaches, or what it does to them.
 const OPTIONS: [&str; 9] = ["by", "get", "incrby", "limit", "match", "set", "store", "storedist", "streams"];
 
-/// The keys of a selector that does not have all.
+/// The key permissions of a selector that does not allow all keys.
 #[derive(Debug)]
 pub(super) struct KeyRights(Vec<Pattern>);
 
 #[derive(Debug)]
 struct Pattern {
     glob: Box<[u8]>,
-    /// What stands before the star, of a pattern like `shop:*`.
+    /// The literal prefix of a pattern like `shop:*`.
     prefix: Option<Box<[u8]>>,
-    /// What may not be done to such keys.
+    /// The operations that are not allowed on matching keys.
     forbidden: KeyFlags,
 }
 
@@ -45,7 +45,7 @@ impl KeyRights {
 
     #[inline]
     pub(super) fn check(&self, spec: &CommandSpec, args: Args<'_>) -> Result<(), Denial> {
-        // Most requests have one key, to which all may be done that their command ever does.
+        // Fast path: most requests have one key, and the user may do everything to it that the command can do.
         if let [KeySpec { place: KeyPlace::Run { first: 1, last: 0, .. }, flags, .. }] = spec.keys
             && args.len() > 1
             && self.allows(args.get(1), *flags)
@@ -82,7 +82,7 @@ impl KeyRights {
         }
     }
 
-    /// The patterns that let a command do this.
+    /// The patterns that permit these operations.
     #[inline]
     fn letting(&self, flags: KeyFlags) -> impl Iterator<Item = &Pattern> {
         self.0.iter().filter(move |pattern| !pattern.forbidden.meets(flags))
@@ -100,19 +100,19 @@ impl KeyRights {
         self.letting(flags).any(|pattern| *pattern.glob == *b"*")
     }
 
-    /// Whether all keys may be read that a client's pattern can match.
+    /// Checks that the user may read every key that a client's pattern can match.
     fn check_listing(&self, wanted: &[u8]) -> Result<(), Denial> {
         let is_one_key = literal_start(wanted) == wanted && self.allows(wanted, READ);
         let is_a_rule = self.letting(READ).any(|pattern| *pattern.glob == *wanted);
         if is_one_key || is_a_rule || self.allows_prefix(wanted) { Ok(()) } else { Err(Denial::Listing) }
     }
 
-    /// Whether all keys may be read that begin with this.
+    /// Whether the user may read every key with this prefix.
     pub(super) fn allows_prefix(&self, start: &[u8]) -> bool {
         self.letting(READ).any(|pattern| pattern.prefix.as_ref().is_some_and(|prefix| start.starts_with(prefix)))
     }
 
-    /// `BCAST` tells the name of each key that is written under its prefixes. Without one that is all keys.
+    /// `BCAST` reveals the name of each written key under its prefixes, or of all keys if there is no prefix.
     fn check_tracking(&self, args: Args<'_>) -> Result<(), Denial> {
         let (mut words, mut broadcasts, mut has_prefix) = (args.from(3), false, false);
         while let Some(word) = words.next() {
@@ -128,18 +128,18 @@ impl KeyRights {
     }
 }
 
-/// What stands before the first byte that means something in a glob.
+/// The part of a glob before its first metacharacter.
 fn literal_start(glob: &[u8]) -> &[u8] {
     glob.split(|byte| b"*?[\\".contains(byte)).next().unwrap_or_default()
 }
 
-/// Whether the number of keys is not one that the request can have. Its command refuses it then, and that is the error to tell.
+/// Whether the request's key count is invalid. The command then rejects it, and that error takes priority.
 fn miscounts_keys(spec: &CommandSpec, args: Args<'_>) -> bool {
-    // What servers make of such a request is not known here.
+    // How a Redis server would treat such a request is unknown.
     spec.id != CommandId::Foreign && spec.miscounts_keys(args)
 }
 
-/// Whether an option has a zero byte behind it. Redis stops reading there, and would follow an option that was not seen here.
+/// Whether an option is followed by a zero byte. Redis stops reading there and would apply an option that this check did not see.
 fn hides_option(spec: &CommandSpec, args: Args<'_>) -> bool {
     let is_by_option = |keys: &KeySpec| {
         keys.flags.has(KeyFlag::VariableFlags) || !matches!(keys.place, KeyPlace::Run { .. } | KeyPlace::Counted { .. })
@@ -153,7 +153,7 @@ fn hides_option(spec: &CommandSpec, args: Args<'_>) -> bool {
     (spec.id == CommandId::Scan || spec.keys.iter().any(is_by_option)) && args.from(options).any(is_hidden)
 }
 
-/// Whether `SORT` keeps to the keys that it names.
+/// Checks that `SORT` accesses only the keys that it names.
 fn check_sort(args: Args<'_>) -> Result<(), Denial> {
     let mut at = 2;
     while at + 1 < args.len() {

@@ -1,7 +1,7 @@
-//! What a user's rules allow: the same judgement for a client's request, for `ACL DRYRUN`, and for what a script calls.
+//! ACL enforcement. The same check serves client requests, `ACL DRYRUN` and commands called by scripts.
 //!
-//! All that is known of a command comes from its row in the command table: its categories, where its keys are, and what it does to them.
-//! The verdicts are Redis 7.2's, but for commands that reach keys without naming them (`keys`).
+//! A command's categories, key positions and key flags all come from the command table. The results match Redis 7.2, except for commands
+//! that reach keys without naming them (`keys`).
 //!
 //! Invariant: a verdict follows from the rules and the request alone, so replicas agree on it.
 
@@ -18,7 +18,7 @@ use super::glob;
 use super::resp::request::Args;
 use crate::topology::rules::{Selector, UserRules, is_or_is_under};
 
-/// How the error begins that a script gets.
+/// The prefix of an ACL error inside a script.
 const IN_SCRIPT: &str = "ERR ACL failure in script: ";
 
 /// What one user may do.
@@ -28,10 +28,10 @@ pub struct Rights {
     grants: Vec<Grant>,
 }
 
-/// Why a request is not allowed. Where selectors differ, the greatest is told.
+/// Why a request is denied. If selectors give different reasons, the greatest is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Denial {
-    /// Its command.
+    /// The command is not allowed.
     Command,
     /// The key at this position.
     Key(usize),
@@ -45,20 +45,20 @@ pub enum Denial {
     SortOption(&'static str),
 }
 
-/// One selector, ready to judge by.
+/// One selector, compiled for checking.
 #[derive(Debug)]
 struct Grant {
-    /// By number, the commands that are allowed whatever follows their name. Others are looked up in `commands`.
+    /// Indexed by command ID: whether the command is allowed regardless of its arguments. Others are looked up in `commands`.
     surely: [bool; CommandId::COUNT],
     all_commands: bool,
     commands: Vec<(Subject, bool)>,
-    /// None: all.
+    /// `None` allows all keys.
     keys: Option<KeyRights>,
-    /// None: all.
+    /// `None` allows all channels.
     channels: Option<Vec<String>>,
 }
 
-/// What a rule about commands is about.
+/// The target of a command rule.
 #[derive(Debug)]
 enum Subject {
     Category(Category),
@@ -71,14 +71,14 @@ impl Rights {
         Some(Self { user: user.to_owned(), grants: rules.all_selectors().map(Grant::new).collect::<Option<_>>()? })
     }
 
-    /// The same rights, faster to judge by. That pays off after some hundred requests.
+    /// Builds an index that speeds up checks. It pays off after a few hundred requests.
     #[must_use]
     pub fn indexed(mut self) -> Self {
         self.grants.iter_mut().for_each(Grant::index);
         self
     }
 
-    /// A user's name and rights as they go along with a script. They hold no password.
+    /// Encodes a user's name and permissions to send with a script. Passwords are not included.
     pub fn encode(user: &str, rules: &UserRules) -> Vec<u8> {
         format!("{user} {}", rules.permissions()).into_bytes()
     }
@@ -90,7 +90,7 @@ impl Rights {
         rights.unwrap_or_else(|| Self { user: user.to_owned(), grants: Vec::new() })
     }
 
-    /// Whether every request is allowed, so that none needs a look.
+    /// Whether every request is allowed, so that checks can be skipped.
     pub fn is_unrestricted(&self) -> bool {
         self.grants.iter().any(|grant| {
             let all_commands = grant.all_commands && grant.commands.iter().all(|(_, allows)| *allows);
@@ -98,7 +98,7 @@ impl Rights {
         })
     }
 
-    /// Judges a request of this command, with any number of arguments.
+    /// Checks a request for this command. The request may have any number of arguments.
     ///
     /// # Errors
     /// It is not allowed.
@@ -114,17 +114,17 @@ impl Rights {
         Err(greatest)
     }
 
-    /// Whether the user may go on listening to a channel, or to a pattern.
+    /// Whether the user may stay subscribed to a channel or pattern.
     pub fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         self.grants.iter().any(|grant| grant.allows_channel(name, is_pattern))
     }
 
-    /// Whether the user may go on tracking all keys that begin with this.
+    /// Whether the user may keep tracking all keys with this prefix.
     pub fn allows_prefix(&self, prefix: &[u8]) -> bool {
         self.grants.iter().any(|grant| grant.keys.as_ref().is_none_or(|keys| keys.allows_prefix(prefix)))
     }
 
-    /// A denial in words, without a key or a channel.
+    /// Describes a denial without naming the key or channel.
     pub fn reason(&self, denial: Denial, spec: &CommandSpec) -> String {
         let (user, name) = (&self.user, spec.name);
         match denial {
@@ -159,7 +159,7 @@ impl Rights {
     }
 }
 
-/// As [`Denial::object`], from the reply of a script that a denial ended. That names no key and no channel.
+/// Like [`Denial::object`], but parsed from the error reply of a denied script, which names no key or channel.
 pub fn denial_in_script(reply: &[u8]) -> Option<(&'static str, &[u8])> {
     let reason = reply.strip_prefix(b"-")?.strip_prefix(IN_SCRIPT.as_bytes())?;
     match reason.strip_prefix(b"No permissions to access ") {
@@ -169,7 +169,7 @@ pub fn denial_in_script(reply: &[u8]) -> Option<(&'static str, &[u8])> {
 }
 
 impl Denial {
-    /// Whether in Redis it is an error of the command itself, which neither `ACL DRYRUN` nor `ACL LOG` tells.
+    /// Whether Redis treats this as an error of the command itself, which neither `ACL DRYRUN` nor `ACL LOG` reports.
     pub const fn is_of_command(self) -> bool {
         matches!(self, Self::SortOption(_))
     }
@@ -215,14 +215,14 @@ impl Grant {
         if !self.surely[spec.id.number()] && !self.allows_command(spec, args.from(1).next()) {
             return Err(Denial::Command);
         }
-        // Sharded channels are keys to the table, so that they are routed.
+        // The command table lists sharded channels as keys, for routing.
         if spec.categories.has(Category::PubSub) {
             return self.check_channels(spec, args);
         }
         self.keys.as_ref().map_or(Ok(()), |keys| keys.check(spec, args))
     }
 
-    /// `first`: the argument behind the name, which a rule like `+select|0` is about.
+    /// `first` is the first argument after the name, which a rule like `+select|0` matches.
     #[inline(never)]
     fn allows_command(&self, spec: &CommandSpec, first: Option<&[u8]>) -> bool {
         let is_first = |word: &str| first.is_some_and(|first| first.eq_ignore_ascii_case(word.as_bytes()));
@@ -247,7 +247,7 @@ impl Grant {
         denied.map_or(Ok(()), |at| Err(Denial::Channel(at)))
     }
 
-    /// A pattern to listen to has to stand in the rules letter by letter.
+    /// A subscription pattern must appear literally in the rules.
     fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         let fits = |rule: &String| {
             if is_pattern { rule.as_bytes() == name } else { glob::Matcher::new(rule.as_bytes()).matches(name) }

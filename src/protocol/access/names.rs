@@ -1,6 +1,6 @@
-//! Whether the commands and categories exist that a file's rules name: `-flushal` must not pass for a ban.
+//! Checks that the commands and categories in a file's ACL rules exist, so that a typo like `-flushal` is not mistaken for a ban.
 //!
-//! Whoever reads an operator's file asks this. The catalog does not, since its members may run releases with different commands.
+//! Every reader of an operator's file runs this check. The catalog does not, since its members may run releases with different commands.
 
 use crate::protocol::command::{Category, all_with_foreign};
 use crate::topology::config::nearest;
@@ -8,7 +8,7 @@ use crate::topology::password::masked;
 use crate::topology::rules::CommandRule;
 use crate::topology::{ConfigError, ShardsFile};
 
-/// Commands of Redis and Valkey that no table here has. Rules that come from there may name them.
+/// Redis and Valkey commands that are not in Pontoon's tables. Imported rules may name them.
 const ELSEWHERE: &str = "client|capa commandlog delex delifeq digest msetex pubsub|help script|show \
     vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrem vsetattr vsim xackdel xdelex \
     cluster|cancelslotmigrations cluster|getslotmigrations cluster|migrateslots cluster|migration cluster|slot-stats cluster|syncslots";
@@ -16,7 +16,7 @@ const ELSEWHERE: &str = "client|capa commandlog delex delifeq digest msetex pubs
 /// Checks the names in the rules of all users. `name` is what errors call the file.
 ///
 /// # Errors
-/// The first name that stands for nothing.
+/// The first unknown name.
 pub fn check_names(file: &ShardsFile, name: &str) -> Result<(), ConfigError> {
     for (user, place) in file.users().with_places() {
         let mut rules = user.rules.all_selectors().flat_map(|selector| &selector.commands);

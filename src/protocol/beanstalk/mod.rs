@@ -1,7 +1,7 @@
-//! beanstalkd's protocol, as its version 1.13 speaks it: what clients say (`parser`), and what they read (`reply`).
+//! The beanstalkd 1.13 protocol: requests (`parser`) and responses (`reply`).
 //!
-//! A *tube* is a queue whose key begins with that of a *space*, `{name}`, and a *job* is a task there. So all tubes of a space lie in one
-//! slot. Requests about jobs become the commands `BS.*`, which only this protocol may use.
+//! A *tube* is a queue whose key starts with the key of a *space*, `{name}`, and a *job* is a task in it. All tubes of a space are
+//! therefore in one slot. Job requests translate to the `BS.*` commands, which only this protocol may use.
 
 mod parser;
 pub mod reply;
@@ -10,10 +10,10 @@ pub use parser::{BeanstalkParser, JobDemand, JobVerb};
 
 /// The tube that a connection uses and watches at first.
 pub const DEFAULT_TUBE: &str = "default";
-/// The longest job that a proxy can be told to take.
+/// The upper bound for a proxy's configurable job size limit.
 pub const JOB_BYTES_MAX: usize = 64 << 20;
 
-/// Whether this is the key of a space: whatever begins with it lies in its slot.
+/// Whether the key names a space: a hash tag, so that every key with this prefix is in the same slot.
 pub fn is_space(key: &[u8]) -> bool {
     matches!(key, [b'{', name @ .., b'}'] if !name.is_empty() && !name.contains(&b'}'))
 }

@@ -1,11 +1,11 @@
-//! From a client's bytes to what it wants. As strict and as lenient as beanstalkd, down to the spaces.
+//! Parses beanstalkd requests. Accepts and rejects exactly what beanstalkd does, including whitespace.
 //!
-//! Invariant: nothing is kept of a line or a job that is too long.
+//! Invariant: an oversized line or job is skipped without being buffered.
 
 use super::reply::{BAD_FORMAT, EXPECTED_CRLF, JOB_TOO_BIG, UNKNOWN_COMMAND};
 use super::{is_of_name, tube_name};
 
-/// With its end.
+/// Includes the line terminator.
 const LINE_BYTES_MAX: usize = 224;
 
 /// A command.
@@ -40,7 +40,7 @@ pub enum JobVerb {
 }
 
 impl JobVerb {
-    /// How the line of each begins. The first that fits counts.
+    /// The line prefix of each command. The first match wins.
     pub const ALL: [(Self, &'static str); 25] = [
         (Self::Put, "put "),
         (Self::Peek, "peek "),
@@ -70,7 +70,7 @@ impl JobVerb {
     ];
 }
 
-/// A request. What its command does not have is zero or empty.
+/// A request. Fields that its command does not use are zero or empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JobDemand<'a> {
     /// Its command.
@@ -85,18 +85,18 @@ pub struct JobDemand<'a> {
     pub data: &'a [u8],
 }
 
-/// What some bytes are.
+/// The result of one parsing step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JobInput<'a> {
-    /// A request, or the error for it; none: they are part of one that is too long.
+    /// A request or its error. `None` if the bytes are part of an oversized request.
     pub demand: Option<Result<JobDemand<'a>, &'static str>>,
-    /// How many they are.
+    /// The number of bytes consumed.
     pub bytes: usize,
-    /// The parser for those behind them.
+    /// The parser state for the remaining input.
     pub next: BeanstalkParser,
 }
 
-/// Where a connection is in its input.
+/// The parser state of a connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum BeanstalkParser {
     /// Before a request.
@@ -104,20 +104,20 @@ pub enum BeanstalkParser {
     Between,
     /// In a line that is too long.
     InLine,
-    /// So many bytes before the end of a job that is too long.
+    /// Skipping an oversized job, with this many bytes left.
     InJob(u64),
 }
 
 impl BeanstalkParser {
-    /// What `input` begins with.
+    /// Parses the start of `input`.
     ///
     /// # Errors
-    /// That cannot be told before it has so many bytes.
+    /// The input is incomplete. The value is the minimum length needed.
     pub fn parse(self, input: &[u8], job_bytes_max: usize) -> Result<JobInput<'_>, usize> {
         let skipped = |bytes, next| Ok(JobInput { demand: None, bytes, next });
         let ended = |bytes, demand| Ok(JobInput { demand: Some(demand), bytes, next: Self::Between });
         let line_end = |bytes: &[u8]| memchr::memchr_iter(b'\n', bytes).find(|at| bytes[..*at].ends_with(b"\r"));
-        // The last byte may be half of an end.
+        // Keep the last byte, which may be the CR of a CRLF.
         let within_line = || if input.len() > 1 { skipped(input.len() - 1, Self::InLine) } else { Err(2) };
         let end = match self {
             Self::InJob(left) if left <= input.len() as u64 => return ended(left as usize, Err(JOB_TOO_BIG)),
@@ -178,7 +178,7 @@ fn parse_line(line: &[u8]) -> Result<(JobDemand<'_>, &[u8]), &'static str> {
     Ok((demand, rest))
 }
 
-/// Takes spaces, and then all bytes of one kind.
+/// Skips spaces, then takes all bytes that satisfy `belongs`.
 fn word<'a>(rest: &mut &'a [u8], belongs: fn(&u8) -> bool) -> &'a [u8] {
     let from = &rest[rest.iter().take_while(|byte| **byte == b' ').count()..];
     let word;

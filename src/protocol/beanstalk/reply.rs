@@ -1,11 +1,11 @@
-//! What clients of beanstalkd read, and what shards say of tubes to that end.
+//! beanstalkd responses, and the tube statistics that shards supply for them.
 
 use std::fmt::{Display, Write};
 
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::reply_scan::{bulk, elements, integer};
 
-/// A line that is not as its command wants it.
+/// A malformed command line.
 pub const BAD_FORMAT: &str = "BAD_FORMAT";
 /// A line that begins with no command.
 pub const UNKNOWN_COMMAND: &str = "UNKNOWN_COMMAND";
@@ -33,7 +33,7 @@ pub fn with_data(out: &mut Vec<u8>, head: impl Display, data: &[u8]) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// The word for an error of Redis's kind, code first. Clients know no others, and no reasons.
+/// Maps a Redis-style error to a beanstalkd error word. Clients understand only these words, without a reason.
 pub fn error_word(error: &[u8]) -> &'static str {
     let passes = ["OOM", "FULL", "MISCONF", "UNAVAILABLE"].iter().any(|code| error.starts_with(code.as_bytes()));
     if passes { OUT_OF_MEMORY } else { INTERNAL_ERROR }
@@ -50,7 +50,7 @@ impl Default for Yaml {
 }
 
 impl Yaml {
-    /// A list of these.
+    /// Builds a list.
     pub fn list(items: impl Iterator<Item = impl Display>) -> Self {
         items.fold(Self::default(), |mut yaml, item| {
             let _ = writeln!(yaml.0, "- {item}");
@@ -58,7 +58,7 @@ impl Yaml {
         })
     }
 
-    /// With these fields behind its own.
+    /// Appends fields.
     pub fn fields(mut self, fields: impl IntoIterator<Item = (impl Display, impl Display)>) -> Self {
         for (name, value) in fields {
             let _ = writeln!(self.0, "{name}: {value}");
@@ -66,12 +66,11 @@ impl Yaml {
         self
     }
 
-    /// With a field that no client may take for a number.
+    /// Appends a quoted field, so that clients do not parse it as a number.
     pub fn text(self, name: &str, text: &str) -> Self {
         self.fields([(name, format_args!("{text:?}"))])
     }
 
-    /// Its bytes.
     pub fn as_bytes(&self) -> &[u8] {
         self.0.as_bytes()
     }
@@ -91,7 +90,7 @@ pub struct TubeReport<'a> {
 }
 
 impl<'a> TubeReport<'a> {
-    /// What statistics call the numbers of jobs.
+    /// The statistics names of the job counts.
     pub const STATES: [&'static str; 5] = [
         "current-jobs-urgent",
         "current-jobs-ready",
@@ -108,7 +107,7 @@ impl<'a> TubeReport<'a> {
         numbers().for_each(|number| reply.integer(number.cast_signed()));
     }
 
-    /// Reads that.
+    /// Parses the output of `write`.
     pub fn read(reply: &'a [u8]) -> Option<Self> {
         let mut words = elements(reply).into_iter();
         let mut report = Self { key: bulk(words.next()?)?, ..Self::default() };

@@ -1,4 +1,4 @@
-//! Commands that may block: which ones, and how long their clients want to wait.
+//! Identifies blocking commands and parses their timeouts.
 
 use std::time::Duration;
 
@@ -8,19 +8,19 @@ use crate::protocol::errors;
 use crate::protocol::numbers::{parse_float, parse_i64};
 use crate::protocol::resp::request::Args;
 
-/// Time-outs must leave room for the present time in milliseconds, as in Redis.
+/// A timeout must not overflow when the current time in milliseconds is added, as in Redis.
 const MILLISECONDS_MAX: i64 = i64::MAX - (1 << 42);
 
-/// In the place of the reply to a blocking command, before another request: the wait has ended without an answer, and is to go on as that.
+/// An internal reply to a blocking command, followed by a request: the wait ended without a result and must continue as that request.
 pub const ASK_AGAIN: &[u8] = b"+AGAIN\r\n";
 
 impl CommandSpec {
-    /// Whether its client may have to wait, and is one of a shard's own: Redis servers judge theirs.
+    /// Whether the command can block on a Pontoon shard. Redis servers handle their own blocking commands.
     pub const fn is_blocking(&self) -> bool {
         self.flags.has(Flag::Blocking) && !self.id.is_foreign()
     }
 
-    /// Whether the client of this request may have to wait. Reads of streams and takers of tasks say so among their options.
+    /// Whether this request can block. For stream reads and `TASK.TAKE`, that depends on the options.
     #[inline]
     pub fn may_wait(&self, args: Args<'_>) -> bool {
         self.flags.has(Flag::Blocking)
@@ -34,10 +34,10 @@ impl CommandSpec {
     }
 }
 
-/// How long the client of a blocking command wants to wait; none: for ever.
+/// Parses the timeout of a blocking command. `None` means no timeout.
 ///
 /// # Errors
-/// What is wrong with the time-out, or with what Redis looks at before it.
+/// The timeout is invalid, or an argument that Redis checks before it is.
 pub fn blocking_timeout(spec: &CommandSpec, args: Args<'_>) -> Result<Option<Duration>, &'static str> {
     if spec.group == CommandGroup::Stream {
         return StreamRead::parse(args, spec.is_write()).map(|read| read.timeout);
@@ -56,7 +56,7 @@ pub fn blocking_timeout(spec: &CommandSpec, args: Args<'_>) -> Result<Option<Dur
     timeout_of(parse_float(args.get(timeout_position(spec, args))).ok_or(errors::TIMEOUT_NOT_A_FLOAT)?.thousandfold())
 }
 
-/// The argument that says how long a command on a group waits, if it does.
+/// The timeout argument of a group command, if it has one.
 fn group_timeout<'a>(spec: &CommandSpec, args: Args<'a>) -> Option<&'a [u8]> {
     let word = if spec.id == CommandId::GroupJoin {
         (4..args.len()).step_by(2).rfind(|at| args.is(*at, "block"))?
@@ -75,7 +75,7 @@ pub(super) const fn timeout_of(milliseconds: i64) -> Result<Option<Duration>, &'
     }
 }
 
-/// Which argument of a blocking command says how long, unless it reads streams.
+/// The position of the timeout argument. Not valid for stream reads.
 pub fn timeout_position(spec: &CommandSpec, args: Args<'_>) -> usize {
     if matches!(spec.id, CommandId::BLMPop | CommandId::BZMPop) { 1 } else { args.len() - 1 }
 }

@@ -1,4 +1,4 @@
-//! What is said of commands and keys in single words, as small sets in the order that Redis lists them.
+//! Command flags, ACL categories and key flags, as bit sets in the order in which Redis lists them.
 
 macro_rules! words {
     ($(#[$set_doc:meta])* $set:ident of $(#[$doc:meta])* $word:ident { $($variant:ident $text:literal)+ }) => {
@@ -10,12 +10,12 @@ macro_rules! words {
         impl $word {
             const ALL: &[(Self, &str)] = &[$((Self::$variant, $text)),+];
 
-            /// The texts of all words.
+            /// The names of all values.
             pub fn names() -> impl ExactSizeIterator<Item = &'static str> {
                 Self::ALL.iter().map(|(_, name)| *name)
             }
 
-            /// The word with this text, in whatever case.
+            /// Parses a name, ignoring case.
             pub fn named(text: &[u8]) -> Option<Self> {
                 Self::ALL.iter().find(|(_, name)| name.as_bytes().eq_ignore_ascii_case(text)).map(|(word, _)| *word)
             }
@@ -26,7 +26,7 @@ macro_rules! words {
         pub struct $set(u32);
 
         impl $set {
-            /// The set of these words.
+            /// Builds a set.
             pub const fn of(words: &[$word]) -> Self {
                 let (mut bits, mut at) = (0, 0);
                 while at < words.len() {
@@ -36,17 +36,17 @@ macro_rules! words {
                 Self(bits)
             }
 
-            /// Whether the word is in the set.
+            /// Whether the set contains the value.
             pub const fn has(self, word: $word) -> bool {
                 self.0 >> word as u32 & 1 == 1
             }
 
-            /// Whether a word is in both sets.
+            /// Whether the sets intersect.
             pub const fn meets(self, other: Self) -> bool {
                 self.0 & other.0 != 0
             }
 
-            /// The texts of the words in the set.
+            /// The names of the values in the set.
             pub fn names(self) -> impl Iterator<Item = &'static str> {
                 $word::ALL.iter().filter(move |(word, _)| self.has(*word)).map(|(_, name)| *name)
             }
@@ -55,9 +55,9 @@ macro_rules! words {
 }
 
 words! {
-    /// What is said of a command.
+    /// A set of command flags.
     Flags of
-    /// One thing that is said of a command.
+    /// A command flag.
     Flag {
         Write "write"
         Read "readonly"
@@ -82,9 +82,9 @@ words! {
 }
 
 words! {
-    /// The categories of a command in access control.
+    /// A set of ACL categories.
     Categories of
-    /// One category in access control.
+    /// An ACL category.
     Category {
         Keyspace "keyspace"
         Read "read"
@@ -111,9 +111,9 @@ words! {
 }
 
 words! {
-    /// What a command does to a key.
+    /// A set of key flags.
     KeyFlags of
-    /// One thing that a command does to a key.
+    /// How a command accesses a key.
     KeyFlag {
         Ro "RO"
         Rw "RW"

@@ -1,14 +1,14 @@
-//! Commands as numbers, and names for those that code tells apart.
+//! Numeric command IDs, with constants for the commands that code handles specially.
 
 use std::fmt;
 
 use super::table::{COMMANDS, SUBCOMMAND_COUNT};
 
-/// Which command: the number of its row in the table. A subcommand has that of its container.
+/// A command's row number in the table. A subcommand has its container's ID.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct CommandId(u16);
 
-/// Which command or subcommand: each has a number of its own.
+/// Identifies a command or subcommand. Unlike with `CommandId`, each subcommand has its own number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CommandRow {
     id: CommandId,
@@ -16,7 +16,7 @@ pub struct CommandRow {
 }
 
 impl CommandRow {
-    /// The length of an array with a place for each number.
+    /// The length of an array indexed by row number.
     pub const COUNT: usize = CommandId::COUNT + SUBCOMMAND_COUNT;
 
     /// The number, below [`COUNT`](Self::COUNT).
@@ -30,26 +30,22 @@ impl CommandRow {
         self.id
     }
 
-    /// The subcommand in this place among those of all commands.
+    /// The row of the subcommand at this index among all subcommands.
     pub(super) const fn of_subcommand(id: CommandId, place: usize) -> Self {
         Self { id, number: (CommandId::COUNT + place) as u16 }
     }
 }
 
 impl CommandId {
-    /// Its name is no identifier.
+    /// Defined by hand, like those below, because the command's name is not a Rust identifier.
     #[allow(non_upper_case_globals, reason = "as the names below")]
     pub const RestoreAsking: Self = Self::named("restore-asking");
-    /// Its name is no identifier.
     #[allow(non_upper_case_globals, reason = "as the names below")]
     pub const ImportHeld: Self = Self::named("import.held");
-    /// Its name is no identifier.
     #[allow(non_upper_case_globals, reason = "as the names below")]
     pub const ImportHold: Self = Self::named("import.hold");
-    /// Its name is no identifier.
     #[allow(non_upper_case_globals, reason = "as the names below")]
     pub const ImportHolder: Self = Self::named("import.holder");
-    /// Its name is no identifier.
     #[allow(non_upper_case_globals, reason = "as the names below")]
     pub const ImportRelease: Self = Self::named("import.release");
     /// beanstalkd's `reserve`, where it may wait.
@@ -58,13 +54,13 @@ impl CommandId {
     /// memcached's `mg` as a read.
     #[allow(non_upper_case_globals, reason = "as the names below")]
     pub const McMg: Self = Self::named("mc.mg");
-    /// The write that may follow from that.
+    /// The write that an `mg` may trigger.
     #[allow(non_upper_case_globals, reason = "as the names below")]
     pub const McWin: Self = Self::named("mc.win");
-    /// What only Redis servers know, all together.
+    /// The shared ID of all commands that only Redis servers implement.
     #[allow(non_upper_case_globals, reason = "as the names below")]
     pub const Foreign: Self = Self(0);
-    /// The length of an array with a place for each number.
+    /// The length of an array indexed by command ID.
     pub const COUNT: usize = COMMANDS.len() + 1;
 
     /// The number, below [`COUNT`](Self::COUNT).
@@ -89,7 +85,7 @@ impl CommandId {
         Self(row as u16 + 1)
     }
 
-    /// The command with this name, in whatever case. For constants: a name that is in no row does not compile.
+    /// Looks up a command at compile time, ignoring case. An unknown name fails to compile.
     pub const fn named(name: &str) -> Self {
         let mut row = 0;
         while row < COMMANDS.len() {
@@ -118,27 +114,27 @@ macro_rules! told_apart {
     };
 }
 
-// Most commands need no name here: a shard finds their functions by their numbers.
+// Most commands need no constant, because a shard dispatches them by number.
 told_apart! {
     // Answered without a shard.
     Acl Auth Client Cluster Command Config Debug Discard Echo Exec Function Hello Info LastSave Latency Lolwut Memory Module Multi Object
     PfSelfTest Ping Quit ReadOnly ReadWrite Reset Role Save Select Shutdown SlowLog SwapDb Time Unwatch Wait Watch
     Asking BgRewriteAof BgSave Failover Migrate Monitor PSync ReplConf ReplicaOf SlaveOf Sync WaitAof
-    // By how they name keys and time-outs.
+    // Special key or timeout arguments.
     BitField BLMove BLMPop BRPopLPush BZMPop Move MSet MSetNx Set
-    // By proxies, which count what they find.
+    // Proxies count their hits.
     Get MGet
-    // By how long a value they make.
+    // The size of the resulting value matters.
     BitOp Copy PfMerge SetBit SetRange SUnionStore ZUnionStore
-    // By shards, as commands on all keys.
+    // Shards run them over all keys.
     DbSize FlushAll FlushDb Keys RandomKey Scan
-    // By the node that relays them.
+    // Relayed by a node.
     Publish PubSub SPublish
-    // By how they name a script.
+    // They differ in how they name a script.
     Eval Eval_Ro FCall FCall_Ro Script
-    // By how they wait for entries, or are answered without a shard.
+    // They wait for entries, or are answered without a shard.
     XGroup XInfo XRead XReadGroup
-    // By how they are undone.
+    // Special undo handling.
     Append
 }
 

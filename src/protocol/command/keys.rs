@@ -6,18 +6,16 @@ use super::{CommandId, CommandSpec};
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
 
-/// Some keys of a command: where they are, what is done to them.
+/// A key specification: the positions of some of a command's keys, and how they are accessed.
 #[derive(Clone, Copy, Debug)]
 pub struct KeySpec {
-    /// Where they are.
     pub place: KeyPlace,
-    /// What the command does to them.
     pub flags: KeyFlags,
-    /// A remark for people.
+    /// A human-readable note.
     pub note: Option<&'static str>,
 }
 
-/// Where keys are. The command's name is at 0.
+/// How to find keys among the arguments. The command's name is at position 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyPlace {
     /// One in every `step` arguments from `first` on, up to `last`: relative to the first, or from the end if negative
@@ -27,33 +25,33 @@ pub enum KeyPlace {
         first: u8,
         /// The last one.
         last: i8,
-        /// The distance.
+        /// The distance between keys.
         step: u8,
     },
-    /// As many as the argument at `number` says, behind it, one in every `step` arguments.
+    /// The argument at `number` gives the key count. The keys follow it, `step` arguments apart.
     Counted {
         /// The position of the number.
         number: u8,
-        /// The distance.
+        /// The distance between keys.
         step: u8,
     },
-    /// The argument behind the last `STORE` among the options of SORT.
+    /// The argument after the last `STORE` among the options of SORT.
     SortStore,
-    /// The argument behind the last `STORE` or `STOREDIST` of GEORADIUS, among the options from this position on.
+    /// The argument after the last `STORE` or `STOREDIST` among the options of GEORADIUS.
     GeoStore {
-        /// The position.
+        /// The position of the first option.
         options: u8,
     },
-    /// The first half of the arguments behind `STREAMS`.
+    /// The first half of the arguments after `STREAMS`.
     Streams,
-    /// The arguments behind the `OR` of `TASK.TAKE`.
+    /// The arguments after the `OR` of `TASK.TAKE`.
     OtherQueues,
-    /// Named by patterns and values, which only the command itself can tell.
+    /// The keys depend on patterns and values, and are known only during execution.
     Unknown,
 }
 
 impl KeyPlace {
-    /// First position and one past the last, and the distance, in a request.
+    /// The start, exclusive end and step of the keys in a request.
     fn run(self, args: Args<'_>) -> (usize, usize, usize) {
         let count = args.len();
         match self {
@@ -94,7 +92,7 @@ impl CommandSpec {
         })
     }
 
-    /// What a request does to a key of which the table says `flags`. For some commands that depends on options.
+    /// Refines a key's `flags` from the table for this request. For some commands they depend on the options.
     pub fn exact_flags(&self, args: Args<'_>, flags: KeyFlags) -> KeyFlags {
         use KeyFlag::{Access, Ow, Ro, Rw, Update};
         match self.id {
@@ -123,7 +121,7 @@ fn only(target: Option<usize>) -> (usize, usize, usize) {
 /// The position of the key that GEORADIUS stores to.
 fn geo_target(args: Args<'_>, options: usize) -> Option<usize> {
     let (mut rest, mut target) = (options..args.len(), None);
-    // From the front: a key may be called `store`.
+    // Scan from the front, because a key may be called `store`.
     while rest.any(|at| args.is(at, "store") || args.is(at, "storedist")) {
         target = rest.next().or(target);
     }
@@ -164,7 +162,7 @@ impl<'a> KeyPositions<'a> {
         Self { specs, args, next: 0, end: 0, step: 1, flags: KeyFlags::of(&[]) }
     }
 
-    /// As the iterator, with what the command does to each key.
+    /// Like `next`, but also returns the key's flags.
     #[inline]
     pub fn next_with_flags(&mut self) -> Option<(usize, KeyFlags)> {
         while self.next >= self.end {

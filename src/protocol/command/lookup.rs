@@ -1,4 +1,4 @@
-//! From the name that a client wrote to its row in the table, without allocation: one multiplication, one comparison.
+//! Command lookup by name. The hash table needs no allocation, one multiplication and one comparison.
 
 use super::table::COMMANDS;
 use super::table::foreign::FOREIGN;
@@ -9,7 +9,7 @@ use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 use crate::topology::Level;
 
-/// Why a request is not one that the table knows.
+/// Why a request does not resolve to a command.
 #[derive(Clone, Copy, Debug)]
 pub enum CommandError {
     /// No command has this name.
@@ -20,7 +20,7 @@ pub enum CommandError {
     WrongArity(&'static CommandSpec),
     /// It names no keys, and each of several shards would give another answer.
     Keyless(&'static CommandSpec),
-    /// It would read keys that it does not name, and that other shards may have: the error that says so.
+    /// It would read unnamed keys that may be on other shards. Holds the error message.
     OtherKeys(&'static str),
 }
 
@@ -47,7 +47,7 @@ pub fn all_with_foreign() -> impl Iterator<Item = &'static CommandSpec> {
     all().chain(FOREIGN).flat_map(|spec| std::iter::once(spec).chain(spec.subcommands))
 }
 
-/// The command with this name, in whatever case.
+/// Looks up a command, ignoring case.
 #[inline]
 pub fn lookup(name: &[u8]) -> Option<&'static CommandSpec> {
     let Some(folded) = fold(name) else { return lookup_long(name) };
@@ -58,7 +58,7 @@ pub fn lookup(name: &[u8]) -> Option<&'static CommandSpec> {
             return None;
         }
         let spec = &COMMANDS[row as usize];
-        // Zeros behind a name look like the zeros that fill it up.
+        // Compare lengths too, because trailing zero bytes in a name look like padding.
         if INDEX.names[row as usize] == folded && spec.name.len() == name.len() {
             return Some(spec);
         }
@@ -86,7 +86,7 @@ pub fn resolve(args: Args<'_>) -> Result<&'static CommandSpec, CommandError> {
     checked(lookup(args.name()).ok_or(CommandError::UnknownCommand)?, args)
 }
 
-/// As [`resolve`], of the commands that there are in a cluster at this level.
+/// Like [`resolve`], but limited to the commands of this feature level.
 #[inline]
 pub fn resolve_at(args: Args<'_>, level: Level) -> Result<&'static CommandSpec, CommandError> {
     match resolve(args) {
@@ -96,7 +96,7 @@ pub fn resolve_at(args: Args<'_>, level: Level) -> Result<&'static CommandSpec, 
     }
 }
 
-/// What a release of this level makes of a request whose row it lacks.
+/// Resolves a request as an older release would, whose feature level lacks the command.
 #[cold]
 fn resolve_older(args: Args<'_>, level: Level) -> Result<&'static CommandSpec, CommandError> {
     match lookup(args.name()).filter(|spec| spec.level <= level) {
@@ -106,7 +106,7 @@ fn resolve_older(args: Args<'_>, level: Level) -> Result<&'static CommandSpec, C
     }
 }
 
-/// As [`resolve`], of all commands that plain Redis servers know.
+/// Like [`resolve`], but includes commands that only Redis servers implement.
 #[inline]
 pub fn resolve_with_foreign(args: Args<'_>) -> Result<&'static CommandSpec, CommandError> {
     match lookup(args.name()) {
@@ -119,7 +119,7 @@ pub fn resolve_with_foreign(args: Args<'_>) -> Result<&'static CommandSpec, Comm
     }
 }
 
-/// Whether a command's answer here would be untrue of Redis servers. Then they are asked what they know of it.
+/// Whether Pontoon's own reply would be wrong for Redis servers. The servers are then asked to describe the command.
 #[inline]
 const fn is_left_to_servers(id: CommandId) -> bool {
     use CommandId as Id;
@@ -127,7 +127,7 @@ const fn is_left_to_servers(id: CommandId) -> bool {
         || matches!(id, Id::Failover | Id::PSync | Id::ReplConf | Id::ReplicaOf | Id::SlaveOf | Id::Sync)
 }
 
-/// Servers keep their scripts and subscribers themselves, so those are routed in another way than to Pontoon's shards.
+/// Redis servers manage their own scripts and subscribers, so these commands are routed differently than for Pontoon's shards.
 #[cold]
 fn resolve_for_servers(spec: &'static CommandSpec, args: Args<'_>) -> Result<&'static CommandSpec, CommandError> {
     match resolve_at(args, Level::FIRST) {
@@ -149,7 +149,7 @@ fn checked(mut spec: &'static CommandSpec, args: Args<'_>) -> Result<&'static Co
     if !spec.subcommands.is_empty() && args.len() > 1 {
         spec = spec.subcommand(args.get(1)).ok_or(CommandError::UnknownSubcommand)?;
     }
-    // MSET and MSETNX take pairs, which an arity cannot say.
+    // MSET and MSETNX take pairs, which an arity cannot express.
     let pairs = matches!(spec.id, CommandId::MSet | CommandId::MSetNx);
     if !spec.accepts(args.len()) || pairs && args.len().is_multiple_of(2) {
         return Err(CommandError::WrongArity(spec));
@@ -157,7 +157,7 @@ fn checked(mut spec: &'static CommandSpec, args: Args<'_>) -> Result<&'static Co
     Ok(spec)
 }
 
-/// Names are compared as one number: their bytes in lower case, zeros behind.
+/// A name is compared as one integer: its lower-case bytes, padded with zeros.
 const NAME_BYTES_MAX: usize = 16;
 const PLACES: usize = 2048;
 const FREE: u16 = u16::MAX;

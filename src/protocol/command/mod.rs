@@ -1,4 +1,4 @@
-//! The command table: what each command is called, how many arguments it takes, where its keys are and who answers it.
+//! The command table: each command's name, arity, key positions and routing.
 //!
 //! One table serves routing, `COMMAND` and apply. A command that is not in it does not exist.
 
@@ -24,17 +24,17 @@ pub use task_take::TakeRequest;
 use super::resp::request::Args;
 use crate::topology::Level;
 
-/// The level from which on a cluster has streams.
+/// The feature level that introduces streams.
 pub const STREAMS_FROM: Level = Level(1);
 
-/// Who answers a command, and how it is put together.
+/// Where a command is executed, and how partial replies are merged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
     /// The process that has the client's connection.
     Connection,
     /// One shard, which owns all keys of the command.
     OneShard,
-    /// The shards of its keys, each its part; the proxy merges the replies.
+    /// Scatter-gather over the shards of its keys; the proxy merges the replies.
     Split(Merge),
     /// Every shard; the proxy merges the replies.
     EveryShard(Merge),
@@ -44,7 +44,7 @@ pub enum Route {
     Script,
 }
 
-/// How the replies to the parts of one request become one.
+/// How the replies to the parts of a request are merged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Merge {
     /// Arrays, one value per key, back in the order of the keys (MGET).
@@ -57,51 +57,49 @@ pub enum Merge {
     Concatenate,
     /// One of the non-null replies (RANDOMKEY).
     AnyOne,
-    /// Arrays of integers, the least of each place (SCRIPT EXISTS).
+    /// The element-wise minimum of integer arrays (SCRIPT EXISTS).
     Least,
-    /// Maps of what queues hold, as one (TASK.INFO).
+    /// Queue statistics, combined into one map (TASK.INFO).
     Counts,
 }
 
 /// One command, or one subcommand of a command.
 #[derive(Clone, Copy, Debug)]
 pub struct CommandSpec {
-    /// Which command, given by its place in the table; a subcommand has that of its container.
+    /// The command's ID. A subcommand has its container's ID.
     pub id: CommandId,
-    /// Which subcommand, if it is one of the table.
+    /// The subcommand's row, if this is a subcommand in the table.
     subcommand_row: Option<CommandRow>,
     /// In lower case; a subcommand's is `container|subcommand`.
     pub name: &'static str,
-    /// How many arguments, the name included; at least so many if negative.
+    /// The number of arguments, including the name. A negative value gives the minimum.
     pub arity: i8,
-    /// What is said of it.
     pub flags: flags::Flags,
     /// Where its keys are.
     pub keys: &'static [KeySpec],
-    /// Who answers it.
     pub route: Route,
-    /// Its categories in access control.
+    /// Its ACL categories.
     pub categories: flags::Categories,
     /// Hints for clients that route.
     pub tips: &'static [&'static str],
-    /// The chapter of the documentation. That of transactions also says which commands `frontend::transaction` takes.
+    /// The documentation group. The transactions group also selects the commands that `frontend::transaction` handles.
     pub group: CommandGroup,
-    /// The Redis version that brought it.
+    /// The Redis version that introduced it.
     pub since: &'static str,
-    /// Its cost.
+    /// Its time complexity.
     pub complexity: &'static str,
     /// What it does.
     pub summary: &'static str,
-    /// Since which Redis version one should use what instead.
+    /// The Redis version that deprecated it, and its replacement.
     pub deprecated: Option<(&'static str, &'static str)>,
     /// Its subcommands, if it is a container.
     pub subcommands: &'static [CommandSpec],
-    /// The level of the cluster from which on it exists.
+    /// The feature level that introduces it.
     pub level: Level,
 }
 
 impl CommandSpec {
-    /// What it is counted as.
+    /// The row under which statistics count it.
     #[inline]
     pub const fn row(&self) -> CommandRow {
         match self.subcommand_row {
@@ -115,7 +113,7 @@ impl CommandSpec {
         self.flags.has(Flag::Write)
     }
 
-    /// Whether it is about a queue of tasks or a group, which only Pontoon has.
+    /// Whether it is one of Pontoon's task queue or group commands.
     pub const fn is_of_queues(&self) -> bool {
         matches!(self.group, CommandGroup::Task | CommandGroup::Group)
     }
@@ -143,7 +141,7 @@ impl CommandSpec {
         if self.arity >= 0 { count == self.arity as usize } else { count >= self.arity.unsigned_abs() as usize }
     }
 
-    /// First key, last key and step, as `COMMAND` once told where keys are: runs alone, those that follow each other as one.
+    /// The legacy first key, last key and step of `COMMAND`. Only `Run` specifications count, and adjacent ones are merged.
     pub fn key_range(&self) -> (i64, i64, i64) {
         let mut range = (0, 0, 0);
         for spec in self.keys {
@@ -172,7 +170,7 @@ impl CommandSpec {
     }
 }
 
-/// The chapter of the documentation that a command is in.
+/// The documentation group of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the words are Redis's")]
 pub enum CommandGroup {

@@ -1,4 +1,4 @@
-//! Which slots a request is about, by its keys and its database. Proxy and apply ask here, so that they agree.
+//! Computes the slots of a request from its keys and database. The proxy and apply share this code so that they always agree.
 
 use super::flags::KeyFlags;
 use super::{CommandId, CommandSpec, KeyFlag, KeyPlace, KeyPositions, KeySpec, Route};
@@ -7,27 +7,27 @@ use crate::protocol::resp::request::Args;
 use crate::protocol::script::home_slot;
 use crate::topology::{Database, Selection, Slot};
 
-/// `MOVE` is about its key in two databases.
+/// `MOVE` accesses its key in two databases.
 const MOVED: &[KeySpec] = &[argument(1), argument(1)];
-/// Any bytes have the slot of a whole database, so the command's name stands for all of its keys.
+/// Any key maps to the home slot of a whole database, so the command's name serves as a placeholder for all keys.
 const ALL_OF_IT: &[KeySpec] = &[argument(0)];
 
 const fn argument(first: u8) -> KeySpec {
     KeySpec { place: KeyPlace::Run { first, last: 0, step: 1 }, flags: KeyFlags::of(&[]), note: None }
 }
 
-/// The slots of one request, first the one that its record belongs to. One may come several times.
+/// The slots of one request, possibly with duplicates. The first is the slot that stores the write's reply.
 #[derive(Clone, Debug)]
 pub struct KeySlots<'a> {
     positions: KeyPositions<'a>,
-    /// Of the next key, unless that goes by its hash tag.
+    /// The home slot of the next key, or `None` if its hash tag decides.
     home: Option<Slot>,
-    /// The same of the keys after the first.
+    /// The home slot of the keys after the first.
     later_home: Option<Slot>,
 }
 
 impl CommandSpec {
-    /// The slots that a request is about; none of one that is [about all](Self::is_about_all_slots).
+    /// The slots of a request. Empty for a command [over all slots](Self::is_about_all_slots).
     #[inline]
     pub fn slots<'a>(&self, args: Args<'a>, selection: Selection) -> KeySlots<'a> {
         let is_plain = !selection.database.is_whole()
@@ -49,7 +49,7 @@ impl CommandSpec {
         matches!(self.route, Route::EveryShard(_)) && !self.is_about_home(database)
     }
 
-    /// Whether it is that, or goes through them with a cursor: no lock covers it.
+    /// Whether it covers all slots, at once or with a cursor. No lock can cover such a command.
     pub const fn is_beyond_locks(&self, database: Database) -> bool {
         matches!(self.route, Route::EveryShard(_) | Route::Cursor) && !self.is_about_home(database)
     }
@@ -62,7 +62,7 @@ impl CommandSpec {
         }
         let keys = match self.id {
             CommandId::Move => MOVED,
-            // Sharded channels look like keys to clients alone.
+            // Sharded channels are listed as keys only for the benefit of clients.
             _ if self.route == Route::Connection => &[][..],
             _ if self.is_about_home(selection.database) => ALL_OF_IT,
             _ => self.keys,
@@ -77,11 +77,11 @@ impl CommandSpec {
             CommandId::Copy => (4..args.len()).rev().find(|at| args.is(at - 1, "db")),
             _ => None,
         };
-        // What is no database gets its error from the command.
+        // The command itself reports an invalid database.
         number.and_then(|at| selection.select(parse_i64(args.get(at))?)).unwrap_or(selection).database
     }
 
-    /// The keys of a request with their databases, and whether it may look at the value of each, or only at whether there is one.
+    /// The keys of a request with their databases, and whether the request may read each value or only test its existence.
     pub fn full_keys<'a>(&self, args: Args<'a>, selection: Selection) -> Vec<(Database, &'a [u8], bool)> {
         let later = self.later_database(args, selection);
         if self.id == CommandId::Move {

@@ -1,4 +1,4 @@
-//! The options of XREAD and XREADGROUP. They say where the keys are and how long the client waits, so proxy and shard read them alike.
+//! Parses the options of XREAD and XREADGROUP. The proxy and the shard share this code, since both need the keys and the timeout.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -19,11 +19,11 @@ const NO_GROUP: &str = "ERR Missing GROUP option for XREADGROUP";
 /// What a read of streams asks for.
 #[derive(Clone, Debug)]
 pub struct StreamRead {
-    /// How long it waits if it has `BLOCK`; none: for ever.
+    /// The `BLOCK` timeout. `None` means no timeout.
     pub timeout: Option<Duration>,
     /// How many entries of each stream it wants at most.
     pub count: usize,
-    /// Whether what is delivered is not to be pending.
+    /// `NOACK`: delivered entries are not added to the pending entries list.
     pub no_ack: bool,
     /// The positions of its keys. As many ids follow.
     pub keys: Range<usize>,
@@ -35,7 +35,7 @@ impl StreamRead {
     /// Reads XREAD, or XREADGROUP.
     ///
     /// # Errors
-    /// What is wrong with its options.
+    /// The error for the client.
     pub fn parse(args: Args<'_>, of_group: bool) -> Result<Self, &'static str> {
         let mut read = Self { timeout: None, count: usize::MAX, no_ack: false, keys: 0..0, group: None };
         for at in stream_options(args) {
@@ -76,7 +76,7 @@ impl StreamRead {
     }
 }
 
-/// The positions of the options, up to `STREAMS`. Their values are passed over: a group may have the name of an option.
+/// The positions of the options before `STREAMS`. Their values are skipped, because a group may be named like an option.
 pub(super) fn stream_options(args: Args<'_>) -> impl Iterator<Item = usize> {
     let next = move |at: &usize| match () {
         () if *at >= args.len() || args.is(*at, "streams") => None,

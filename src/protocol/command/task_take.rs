@@ -1,4 +1,4 @@
-//! What a `TASK.TAKE` asks for. Proxies read it for its keys and its time-out, shards for the rest.
+//! Parses `TASK.TAKE`. Proxies need its keys and timeout, and shards need the rest.
 
 use std::time::Duration;
 
@@ -7,30 +7,30 @@ use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
 
-/// Tasks in one answer.
+/// The maximum number of tasks in one reply.
 const COUNT_MAX: i64 = 1000;
-/// As long as any time of a task.
+/// The same limit as for all other task times.
 const LEASE_MAX_MS: i64 = (1 << 44) - 1;
 const NOT_POSITIVE: &str = "ERR COUNT and LEASE must be positive, and a lease ends within 500 years";
 
 /// `TASK.TAKE queue [COUNT n] [LEASE ms] [BLOCK ms] [OR queue ...]`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TakeRequest {
-    /// How many tasks at most.
+    /// The maximum number of tasks.
     pub count: usize,
-    /// For how long, if it says.
+    /// The lease duration, if given.
     pub lease_ms: Option<u64>,
     /// Whether its client waits for a task.
     pub waits: bool,
-    /// How long a client that waits does so; none: for ever.
+    /// The `BLOCK` timeout. `None` means no timeout.
     pub timeout: Option<Duration>,
-    /// Where the queues behind the first begin.
+    /// The position of the additional queues.
     others: usize,
 }
 
 impl TakeRequest {
     /// # Errors
-    /// What is wrong with it.
+    /// The error for the client.
     pub fn parse(args: Args<'_>) -> Result<Self, &'static str> {
         let mut request = Self { count: 1, lease_ms: None, waits: false, timeout: None, others: other_queues(args) };
         for at in options(args) {
@@ -59,12 +59,12 @@ impl TakeRequest {
     }
 }
 
-/// The positions of the words of its options, `OR` as the last.
+/// The positions of the option names, up to and including `OR`.
 pub(super) fn options(args: Args<'_>) -> impl Iterator<Item = usize> {
     (2..args.len()).step_by(2).take_while(move |at| *at == 2 || !args.is(at - 2, "or"))
 }
 
-/// The position of the first queue behind `OR`, or the end.
+/// The position of the first queue after `OR`, or the end.
 pub(super) fn other_queues(args: Args<'_>) -> usize {
     options(args).find(|at| args.is(*at, "or")).map_or(args.len(), |at| at + 1)
 }

@@ -1,4 +1,4 @@
-//! The protocol of `pontoon backup` and `pontoon restore`, on a dedicated connection to a node ([`Kind::Backup`](super::frame::Kind::Backup)).
+//! The protocol of `pontoon backup` and `pontoon restore`, on a dedicated connection ([`Kind::Backup`](super::frame::Kind::Backup)).
 //!
 //! Each request has one response, and only one request is in flight. The client therefore sets the pace (backpressure), and nothing queues
 //! up at the node. When the connection closes, the node drops the snapshot or partial file that it kept for it.

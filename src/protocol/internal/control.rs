@@ -77,8 +77,8 @@ pub enum ControlRequest {
     Measures,
     /// Requests the node's copy of the catalog. Answered with [`ControlReply::Catalog`].
     Catalog,
-    /// Bootstraps the catalog of a new cluster on this node alone. Answered with [`ControlReply::Initialized`] once it is durable, or with an
-    /// error if the node already belongs to a cluster.
+    /// Bootstraps the catalog of a new cluster on this node alone. Answered with [`ControlReply::Initialized`] once it is durable, or
+    /// with an error if the node already belongs to a cluster.
     Init {
         /// The initial catalog.
         catalog: Box<Catalog>,

@@ -1,7 +1,7 @@
 //! Task queues without a quorum: the requests that a proxy sends to a replica when it knows no leader, and the results that the node keeps.
 //!
-//! A request is a [`Kind::Orphan`](super::frame::Kind::Orphan) frame that starts with the ID of a waiting request. The response has the same
-//! ID, followed by the client's reply. If the reply is empty, the request keeps waiting for a leader.
+//! A request is a [`Kind::Orphan`](super::frame::Kind::Orphan) frame that starts with the ID of a waiting request. The response has the
+//! same ID, followed by the client's reply. If the reply is empty, the request keeps waiting for a leader.
 
 use serde::{Deserialize, Serialize};
 

@@ -16,8 +16,8 @@ pub enum RequestKind {
     Write(WriteKind),
     /// A cross-shard transaction with this shard as [coordinator](super::txn). Requires feature level 1.
     CrossShard(TxnKind),
-    /// A read of one key that waits for a limited time while it finds nothing (a long poll). An empty body cancels the client's other waits.
-    /// Requires feature level 1.
+    /// A read of one key that waits for a limited time while it finds nothing (a long poll). An empty body cancels the client's other
+    /// waits. Requires feature level 1.
     Listen,
 }
 

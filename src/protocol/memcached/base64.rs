@@ -1,9 +1,9 @@
-//! Base64, in which meta commands name keys that have spaces or line ends.
+//! Base64, which meta commands use for keys that contain spaces or line breaks.
 
 const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 const PADDING: u8 = b'=';
 
-/// Appends the text of these bytes.
+/// Appends the encoding of `bytes`.
 pub fn encode(bytes: &[u8], out: &mut Vec<u8>) {
     for group in bytes.chunks(3) {
         let bits = group.iter().zip([16, 8, 0]).fold(0, |bits, (byte, shift)| bits | usize::from(*byte) << shift);
@@ -11,7 +11,7 @@ pub fn encode(bytes: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-/// The bytes of a text, if it stands for any. As in memcached, foreign letters are passed over, and padding ends it.
+/// Decodes a text. As in memcached, characters outside the alphabet are skipped, and padding ends the input.
 pub fn decode(text: &[u8]) -> Option<Vec<u8>> {
     let value = |letter: &u8| LETTERS.iter().position(|known| known == letter);
     let letters: Vec<u8> =

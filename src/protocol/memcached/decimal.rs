@@ -1,7 +1,7 @@
 //! Numbers as memcached reads and writes them.
 //!
-//! It reads by `strtoul` and its like: white space and a sign may stand before the digits, and anything may follow white space behind
-//! them. Where it would cut a number off at 32 bits, that is none here.
+//! memcached parses with `strtoul` and related functions: whitespace and a sign may precede the digits, and anything may follow whitespace
+//! after them. A number that memcached would truncate to 32 bits is rejected here.
 
 /// Room for the digits of any `u64`.
 const DIGITS_MAX: usize = 20;
@@ -14,7 +14,7 @@ pub struct DecimalText {
 }
 
 impl DecimalText {
-    /// Those of this one.
+    /// Formats a number.
     #[inline]
     pub const fn of(mut number: u64) -> Self {
         let (mut digits, mut start) = ([0; DIGITS_MAX], DIGITS_MAX);
@@ -35,7 +35,7 @@ impl DecimalText {
     }
 }
 
-/// The number that a word is, if a `T` can hold it.
+/// Parses a number that fits a `T`.
 #[inline]
 pub fn parse<T: TryFrom<i128>>(word: &[u8]) -> Option<T> {
     let is_space = |byte: &u8| matches!(byte, b' ' | b'\t'..=b'\r');

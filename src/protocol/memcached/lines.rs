@@ -1,7 +1,7 @@
-//! The lines that memcached's clients are told when something is wrong, without their ends.
+//! The error lines of the memcached protocol, without line terminators.
 #![allow(missing_docs, reason = "each says what it means")]
 
-// memcached's own, to the letter.
+// Exactly as in memcached.
 
 pub const ERROR: &str = "ERROR";
 pub const NO_SHUTDOWN: &str = "ERROR: shutdown not enabled";

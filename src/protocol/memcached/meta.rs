@@ -1,11 +1,11 @@
-//! The flags of meta commands: a letter each, some with a token behind it.
+//! The flags of meta commands: one letter each, some followed by a token.
 
 use super::{decimal, lines, words};
 
 /// The longest `O` flag, its letter included.
 const OPAQUE_BYTES_MAX: usize = 32;
 
-/// The flags of one request. A command takes every letter that any knows, and ignores those that mean nothing to it.
+/// The flags of one request. Every command accepts all known letters and ignores those that do not apply to it.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct MetaFlags<'a> {
     line: &'a [u8],
@@ -13,24 +13,24 @@ pub struct MetaFlags<'a> {
     letters: u128,
     /// `T`: the new expiry.
     pub expiry: Option<i64>,
-    /// `N`: a key that is absent is made, with this expiry.
+    /// `N`: creates a missing key with this expiry.
     pub vivify: Option<i64>,
-    /// `R`: a key that expires before this is to be set anew.
+    /// `R`: a key that expires before this should be recached.
     pub recache: Option<i64>,
     /// `F`: the flags to be stored.
     pub client_flags: u32,
-    /// `C`: the token that the key must have.
+    /// `C`: the CAS token that the key must have.
     pub token: Option<u64>,
-    /// `M`: how to store, or which way to count.
+    /// `M`: the storage mode, or the arithmetic direction.
     pub mode: Option<u8>,
-    /// `J`: what a counter begins with.
+    /// `J`: a counter's initial value.
     pub initial: u64,
-    /// `D`: by how much it counts.
+    /// `D`: the increment or decrement.
     pub delta: Option<u64>,
 }
 
 impl<'a> MetaFlags<'a> {
-    /// Reads the rest of a request's line. `is_base64`: whether its key could be decoded, should the flags say so.
+    /// Parses the rest of a request line. `is_base64` checks that the key decodes, if the flags require it.
     ///
     /// # Errors
     /// The line that memcached answers: that of the first bad letter, or else that of the last bad token.
@@ -73,12 +73,12 @@ impl<'a> MetaFlags<'a> {
         letter < 127 && self.letters >> letter & 1 == 1
     }
 
-    /// All of them, in the order in which they were given, which is that of the reply.
+    /// The flags in request order, which the reply also uses.
     pub fn words(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
         words(self.line)
     }
 
-    /// Whether `O` has more than may be told back.
+    /// Whether the `O` token is too long to echo.
     pub(super) fn has_long_opaque(&self) -> bool {
         self.words().any(|word| word[0] == b'O' && word.len() > OPAQUE_BYTES_MAX)
     }
@@ -89,7 +89,7 @@ fn read<T: TryFrom<i128>>(token: &[u8], into: &mut Option<T>) -> bool {
     into.is_some()
 }
 
-/// What of a reply to `mg` stands before its marks (`Z`, `X`, `W`), and what behind them: they end its first line.
+/// Splits an `mg` reply at the end of its first line, where the `Z`, `X` and `W` flags go.
 pub fn around_marks(reply: &[u8]) -> (&[u8], &[u8]) {
     reply.split_at(memchr::memchr(b'\n', reply).map_or(reply.len(), |end| end.saturating_sub(1)))
 }

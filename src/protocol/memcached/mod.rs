@@ -1,10 +1,10 @@
 //! memcached's text protocol, with its meta commands, as of 1.6.18.
 //!
-//! A request becomes a command of the table (`parser`), so that it is checked, routed, sent again and counted as any other. Shards answer
-//! those commands (`MC.GET` and so on) in RESP, with memcached's text inside; `reply` takes it out, and words all other answers anew.
-//! Shards read numbers and the flags of meta commands by the same code as the parser (`decimal`, `meta`).
+//! `parser` translates a request into a command of the command table, so that it is checked, routed, retried and counted like any other.
+//! Shards answer these commands (`MC.GET` and so on) with memcached text wrapped in RESP. `reply` unwraps it and translates all other
+//! replies. Shards parse numbers and meta flags with the same code as the parser (`decimal`, `meta`).
 //!
-//! Deliberately absent: the binary protocol, UDP, and what is about slabs and the LRU of one process.
+//! Not supported: the binary protocol, UDP, and commands for slabs and the per-process LRU.
 
 pub mod base64;
 pub mod decimal;
@@ -22,7 +22,7 @@ pub use reply::{translate, translate_error};
 pub const KEY_BYTES_MAX: usize = 250;
 /// The longest value that a proxy can allow: that of a shard.
 pub const DATA_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// An expiry of up to so many seconds counts from now; a higher one is a unix time.
+/// An expiry up to this many seconds is relative; a larger one is a Unix time.
 pub const DURATION_SECONDS_MAX: i64 = 30 * 24 * 60 * 60;
 
 /// The words of a line.

@@ -1,21 +1,21 @@
-//! From the bytes of a memcached client to a command of the table, or to what it is told instead.
+//! Translates a memcached request into a command of the command table, or into an immediate response.
 //!
-//! Which error a line gets, and whether the data behind it is passed over or read as the next line, is as in memcached.
-//! Invariants: nothing is held but where to go on, so the same bytes may be parsed again; what is waited for is bounded.
+//! Errors match memcached's, including whether the data after a bad line is skipped or parsed as the next line.
+//! Invariants: the parser keeps only a resume position, so the same bytes may be parsed again; the input that it waits for is bounded.
 
 use super::meta::MetaFlags;
 use super::{KEY_BYTES_MAX, base64, decimal, lines, stats, words};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Span;
 
-/// The longest line, and the most data of a login.
+/// The size limit for a line, and for the data of a login.
 const LINE_BYTES_MAX: usize = 16 * 1024;
-/// The longest line of `get` and `gets`, and the most keys.
+/// The limits on line length and key count for `get` and `gets`.
 const GET_LINE_BYTES_MAX: usize = 16 * 1024 * 1024;
 const GET_KEYS_MAX: usize = 1024 * 1024 - 1;
-/// The most words of a meta command.
+/// The maximum number of words in a meta command.
 const META_WORDS_MAX: usize = 19;
-/// The most words of any other, but for those that get.
+/// The maximum number of words in other commands, except retrievals.
 const WORDS_MAX: usize = 7;
 /// How a request of the binary protocol begins.
 const BINARY_MAGIC: u8 = 0x80;
@@ -23,56 +23,55 @@ const BINARY_MAGIC: u8 = 0x80;
 /// What a connection may ask for.
 #[derive(Clone, Copy, Debug)]
 pub struct Permissions {
-    /// Nothing but to log in.
+    /// The connection may only log in.
     pub lacks_login: bool,
     /// `flush_all`.
     pub may_flush: bool,
-    /// To store a value of so many bytes.
+    /// The maximum value size.
     pub data_bytes_max: usize,
 }
 
-/// What a request wants.
+/// The action that a request calls for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Demand {
-    /// The command that was written.
+    /// Execute the translated command.
     Command,
-    /// This line.
+    /// Respond with this line.
     Line(&'static str),
-    /// This line, which says what is wrong with it.
+    /// Respond with this error line.
     Error(&'static str),
-    /// The command that was written, without a reply: it removes the value that a larger one was to replace.
+    /// Execute the translated command but discard its reply. It deletes the value that an oversized one was meant to replace.
     TooLarge,
-    /// The command that was written, when this expiry is reached.
+    /// Execute the translated command at this expiry time.
     Flush(i64),
     /// `stats settings`.
     Settings,
-    /// Nothing: this is more of the data of a request that was refused.
+    /// Skip more data of a rejected request.
     Unwanted,
-    /// The end of the connection.
+    /// Close the connection.
     Quit,
-    /// The same after this line, since the next request cannot be found.
+    /// Send this line and close, because the start of the next request cannot be found.
     Fatal(&'static str),
-    /// The same after an error in the binary protocol.
+    /// Send a binary protocol error and close.
     Binary,
 }
 
 /// One request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemcachedRequest {
-    /// What it wants.
     pub demand: Demand,
     /// Whether its client wants no reply, not even an error.
     pub noreply: bool,
-    /// Its bytes. Data that is passed over need not have come yet.
+    /// Its length in bytes, including data to skip that may not have arrived yet.
     pub length: usize,
 }
 
-/// Where a connection's parsing goes on.
+/// The parser state of a connection.
 #[derive(Debug, Default)]
 pub struct MemcachedParser {
-    /// So many bytes of the next request are known to have no line end.
+    /// The number of bytes of the next request already searched for a line end.
     searched: usize,
-    /// So many bytes that have not come yet are passed over.
+    /// The number of future bytes to skip.
     unwanted: usize,
     has_spoken: bool,
 }
@@ -81,7 +80,7 @@ impl MemcachedParser {
     /// The request that `input` starts with. Its command, if it has one, replaces `bytes` and `spans`.
     ///
     /// # Errors
-    /// It is not all there: `input` has to be so long at least.
+    /// The request is incomplete. The value is the minimum length needed.
     pub fn parse(
         &mut self,
         input: &[u8],
@@ -113,7 +112,7 @@ impl MemcachedParser {
         Ok(MemcachedRequest { demand, noreply: line.noreply, length: end + 1 + line.data_bytes })
     }
 
-    /// A request was taken, from an input of so many bytes. Returns how many of those are its own.
+    /// Consumes a parsed request. Returns how many of the `input_bytes` belong to it.
     #[inline]
     pub fn advance(&mut self, request: MemcachedRequest, input_bytes: usize) -> usize {
         *self = Self { searched: 0, unwanted: request.length.saturating_sub(input_bytes), has_spoken: true };
@@ -125,10 +124,10 @@ fn may_be_long(input: &[u8], permissions: Permissions) -> bool {
     !permissions.lacks_login && matches!(words(&input[..LINE_BYTES_MAX]).next(), Some(b"get" | b"gets"))
 }
 
-/// Why a line makes no command.
+/// Why a line yields no command.
 enum Stop {
     Error(&'static str),
-    /// Its data has not all come.
+    /// Its data block is incomplete.
     Incomplete,
 }
 
@@ -143,9 +142,9 @@ type Outcome = Result<Demand, Stop>;
 /// A line that is being read.
 struct Line<'a, 'b> {
     text: &'a [u8],
-    /// What has come behind it.
+    /// The input after the line.
     behind: &'a [u8],
-    /// How much of that belongs to it.
+    /// The number of those bytes that belong to this request.
     data_bytes: usize,
     permissions: Permissions,
     noreply: bool,
@@ -155,7 +154,7 @@ struct Line<'a, 'b> {
 
 impl<'a> Line<'a, '_> {
     fn read(&mut self) -> Outcome {
-        // One more than any command has, so that too many show.
+        // One extra entry, to detect too many words.
         let (mut first, mut count) = ([&[][..]; WORDS_MAX + 1], 0);
         for (place, word) in first.iter_mut().zip(words(self.text)) {
             (*place, count) = (word, count + 1);
@@ -221,7 +220,7 @@ impl<'a> Line<'a, '_> {
     }
 
     fn get_and_touch(&mut self, name: &str, expiry: &[u8]) -> Outcome {
-        // Written anew, since it is repeated for each key and may have any number of zeros.
+        // Normalize the expiry, since it is repeated for each key and may have any number of leading zeros.
         let expiry = decimal::parse::<i64>(expiry).ok_or(lines::BAD_EXPIRY)?.to_string();
         let keys = words(self.text).skip(2);
         match count_keys(keys.clone())? {
@@ -262,7 +261,7 @@ impl<'a> Line<'a, '_> {
         self.command(name, &[key, all[2]])
     }
 
-    /// A setting of one memcached process, which tools change and which means nothing here.
+    /// Accepts and ignores a per-process memcached setting that tools commonly change.
     fn ignore(&mut self, all: &[&[u8]], bad_number: &'static str) -> Outcome {
         self.note_noreply(all);
         decimal::parse::<u32>(all[1]).ok_or(bad_number)?;
@@ -346,7 +345,7 @@ impl<'a> Line<'a, '_> {
         if words(self.text).count() > META_WORDS_MAX { Err(too_many) } else { Ok(()) }
     }
 
-    /// The rest of the line behind one of its words, and the flags that it is.
+    /// The rest of the line after `word`, and its parsed flags.
     fn flags_behind(&self, word: &'a [u8], key: &[u8]) -> Result<(&'a [u8], MetaFlags<'a>), &'static str> {
         let line = &self.text[word.as_ptr().addr() - self.text.as_ptr().addr() + word.len()..];
         Ok((line, MetaFlags::parse(line, || base64::decode(key).is_some())?))
@@ -368,7 +367,7 @@ impl<'a> Line<'a, '_> {
         Ok(data.strip_suffix(b"\r\n").ok_or(bad_end)?)
     }
 
-    /// What was to be overwritten must not be served any longer.
+    /// The value that was to be overwritten must no longer be served, so it is deleted.
     fn too_large(&mut self, key: &[u8], overwrites: bool) -> Outcome {
         if overwrites {
             self.command("MC.DELETE", &[key]).map(|_| Demand::TooLarge)
@@ -403,7 +402,7 @@ fn count_keys<'a>(mut keys: impl Iterator<Item = &'a [u8]>) -> Result<usize, &'s
     keys.try_fold(0, |count, key| checked(key).map(|_| count + 1))
 }
 
-/// The key that a meta command means, once nothing else is wrong with it.
+/// The final validation step of a meta command. Returns its key, decoded if necessary.
 fn meta_key<'a>(key: &'a [u8], flags: &MetaFlags<'_>) -> Result<std::borrow::Cow<'a, [u8]>, &'static str> {
     if flags.has_long_opaque() {
         return Err(lines::LONG_OPAQUE);

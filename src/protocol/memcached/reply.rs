@@ -1,16 +1,16 @@
-//! From the reply to a command to what a client of memcached reads.
+//! Translates RESP replies into memcached responses.
 
 use super::{lines, stats};
 use crate::protocol::command::CommandId;
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
 
-/// What `mg` becomes.
+/// The commands that `mg` translates to.
 const META_GETS: [CommandId; 3] = [CommandId::McMg, CommandId::named("mc.mgt"), CommandId::named("mc.mgn")];
-/// How an error ends that was surely not applied.
+/// The suffix of errors for requests that were certainly not applied.
 const UNCHANGED: &str = "; nothing was changed";
 
-/// Appends the text for a reply in RESP2. Returns how many keys it has found, and how many not.
+/// Appends the translation of a RESP2 reply. Returns the numbers of hits and misses.
 pub fn translate(command: CommandId, reply: &[u8], out: &mut Vec<u8>) -> (u64, u64) {
     let Some((&kind, rest)) = reply.split_first() else { return (0, 0) };
     match (kind, command) {
@@ -33,7 +33,7 @@ pub fn translate(command: CommandId, reply: &[u8], out: &mut Vec<u8>) -> (u64, u
     (0, 0)
 }
 
-/// Appends the line for an error of Redis's kind, code first.
+/// Appends the translation of a Redis-style error, which starts with its code.
 pub fn translate_error(error: &str, out: &mut Vec<u8>) {
     let (code, text) = error.split_once(' ').unwrap_or(("", error));
     let line = match code {
@@ -67,13 +67,13 @@ fn values(array: &[u8], out: &mut Vec<u8>) -> (u64, u64) {
     (found, missed)
 }
 
-/// The bytes of the string that `reply` starts with, none of a null, and what follows.
+/// Splits off the first bulk string, which is empty for a null, and returns it with the rest.
 fn bulk(reply: &[u8]) -> (&[u8], &[u8]) {
     let (Some(length), rest) = header(reply) else { return (&[], header(reply).1) };
     (rest.get(..length).unwrap_or_default(), rest.get(length.saturating_add(2)..).unwrap_or_default())
 }
 
-/// The length that the first line tells, and what follows that line.
+/// Returns the length in the first line, and the bytes after that line.
 fn header(reply: &[u8]) -> (Option<usize>, &[u8]) {
     let Some(end) = reply.iter().position(|byte| *byte == b'\n') else { return (None, &[]) };
     let length = reply.get(1..end.saturating_sub(1)).and_then(parse_i64);

@@ -1,10 +1,10 @@
-//! `stats`: what `INFO` and `CLIENT LIST` say, under memcached's names. So both protocols tell the same, to the same users.
+//! `stats`: translates `INFO` and `CLIENT LIST` to memcached's names, so that both protocols report the same data to the same users.
 
 use std::fmt::Display;
 
 use super::{Permissions, lines};
 
-/// The memcached whose commands and replies these are.
+/// The memcached version that Pontoon emulates.
 pub(super) const VERSION_LINE: &str = "VERSION 1.6.18";
 /// The sections of `INFO` that are asked for.
 pub(super) const SECTIONS: [&[u8]; 7] =
@@ -39,7 +39,7 @@ const CALLS: [(&str, &[&str]); 3] = [
 /// Appends the reply to `stats`.
 pub(super) fn of_info(info: &str, out: &mut Vec<u8>) {
     let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-    // Of `calls=3,usec=...` and `keys=3,expires=...` too.
+    // Also reads the first number of `calls=3,usec=...` and `keys=3,expires=...`.
     let number = |name: &str| {
         let first = field(name).and_then(|value| value.split(',').next()?.rsplit('=').next());
         first.and_then(|first| first.parse::<u64>().ok()).unwrap_or(0)

@@ -1,8 +1,8 @@
 //! The digits that Redis writes a 64-bit floating point number with: those of the Grisu2 algorithm (Loitsch: Printing
 //! Floating-Point Numbers Quickly and Accurately with Integers, 2010).
 //!
-//! They always read back as the same number. For one number in a thousand they are not the fewest that do, or not the
-//! nearest; clients compare them with Redis's, and so they are these here too.
+//! The digits always round-trip. For about one number in a thousand they are not the shortest or the closest that do. That is kept on
+//! purpose, because clients compare the output with Redis's.
 
 /// Mantissas of every eighth power of ten from 10^-348 on, to 64 bits.
 #[rustfmt::skip]
@@ -32,9 +32,9 @@ const POWERS: [u64; 87] = [
 ];
 const POWER_FIRST: i32 = -348;
 const POWER_STEP: i32 = 8;
-/// Between which exponents a scaled number lies.
+/// The range of binary exponents after scaling.
 const EXPONENTS: std::ops::RangeInclusive<i32> = -60..=-32;
-/// More digits than any number gets.
+/// An upper bound on the number of digits.
 const DIGITS_MAX: usize = 18;
 const HIDDEN_BIT: u64 = 1 << 52;
 
@@ -81,7 +81,7 @@ impl Digits {
         }
     }
 
-    /// Digits of the upper bound, as many as it takes to be above the lower one.
+    /// Generates digits of the upper bound until the result exceeds the lower bound.
     fn generate(&mut self, exact: Float, upper: Float, lower: Float) {
         let one = 1_u64 << -upper.exponent;
         let mut distance = upper.fraction - exact.fraction;
@@ -132,7 +132,7 @@ struct Float {
 }
 
 impl Float {
-    /// With its highest bit set.
+    /// Normalizes so that the highest bit is set.
     const fn normal(self) -> Self {
         let shift = self.fraction.leading_zeros();
         Self { fraction: self.fraction << shift, exponent: self.exponent - shift as i32 }
@@ -144,7 +144,7 @@ impl Float {
     }
 }
 
-/// A power of ten that brings a number with this exponent into [`EXPONENTS`], and which.
+/// A power of ten that scales a number with this exponent into [`EXPONENTS`], and its decimal exponent.
 fn scale_for(exponent: i32) -> (Float, i32) {
     /// The logarithm of two to the base ten.
     const LOG: f64 = 0.301_029_995_663_981_14;

@@ -7,33 +7,32 @@ use std::io::Write;
 
 use super::digits::Digits;
 
-/// The integers that are written as such; larger ones get an exponent.
+/// The largest magnitude that is written as an integer; larger ones get an exponent.
 const INTEGER_MAX: f64 = (1_u64 << 62) as f64;
-/// As many digits as tell any number from all others.
+/// Enough digits to identify any `f64` uniquely.
 const DIGITS_MAX: usize = 17;
 /// Room for any number in scientific notation.
 const TEXT_BYTES_MAX: usize = 32;
 
-/// Reads a number that fills `text` (Redis's `string2d`): no blank in front; no number is what is too large or too close
-/// to zero, or not a number.
+/// Parses all of `text`, like Redis's `string2d`. Rejects leading whitespace, overflow, underflow to zero, and NaN.
 pub fn parse_double(text: &[u8]) -> Option<f64> {
     let scanned = scan(text)?;
     let whole = scanned.length == text.len() && !scanned.out_of_range;
     whole.then_some(scanned.value)
 }
 
-/// Reads a bound of a range of scores, where Redis asks `strtod` alone: up to a zero byte, blanks in front, nothing at
-/// all (which is zero), and numbers that are too large (which are infinite) will do.
+/// Parses a score range bound, for which Redis uses plain `strtod`. It stops at a zero byte and accepts leading whitespace, an empty
+/// string (zero) and overflow (infinity).
 pub fn parse_bound(text: &[u8]) -> Option<f64> {
     scan_c_string(text).map(|scanned| scanned.value)
 }
 
-/// Reads what SORT sorts by: as [`parse_bound`], but no number is what is too large or too close to zero.
+/// Parses a SORT weight: like [`parse_bound`], but rejects overflow and underflow to zero.
 pub fn parse_weight(text: &[u8]) -> Option<f64> {
     scan_c_string(text).filter(|scanned| !scanned.out_of_range).map(|scanned| scanned.value)
 }
 
-/// The number that all of a text is, up to a zero byte and behind blanks; nothing at all is zero.
+/// Parses the whole text up to a zero byte, skipping leading whitespace. An empty string is zero.
 fn scan_c_string(text: &[u8]) -> Option<Scanned> {
     let end = text.iter().position(|byte| *byte == 0).unwrap_or(text.len());
     let text = &text[..end];
@@ -70,7 +69,7 @@ pub fn format_double(number: f64, out: &mut Vec<u8>) {
     }
 }
 
-/// Appends the number as `%.17g` prints it, which is how ZSCAN tells scores.
+/// Appends the number in `%.17g` format, which ZSCAN uses for scores.
 pub fn format_double_in_full(number: f64, out: &mut Vec<u8>) {
     if write_special(number, out) {
         return;
@@ -88,7 +87,7 @@ pub fn format_double_in_full(number: f64, out: &mut Vec<u8>) {
     }
 }
 
-/// Appends what is not written in digits, and zero.
+/// Appends zero or a non-finite value. Returns whether the number was one of those.
 fn write_special(number: f64, out: &mut Vec<u8>) -> bool {
     let text: &[u8] = match number {
         0.0 if number.is_sign_negative() => b"-0",
@@ -111,13 +110,13 @@ fn scientific(text: &mut [u8; TEXT_BYTES_MAX], number: f64) -> (&[u8], i32) {
     let power = text[letter + 1..length].iter().filter(|byte| byte.is_ascii_digit());
     let power = power.fold(0, |power, digit| power * 10 + i32::from(digit - b'0'));
     let power = if text[letter + 1] == b'-' { -power } else { power };
-    // The point goes: the first digit moves to its place.
+    // Remove the decimal point by moving the first digit into its place.
     let start = usize::from(letter > 1);
     text[start] = text[0];
     (&text[start..letter], power)
 }
 
-/// Appends digits with a point among, behind or before them.
+/// Appends digits in fixed-point notation.
 fn write_fixed(digits: &[u8], power: i32, out: &mut Vec<u8>) {
     let Ok(power) = usize::try_from(power) else {
         out.extend_from_slice(b"0.");
@@ -136,7 +135,7 @@ fn write_fixed(digits: &[u8], power: i32, out: &mut Vec<u8>) {
     }
 }
 
-/// Appends digits with an exponent, which has at least so many digits.
+/// Appends digits in scientific notation, with an exponent of at least `power_digits_min` digits.
 fn write_scientific(digits: &[u8], power: i32, power_digits_min: usize, out: &mut Vec<u8>) {
     out.push(digits[0]);
     if digits.len() > 1 {
@@ -176,7 +175,7 @@ fn scan(text: &[u8]) -> Option<Scanned> {
     Some(Scanned { value, length: sign + scanned.length, ..scanned })
 }
 
-/// How many bytes are digits with at most one point, how many of them come before the point and behind it.
+/// The length of the mantissa, and its numbers of digits before and after the point.
 fn mantissa(text: &[u8], is_digit: fn(&u8) -> bool) -> (usize, usize, usize) {
     let whole = text.iter().take_while(|byte| is_digit(byte)).count();
     let fraction = match text.get(whole) {
@@ -187,7 +186,7 @@ fn mantissa(text: &[u8], is_digit: fn(&u8) -> bool) -> (usize, usize, usize) {
     (whole + point + fraction, whole, fraction)
 }
 
-/// How many bytes at the start of `text` are an exponent, and which.
+/// The length and value of the exponent at the start of `text`.
 fn exponent(text: &[u8], letter: u8) -> (usize, i64) {
     const FAR: i64 = 1_000_000;
     if !text.first().is_some_and(|first| first.eq_ignore_ascii_case(&letter)) {
@@ -233,7 +232,7 @@ fn scan_hexadecimal(text: &[u8]) -> Option<Scanned> {
     Some(Scanned { value: rounded, length: 2 + length + exponent_length, out_of_range })
 }
 
-/// The number nearest to `bits`, or a little more if `more`, times two to the `power`.
+/// Rounds `bits` times two to the `power` to the nearest `f64`. `more` is the sticky bit.
 fn round(bits: u128, power: i64, more: bool) -> f64 {
     const MANTISSA_BITS: i64 = 53;
     const POWER_MIN: i64 = -1074;
@@ -260,7 +259,7 @@ fn round(bits: u128, power: i64, more: bool) -> f64 {
     if last > POWER_MAX {
         return f64::INFINITY;
     }
-    // Where the first of 53 bits is not set, the exponent's field is zero.
+    // Without the implicit bit the number is subnormal, and its exponent field is zero.
     const IMPLICIT: u64 = 1 << (MANTISSA_BITS - 1);
     let mantissa = mantissa as u64;
     let field = if mantissa & IMPLICIT == 0 { 0 } else { (last - POWER_MIN + 1) as u64 };

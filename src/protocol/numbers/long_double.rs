@@ -1,4 +1,4 @@
-//! The 80-bit floating point numbers that Redis on x86-64 counts INCRBYFLOAT with, in software.
+//! A software implementation of the 80-bit `long double` that Redis on x86-64 uses for INCRBYFLOAT.
 //!
 //! Every replica and every machine must compute the same bits, and clients compare the digits with Redis's. So reading
 //! (`strtold`), adding and writing (`%.17Lf` without the zeros at its end) are exact and rounded once, to the nearest,
@@ -10,9 +10,9 @@ use super::natural::Natural;
 const EXPONENT_MIN: i32 = -16445;
 /// The exponent of the last bit of the largest numbers.
 const EXPONENT_MAX: i32 = 16320;
-/// A longer text is no number for Redis.
+/// Redis rejects longer input.
 const TEXT_BYTES_MAX: usize = 5 * 1024 - 1;
-/// Digits behind the point.
+/// The number of digits after the decimal point.
 const FRACTION_DIGITS: usize = 17;
 
 /// A number of the x87 extended format: a sign, and 64 bits times a power of two, or infinity. Never NaN.
@@ -54,7 +54,7 @@ impl LongDouble {
         add(self.negative, large, self.negative != other.negative, small)
     }
 
-    /// A thousand times the number, rounded up to an integer; what is out of range becomes the end of the range.
+    /// Multiplies by 1000 and rounds up to an integer, saturating on overflow.
     pub fn thousandfold(self) -> i64 {
         let end = if self.negative { i64::MIN } else { i64::MAX };
         let Finite { mantissa, exponent } = self.magnitude else { return end };
@@ -89,7 +89,7 @@ fn add(negative: bool, large: (u64, i32), subtract: bool, small: (u64, i32)) -> 
     if large.0 == 0 {
         return Some(LongDouble { negative: negative && !subtract, ..LongDouble::ZERO });
     }
-    // The sum gets 63 bits below the mantissa and one above; what is lost below those counts as "a little more".
+    // The sum has 63 guard bits below the mantissa and one carry bit above. Anything lost below those sets the sticky bit.
     const BELOW_BITS: u32 = 63;
     let shift = u32::try_from(i64::from(large.1) - i64::from(small.1)).unwrap_or(u32::MAX);
     let aligned = u128::from(small.0) << BELOW_BITS;
@@ -103,7 +103,7 @@ fn add(negative: bool, large: (u64, i32), subtract: bool, small: (u64, i32)) -> 
     round(negative, total, i64::from(large.1) - i64::from(BELOW_BITS), lost)
 }
 
-/// Rounds `bits` times two to the `exponent`, and a little more if `more`, to a number; `None` if it is too large.
+/// Rounds `bits` times two to the `exponent`, with `more` as the sticky bit. Returns `None` on overflow.
 fn round(negative: bool, bits: u128, exponent: i64, more: bool) -> Option<LongDouble> {
     let excess = i64::from(u128::BITS - bits.leading_zeros()) - 64;
     let drop = excess.max(i64::from(EXPONENT_MIN) - exponent);
@@ -128,8 +128,7 @@ fn round(negative: bool, bits: u128, exponent: i64, more: bool) -> Option<LongDo
     (exponent <= i64::from(EXPONENT_MAX)).then_some(LongDouble { negative, magnitude })
 }
 
-/// Reads a number as `strtold` does, all of the text: decimal, hexadecimal, `inf`. No number: what is too large, too
-/// close to zero, or not a number.
+/// Parses all of the text like `strtold`: decimal, hexadecimal or `inf`. Rejects overflow, underflow to zero, and NaN.
 pub fn parse_float(text: &[u8]) -> Option<LongDouble> {
     if text.len() > TEXT_BYTES_MAX {
         return None;
@@ -148,7 +147,7 @@ pub fn parse_float(text: &[u8]) -> Option<LongDouble> {
     }
 }
 
-/// Digits with a point somewhere, and an exponent: the digits, how many are behind the point, the exponent.
+/// A numeric literal: the digits before and after the point, and the exponent.
 struct Literal<'a> {
     whole: &'a [u8],
     fraction: &'a [u8],
@@ -174,13 +173,13 @@ impl<'a> Literal<'a> {
         Some(Self { whole, fraction, exponent })
     }
 
-    /// The digits without zeros in front.
+    /// The digits without leading zeros.
     fn digits(&self) -> impl Iterator<Item = u8> + Clone + use<'a> {
         self.whole.iter().chain(self.fraction).copied().skip_while(|b| *b == b'0')
     }
 }
 
-/// An exponent; one that is far out of range stays far out of range.
+/// Parses an exponent, saturating if it is far out of range.
 fn parse_exponent(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
         [b'-', digits @ ..] => (true, digits),
@@ -239,12 +238,12 @@ fn parse_hexadecimal(negative: bool, text: &[u8]) -> Option<LongDouble> {
     nonzero(round(negative, kept, exponent, dropped.clone().any(|digit| digit != b'0')))
 }
 
-/// What is not zero but rounds to it is out of range.
+/// Rejects a non-zero number that underflowed to zero.
 fn nonzero(number: Option<LongDouble>) -> Option<LongDouble> {
     number.filter(|number| !matches!(number.magnitude, Finite { mantissa: 0, .. }))
 }
 
-/// Appends the number as Redis prints it: never an exponent, at most 17 digits behind the point, no zeros at its end.
+/// Appends the number as Redis prints it: no exponent, at most 17 fractional digits, and no trailing zeros.
 pub fn format_float(number: LongDouble, out: &mut Vec<u8>) {
     let start = out.len();
     if number.negative {

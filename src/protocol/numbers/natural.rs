@@ -1,10 +1,10 @@
-//! Whole numbers of any size, with the few operations that reading and writing floats takes.
+//! Arbitrary-precision unsigned integers, with only the operations needed to parse and format floats.
 
 /// Decimal digits that one step takes.
 const STEP_DIGITS: usize = 9;
 const STEP: u32 = 1_000_000_000;
 
-/// A whole number: limbs of 32 bits, lowest first, no zeros on top.
+/// Little-endian 32-bit limbs without leading zeros.
 #[derive(Clone, Debug)]
 pub(super) struct Natural(Vec<u32>);
 
@@ -59,7 +59,7 @@ impl Natural {
         self.multiply_add(10_u32.pow((power % STEP_DIGITS) as u32), 0);
     }
 
-    /// Divides by ten to the `power`, downwards. Whether something was left over.
+    /// Divides by ten to the `power`, rounding down. Returns whether there was a remainder.
     pub(super) fn divide_by_ten_to(&mut self, power: usize) -> bool {
         let mut left_over = self.divide(10_u32.pow((power % STEP_DIGITS) as u32)) > 0;
         (0..power / STEP_DIGITS).for_each(|_| left_over |= self.divide(STEP) > 0);
@@ -95,7 +95,7 @@ impl Natural {
         self.trim();
     }
 
-    /// Divides in place and returns the rest.
+    /// Divides in place and returns the remainder.
     fn divide(&mut self, divisor: u32) -> u32 {
         let mut rest = 0_u64;
         for limb in self.0.iter_mut().rev() {

@@ -11,9 +11,9 @@ use crate::topology::NodeName;
 pub struct CatchUpReport {
     /// Bytes of log entries in the spool.
     pub spool_bytes: u64,
-    /// The most that it may hold.
+    /// The spool's size limit.
     pub spool_limit_bytes: u64,
-    /// Whether the leader slows the writers.
+    /// Whether the leader is throttling writes.
     pub writers_slowed: bool,
     /// The replicas that need more than the leader has in memory.
     pub replicas: Vec<LaggingReplica>,
@@ -24,7 +24,7 @@ pub struct CatchUpReport {
 pub struct LaggingReplica {
     /// Its node.
     pub node: NodeName,
-    /// What it gets next.
+    /// What it receives next.
     pub source: CatchUpSource,
     /// Committed entries that it lacks, or will lack after its snapshot.
     pub entries_behind: u64,

@@ -1,4 +1,4 @@
-//! How many keys there are, in the form of `INFO keyspace`. Proxies ask shards of both kinds in this way.
+//! Key counts in the format of `INFO keyspace`, which proxies use to query both kinds of shard.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,9 +7,8 @@ use std::iter::Sum;
 /// Keys of one database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyCounts {
-    /// All.
     pub all: u64,
-    /// Those that expire.
+    /// Keys with an expiry.
     pub expiring: u64,
 }
 
@@ -18,7 +17,7 @@ pub struct KeyCounts {
 pub struct DatabaseKeys(pub BTreeMap<u32, KeyCounts>);
 
 impl DatabaseKeys {
-    /// What a reply to `INFO keyspace` says; nothing is said of what has no keys.
+    /// Parses a reply to `INFO keyspace`. Empty databases are omitted.
     pub fn of_info(reply: &[u8]) -> Self {
         let text = String::from_utf8_lossy(reply);
         let databases = text.lines().filter_map(|line| {

@@ -1,7 +1,7 @@
-//! What proxies and nodes measure for people: the load, hot and big keys, slow requests. Proxies tell the catalog's nodes, and operators
-//! ask those. Nothing here needs a majority, and nothing is decided by it.
+//! Load measurements for operators: request rates, hot keys, big keys and slow requests. Proxies send them to the catalog's nodes, where
+//! operators query them. They need no quorum and drive no decisions.
 //!
-//! Keys are told as text: all that is not printable ASCII is escaped, and what is longer than [`KEY_CHARS_MAX`] is cut.
+//! Keys are reported as text, escaped to printable ASCII and truncated to [`KEY_CHARS_MAX`].
 
 use std::collections::BTreeMap;
 
@@ -10,12 +10,12 @@ use serde::{Deserialize, Serialize};
 use crate::protocol::internal::frame::{Kind, put_numbered};
 use crate::topology::{Level, ShardId, ShardName, Slot};
 
-/// The level from which on proxies tell nodes of their load.
+/// The feature level from which proxies report their load to nodes.
 pub const LOADS_FROM: Level = Level(1);
-/// A key is big from here on.
+/// The minimum size of a big key.
 pub const BIG_KEY_BYTES_MIN: u64 = 1 << 20;
 
-/// Of a key's text so much is told.
+/// The maximum length of a reported key.
 pub const KEY_CHARS_MAX: usize = 128;
 
 /// Upper bounds of the latency buckets.
@@ -34,31 +34,31 @@ pub struct MeasuresReport {
     pub big_keys: Vec<BigKey>,
 }
 
-/// What the clients of one process did in its last second. One that has nothing to do says so once, and is silent then.
+/// The client load of one process over its last second. An idle process reports once and then stays silent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LoadReport {
     /// The label of the proxy, or the name of the node.
     pub name: String,
-    /// What tells its process from all others.
+    /// The unique ID of the process.
     pub run_id: String,
-    /// Counts the reports of the process: nodes may have different ones.
+    /// The report's sequence number, since nodes may hold different reports from the same process.
     pub number: u64,
-    /// The time in which this was counted.
+    /// The length of the measurement interval.
     pub span_ms: u64,
-    /// Its connections of clients.
+    /// The number of client connections.
     pub clients: u64,
     /// Requests that wait for a leader, or for a node that can be reached.
     pub waiting: u64,
     /// All requests.
     pub all: Tally,
-    /// Requests by shard: of those where most fail, then of the busiest, as many as there is room for.
+    /// Requests by shard, for as many shards as fit: those with the most failures first, then the busiest.
     pub shards: BTreeMap<ShardName, Tally>,
     /// Requests by command, of the most frequent ones.
     pub commands: BTreeMap<String, Tally>,
-    /// How many requests each user made, of the busiest ones; none where there are no users.
+    /// Request counts of the busiest users. Empty if no users are defined.
     pub users: BTreeMap<String, u64>,
-    /// How many of the failed requests had which code, like `TIMEOUT`.
+    /// Failed requests by error code, such as `TIMEOUT`.
     pub failures: BTreeMap<String, u64>,
     /// The hottest keys first.
     pub hot_keys: Vec<HotKey>,
@@ -66,23 +66,21 @@ pub struct LoadReport {
     pub slow: Vec<SlowReport>,
 }
 
-/// Requests that were answered. Of all and by command they count when they come, which is the same unless they take long.
+/// Statistics of answered requests. The total and per-command tallies count requests on arrival, which differs only for slow ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Tally {
-    /// How many.
     pub requests: u64,
-    /// Those that failed by the cluster's fault: no answer in time, no leader, no memory, no disk. A client's mistake is none of them.
+    /// Failures caused by the cluster: timeouts, no leader, no memory or no disk space. Client errors are not counted.
     pub failed: u64,
-    /// How many took up to each of [`BUCKETS_US`], and then longer, without the zeros at the end. Blocking commands are not among them,
-    /// nor those that need no shard.
+    /// A histogram over [`BUCKETS_US`] plus an overflow bucket, without trailing zeros. Excludes blocking commands and commands that need
+    /// no shard.
     pub latencies: Vec<u64>,
 }
 
-/// A key that is asked for often.
+/// A frequently accessed key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HotKey {
-    /// Its text.
     pub key: String,
     /// The number that clients select its database by.
     pub database: u8,
@@ -90,34 +88,32 @@ pub struct HotKey {
     pub slot: Slot,
     /// An estimate.
     pub reads_per_second: u64,
-    /// Likewise.
+    /// An estimate.
     pub writes_per_second: u64,
 }
 
 /// A key of 1 MiB or more.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BigKey {
-    /// Its text.
     pub key: String,
     /// The number of its database.
     pub database: u8,
-    /// Where it is.
     pub shard: ShardId,
     /// Its type, as `TYPE` says.
     #[serde(rename = "type")]
     pub kind: String,
-    /// Its bytes and those of its value, as the keyspace counts them.
+    /// The size of the key and its value, as the keyspace counts it.
     pub bytes: u64,
 }
 
-/// A request that took long.
+/// A slow request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlowReport {
     /// When it was answered, in milliseconds since 1970.
     pub at_ms: u64,
     /// How long it took.
     pub took_us: u64,
-    /// Its command. Values are not told.
+    /// The command, without values.
     pub command: String,
     /// The text of its first key.
     pub key: Option<String>,
@@ -130,15 +126,15 @@ pub struct SlowReport {
 }
 
 impl LoadReport {
-    /// The longest one, as JSON.
+    /// The maximum JSON size.
     pub const BYTES_MAX: usize = 250 * 1024;
 
-    /// Whether it tells of no load, so that no other follows until there is some.
+    /// Whether the process is idle, so that no report follows until it has load again.
     pub fn is_at_rest(&self) -> bool {
         self.all == Tally::default() && self.waiting == 0 && self.shards.is_empty() && self.hot_keys.is_empty()
     }
 
-    /// As a node is sent it; none if that would be too long.
+    /// Encodes the report as a frame, or returns `None` if it is too long.
     pub fn frame(&self) -> Option<Vec<u8>> {
         let json = serde_json::to_vec(self).ok().filter(|json| json.len() <= Self::BYTES_MAX)?;
         let mut frame = Vec::new();
@@ -147,7 +143,7 @@ impl LoadReport {
     }
 }
 
-/// A key as it is told: other bytes than printable ASCII as `\xff`, a backslash twice, and `...` at the end of what is cut.
+/// Formats a key for reports: non-printable bytes become `\xff`, backslashes are doubled, and a truncated key ends in `...`.
 pub fn key_text(key: &[u8]) -> String {
     const CUT: &str = "...";
     let (mut text, mut cut_at) = (String::new(), 0);

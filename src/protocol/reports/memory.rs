@@ -1,7 +1,8 @@
-//! What a proxy asks nodes about their memory, for `INFO` and `CONFIG`: the JSON of [`Kind::Memory`](crate::protocol::internal::frame::Kind::Memory).
+//! A proxy's memory requests to nodes, for `INFO` and `CONFIG`: the JSON of
+//! [`Kind::Memory`](crate::protocol::internal::frame::Kind::Memory).
 //!
-//! A question is `null`, or a [change](crate::topology::MemoryChange), which only the catalog's leader acts on. Each is answered at once, so
-//! whoever wants a change asks until the answers show it.
+//! A request is `null` or a [change](crate::topology::MemoryChange), which only the catalog's leader acts on. Nodes respond immediately,
+//! so the sender of a change repeats it until the responses reflect it.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +16,7 @@ pub struct MemoryReport {
     pub used_bytes: u64,
     /// The node's own limit (`--max-memory`); zero: none.
     pub own_limit_bytes: u64,
-    /// The cluster's limit and policy, as far as the node goes by them.
+    /// The cluster's limit and policy, as currently applied by the node.
     pub config: MemoryConfig,
     /// The revision of the catalog with which those changed last.
     pub changed: Revision,
@@ -24,12 +25,12 @@ pub struct MemoryReport {
 }
 
 impl MemoryReport {
-    /// The limit that counts; zero: none.
+    /// The effective limit, or zero for no limit.
     pub fn limit_bytes(&self) -> u64 {
         lower_limit(self.own_limit_bytes, self.config.limit_bytes)
     }
 
-    /// Of two nodes as if they were one: the higher use, the lower limit, the newer settings, all evictions.
+    /// Combines two nodes' reports: the higher usage, the lower limit, the newer settings and the sum of evictions.
     #[must_use]
     pub fn merge(self, other: Self) -> Self {
         Self {

@@ -1,4 +1,4 @@
-//! What a node tells of its queues, for `pontoon status` and metrics.
+//! A node's task queue statistics, for `pontoon status` and metrics.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ pub struct QueueReport {
 /// Tasks by their states.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QueueCounts {
-    /// Those that are due, and that nobody has.
+    /// Tasks that are due and not taken.
     pub waiting: u64,
     /// Those of them whose deadline has passed.
     pub overdue: u64,
@@ -27,7 +27,7 @@ pub struct QueueCounts {
     pub later: u64,
     /// Those that a worker has.
     pub taken: u64,
-    /// Those whose tries are used up.
+    /// Tasks that have used up their attempts.
     pub failed: u64,
     /// For how long the oldest that waits has been due.
     pub oldest_ms: u64,
@@ -45,7 +45,7 @@ impl QueueCounts {
     }
 }
 
-/// One report for each queue, of those of its parts.
+/// Sums the reports of each queue's parts.
 pub fn summed<'a>(reports: impl Iterator<Item = &'a QueueReport>) -> Vec<QueueReport> {
     let mut sums: BTreeMap<(u8, &str), QueueCounts> = BTreeMap::new();
     reports.for_each(|queue| sums.entry((queue.database, &queue.name)).or_default().add(queue.counts));

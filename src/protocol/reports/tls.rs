@@ -1,25 +1,25 @@
-//! What nodes and proxies tell operators of their secrets, certificates and links. Nothing in it is secret.
+//! Reports to operators on the cluster secrets, TLS certificates and links of nodes and proxies. They contain no secret material.
 
 use serde::{Deserialize, Serialize};
 
 use super::users::LastSeen;
 use crate::topology::config::{AccessConfig, ClientPolicy, LinkPolicy};
 
-/// So many days before its end a certificate is warned of.
+/// Warnings start this many days before a certificate expires.
 const WARNING_DAYS: u64 = 14;
 const DAY_SECONDS: u64 = 24 * 60 * 60;
 
-/// A process's account.
+/// The TLS state of one process.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TlsReport {
     /// The fingerprints of the secrets that it accepts. It uses the first.
     pub secrets: Vec<String>,
-    /// What it shows to clients.
+    /// The certificate that it presents to clients.
     pub certificate: Option<CertificateReport>,
-    /// Why its files are not what it uses.
+    /// Why the files on disk are not the ones in use.
     pub troubles: Vec<String>,
-    /// Of a proxy with a certificate: who came without TLS in the last hour.
+    /// For a proxy with a certificate: the clients that connected without TLS in the last hour.
     #[serde(skip_serializing_if = "LastSeen::is_empty")]
     pub without_tls: LastSeen,
     /// Of a node: the links that proxies and nodes have opened to it.
@@ -30,27 +30,27 @@ pub struct TlsReport {
 /// A certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CertificateReport {
-    /// Its end, as in RFC 3339.
+    /// The expiry time in RFC 3339 format.
     pub expires: String,
-    /// The same in seconds since 1970.
+    /// The expiry time in Unix seconds.
     pub expires_unix_seconds: u64,
-    /// Whether there is a `ca.crt` to check clients by.
+    /// Whether there is a certificate authority (`ca.crt`) to verify clients with.
     pub has_authority: bool,
 }
 
 /// Links of one kind from one process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkReport {
-    /// The process, for people.
+    /// The display name of the process.
     pub from: String,
-    /// The fingerprint of the secret that they have proven; none: they are plain.
+    /// The fingerprint of the secret that they authenticated with, or `None` for plaintext links.
     pub secret: Option<String>,
     /// How many: a proxy has one for each worker.
     pub count: u64,
 }
 
 impl TlsReport {
-    /// Whether there is nothing to tell.
+    /// Whether there is nothing to report.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
@@ -65,12 +65,12 @@ impl TlsReport {
         ]
     }
 
-    /// What a proxy lacks to do as `[access]` says; `who` is its name in the sentence.
+    /// Describes what a proxy lacks to satisfy `[access]`. `who` names it in the message.
     pub fn lack(&self, access: AccessConfig, who: &str) -> Option<String> {
         self.lack_for_links(access.links, who).or_else(|| self.lack_for_clients(access.clients, who))
     }
 
-    /// The same of `links` alone, which nodes need too.
+    /// Like `lack`, but only for `links`, which also applies to nodes.
     pub fn lack_for_links(&self, policy: LinkPolicy, who: &str) -> Option<String> {
         let lacks = policy == LinkPolicy::Secret && self.secrets.is_empty();
         lacks.then(|| {
@@ -78,7 +78,7 @@ impl TlsReport {
         })
     }
 
-    /// The same of `clients` alone.
+    /// Like `lack`, but only for `clients`.
     pub fn lack_for_clients(&self, policy: ClientPolicy, who: &str) -> Option<String> {
         let (what, remedy) = match (policy, &self.certificate) {
             (ClientPolicy::Tls | ClientPolicy::Certificate, None) => ("a certificate", "start it with --tls DIR"),
@@ -90,7 +90,7 @@ impl TlsReport {
 }
 
 impl CertificateReport {
-    /// What there is to say of its end, if that is near or past. It changes once a day.
+    /// A warning if the certificate has expired or will soon. The text changes once a day.
     pub fn warning(&self, now_unix_seconds: u64) -> Option<String> {
         let Some(left) = self.expires_unix_seconds.checked_sub(now_unix_seconds) else {
             return Some(format!("expired at {}: clients that check it cannot connect", self.expires));

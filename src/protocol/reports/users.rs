@@ -1,4 +1,4 @@
-//! What proxies and nodes tell of who uses them, for `pontoon status` and `pontoon plan`. Nothing is decided by it.
+//! Per-user statistics from proxies and nodes, for `pontoon status` and `pontoon plan`. They drive no decisions.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -8,15 +8,15 @@ use serde::{Deserialize, Serialize};
 /// Addresses of clients, and how many minutes ago each was last seen.
 pub type LastSeen = BTreeMap<IpAddr, u64>;
 
-/// Who uses one process, or several.
+/// The user statistics of one or more processes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct UsersReport {
-    /// The version of the file by whose users one process has counted.
+    /// The version of the `shards.toml` whose users the process counted.
     pub version: u64,
     /// By name; users of whom nothing was counted are left out.
     pub usage: BTreeMap<String, UserUsage>,
-    /// Who came without a login in the last hour.
+    /// The clients that connected without logging in during the last hour.
     pub without_login: LastSeen,
 }
 
@@ -26,23 +26,23 @@ pub struct UsersReport {
 pub struct UserUsage {
     /// Connections now.
     pub connections: u64,
-    /// Those of them that came by another password than the newest.
+    /// The connections that authenticated with a password other than the newest.
     pub old_password: u64,
-    /// Logins that were one connection too many.
+    /// Logins rejected by the connection limit.
     pub rejected: u64,
-    /// Requests that waited because of the rate.
+    /// Requests delayed by the rate limit.
     pub throttled: u64,
     /// Requests that the rules do not allow.
     pub denied: u64,
 }
 
 impl UsersReport {
-    /// Whether there is nothing to tell.
+    /// Whether there is nothing to report.
     pub fn is_empty(&self) -> bool {
         self.usage.is_empty() && self.without_login.is_empty()
     }
 
-    /// Adds what another process tells.
+    /// Adds another process's report.
     pub fn add(&mut self, other: &Self) {
         for (name, usage) in &other.usage {
             let sum = self.usage.entry(name.clone()).or_default();

@@ -1,46 +1,43 @@
-//! What replicas report of their state so that it can be compared, and how the comparison ends.
+//! Consistency checks between replicas: the digests that they report, and the verdict of the comparison.
 //!
-//! A mark in a shard's log names one position; every replica that comes to it freezes its state there. What is told of that
-//! state is made of digests, so that equal states are known to be equal without being sent.
+//! A mark is an entry in a shard's log. Every replica takes a snapshot when it applies the mark and reports digests of it, so that
+//! replicas can be compared without transferring their data.
 
 use serde::{Deserialize, Serialize};
 
 use crate::topology::{LogIndex, LogTime, Slot, Term};
 
-/// Names one mark; drawn by whoever asks for it.
+/// Identifies a mark. The requester chooses it at random.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct MarkId(pub u64);
 
-/// Where a mark stands in its shard's log.
+/// A mark's position in its shard's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MarkPlace {
-    /// The position.
     pub index: LogIndex,
     /// The term of the leader that logged it.
     pub term: Term,
 }
 
-/// What a replica has to tell at a mark.
+/// A replica's response about a mark.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MarkDigests {
-    /// The replica has not come to the mark, or is reading its state: ask again.
+    /// The replica has not reached the mark, or is still computing the digests. Retry.
     Pending {
         /// The last position that it applied.
         applied: LogIndex,
     },
-    /// The replica is past the mark and has nothing to tell of it: it was sent a later state, it was only starting, or it
-    /// has let go of the result. Another mark is needed.
+    /// The replica is past the mark and has no digests for it: it installed a later snapshot, was still starting, or has discarded the
+    /// result. A new mark is needed.
     Passed,
-    /// The digests.
     Ready(Box<StateDigest>),
 }
 
 /// The digests of a replica's state at one position.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateDigest {
-    /// The position.
     pub index: LogIndex,
     /// The shard's clock.
     pub log_time: LogTime,
@@ -58,7 +55,7 @@ pub struct StateDigest {
     pub bytes: u64,
     /// Keys with an expiry.
     pub expiring: u64,
-    /// A digest of who waits for which key, and of what is remembered of writes that may come again.
+    /// A digest of the blocked clients and the reply cache.
     #[serde(default)]
     pub remembered: u64,
     /// The digests of the owned slots, in order.
@@ -68,13 +65,11 @@ pub struct StateDigest {
 /// The digest of one slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlotDigest {
-    /// The slot.
     pub slot: Slot,
-    /// Its digest.
     pub digest: u64,
 }
 
-/// What the keys of a slot are like, or some of them.
+/// One page of a slot's key digests.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlotKeys {
     /// The slot's version counter.
@@ -83,14 +78,14 @@ pub struct SlotKeys {
     pub last_removal_version: u64,
     /// Keys in hash order.
     pub keys: Vec<KeyDigest>,
-    /// Where the following ones start; none: these were the last.
+    /// The offset of the next page, or `None` on the last page.
     pub next: Option<u64>,
 }
 
-/// What one key is like.
+/// The digest and metadata of one key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyDigest {
-    /// The key, with everything escaped that is not printable ASCII. Behind it stands its database, unless that is the first.
+    /// The key, escaped to printable ASCII and followed by its database unless that is the first.
     pub key: String,
     /// What `TYPE` says.
     pub kind: String,
@@ -102,14 +97,14 @@ pub struct KeyDigest {
     pub digest: u64,
 }
 
-/// What a comparison of the replicas of one shard came to.
+/// The result of comparing the replicas of one shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
-    /// All replicas hold the same.
+    /// All replicas are identical.
     Identical,
-    /// They do not.
+    /// Some replicas differ.
     Different,
-    /// Those that could be asked hold the same.
+    /// The reachable replicas are identical, but some could not be queried.
     Incomplete,
 }

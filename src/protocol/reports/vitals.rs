@@ -1,51 +1,50 @@
-//! What a node remembers of its own past and of those around it, for people: events, and since when something is wrong. Nothing is
-//! decided by it.
+//! A node's health report for operators: recent events, and current problems with their durations. It drives no decisions.
 //!
-//! Times are ages, since the clock of a node may be what is wrong.
+//! Times are reported as ages, since the node's clock may itself be wrong.
 
 use serde::{Deserialize, Serialize};
 
 use crate::topology::NodeName;
 
-/// A node keeps so many events.
+/// The number of events that a node keeps.
 pub const EVENTS_MAX: usize = 1000;
-/// A clock that is further off than this is a trouble.
+/// Clock skew above this is reported as a problem.
 pub const CLOCK_OFF_MS: u64 = 1000;
 
-/// What can be wrong with a cluster, the worst first. A trouble, its alert and its page have this one name.
+/// The kinds of cluster problem, most severe first. A problem, its alert and its runbook share one name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TroubleKind {
     /// No disk is left that had a shard's data.
     ShardLost,
-    /// Its requests wait.
+    /// A shard has no leader, so its requests wait.
     ShardWithoutLeader,
     /// A comparison found differences, or a replica stopped.
     ReplicasDiffer,
     /// A node or a proxy does not answer.
     ProcessGone,
-    /// More than one in a hundred, by the cluster's fault.
+    /// More than 1% of requests fail because of the cluster.
     RequestsFail,
-    /// A shard has lost a voter, and stops at the next.
+    /// A shard has lost a voter, and one more failure would cost its quorum.
     OneFailureLeft,
     /// A disk is nearly full, or will be within a day.
     DiskFills,
-    /// The same of the limit of memory.
+    /// Memory is near its limit, or soon will be.
     MemoryFills,
-    /// Every write waits for it.
+    /// A disk syncs slowly, which delays every write.
     SlowDisk,
-    /// One request in a hundred takes long.
+    /// The 99th percentile latency is high.
     SlowAnswers,
-    /// A node's clock is not that of the others.
+    /// A node's clock is skewed.
     ClockOff,
-    /// A file is not what is used.
+    /// A file on disk differs from the one in use.
     FileRefused,
-    /// Slots are to move, and do not.
+    /// Slot migration is stalled.
     MovesStand,
-    /// Within two weeks.
+    /// A certificate expires within two weeks.
     CertificateEnds,
     /// An upgrade was begun and not finished.
     UpgradeOpen,
-    /// Whoever reaches a port gets in.
+    /// Anyone who can reach a port has access.
     OpenToAll,
 }
 
@@ -75,7 +74,7 @@ impl TroubleKind {
         Self::ALL[self as usize].1
     }
 
-    /// Whether somebody should get up for it. The others can wait for the morning.
+    /// Whether it should page an operator. The others can wait for working hours.
     pub fn is_critical(self) -> bool {
         self <= Self::RequestsFail
     }
@@ -87,25 +86,25 @@ impl Serialize for TroubleKind {
     }
 }
 
-/// A node's account.
+/// A node's health report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct VitalsReport {
-    /// What its clock shows, in milliseconds since 1970.
+    /// The node's clock, in Unix milliseconds.
     pub date_ms: u64,
     /// The newest first.
     pub events: Vec<EventReport>,
-    /// What is wrong now, as far as it can see that alone.
+    /// The current problems that the node can detect locally.
     pub conditions: Vec<ConditionReport>,
-    /// The nodes that it has heard in the last second.
+    /// The nodes that it has heard from in the last second.
     pub heard: Vec<NodeName>,
-    /// The proxies that it hears, and those that it misses.
+    /// The proxies that it hears from, and those that have gone missing.
     pub proxies: Vec<ProxySign>,
-    /// How long its disk takes to sync, if that is long.
+    /// The disk sync latency, if it is high.
     pub slow_sync_ms: Option<u64>,
-    /// When its disk will be nearly full, if it goes on like this and that is soon.
+    /// The forecast time until the disk is nearly full, if that is soon.
     pub disk_full_in_ms: Option<u64>,
-    /// The same of its limit of memory.
+    /// The forecast time until the memory limit is reached, if that is soon.
     pub memory_full_in_ms: Option<u64>,
     /// Whether it is above that limit, and has nothing to evict.
     pub is_memory_full: bool,
@@ -118,14 +117,14 @@ pub struct VitalsReport {
 pub struct EventReport {
     /// How long ago.
     pub ago_ms: u64,
-    /// What, for people.
+    /// A human-readable description.
     pub says: String,
-    /// Whether it is about a node or a leader that this one misses, which may be its own fault.
+    /// Whether it reports losing contact with another node or a leader, which may be this node's own fault.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_of_others: bool,
 }
 
-/// Something that is wrong.
+/// A current problem.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConditionReport {
     /// The name of a [`TroubleKind`]; later releases may know more.
@@ -139,27 +138,26 @@ pub struct ConditionReport {
 /// The last sign of life of a proxy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProxySign {
-    /// What tells its process from all others.
+    /// The unique ID of the proxy process.
     pub run_id: String,
     /// Its label.
     pub name: String,
     /// How long ago it was.
     pub ago_ms: u64,
-    /// How the proxy is now.
     pub state: ProxyState,
 }
 
-/// How a proxy is, as a node sees it.
+/// A proxy's liveness, as a node sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ProxyState {
-    /// It speaks.
+    /// It is sending messages.
     Heard,
-    /// It said that it ends, and did.
+    /// It announced its shutdown and exited.
     Ended,
-    /// It is connected, and says nothing.
+    /// It is connected but silent.
     Silent,
-    /// Its connections broke, and it had not said that it ends.
+    /// Its connections closed without an announced shutdown.
     Gone,
 }
 

@@ -2,7 +2,7 @@
 
 use crate::protocol::numbers::format_double;
 
-/// A kind, the longest number, and the line's end.
+/// The type byte, the longest number, and CRLF.
 const LINE_BYTES_MAX: usize = 1 + 20 + 2;
 
 /// Appends RESP values in the client's version of the protocol.
@@ -22,13 +22,13 @@ impl<'a> ReplyWriter<'a> {
         Self::within(out, resp3, usize::MAX)
     }
 
-    /// Writes to the end of `out`, which must not become longer than `most`; [`Self::end`] is to be called at the end.
+    /// Appends to `out`, up to a total length of `most`. The caller must finish with [`Self::end`].
     pub const fn within(out: &'a mut Vec<u8>, resp3: bool, most: usize) -> Self {
         let start = out.len();
         Self { out, resp3, start, most, is_too_long: false }
     }
 
-    /// Ends a reply: an error stands for one that became too long.
+    /// Finishes a reply, replacing it with `error` if it became too long.
     pub fn end(&mut self, error: &str) {
         if self.is_too_long {
             self.out.truncate(self.start);
@@ -37,7 +37,7 @@ impl<'a> ReplyWriter<'a> {
         }
     }
 
-    /// Whether the reply has become too long, so that it need not be written on.
+    /// Whether the reply has become too long, so that the caller can stop writing.
     pub const fn is_too_long(&self) -> bool {
         self.is_too_long
     }
@@ -60,7 +60,7 @@ impl<'a> ReplyWriter<'a> {
         self.resp3
     }
 
-    /// Goes on in another version of the protocol.
+    /// Switches the protocol version.
     pub const fn set_resp3(&mut self, resp3: bool) {
         self.resp3 = resp3;
     }
@@ -111,7 +111,7 @@ impl<'a> ReplyWriter<'a> {
     /// `$length` and the bytes.
     pub fn bulk(&mut self, bytes: &[u8]) {
         if bytes.len() > self.most.saturating_sub(self.out.len()) {
-            // Byte strings alone make replies long. What is written now is thrown away.
+            // Only bulk strings make replies long. The rest of this reply will be discarded.
             self.is_too_long = true;
             return;
         }
@@ -121,7 +121,7 @@ impl<'a> ReplyWriter<'a> {
         self.out.extend_from_slice(b"\r\n");
     }
 
-    /// The same of bytes that are in parts.
+    /// Like `bulk`, for a string given in parts.
     #[inline]
     pub fn bulk_of(&mut self, parts: &[&[u8]]) {
         let length = parts.iter().map(|part| part.len()).sum();
@@ -203,7 +203,7 @@ impl<'a> ReplyWriter<'a> {
     }
 
     fn number(&mut self, kind: u8, number: i64) {
-        // Digits come last first.
+        // Digits are produced from the right.
         let mut line = [0; LINE_BYTES_MAX];
         line[LINE_BYTES_MAX - 2..].copy_from_slice(b"\r\n");
         let (mut start, mut rest) = (LINE_BYTES_MAX - 2, number.unsigned_abs());

@@ -6,7 +6,7 @@
 use super::request::Span;
 use crate::protocol::numbers::parse_i64;
 
-/// Bytes that are no RESP value.
+/// The input is not a valid RESP value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not a reply: byte {at} is not what a RESP value has there")]
 pub struct BadReply {
@@ -19,14 +19,14 @@ pub fn reply_end(bytes: &[u8]) -> Result<Option<usize>, BadReply> {
     ReplyScan::default().end(bytes)
 }
 
-/// How far a value was looked through of which not all has come: one that comes in many pieces is read once.
+/// Incremental scanner state, so that a value that arrives in many fragments is scanned only once.
 #[derive(Clone, Copy, Debug)]
 pub struct ReplyScan {
     /// The start of the first part that is not read yet.
     at: usize,
-    /// Values that are to come from there on.
+    /// The number of values still expected.
     missing: u64,
-    /// Looking again is of no use before there are so many bytes.
+    /// The minimum input length at which scanning can make progress.
     wanted: usize,
 }
 
@@ -37,8 +37,8 @@ impl Default for ReplyScan {
 }
 
 impl ReplyScan {
-    /// Where the value that `bytes` starts with ends, or `None` when not all of it is there. Until then `bytes` is to start
-    /// with the same value; afterwards the next one may be looked for.
+    /// Returns the end of the first value in `bytes`, or `None` if it is incomplete. Until it is complete, `bytes` must start with the
+    /// same value on every call. The scanner can then be reused for the next one.
     #[inline]
     pub fn end(&mut self, bytes: &[u8]) -> Result<Option<usize>, BadReply> {
         if bytes.len() < self.wanted {
@@ -51,7 +51,7 @@ impl ReplyScan {
         Ok(end)
     }
 
-    /// How long the value is at least, as far as it is known.
+    /// A lower bound on the value's length.
     pub const fn bytes_min(&self) -> usize {
         self.wanted
     }
@@ -94,7 +94,7 @@ impl ReplyScan {
                     let entries = length(line, at)?.unwrap_or(0);
                     let values = match kind {
                         b'%' => entries.checked_mul(2),
-                        // Attributes come before the value that they are of.
+                        // Attributes precede the value that they annotate.
                         b'|' => entries.checked_mul(2).and_then(|values| values.checked_add(1)),
                         _ => Some(entries),
                     };

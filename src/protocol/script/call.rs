@@ -1,5 +1,5 @@
-//! The call of a script or a function as shards get it and logs keep it: `EVALSHA head numkeys key... arg...`, or `EVALSHA_RO`. So its keys are
-//! where the command table says, and it may be part of a transaction like any request.
+//! The wire and log encoding of a script or function call: `EVALSHA head numkeys key... arg...`, or `EVALSHA_RO`. Its keys are therefore
+//! where the command table expects them, and it can be part of a transaction like any other request.
 //!
 //! The head, little endian: `u8 marks | u8 flags | u16 home | SHA | u32 length, function | u32 length, rights | source`.
 
@@ -9,7 +9,7 @@ use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 use crate::topology::Slot;
 
-/// A source up to this length is in every call, also in the log. That costs less than keeping track of it.
+/// A source up to this length is included in every call, even in the log. That is cheaper than tracking it.
 pub const SHORT_SOURCE_BYTES_MAX: usize = 256;
 
 const HAS_SOURCE: u8 = 1;
@@ -21,20 +21,20 @@ const REPORTS_READS: u8 = 32;
 const IS_TRACED: u8 = 128;
 const NO_HOME: u16 = u16::MAX;
 const FIXED_BYTES: usize = 32;
-/// No reply begins so.
+/// No RESP reply starts with this byte.
 const ELSEWHERE: u8 = b'@';
 
-/// What the leader lacked when it took a call. Apply may not look for itself (docs/internals/consistency.md: pure apply, R6).
+/// The resource that the leader lacked when it accepted a call. Apply must not check (docs/internals/consistency.md: pure apply, R6).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shortage {
-    /// More memory is used than may be.
+    /// Memory use exceeds the limit.
     Memory,
     /// The shard's disks are nearly full.
     Disk,
 }
 
 impl Shortage {
-    /// What a command that adds data is answered.
+    /// The error for a command that adds data.
     pub const fn error(self) -> &'static str {
         match self {
             Self::Memory => errors::OUT_OF_MEMORY,
@@ -43,32 +43,32 @@ impl Shortage {
     }
 }
 
-/// All of a call but its keys and arguments.
+/// The header of a call: everything except its keys and arguments.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CallHead<'a> {
-    /// Of the script, or of the function's library.
+    /// The hash of the script, or of the function's library.
     pub sha: Sha,
-    /// Of the script or the function.
+    /// The flags of the script or function.
     pub flags: ScriptFlags,
     /// Whether it may only read.
     pub read_only: bool,
     /// The slot that a call without keys belongs to.
     pub home: Option<Slot>,
-    /// Whether its sender wants to hear if the first key that it uses is [elsewhere](write_elsewhere).
+    /// Whether to redirect the sender if the first key that the script uses is [elsewhere](write_elsewhere).
     pub may_move: bool,
-    /// Whether its sender wants to hear [which commands it gave](super::ScriptTrace).
+    /// Whether to return [the commands that it ran](super::ScriptTrace).
     pub is_traced: bool,
-    /// Whether its sender wants to know [which keys it read](super::KeysRead).
+    /// Whether to return [the keys that it read](super::KeysRead).
     pub reports_reads: bool,
-    /// Whether its sender wants to hear if it [needs locks](crate::protocol::internal::txn::NEEDS_LOCKS).
+    /// Whether to tell the sender if the script [needs locks](crate::protocol::internal::txn::NEEDS_LOCKS).
     pub may_lock: bool,
     /// The leader's verdict.
     pub shortage: Option<Shortage>,
     /// The function's name; empty for a script.
     pub function: &'a [u8],
-    /// What its caller may do; empty: everything.
+    /// The caller's encoded ACL permissions. Empty means unrestricted.
     pub rights: &'a [u8],
-    /// None where the shard has it.
+    /// `None` if the shard already has the source.
     pub source: Option<&'a [u8]>,
 }
 
@@ -142,7 +142,7 @@ pub(super) fn split_sized(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     rest.split_at_checked(u32::from_le_bytes(*length) as usize)
 }
 
-/// Whether a canonical request is a call that may write. It is not parsed for that.
+/// Whether a canonical request is a call that may write. Avoids a full parse.
 #[inline]
 pub fn is_call(request: &[u8]) -> bool {
     let name = match request {
@@ -162,13 +162,13 @@ pub fn calls_max(bytes: &[u8]) -> usize {
     memchr::memmem::find_iter(bytes, b"\nEVALSHA").count()
 }
 
-/// Appends the answer to a call that has done nothing, since the first key that it uses is of this slot. No client gets it.
+/// Appends the internal redirect for a call that had no effect because its first key is in this slot. Clients never see it.
 pub fn write_elsewhere(slot: Slot, out: &mut Vec<u8>) {
     out.push(ELSEWHERE);
     out.extend_from_slice(&slot.number().to_le_bytes());
 }
 
-/// The slot of such an answer.
+/// Parses such a redirect.
 pub fn read_elsewhere(answer: &[u8]) -> Option<Slot> {
     let &[ELSEWHERE, low, high] = answer else { return None };
     Slot::new(u16::from_le_bytes([low, high]))

@@ -10,9 +10,9 @@ use crate::topology::Level;
 
 /// The feature level from which a call may ask for them.
 pub const KEYS_READ_FROM: Level = Level(2);
-/// No reply begins so.
+/// No RESP reply starts with this byte.
 const MARK: u8 = b'^';
-/// Of the list. A client whose scripts read more is told to drop its whole cache.
+/// The size limit of the list. A client whose scripts read more is told to drop its whole cache.
 const LIST_BYTES_MAX: usize = 1 << 20;
 
 /// The keys collected so far.

@@ -1,12 +1,12 @@
-//! What a proxy asks the registry, and what it is answered. All of it is arrays of byte strings, as requests are.
+//! A proxy's lookup in the script registry, and the reply. Both are arrays of byte strings, like requests.
 //!
-//! The question is `SCRIPT EXISTS version sha...`: the version of the libraries that the proxy has, and the scripts that it lacks.
+//! The request is `SCRIPT EXISTS version sha...`: the version of the libraries that the proxy has, and the scripts that it lacks.
 
 use super::{ScriptFlags, Sha};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Span, parse_array};
 
-/// Appends the question.
+/// Appends the request.
 pub fn write_lookup(version: Option<u64>, wanted: &[Sha], out: &mut Vec<u8>) {
     let mut writer = ReplyWriter::new(out, false);
     writer.array(3 + wanted.len());
@@ -19,13 +19,13 @@ pub fn write_lookup(version: Option<u64>, wanted: &[Sha], out: &mut Vec<u8>) {
 /// The registry's answer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LookupReply<'a> {
-    /// The date of the last `SCRIPT FLUSH`. Each has a later one.
+    /// The time of the last `SCRIPT FLUSH`. It strictly increases.
     pub flushed_ms: u64,
     /// The version of the libraries.
     pub version: u64,
     /// All [libraries](LibraryRecord), unless the proxy has that version.
     pub libraries: Vec<&'a [u8]>,
-    /// The sources of those wanted scripts that are there.
+    /// The sources of the requested scripts that exist.
     pub sources: Vec<&'a [u8]>,
 }
 
@@ -38,7 +38,7 @@ impl<'a> LookupReply<'a> {
         self.libraries.iter().chain(&self.sources).for_each(|bytes| reply.bulk(bytes));
     }
 
-    /// Reads it; none of an error.
+    /// Parses the reply. Returns `None` for an error reply.
     pub fn read(bytes: &'a [u8]) -> Option<Self> {
         let parts = parts(bytes)?;
         let (numbers, rest) = parts.split_first_chunk::<3>()?;
@@ -57,14 +57,12 @@ pub struct LibraryRecord<'a> {
     pub functions: Vec<FunctionRecord>,
 }
 
-/// What a library says of one of its functions.
+/// The metadata of one function in a library.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FunctionRecord {
-    /// Calls may write it in another case.
+    /// Calls match it case-insensitively.
     pub name: Vec<u8>,
-    /// Its flags.
     pub flags: ScriptFlags,
-    /// For people.
     pub description: Option<Vec<u8>>,
 }
 
@@ -83,7 +81,7 @@ impl<'a> LibraryRecord<'a> {
         bytes
     }
 
-    /// Reads one.
+    /// Parses the output of `encode`.
     pub fn read(bytes: &'a [u8]) -> Option<Self> {
         let parts = parts(bytes)?;
         let functions = parts[1..].chunks(2).map(|function| {

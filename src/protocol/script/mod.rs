@@ -1,8 +1,8 @@
-//! Scripts and functions between a client's connection and a shard (docs/internals/scripts.md).
+//! The protocol for scripts and functions between the frontend and a shard (docs/internals/scripts.md).
 //!
-//! A shard never sees `EVAL`, `EVALSHA` or `FCALL` as a client wrote it. Who has the client's connection finds the source and its flags, and
-//! sends a [call](CallHead). What `SCRIPT LOAD` and `FUNCTION LOAD` were given is in the *registry*: a few keys of the hidden database, which
-//! proxies ask by a [lookup](LookupReply).
+//! A shard never sees a client's original `EVAL`, `EVALSHA` or `FCALL`. The process that holds the client's connection finds the source
+//! and its flags, and sends a [call](CallHead). `SCRIPT LOAD` and `FUNCTION LOAD` store sources in the *registry*: a few keys in the
+//! hidden database, which proxies query with a [lookup](LookupReply).
 
 mod call;
 mod keys_read;
@@ -29,11 +29,11 @@ use super::command::CommandSpec;
 use super::resp::request::Args;
 use crate::topology::{Database, Slot};
 
-/// Nobody has the source of a script.
+/// The script's source is unknown.
 pub const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
-/// How the refusal of a `SCRIPT LOAD` begins that would pass a limit.
+/// The error prefix for a `SCRIPT LOAD` that would exceed a limit.
 pub const TOO_MANY_SCRIPTS: &str = "ERR too many scripts are loaded";
-/// No library has a function.
+/// No library defines the function.
 pub const NO_FUNCTION: &str = "ERR Function not found";
 
 /// The SHA-1 of a source, which is its name.
@@ -41,7 +41,7 @@ pub const NO_FUNCTION: &str = "ERR Function not found";
 pub struct Sha(pub [u8; 20]);
 
 impl Sha {
-    /// That of these bytes.
+    /// Hashes a source.
     pub fn of(source: &[u8]) -> Self {
         Self(Sha1::digest(source).into())
     }
@@ -57,13 +57,13 @@ impl Sha {
         Some(sha)
     }
 
-    /// As clients see it.
+    /// The hash in lower-case hexadecimal.
     pub fn hex(self) -> [u8; 40] {
         std::array::from_fn(|at| b"0123456789abcdef"[usize::from(self.0[at / 2] >> (4 - at % 2 * 4) & 15)])
     }
 }
 
-/// What a replica tells operators. Runs are counted since its state was last loaded.
+/// A replica's script statistics. Runs are counted since its state was last loaded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScriptsReport {
     /// Scripts in the registry, if its shard has that.
@@ -75,7 +75,7 @@ pub struct ScriptsReport {
     pub libraries: u64,
     /// Calls that began.
     pub runs: u64,
-    /// Calls that were stopped for their steps or their memory.
+    /// Calls that were aborted for exceeding their step or memory budget.
     pub over_budget: u64,
     /// Calls that were stopped for keys of other shards.
     pub foreign_keys: u64,
@@ -100,7 +100,7 @@ impl fmt::Display for ScriptsReport {
 pub struct ScriptError(pub Vec<u8>);
 
 impl ScriptError {
-    /// One that quotes what a client sent.
+    /// Builds an error that quotes the client's input.
     pub fn quoting(before: &str, quoted: &[u8], after: &str) -> Self {
         Self([before.as_bytes(), c_text(quoted), after.as_bytes()].concat())
     }
@@ -117,7 +117,7 @@ impl From<&str> for ScriptError {
     }
 }
 
-/// Appends a reply of one line. Line breaks become spaces, so that no script can make two replies of one.
+/// Appends a one-line reply. Line breaks become spaces, so that a script cannot inject a second reply.
 pub fn write_line(kind: u8, text: &[u8], out: &mut Vec<u8>) {
     out.push(kind);
     out.extend(text.iter().map(|&byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { byte }));
@@ -134,7 +134,7 @@ pub fn registry_slot() -> Slot {
     Database::HIDDEN.slot(b"")
 }
 
-/// The slot of a request on its way to a shard that has one without naming a key: a call without keys, or a request to the registry.
+/// The slot of a shard request that names no key: a call without keys, or a request to the registry.
 pub fn home_slot(spec: &CommandSpec, args: Args<'_>) -> Option<Slot> {
     if spec.keys.is_empty() {
         Some(registry_slot())

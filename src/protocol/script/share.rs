@@ -10,24 +10,23 @@ use crate::topology::Level;
 
 /// The feature level from which scripts are shared.
 pub const SHARING_FROM: Level = Level(2);
-/// A lookup has a version here, which is empty or 8 bytes long.
+/// Marks a share request. A lookup has a version in this position, which is empty or 8 bytes long.
 const WORD: &[u8] = b"share";
 
 /// One script that is in use at a proxy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScriptOffer<'a> {
-    /// Its name.
     pub sha: Sha,
     /// Its source, with a date in milliseconds: the source is not stored if scripts were flushed since. Without it the offer only marks
     /// the script as recently used.
     pub upload: Option<(u64, &'a [u8])>,
 }
 
-/// What the registry has of an offered script afterwards.
+/// The state of an offered script in the registry afterwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum ShareOutcome {
-    /// Nothing.
+    /// The registry does not have it.
     Missing = b'm',
     /// It is the most recently used of the shared scripts.
     Shared = b's',

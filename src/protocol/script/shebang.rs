@@ -3,15 +3,15 @@
 use super::{ScriptError, c_text};
 use crate::protocol::resp::request::split_words;
 
-/// The name of a library or of a function is none.
+/// The error for an invalid library or function name.
 pub const BAD_NAME: &str =
     "ERR Library names can only contain letters, numbers, or underscores(_) and must be at least one character long";
 
-/// What a script or a function says of itself.
+/// The flags that a script or function declares.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ScriptFlags(pub(super) u8);
 
-/// By their bits. The last three have no effect here.
+/// The flag names in bit order. The last three have no effect here.
 const NAMES: [&str; 5] = ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
 impl ScriptFlags {
@@ -19,7 +19,7 @@ impl ScriptFlags {
     pub const NO_WRITES: Self = Self(1);
     /// It may add data while memory is full.
     pub const ALLOW_OOM: Self = Self(2);
-    /// It is a function or has a shebang, so a flag that it lacks counts too.
+    /// It is a function or has a shebang, so the absence of a flag is meaningful too.
     pub const DECLARED: Self = Self(128);
 
     /// Whether it has this flag.
@@ -27,7 +27,7 @@ impl ScriptFlags {
         self.0 & flag.0 != 0
     }
 
-    /// With one more flag; none: there is no such flag.
+    /// Adds the named flag. Returns `None` if the name is unknown.
     pub fn with(self, name: &[u8]) -> Option<Self> {
         NAMES.iter().position(|known| known.as_bytes() == name).map(|bit| Self(self.0 | 1 << bit))
     }
@@ -37,7 +37,7 @@ impl ScriptFlags {
         NAMES.into_iter().enumerate().filter(move |(bit, _)| self.0 >> bit & 1 == 1).map(|(_, name)| name)
     }
 
-    /// Those of a script.
+    /// Parses the flags from a script's shebang.
     pub fn of_script(source: &[u8]) -> Result<Self, ScriptError> {
         if !source.starts_with(b"#!") {
             return Ok(Self::default());
@@ -85,12 +85,12 @@ pub fn library_name(source: &[u8]) -> Result<Vec<u8>, ScriptError> {
     Ok(name.into())
 }
 
-/// Whether a library or a function may be called so.
+/// Whether this is a valid library or function name.
 pub fn is_name(name: &[u8]) -> bool {
     !name.is_empty() && name.iter().all(|byte| byte.is_ascii_alphanumeric() || *byte == b'_')
 }
 
-/// The Lua of a source. The line break stays, so that errors name the right line.
+/// Strips the shebang but keeps its line break, so that errors report the right line.
 pub fn without_shebang(source: &[u8]) -> &[u8] {
     if source.starts_with(b"#!") { &source[first_line(source).map_or(0, <[u8]>::len)..] } else { source }
 }

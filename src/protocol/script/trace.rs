@@ -1,16 +1,16 @@
-//! The commands that a script gave, for `MONITOR`. A call that [asks for them](super::CallHead::is_traced) gets them before its reply.
+//! The commands that a script ran, for `MONITOR`. They precede the reply if the call [asks for them](super::CallHead::is_traced).
 //!
 //! Little endian: `'&' | u32 length`, then for each command `u8 database | u32 length | request`.
 
 use super::call::split_sized;
 use crate::protocol::resp::request::{Args, write_array};
 
-/// No reply begins so.
+/// No RESP reply starts with this byte.
 const TRACED: u8 = b'&';
 /// Commands that do not fit are left out: the trace is kept with the reply.
 const TRACE_BYTES_MAX: usize = 64 * 1024;
 const HEAD_BYTES: usize = 5;
-/// What RESP puts around an argument, with its share of what it puts before all.
+/// The RESP framing overhead per argument, including its share of the array header.
 const ARGUMENT_HEAD_BYTES: usize = 16;
 
 /// What is collected while a script runs.

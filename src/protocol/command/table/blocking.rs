@@ -1,4 +1,4 @@
-//! Commands whose clients may have to wait.
+//! Blocking commands.
 
 use super::Category::Blocking as Blocks;
 use super::*;

@@ -1,4 +1,4 @@
-//! Commands of Redis Cluster. To its clients the proxies are the masters.
+//! Redis Cluster commands. Cluster clients see the proxies as the masters.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Commands about the connection that they come on.
+//! Connection management commands.
 
 use super::*;
 

@@ -1,6 +1,6 @@
-//! Commands that Redis servers know and Pontoon's shards do not, and scripts: routed where shards are groups of such servers.
+//! Routing for shards that are groups of Redis servers: scripts, and the commands that Pontoon's own shards do not implement.
 //!
-//! What counts is where their keys are, whether they write, and what access control needs. `COMMAND` does not tell of them.
+//! These rows give only key positions, the write flag and ACL data. `COMMAND` does not list them.
 
 use Category::{PubSub, Scripting};
 
@@ -10,7 +10,7 @@ const fn foreign(name: &'static str, arity: i8) -> CommandSpec {
     command(name, arity).one_shard()
 }
 
-/// What makes a connection one that hears messages: the holder of the connection says what becomes of it.
+/// A subscription command. The process that holds the client's connection handles it.
 const fn listen(name: &'static str, arity: i8) -> CommandSpec {
     command(name, arity).flags(&[NoMulti]).categories(&[PubSub])
 }
@@ -19,12 +19,12 @@ const fn write(name: &'static str, arity: i8) -> CommandSpec {
     foreign(name, arity).flags(&[Write])
 }
 
-/// For leaders, as writes are, though it is none to access control.
+/// A command that is routed to the leader like a write, but is not a write for ACL purposes.
 const fn at_leader(name: &'static str, arity: i8, category: Category) -> CommandSpec {
     write(name, arity).only(&[category, Slow])
 }
 
-/// Scripts and functions: what they touch besides the keys that they are given is theirs to know.
+/// A script or function call. Only its declared keys are known here.
 const fn script(name: &'static str, access: Flag) -> CommandSpec {
     let keys = if matches!(access, Read) { COUNTED_READ } else { COUNTED };
     foreign(name, -3).flags(&[access, MovableKeys]).keys(keys).only(&[Scripting, Slow])
@@ -34,13 +34,13 @@ const UPDATES: &[KeySpec] = &[key(1, &[Rw, Update])];
 const COUNTED: &[KeySpec] = &[counted_keys(2, &[Rw, Access, Update])];
 const COUNTED_READ: &[KeySpec] = &[counted_keys(2, &[Ro, Access])];
 
-/// By name.
+/// Sorted by name.
 #[rustfmt::skip]
 pub(in crate::protocol::command) static FOREIGN: &[CommandSpec] = &[
     script("eval", Write), script("eval_ro", Read), script("evalsha", Write), script("evalsha_ro", Read),
     script("fcall", Write), script("fcall_ro", Read),
-    // What servers have besides the one that Pontoon's nodes know. All leaders have the same functions, so any may tell of them; these are for
-    // leaders as writes are, since replicas hear of functions later.
+    // The subcommands beyond the one that Pontoon's nodes implement. All leaders have the same functions, so any leader can list them.
+    // Replicas receive functions later, so these are routed to a leader like writes.
     command("function", -2).subcommands(&[
         write("function|delete", 3).every_shard(Merge::AllOk).categories(&[Scripting]),
         at_leader("function|dump", 2, Scripting), at_leader("function|list", -2, Scripting),
@@ -49,7 +49,7 @@ pub(in crate::protocol::command) static FOREIGN: &[CommandSpec] = &[
         at_leader("function|stats", 2, Scripting),
     ]),
     listen("psubscribe", -2), write("publish", 3).only(&[PubSub, Category::Fast]),
-    // For leaders, as writes are: replicas do not know who listens there.
+    // Routed to leaders like writes, because replicas do not know the leader's subscribers.
     command("pubsub", -2).subcommands(&[
         at_leader("pubsub|channels", -2, PubSub), at_leader("pubsub|numpat", 2, PubSub), at_leader("pubsub|numsub", -2, PubSub),
         write("pubsub|help", 2).only(&[Slow]),
@@ -58,7 +58,7 @@ pub(in crate::protocol::command) static FOREIGN: &[CommandSpec] = &[
     ]),
     listen("punsubscribe", -1),
     command("script", -2).subcommands(&[
-        // For leaders, as writes are: replicas answer for themselves.
+        // Routed to leaders like writes, because a replica would answer only for itself.
         at_leader("script|exists", -3, Scripting).every_shard(Merge::Least),
         at_leader("script|flush", -2, Scripting).every_shard(Merge::AllOk),
         at_leader("script|load", 3, Scripting).every_shard(Merge::AnyOne),
@@ -74,7 +74,7 @@ impl CommandSpec {
         self
     }
 
-    /// A command that a server described, whose requests it judges by itself. One that writes is taken to read its keys, too.
+    /// A command learned from a server, which validates its requests itself. A write command is assumed to read its keys too.
     pub fn learned(name: std::string::String, flags: &[Flag], categories: &[Category], places: &[KeyPlace]) -> Self {
         let done: &[KeyFlag] = if flags.contains(&Write) { &[Rw, Access, Update] } else { &[Ro, Access] };
         let keys: Vec<KeySpec> = places.iter().map(|place| key(1, done).at(*place)).collect();

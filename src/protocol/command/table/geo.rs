@@ -1,10 +1,10 @@
-//! Commands on places.
+//! Geospatial commands.
 
 use Category::Geo;
 
 use super::*;
 
-/// The level from which on a cluster has them.
+/// The feature level that introduces them.
 const GEO_FROM: Level = Level(1);
 
 const WRITES: &[Flag] = &[Write, DenyOom];
@@ -18,7 +18,7 @@ const fn row(name: &'static str, arity: i8, flags: &[Flag], keys: &'static [KeyS
     command(name, arity).flags(flags).keys(keys).one_shard().categories(&[Geo]).level(GEO_FROM)
 }
 
-/// The key behind `STORE` or `STOREDIST`, among the options from this position on.
+/// The key after `STORE` or `STOREDIST`, among the options that start at this position.
 const fn target(options: u8) -> KeySpec {
     key(1, &[Ow, Update]).at(KeyPlace::GeoStore { options })
 }

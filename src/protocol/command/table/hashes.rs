@@ -74,7 +74,7 @@ pub(super) const HASHES: &[CommandSpec] = &[
         .tips(&["nondeterministic_output_order"])
         .docs(CommandGroup::Hash, "2.0.0", "O(N)",
             "Returns all values of a hash."),
-    // Of Valkey.
+    // From Valkey.
     command("hexpire", -6).flags(&[Write, Fast])
         .keys(&[key(1, &[Rw, Update])]).one_shard().categories(&[Hash])
         .docs(CommandGroup::Hash, "9.0.0", "O(N)",

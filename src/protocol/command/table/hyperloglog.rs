@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// The level from which on a cluster has them.
+/// The feature level that introduces them.
 const HYPERLOGLOG_FROM: Level = Level(1);
 
 const fn row(name: &'static str, arity: i8, flags: &[Flag], summary: &'static str) -> CommandSpec {

@@ -1,4 +1,4 @@
-//! Commands on keys, whatever they hold.
+//! Generic commands on keys of any type.
 
 use super::*;
 

@@ -1,9 +1,9 @@
-//! Publishing and subscribing. Before Redis servers the rows of `foreign` route them.
+//! Pub/sub commands. With Redis servers as shards, the rows in `foreign` route them instead.
 
 use super::*;
 use crate::protocol::internal::pubsub::MESSAGES_FROM;
 
-/// Clients of a cluster route by these.
+/// Cluster clients route by these.
 const CHANNEL: &[KeySpec] = &[key(1, &[NotKey])];
 const CHANNELS: &[KeySpec] = &[CHANNEL[0].through(-1, 1)];
 

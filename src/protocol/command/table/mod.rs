@@ -1,7 +1,6 @@
-//! The rows of the command table, and the notation that they are written in.
+//! The rows of the command table, and the builder functions that define them.
 //!
-//! What a row says of a command is what Redis 7.2's `COMMAND INFO` says, or Valkey 9.1's where only that has it: clients
-//! and proxies read it to route.
+//! Each row matches Redis 7.2's `COMMAND INFO`, or Valkey 9.1's for commands that only Valkey has, because clients and proxies route by it.
 
 mod blocking;
 mod cluster;
@@ -143,7 +142,7 @@ impl CommandSpec {
         self
     }
 
-    /// Came after the first release: see [`Level`].
+    /// Sets the feature level of a command added after the first release; see [`Level`].
     const fn level(mut self, level: Level) -> Self {
         self.level = level;
         self
@@ -160,7 +159,7 @@ const fn key(first: u8, flags: &[KeyFlag]) -> KeySpec {
     KeySpec { place: KeyPlace::Run { first, last: 0, step: 1 }, flags: KeyFlags::of(flags), note: None }
 }
 
-/// As many keys as the argument at this position says, behind it.
+/// The argument at this position gives the number of keys that follow it.
 const fn counted_keys(number: u8, flags: &[KeyFlag]) -> KeySpec {
     KeySpec { place: KeyPlace::Counted { number, step: 1 }, flags: KeyFlags::of(flags), note: None }
 }

@@ -1,4 +1,4 @@
-//! The rows of all tables as one, each with its number: by that, code elsewhere finds what it has for a command without a search.
+//! Concatenates all tables and numbers the rows, so that other code can keep per-command data in arrays.
 
 use super::{CommandId, CommandRow, CommandSpec, TABLES, command};
 

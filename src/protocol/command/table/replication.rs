@@ -1,10 +1,10 @@
-//! Commands by which a Redis server saves its data and passes it on. Here the shards do both by themselves.
+//! Redis's persistence and replication commands. Pontoon's shards do both automatically.
 
 use super::*;
 
 const NOT_FOLLOWED: &str = "Is refused: shards replicate by themselves.";
 
-/// For operators of a Redis server.
+/// An administrative command.
 const fn admin(
     name: &'static str,
     arity: i8,

@@ -1,4 +1,4 @@
-//! Scripts and functions. Before Redis servers the rows of `foreign` route them.
+//! Scripts and functions. With Redis servers as shards, the rows in `foreign` route them instead.
 
 use super::*;
 
@@ -8,7 +8,7 @@ const ALL_SHARDS: &[&str] = &["request_policy:all_shards", "response_policy:all_
 const ALL_NODES: &[&str] = &["request_policy:all_nodes", "response_policy:all_succeeded"];
 const ANY_SHARD: &[&str] = &["request_policy:all_shards", "response_policy:one_succeeded"];
 
-/// One that needs no shard.
+/// A command that needs no shard.
 const fn local(
     name: &'static str,
     arity: i8,
@@ -35,13 +35,13 @@ const fn call(name: &'static str, since: &'static str, summary: &'static str) ->
     CommandSpec { complexity: "Depends on the script.", ..spec.keys(READ_WRITE) }
 }
 
-/// The right to read is no right to run scripts, so the flag brings no category.
+/// Permission to read must not grant permission to run scripts, so the `Read` flag adds no ACL category here.
 const fn read_only_call(name: &'static str, summary: &'static str) -> CommandSpec {
     let flags = Flags::of(&[Read, NoScript, Stale, SkipMonitor, NoMandatoryKeys, MovableKeys]);
     CommandSpec { flags, ..call(name, "7.0.0", summary).keys(READ_ONLY) }
 }
 
-/// `FUNCTION FLUSH` is older than functions. Where there are none, it needs no shard.
+/// `FUNCTION FLUSH` predates support for functions. At a feature level without them, it needs no shard.
 pub(in crate::protocol::command) static FLUSH_WITHOUT_FUNCTIONS: CommandSpec = CommandSpec {
     id: CommandId::Function,
     ..local("function|flush", -2, &[Write, NoScript], "7.0.0", "").level(Level::FIRST)

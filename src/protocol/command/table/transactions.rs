@@ -1,4 +1,4 @@
-//! Commands that make several requests one.
+//! Transaction commands.
 
 use super::*;
 

@@ -77,9 +77,10 @@ pub enum Kind {
     Move = 51,
     /// Node to node (feature level 1): one byte that describes the sender's free disk space, then its name.
     Room = 52,
-    /// Node to node (feature level 1), sent first: `u64 replica | u64 term | u64 index` for each of the receiver's replicas that the sender led.
+    /// Node to node (feature level 1), sent first: `u64 replica | u64 term | u64 index` for each of the receiver's replicas that the
+    /// sender led.
     Acknowledged = 53,
-    /// Node to node (feature level 1): a byte that is 1 if more follows, then a fragment of a long Raft message. Other messages may interleave.
+    /// Node to node (feature level 1): a byte that is 1 if more follows, then a fragment of a long Raft message. Others may interleave.
     LongRaft = 54,
     /// Node to node (feature level 1): `u64 shard`, then the keys that were read there (`keyspace::eviction`).
     Reads = 55,

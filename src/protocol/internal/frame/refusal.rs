@@ -38,7 +38,7 @@ pub enum RefusalReason {
     DiskFull = 14,
     /// The replica lacks the script's source, so the call must be resent with it. Requires feature level 1.
     NoSource = 15,
-    /// The node has a reply backlog for this proxy, or has spent its turn on expensive reads. This and all later reasons need feature level 2.
+    /// The node has a reply backlog for this proxy, or spent its turn on expensive reads. This and later reasons need feature level 2.
     Backpressure = 16,
     /// The deadline passed while the request waited for locks.
     Locked = 17,

@@ -116,7 +116,7 @@ pub struct NodeStatus {
     pub sequence: u64,
     /// The revision of the catalog that the node has.
     pub revision: Revision,
-    /// The base of this delta: it brings a receiver with that version or a later one up to `version`. Zero means a full status of all replicas.
+    /// The base of this delta, which brings a receiver with that version or a later one up to `version`. Zero means a full status.
     pub base: u64,
     /// The version of this status.
     pub version: u64,

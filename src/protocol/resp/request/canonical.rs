@@ -7,7 +7,7 @@ use std::io::Write;
 
 use super::Span;
 
-/// Bytes that are not one canonical request.
+/// The input is not exactly one canonical request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not a request: byte {at} is not what a RESP array of byte strings has there")]
 pub struct MalformedRequest {
@@ -15,14 +15,13 @@ pub struct MalformedRequest {
     pub at: usize,
 }
 
-/// Reads exactly one canonical request that fills `bytes`, and replaces `spans` by where its arguments lie.
+/// Parses exactly one canonical request that fills `bytes`, and fills `spans` with the positions of its arguments.
 pub fn parse_array(bytes: &[u8], spans: &mut Vec<Span>) -> Result<(), MalformedRequest> {
     let end = parse_first(bytes, spans)?;
     if end == bytes.len() { Ok(()) } else { Err(MalformedRequest { at: end }) }
 }
 
-/// Reads the canonical request that `bytes` starts with, and replaces `spans` by where its arguments lie. Returns where
-/// it ends.
+/// Parses the first canonical request in `bytes`, fills `spans` with the positions of its arguments, and returns its end.
 pub fn parse_first(bytes: &[u8], spans: &mut Vec<Span>) -> Result<usize, MalformedRequest> {
     spans.clear();
     if u32::try_from(bytes.len()).is_err() {
@@ -44,12 +43,12 @@ pub fn parse_first(bytes: &[u8], spans: &mut Vec<Span>) -> Result<usize, Malform
     Ok(at)
 }
 
-/// The second argument of what may be a canonical request, which is not read to its end: nearly always its key.
+/// Peeks at the second argument, which is nearly always the key, without validating the rest of the request.
 pub fn second_argument(bytes: &[u8]) -> Option<&[u8]> {
     name_and_second_argument(bytes).map(|(_, second)| second)
 }
 
-/// The same, with the command's name.
+/// Like `second_argument`, but also returns the command's name.
 #[inline]
 pub fn name_and_second_argument(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (_, at) = length_line(bytes, 0, b'*').ok()?;
@@ -72,7 +71,7 @@ pub fn write_array<'a>(out: &mut Vec<u8>, args: impl ExactSizeIterator<Item = &'
 
 /// The canonical form of a request of these words.
 pub fn request_of(words: &[&[u8]]) -> Vec<u8> {
-    // With room for the lines of lengths, so that a long value is copied once.
+    // Reserve space for the length lines too, so that a long value is copied only once.
     let mut request = Vec::with_capacity(words.iter().map(|word| word.len() + 16).sum::<usize>() + 16);
     write_array(&mut request, words.iter().copied());
     request
@@ -82,7 +81,7 @@ pub fn request_of(words: &[&[u8]]) -> Vec<u8> {
 #[inline(always)]
 pub(super) fn length_line(bytes: &[u8], at: usize, kind: u8) -> Result<(usize, usize), MalformedRequest> {
     let value = |digit: &u8| usize::from(digit - b'0');
-    // Nearly all are short, and each request has several, which every process reads.
+    // Fast path for one or two digits: nearly all lengths are short, and every process parses several per request.
     match bytes.get(at..) {
         Some([first, ones @ b'0'..=b'9', b'\r', b'\n', ..]) if *first == kind => Ok((value(ones), at + 4)),
         Some([first, tens @ b'1'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n', ..]) if *first == kind => {

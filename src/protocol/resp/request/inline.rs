@@ -52,7 +52,7 @@ fn finish(mut word: Vec<u8>, quoted: Quoted, text: &[u8]) -> Result<(Vec<u8>, &[
     if rest.first().is_none_or(|b| is_blank(*b)) { Ok((word, rest)) } else { Err(UnbalancedQuotes) }
 }
 
-/// Appends the text up to the closing quote; says how far that was, the quote included.
+/// Appends the text up to the closing quote. Returns the number of bytes consumed, including the quote.
 fn double_quoted(text: &[u8], word: &mut Vec<u8>) -> Option<usize> {
     let mut at = 0;
     loop {

@@ -1,13 +1,13 @@
-//! What one request may be at most.
+//! Size limits for client requests.
 
-/// Bounds on one client's request. Memory follows the bytes received; these bound how many are waited for.
+/// Limits on one client request. Memory grows with the bytes received, and these limits bound how many are buffered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// Arguments of one request, the command's name included.
     pub args_max: u32,
     /// One argument (`proto-max-bulk-len`).
     pub bulk_bytes_max: u32,
-    /// One request with all that frames it.
+    /// One request, including its framing.
     pub request_bytes_max: u32,
     /// An inline request, and the line that holds a length.
     pub line_bytes_max: u32,
@@ -20,8 +20,8 @@ impl Limits {
 }
 
 impl Default for Limits {
-    /// Somewhat more than a value may have (64 MiB), so that a value that is a little too large gets its own error and
-    /// keeps its connection.
+    /// The limits exceed the maximum value size (64 MiB), so that a slightly oversized value gets a specific error and the connection
+    /// stays open.
     fn default() -> Self {
         Self {
             args_max: 1024 * 1024,

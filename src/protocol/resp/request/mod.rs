@@ -1,7 +1,7 @@
-//! A client's request: an array of byte strings, seen where it lies in a buffer.
+//! A client's request: a zero-copy view of an array of byte strings in a buffer.
 //!
-//! Three ways in: [`RequestParser`] for bytes from a client, who may do anything; [`parse_array`] for bytes that our
-//! own parser has passed (a log entry, a frame); [`write_array`] for the parts of a request that was split.
+//! There are three entry points: [`RequestParser`] for untrusted client input; [`parse_array`] for bytes that were already validated
+//! (a log entry, a frame); and [`write_array`] for the parts of a split request.
 //! Invariant: [`Args`] has at least one argument, and every span lies inside the bytes.
 
 mod canonical;
@@ -37,7 +37,7 @@ pub struct Args<'a> {
 }
 
 impl<'a> Args<'a> {
-    /// Sees `bytes` through `spans`, all of which lie inside it.
+    /// Creates a view. All `spans` must lie inside `bytes`.
     pub const fn new(bytes: &'a [u8], spans: &'a [Span]) -> Self {
         Self { bytes, spans }
     }
@@ -48,7 +48,7 @@ impl<'a> Args<'a> {
         self.spans.len()
     }
 
-    /// Whether there are none, which no parser makes.
+    /// Whether there are no arguments, which is never true of a parsed request.
     pub const fn is_empty(&self) -> bool {
         self.spans.is_empty()
     }
@@ -76,12 +76,12 @@ impl<'a> Args<'a> {
         spans.iter().map(move |span| &bytes[span.start as usize..span.end as usize])
     }
 
-    /// The request that the arguments from `position` on are. Its bytes are still those of all.
+    /// A view of the arguments from `position` on. Its `bytes` still cover the whole request.
     pub fn tail(&self, position: usize) -> Self {
         Self { bytes: self.bytes, spans: self.spans.get(position..).unwrap_or_default() }
     }
 
-    /// Whether the argument at `position` is there and is `word`, in whatever case.
+    /// Whether the argument at `position` exists and equals `word`, ignoring case.
     pub fn is(&self, position: usize, word: &str) -> bool {
         position < self.len() && self.get(position).eq_ignore_ascii_case(word.as_bytes())
     }

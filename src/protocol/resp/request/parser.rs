@@ -1,13 +1,12 @@
-//! The requests in the bytes that a client sent, found where they lie.
+//! An incremental, zero-copy parser for client requests.
 //!
-//! The parser holds nothing while a client is idle or its request is whole: only a request that is cut after its first
-//! argument has a resume point (how far it was read, and the arguments found), so that one that comes in very many
-//! pieces is not read again from its start each time. The buffer must start with the same request until it is whole.
+//! The parser keeps no state for an idle client or a complete request. Only a request that is incomplete after its first argument gets a
+//! resume point (the offset and the arguments found), so that one that arrives in many fragments is not reparsed from the start each
+//! time. The buffer must start with the same request until it is complete.
 //!
-//! What is accepted, and every error, is what Redis 7.2 does (`networking.c`): a length is a strict decimal, a line may
-//! be as long as 64 KiB before it is given up, and the two bytes after a length or an argument are skipped unseen.
-//! A request that is not canonical RESP (inline, or with other bytes where CR LF belongs) is written anew into a side
-//! buffer, so that everything behind the parser sees one form only.
+//! Accepted input and errors match Redis 7.2 (`networking.c`): a length is a strict decimal, a line may be up to 64 KiB, and the two bytes
+//! after a length or an argument are skipped unchecked. A non-canonical request (inline, or with other bytes in place of CR LF) is
+//! rewritten into a side buffer, so that all later stages see only the canonical form.
 
 use super::canonical::length_line;
 use super::{Args, Limits, Span, inline, write_array};
@@ -19,7 +18,7 @@ pub struct RequestParser {
     resume: Option<Box<Resume>>,
 }
 
-/// Where to go on in a request of which not all has come.
+/// The resume point in an incomplete request.
 #[derive(Debug)]
 struct Resume {
     /// The start of the first argument's line that is not read yet.
@@ -39,12 +38,12 @@ pub enum Parsed {
         /// Where its canonical bytes are.
         form: Form,
     },
-    /// Nothing that wants an answer: a blank line, an array of no arguments.
+    /// Input that needs no reply: a blank line or an empty array.
     Empty {
         /// Bytes of the buffer that it took.
         consumed: usize,
     },
-    /// The start of a request. Asking again is of no use before the buffer holds `bytes_min` bytes.
+    /// An incomplete request. Parse again once the buffer holds `bytes_min` bytes.
     Incomplete {
         /// More than the buffer holds now; never more than the limit of a request.
         bytes_min: usize,
@@ -60,7 +59,7 @@ pub enum Form {
     Rewritten,
 }
 
-/// What a client may not send. It gets the text and is disconnected.
+/// A protocol violation. The client gets the error message and is disconnected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
     /// The number of arguments is no number, or too large.
@@ -81,13 +80,13 @@ pub enum ProtocolError {
     /// An inline request does not end.
     #[error("too big inline request")]
     InlineTooLong,
-    /// An inline request with a quote too many.
+    /// An inline request with unbalanced quotes.
     #[error("unbalanced quotes in request")]
     UnbalancedQuotes,
     /// The first line of an HTTP request, which a browser was tricked to send: no answer, the connection is closed.
     #[error("an HTTP request")]
     Http,
-    /// All arguments together are too much.
+    /// The request exceeds the total size limit.
     #[error("too big request")]
     RequestTooLarge,
     /// More arguments than [`Limits::BEFORE_LOGIN`] allows.
@@ -99,7 +98,7 @@ pub enum ProtocolError {
 }
 
 impl ProtocolError {
-    /// What a client without a login is told of a request, which `limits` would bound after its login.
+    /// Converts the error for an unauthenticated client. `limits` are those that would apply after login.
     #[cold]
     #[must_use]
     pub fn before_login(self, request: &[u8], limits: &Limits) -> Self {
@@ -198,7 +197,7 @@ struct Progress {
 }
 
 impl Progress {
-    /// Reads arguments until none is missing (`None`) or the buffer ends (how long it must be to go on).
+    /// Reads the remaining arguments. Returns `None` when done, or else the buffer length needed to continue.
     fn read_bulks(
         &mut self,
         buffer: &[u8],
@@ -231,7 +230,7 @@ impl Progress {
     }
 }
 
-/// What is no plain length in canonical form: a line up to CR, of which the byte after is skipped whatever it is. As in Redis, a zero byte hides the CR.
+/// A length line that is not canonical. It ends at CR, and the next byte is skipped unchecked. As in Redis, a zero byte hides the CR.
 enum Line<'a> {
     Whole { text: &'a [u8], canonical: bool },
     Cut,
@@ -291,7 +290,7 @@ fn bulk_length(line: &[u8], limits: &Limits) -> Result<usize, ProtocolError> {
     }
 }
 
-/// Writes a request anew whose lines end in something else than CR LF.
+/// Rewrites a request whose lines do not all end in CR LF into canonical form.
 fn rewrite(buffer: &[u8], spans: &mut Vec<Span>, side: &mut Vec<u8>) -> Form {
     side.clear();
     write_array(side, Args::new(buffer, spans).from(0));

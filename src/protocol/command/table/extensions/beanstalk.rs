@@ -1,4 +1,5 @@
-//! The commands that [beanstalkd's requests](crate::protocol::beanstalk) become. `keyspace/tasks/tubes` has their arguments.
+//! The commands that [beanstalkd's requests](crate::protocol::beanstalk) translate to. `keyspace/commands/tasks/tubes/` describes their
+//! arguments.
 
 use crate::protocol::command::table::Category::Blocking as Blocks;
 use crate::protocol::command::table::*;

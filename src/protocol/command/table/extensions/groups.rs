@@ -1,4 +1,4 @@
-//! Commands on groups of workers. They are Pontoon's own.
+//! Pontoon's commands for worker groups.
 
 use crate::protocol::command::table::Category::Blocking as Blocks;
 use crate::protocol::command::table::*;

@@ -1,4 +1,4 @@
-//! Commands on queues of tasks. They are Pontoon's own.
+//! Pontoon's commands for task queues.
 
 use crate::protocol::command::table::Category::Blocking as Blocks;
 use crate::protocol::command::table::*;
