@@ -1,4 +1,4 @@
-//! Changes of members, as the entries of the library that they travel in.
+//! Encodes membership changes as raft-rs configuration change entries.
 
 use bytes::Bytes;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2};
@@ -6,7 +6,7 @@ use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, Conf
 use super::MemberChange;
 use crate::topology::{ReplicaId, Revision};
 
-/// One change is a simple step, two at once are a joint one, and none at all ends it.
+/// A single change is a simple step, two changes enter joint consensus, and an empty list leaves it.
 pub(super) fn conf_change(change: MemberChange, revision: Revision) -> ConfChangeV2 {
     let single = |kind, id: ReplicaId| {
         let mut single = ConfChangeSingle::default();
@@ -16,7 +16,7 @@ pub(super) fn conf_change(change: MemberChange, revision: Revision) -> ConfChang
     };
     let singles = match change {
         MemberChange::AddLearner(id) => vec![single(ConfChangeType::AddLearnerNode, id)],
-        // Who votes already stays as it is.
+        // `AddNode` is a no-op for an existing voter.
         MemberChange::AddVoter(id) | MemberChange::Confirm(id) => vec![single(ConfChangeType::AddNode, id)],
         MemberChange::Remove(id) => vec![single(ConfChangeType::RemoveNode, id)],
         MemberChange::Exchange { add, remove } => {
@@ -34,18 +34,18 @@ pub(super) fn conf_change(change: MemberChange, revision: Revision) -> ConfChang
     conf
 }
 
-/// What says by which revision of the catalog a change was made.
+/// Encodes the catalog revision that a change is based on.
 pub(super) fn context(revision: Revision) -> Bytes {
     Bytes::copy_from_slice(&revision.0.to_le_bytes())
 }
 
-/// What [`context`] says; zero where it says nothing.
+/// Decodes a [`context`]. Returns zero if it holds no revision.
 pub(super) fn revision(context: &[u8]) -> Revision {
     Revision(context.try_into().map_or(0, u64::from_le_bytes))
 }
 
-/// A committed change of members was encoded by a leader of this group; an empty one is what Raft makes of a second
-/// change while one is pending.
+/// Parses a committed membership change, which a leader of this group encoded. Raft turns a second change into an empty
+/// one while the first is pending.
 pub(super) fn parsed<T: protobuf::Message>(data: &[u8]) -> T {
     let mut change = T::new();
     change.merge_from_bytes(data).expect("a committed change of members is well-formed");

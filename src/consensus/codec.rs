@@ -1,5 +1,5 @@
-//! Raft messages as bytes. Ours instead of protobuf's: hostile bytes can at most fail, never recurse (RUSTSEC-2024-0437),
-//! and the entries of a received message share one buffer.
+//! The wire encoding of Raft messages. It replaces protobuf so that malicious input can fail but never recurse (RUSTSEC-2024-0437),
+//! and so that the entries of a received message share one buffer.
 //!
 //! Format, little endian: fixed fields, then `u8` snapshot presence with index, term, members and data, then `u32` count of
 //! entries, each `u8 kind | u64 term | u64 index | u32 length | data`.
@@ -16,9 +16,9 @@ pub struct CodecError(&'static str);
 
 /// The lists of a [`ConfState`] are never longer than this.
 const MEMBERS_MAX: usize = 1024;
-/// Data of this length is not copied where it need not be.
+/// Data of at least this length is shared instead of copied, where possible.
 const COPIED_BYTES_MAX: usize = 16 * 1024;
-/// An entry without data.
+/// The encoded size of an entry without data.
 const ENTRY_BYTES_MIN: usize = 1 + 8 + 8 + 4;
 
 /// Appends `message`.
@@ -26,7 +26,7 @@ pub fn encode_message(message: &Message, out: &mut Vec<u8>) {
     encode(message, out, |out, data| out.extend_from_slice(data));
 }
 
-/// The same behind these bytes, and without a copy of what is long.
+/// Encodes `message` after the prefix `before`, without copying large payloads.
 pub fn encode_in_parts(before: &[u8], message: &Message) -> VecDeque<Bytes> {
     let (mut parts, mut out) = (VecDeque::new(), before.to_vec());
     encode(message, &mut out, |out, data| {
@@ -105,7 +105,7 @@ pub fn decode_message(bytes: Bytes) -> Result<Message, CodecError> {
         message.mut_snapshot().set_data(reader.blob()?);
     }
     let count = reader.u32()? as usize;
-    // Memory follows the bytes that are there, not what they claim.
+    // Bound the allocation by the actual input length, not by the claimed count.
     let mut entries = Vec::with_capacity(count.min(reader.left() / ENTRY_BYTES_MIN));
     for _ in 0..count {
         let mut entry = Entry::default();
@@ -115,7 +115,7 @@ pub fn decode_message(bytes: Bytes) -> Result<Message, CodecError> {
         entry.data = reader.blob()?;
         entries.push(entry);
     }
-    // The library takes the first entry of a question for granted.
+    // raft-rs assumes that a ReadIndex message has a first entry.
     let asks = matches!(message.get_msg_type(), MessageType::MsgReadIndex | MessageType::MsgReadIndexResp);
     if asks && entries.len() != 1 {
         return Err(CodecError("a question without its context"));
@@ -131,7 +131,7 @@ pub(super) fn entry_type(number: u8) -> Option<EntryType> {
         .find(|kind| *kind as u8 == number)
 }
 
-/// Only what replicas send each other; local messages from the wire are malformed.
+/// Accepts only the types that replicas send each other. A local message type on the wire is malformed.
 fn message_type(number: u8) -> Result<MessageType, CodecError> {
     use MessageType::{
         MsgAppend, MsgAppendResponse, MsgHeartbeat, MsgHeartbeatResponse, MsgReadIndex, MsgReadIndexResp,
@@ -172,7 +172,7 @@ fn put_members(out: &mut Vec<u8>, conf: &ConfState) {
 
 struct Reader {
     bytes: Bytes,
-    /// At most as long as the bytes.
+    /// The read position, at most `bytes.len()`.
     at: usize,
 }
 

@@ -1,4 +1,4 @@
-//! The part of a group's log that Raft can still ask for, in memory.
+//! The in-memory part of a group's log, from which Raft reads entries.
 //!
 //! Entries share their bytes with the messages that brought them. The window's start moves with [`LogWindow::compact`]:
 //! older entries that are still needed go to the spool, and a follower that needs more than that is sent a snapshot. The log on disk may
@@ -15,30 +15,30 @@ use super::spool::LogSpool;
 use super::{HardState, SnapshotPoint};
 use crate::topology::{LogIndex, Term};
 
-/// Room for so many entries is never given back.
+/// The window never shrinks its capacity below this many entries.
 const ROOM_ENTRIES_MIN: usize = 4096;
 
-/// One entry as the log on disk keeps it.
+/// One entry, as stored in the on-disk log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogEntry {
-    /// Its position.
+    /// Its log index.
     pub index: LogIndex,
     /// The term it was proposed in.
     pub term: Term,
-    /// Zero for data; others are changes of members.
+    /// Zero for data. Other values are membership changes.
     pub kind: u8,
-    /// What it says.
+    /// The payload.
     pub data: Bytes,
 }
 
 impl LogEntry {
-    /// An entry of the library's.
+    /// Converts from a raft-rs entry.
     pub(super) fn of(entry: Entry) -> Self {
         let kind = entry.get_entry_type() as u8;
         Self { index: LogIndex(entry.index), term: Term(entry.term), kind, data: entry.data }
     }
 
-    /// As the library has it; none if its kind is unknown.
+    /// Converts to a raft-rs entry. `None` if the kind is unknown.
     pub(super) fn into_raft(self) -> Option<Entry> {
         let mut entry = Entry { term: self.term.0, index: self.index.0, data: self.data, ..Entry::default() };
         entry.set_entry_type(entry_type(self.kind)?);
@@ -51,7 +51,7 @@ impl LogEntry {
 pub(super) struct LogWindow {
     /// The index and term before the first entry, and the members that raft-rs starts with.
     start: SnapshotPoint,
-    /// What a snapshot for a follower would be: the applied point.
+    /// The applied point, which is the position of any snapshot sent to a follower.
     applied: SnapshotPoint,
     hard_state: HardState,
     entries: VecDeque<Entry>,
@@ -97,7 +97,7 @@ impl LogWindow {
         let spooled = removed.filter(|entry| entry.index > spooled_after).map(LogEntry::of);
         self.spool.append(Term(term_before), spooled, block_bytes);
         self.entries_bytes -= dropped;
-        // A restart brings all entries since the last snapshot, and there may be millions.
+        // A restart loads all entries since the last snapshot, possibly millions, so release the excess capacity.
         let room = (2 * self.entries.len()).max(ROOM_ENTRIES_MIN);
         if self.entries.capacity() > 2 * room {
             self.entries.shrink_to(room);
@@ -105,7 +105,7 @@ impl LogWindow {
         (self.start.index, self.start.term) = (LogIndex(index), Term(term));
     }
 
-    /// Starts anew after a snapshot.
+    /// Resets the window to start after a snapshot.
     pub(super) fn install(&mut self, point: SnapshotPoint) {
         self.applied = point.clone();
         self.start = point;
@@ -186,7 +186,7 @@ impl LogWindow {
         self.entries.range(applied..).cloned().map(LogEntry::of)
     }
 
-    /// Where to cut so that at most `bytes_max` of entries stay, at most at `last`. Costs a step for each entry cut off.
+    /// The compaction index, at most `last`, that leaves at most `bytes_max` of entries. Linear in the entries removed.
     pub(super) fn cut_for(&self, bytes_max: usize, last: LogIndex) -> LogIndex {
         let mut bytes = self.entries_bytes;
         let mut index = self.start.index.0;

@@ -1,22 +1,22 @@
-//! From the members that a group has to the members that it should have: which step is next.
+//! Plans membership changes: the next step from a group's current members towards the desired ones.
 //!
-//! [`next_step`] is pure, and the same for data shards and for the catalog's own group, for a replica that replaces one
-//! whose disk is lost and for one more or one less. It is asked again after each step, by whoever leads by then, so
-//! nothing of a half-done change is remembered anywhere but in the group itself.
+//! [`next_step`] is pure. It serves data shards and the catalog's group alike, whether a replica is added, removed, or replaced
+//! after losing its disk. The current leader calls it again after each step, so a half-done change is recorded only in the
+//! group's own membership.
 //!
 //! Invariants:
-//! - A newcomer votes only when it has nearly everything that is committed: it learns first.
-//! - A voter that is to go leaves in the same joint change in which its successor comes, so that the number of voters never
-//!   falls below what it was; without a successor it leaves only when all others vote.
-//! - No step is taken after which those who were just heard of would be no majority of the voters.
-//! - A leader that is to go transfers its leadership first, and is then replaced like any other voter. Only the sole voter of a group adds
+//! - A new replica joins as a learner, and votes only when it has nearly all committed entries.
+//! - An outgoing voter leaves in the same joint consensus change that promotes its replacement, so the number of voters never
+//!   drops. Without a replacement, it leaves only when all other members vote.
+//! - After every step, the recently active members are a majority of the voters.
+//! - An outgoing leader transfers its leadership first, and is then replaced like any other voter. Only the sole voter of a group adds
 //!   its successor before that, because it has no other voter to transfer to.
 
 use super::{MemberChange, Members};
 use crate::planted::{self, Bug};
 use crate::topology::{LogIndex, ReplicaId};
 
-/// A learner that lacks no more entries than this may vote: it has them before a quorum could miss it.
+/// A learner that lags by at most this many entries may vote, because it catches up before a quorum needs it.
 const VOTER_LAG_ENTRIES_MAX: u64 = 256;
 
 /// What the leader knows of a member.
@@ -26,12 +26,12 @@ pub struct MemberProgress {
     pub id: ReplicaId,
     /// How far its log is known to match the leader's.
     pub matched: LogIndex,
-    /// Whether it was heard of lately.
+    /// Whether it responded recently.
     pub active: bool,
 }
 
 impl MemberProgress {
-    /// Whether it has nearly all that is committed.
+    /// Whether it has nearly all committed entries.
     pub(super) const fn is_in_step(&self, committed: LogIndex) -> bool {
         self.matched.0 + VOTER_LAG_ENTRIES_MAX >= committed.0
     }
@@ -42,7 +42,7 @@ impl MemberProgress {
 pub enum MembershipStep {
     /// Propose this change.
     Change(MemberChange),
-    /// Give the leadership to this voter, who goes on.
+    /// Transfer leadership to this voter, which continues the change.
     Transfer(ReplicaId),
 }
 
@@ -51,15 +51,15 @@ pub enum MembershipStep {
 pub struct LeaderView<'a> {
     /// The leader.
     pub me: ReplicaId,
-    /// Who the members are at the applied index, where no change is under way.
+    /// The members at the applied index, with no change pending.
     pub members: &'a Members,
-    /// What is known of them.
+    /// Their replication progress.
     pub progress: &'a [MemberProgress],
     /// The commit index that the members' progress is measured against.
     pub committed: LogIndex,
 }
 
-/// The next safe step towards voters that are exactly `wanted`; none: they are, or nothing is safe now.
+/// The next safe step towards a voter set equal to `wanted`. `None` if that is reached, or if no step is safe now.
 pub fn next_step(now: &LeaderView<'_>, wanted: &[ReplicaId]) -> Option<MembershipStep> {
     if wanted.is_empty() {
         return None;
@@ -72,7 +72,7 @@ pub fn next_step(now: &LeaderView<'_>, wanted: &[ReplicaId]) -> Option<Membershi
     if !members.voters_outgoing.is_empty() {
         return Some(MembershipStep::Change(MemberChange::LeaveJoint));
     }
-    // A learner that should have become a voter, and is not wanted any more.
+    // A learner that is no longer wanted.
     if let Some(stale) = members.learners.iter().find(|id| !wanted.contains(id)) {
         return Some(MembershipStep::Change(MemberChange::Remove(*stale)));
     }
@@ -88,35 +88,35 @@ pub fn next_step(now: &LeaderView<'_>, wanted: &[ReplicaId]) -> Option<Membershi
     }
 }
 
-/// What stands between a group and the voters that it should have.
+/// A reason why a group does not yet have the desired voters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standstill {
     /// The change is done, but not known durably: if all replicas restart, a former member may still be needed.
     Untold,
-    /// A joint change is under way.
+    /// Joint consensus is in progress.
     Joint,
-    /// The replica is to be added.
+    /// The replica has yet to be added.
     Comes(ReplicaId),
-    /// A learner is not heard of.
+    /// A learner is not responding.
     Silent(ReplicaId),
-    /// A learner has nothing yet: it is sent the state.
+    /// A learner has no data yet, and is being sent a snapshot.
     Empty(ReplicaId),
-    /// A learner has this much of what is committed.
+    /// A learner is catching up.
     Learns {
         /// The learner.
         replica: ReplicaId,
-        /// What it has.
+        /// Its match index.
         matched: LogIndex,
-        /// What is committed.
+        /// The commit index.
         committed: LogIndex,
     },
-    /// A voter or learner is to go.
+    /// A voter or learner has yet to be removed.
     Leaves(ReplicaId),
-    /// A voter that is to stay is not heard of; without it there would be no majority after the next step.
+    /// A remaining voter is not responding, and there would be no majority without it after the next step.
     Missed(ReplicaId),
 }
 
-/// Everything that is left to do until the voters are exactly `wanted`, for people; nothing: they are.
+/// Lists, for operators, what remains until the voters equal `wanted`. Empty once they do.
 pub fn left_to_do(now: &LeaderView<'_>, wanted: &[ReplicaId]) -> Vec<Standstill> {
     let (members, mut left) = (now.members, Vec::new());
     if !members.voters_outgoing.is_empty() {
@@ -141,7 +141,7 @@ pub fn left_to_do(now: &LeaderView<'_>, wanted: &[ReplicaId]) -> Vec<Standstill>
 }
 
 impl LeaderView<'_> {
-    /// A learner that has caught up votes, in the place of a voter that is to go, if there is one.
+    /// Promotes a caught-up learner, replacing an outgoing voter if there is one.
     fn promote(&self, add: ReplicaId, surplus: Option<ReplicaId>) -> Option<MembershipStep> {
         let mut voters = self.members.voters.clone();
         voters.push(add);
@@ -169,13 +169,13 @@ impl LeaderView<'_> {
         self.is_majority_active(&left).then_some(MembershipStep::Change(MemberChange::Remove(surplus)))
     }
 
-    /// The voter that is wanted no more and is missed least: one that is silent, and the leader last.
+    /// The unwanted voter to remove first: unresponsive ones come first, and the leader last.
     fn first_to_go(&self, wanted: &[ReplicaId]) -> Option<ReplicaId> {
         let surplus = self.members.voters.iter().filter(|id| !wanted.contains(id));
         surplus.copied().min_by_key(|id| (*id == self.me, self.is_active(*id), *id))
     }
 
-    /// Who of these should lead next: the active voter with the longest log, if it has caught up. Writes wait until it has all.
+    /// The best next leader in `among`: the active, caught-up voter with the longest log. Writes wait until it has the whole log.
     pub(super) fn successor(&self, among: &[ReplicaId]) -> Option<ReplicaId> {
         let able = |p: &&MemberProgress| {
             p.active
@@ -189,7 +189,7 @@ impl LeaderView<'_> {
 
     fn may_vote(&self, learner: ReplicaId) -> bool {
         let caught_up = |p: &MemberProgress| p.active && p.is_in_step(self.committed);
-        // Nothing matched: it has no state yet, however short the log is.
+        // A match index of zero means that it has no snapshot yet, however short the log is.
         self.progress.iter().any(|p| p.id == learner && p.matched > LogIndex(0) && caught_up(p))
     }
 

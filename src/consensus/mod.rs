@@ -1,23 +1,23 @@
-//! Our face of the Raft library (`raft` 0.7, TiKV's raft-rs): nothing outside this folder names it.
+//! The wrapper around the Raft library (`raft` 0.7, TiKV's raft-rs). No code outside this folder uses the library directly.
 //!
-//! A [`Group`] is one replica's membership in one Raft group: a pure state machine without clock, disk or sockets.
-//! The caller feeds it ticks, messages, proposals and reads, and takes [`GroupActions`] out of it in this order:
+//! A [`Group`] is one replica of one Raft group: a pure state machine without clock, disk or sockets.
+//! The caller feeds it ticks, messages, proposals and reads, and handles its [`GroupActions`] in this order:
 //!
-//! 1. [`Group::collect`] fills [`GroupActions`]: messages to send now, entries and state to write, committed entries to
-//!    apply, answered reads.
-//! 2. The caller writes entries and state to its log and syncs. Until then [`Group::collect`] may be called again; what
-//!    it yields must be written after the earlier part.
-//! 3. [`Group::persisted`] with the number of the newest part that is on disk. Only then may the messages of
-//!    [`PendingMessages`] parts up to that number be sent: they acknowledge or vote.
+//! 1. [`Group::collect`] fills [`GroupActions`] from a raft-rs `Ready`: messages to send now, entries and hard state to write,
+//!    committed entries to apply, and confirmed reads.
+//! 2. The caller writes the entries and hard state to its log, and syncs. It may call [`Group::collect`] again in the meantime,
+//!    but must write the results in order.
+//! 3. The caller passes the number of the newest durable `Ready` to [`Group::persisted`]. Only then may it send the
+//!    [`PendingMessages`] up to that number, because they are acknowledgments or votes.
 //!
-//! Invariants, each of which the library needs (docs/internals/node.md, Raft):
-//! - A group starts from a snapshot at [`BIRTH_INDEX`] with its members. So an empty newcomer is always sent a snapshot; with plain
-//!   entries it would have no voters, and panic.
-//! - Only the leader proposes: a follower would forward the entry, and nobody would hear what became of it.
-//! - Reads use `ReadOnlyOption::Safe`: the library's lease has no clock, so a leader that was paused would answer with old data.
-//! - The context of a read is never used twice: two questions with the same one get one answer.
+//! Invariants that raft-rs requires (docs/internals/node.md, Raft):
+//! - A group starts from a snapshot at [`BIRTH_INDEX`] that lists its members. So an empty new replica is always sent a snapshot. With
+//!   plain entries it would have no voters, and panic.
+//! - Only the leader proposes. A follower would forward the entry, and the outcome would never be reported.
+//! - Reads use `ReadOnlyOption::Safe`. The raft-rs lease has no clock, so a paused leader would return stale data.
+//! - A ReadIndex context is never reused, because two requests with the same context get only one response.
 //!
-//! Deliberately absent: clocks, and so leases themselves ([`Reign`] is what they rest on); any knowledge of what entries mean.
+//! Out of scope: clocks, and therefore leases (which build on [`Reign`]), and the meaning of entries.
 
 mod change;
 mod codec;
@@ -39,7 +39,7 @@ use raft::eraftpb::Snapshot;
 
 use crate::topology::{LogIndex, ReplicaId, Revision, Term};
 
-/// A message between replicas of a group; opaque but for [`snapshot_point`], encoded by [`encode_message`].
+/// A message between replicas of a group. Opaque except for [`snapshot_point`], and encoded by [`encode_message`].
 pub type Message = raft::eraftpb::Message;
 
 /// The index of the snapshot that every group starts from.
@@ -50,21 +50,21 @@ pub const BIRTH_TERM: Term = Term(5);
 /// The members of a group at some index.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Members {
-    /// Those who vote.
+    /// Voting members.
     pub voters: Vec<ReplicaId>,
-    /// Those who receive the log and do not vote.
+    /// Members that receive the log but do not vote.
     pub learners: Vec<ReplicaId>,
-    /// While a joint change is under way: the voters before it.
+    /// During joint consensus: the old voters.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub voters_outgoing: Vec<ReplicaId>,
-    /// While a joint change is under way: voters that will be learners after it.
+    /// During joint consensus: voters that will become learners.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub learners_next: Vec<ReplicaId>,
-    /// Whether the joint change ends by itself.
+    /// Whether the group leaves joint consensus automatically.
     #[serde(default)]
     pub auto_leave: bool,
-    /// The revision of the catalog by which they were last changed. A leader that knows only an older one must not change them: it
-    /// could bring back a replica that the cluster has given up since.
+    /// The catalog revision of the last change. It acts as a fencing token: a leader that knows only an older revision must not change the
+    /// members, because it could bring back a replica that the cluster has since removed.
     #[serde(default)]
     pub revision: Revision,
 }
@@ -80,19 +80,19 @@ impl Members {
         self.all().any(|member| member == replica)
     }
 
-    /// All who vote, each once; while a joint change is under way, those before and after it.
+    /// Every voter, once. During joint consensus this includes both the old and the new voters.
     pub fn all_voters(&self) -> impl Iterator<Item = ReplicaId> + '_ {
         let before = self.voters_outgoing.iter().filter(|id| !self.voters.contains(id));
         self.voters.iter().chain(before).copied()
     }
 
-    /// On how many voters besides its leader an answered entry is at least: a majority less one.
+    /// The number of followers that are guaranteed to hold an acknowledged entry: a majority minus the leader.
     pub fn acknowledging(&self) -> usize {
         let before = if self.voters_outgoing.is_empty() { &self.voters } else { &self.voters_outgoing };
         self.voters.len().min(before.len()) / 2
     }
 
-    /// All members; one may come twice while a joint change is under way.
+    /// All members. During joint consensus a member may appear twice.
     pub fn all(&self) -> impl Iterator<Item = ReplicaId> + '_ {
         [&self.voters, &self.learners, &self.voters_outgoing, &self.learners_next].into_iter().flatten().copied()
     }
@@ -108,7 +108,7 @@ impl Members {
         conf
     }
 
-    /// In the order of ids, so that all replicas see the same order: the library's own is that of a hash set.
+    /// Sorts by ID so that all replicas see the same order, because raft-rs uses a hash set.
     fn of_conf_state(conf: &raft::eraftpb::ConfState, revision: Revision) -> Self {
         let ids = |numbers: &[u64]| {
             let mut ids: Vec<_> = numbers.iter().copied().map(ReplicaId).collect();
@@ -126,14 +126,14 @@ impl Members {
     }
 }
 
-/// Where a snapshot stands in the log, and who the members are there.
+/// A snapshot's position in the log, and the members at that position.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct SnapshotPoint {
-    /// The index that the snapshot includes.
+    /// The last index that the snapshot includes.
     pub index: LogIndex,
     /// The term of that index.
     pub term: Term,
-    /// The members there.
+    /// The members at that index.
     pub members: Members,
 }
 
@@ -143,7 +143,7 @@ impl SnapshotPoint {
         Self { index: BIRTH_INDEX, term: BIRTH_TERM, members: Members::of_voters(voters) }
     }
 
-    /// Of the library's metadata; what it knows nothing of is in the data.
+    /// Converts raft-rs metadata. The catalog revision, which raft-rs does not know, travels in the snapshot's data.
     fn of_snapshot(snapshot: &Snapshot) -> Self {
         let meta = snapshot.get_metadata();
         let members = Members::of_conf_state(meta.get_conf_state(), change::revision(snapshot.get_data()));
@@ -160,12 +160,12 @@ impl SnapshotPoint {
     }
 }
 
-/// What a replica must never forget: its term, its vote, and a lower bound of the committed index.
+/// A replica's persistent Raft state: its term, its vote, and a lower bound of the commit index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HardState {
     /// The highest term seen.
     pub term: Term,
-    /// Whom it voted for in that term; zero: nobody.
+    /// The replica that it voted for in that term, or zero.
     pub vote: ReplicaId,
     /// The highest index known to be committed.
     pub commit: LogIndex,
@@ -175,7 +175,7 @@ impl HardState {
     /// The length of the encoded form.
     pub const BYTES: usize = 24;
 
-    /// The form that goes into the log.
+    /// Encodes it for the log.
     pub fn encode(&self) -> [u8; Self::BYTES] {
         let mut out = [0; Self::BYTES];
         out[..8].copy_from_slice(&self.term.0.to_le_bytes());
@@ -192,16 +192,16 @@ impl HardState {
     }
 }
 
-/// A step towards other members. One at a time; the next only when this one is applied.
+/// One step of a membership change. The next step may be proposed only after this one is applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberChange {
-    /// A newcomer that receives the log.
+    /// Adds a learner.
     AddLearner(ReplicaId),
-    /// A learner that has caught up, or a newcomer, votes.
+    /// Promotes a caught-up learner, or adds a new voter.
     AddVoter(ReplicaId),
-    /// A member leaves.
+    /// Removes a member.
     Remove(ReplicaId),
-    /// A learner that has caught up votes in the place of a voter: by joint consensus, which is then left by
+    /// Replaces a voter with a caught-up learner. This enters joint consensus, which ends with
     /// [`MemberChange::LeaveJoint`].
     Exchange {
         /// The learner.
@@ -209,9 +209,9 @@ pub enum MemberChange {
         /// The voter.
         remove: ReplicaId,
     },
-    /// Ends a joint change: the voters before it count no more.
+    /// Leaves joint consensus, so that the old voters no longer count.
     LeaveJoint,
-    /// Nobody comes or goes. The change only carries the newer revision; it names this voter, which stays one.
+    /// Only records a newer revision. It names an existing voter, and the members stay the same.
     Confirm(ReplicaId),
 }
 
@@ -228,24 +228,24 @@ impl std::fmt::Display for MemberChange {
     }
 }
 
-/// Whether a message carries a snapshot point, so that the caller must send the state along.
+/// The snapshot point of a snapshot message. The caller must send the snapshot's data with it.
 pub fn snapshot_point(message: &Message) -> Option<SnapshotPoint> {
     (message.get_msg_type() == raft::eraftpb::MessageType::MsgSnapshot)
         .then(|| SnapshotPoint::of_snapshot(message.get_snapshot()))
 }
 
-/// Whether a message brings entries, or says what comes after those that it follows.
+/// Whether a message is an append, with or without entries.
 pub fn appends(message: &Message) -> bool {
     message.get_msg_type() == raft::eraftpb::MessageType::MsgAppend
 }
 
-/// The last committed entry that a leader knows its follower to have, if this is a message that says so.
+/// For a heartbeat: the last committed entry that the leader knows this follower to have.
 pub fn counted_on(message: &Message) -> Option<LogIndex> {
-    // It says what is committed only as far as the follower has confirmed it.
+    // A heartbeat's commit index is capped at the follower's match index.
     (message.get_msg_type() == raft::eraftpb::MessageType::MsgHeartbeat).then_some(LogIndex(message.commit))
 }
 
-/// The message of a leader with entries of these lengths.
+/// An append message with entries of these lengths.
 #[cfg(test)]
 pub fn append_message(lengths: &[usize]) -> Message {
     let mut message = Message::default();
@@ -255,7 +255,7 @@ pub fn append_message(lengths: &[usize]) -> Message {
     message
 }
 
-/// The message of a leader that sends a state along.
+/// A snapshot message for this point.
 #[cfg(test)]
 pub fn snapshot_message(from: ReplicaId, to: ReplicaId, point: &SnapshotPoint) -> Message {
     let mut message = Message { from: from.0, to: to.0, term: point.term.0, ..Message::default() };

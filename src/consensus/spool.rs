@@ -15,23 +15,23 @@ use std::sync::Arc;
 use super::LogEntry;
 use crate::topology::{LogIndex, Term};
 
-/// What an entry takes in a block besides its data.
+/// Bytes that an entry takes in a block, in addition to its data.
 const ENTRY_OVERHEAD_BYTES: u64 = 16;
-/// Blocks of one replica that are being written at a time.
+/// Maximum number of concurrent block writes per replica.
 const WRITES_MAX: usize = 4;
-/// Bytes that may wait for a slow disk when more arrive. Above this the spool is dropped, so that it cannot exhaust the memory.
+/// Maximum backlog for a slow disk. If more entries arrive above this limit, the spool is dropped so that it cannot exhaust memory.
 const UNWRITTEN_BYTES_MAX: u64 = 128 << 20;
 
 /// Consecutive entries that are written and read together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SpoolBlock {
-    /// The first entry. No two blocks of a replica ever have the same.
+    /// The first entry. Unique among all blocks of a replica.
     pub first: LogIndex,
     /// The last entry.
     pub last: LogIndex,
 }
 
-/// File work for a spool.
+/// File I/O for a spool.
 #[derive(Debug)]
 pub enum SpoolTask {
     /// Write a block with these entries.
@@ -57,7 +57,7 @@ pub enum SpoolOutcome {
     Removed,
 }
 
-/// A spool's size, and its counters since the start.
+/// A spool's size, and its counters since startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SpoolUsage {
     /// Bytes of all blocks.
@@ -70,14 +70,14 @@ pub struct SpoolUsage {
     pub read_bytes: u64,
     /// Bytes that were dropped although they were needed: over the limit, or after a failure.
     pub dropped_bytes: u64,
-    /// Times that the spool was dropped because its disk failed or was too slow.
+    /// Number of times that the spool was dropped because its disk failed or was too slow.
     pub failures: u64,
 }
 
 #[derive(Debug)]
 struct Block {
     range: SpoolBlock,
-    /// Bytes of all blocks that were ever before it.
+    /// Total size of all earlier blocks, including dropped ones.
     offset: u64,
     bytes: u64,
     /// The entries, until they are in the file.
@@ -88,14 +88,14 @@ struct Block {
 #[derive(Debug, Default)]
 pub(super) struct LogSpool {
     blocks: VecDeque<Block>,
-    /// Each term with the index from which it holds, beginning at or before [`Self::start`].
+    /// Each term with its first index, beginning at or before [`Self::start`].
     terms: VecDeque<(LogIndex, Term)>,
     /// The offset of the next block.
     end_offset: u64,
-    /// The last entry whose write was asked for.
+    /// The last entry whose write has been issued.
     issued: LogIndex,
     writes: usize,
-    /// Blocks that followers are about to be sent. No entries: the read is under way.
+    /// Blocks that are about to be sent to followers. `None` while the read is in progress.
     fetched: Vec<(SpoolBlock, Option<Arc<[LogEntry]>>)>,
     tasks: Vec<SpoolTask>,
     usage: SpoolUsage,
@@ -116,7 +116,7 @@ impl LogSpool {
         self.blocks.front().map(|block| LogIndex(block.range.first.0 - 1))
     }
 
-    /// The term at an index from [`Self::start`] on and before the window.
+    /// The term at an index between [`Self::start`] and the window.
     pub(super) fn term(&self, index: LogIndex) -> Option<Term> {
         self.start().filter(|start| *start <= index)?;
         let runs = self.terms.partition_point(|(from, _)| *from <= index);
@@ -211,7 +211,7 @@ impl LogSpool {
         }
     }
 
-    /// How many blocks end before `index`.
+    /// The number of blocks that end before `index`.
     pub(super) fn place(&self, index: LogIndex) -> usize {
         self.blocks.partition_point(|block| block.range.last < index)
     }
@@ -237,11 +237,11 @@ impl LogSpool {
         self.holding(index).filter(|_| self.entries(index).is_none()).map(|block| block.range)
     }
 
-    /// Has the blocks at these [places](Self::place) read, and frees all others that were read.
+    /// Requests reads of the blocks at these [places](Self::place), and frees all other fetched blocks.
     pub(super) fn fetch(&mut self, places: &[usize]) {
         let blocks = places.iter().filter_map(|place| self.blocks.get(*place));
         let wanted = blocks.filter(|block| block.unwritten.is_none()).map(|block| block.range);
-        // Reads under way stay listed, so that a hanging disk is not asked for a block twice.
+        // Pending reads stay listed, so that a stalled disk is not asked for the same block twice.
         self.fetched.retain(|(range, entries)| entries.is_none() || wanted.clone().any(|it| it == *range));
         for range in wanted {
             if self.fetched.iter().all(|(known, _)| *known != range) {
@@ -256,7 +256,7 @@ impl LogSpool {
         self.tasks.pop()
     }
 
-    /// Takes the result of a task. Its block may have been dropped meanwhile.
+    /// Handles the result of a task. Its block may have been dropped in the meantime.
     pub(super) fn complete(&mut self, outcome: SpoolOutcome) {
         match outcome {
             SpoolOutcome::Written(range) => {

@@ -1,19 +1,19 @@
-//! Acknowledgments that say nothing new.
+//! Suppresses duplicate append acknowledgments.
 //!
-//! A follower answers each append, even one that only says what is committed. By then its leader knows how far the follower's log goes. If
-//! one client writes, these are two of the nine messages of a write, and each wakes the leader while the next write arrives.
+//! A follower acknowledges every append, even one that only carries the commit index, when the leader already knows its match index. With
+//! a single client, these are two of the nine messages per write, and each wakes the leader just as the next write arrives.
 
 use raft::eraftpb::MessageType;
 
 use super::Message;
 
-/// The last acknowledgment: to whom, in which term, how far.
+/// The recipient, term and index of the last acknowledgment.
 #[derive(Debug, Default)]
 pub(super) struct LastAcknowledgment(Option<(u64, u64, u64)>);
 
 impl LastAcknowledgment {
-    /// Whether a message is to be sent. An acknowledgment that only repeats the one before it is not, but the next repetition is:
-    /// the first may have been lost, and whoever asks again is told.
+    /// Whether to send a message. The first duplicate of an acknowledgment is dropped. The next one is sent, because the original may
+    /// have been lost, and a leader that retries needs a response.
     pub(super) fn is_worth_sending(&mut self, message: &Message) -> bool {
         if message.get_msg_type() != MessageType::MsgAppendResponse || message.reject {
             return true;

@@ -1,7 +1,7 @@
-//! Followers that are behind: which entries are kept for them, and how they are sent entries from the spool.
+//! Catch-up of lagging followers: which entries are retained for them, and how entries are sent from the spool.
 //!
-//! The library asks its storage for entries. For a block that is not in memory it gets `LogTemporarilyUnavailable`, and sends nothing.
-//! [`Group::replay`] sees from the follower's progress which blocks are next, has them read, and then lets the library send again.
+//! raft-rs asks its storage for entries. For a block that is not in memory it gets `LogTemporarilyUnavailable`, and sends nothing.
+//! [`Group::replay`] finds the next blocks from the follower's progress, requests their reads, and then lets raft-rs send again.
 
 use raft::{Progress, ProgressState, StateRole};
 
@@ -11,7 +11,7 @@ use super::Group;
 use crate::planted::{self, Bug};
 use crate::topology::{LogIndex, ReplicaId};
 
-/// Blocks that a follower is sent beyond what it has acknowledged. This bounds the memory of both sides.
+/// Maximum number of unacknowledged blocks per follower. This bounds memory use on both sides.
 const BLOCKS_IN_FLIGHT_MAX: usize = 16;
 /// Blocks that are read ahead for a follower.
 const BLOCKS_AHEAD_MAX: usize = 4;
@@ -19,7 +19,7 @@ const BLOCKS_AHEAD_MAX: usize = 4;
 /// Where a follower's next entry is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LagStage {
-    /// Nowhere: the follower is sent a snapshot as soon as it answers.
+    /// Compacted away: the follower is sent a snapshot as soon as it responds.
     NeedsSnapshot,
     /// After the snapshot that it is being sent.
     Snapshot,
@@ -46,11 +46,11 @@ pub struct FollowerLag {
     pub spooled_bytes: u64,
     /// Whether it answered recently.
     pub is_active: bool,
-    /// Whether it does not vote.
+    /// Whether it is a non-voting member.
     pub is_learner: bool,
 }
 
-/// The entry after which the leader continues to send.
+/// The index after which the leader resumes sending.
 const fn resumes_after(progress: &Progress) -> u64 {
     match progress.state {
         ProgressState::Snapshot => progress.pending_snapshot,
@@ -59,7 +59,7 @@ const fn resumes_after(progress: &Progress) -> u64 {
 }
 
 impl Group {
-    /// Sets how many bytes the spool may hold. Zero, as at the start: there is no spool.
+    /// Sets the spool's size limit. Zero, the initial value, disables the spool.
     pub fn limit_spool(&mut self, bytes: u64) {
         self.raw.mut_store().spool.limit(if planted::is(Bug::SpoolUnused) { 0 } else { bytes });
     }
@@ -69,13 +69,13 @@ impl Group {
         self.raw.store().spool.usage()
     }
 
-    /// File work that the spool needs. The result goes to [`Group::spool_task_done`].
+    /// The spool's next file operation. Report its result to [`Group::spool_task_done`].
     #[inline]
     pub fn next_spool_task(&mut self) -> Option<SpoolTask> {
         self.raw.mut_store().spool.next_task()
     }
 
-    /// Takes the result of a task.
+    /// Handles the result of a spool task.
     pub fn spool_task_done(&mut self, outcome: SpoolOutcome) {
         self.raw.mut_store().spool.complete(outcome);
     }
@@ -85,15 +85,15 @@ impl Group {
         self.raw.store().spool.block_to_read(index)
     }
 
-    /// Bytes of the entries after `after`, up to `last`; in the spool, by whole blocks. Costs a step for each entry of the window.
+    /// Bytes of the entries after `after`, up to `last`. The spool is counted in whole blocks. Linear in the entries of the window.
     pub fn log_bytes(&self, after: LogIndex, last: LogIndex) -> u64 {
         self.raw.store().bytes_between(after, last)
     }
 
-    /// How far each follower is behind; nothing unless this replica leads.
+    /// The replication lag of each follower. Empty unless this replica leads.
     pub fn lags(&self) -> impl Iterator<Item = FollowerLag> + '_ {
         let (raft, store, committed) = (&self.raw.raft, self.raw.store(), self.committed());
-        // In the order of the members: the library's own is that of a hash map.
+        // Iterate in membership order, because raft-rs uses a hash map.
         let followers = self.members().all_voters().chain(self.members().learners.iter().copied());
         followers.filter(|id| raft.state == StateRole::Leader && id.0 != raft.id).filter_map(move |id| {
             let progress = raft.prs().get(id.0)?;
@@ -121,8 +121,8 @@ impl Group {
         })
     }
 
-    /// The last entry that no member will ask this leader for; none on other replicas. A member whose next entry is already gone needs
-    /// a snapshot and no entries, so a dead member stops costing anything once the spool has overflowed.
+    /// The last entry that no member will request from this leader. `None` on other replicas. A member whose next entry is already gone
+    /// needs a snapshot instead, so a dead member stops costing anything once the spool has overflowed.
     pub(super) fn unneeded_by_members(&self) -> Option<LogIndex> {
         if self.raw.raft.state != StateRole::Leader {
             return None;
@@ -142,7 +142,7 @@ impl Group {
         members.min(self.read_after.unwrap_or(members))
     }
 
-    /// Drops the blocks that are not needed any more. As leader, sends those that were read and has the next ones read.
+    /// Drops blocks that are no longer needed. On the leader, also sends fetched blocks and requests the next ones.
     #[cold]
     pub(super) fn replay(&mut self) {
         let unneeded = self.unneeded_in_spool();
@@ -169,8 +169,8 @@ impl Group {
         self.raw.mut_store().spool.fetch(&wanted);
     }
 
-    /// Takes the answer to a heartbeat. A follower whose next block is not in memory is sent an empty append, which it rejects if
-    /// earlier ones were lost. Otherwise the leader would wait for their acknowledgment for ever.
+    /// Handles a heartbeat response. A follower whose next block is not in memory is sent an empty append, which it rejects if
+    /// earlier ones were lost. Otherwise the leader would wait for their acknowledgment forever.
     pub(super) fn step_heartbeat_response(&mut self, message: Message) {
         self.raw.mut_store().probes = true;
         let _ = self.raw.step(message);

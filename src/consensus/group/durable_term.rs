@@ -1,8 +1,8 @@
-//! Messages of a follower that need not wait for its disk.
+//! Follower messages that need not wait for a disk sync.
 //!
-//! The library holds all messages back until earlier entries are written. But to write a large value may take longer than an election, and a
-//! leader that hears nothing meanwhile takes its followers for dead. The answer to a heartbeat says nothing about the log, only that the term
-//! is known. So it may go as soon as the term is on disk. A question for the committed index promises nothing at all.
+//! raft-rs holds back all messages until earlier entries are persisted. But writing a large value may outlast the election timeout,
+//! and a leader that receives nothing in that time considers its followers dead. A heartbeat response confirms only the term, not the log,
+//! so it can be sent as soon as the term is on disk. A ReadIndex request promises nothing, so it never waits.
 
 use raft::eraftpb::MessageType;
 
@@ -13,31 +13,31 @@ use crate::topology::Term;
 #[derive(Debug)]
 pub(super) struct DurableTerm {
     term: Term,
-    /// The newest one, and the part that brings it there.
+    /// The number of the `Ready` that persists the newest term, and that term.
     next: (u64, Term),
 }
 
 impl DurableTerm {
-    /// What was found there.
+    /// Starts from the term found on disk.
     pub(super) const fn of(term: Term) -> Self {
         Self { term, next: (0, term) }
     }
 
-    /// The part with this number was collected in this term.
+    /// Records that the `Ready` with this number was collected in this term.
     pub(super) fn collected(&mut self, number: u64, term: Term) {
         if self.next.1 != term {
             self.next = (number, term);
         }
     }
 
-    /// Everything up to the part with this number is on disk.
+    /// Records that every `Ready` up to this number is on disk.
     pub(super) const fn persisted(&mut self, number: u64) {
         if self.next.0 <= number {
             self.term = self.next.1;
         }
     }
 
-    /// Whether a message may go now.
+    /// Whether a message may be sent now.
     pub(super) fn may_go(&self, message: &Message) -> bool {
         match message.get_msg_type() {
             MessageType::MsgHeartbeatResponse => Term(message.term) == self.term,

@@ -1,4 +1,4 @@
-//! When a replica stands for election: when its time without a leader is over, or at once, or not at all.
+//! Decides when a replica starts an election: after its election timeout, immediately, or not at all.
 
 use std::cmp::Reverse;
 
@@ -9,48 +9,48 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::{Group, Message};
 use crate::topology::ReplicaId;
 
-/// Each election in a row without a leader is delayed by up to so many ticks more than the one before.
+/// Backoff: each consecutive election without a leader raises the maximum delay by this many ticks.
 const PUT_OFF_TICKS: u64 = 4;
-/// The delay grows up to so many times that.
+/// The maximum delay stops growing after this many elections.
 const PUT_OFF_GROWS_MAX: u64 = 4;
 
-/// Elections without a result.
+/// Tracks elections that have not produced a leader.
 #[derive(Debug, Default)]
 pub(super) struct Elections {
-    /// How often the replica stood since a leader was known.
+    /// Elections started since a leader was last known.
     count: u64,
-    /// For how many ticks the next time is put off.
+    /// Ticks by which the next election is delayed.
     put_off_ticks: u64,
     /// The last term in which a candidate asked for its vote.
     asked_in: Option<u64>,
-    /// Whether it has withdrawn in favour of a better candidate, and has not stood since.
+    /// Whether it has withdrawn in favour of a better candidate, and has not campaigned since.
     has_withdrawn: bool,
 }
 
 impl Group {
-    /// Lets one tick of time pass.
+    /// Advances time by one tick.
     pub fn tick(&mut self) {
         self.quiet_ticks = self.quiet_ticks.saturating_sub(1);
         self.ask_the_others();
         let raft = &self.raw.raft;
         self.succession.tick(self.committed(), raft.state == StateRole::Leader, raft.lead_transferee.map(ReplicaId));
-        // Until a snapshot is on disk the library looks for the entries before it when it stands for election.
+        // Until a snapshot is on disk, raft-rs would look for the entries before it when it campaigns.
         if self.installing.is_some() {
             return;
         }
         if self.stands_back && self.waits_for_others() || self.puts_election_off() {
             return;
         }
-        // A group of one leads without asking anybody, so nothing orders its election after its own pending writes.
+        // A single-voter group elects itself without messages, so nothing else orders its election after its pending writes.
         if self.unpersisted.is_empty() || !self.votes_alone() || self.raw.raft.state == StateRole::Leader {
             self.raw.tick();
         }
     }
 
-    /// Looks at a request for a vote or a pre-vote before the library takes it.
+    /// Inspects a vote or pre-vote request before raft-rs handles it.
     ///
     /// Replicas that begin an election less than half a round trip apart would grant each other's pre-votes, and then split the vote. So
-    /// the one with the shorter log withdraws, or of equal logs the one with the higher id.
+    /// the one with the shorter log withdraws. If the logs are equal, the one with the higher ID does.
     pub(super) fn note_candidate(&mut self, request: &Message) {
         let raft = &mut self.raw.raft;
         if request.get_msg_type() == MessageType::MsgRequestVote {
@@ -65,12 +65,12 @@ impl Group {
         }
     }
 
-    /// Whether it has voted, or withdrawn in favour of another, so recently that the result may still be on its way.
+    /// Whether it has voted or withdrawn so recently that the election result may still be in flight.
     fn awaits_result(&self) -> bool {
         let raft = &self.raw.raft;
         let has_voted = match raft.state {
             StateRole::Candidate => true,
-            // If it stood again, the pre-votes that it had asked for before would still count.
+            // If it campaigned again, the pre-votes that it requested earlier would still count.
             StateRole::Follower if self.elections.has_withdrawn => true,
             StateRole::Follower => self.elections.asked_in == Some(raft.term) && raft.vote != raft::INVALID_ID,
             StateRole::PreCandidate | StateRole::Leader => false,
@@ -78,14 +78,14 @@ impl Group {
         has_voted && raft.leader_id == raft::INVALID_ID && raft.election_elapsed < self.lease_ticks
     }
 
-    /// Whether the next tick makes it stand for election.
+    /// Whether the next tick starts an election.
     fn would_stand(&self) -> bool {
         let raft = &self.raw.raft;
         raft.state != StateRole::Leader && raft.election_elapsed + 1 >= raft.randomized_election_timeout()
     }
 
-    /// Whether this tick would make it stand for election, and is left out to delay that. Replicas that started under different
-    /// catalogs may have the same election time. Without delays they would all stand at once, vote for themselves, and stand again.
+    /// Whether to skip this tick in order to delay an election. Replicas that started under different catalogs may have the same election
+    /// timeout. Without a backoff they would all campaign at once, split the vote, and repeat.
     fn puts_election_off(&mut self) -> bool {
         if self.raw.raft.leader_id != raft::INVALID_ID {
             self.elections = Elections::default();
@@ -105,31 +105,31 @@ impl Group {
         false
     }
 
-    /// Whether this tick would make it stand for election. It votes for others as before.
+    /// Whether to skip this tick because it would start an election. The replica still votes for others.
     fn waits_for_others(&mut self) -> bool {
         let would_stand = self.would_stand();
         let raft = &mut self.raw.raft;
         if would_stand {
             raft.election_elapsed = raft.election_elapsed.max(self.lease_ticks);
-            // As if it stood: its leader is gone, and others count for how long there has been none.
+            // Forget the leader as a campaign would: other code measures how long there has been none.
             raft.leader_id = raft::INVALID_ID;
         }
         would_stand
     }
 
-    /// From now on it does not stand for election, or does again. Others may be elected, and it goes on if it leads.
+    /// Sets whether this replica refrains from starting elections. Others can still be elected, and a leader keeps leading.
     pub const fn stand_back(&mut self, stands_back: bool) {
         self.stands_back = stands_back;
     }
 
-    /// From now on it does not take the leadership that another gives away, or does again. The other notices by a time-out, in
-    /// which nobody leads.
+    /// Sets whether this replica declines leadership transfers. The transferring leader notices only by a timeout, during which no
+    /// replica leads.
     pub const fn decline(&mut self, declines: bool) {
         self.declines = declines;
     }
 
-    /// Makes the election time run out after `ticks` more, because the leader is known to be gone. An election that is under way is left
-    /// alone: a new one would void its votes, again and again where they take longer than the caller waits.
+    /// Makes the election timeout expire in `ticks`, because the leader is known to be gone. An election in progress is left alone: a new
+    /// one would void its votes, and would do so repeatedly if votes take longer than the caller waits.
     pub fn hurry_election(&mut self, ticks: usize) {
         if self.awaits_result() {
             return;
@@ -142,11 +142,11 @@ impl Group {
         raft.election_elapsed = raft.election_elapsed.max(due).max(self.lease_ticks);
     }
 
-    /// Stands for election now, unless it does already or must not. A replica without a state could not win.
+    /// Starts an election now, unless one is running or this replica must not campaign. A replica without a snapshot could not win.
     pub fn campaign(&mut self) {
         let stands = matches!(self.raw.raft.state, StateRole::Leader | StateRole::Candidate);
         if self.unpersisted.is_empty() && self.votes() && !self.stands_back && !stands {
-            // Refused while a change of members is unapplied; the election time will bring the next try.
+            // Fails while a membership change is unapplied. The election timeout will retry.
             let _ = self.raw.campaign();
         }
     }

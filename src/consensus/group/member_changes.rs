@@ -1,4 +1,4 @@
-//! Changes of a group's members: one step at a time, by a leader that knows who they are.
+//! Membership changes: made one step at a time, by a leader that knows the current members.
 
 use bytes::Bytes;
 use raft::eraftpb::ConfState;
@@ -9,10 +9,10 @@ use super::{Group, ProposeError};
 use crate::topology::{LogIndex, ReplicaId, Revision};
 
 impl Group {
-    /// Proposes one step towards the members that this revision of the catalog wants. Returns its index.
+    /// Proposes one step towards the membership that this catalog revision specifies. Returns its log index.
     ///
     /// # Errors
-    /// Not the leader, or another change is in the log and not applied.
+    /// This replica is not the leader, or the log has another unapplied change.
     pub fn propose_members(&mut self, change: MemberChange, by: Revision) -> Result<LogIndex, ProposeError> {
         if !self.leads() {
             return Err(ProposeError::NotLeader);
@@ -26,8 +26,8 @@ impl Group {
         Ok(index)
     }
 
-    /// The next step of this leader towards these voters; none on others, while a change is under way, and when nothing
-    /// is left to do or safe to do.
+    /// The leader's next step towards these voters. `None` on other replicas, while a change is in progress, and when no step is
+    /// needed or safe.
     pub fn next_step(&self, wanted: &[ReplicaId]) -> Option<MembershipStep> {
         if !self.leads() || !self.leads_surely() || self.has_unapplied_change() {
             return None;
@@ -36,7 +36,7 @@ impl Group {
         let (me, members, committed) = (ReplicaId(self.raw.raft.id), self.members(), self.earlier_commit());
         let view = LeaderView { me, members, progress: &progress, committed };
         match next_step(&view, wanted)? {
-            // It may be alive and decline, because its disk is full or its clock is wrong.
+            // The target may be alive but decline, because its disk is full or its clock is wrong.
             MembershipStep::Transfer(to) if self.succession.was_offered(to) => {
                 let others: Vec<_> = wanted.iter().copied().filter(|id| !self.succession.was_offered(*id)).collect();
                 view.successor(&others).map(MembershipStep::Transfer)
@@ -50,7 +50,7 @@ impl Group {
         self.succession.earlier_commit().unwrap_or_else(|| self.committed())
     }
 
-    /// What is left to do for this leader until the voters are these; nothing on others.
+    /// The work that remains until the voters equal `wanted`. Empty unless this replica leads.
     pub fn left_to_do(&self, wanted: &[ReplicaId]) -> Vec<Standstill> {
         if !self.leads_surely() {
             return Vec::new();
@@ -64,20 +64,20 @@ impl Group {
         left
     }
 
-    /// Whether a change of members is under way, or half of one is done.
+    /// Whether a membership change is unapplied, or the group is in joint consensus.
     pub fn changes_members(&self) -> bool {
         let is_joint = !self.members().voters_outgoing.is_empty();
         is_joint || self.has_unapplied_change()
     }
 
-    /// Whether this leader's log may have a change of members that is not applied, its own or one that it found there.
+    /// Whether this leader's log may have an unapplied membership change, its own or an inherited one.
     pub(super) fn has_unapplied_change(&self) -> bool {
         self.raw.raft.has_pending_conf()
     }
 
-    /// Whether this leader and a majority of the members know durably who the members are: an entry that was proposed after their last
-    /// change is committed. Until then, if all replicas restart, they may need a former member to elect a leader: a change counts when
-    /// it is known to be committed, and the commit index alone is not synced. A transfer of the leadership does not matter here.
+    /// Whether this leader and a majority durably know the membership, that is, an entry proposed after the last change is committed.
+    /// Until then, if all replicas restart, they may need a former member to elect a leader: a change takes effect once it is known to be
+    /// committed, and the commit index alone is not synced. A leadership transfer does not matter here.
     pub fn members_are_settled(&self) -> bool {
         self.knows_members() && self.applied().index > self.members_told_after
     }
@@ -86,10 +86,10 @@ impl Group {
         self.leads_surely() && !self.changes_members()
     }
 
-    /// Sees that the members will be settled even if nobody writes.
+    /// Proposes an empty entry, so that the membership settles even without client writes.
     pub fn settle_members(&mut self) {
         if self.knows_members() && self.last_index() == self.members_told_after {
-            // Should it fail, it is proposed again.
+            // A failed proposal is retried on the next call.
             let _ = self.propose([Bytes::new()]);
         }
     }
@@ -97,7 +97,7 @@ impl Group {
     pub(super) fn set_members(&mut self, index: u64, applied: raft::Result<ConfState>, by: Revision) {
         self.members_at = LogIndex(index);
         self.members_told_after = self.last_index();
-        // An impossible change (removing the last voter) is refused by the library the same way on all replicas.
+        // raft-rs rejects an impossible change (removing the last voter) identically on all replicas.
         if let Ok(conf) = applied {
             let by = by.max(self.members().revision);
             self.raw.mut_store().set_members(Members::of_conf_state(&conf, by));

@@ -1,4 +1,4 @@
-//! One replica's membership in one Raft group. See the [module](super) for how it is driven.
+//! One replica of one Raft group. The [module](super) docs explain how to drive it.
 
 mod acknowledgment;
 mod catch_up;
@@ -28,36 +28,36 @@ pub use catch_up::{FollowerLag, LagStage};
 pub use read_index::ReadAnswer;
 pub use ready::{Committed, GroupActions, PendingMessages};
 
-/// How a group behaves. All times are in ticks.
+/// Configuration of a group. All times are in ticks.
 #[derive(Clone, Copy, Debug)]
 pub struct GroupOptions {
-    /// Between two heartbeats of a leader.
+    /// The leader's heartbeat interval.
     pub heartbeat_ticks: usize,
-    /// The shortest time without a leader's heartbeat after which it votes for others.
+    /// How long the leader must be silent before this replica votes for another.
     pub lease_ticks: usize,
-    /// The time after which it stands for election itself. Different on each replica of a group. At least `lease_ticks`.
+    /// The election timeout. Different on each replica of a group, and at least `lease_ticks`.
     pub election_ticks: usize,
-    /// The most bytes of one append message.
+    /// Maximum size of one append message.
     pub append_bytes_max: u64,
-    /// The most append messages on their way to one follower.
+    /// Maximum number of in-flight append messages per follower.
     pub appends_in_flight_max: usize,
-    /// The most bytes of proposed, uncommitted entries; more are refused as [`ProposeError::Full`].
+    /// Maximum size of uncommitted entries. Further proposals fail with [`ProposeError::Full`].
     pub uncommitted_bytes_max: u64,
-    /// The most bytes of committed entries handed out at once.
+    /// Maximum size of the committed entries that are returned at once.
     pub committed_bytes_max: u64,
-    /// How long after its start this replica votes for nobody: it may have confirmed a leader just before.
+    /// How long this replica refuses to vote after startup, because it may have confirmed a leader just before.
     pub quiet_ticks: usize,
-    /// Whether leaders may rely on leases: this replica helps nobody else to be elected before its leader was silent for
+    /// Whether leaders may rely on leases. If so, this replica helps to elect no other until its leader has been silent for
     /// `lease_ticks`.
     pub keeps_leases: bool,
-    /// Random for each start of the process: with it, no context of a read comes twice in the cluster's life.
+    /// Random for each process start. Makes ReadIndex contexts unique over the cluster's lifetime.
     pub boot_nonce: u64,
 }
 
-/// What a replica finds on its disk when it starts.
+/// The state that a replica recovers from disk at startup.
 #[derive(Clone, Debug, Default)]
 pub struct Restored {
-    /// Where its snapshot stands.
+    /// The position of its snapshot.
     pub start: SnapshotPoint,
     /// Its last hard state.
     pub hard_state: HardState,
@@ -65,23 +65,23 @@ pub struct Restored {
     pub entries: Vec<LogEntry>,
 }
 
-/// Why a proposal was not taken.
+/// Why a proposal was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// This replica does not lead, or gives its leadership away.
+    /// This replica is not the leader, or is transferring leadership.
     #[error("not the leader")]
     NotLeader,
-    /// As much as may be is uncommitted.
+    /// The limit on uncommitted bytes is reached.
     #[error("too many uncommitted bytes")]
     Full,
 }
 
-/// An undisturbed leadership. If it is the same at a question and at its answer, there was no other leader in between.
+/// An uninterrupted period of leadership. If it is equal at a ReadIndex request and at its response, no other replica led in between.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reign {
     /// The term.
     pub term: Term,
-    /// Where the members last changed.
+    /// The index of the last membership change.
     pub members_at: LogIndex,
 }
 
@@ -93,36 +93,36 @@ pub struct Group {
     keeps_leases: bool,
     boot_nonce: u64,
     unpersisted: VecDeque<u64>,
-    /// A snapshot that was accepted, and the part that must be on disk before the library counts it as applied.
+    /// The `Ready` number and index of an accepted snapshot. raft-rs counts it as applied once that `Ready` is on disk.
     installing: Option<(u64, LogIndex)>,
-    /// Where the members last changed since the start.
+    /// The index of the last membership change since startup.
     members_at: LogIndex,
-    /// The end of the log at that moment. A follower that has a later entry knows the members, too.
+    /// The end of the log when that change was applied. A follower that has a later entry knows the membership too.
     members_told_after: LogIndex,
-    /// The last term in which this leader began to give its leadership away.
+    /// The last term in which this leader began a leadership transfer.
     transferred_in: Option<Term>,
-    /// Whether it does not stand for election.
+    /// Whether it refrains from starting elections.
     stands_back: bool,
-    /// Whether it does not take the leadership when it is given to it.
+    /// Whether it declines leadership transfers.
     declines: bool,
     elections: Elections,
     questions: ReadIndexRequests,
     succession: Succession,
     acknowledged: LastAcknowledgment,
     terms: DurableTerm,
-    /// The last entry that no member needs, as the leader's last heartbeat said.
+    /// The last entry that no member needs, according to the leader's last heartbeat.
     told_unneeded: LogIndex,
-    /// Entries after this one are wanted by somebody who is no member.
+    /// A non-member wants the entries after this one.
     kept_after: Option<LogIndex>,
-    /// The same of somebody who is reading them now, and for whom more are kept.
+    /// Like `kept_after`, for an active reader, which gets a larger window.
     read_after: Option<LogIndex>,
 }
 
 impl Group {
-    /// Continues from what is on disk; for a new group that is [`SnapshotPoint::birth`], for a newcomer nothing at all.
+    /// Resumes from the state on disk. For a new group that is [`SnapshotPoint::birth`], and for a joining replica it is empty.
     ///
     /// # Errors
-    /// What is on disk contradicts itself.
+    /// The state on disk is inconsistent.
     pub fn restore(id: ReplicaId, options: GroupOptions, restored: Restored) -> Result<Self, RestoreError> {
         let Restored { start, mut hard_state, entries } = restored;
         let applied = start.index;
@@ -184,13 +184,13 @@ impl Group {
         })
     }
 
-    /// Takes a message of another replica. A message that makes no sense is dropped, as a lost one would be.
+    /// Handles a message from another replica. An invalid message is dropped as if it were lost.
     pub fn step(&mut self, message: Message) {
         let refused = match message.get_msg_type() {
             // Leaders of the first release send such appends.
             MessageType::MsgAppend => ready::is_misnumbered(&message),
             MessageType::MsgSnapshot => !self.accepts(&message),
-            // To be elected at once: as in `tick`.
+            // This would start an election immediately, so the restriction in `tick` applies.
             MessageType::MsgTimeoutNow => self.installing.is_some() || self.declines,
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => self.quiet_ticks > 0,
             MessageType::MsgRequestVoteResponse
@@ -224,15 +224,15 @@ impl Group {
         self.note_transfer();
     }
 
-    /// Whether a message that is not from a leader would make this follower forget the leader that it still hears. Such a message
-    /// answers something older, and a leader of its term would say so itself.
+    /// Whether a non-leader's message would make this follower forget a leader that is still active. Such a message is a stale
+    /// response, and a real leader of its term would announce itself.
     fn is_shaken_by(&self, message: &Message) -> bool {
         let raft = &self.raw.raft;
         let hears = raft.state == StateRole::Follower && raft.leader_id != 0;
         hears && raft.election_elapsed < self.lease_ticks && message.term > raft.term
     }
 
-    /// Proposes entries in one piece. Returns the index of the first and the term of all.
+    /// Proposes entries as one batch. Returns the first index and their term.
     ///
     /// # Errors
     /// Nothing was proposed.
@@ -252,14 +252,14 @@ impl Group {
         }
     }
 
-    /// Gives the leadership to `replica`, or not: watch who leads.
+    /// Starts a leadership transfer to `replica`. It may fail silently, so check who leads afterwards.
     pub fn transfer(&mut self, replica: ReplicaId) {
         self.raw.transfer_leader(replica.0);
         self.note_transfer();
     }
 
-    /// Gives the leadership, if it has it, to the one of these voters that lives and has most, if it is in step: nothing is taken until it
-    /// has all.
+    /// If this replica leads, transfers leadership to the active, caught-up voter in `among` with the longest log. No proposals are
+    /// accepted until the target has the whole log.
     pub fn hand_over(&mut self, among: &[ReplicaId]) -> Option<ReplicaId> {
         if !self.leads() || !self.leads_surely() {
             return None;
@@ -273,14 +273,14 @@ impl Group {
         Some(to)
     }
 
-    /// The message that makes the other stand may arrive long after the library gave the transfer up.
+    /// Records a transfer, because `MsgTimeoutNow` may arrive long after raft-rs has aborted it.
     fn note_transfer(&mut self) {
         if self.raw.raft.lead_transferee.is_some() {
             self.transferred_in = Some(self.term());
         }
     }
 
-    /// The connection to `replica` is gone.
+    /// Reports that the connection to `replica` was lost.
     pub fn report_unreachable(&mut self, replica: ReplicaId) {
         self.raw.report_unreachable(replica.0);
         self.acknowledged = LastAcknowledgment::default();
@@ -289,7 +289,7 @@ impl Group {
         }
     }
 
-    /// The snapshot that was sent to `replica` arrived, or did not.
+    /// Reports whether the snapshot sent to `replica` arrived.
     pub fn report_snapshot(&mut self, replica: ReplicaId, arrived: bool) {
         let status = if arrived { raft::SnapshotStatus::Finish } else { raft::SnapshotStatus::Failure };
         self.raw.report_snapshot(replica.0, status);
@@ -305,8 +305,8 @@ impl Group {
         self.raw.raft.state == StateRole::Leader && self.raw.raft.commit_to_current_term()
     }
 
-    /// The leadership of this replica, if another one can only be elected after the election time: this one has not begun to give
-    /// its leadership away, and no change of members is under way.
+    /// This replica's period of leadership, provided that no other can be elected before the election timeout: no leadership transfer has
+    /// begun in this term, and no membership change is in progress.
     pub fn reign(&self) -> Option<Reign> {
         let steady = self.leads_surely() && self.transferred_in != Some(self.term()) && !self.changes_members();
         steady.then(|| Reign { term: self.term(), members_at: self.members_at })
@@ -317,12 +317,12 @@ impl Group {
         Some(ReplicaId(self.raw.raft.leader_id)).filter(|id| id.0 != 0)
     }
 
-    /// The shortest time without a leader after which others may be voted for, in ticks.
+    /// How many ticks the leader must be silent before this replica votes for another.
     pub const fn lease_ticks(&self) -> usize {
         self.lease_ticks
     }
 
-    /// Its term.
+    /// The current term.
     pub fn term(&self) -> Term {
         Term(self.raw.raft.term)
     }
@@ -337,7 +337,7 @@ impl Group {
         LogIndex(self.raw.raft.raft_log.committed)
     }
 
-    /// The point up to which committed entries were handed out: what a snapshot of the state stands for.
+    /// The point up to which committed entries have been returned. A snapshot taken now has this position.
     pub fn applied(&self) -> &SnapshotPoint {
         self.raw.store().applied()
     }
@@ -347,12 +347,12 @@ impl Group {
         &self.applied().members
     }
 
-    /// Where the members last changed since the start.
+    /// The index of the last membership change since startup.
     pub const fn members_changed_at(&self) -> LogIndex {
         self.members_at
     }
 
-    /// Whether this replica is one of the voters at the applied point. A newcomer without a state is not.
+    /// Whether this replica is a voter at the applied point. A joining replica without a snapshot is not.
     pub fn votes(&self) -> bool {
         let me = ReplicaId(self.raw.raft.id);
         self.members().voters.contains(&me) || self.members().voters_outgoing.contains(&me)
@@ -373,7 +373,7 @@ impl Group {
         self.raw.store().bytes()
     }
 
-    /// How far each follower's log is known to match this leader's; empty on others.
+    /// Each member's match index, and whether it is active. Empty unless this replica leads.
     pub fn matched(&self) -> Vec<(ReplicaId, LogIndex, bool)> {
         if self.raw.raft.state != StateRole::Leader {
             return Vec::new();
@@ -394,7 +394,7 @@ impl Group {
     }
 }
 
-/// What is on disk contradicts itself.
+/// The state on disk is inconsistent.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     /// The log has a gap.
@@ -411,12 +411,12 @@ pub enum RestoreError {
     /// An entry of a kind that this version does not know.
     #[error("entry {index} is of the unknown kind {kind}")]
     EntryKind {
-        /// Its position.
+        /// Its log index.
         index: LogIndex,
         /// Its kind.
         kind: u8,
     },
-    /// The library refused it.
+    /// raft-rs rejected the state.
     #[error("{0}")]
     Rejected(String),
 }

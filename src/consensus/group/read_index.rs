@@ -1,4 +1,4 @@
-//! ReadIndex: whether a leader still leads, and how few of the others it has to ask for that.
+//! ReadIndex: confirms that a leader still leads, with as few messages as possible.
 //!
 //! A leader answers a follower's request at once if the two are a majority. The answer carries the leader's term, and a follower that has
 //! reached a later term drops it. So if the follower accepts the answer, neither of them had voted in a later term when the read arrived.
@@ -12,28 +12,28 @@ use super::Group;
 use crate::planted::{self, Bug};
 use crate::topology::{LogIndex, ReplicaId};
 
-/// A confirmed read: everything committed when it was asked is at or below `index`.
+/// A confirmed read. Every entry that was committed at the time of the request is at or below `index`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadAnswer {
-    /// The context that the read was asked with.
+    /// The context of the request.
     pub context: u64,
     /// The index to apply before answering.
     pub index: LogIndex,
 }
 
-/// Whom a leader asks whether it still leads.
+/// Tracks which voters a leader asks to confirm its leadership.
 #[derive(Debug, Default)]
 pub(super) struct ReadIndexRequests {
     /// The voter that answered first since the last tick.
     pub(super) quickest: Option<ReplicaId>,
-    /// Whether only that voter was asked something since then.
+    /// Whether a request has gone to that voter alone since then.
     were_spared: bool,
 }
 
 impl Group {
-    /// Asks for the index that is committed now; the answer comes in [`GroupActions::reads`](super::GroupActions::reads), or never. `context` must not
-    /// have been used before by this group of this process. `spares`: one other voter is asked where that makes a majority, the
-    /// quickest one since the last tick; if it has not answered by the next, all are.
+    /// Starts a ReadIndex request. The response arrives in [`GroupActions::reads`](super::GroupActions::reads), or never. `context` must be
+    /// unique within this group and process. With `spares`, only the quickest voter since the last tick is asked, if that makes a
+    /// majority. If it has not responded by the next tick, all voters are asked.
     pub fn read_index(&mut self, context: u64, spares: bool) {
         let unique = [self.boot_nonce.to_le_bytes(), context.to_le_bytes()].concat();
         let sent_before = self.raw.raft.msgs.len();
@@ -67,7 +67,7 @@ impl Group {
         leads && voters_outgoing.is_empty() && voters.len() <= 3 && voters.contains(&other) && self.votes()
     }
 
-    /// Removes heartbeats to all others than `whom`, from the messages after the first `sent_before`.
+    /// Removes the heartbeats that are not for `whom` from the messages after the first `sent_before`.
     fn ask_only(&mut self, whom: ReplicaId, sent_before: usize) {
         let messages = &mut self.raw.raft.msgs;
         let asked = messages.split_off(sent_before.min(messages.len()));
@@ -75,7 +75,7 @@ impl Group {
         messages.extend(asked.into_iter().filter(is_needed));
     }
 
-    /// Asks all voters what only one was asked, since that one may have stopped. Questions may wait for this, so call it often.
+    /// Resends to all voters a request that went to only one, which may have stopped. Reads may be waiting for this, so call it often.
     pub(super) fn ask_the_others(&mut self) {
         let ReadIndexRequests { were_spared, .. } = std::mem::take(&mut self.questions);
         if were_spared && self.raw.raft.pending_read_count() > 0 {

@@ -1,4 +1,4 @@
-//! What a group wants done, in the order in which the library has it ready, and what becomes of that: written, applied, forgotten.
+//! Turns each raft-rs `Ready` into actions, in order, and tracks entries as they are persisted, applied and compacted.
 
 use bytes::Bytes;
 use raft::StateRole;
@@ -10,9 +10,9 @@ use super::super::{HardState, Message, SnapshotPoint};
 use super::{Group, ReadAnswer};
 use crate::topology::{LogIndex, ReplicaId, Revision, Term};
 
-/// What is kept of entries that every member has: a little, for whoever still asks by mistake.
+/// Bytes kept of entries that every member already has, in case one still requests them.
 const SPARE_WINDOW_BYTES: usize = 256 * 1024;
-/// So many times more is kept for who is reading the log: the longest value must fit.
+/// The window may grow by this factor for a reader of the log, because the largest value must fit.
 const READ_WINDOWS: usize = 4;
 /// A block of the spool ends when it has more data than this, or than a quarter of the window.
 const BLOCK_BYTES: usize = 1 << 20;
@@ -20,11 +20,11 @@ const BLOCK_BYTES: usize = 1 << 20;
 /// One committed entry.
 #[derive(Clone, Debug)]
 pub struct Committed {
-    /// Its position.
+    /// Its log index.
     pub index: LogIndex,
     /// The term it was proposed in.
     pub term: Term,
-    /// What it says; empty for a new leader's first entry and for changes of members, which the group applied itself.
+    /// The payload. Empty for a new leader's first entry, and for membership changes, which the group applies itself.
     pub data: Bytes,
 }
 
@@ -35,27 +35,27 @@ impl From<&LogEntry> for Committed {
     }
 }
 
-/// What is on its way to the disk, and the messages that wait for it.
+/// Messages that must wait until one `Ready` is persisted.
 #[derive(Debug, Default)]
 pub struct PendingMessages {
-    /// Counts up by one with each part.
+    /// The number of that `Ready`. Increases by one each time.
     pub number: u64,
-    /// Messages that acknowledge or vote.
+    /// Acknowledgments and votes.
     pub messages: Vec<Message>,
 }
 
-/// What a group wants done. Reused: [`Group::collect`] appends to the lists.
+/// The actions that a group requests. Reused: [`Group::collect`] appends to the lists.
 #[derive(Debug, Default)]
 pub struct GroupActions {
-    /// Messages that may be sent at once.
+    /// Messages that may be sent immediately.
     pub messages: Vec<Message>,
     /// Entries to write; the first may replace an old tail.
     pub entries: Vec<LogEntry>,
     /// The hard state to write, if it changed.
     pub hard_state: Option<HardState>,
-    /// A snapshot was accepted: the state becomes the received one, the log starts after it.
+    /// An accepted snapshot. It replaces the state, and the log restarts after it.
     pub snapshot: Option<SnapshotPoint>,
-    /// What must be persisted before its messages are sent.
+    /// Messages to send once their `Ready` is persisted.
     pub held: Vec<PendingMessages>,
     /// Entries to apply, in order.
     pub committed: Vec<Committed>,
@@ -65,17 +65,17 @@ pub struct GroupActions {
     pub leadership_changed: bool,
 }
 
-/// Whether an append's entries do not follow the position that it names.
+/// Whether an append's entries do not directly follow its previous log index.
 ///
-/// The library adds entries to an empty append that still waits, even if the leader has gone back in the follower's log since: after a
-/// broken link, or a rejection. A follower would acknowledge entries that it does not have, or panic. So such a message counts as lost.
+/// raft-rs adds entries to a queued empty append even if the leader has since rewound its position in the follower's log, after a broken
+/// link or a rejection. A follower would acknowledge entries that it does not have, or panic. So such a message is treated as lost.
 pub(super) fn is_misnumbered(message: &Message) -> bool {
     let follows = |first: &Entry| first.index.checked_sub(1) == Some(message.index);
     message.get_msg_type() == MessageType::MsgAppend && !message.entries.first().is_none_or(follows)
 }
 
 impl Group {
-    /// Moves what is new into `group_actions`. `false`: nothing was.
+    /// Moves new actions into `group_actions`. Returns `false` if there were none.
     pub fn collect(&mut self, group_actions: &mut GroupActions) -> bool {
         if !self.raw.store().spool.is_empty() {
             self.replay();
@@ -98,7 +98,7 @@ impl Group {
             self.raw.mut_store().append(ready.entries());
             group_actions.entries.extend(ready.take_entries().into_iter().map(LogEntry::of));
         }
-        // Where the log was cut, or a snapshot took its place, what comes after its new end is as good as what came after the old one.
+        // If the log was truncated or replaced by a snapshot, an entry after its new end serves as well as one after the old end.
         self.members_told_after = self.members_told_after.min(self.last_index());
         if let Some(hs) = ready.hs() {
             let hard_state = HardState { term: Term(hs.term), vote: ReplicaId(hs.vote), commit: LogIndex(hs.commit) };
@@ -145,14 +145,14 @@ impl Group {
         self.raw.advance_apply_to(last.0);
     }
 
-    /// Everything up to the part with this number is on disk.
+    /// Reports that every `Ready` up to this number is on disk.
     pub fn persisted(&mut self, number: u64) {
         while self.unpersisted.front().is_some_and(|n| *n <= number) {
             self.unpersisted.pop_front();
         }
         self.terms.persisted(number);
-        // What others have made durable is applied before it is durable here, the own removal too. The library looks for a leader's
-        // own progress, which there is none of then, and who is no member cannot lead.
+        // Entries that others have persisted are applied before they are durable here, including this replica's own removal. raft-rs would
+        // then look up the leader's own progress, which no longer exists. A non-member cannot lead, so step down.
         let own = self.raw.raft.id;
         if self.raw.raft.state == StateRole::Leader && self.raw.raft.prs().get(own).is_none() {
             let term = self.raw.raft.term;
@@ -169,10 +169,10 @@ impl Group {
         self.raw.raft.snap().is_some_and(|snapshot| snapshot.get_metadata().index == index.0)
     }
 
-    /// A snapshot that is not ahead of what is applied must not reach the library with its state unknown.
+    /// Whether to pass a snapshot message to raft-rs. One that is not ahead of the applied state must not reach it without its data.
     pub(super) fn accepts(&self, message: &Message) -> bool {
         let index = LogIndex(message.get_snapshot().get_metadata().index);
-        // One that was asked for replaces the whole log, so it must have all that was acknowledged.
+        // A requested snapshot replaces the whole log, so it must cover everything that was acknowledged.
         if self.raw.raft.pending_request_snapshot == raft::INVALID_INDEX {
             index > self.committed()
         } else {
@@ -180,25 +180,25 @@ impl Group {
         }
     }
 
-    /// Asks the leader for a snapshot, and takes no entries until that has come. To be called again until then.
+    /// Requests a snapshot from the leader, and accepts no entries until it arrives. Call this repeatedly until then.
     pub fn request_snapshot(&mut self) {
         let raft = &mut self.raw.raft;
         if raft.raft_log.last_term() == raft.term {
-            // Refused while no leader is known, or it is asked for already.
+            // Fails while no leader is known, or if a request is already pending.
             let _ = self.raw.request_snapshot();
         } else {
-            // A new leader may need this replica to commit as far as was asked for.
+            // A new leader may need this replica in order to commit up to the requested index.
             raft.pending_request_snapshot = raft::INVALID_INDEX;
         }
     }
 
-    /// Whether a snapshot up to `index` is what was asked for.
+    /// Whether a snapshot up to `index` satisfies the pending request.
     pub fn has_requested(&self, index: LogIndex) -> bool {
         (1..=index.0).contains(&self.raw.raft.pending_request_snapshot)
     }
 
-    /// Removes applied entries from memory so that at most `bytes_max` of them stay; those that are still needed go to the spool. It
-    /// also forgets nearly all that no member needs.
+    /// Compacts the in-memory log to at most `bytes_max`. Applied entries that are still needed move to the spool. Also drops nearly all
+    /// entries that no member needs.
     pub fn compact(&mut self, bytes_max: usize) {
         let bytes = self.raw.store().bytes();
         let cut = if bytes > bytes_max {
@@ -217,8 +217,8 @@ impl Group {
         }
     }
 
-    /// Entries after `kept` are forgotten only when there are too many, though every member has them. Of those after `read`, which are
-    /// being read now, there may be more, and the rest goes to the spool.
+    /// Retains entries after `kept` until the window is full, even if every member has them. Entries after `read` are being read now: they
+    /// get a larger window, and overflow into the spool.
     pub const fn keep_after(&mut self, kept: Option<LogIndex>, read: Option<LogIndex>) {
         (self.kept_after, self.read_after) = (kept, read);
     }
@@ -228,7 +228,7 @@ impl Group {
         raft::Storage::term(self.raw.store(), index.0).ok().map(Term)
     }
 
-    /// An applied entry as it was handed out, as long as it is in memory.
+    /// An applied entry in its committed form, if it is still in memory.
     pub fn committed_entry(&self, index: LogIndex) -> Option<Committed> {
         if let Some(spooled) = self.raw.store().spool.entries(index) {
             return spooled.first().map(Committed::from);
@@ -238,8 +238,8 @@ impl Group {
         Some(Committed { index, term: Term(entry.term), data })
     }
 
-    /// Lets a heartbeat say up to where no member needs the log, so that followers need not keep that for the day on which they lead. The
-    /// library leaves a heartbeat's `index` unused. Safety does not depend on it: who needs a forgotten entry gets a snapshot.
+    /// Puts the last index that no member needs into a heartbeat, so that followers need not keep those entries in case they become leader.
+    /// raft-rs leaves a heartbeat's `index` unused. Safety does not depend on this: a member that needs a compacted entry gets a snapshot.
     pub fn tell_matched(&self, message: &mut Message) {
         if message.get_msg_type() == MessageType::MsgHeartbeat {
             message.index = self.unneeded_by_members().map_or(0, |index| index.0);

@@ -1,4 +1,4 @@
-//! What a leader remembers in order to choose who may vote, and who should lead next.
+//! The history that a leader uses to promote learners and to choose the target of a leadership transfer.
 
 use std::collections::VecDeque;
 
@@ -14,14 +14,14 @@ const OFFER_PAUSE_TICKS: u32 = 120;
 /// Recent commit indexes and leadership transfers of one replica.
 #[derive(Debug, Default)]
 pub(super) struct Succession {
-    /// One for each tick, the oldest first.
+    /// One per tick, oldest first.
     commits: VecDeque<LogIndex>,
     /// The voters that recently failed to take this leadership, each with the ticks until it is tried again.
     offered: Vec<(ReplicaId, u32)>,
 }
 
 impl Succession {
-    /// Takes the state at a tick. `transferee`: the target of a transfer that is under way.
+    /// Records the state at a tick. `transferee` is the target of a transfer in progress.
     pub(super) fn tick(&mut self, committed: LogIndex, leads: bool, transferee: Option<ReplicaId>) {
         if self.commits.len() > COMMIT_AGE_TICKS {
             self.commits.pop_front();
