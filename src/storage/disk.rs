@@ -1,9 +1,9 @@
-//! The file seam: storage asks a [`Disk`] for files, so that the same code runs on a real file system and on a
-//! simulated one that loses what was not synced ([`super::simulated`]).
+//! The file system abstraction. Storage gets its files from a [`Disk`], so the same code runs on a real file system and on a
+//! simulated one that loses unsynced data ([`super::simulated`]).
 //!
-//! It holds just what the log, snapshots and the data directory need. Contract of a [`Volume`]: content is durable after
-//! the file's `sync`, a name (created, renamed or removed) after `sync_dir` of its directory; before that a crash may
-//! keep any part of it. Deliberately absent: appending, seeking, memory maps.
+//! It offers only what the log, snapshots and the data directory need. The contract of a [`Volume`]: content is durable after
+//! the file's `sync`, and a create, rename or remove is durable after `sync_dir` of its directory. Before that, a crash may
+//! keep any part of it. Out of scope: appending, seeking, memory maps.
 
 #[cfg(not(target_os = "linux"))]
 mod elsewhere;
@@ -27,62 +27,62 @@ use system::System;
 
 pub use calls::{is_mounted, keep_room};
 
-/// A file system. Its methods answer as the operating system does; [`Disk`] adds the names.
+/// A file system. Its methods return plain operating system errors, and [`Disk`] adds the paths.
 pub trait Volume: Send + Sync {
-    /// Makes one directory, readable by its owner alone. `AlreadyExists` where the name is taken.
+    /// Creates one directory, readable only by its owner. Fails with `AlreadyExists` if the name is taken.
     fn create_dir(&self, path: &Path) -> io::Result<()>;
     /// The names in a directory.
     fn list_dir(&self, path: &Path) -> io::Result<Vec<String>>;
-    /// Makes an empty file, or empties the one that is there.
+    /// Creates or truncates a file.
     fn create(&self, path: &Path) -> io::Result<Box<dyn VolumeFile>>;
     /// Opens a file for reading and writing.
     fn open(&self, path: &Path) -> io::Result<Box<dyn VolumeFile>>;
-    /// Gives a file another name in the same directory, replacing what had it.
+    /// Renames a file within its directory, replacing any existing file.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
-    /// Removes a file's name.
+    /// Unlinks a file.
     fn remove(&self, path: &Path) -> io::Result<()>;
     /// Makes the names in a directory durable.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
-    /// Takes the exclusive lock of a file, made if absent; `WouldBlock` where another holder has it.
+    /// Locks a file exclusively, creating it if needed. Fails with `WouldBlock` if it is already locked.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>>;
-    /// How many bytes are free in the file system that holds a directory, as far as it tells.
+    /// The free bytes that the directory's file system reports.
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
 }
 
 /// An open file of a [`Volume`].
 #[allow(clippy::len_without_is_empty, reason = "nobody asks whether a file is empty")]
 pub trait VolumeFile: Send + Sync {
-    /// Reads what is there, up to the buffer's length; fewer bytes only at the end of the file.
+    /// Fills the buffer. Returns fewer bytes only at the end of the file.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize>;
     /// Writes all bytes.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
     /// Makes content and length durable (fdatasync).
     fn sync(&self) -> io::Result<()>;
-    /// From now on writes go past the operating system's cache. `false`: they can't, and nothing has changed. After `true` only whole
-    /// blocks are written ([`BLOCK_BYTES`]), from a [`BlockBuffer`] or as aligned a place, at offsets that are multiples of a block.
+    /// Switches to direct I/O. Returns `false`, and changes nothing, if that is unsupported. After `true`, only whole blocks
+    /// ([`BLOCK_BYTES`]) may be written, at block-aligned offsets, from a [`BlockBuffer`] or equally aligned memory.
     fn bypass_cache(&self) -> io::Result<bool>;
     /// The length in bytes.
     fn len(&self) -> io::Result<u64>;
-    /// Reserves space for this many bytes and makes that the length, so that later writes within cannot run out of it. What is new
-    /// reads as zero. `false`: the file system cannot reserve, and the length is all there is.
+    /// Preallocates `len` bytes and sets the length, so that writes within it cannot run out of space. New space reads as zero.
+    /// Returns `false` if the file system cannot preallocate, and only the length was set.
     fn allocate(&self, len: u64) -> io::Result<bool>;
-    /// Makes the bytes from `from` to `to` zero without writing them: in a file system that keeps a note of what is not written yet.
-    /// `false`: it does not, and they are as they were. An error for want of space may have cost the space that was reserved there.
+    /// Zeroes the bytes from `from` to `to` without writing them, on a file system that tracks unwritten extents. Otherwise returns
+    /// `false` and changes nothing. After an out-of-space error, the range may have lost its preallocation.
     fn blank(&self, from: u64, to: u64) -> io::Result<bool>;
-    /// Gives up what is behind this length; a file that is not longer stays as it is.
+    /// Truncates to this length. A shorter file is left unchanged.
     fn shrink(&self, len: u64) -> io::Result<()>;
 }
 
-/// So much of a file's space is freed at once. Some file systems tell the disk at once what they free (ext4 with `discard`), and no sync
-/// ends before the disk has taken that in: with 130 MB, 25 to 60 ms.
+/// Bytes of a file to free at once. Some file systems discard freed space immediately (ext4 with `discard`), and no sync completes
+/// until the disk has processed that: 25 to 60 ms for 130 MB.
 pub const FREED_BYTES: u64 = 1 << 20;
 /// The pause between two such pieces, in which others can use the disk.
 const FREEING_PAUSE: Duration = Duration::from_millis(2);
 
-/// What a file is written in that bypasses the cache: no disk in use has larger sectors.
+/// The block size for direct I/O. No disk in use has larger sectors.
 pub const BLOCK_BYTES: usize = 4096;
 
-/// Memory of whole blocks that begins at a multiple of one.
+/// A block-aligned buffer of whole blocks.
 #[derive(Debug)]
 pub struct BlockBuffer {
     memory: Box<[u8]>,
@@ -90,7 +90,7 @@ pub struct BlockBuffer {
 }
 
 impl BlockBuffer {
-    /// So many blocks, of zeros.
+    /// A zeroed buffer of this many blocks.
     pub fn new(blocks: usize) -> Self {
         let memory = vec![0; (blocks + 1) * BLOCK_BYTES].into_boxed_slice();
         let start = memory.as_ptr().align_offset(BLOCK_BYTES);
@@ -117,12 +117,12 @@ impl DerefMut for BlockBuffer {
 #[derive(Clone)]
 pub struct Disk(Arc<dyn Volume>);
 
-/// An exclusive lock, given back when dropped or when the process ends.
+/// An exclusive lock, released on drop or when the process exits.
 pub struct DiskLock {
     _held: Box<dyn Send + Sync>,
 }
 
-/// An open file that knows its name.
+/// An open file and its path.
 pub struct DiskFile {
     path: PathBuf,
     file: Box<dyn VolumeFile>,
@@ -134,12 +134,12 @@ impl Disk {
         Self(Arc::new(System))
     }
 
-    /// A file system of another making.
+    /// Wraps another file system implementation.
     pub fn of(volume: Arc<dyn Volume>) -> Self {
         Self(volume)
     }
 
-    /// Makes a directory and those above it, durably. One that is there already is left as it is.
+    /// Durably creates a directory and its parents, unless it exists.
     pub fn create_dir(&self, path: &Path) -> Result<(), StorageError> {
         match self.0.create_dir(path) {
             Ok(()) => self.sync_dir(parent(path)),
@@ -165,13 +165,13 @@ impl Disk {
         }
     }
 
-    /// Makes an empty file, or empties the one that is there.
+    /// Creates or truncates a file.
     pub fn create(&self, path: &Path) -> Result<DiskFile, StorageError> {
         let file = self.0.create(path).map_err(failed("create the file", path))?;
         Ok(DiskFile { path: path.to_path_buf(), file })
     }
 
-    /// Opens a file for reading and writing; `None` where there is none.
+    /// Opens a file for reading and writing. `None` if it does not exist.
     pub fn open(&self, path: &Path) -> Result<Option<DiskFile>, StorageError> {
         match self.0.open(path) {
             Ok(file) => Ok(Some(DiskFile { path: path.to_path_buf(), file })),
@@ -180,12 +180,12 @@ impl Disk {
         }
     }
 
-    /// Gives a file another name in the same directory, replacing what had it.
+    /// Renames a file within its directory, replacing any existing file.
     pub fn rename(&self, from: &Path, to: &Path) -> Result<(), StorageError> {
         self.0.rename(from, to).map_err(failed("rename the file", from))
     }
 
-    /// Like [`Disk::rename`], but a file that is gone is fine; tells whether it was there.
+    /// Like [`Disk::rename`], but a missing file is not an error. Returns whether it existed.
     pub fn rename_if_there(&self, from: &Path, to: &Path) -> Result<bool, StorageError> {
         match self.0.rename(from, to) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
@@ -198,8 +198,8 @@ impl Disk {
         self.0.remove(path).map_err(failed("remove the file", path))
     }
 
-    /// Removes a file that may be large, in pieces of [`FREED_BYTES`], so that the syncs of others wait behind little. Takes
-    /// about 3 ms for each. One that is gone already is fine.
+    /// Removes a possibly large file in pieces of [`FREED_BYTES`], so that other syncs are not delayed for long. Takes about
+    /// 3 ms per piece. A missing file is not an error.
     pub fn remove_piecemeal(&self, path: &Path) -> Result<(), StorageError> {
         let Some(file) = self.open(path)? else { return Ok(()) };
         let mut left = file.len()?;
@@ -219,12 +219,12 @@ impl Disk {
         self.0.sync_dir(path).map_err(failed("sync the directory", path))
     }
 
-    /// How many bytes are free beside what is in a directory; `None` where the file system does not tell.
+    /// The free bytes of the directory's file system. `None` if it does not report them.
     pub fn free_bytes(&self, dir: &Path) -> Option<u64> {
         self.0.free_bytes(dir).ok()
     }
 
-    /// Fails as on a full disk where fewer bytes than this are free there. Where the file system does not tell, there is room.
+    /// Fails with a disk-full error if fewer than `bytes` are free. Succeeds if the free space is unknown.
     pub fn leave_free(&self, dir: &Path, bytes: u64) -> Result<(), StorageError> {
         if self.free_bytes(dir).is_some_and(|free| free < bytes) {
             let full = io::Error::from_raw_os_error(libc::ENOSPC);
@@ -233,7 +233,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Takes the exclusive lock of a file, made if absent.
+    /// Locks a file exclusively, creating it if needed.
     pub fn lock(&self, path: &Path) -> Result<DiskLock, StorageError> {
         match self.0.lock(path) {
             Ok(held) => Ok(DiskLock { _held: held }),
@@ -269,7 +269,7 @@ impl DiskFile {
         &self.path
     }
 
-    /// Gives the file another name in the same directory, replacing what had it.
+    /// Renames the file within its directory, replacing any existing file.
     pub fn rename(&mut self, disk: &Disk, to: &Path) -> Result<(), StorageError> {
         disk.rename(&self.path, to)?;
         self.path = to.to_path_buf();
@@ -282,7 +282,7 @@ impl DiskFile {
         self.file.len().map_err(failed("measure the file", &self.path))
     }
 
-    /// Fills the buffer from this offset; an end of file before that is damage.
+    /// Fills the buffer from this offset. An early end of file counts as corruption.
     pub fn read_at(&self, offset: u64, buffer: &mut [u8]) -> Result<(), StorageError> {
         let read = self.file.read_at(offset, buffer).map_err(|error| self.failed_at("read", offset, error))?;
         if read < buffer.len() {
@@ -296,7 +296,7 @@ impl DiskFile {
         self.read_all_over(Vec::new())
     }
 
-    /// The same in memory that was used before: new memory takes longer to get than to fill.
+    /// Reads the whole content into a reused buffer, because allocating memory takes longer than filling it.
     pub fn read_all_over(&self, mut content: Vec<u8>) -> Result<Vec<u8>, StorageError> {
         let len = usize::try_from(self.len()?).unwrap_or(usize::MAX);
         if content.len() != len {
@@ -311,7 +311,7 @@ impl DiskFile {
         self.file.write_at(offset, bytes).map_err(|error| self.failed_at("write", offset, error))
     }
 
-    /// Makes content and length durable; `from` is where what was not durable begins, for the error.
+    /// Makes content and length durable. `from` is the start of the unsynced data, for the error message.
     pub fn sync_from(&self, from: u64) -> Result<(), StorageError> {
         self.file.sync().map_err(|error| self.failed_at("sync", from, error))
     }
@@ -321,23 +321,23 @@ impl DiskFile {
         self.sync_from(0)
     }
 
-    /// From now on writes go past the operating system's cache where that can be, and are whole blocks: see
-    /// [`VolumeFile::bypass_cache`]. A write and its sync take a fifth less time then, and a quarter less of the processor's.
+    /// Switches to direct I/O if possible, after which writes must be whole blocks: see [`VolumeFile::bypass_cache`].
+    /// A write and its sync then take a fifth less time, and a quarter less CPU time.
     pub fn bypass_cache(&self) -> Result<bool, StorageError> {
         self.file.bypass_cache().map_err(failed("open past the cache the file", &self.path))
     }
 
-    /// Reserves space for this many bytes and makes that the length; `false` where it is the length alone.
+    /// Preallocates `len` bytes and sets the length. Returns `false` if only the length was set.
     pub fn allocate(&self, len: u64) -> Result<bool, StorageError> {
         self.file.allocate(len).map_err(failed("reserve space for the file", &self.path))
     }
 
-    /// Makes a range zero without writing it; `false` where that cannot be: see [`VolumeFile::blank`].
+    /// Zeroes a range without writing it. Returns `false` if that is unsupported: see [`VolumeFile::blank`].
     pub fn blank(&self, from: u64, to: u64) -> Result<bool, StorageError> {
         self.file.blank(from, to).map_err(|error| self.failed_at("make zero the space", from, error))
     }
 
-    /// Gives up what is behind this length; a file that is not longer stays as it is.
+    /// Truncates to this length. A shorter file is left unchanged.
     pub fn shrink(&self, len: u64) -> Result<(), StorageError> {
         self.file.shrink(len).map_err(|error| self.failed_at("free the space", len, error))
     }
@@ -347,7 +347,7 @@ impl DiskFile {
     }
 }
 
-/// The directory that holds a path's last name.
+/// The parent directory of a path.
 pub(super) fn parent(path: &Path) -> &Path {
     match path.parent() {
         Some(parent) if parent.as_os_str().is_empty() => Path::new("."),

@@ -1,7 +1,7 @@
-//! Small JSON documents that are replaced whole: after a crash either the old one is there or the new one.
+//! Small JSON documents that are replaced atomically: a crash leaves either the old or the new version.
 //!
-//! The last line holds a checksum of all before it, so that a damaged document is an error and never half believed. An
-//! operator can read one; edit one only on purpose.
+//! The last line is a checksum of everything before it, so a corrupt document is an error and is never partly trusted.
+//! Operators can read these files, but cannot edit one by accident.
 
 use std::path::{Path, PathBuf};
 
@@ -13,7 +13,7 @@ use super::error::StorageError;
 
 const CHECKSUM_LABEL: &str = "crc32 ";
 
-/// The document of this name; `None` where there is none.
+/// Reads a document. `None` if it does not exist.
 pub fn read_document<T: DeserializeOwned>(disk: &Disk, path: &Path) -> Result<Option<T>, StorageError> {
     let Some(file) = disk.open(path)? else { return Ok(None) };
     let content = file.read_all()?;
@@ -22,10 +22,10 @@ pub fn read_document<T: DeserializeOwned>(disk: &Disk, path: &Path) -> Result<Op
     Ok(Some(value.map_err(|error| StorageError::damaged(path, 0, error.to_string()))?))
 }
 
-/// Replaces the document of this name, durably.
+/// Durably replaces a document.
 ///
 /// # Panics
-/// If the value has no form in JSON (a map whose keys are not texts).
+/// If the value cannot be serialized as JSON (a map with non-string keys).
 pub fn write_document<T: Serialize>(disk: &Disk, path: &Path, value: &T) -> Result<(), StorageError> {
     let mut content = serde_json::to_vec_pretty(value).expect("documents have a form in JSON");
     content.push(b'\n');
@@ -38,7 +38,7 @@ pub fn write_document<T: Serialize>(disk: &Disk, path: &Path, value: &T) -> Resu
     disk.sync_dir(parent(path))
 }
 
-/// The name of a document while it is written.
+/// The temporary name of a document while it is being written.
 pub(super) fn temporary_path(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(".tmp");

@@ -1,28 +1,27 @@
-//! What can go wrong below the log, the snapshots and the data directory: every variant names the file, and the place
-//! in it where there is one.
+//! Errors of the log, the snapshots and the data directory. They name the file, and the offset if there is one.
 //!
-//! Errors can be cloned, since a poisoned log answers every later call with the error that poisoned it.
+//! Errors are `Clone`, because a poisoned log returns the same error from every later call.
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// A failure of storage. None of them may be retried as if nothing had happened, except where a variant says so.
+/// A storage failure. It must not simply be retried, unless the variant says so.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum StorageError {
-    /// The operating system refused: stop the replica (a failed write or sync of the log is final).
+    /// An operating system error. Stop the replica: a failed write or sync of the log is fatal.
     #[error("{}: cannot {action}{}: {source}", path.display(), at(*offset))]
     Io {
-        /// What was tried, as a verb: "write", "sync".
+        /// The failed operation, as a verb: "write", "sync".
         action: &'static str,
         /// The file or directory.
         path: PathBuf,
-        /// The first byte of the operation, where it has a place.
+        /// The offset of the operation, if it has one.
         offset: Option<u64>,
-        /// The operating system's answer.
+        /// The operating system's error.
         source: Arc<io::Error>,
     },
-    /// The bytes on disk are not the bytes that were written: refuse to start, an operator must look.
+    /// Corruption: the bytes on disk differ from those written. Refuse to start, so that an operator investigates.
     #[error("{}: damaged at byte {offset}: {what}", path.display())]
     Damaged {
         /// The damaged file.
@@ -32,12 +31,12 @@ pub enum StorageError {
         /// Which check failed.
         what: String,
     },
-    /// A file that must be there is not: refuse to start, an operator must look.
+    /// A required file is missing. Refuse to start, so that an operator investigates.
     #[error("{}: missing, but {evidence}", path.display())]
     Missing {
         /// The missing file.
         path: PathBuf,
-        /// Why it must have been there.
+        /// The evidence that it existed.
         evidence: String,
     },
     /// Another process holds the lock: nothing was changed.
@@ -51,7 +50,7 @@ pub enum StorageError {
     Foreign {
         /// The directory.
         path: PathBuf,
-        /// What was found instead of the expected.
+        /// What was found instead.
         why: String,
     },
     /// The file was written by another release: nothing was changed.
@@ -64,7 +63,7 @@ pub enum StorageError {
         /// The version that this release reads.
         known: u32,
     },
-    /// A caller asked for what the contract forbids (a gap in a group's log, a batch past its limit).
+    /// A caller violated the contract, for example with a gap in a group's log or an oversized batch.
     #[error("group {group}: {what}")]
     Refused {
         /// The group.
@@ -85,7 +84,7 @@ impl StorageError {
         matches!(self, Self::Io { source, .. } if full.contains(&source.kind()))
     }
 
-    /// What whoever runs the node can do about it; nothing where the error itself says it.
+    /// Advice for the operator. Empty if the error message needs none.
     pub fn advice(&self) -> &'static str {
         match self {
             Self::Io { .. } if self.is_out_of_space() => "; make room on the disk, then start the node again",
@@ -106,7 +105,7 @@ impl StorageError {
     }
 }
 
-/// The operating system's number for what a broken disk answers; the standard library has no kind for it.
+/// The errno of a failing disk, for which the standard library has no `ErrorKind`.
 const EIO: i32 = 5;
 
 fn at(offset: Option<u64>) -> String {

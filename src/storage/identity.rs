@@ -1,8 +1,8 @@
-//! The data directory of a node: whose it is, and the few facts that must be known, durably, before anything else.
+//! A node's data directory: its owner, and the few facts that must be durable before anything else.
 //!
-//! Invariants: one process has it open (a lock that ends with the process); the incarnation is drawn once, when the
-//! directory is made, and never changes; the cluster is set once; a "bootstrapped" mark goes only with a replica that the
-//! cluster has given up for ever. A directory that holds something else, or another node's data, is refused and left as it was.
+//! Invariants: only one process has it open (the lock ends with the process). The incarnation is generated once, when the
+//! directory is created, and never changes. The cluster is set once. A "bootstrapped" mark is removed only when the cluster has
+//! permanently removed its replica. A directory that holds other files, or another node's data, is rejected and left unchanged.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -16,13 +16,13 @@ use super::error::StorageError;
 use crate::topology::Level;
 use crate::topology::ids::{ClusterId, Incarnation, NodeName, ReplicaId, ShardId};
 
-/// The format of a directory whose node knows of no level but the first.
+/// The directory format at the first feature level.
 const FORMAT_FIRST: u32 = 1;
-/// The format from the next level on: earlier releases refuse to open it, and must.
+/// The format at later feature levels. Earlier releases refuse to open it, as they must.
 const FORMAT_LEVELS: u32 = 2;
 const IDENTITY_FILE: &str = "identity";
 const LOCK_FILE: &str = "LOCK";
-/// What a file system puts into a directory that is its root.
+/// Created by the file system if the directory is its root.
 const LOST_AND_FOUND: &str = "lost+found";
 
 /// A node's data directory, locked for as long as this lives.
@@ -34,34 +34,33 @@ pub struct DataDir {
     _lock: DiskLock,
 }
 
-/// What a data directory says about its node.
+/// The identity stored in a data directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirectoryIdentity {
     format: u32,
     /// The node that the directory belongs to.
     pub node: NodeName,
-    /// Drawn when the directory was made: a node that lost its disk comes back with another one.
+    /// Generated when the directory is created. A node that lost its disk returns with a new one.
     pub incarnation: Incarnation,
-    /// The cluster that the node belongs to, once it does.
+    /// The cluster that the node has joined, if any.
     pub cluster: Option<ClusterId>,
-    /// The highest level of the cluster that the node heard of. It is here before anything of that level is.
+    /// The highest cluster feature level that the node has seen. It is stored before any data of that feature level.
     #[serde(default, skip_serializing_if = "Level::is_first")]
     pub level: Level,
-    /// The replicas that were formed here from a shard's first members: never again, even if their data is gone.
+    /// The replicas that were bootstrapped here as initial members of a shard. That never happens twice, even if their data is lost.
     pub bootstrapped: BTreeSet<(ShardId, ReplicaId)>,
 }
 
-/// Read before the rest of the document is understood.
+/// The format version, which is read before the rest of the document is parsed.
 #[derive(Deserialize)]
 struct Format {
     format: u32,
 }
 
 impl DataDir {
-    /// Opens the directory of this node. Where there is none, or an empty one, it is made the node's, with the
-    /// incarnation in `fresh` (a random one).
+    /// Opens this node's directory. A missing or empty directory is initialized with the random incarnation `fresh`.
     pub fn open(disk: &Disk, path: &Path, node: &NodeName, fresh: Incarnation) -> Result<Self, StorageError> {
-        // First without the lock, so that what is not ours stays as it was.
+        // Check before taking the lock, so that a foreign directory is left unchanged.
         inspect(disk, path, node)?;
         disk.create_dir(path)?;
         let lock = disk.lock(&path.join(LOCK_FILE)).map_err(|error| match error {
@@ -86,12 +85,12 @@ impl DataDir {
         Ok(Self { disk: disk.clone(), path: path.to_path_buf(), identity, _lock: lock })
     }
 
-    /// What the directory says about its node.
+    /// The stored identity.
     pub fn identity(&self) -> &DirectoryIdentity {
         &self.identity
     }
 
-    /// Sets the cluster, durably. Once set it stays: another one is refused.
+    /// Durably sets the cluster. Once it is set, any other cluster is rejected.
     pub fn join_cluster(&mut self, cluster: ClusterId) -> Result<(), StorageError> {
         match self.identity.cluster {
             Some(present) if present == cluster => Ok(()),
@@ -103,7 +102,7 @@ impl DataDir {
         }
     }
 
-    /// Notes, durably, that the cluster is at this level: from here on earlier releases do not open the directory.
+    /// Durably records the cluster's feature level. From then on, earlier releases refuse to open the directory.
     pub fn raise_level(&mut self, level: Level) -> Result<(), StorageError> {
         if level <= self.identity.level {
             return Ok(());
@@ -111,7 +110,7 @@ impl DataDir {
         self.replace(DirectoryIdentity { format: FORMAT_LEVELS, level, ..self.identity.clone() })
     }
 
-    /// Notes, durably, that this replica was formed here from its shard's first members.
+    /// Durably records that this replica was bootstrapped here as an initial member of its shard.
     pub fn mark_bootstrapped(&mut self, shard: ShardId, replica: ReplicaId) -> Result<(), StorageError> {
         if self.is_bootstrapped(shard, replica) {
             return Ok(());
@@ -121,7 +120,7 @@ impl DataDir {
         self.replace(identity)
     }
 
-    /// Forgets, durably, that replicas of a shard were formed here: the cluster has given them up, and never uses their ids again.
+    /// Durably clears a shard's bootstrap marks. The cluster has removed those replicas, and never reuses their IDs.
     pub fn unmark_bootstrapped(&mut self, shard: ShardId) -> Result<(), StorageError> {
         let mut identity = self.identity.clone();
         identity.bootstrapped.retain(|(of, _)| *of != shard);
@@ -131,32 +130,32 @@ impl DataDir {
         self.replace(identity)
     }
 
-    /// Whether this replica was ever formed here from its shard's first members.
+    /// Whether this replica was ever bootstrapped here.
     pub fn is_bootstrapped(&self, shard: ShardId, replica: ReplicaId) -> bool {
         self.identity.bootstrapped.contains(&(shard, replica))
     }
 
-    /// The document of this name; `None` where there is none.
+    /// Reads a document. `None` if it does not exist.
     pub fn read_document<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, StorageError> {
         read_document(&self.disk, &self.path.join(name))
     }
 
-    /// Replaces the document of this name, durably.
+    /// Durably replaces a document.
     pub fn write_document<T: Serialize>(&self, name: &str, value: &T) -> Result<(), StorageError> {
         write_document(&self.disk, &self.path.join(name), value)
     }
 
-    /// The directory itself.
+    /// The directory's path.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Where the log is.
+    /// The directory of the log.
     pub fn log_dir(&self) -> PathBuf {
         self.path.join("log")
     }
 
-    /// Where the snapshots are.
+    /// The directory of the snapshots.
     pub fn snapshot_dir(&self) -> PathBuf {
         self.path.join("snapshots")
     }
@@ -173,13 +172,13 @@ impl DataDir {
     }
 }
 
-/// The identity in a directory, if it is this node's; `None` where the directory is there to be taken.
+/// Reads a directory's identity and checks that it is this node's. `None` if the directory is unclaimed.
 fn inspect(disk: &Disk, path: &Path, node: &NodeName) -> Result<Option<DirectoryIdentity>, StorageError> {
     let foreign = |why: String| Err(StorageError::Foreign { path: path.to_path_buf(), why });
     let names = disk.list_dir(path)?.unwrap_or_default();
     let document = path.join(IDENTITY_FILE);
     if !names.iter().any(|name| name == IDENTITY_FILE) {
-        // What a crash leaves of a directory that was just being made.
+        // Allow what a crash during initialization leaves behind.
         let unfinished = temporary_path(Path::new(IDENTITY_FILE));
         let ours =
             |name: &String| [LOCK_FILE, LOST_AND_FOUND].contains(&name.as_str()) || unfinished == Path::new(name);

@@ -1,17 +1,17 @@
-//! Log and state on disk, without meaning: bytes go in, and after a crash the same bytes come out or an error says
-//! which file is damaged, and where. What the bytes mean is decided above (consensus, keyspace, node).
+//! Durable storage of logs and snapshots as opaque bytes. After a crash, either the same bytes come back, or an error names
+//! the corrupt file and offset. Higher layers (consensus, keyspace, node) give the bytes their meaning.
 //!
-//! - [`disk`]: the file seam, and [`simulated`]: a disk that loses what was not synced;
-//! - [`log`]: one segment log per node, shared by all its Raft groups, so that one sync serves them all;
-//! - [`snapshot`]: one file per group that replaces the head of its log;
+//! - [`disk`]: the file system abstraction, and [`simulated`]: a disk that loses unsynced data;
+//! - [`log`]: one write-ahead log per node, shared by all its Raft groups, so that one sync serves them all;
+//! - [`snapshot`]: one file per group, which replaces a prefix of its log;
 //! - [`spool`]: log entries for followers that are far behind, never synced;
-//! - [`identity`]: the data directory, whose it is and what must be known before anything else;
-//! - [`document`]: small JSON documents, replaced whole;
-//! - [`reserve`]: space for what must be written though the disk is full;
-//! - [`whole_file`]: a file for an operator, there whole or not at all.
+//! - [`identity`]: the data directory, its owner, and the facts that must be known first;
+//! - [`document`]: small JSON documents, replaced atomically;
+//! - [`reserve`]: space for writes that must succeed on a full disk;
+//! - [`whole_file`]: an output file for an operator, written atomically.
 //!
-//! Invariants: nothing is answered as durable before its sync returned; a failed write or sync of the log is final;
-//! damage is reported and never repaired by a guess. Deliberately absent: caches, threads, compression, encryption.
+//! Invariants: nothing is reported as durable before its sync has returned. A failed write or sync of the log is fatal.
+//! Corruption is reported, never repaired by guessing. Out of scope: caches, threads, compression, encryption.
 
 pub mod disk;
 pub mod document;

@@ -1,16 +1,16 @@
-//! Space in reserve for the copy of the catalog, which must be written even if the disk is full: if the cluster takes replicas away from this
-//! node, they can only be removed, and make room, after that.
+//! Disk space reserved for the copy of the catalog, which must be writable even on a full disk. When the cluster takes replicas off this
+//! node, they can be deleted to free space only after the copy is written.
 
 use std::path::{Path, PathBuf};
 
 use super::disk::Disk;
 use super::error::StorageError;
 
-/// A catalog of a thousand shards has half of it.
+/// A catalog of a thousand shards needs half of this.
 const RESERVE_BYTES: u64 = 2 << 20;
 const RESERVE_FILE: &str = "reserve";
 
-/// A file of a directory that holds nothing but its place.
+/// A placeholder file that only occupies space.
 #[derive(Debug)]
 pub struct Reserve {
     disk: Disk,
@@ -19,12 +19,12 @@ pub struct Reserve {
 }
 
 impl Reserve {
-    /// That of this directory, which may be there.
+    /// The reserve of this directory. Its file may already exist.
     pub fn of(disk: &Disk, dir: &Path) -> Self {
         Self { disk: disk.clone(), path: dir.join(RESERVE_FILE), is_held: false }
     }
 
-    /// Keeps the space back, if there is as much.
+    /// Reserves the space, if enough is free.
     pub fn hold(&mut self) -> Result<(), StorageError> {
         if self.is_held {
             return Ok(());
@@ -44,11 +44,11 @@ impl Reserve {
         Ok(())
     }
 
-    /// Gives the space up; whether there was any.
+    /// Releases the space. Returns whether any was held.
     pub fn give_up(&mut self) -> Result<bool, StorageError> {
         let was_held = std::mem::take(&mut self.is_held);
         if was_held {
-            // An operator without room may have removed it already.
+            // An operator who needed space may already have removed the file.
             self.disk.remove_piecemeal(&self.path)?;
         }
         Ok(was_held)

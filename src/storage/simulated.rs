@@ -1,11 +1,11 @@
-//! A file system in memory that does to its files what a power cut, a full or a dying disk does to real ones, the same
-//! for the same seed.
+//! An in-memory file system for fault injection. It simulates power failures, full disks and failing disks, deterministically
+//! for a given seed.
 //!
-//! What it models: content is durable only after the file's sync, and at a [`SimulatedDisk::crash`] each 512-byte
-//! sector that has unsynced writes keeps some prefix of them (sectors tear apart from each other, never within); names
-//! are durable only after the directory's sync, and a crash keeps a prefix of a directory's changes, each whole; a sync
-//! that failed has lost its writes for good although reads still show them, as Linux does. Deliberately absent:
-//! permissions, symbolic links, and directories that vanish (making one is durable at once).
+//! The model: content is durable only after the file's sync. At a [`SimulatedDisk::crash`], each 512-byte sector keeps some
+//! prefix of its unsynced writes (writes tear between sectors, never within one). Directory entries are durable only after the
+//! directory's sync, and a crash keeps a prefix of a directory's changes, each atomically. As on Linux, a failed sync loses its
+//! writes permanently, although reads still return them. Not modelled: permissions, symbolic links, and lost directories
+//! (creating one is durable immediately).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -19,14 +19,14 @@ use crate::keyspace::Random;
 /// The unit in which a disk keeps or loses a write.
 const SECTOR_BYTES: u64 = 512;
 
-/// The simulated machine's disk: hands out [`Disk`]s, and takes the faults that a test wants.
+/// The simulated machine's disk. It provides [`Disk`] handles, and lets a test inject faults.
 #[derive(Clone)]
 pub struct SimulatedDisk(Arc<Mutex<State>>);
 
 #[derive(Clone, Default)]
 struct State {
     random: Random,
-    /// Raised by a crash or a kill: handles of an older life fail.
+    /// Incremented by a crash or a kill, which invalidates older handles.
     life: u64,
     inodes: Vec<Inode>,
     dirs: BTreeSet<PathBuf>,
@@ -37,7 +37,7 @@ struct State {
     locks: BTreeMap<PathBuf, u64>,
     faults: Faults,
     operations: u64,
-    /// Whether it makes space zero without writing it.
+    /// Whether it supports zeroing a range without writing it.
     blanks: bool,
 }
 
@@ -62,7 +62,7 @@ enum NameChange {
     Rename { from: PathBuf, to: PathBuf },
 }
 
-/// Faults to come; a countdown of one strikes the next operation.
+/// Scheduled faults. A countdown of one hits the next operation.
 #[derive(Clone, Default)]
 struct Faults {
     write_fails_in: Option<u64>,
@@ -73,7 +73,7 @@ struct Faults {
 }
 
 impl SimulatedDisk {
-    /// An empty disk whose crashes follow the seed.
+    /// An empty disk whose crash behaviour is determined by the seed.
     pub fn new(seed: u64) -> Self {
         let dirs = [PathBuf::from("/"), PathBuf::from(".")].into();
         Self(Arc::new(Mutex::new(State {
@@ -89,13 +89,13 @@ impl SimulatedDisk {
         Disk::of(Arc::new(self.clone()))
     }
 
-    /// Another disk with the same content and the same fate, but for what is done to it from now on.
+    /// An independent copy with the same content, scheduled faults and random state.
     #[must_use]
     pub fn fork(&self) -> Self {
         Self(Arc::new(Mutex::new(self.state().clone())))
     }
 
-    /// The power goes: what was not synced is lost in part or whole, and every open handle is dead.
+    /// Simulates a power failure: unsynced data is partly or completely lost, and all open handles become invalid.
     pub fn crash(&self) {
         let mut state = self.state();
         state.lose_names();
@@ -103,17 +103,17 @@ impl SimulatedDisk {
         state.end_life();
     }
 
-    /// The process dies and the machine lives: nothing is lost yet, and every open handle is dead.
+    /// Simulates a process crash: no data is lost yet, but all open handles become invalid.
     pub fn kill(&self) {
         self.state().end_life();
     }
 
-    /// The nth write from now (1: the next) fails with EIO, having written a part.
+    /// Makes the nth write from now (1 is the next) fail with EIO after a partial write.
     pub fn fail_write(&self, nth: u64) {
         self.state().faults.write_fails_in = Some(nth);
     }
 
-    /// The nth sync of a file from now (1: the next) fails with EIO, and what it should have kept is lost.
+    /// Makes the nth file sync from now (1 is the next) fail with EIO, and lose the file's unsynced data.
     pub fn fail_sync(&self, nth: u64) {
         self.state().faults.sync_fails_in = Some(nth);
     }
@@ -123,17 +123,17 @@ impl SimulatedDisk {
         self.state().faults.stops_in = Some(nth);
     }
 
-    /// Files may take this many bytes together; `None`: any.
+    /// Limits the total size of all files. `None` removes the limit.
     pub fn limit_bytes(&self, budget: Option<u64>) {
         self.state().faults.budget_bytes = budget;
     }
 
-    /// How many bytes the files take together.
+    /// The total size of all files.
     pub fn used_bytes(&self) -> u64 {
         self.state().used_bytes()
     }
 
-    /// Takes back every fault that is still to come.
+    /// Cancels all scheduled faults.
     pub fn repair(&self) {
         let mut state = self.state();
         if !state.faults.stopped {
@@ -176,7 +176,7 @@ impl State {
         self.faults = Faults { budget_bytes: self.faults.budget_bytes, ..Faults::default() };
     }
 
-    /// Counts an operation that changes the disk; an error once the machine has stopped. True: this one stops it.
+    /// Counts a modifying operation. Fails once the machine has stopped, and returns `true` if this operation stops it.
     fn step(&mut self) -> io::Result<bool> {
         if self.faults.stopped {
             return Err(io::Error::other("the machine has stopped"));
@@ -273,7 +273,7 @@ impl State {
     }
 }
 
-/// Counts down; true when it strikes.
+/// Counts down. Returns `true` when the fault fires.
 fn struck(countdown: &mut Option<u64>) -> bool {
     match countdown {
         Some(1) => {
@@ -305,7 +305,7 @@ impl Change {
         }
     }
 
-    /// The change in pieces that are kept or lost apart from each other.
+    /// Splits the change into pieces that survive a crash independently.
     fn by_sector(&self) -> Vec<(u64, Self)> {
         let Self::Write { offset, bytes } = self else { return vec![(u64::MAX, self.clone())] };
         let mut pieces = Vec::new();
@@ -371,7 +371,7 @@ impl Volume for SimulatedDisk {
         if !state.dirs.contains(parent(path)) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        // Emptying a file is not modelled as such: the name goes over to a new one.
+        // Truncation is modelled by linking the name to a new inode.
         let inode = state.inodes.len();
         state.inodes.push(Inode::default());
         state.change_name(NameChange::Link { path: path.to_path_buf(), inode })?;
@@ -450,7 +450,7 @@ struct OpenFile {
     disk: SimulatedDisk,
     inode: usize,
     life: u64,
-    /// As a file is that bypasses the cache.
+    /// Enforces the alignment rules of direct I/O.
     blocks_only: AtomicBool,
 }
 

@@ -1,13 +1,13 @@
-//! Snapshot files: for each group one file that replaces the head of its log.
+//! Snapshot files: one per group, which replaces a prefix of the group's log.
 //!
-//! A file is a header (whose it is, up to which position of the log), the caller's description, pieces in the order in
-//! which they were pushed, and an end mark that counts them; all under checksums. It gets its name only when it is whole
-//! and durable, and only then the older ones of its group are removed; so the newest name is the snapshot, and damage in
-//! it is an error, never a reason to take an older one: the log before it is gone.
+//! A file consists of a header (the group and the log position), the caller's description, the pieces in the order in which
+//! they were pushed, and an end marker that counts them. Everything is checksummed. The file gets its final name only when it is
+//! complete and durable, and only then are the group's older snapshots removed. So the newest file is the snapshot. Corruption
+//! in it is an error, never a reason to fall back to an older one, because the log before it is gone.
 //!
-//! A file that is not needed loses its name before its content, which goes a little at a time: see [`Disk::remove_piecemeal`].
+//! An obsolete file is renamed first, and its content is then freed gradually: see [`Disk::remove_piecemeal`].
 //!
-//! Deliberately absent: what pieces mean, compression, partial reads.
+//! Out of scope: the meaning of pieces, compression, partial reads.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -26,21 +26,20 @@ const HEADER_BYTES: usize = 48;
 const BLOCK_HEADER_BYTES: usize = 16;
 /// A piece or a description may not be longer than this.
 pub const PIECE_LIMIT_BYTES: usize = 1 << 30;
-/// Small pieces are gathered to this before they are written.
+/// Small pieces are buffered up to this size before they are written.
 const BUFFER_BYTES: usize = 1 << 20;
-/// Written bytes are made durable in portions of this, so that the last sync has little to do and the log's syncs wait
-/// behind little.
+/// Bytes between two syncs. This keeps the final sync short, and limits how long the log's syncs are delayed.
 const SYNC_BYTES: u64 = 2 << 20;
 
-/// What the name of a snapshot ends in that is being removed.
+/// The suffix of a snapshot that is being removed.
 const OLD: &str = ".old";
 
 const DESCRIPTION: u32 = 1;
 const PIECE: u32 = 2;
 const END: u32 = 3;
 
-/// Makes the directory if need be, and removes what a crash left: unfinished snapshots, unneeded ones, and all but the newest
-/// of each group. Once, before any is written.
+/// Creates the directory if needed, and removes what a crash left: unfinished snapshots, obsolete ones, and all but the newest
+/// of each group. Call this once, before writing any snapshot.
 pub fn open_directory(disk: &Disk, dir: &Path) -> Result<(), StorageError> {
     disk.create_dir(dir)?;
     for name in disk.list_dir(dir)?.unwrap_or_default() {
@@ -48,7 +47,7 @@ pub fn open_directory(disk: &Disk, dir: &Path) -> Result<(), StorageError> {
             disk.remove(&dir.join(name))?;
         }
     }
-    // A process that was killed may have left names that only this sync makes durable.
+    // A killed process may have left directory entries that only this sync makes durable.
     disk.sync_dir(dir)?;
     for group in groups(disk, dir)? {
         let indexes = indexes_of(disk, dir, group)?;
@@ -58,12 +57,12 @@ pub fn open_directory(disk: &Disk, dir: &Path) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// Removes all snapshots of a group that was destroyed; of large ones it takes its time.
+/// Removes all snapshots of a destroyed group. Large files are removed slowly.
 pub fn remove_all(disk: &Disk, dir: &Path, group: u64) -> Result<(), StorageError> {
     remove_below(disk, dir, group, None)
 }
 
-/// What a new snapshot has replaced, and is still there. Left there, it goes with the next.
+/// The older snapshots that a new one has replaced. If they are not removed now, they are removed after the next snapshot.
 #[must_use]
 #[derive(Debug)]
 pub struct Replaced {
@@ -74,13 +73,13 @@ pub struct Replaced {
 }
 
 impl Replaced {
-    /// Removes it; of large files it takes its time.
+    /// Removes them. Large files are removed slowly.
     pub fn remove(self) -> Result<(), StorageError> {
         remove_below(&self.disk, &self.dir, self.group, Some(self.below))
     }
 }
 
-/// Writes one snapshot. Dropped before [`SnapshotWriter::finish`], it leaves nothing.
+/// Writes one snapshot. If it is dropped before [`SnapshotWriter::finish`], it leaves no file.
 #[derive(Debug)]
 pub struct SnapshotWriter {
     disk: Disk,
@@ -97,7 +96,7 @@ pub struct SnapshotWriter {
 }
 
 impl SnapshotWriter {
-    /// Begins the snapshot of a group up to a position of its log. One at a time for each group and index.
+    /// Starts a group's snapshot at a log position. Only one writer may exist per group and index.
     pub fn create(
         disk: &Disk,
         dir: &Path,
@@ -124,8 +123,8 @@ impl SnapshotWriter {
         Ok(writer)
     }
 
-    /// From now on so many bytes of the disk are left to others: a snapshot that would take more of them than it writes between two
-    /// syncs fails for want of space.
+    /// Leaves this many bytes of the disk free for others. The check runs after each sync, and fails with a disk-full error, so the
+    /// snapshot overshoots by at most what it writes between two syncs.
     pub const fn leave_free(&mut self, bytes: u64) {
         self.leaves = bytes;
     }
@@ -180,13 +179,13 @@ impl SnapshotWriter {
 impl Drop for SnapshotWriter {
     fn drop(&mut self) {
         if !self.finished {
-            // What stays is removed when the directory is opened again.
+            // If this fails, the file is removed when the directory is next opened.
             let _ = self.disk.remove_piecemeal(self.file.path());
         }
     }
 }
 
-/// Reads one snapshot, which is not to be removed meanwhile.
+/// Reads one snapshot, which must not be removed in the meantime.
 #[derive(Debug)]
 pub struct SnapshotReader {
     file: DiskFile,
@@ -264,7 +263,7 @@ impl SnapshotReader {
         self.file.read_at(self.offset, &mut header)?;
         let [kind, len, ..] = numbers(&header);
         let start = self.offset + BLOCK_HEADER_BYTES as u64;
-        // A damaged length may claim anything: memory follows what the file has.
+        // A corrupt length may be arbitrarily large, so bound the allocation by the file size.
         if u64::from(len) > self.length.saturating_sub(start) {
             return Err(self.damaged("a block longer than the file"));
         }
@@ -309,7 +308,7 @@ pub fn groups(disk: &Disk, dir: &Path) -> Result<BTreeSet<u64>, StorageError> {
     Ok(names.iter().filter_map(|name| parse_name(name)).map(|(group, _)| group).collect())
 }
 
-/// The indexes of a group's snapshots, rising.
+/// The indexes of a group's snapshots, in ascending order.
 fn indexes_of(disk: &Disk, dir: &Path, group: u64) -> Result<Vec<u64>, StorageError> {
     let names = disk.list_dir(dir)?.unwrap_or_default();
     let of_group = names.iter().filter_map(|name| parse_name(name)).filter(|(of, _)| *of == group);
@@ -318,17 +317,17 @@ fn indexes_of(disk: &Disk, dir: &Path, group: u64) -> Result<Vec<u64>, StorageEr
     Ok(indexes)
 }
 
-/// Removes a group's snapshots below an index, or all, and what a removal that ended early has left. First their names, durably:
-/// nobody may ever take the rest of one for a damaged snapshot.
+/// Removes a group's snapshots below an index, or all of them, and the remains of interrupted removals. The files are durably renamed
+/// first, so that a partly freed file is never mistaken for a corrupt snapshot.
 fn remove_below(disk: &Disk, dir: &Path, group: u64, below: Option<u64>) -> Result<(), StorageError> {
     for index in indexes_of(disk, dir, group)? {
         if below.is_none_or(|below| index < below) {
             let name = name_of(group, index);
-            // One that lost its name meanwhile was another removal's, and so may what that has left be.
+            // A concurrent removal may already have renamed the file, and may also be freeing it.
             disk.rename_if_there(&dir.join(&name), &dir.join(name + OLD))?;
         }
     }
-    // Listed before the sync: what another removal renames after it may have its old name again after a crash.
+    // List before the sync: a file that a concurrent removal renames after it may get its old name back in a crash.
     let names = disk.list_dir(dir)?.unwrap_or_default();
     disk.sync_dir(dir)?;
     let is_left = |name: &String| name.strip_suffix(OLD).and_then(parse_name).is_some_and(|(of, _)| of == group);

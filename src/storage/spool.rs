@@ -1,7 +1,7 @@
 //! The files of spools: committed log entries that no longer fit in memory and that a follower or a backup still needs.
 //!
 //! Each block is one file, `u32 CRC-32 of name and content | content`, written once and removed whole. Nothing is synced, because nothing
-//! depends on a spool: a block that is lost or damaged costs a snapshot transfer. A start removes all blocks.
+//! depends on a spool: a lost or corrupt block only costs a snapshot transfer. All blocks are removed at startup.
 
 use std::path::PathBuf;
 
@@ -30,7 +30,7 @@ impl SpoolDir {
         names.iter().try_for_each(|name| self.disk.remove(&self.path(name)))
     }
 
-    /// Where the block of this name is.
+    /// The path of a block.
     pub fn path(&self, name: &str) -> PathBuf {
         self.dir.join(name)
     }
@@ -65,7 +65,7 @@ impl SpoolDir {
     }
 }
 
-/// Covers the name, so that one block is never taken for another.
+/// Includes the name, so that one block is never mistaken for another.
 fn checksum(name: &str, content: &[u8]) -> [u8; CHECKSUM_BYTES] {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(name.as_bytes());

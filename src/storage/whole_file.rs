@@ -1,4 +1,4 @@
-//! A file for an operator, which is there whole or not at all.
+//! An output file for an operator, which appears atomically.
 
 #![allow(clippy::disallowed_methods, reason = "no node's data, so never on a simulated disk")]
 
@@ -7,25 +7,25 @@ use std::io::{ErrorKind, Result};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-/// It is written beside its place, and takes that with [`Self::finish`]. A pipe or a device is written as it is.
+/// Written under a temporary name next to its destination, and renamed by [`Self::finish`]. A pipe or device is written directly.
 #[derive(Debug)]
 pub struct WholeFile {
     file: File,
-    /// Where it is, and where it goes.
+    /// The temporary path and the destination.
     paths: Option<(PathBuf, PathBuf)>,
 }
 
 impl WholeFile {
-    /// Only its owner may read it: it has all data.
+    /// Creates the file, readable only by its owner because it holds all the data.
     ///
     /// # Errors
-    /// The operating system's.
+    /// Any operating system error.
     pub fn create(path: &Path) -> Result<Self> {
         let place = match fs::metadata(path) {
             Ok(found) if !found.is_file() => {
                 return Ok(Self { file: OpenOptions::new().write(true).open(path)?, paths: None });
             }
-            // A link stays one.
+            // Resolve symbolic links, so that the rename does not replace the link.
             Ok(_) => fs::canonicalize(path)?,
             Err(error) if error.kind() == ErrorKind::NotFound => path.to_owned(),
             Err(error) => return Err(error),
@@ -36,15 +36,15 @@ impl WholeFile {
         Ok(Self { file, paths: Some((beside.into(), place)) })
     }
 
-    /// What is written to.
+    /// The file to write to.
     pub const fn file(&self) -> &File {
         &self.file
     }
 
-    /// Makes it durable, in its place.
+    /// Syncs the file and renames it to its destination.
     ///
     /// # Errors
-    /// The operating system's. What was in its place before is still there.
+    /// Any operating system error. The previous file at the destination is still there.
     pub fn finish(mut self) -> Result<()> {
         let Some((beside, place)) = self.paths.clone() else { return Ok(()) };
         self.file.sync_all()?;
@@ -58,7 +58,7 @@ impl WholeFile {
 impl Drop for WholeFile {
     fn drop(&mut self) {
         if let Some((beside, _)) = &self.paths {
-            // A rest that stays has a name which says what it is.
+            // If this fails, the `.part` suffix marks the leftover as incomplete.
             let _ = fs::remove_file(beside);
         }
     }

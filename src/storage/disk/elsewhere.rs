@@ -1,4 +1,4 @@
-//! Files where the system is not Linux: what it alone does is not done. All that is durable there is durable here.
+//! Fallbacks for the Linux-specific file operations on other systems. The durability guarantees are the same.
 
 use std::fs::File;
 use std::io;
@@ -7,33 +7,34 @@ use std::path::Path;
 
 use super::parent;
 
-/// Writes go through the system's cache: they and their syncs take a quarter longer.
+/// No direct I/O: writes go through the page cache, so they and their syncs take a quarter longer.
 pub fn bypass_cache(_: &File) -> io::Result<bool> {
     Ok(false)
 }
 
-/// No space is reserved: that a disk is full shows when something is written.
+/// No preallocation: a full disk is detected only by a write.
 pub fn reserve(_: &File, _: u64) -> io::Result<bool> {
     Ok(false)
 }
 
-/// Who wants zeros writes them.
+/// No zeroing of ranges: the caller must write the zeros.
 pub fn blank(_: &File, _: u64, _: u64) -> io::Result<bool> {
     Ok(false)
 }
 
-/// No room is kept: whoever writes over a file may find the disk full halfway.
+/// No preallocation: overwriting a file may fail halfway on a full disk.
 ///
 /// # Errors
-/// None.
+/// Never fails.
 pub fn keep_room(_: &File, _: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether the file is mounted by itself, from another file system than its directory's. One from the same is not seen: it cannot be replaced.
+/// Whether the file is mounted from a different file system than its directory. A mount from the same one is not detected, and such a
+/// file cannot be replaced.
 ///
 /// # Errors
-/// The system cannot tell.
+/// The metadata cannot be read.
 pub fn is_mounted(place: &Path) -> io::Result<bool> {
     Ok(std::fs::metadata(place)?.dev() != std::fs::metadata(parent(place))?.dev())
 }

@@ -1,4 +1,4 @@
-//! What Linux does with files beyond what all systems do: writes past its cache, space that is reserved or made zero, mounted files.
+//! Linux-specific file operations: direct I/O, preallocation, zeroing ranges, and detecting bind-mounted files.
 
 use std::ffi::CString;
 use std::fs::File;
@@ -12,7 +12,7 @@ use super::{BlockBuffer, VolumeFile};
 
 /// See [`VolumeFile::bypass_cache`].
 pub fn bypass_cache(file: &File) -> io::Result<bool> {
-    // Some file systems refuse the flag, some take it and refuse what is asked for under it.
+    // Some file systems reject `O_DIRECT`, and others accept it but then fail the I/O.
     let read = || VolumeFile::read_at(file, 0, &mut BlockBuffer::new(1));
     match go_past_cache(file, true).and_then(|()| read()) {
         Ok(_) => Ok(true),
@@ -24,7 +24,7 @@ pub fn bypass_cache(file: &File) -> io::Result<bool> {
     }
 }
 
-/// Reserves so many bytes and makes that the length. `false`: the file system cannot, and nothing has changed.
+/// Preallocates `len` bytes and sets the length. Returns `false`, and changes nothing, if the file system cannot.
 pub fn reserve(file: &File, len: u64) -> io::Result<bool> {
     fallocate(file, 0, 0, len)
 }
@@ -34,10 +34,10 @@ pub fn blank(file: &File, from: u64, to: u64) -> io::Result<bool> {
     fallocate(file, libc::FALLOC_FL_ZERO_RANGE, from, to - from)
 }
 
-/// Has the file system keep room for so many bytes, where it can; the file's length stays.
+/// Preallocates this many bytes if the file system can, without changing the file's length.
 ///
 /// # Errors
-/// There is no room.
+/// The disk is full, or the quota is exceeded.
 pub fn keep_room(file: &File, bytes: u64) -> io::Result<()> {
     match fallocate(file, libc::FALLOC_FL_KEEP_SIZE, 0, bytes) {
         Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => Err(error),
@@ -45,14 +45,14 @@ pub fn keep_room(file: &File, bytes: u64) -> io::Result<()> {
     }
 }
 
-/// Whether the file is mounted by itself: nothing can be renamed onto it then.
+/// Whether the file is itself a mount point, in which case nothing can be renamed onto it.
 ///
 /// # Errors
-/// The system cannot tell.
+/// `statx` failed.
 pub fn is_mounted(place: &Path) -> io::Result<bool> {
     let path = CString::new(place.as_os_str().as_bytes())?;
     let mut found = MaybeUninit::<libc::statx>::zeroed();
-    // SAFETY: the path ends with a zero, and the call only writes the struct that it is given; zeroes are a valid one.
+    // SAFETY: the path is NUL-terminated, and the call only writes the given struct, for which all zeros is a valid value.
     let (result, found) = unsafe {
         (libc::statx(libc::AT_FDCWD, path.as_ptr(), 0, libc::STATX_TYPE, found.as_mut_ptr()), found.assume_init())
     };
@@ -76,7 +76,7 @@ fn go_past_cache(file: &File, past: bool) -> io::Result<()> {
     }
 }
 
-/// `false`: the file system has no such thing.
+/// Returns `false` if the file system does not support the operation.
 fn fallocate(file: &File, mode: libc::c_int, from: u64, len: u64) -> io::Result<bool> {
     let signed = |number| libc::off_t::try_from(number).map_err(|_| io::Error::from(ErrorKind::FileTooLarge));
     let (from, len) = (signed(from)?, signed(len)?);

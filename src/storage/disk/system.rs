@@ -1,4 +1,4 @@
-//! The operating system's files: the one place that uses `std::fs`.
+//! The real file system. This is the only place that uses `std::fs` for a node's data.
 
 use std::ffi::CString;
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
@@ -60,14 +60,14 @@ impl Volume for System {
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {
         let path = CString::new(path.as_os_str().as_bytes())?;
         let mut about = MaybeUninit::<libc::statvfs>::uninit();
-        // SAFETY: the path ends in a zero and lives as long as the call, which fills all of `about` where it succeeds.
+        // SAFETY: the path is NUL-terminated and outlives the call, which initializes all of `about` on success.
         let about = unsafe {
             if libc::statvfs(path.as_ptr(), about.as_mut_ptr()) != 0 {
                 return Err(io::Error::last_os_error());
             }
             about.assume_init()
         };
-        // The types of the numbers are others on other systems.
+        // The field types differ between systems.
         #[allow(clippy::unnecessary_cast, reason = "not on all of them")]
         let free = about.f_bavail as u64 * about.f_frsize as u64;
         Ok(free)
@@ -110,7 +110,7 @@ impl VolumeFile for File {
 
     fn allocate(&self, len: u64) -> io::Result<bool> {
         let is_reserved = calls::reserve(self, len)?;
-        // Else running out of space shows when writing.
+        // Without preallocation, a full disk is detected only by a write.
         if !is_reserved {
             self.set_len(len)?;
         }

@@ -1,15 +1,15 @@
-//! The records of one turn of the loop, encoded as they are added: the buffer is what goes to the file.
+//! The records of one event loop turn. They are encoded as they are added, so the buffer is written to the file as it is.
 
 use super::format::{BATCH_LIMIT_BYTES, BatchHeader, LogRecord, UNIT_BYTES, pad};
 
-/// A cleared batch keeps at most this much room.
+/// A cleared batch keeps at most this much capacity.
 const KEPT_ROOM_BYTES: usize = 4 << 20;
 
-/// Records to be written as one unit: after a crash all of them are there, or none. Made by [`WriteBatch::new`], used
-/// again after [`WriteBatch::clear`].
+/// Records that are written atomically: after a crash, all or none are present. Create it with [`WriteBatch::new`], and reuse
+/// it after [`WriteBatch::clear`].
 #[derive(Clone, Debug)]
 pub struct WriteBatch {
-    /// Room for the header, then the records; the padding after them is there only while the batch is written.
+    /// Space for the header, then the records. The padding is present only while the batch is being written.
     buffer: Vec<u8>,
     makes_room: bool,
 }
@@ -28,7 +28,7 @@ impl WriteBatch {
 
     /// Adds an entry of a group's log. It follows the group's last entry, or replaces all from its index on.
     pub fn entry(&mut self, group: u64, index: u64, term: u64, kind: u8, payload: &[u8]) {
-        // With room for the padding, or a long one would be moved for that.
+        // Reserve space for the padding too, so that adding it does not reallocate a large entry.
         self.buffer.reserve(payload.len() + 2 * UNIT_BYTES);
         LogRecord::Entry { group, index, term, kind, payload }.encode(&mut self.buffer);
     }
@@ -38,34 +38,33 @@ impl WriteBatch {
         LogRecord::State { group, state }.encode(&mut self.buffer);
     }
 
-    /// The group's entries up to this position are not needed any more: a durable snapshot covers them. Entries after
-    /// it stay.
+    /// Discards the group's entries up to this position, because a durable snapshot covers them. Later entries stay.
     pub fn compact(&mut self, group: u64, index: u64, term: u64) {
         LogRecord::Compact { group, index, term }.encode(&mut self.buffer);
     }
 
-    /// The group's log starts afresh after this position, and all its entries go, also those after it: for a new group,
-    /// and after a snapshot of a leader was installed.
+    /// Discards all of the group's entries, including later ones, and restarts its log after this position. Used for a new group,
+    /// and after installing a leader's snapshot.
     pub fn reset(&mut self, group: u64, index: u64, term: u64) {
         LogRecord::Reset { group, index, term }.encode(&mut self.buffer);
     }
 
-    /// The group is destroyed: its entries and its state go.
+    /// Discards all entries and the state of a destroyed group.
     pub fn forget(&mut self, group: u64) {
         LogRecord::Forget { group }.encode(&mut self.buffer);
     }
 
-    /// Asks for all space that the log needs no more, as the disk is nearly full.
+    /// Requests that the log free all unneeded space, because the disk is nearly full.
     pub const fn make_room(&mut self) {
         self.makes_room = true;
     }
 
-    /// Whether that was asked for.
+    /// Whether the batch requests that unneeded space be freed.
     pub const fn makes_room(&self) -> bool {
         self.makes_room
     }
 
-    /// Removes all records and keeps the room, but not that of an unusually long batch.
+    /// Removes all records. Keeps the capacity, unless it is unusually large.
     pub fn clear(&mut self) {
         self.makes_room = false;
         self.buffer.truncate(UNIT_BYTES);
@@ -90,7 +89,7 @@ impl WriteBatch {
         Records { rest: &self.buffer[UNIT_BYTES..] }
     }
 
-    /// Hands the bytes of the batch under this header to `write`; length and checksum of the body are filled in.
+    /// Fills in the header's body length and checksum, and passes the framed batch to `write`.
     pub(super) fn framed<T>(&mut self, mut header: BatchHeader, salt: u64, write: impl FnOnce(&[u8]) -> T) -> T {
         let end = self.buffer.len();
         header.body_bytes = u32::try_from(end - UNIT_BYTES).expect("within the limit of a batch");
@@ -103,7 +102,7 @@ impl WriteBatch {
     }
 }
 
-/// The records of a body, in order; ends early, with [`Records::is_whole`] false, where one is malformed.
+/// Iterates over the records of a body. Stops early at a malformed record, leaving [`Records::is_whole`] false.
 pub(super) struct Records<'a> {
     rest: &'a [u8],
 }
@@ -113,7 +112,7 @@ impl<'a> Records<'a> {
         Self { rest: body }
     }
 
-    /// Whether nothing is left.
+    /// Whether the whole body has been consumed.
     pub(super) fn is_whole(&self) -> bool {
         self.rest.is_empty()
     }

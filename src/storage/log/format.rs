@@ -1,15 +1,15 @@
-//! The bytes of a segment: its header, the header of a batch, the header of a record. Pure: no files here.
+//! The on-disk format of a segment: the segment header, batch headers and record headers. No I/O.
 //!
-//! All numbers are little endian. Segment and batch headers take one unit of 64 bytes at a multiple of 64, so that no
-//! header lies across two sectors: after a power cut each is there whole or not at all. The last byte of a batch's
-//! header, and of the padding that brings a batch to whole units, is not zero, so that a write that was cut short in
-//! space that was zero before shows by a zero there.
+//! All numbers are little endian. Segment and batch headers take one 64-byte unit, aligned to 64 bytes, so no header spans two
+//! sectors: after a power failure, each is either complete or absent. The last byte of a batch header is nonzero, and so is the
+//! last byte of the padding that rounds a batch up to whole units. A torn write into zeroed space therefore shows as a zero in
+//! one of those places.
 
 use crc32fast::Hasher;
 
 /// Headers and batches start and end at multiples of this.
 pub(super) const UNIT_BYTES: usize = 64;
-/// What a disk writes whole or not at all.
+/// The unit that a disk writes atomically.
 pub(super) const SECTOR_BYTES: usize = 512;
 /// The version that this release writes and reads.
 pub(super) const FORMAT_VERSION: u32 = 1;
@@ -20,7 +20,7 @@ pub(super) const RECORD_HEADER_BYTES: usize = 32;
 
 const SEGMENT_MAGIC: u64 = u64::from_le_bytes(*b"PONTLOG\n");
 const BATCH_MAGIC: u32 = u32::from_le_bytes(*b"PoBa");
-/// Ends every header of a batch, and every batch.
+/// The last byte of every batch header and of every batch.
 pub(super) const PADDING: u8 = 0xa5;
 
 /// One unit of bytes.
@@ -29,17 +29,17 @@ pub(super) type Unit = [u8; UNIT_BYTES];
 /// The first unit of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SegmentHeader {
-    /// Which segment this is: one more than the segment before it. A recycled file gets a new one.
+    /// The segment's number, one more than its predecessor's. A recycled file gets a new one.
     pub generation: u64,
     /// The length of the file.
     pub length: u64,
-    /// The oldest segment that was still needed when this one was made: all from there to here must exist.
+    /// The oldest segment that was still needed when this one was created. All segments from that one on must exist.
     pub oldest: u64,
-    /// Enters the checksums of this segment's batch headers, so that a payload cannot imitate one.
+    /// Mixed into the checksums of this segment's batch headers, so that a payload cannot imitate one.
     pub salt: u64,
 }
 
-/// Why the first unit of a segment is not a header of ours.
+/// Why the first unit of a segment is not a valid header.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum NotAHeader {
     Damaged,
@@ -49,11 +49,11 @@ pub(super) enum NotAHeader {
 /// What a batch is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum BatchKind {
-    /// What callers wrote.
+    /// Records written by callers.
     Records = 1,
-    /// The first of each segment: every group's newest state and compaction, so that older segments can go.
+    /// The first batch of each segment: every group's latest state and compaction point, so that older segments can be freed.
     Checkpoint = 2,
-    /// Nothing: the next segment exists. Carries the sequence number of the batch before it.
+    /// An empty batch that records that the next segment exists. Carries the previous batch's sequence number.
     Seal = 3,
 }
 
@@ -62,15 +62,15 @@ pub(super) enum BatchKind {
 pub(super) struct BatchHeader {
     pub kind: BatchKind,
     pub generation: u64,
-    /// Where in the file this header is.
+    /// The file offset of this header.
     pub offset: u64,
-    /// One more than that of the batch before it, over all segments.
+    /// One more than the previous batch's, across all segments.
     pub sequence: u64,
     /// The highest sequence number that was durable when this batch was written.
     pub synced: u64,
     /// The length of the records, without padding.
     pub body_bytes: u32,
-    /// Over the records and the padding.
+    /// Covers the records and the padding.
     pub body_checksum: u32,
 }
 
@@ -113,7 +113,7 @@ impl SegmentHeader {
     }
 }
 
-/// Over all but the checksum itself. The same in every version of the format, so that a version can be believed.
+/// Covers everything but the checksum itself. Identical in every format version, so that the version field can be trusted.
 fn segment_checksum(unit: &Unit) -> u32 {
     let mut hasher = Hasher::new();
     hasher.update(&unit[..12]);
@@ -205,7 +205,7 @@ impl<'a> LogRecord<'a> {
             Self::Reset { group, index, term } => (4, 0, group, index, term, none),
             Self::Forget { group } => (5, 0, group, 0, 0, none),
         };
-        // A payload past four gigabytes makes a batch past its limit, which is refused before it is written.
+        // A payload over four gigabytes puts the batch over its limit, so it is rejected before it is written.
         let len = u32::try_from(payload.len()).unwrap_or(u32::MAX);
         let mut header = [0; RECORD_HEADER_BYTES];
         (header[0], header[1]) = (tag, kind);

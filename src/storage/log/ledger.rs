@@ -1,8 +1,7 @@
-//! What the log still needs: for each group its newest state and compaction, and in which segments its entries are.
-//! Pure: it decides which segments are free and what a checkpoint says.
+//! Tracks what the log still needs: each group's latest state and compaction point, and the segments that hold its entries.
+//! It does no I/O, and decides which segments are free and what a checkpoint contains.
 //!
-//! Invariants: a group's runs are in the order of both index and generation, without gaps, and all after its
-//! compaction.
+//! Invariants: a group's runs are ordered by both index and generation, have no gaps, and all lie after its compaction point.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -41,7 +40,7 @@ struct Run {
 }
 
 impl Ledger {
-    /// Takes over a record that goes to the segment of this generation.
+    /// Accounts for a record that is written to the segment of this generation.
     pub(super) fn apply(&mut self, record: LogRecord<'_>, generation: u64) -> Result<(), StorageError> {
         match record {
             LogRecord::Entry { group, index, .. } => {
@@ -72,7 +71,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Takes over what recovery found of a group: its entries with the segments that hold them.
+    /// Restores a recovered group, given the index and segment generation of each entry.
     pub(super) fn restore(
         &mut self,
         group: u64,
@@ -96,7 +95,7 @@ impl Ledger {
         Some((oldest, pins.filter(|(generation, _)| *generation == oldest).map(|(_, id)| id).collect()))
     }
 
-    /// Writes what a new segment must repeat so that the older ones are not needed for it.
+    /// Writes the state that a new segment must repeat, so that older segments are needed only for their entries.
     pub(super) fn checkpoint(&self, batch: &mut WriteBatch) {
         for (id, group) in &self.groups {
             if group.compacted != LogPosition::default() {

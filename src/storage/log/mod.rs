@@ -1,42 +1,42 @@
-//! One segment log per node, shared by all its Raft groups, so that one write and one sync serve every group that has
-//! something to say in a turn of the loop.
+//! The write-ahead log (WAL). All Raft groups of a node share one segmented log, so that one write and one sync serve every
+//! group that has records in an event loop turn (group commit).
 //!
 //! # Terms
-//! A *batch* is what one [`SegmentLog::write`] writes: all of it is there after a crash, or none. *Records* are its
-//! parts: entries of a group's log, a group's state, and what is no longer needed. A *segment* is a preallocated file of
-//! batches; its *generation* counts the segments ever made, so the bytes that a recycled file still holds are never
-//! taken for new. A *checkpoint* is the first batch of every segment and repeats each group's newest state and
-//! compaction; so a segment is needed only for its entries, and the oldest one is free when each of them is compacted
-//! or replaced. Segments are freed from the oldest on, when a new one is made. A group that is idle keeps the segment of
-//! its oldest entry and all after it: [`SegmentLog::pinned_by`] names it, and a snapshot of it, followed by a
-//! compaction, lets them go.
+//! A *batch* is the data of one [`SegmentLog::write`], and is atomic across a crash. It consists of *records*: a group's log
+//! entries, its state, and notes of what is no longer needed. A *segment* is a preallocated file of batches. Its *generation*
+//! counts all segments ever created, so stale bytes in a recycled file are never mistaken for new ones. A *checkpoint* is the
+//! first batch of every segment, and repeats each group's latest state and compaction point. So a segment is needed only for
+//! its entries, and the oldest one is free once all of them are compacted or replaced.
 //!
-//! # What may be cut
-//! Batches are numbered without gaps over all segments, and each carries the highest number that was durable when it was
-//! written. A segment gets its name only when its header and checkpoint are durable, and only after everything before
-//! it is. The space of a batch, and the unit after it, are zero on disk before it is written (see `segment.rs`). Hence:
+//! Segments are freed oldest first, when a new one is created. An idle group pins the segment of its oldest entry and all later
+//! ones. [`SegmentLog::pinned_by`] reports such groups, and a snapshot followed by a compaction releases the segments.
 //!
-//! 1. A crash can only spoil batches that were written after the last sync that returned. All of them are at the end of
-//!    the newest segment, and none of them, nor any later batch, says that one of them was durable.
-//! 2. After a power cut each sector of a spoiled batch holds what was written or zeros; after the death of the process
-//!    alone the batch may also end at any byte, with zeros from there on. A header lies in one sector. The last byte of a
-//!    header, and of a batch, is never written as zero.
-//! 3. So recovery stops at the first batch N that is not valid, and cuts there only if N is in the newest segment, is not
-//!    its checkpoint, was cut short (its header is zero or ends in zero, or its header is valid and one of its sectors is
-//!    zero or its last byte is), and no header behind it says that N was synced. Any other invalid byte is damage: it is
-//!    reported with file and offset, and the log does not open.
-//! 4. What follows from there is removed durably before anything is written: else a batch of the lost turn could come
-//!    back to life behind a new batch of the same number and length. And what is kept is written and synced again, since
-//!    it may have been in memory alone when the process before was killed, or after its sync failed.
+//! # What recovery may truncate
+//! Batches are numbered consecutively across segments, and each carries the highest number that was durable when it was
+//! written. A segment gets its final name only when its header, its checkpoint and everything before it are durable.
+//! The space of a batch, and the unit after it, are zero on disk before it is written (see `segment.rs`). Hence:
 //!
-//! One thing cannot be told from a torn write: the very last batch with a whole sector, or its end, turned to zeros (or
-//! damaged elsewhere while a sector of its content is zeros). The group's other replicas are the cure.
-//! A missing segment shows by the gap in the generations, at the oldest end by what the newest header says is needed, at
-//! the newest end by the seal that the one before it carries.
+//! 1. A crash can only affect batches that were written after the last completed sync. All of them are at the end of the
+//!    newest segment, and no batch records any of them as durable.
+//! 2. After a power failure, each sector of an affected batch holds either the new data or zeros. After a process crash,
+//!    the batch may also end at any byte, followed by zeros. A header lies within one sector. The last byte of a header,
+//!    and of a batch, is never written as zero.
+//! 3. So recovery stops at the first invalid batch N. It truncates there only if N is in the newest segment, is not its
+//!    checkpoint, is torn (its header is zero or ends in zero, or its header is valid and one of its sectors or its last
+//!    byte is zero), and no later header records N as synced. Any other invalid byte is corruption: it is reported with
+//!    file and offset, and the log does not open.
+//! 4. The truncated tail is durably erased before anything is written. Otherwise a lost batch could reappear after a new
+//!    batch of the same number and length. The retained tail is rewritten and synced, because it may have been only in the
+//!    page cache if the previous process was killed or its sync failed.
 //!
-//! A failed write or sync is final: the operating system may have dropped what it could not write, so the log answers
-//! every later call with the same error, and the process must end. Deliberately absent: reading entries back while
-//! running (they are in memory above, which writes them again where they pin a segment for long), threads.
+//! One kind of corruption is indistinguishable from a torn write: the very last batch with a whole sector, or its end, turned
+//! to zeros (or corrupted elsewhere while a sector of its content is zeros). The group's other replicas cover that case.
+//! A missing segment is detected by a gap in the generations, at the oldest end by the newest header's `oldest` field, and at
+//! the newest end by the seal in its predecessor.
+//!
+//! A failed write or sync is fatal, because the operating system may have dropped the dirty pages. The log returns the same
+//! error from every later call, and the process must exit. Out of scope: threads, and reading entries back at run time (the
+//! layer above holds them in memory, and rewrites them if they pin a segment for long).
 
 mod batch;
 mod format;
@@ -63,17 +63,17 @@ use self::unneeded::Unneeded;
 use super::disk::{Disk, DiskFile, FREED_BYTES};
 use super::error::StorageError;
 
-/// On a disk that is nearly full a segment is so much shorter.
+/// On a nearly full disk, the segment length is divided by this.
 const SHORT_PARTS: u64 = 8;
 
-/// How a log is laid out. Existing segments keep what they were made with.
+/// The layout of a log. Existing segments keep the layout that they were created with.
 #[derive(Clone, Debug)]
 pub struct LogOptions {
     /// The length of a segment file. A batch that is longer gets a longer segment for itself.
     pub segment_bytes: u64,
-    /// How far space is made zero ahead of the batches.
+    /// How much space is zeroed ahead of the batches.
     pub zero_ahead_bytes: u64,
-    /// So much of what is needed no more goes with a batch; as much as the batch is long, if that is more.
+    /// Unneeded bytes to free with each batch, or the batch's length if that is larger.
     pub freed_bytes: u64,
     /// A random number, so that a client's value cannot imitate the header of a batch.
     pub salt: u64,
@@ -85,16 +85,16 @@ impl Default for LogOptions {
     }
 }
 
-/// What a log takes on disk.
+/// A log's disk usage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogUsage {
     /// All files of the log together.
     pub disk_bytes: u64,
-    /// Segments that hold, or may hold, what is needed; the active one included.
+    /// Segments that may hold needed entries, including the active one.
     pub live_segments: usize,
-    /// Segments that wait to be used again.
+    /// Segments awaiting reuse.
     pub spare_segments: usize,
-    /// What is written in the active segment.
+    /// Bytes written to the active segment.
     pub active_bytes: u64,
 }
 
@@ -117,14 +117,14 @@ pub struct SegmentLog {
 }
 
 impl SegmentLog {
-    /// Opens the log of a directory, or makes one where there is none. What is recovered is durable when this returns.
+    /// Opens the log in a directory, or creates it. All recovered data is durable when this returns.
     pub fn open(disk: &Disk, dir: &Path, options: LogOptions) -> Result<(Self, Recovered), StorageError> {
         disk.create_dir(dir)?;
         let files = Files::list(disk, dir)?;
         if files.segments.is_empty() {
             return Self::create(disk, dir, &files, options);
         }
-        // What the directory shows may be in memory alone.
+        // The directory entries may not be durable yet.
         disk.sync_dir(dir)?;
         let opened = recover::recover(disk, dir, &files, &options)?;
         let mut log = Self {
@@ -143,7 +143,7 @@ impl SegmentLog {
         Ok((log, opened.recovered))
     }
 
-    /// Writes a batch behind the last one. It is durable when [`Self::sync`] has returned. After an error the log is
+    /// Appends a batch. It is durable when [`Self::sync`] has returned. After an error the log is
     /// poisoned: every later call fails with the same error.
     pub fn write(&mut self, batch: &mut WriteBatch) -> Result<(), StorageError> {
         self.unless_poisoned(|log| log.write_batch(batch))
@@ -154,12 +154,12 @@ impl SegmentLog {
         self.unless_poisoned(Self::sync_batches)
     }
 
-    /// Whether a batch goes into the present segment: to make the next one takes longer than to write.
+    /// Whether a batch fits in the active segment. Creating the next segment takes longer than a write.
     pub fn has_room_for(&self, batch: &WriteBatch) -> bool {
         self.active.has_room(batch_bytes(batch))
     }
 
-    /// What the log takes on disk.
+    /// The log's disk usage.
     pub fn usage(&self) -> LogUsage {
         let live: u64 = self.lengths.values().sum();
         LogUsage {
@@ -170,10 +170,10 @@ impl SegmentLog {
         }
     }
 
-    /// The groups whose entries keep the oldest segment that is needed from being freed; none while at most so many
-    /// segments are needed. A durable snapshot of each and a compaction up to it free the segment when the next one is made.
+    /// The groups whose entries pin the oldest needed segment. Empty while at most `needed_max` segments are needed. After a durable
+    /// snapshot and a compaction of each group, the segment is freed when the next one is created.
     pub fn pinned_by(&self, needed_max: u64) -> Vec<u64> {
-        // Asked after each batch: no look at all groups while there cannot be more.
+        // Called after each batch, so avoid scanning all groups when the limit cannot be exceeded.
         if self.lengths.len() as u64 <= needed_max {
             return Vec::new();
         }
@@ -207,7 +207,7 @@ impl SegmentLog {
         Ok((log, Recovered { fresh: true, ..Recovered::default() }))
     }
 
-    /// Takes files that a crash left: segments from before the oldest that is needed, spares, half-made segments.
+    /// Handles files left by a crash: segments older than the oldest needed one, spares, and partly created segments.
     fn adopt_unneeded(&mut self, files: &Files) -> Result<(), StorageError> {
         for path in &files.temporary {
             self.disk.remove(path)?;
@@ -255,7 +255,7 @@ impl SegmentLog {
         if batch.makes_room() { self.make_room() } else { Ok(()) }
     }
 
-    /// Frees what is needed no more, which else would go with the next segment and what is written there.
+    /// Frees unneeded space now. Normally that happens gradually, after the next segment is created.
     fn make_room(&mut self) -> Result<(), StorageError> {
         let oldest = self.ledger.oldest_needed().map_or(self.active.generation(), |(oldest, _)| oldest);
         let unneeded: u64 = self.lengths.range(..oldest).map(|(_, length)| length).sum();
@@ -273,7 +273,7 @@ impl SegmentLog {
         Ok(())
     }
 
-    /// Makes the next segment, with room for a batch of this length, and frees those that are not needed from there on.
+    /// Creates the next segment, with space for a batch of this length, and retires the segments that are no longer needed.
     fn start_segment(&mut self, batch_bytes_next: u64) -> Result<(), StorageError> {
         self.sync_batches()?;
         let mut checkpoint = WriteBatch::new();
@@ -295,22 +295,22 @@ impl SegmentLog {
         Ok(())
     }
 
-    /// A file for a segment in which so much has to fit, with whether it is all zero, and its length.
+    /// Returns a file for a segment of at least `needed` bytes, whether it is all zero, and its length.
     fn file_of(&mut self, needed: u64) -> Result<((DiskFile, bool), u64), StorageError> {
         let length = self.options.segment_bytes.max(needed);
         if let Some(file) = self.unneeded.take(length)? {
             return Ok((file, length));
         }
-        // A long one is made anew each time: at least as much goes.
+        // An oversized segment is always a new file, so free at least the extra space.
         self.unneeded.free(length - self.options.segment_bytes)?;
         if self.disk.free_bytes(&self.dir).is_none_or(|free| free >= 2 * length) {
             match new_file(&self.disk, &self.dir, length) {
-                // A quota, of which the file system does not tell.
+                // A quota that the free space does not reflect.
                 Err(error) if error.is_out_of_space() => {}
                 made => return Ok((made?, length)),
             }
         }
-        // The last space goes in small pieces, so that there is some for a state, which lets go of old segments.
+        // Use the last free space in short segments, to leave some for a snapshot, which releases old segments.
         self.unneeded.free_all()?;
         let length = self.short_bytes().max(needed);
         Ok((new_file(&self.disk, &self.dir, length)?, length))
@@ -322,7 +322,7 @@ impl SegmentLog {
     }
 }
 
-/// A new file, and whether it is zero on disk: space that was reserved is, holes may show what others had there.
+/// Creates a file, and returns whether it is zero on disk. Reserved space is, but holes may expose stale data.
 fn new_file(disk: &Disk, dir: &Path, length: u64) -> Result<(DiskFile, bool), StorageError> {
     let file = disk.create(&dir.join("segment.tmp"))?;
     let is_blank = file.allocate(length)?;

@@ -1,4 +1,4 @@
-//! Reading one segment: its batches in order, and why they end where they do. Pure but for the file's path in errors.
+//! Parses one segment: its batches in order, and the reason why they end. It does no I/O, and uses the path only in errors.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -10,7 +10,7 @@ use super::format::{
 use crate::planted::{self, Bug};
 use crate::storage::error::StorageError;
 
-/// A segment's content, its header checked.
+/// A segment's content, with a validated header.
 pub(super) struct SegmentContent<'a> {
     pub path: &'a Path,
     pub header: SegmentHeader,
@@ -25,7 +25,7 @@ pub(super) struct SegmentExtent {
     pub first_sequence: u64,
     /// The sequence number of the last valid batch.
     pub last_sequence: u64,
-    /// The start of the first valid batch that no later one says was synced.
+    /// The start of the first valid batch that no later batch records as synced.
     pub uncertain_from: usize,
     /// What follows the last valid batch.
     pub stop: Stop,
@@ -34,25 +34,25 @@ pub(super) struct SegmentExtent {
 /// What follows the last valid batch of a segment.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Stop {
-    /// The mark that the next segment exists.
+    /// A seal, which records that the next segment exists.
     Sealed,
     /// Zeros where a header would be: nothing was written, or it never reached the disk.
     Blank,
-    /// A batch whose end, or one of whose sectors, is still zero: its write was cut short.
+    /// A torn write: the batch's end, or one of its sectors, is still zero.
     Torn,
-    /// Bytes that no cut-short write leaves.
+    /// Corruption: bytes that a torn write cannot produce.
     Damaged(&'static str),
 }
 
 impl<'a> SegmentContent<'a> {
-    /// Takes the content of the segment of this generation.
+    /// Validates the header of the segment of this generation.
     pub(super) fn check(path: &'a Path, generation: u64, content: Vec<u8>) -> Result<Self, StorageError> {
         let unit = content.first_chunk().ok_or_else(|| StorageError::damaged(path, 0, "no header"))?;
         let header = check_header(path, generation, unit, content.len() as u64)?;
         Ok(Self { path, header, content })
     }
 
-    /// Hands every record of the valid batches to `each`, and says where and why they end.
+    /// Passes every record of the valid batches to `each`, and returns where and why they end.
     pub(super) fn read(&self, mut each: impl FnMut(LogRecord<'_>)) -> Result<SegmentExtent, StorageError> {
         let Some((checkpoint, body)) = self.batch_at(UNIT_BYTES, None).map_err(|_| self.no_checkpoint())? else {
             return Err(self.no_checkpoint());
@@ -83,8 +83,8 @@ impl<'a> SegmentContent<'a> {
         Ok(SegmentExtent { end, first_sequence, last_sequence: header.sequence, uncertain_from, stop })
     }
 
-    /// The headers of this segment's life that lie at or after `from`, with their offsets: what is left of writes
-    /// behind a batch that is not valid.
+    /// The batch headers of this generation at or after `from`, with their offsets. These are the remains of writes that
+    /// followed an invalid batch.
     pub(super) fn headers_from(&self, from: usize) -> impl Iterator<Item = (usize, BatchHeader)> + '_ {
         (from..self.content.len()).step_by(UNIT_BYTES).filter_map(|offset| Some((offset, self.header_at(offset)?)))
     }
@@ -143,7 +143,7 @@ impl<'a> SegmentContent<'a> {
     }
 }
 
-/// The header of the segment of this generation, in a file of this length.
+/// Decodes a segment header, and validates it against the generation and the file length.
 pub(super) fn check_header(
     path: &Path,
     generation: u64,
@@ -165,7 +165,7 @@ pub(super) fn check_header(
     Ok(header)
 }
 
-/// Whether a sector after the header's own still holds nothing of the batch from `offset` to `end`.
+/// Whether the batch from `offset` to `end` has an all-zero sector after the header's sector.
 fn blank_sector(content: &[u8], offset: usize, end: usize) -> bool {
     let after_header = (offset / SECTOR_BYTES + 1) * SECTOR_BYTES;
     let sectors = content.get(after_header..end).unwrap_or_default();

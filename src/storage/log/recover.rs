@@ -1,7 +1,7 @@
-//! Opening a log: which segments must be there, what is in them, and whether the end may be cut.
+//! Crash recovery of the log: checks that all required segments exist, replays them, and decides whether to truncate the tail.
 //!
-//! The argument for the cut is in the module docs of [`super`]. Everything else that is not as it was written is an
-//! error that names file and offset.
+//! The module docs of [`super`] explain when truncation is safe. Any other corruption is an error that names the file and
+//! offset.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
@@ -20,11 +20,11 @@ use crate::storage::error::StorageError;
 /// What the log held when it was opened.
 #[derive(Debug, Default)]
 pub struct Recovered {
-    /// The log was made just now: there was none. Where the node knows of groups that had one, its log was lost.
+    /// Whether the log was just created. If the node knows of groups that had a log, the log was lost.
     pub fresh: bool,
     /// The groups that were not forgotten.
     pub groups: BTreeMap<u64, RecoveredGroup>,
-    /// The end of the last write before a crash, if it had to be cut: for the operator's information.
+    /// The torn write that was truncated, if any. For the operator's information.
     pub cut: Option<TornWrite>,
 }
 
@@ -33,7 +33,7 @@ pub struct Recovered {
 pub struct RecoveredGroup {
     /// The latest state.
     pub state: Option<Bytes>,
-    /// Where the entries begin: after this position.
+    /// The position after which the entries begin.
     pub compacted: LogPosition,
     /// The entries, without gaps.
     pub entries: Vec<RecoveredEntry>,
@@ -46,13 +46,13 @@ pub struct RecoveredEntry {
     pub index: u64,
     /// Its term.
     pub term: u64,
-    /// What the caller gave as its kind.
+    /// The kind, as written by the caller.
     pub kind: u8,
-    /// What the caller gave as its payload.
+    /// The payload, as written by the caller.
     pub payload: Bytes,
 }
 
-/// Bytes of a write that a crash cut short, and that nobody was told to be durable.
+/// A write that a crash interrupted, and that was never reported as durable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TornWrite {
     /// The segment.
@@ -71,7 +71,7 @@ pub(super) struct Files {
     pub temporary: Vec<PathBuf>,
 }
 
-/// What opening an existing log gives.
+/// The result of opening an existing log.
 pub(super) struct Opened {
     pub segment: Segment,
     pub ledger: Ledger,
@@ -100,7 +100,7 @@ impl Files {
     }
 }
 
-/// Reads the segments, which are not empty, and makes the end of the newest ready to be written behind.
+/// Reads the segments, of which there is at least one, and prepares the newest for appending.
 pub(super) fn recover(disk: &Disk, dir: &Path, files: &Files, options: &LogOptions) -> Result<Opened, StorageError> {
     let (&newest, newest_path) = files.segments.last_key_value().expect("the caller has seen a segment");
     let oldest = read_header(disk, newest_path, newest)?.oldest;
@@ -122,7 +122,7 @@ pub(super) fn recover(disk: &Disk, dir: &Path, files: &Files, options: &LogOptio
     }
     let remains_end = judge_tail(&segment, &extent)?;
     let (groups, ledger) = replay.finish(&segment_path(dir, oldest))?;
-    // Up to here nothing was changed.
+    // No file has been modified up to this point.
     if let Some(before) = before {
         before.seal()?;
     }
@@ -139,14 +139,14 @@ pub(super) fn recover(disk: &Disk, dir: &Path, files: &Files, options: &LogOptio
     })
 }
 
-/// A segment that another follows.
+/// A segment that has a successor.
 struct Ended {
     file: DiskFile,
     header: SegmentHeader,
     extent: SegmentExtent,
 }
 
-/// Reads a segment that is not the newest: it was synced whole before the next was made, so nothing in it may be cut.
+/// Reads a segment other than the newest. It was fully synced before its successor was created, so it must not be truncated.
 fn read_closed(
     disk: &Disk,
     dir: &Path,
@@ -164,7 +164,7 @@ fn read_closed(
         before.must_precede(&extent)?;
     }
     match extent.stop {
-        // Not sealed: the numbers tell whether a batch is missing, or a crash came before the seal, or into it.
+        // Without a seal, the sequence numbers show whether a batch is missing, or a crash came before or during sealing.
         Stop::Sealed | Stop::Blank | Stop::Torn => Ok(Ended { file, header: segment.header, extent }),
         Stop::Damaged(what) => Err(StorageError::damaged(&path, extent.end as u64, what)),
     }
@@ -190,8 +190,8 @@ impl Ended {
     }
 }
 
-/// Judges what follows the last valid batch of the newest segment: an error, or where the remains of it end that must
-/// not come back to life.
+/// Checks what follows the last valid batch of the newest segment. Returns an error for corruption, or else the end of the
+/// remains that must be erased.
 fn judge_tail(segment: &SegmentContent<'_>, extent: &SegmentExtent) -> Result<u64, StorageError> {
     let (path, end) = (segment.path, extent.end as u64);
     match extent.stop {
@@ -215,7 +215,7 @@ fn judge_tail(segment: &SegmentContent<'_>, extent: &SegmentExtent) -> Result<u6
     Ok(remains_end)
 }
 
-/// Makes durable what is kept of the newest segment and what is cut. Returns how far it is zero behind its end.
+/// Makes the newest segment's retained tail and its truncation durable. Returns the offset up to which it is zeroed.
 fn settle_tail(
     file: &DiskFile,
     segment: &SegmentContent<'_>,
@@ -223,8 +223,8 @@ fn settle_tail(
     remains_end: u64,
     zero_ahead_bytes: u64,
 ) -> Result<u64, StorageError> {
-    // A valid batch may be in memory alone (its process was killed, or its sync failed): written again, it is dirty
-    // again, and the sync means something.
+    // A valid batch may be only in the page cache, if its process was killed or its sync failed. Rewriting it marks the pages
+    // dirty again, so that the sync really writes them.
     file.write_at(extent.uncertain_from as u64, &segment.content[extent.uncertain_from..extent.end])?;
     let end = extent.end as u64;
     let zeroed =
@@ -248,14 +248,14 @@ fn read_header(disk: &Disk, path: &Path, generation: u64) -> Result<SegmentHeade
     check_header(path, generation, &unit, file.len()?)
 }
 
-/// The groups as the records make them, in order.
+/// The state of all groups, built by replaying records in order.
 #[derive(Default)]
 struct Replay {
     groups: BTreeMap<u64, ReplayedGroup>,
 }
 
-/// Between the oldest segment and the newest there may be gaps that later records close, since what was replaced or
-/// compacted by then may have been in segments that are gone. At the end there may be none.
+/// During replay there may be gaps that later records close, because replaced or compacted entries may have been in segments
+/// that are gone. No gap may remain at the end.
 #[derive(Default)]
 struct ReplayedGroup {
     state: Option<Bytes>,

@@ -1,17 +1,17 @@
-//! Writing one segment: batches after each other into space that was made zero, durably, before.
+//! Writes one segment: appends batches into space that has already been durably zeroed.
 //!
 //! Invariant: before a batch is written, its space and the unit after it are zero on disk (or the segment ends there).
-//! So after a power cut each of a batch's sectors holds what was written or zeros, never bytes of the segment's former
-//! life, and what follows the last batch is zero: recovery tells a torn write from a flipped bit by that.
+//! So after a power failure, each sector of a batch holds either the new data or zeros, never stale bytes of a recycled
+//! file, and the last batch is followed by zeros. Recovery relies on this to distinguish a torn write from a flipped bit.
 //!
-//! A new file is zero as it is, and one that is used again was made so where the file system can do that without writing (`unneeded`).
-//! Elsewhere zeros go ahead of the batches piece by piece and become durable with a batch's own sync, so they cost no sync of their own.
-//! Small batches have them everywhere: they turn reserved space into written space, so that syncs need not touch the file system's
-//! journal.
+//! A new file is already zero. A recycled file is zeroed in advance if the file system can do that without writing (`unneeded`).
+//! Otherwise zeros are written ahead of the batches in pieces, and become durable with a batch's sync, so they need no extra sync.
+//! Small batches always get zeros written ahead: that turns reserved space into written space, so that syncs need not touch the file
+//! system's journal.
 //!
-//! What is written here is not read before the next start. So it bypasses the operating system's cache, in whole blocks. The block in which
-//! the last batch ends is written again with the next batch, with the same bytes in its first sectors. The last block is filled up with
-//! the zeros that are there already.
+//! The log is not read until the next start, so writes use direct I/O, in whole blocks. The block in which the last batch ends is
+//! rewritten with the next batch, with the same bytes in its first sectors. The final block is padded with the zeros that are already
+//! there.
 
 use std::path::{Path, PathBuf};
 
@@ -22,34 +22,34 @@ use crate::storage::error::StorageError;
 
 const UNIT: u64 = UNIT_BYTES as u64;
 const BLOCK: u64 = BLOCK_BYTES as u64;
-/// So many blocks are written at once at most.
+/// Maximum number of blocks per write.
 const BLOCKS_MAX: usize = 64;
-/// So many zeros are.
+/// Maximum number of zero bytes per write.
 const ZEROS_BYTES: usize = 32 * BLOCK_BYTES;
 static ZEROS: Zeros = Zeros([0; ZEROS_BYTES]);
-/// The zeros ahead of the log are written in so many pieces. Each piece is synced together with a batch, which has to wait for it, so
+/// The zeros ahead of the log are written in this many pieces. Each piece is synced together with a batch, which has to wait for it, so
 /// pieces are small.
 const ZERO_PIECES: u64 = 8;
 
-/// As a [`BlockBuffer`] is.
+/// Aligned like a [`BlockBuffer`].
 #[repr(align(4096))]
 struct Zeros([u8; ZEROS_BYTES]);
 
-/// The segment that is written to.
+/// The active segment.
 #[derive(Debug)]
 pub(super) struct Segment {
     file: DiskFile,
     header: SegmentHeader,
-    /// Where the next batch goes.
+    /// The offset of the next batch.
     end: u64,
-    /// Up to here zeros were written from `end` on.
+    /// Zeros have been written from `end` up to this offset.
     zeroed: u64,
-    /// Up to here the file is zero from `end` on, on disk.
+    /// The file is durably zero from `end` up to this offset.
     blank: u64,
-    /// Up to here what was written is on disk.
+    /// Written data is durable up to this offset.
     durable: u64,
     zero_ahead_bytes: u64,
-    /// What is written next. Begins with the block that `end` lies in, as it is in the file up to there.
+    /// The write buffer. It starts with the file's content from the last block boundary up to `end`.
     blocks: BlockBuffer,
 }
 
@@ -63,7 +63,7 @@ pub(super) fn length_for(batches_bytes: u64) -> u64 {
     (UNIT + batches_bytes + UNIT).next_multiple_of(BLOCK)
 }
 
-/// From this length on a batch is large: zeros ahead of it cost more than they save.
+/// The size from which a batch is large, meaning that zeroing ahead of it costs more than it saves.
 pub(super) const fn large_batch_bytes(zero_ahead_bytes: u64) -> u64 {
     zero_ahead_bytes / ZERO_PIECES
 }
@@ -74,8 +74,8 @@ pub(super) fn batch_bytes(batch: &WriteBatch) -> u64 {
 }
 
 impl Segment {
-    /// Makes a segment of a file under another name; it has its own name, durably, when its header and its checkpoint
-    /// are durable, so a segment that is found is whole up to there. With the file comes whether it is all zero.
+    /// Turns a file with a temporary name into a segment. It is durably renamed only once its header and checkpoint are durable, so
+    /// any segment that recovery finds is intact up to there. `is_blank` says whether the file is all zero.
     pub(super) fn create(
         disk: &Disk,
         dir: &Path,
@@ -88,7 +88,7 @@ impl Segment {
         let mut segment = Self { file, header, end: 0, zeroed: 0, blank: 0, durable: 0, zero_ahead_bytes, blocks };
         segment.bypass_cache()?;
         let (batch, sequence) = checkpoint;
-        // Recycled content goes first, then what replaces it: nothing relies on it before the file has its name.
+        // Overwrite recycled content first, then write the header. Nothing depends on the file before it is renamed.
         segment.zero_to(length_for(batch_bytes(batch)) + zero_ahead_bytes)?;
         segment.write_behind(&header.encode())?;
         segment.put(batch, BatchKind::Checkpoint, sequence, sequence - 1)?;
@@ -101,7 +101,7 @@ impl Segment {
         Ok(segment)
     }
 
-    /// Goes on with a segment that recovery found to end at `end`, with nothing but zeros on disk up to `zeroed`.
+    /// Resumes a segment that recovery found to end at `end`, with only zeros on disk up to `zeroed`.
     pub(super) fn resume(
         file: DiskFile,
         header: SegmentHeader,
@@ -129,7 +129,7 @@ impl Segment {
         self.end + batch_bytes + UNIT <= self.header.length
     }
 
-    /// Writes a batch behind the last one. The caller has checked that there is room.
+    /// Appends a batch. The caller has checked that it fits.
     pub(super) fn append(&mut self, batch: &mut WriteBatch, sequence: u64, synced: u64) -> Result<(), StorageError> {
         let needed = self.end + batch_bytes(batch) + UNIT;
         if needed > self.blank {
@@ -140,8 +140,8 @@ impl Segment {
         self.zero_ahead(batch_bytes(batch))
     }
 
-    /// Writes the next zeros ahead, if there are few. Where the file is zero as it is they only turn reserved space into written space:
-    /// that is worth a little at a time, and nothing behind a batch that is large, which would be written twice.
+    /// Writes more zeros ahead if few are left. In a file that is already zero, this only turns reserved space into written space. That
+    /// pays off in small pieces, but not after a large batch, whose space would be written twice.
     fn zero_ahead(&mut self, written: u64) -> Result<(), StorageError> {
         let (piece, ahead) = (large_batch_bytes(self.zero_ahead_bytes), self.end + self.zero_ahead_bytes);
         if self.blank < self.header.length {
@@ -158,7 +158,7 @@ impl Segment {
         Ok(())
     }
 
-    /// Writes durably that the next segment exists, so that its loss would be noticed.
+    /// Durably records that the next segment exists, so that recovery detects its loss.
     pub(super) fn seal(mut self, last_sequence: u64) -> Result<(), StorageError> {
         let header = self.batch_header(BatchKind::Seal, last_sequence, last_sequence);
         self.write_behind(&header.encode(self.header.salt))?;
@@ -170,7 +170,7 @@ impl Segment {
         batch.framed(header, self.header.salt, |bytes| self.write_behind(bytes))
     }
 
-    /// Writes bytes behind the end, for which there are zeros.
+    /// Appends bytes into space that is already zeroed.
     fn write_behind(&mut self, mut bytes: &[u8]) -> Result<(), StorageError> {
         while !bytes.is_empty() {
             let held = in_block(self.end);
@@ -189,8 +189,7 @@ impl Segment {
         Ok(())
     }
 
-    /// The end of the block that begins there or holds what is before it; the file's own end where that comes first, which only a file
-    /// of an older release has within a block.
+    /// Rounds `offset` up to a block boundary, capped at the end of the file. Only a file from an older release ends within a block.
     fn up_to_block(&self, offset: u64) -> u64 {
         offset.next_multiple_of(BLOCK).min(self.header.length)
     }
@@ -215,12 +214,12 @@ impl Segment {
     }
 }
 
-/// Where in its block an offset is.
+/// The position of an offset within its block.
 fn in_block(offset: u64) -> usize {
     usize::try_from(offset % BLOCK).expect("less than a block")
 }
 
-/// Makes the bytes from `from` to `to` zero.
+/// Writes zeros from `from` to `to`.
 pub(super) fn write_zeros(file: &DiskFile, mut from: u64, to: u64) -> Result<(), StorageError> {
     while from < to {
         let piece = (to - from).min(ZEROS_BYTES as u64);

@@ -1,8 +1,8 @@
-//! Files that the log does not need any more. Whole segments are kept to be used again; all else is freed, a little with each batch.
+//! Files that the log no longer needs. Full-size segments are kept for reuse. The rest is freed gradually, a little with each batch.
 //!
-//! A file has one of two names. `.spare`: it may be whole, and is if it is as long as a segment. `.excess`: it is being freed, so its
-//! length is not durable and it is never used again. A crash may undo the change from one to the other, and then leaves a file of
-//! which nothing is in memory alone: its length is the durable one.
+//! A `.spare` file is reusable if it has the length of a segment. An `.excess` file is being freed, so its length is not durable and it
+//! is never reused. A crash may undo the rename from one to the other, but it also discards any unsynced change, so the length that
+//! is then found is the durable one.
 
 use std::path::{Path, PathBuf};
 
@@ -10,27 +10,27 @@ use super::LogOptions;
 use crate::storage::disk::{BLOCK_BYTES, Disk, DiskFile};
 use crate::storage::error::StorageError;
 
-/// Free segments that are kept to be used again; more are freed.
+/// Maximum number of free segments kept for reuse.
 pub(super) const SPARE_SEGMENTS_MAX: usize = 2;
 
 #[derive(Debug)]
 pub(super) struct Unneeded {
     disk: Disk,
-    /// The length of a segment that can be used again.
+    /// The length of a reusable segment.
     segment_bytes: u64,
-    /// Whole segments.
+    /// Reusable segments.
     spares: Vec<PathBuf>,
-    /// The spare that is used next, and up to where it is zero.
+    /// The spare to use next, and the offset up to which it is zeroed.
     next: Option<(DiskFile, u64)>,
-    /// So much was written since that went on.
+    /// Bytes written to the log since the last zeroing step.
     written: u64,
-    /// It goes on when so much was written.
+    /// Bytes to write between two zeroing steps.
     step_bytes: u64,
-    /// Whether space can be made zero without writing it, as far as is known.
+    /// Whether the file system can zero a range without writing it, as far as is known.
     can_blank: bool,
-    /// Files that will be freed, and how long they are.
+    /// Files to be freed, with their lengths.
     excess: Vec<(PathBuf, u64)>,
-    /// The file that is being freed, and what is left of it. One at a time: each is an open file.
+    /// The file being freed, and its remaining length. Only one at a time, because each needs a file descriptor.
     freeing: Option<(DiskFile, u64)>,
 }
 
@@ -50,14 +50,14 @@ impl Unneeded {
         }
     }
 
-    /// Takes its name from a segment. Should a crash undo that, opening the log does it again.
+    /// Renames a segment to a spare. If a crash undoes the rename, opening the log repeats it.
     pub(super) fn retire(&mut self, dir: &Path, generation: u64, path: &Path) -> Result<(), StorageError> {
         let spare = dir.join(format!("{generation:016x}.spare"));
         self.disk.rename(path, &spare)?;
         self.adopt(spare)
     }
 
-    /// Takes a file that has one of the two names already.
+    /// Adopts an existing `.spare` or `.excess` file.
     pub(super) fn adopt(&mut self, path: PathBuf) -> Result<(), StorageError> {
         let Some(file) = self.disk.open(&path)? else { return Ok(()) };
         let length = file.len()?;
@@ -69,7 +69,7 @@ impl Unneeded {
         Ok(())
     }
 
-    /// A whole segment of this length, if there is one, and whether all of it is zero.
+    /// Takes a spare segment of this length, if there is one. Also returns whether it is all zero.
     pub(super) fn take(&mut self, length: u64) -> Result<Option<(DiskFile, bool)>, StorageError> {
         if length != self.segment_bytes {
             return Ok(None);
@@ -78,8 +78,8 @@ impl Unneeded {
         Ok(next.map(|(file, blank)| (file, blank == length)))
     }
 
-    /// Makes the next segment zero for large batches, of which so many bytes were written to the present one. All at once it would hold them
-    /// up; twice as much as was written is done in time.
+    /// Zeroes part of the next segment, after `written` bytes of large batches went to the active one. Zeroing it all at once would stall
+    /// them, and zeroing at twice the write rate finishes in time.
     pub(super) fn prepare_next(&mut self, written: u64) -> Result<(), StorageError> {
         self.written += written;
         if self.written < self.step_bytes || !self.can_blank {
@@ -96,7 +96,7 @@ impl Unneeded {
         match file.blank(*blank, to) {
             Ok(true) => *blank = to,
             Ok(false) => self.can_blank = false,
-            // Space that was reserved for it may be gone: it is no whole segment any more.
+            // The file may have lost reserved space, so it is no longer reusable.
             Err(error) if error.is_out_of_space() => {
                 self.excess.push((file.path().to_path_buf(), self.segment_bytes));
                 self.next = None;
@@ -115,7 +115,7 @@ impl Unneeded {
         Ok(None)
     }
 
-    /// Frees so many bytes, if there are as many to be freed.
+    /// Frees up to `bytes` bytes.
     pub(super) fn free(&mut self, mut bytes: u64) -> Result<(), StorageError> {
         while bytes > 0 {
             if self.freeing.is_none() {
@@ -133,7 +133,7 @@ impl Unneeded {
         Ok(())
     }
 
-    /// Frees all, the spares too, where space has run out; whether there was anything.
+    /// Frees everything, including the spares, when the disk is full. Returns whether there was anything to free.
     pub(super) fn free_all(&mut self) -> Result<bool, StorageError> {
         let had_some = self.bytes() > 0;
         self.spares.extend(self.next.take().map(|(file, _)| file.path().to_path_buf()));
@@ -144,14 +144,14 @@ impl Unneeded {
         Ok(had_some)
     }
 
-    /// What the files take.
+    /// The total size of the files.
     pub(super) fn bytes(&self) -> u64 {
         let excess: u64 = self.excess.iter().map(|(_, length)| length).sum();
         let freeing = self.freeing.as_ref().map_or(0, |(_, left)| *left);
         self.spares() as u64 * self.segment_bytes + excess + freeing
     }
 
-    /// How many segments can be used again.
+    /// The number of reusable segments.
     pub(super) fn spares(&self) -> usize {
         self.spares.len() + usize::from(self.next.is_some())
     }
