@@ -1,13 +1,13 @@
-//! Bugs that can be planted, to show that the test suite catches them (`tests/planted-bugs`). Only debug builds have them: in a release
-//! build, [`is`] is the constant `false`.
+//! Planted bugs for mutation testing, which show that the test suite catches them (`tests/planted-bugs`). Only debug builds have them: in
+//! a release build, [`is`] is the constant `false`.
 //!
-//! Each is one condition at the place where the rule that it breaks is kept. The environment variable `PONTOON_PLANTED`
-//! names the one that a process has; one at a time, for as long as it lives.
+//! Each bug is one condition at the place that enforces the rule it breaks. The environment variable `PONTOON_PLANTED`
+//! selects one bug for the lifetime of a process.
 
-/// A rule that is not kept.
+/// A deliberate violation of one rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bug {
-    /// Leases run while a shard has no leader.
+    /// Leases keep running while a shard has no leader.
     LeasesByLogTime,
     /// A task that is taken again keeps the token of its last worker.
     TokenGivenAgain,
@@ -15,122 +15,122 @@ pub enum Bug {
     LaneIgnored,
     /// A share is given to another member before its holder has stopped.
     SharesMoveAtOnce,
-    /// The result of a task that was handed out without a leader is merged though the task was put anew.
+    /// The result of a task that was handed out without a leader is merged although the task was put again.
     OrphanCoversUpdate,
-    /// Messages that acknowledge or vote leave when their batch is handed to the disk.
+    /// Acknowledgments and votes are sent when their batch is submitted, before it is synced.
     AcknowledgedBeforeSync,
-    /// A snapshot is written of a state that lacks its backlog.
+    /// A snapshot is taken of a state whose backlog is not applied.
     SnapshotBesideBacklog,
-    /// Term and vote are written with the next entries only.
+    /// Term and vote are written only with the next entries.
     VoteNotSynced,
-    /// A `SET` is answered when it is proposed.
+    /// A `SET` is acknowledged when it is proposed.
     AnsweredBeforeMajority,
-    /// A `strong` read is answered at once by whoever believes that it leads.
+    /// Any replica that believes it leads answers a `strong` read without ReadIndex.
     StrongReadUnasked,
-    /// A `strong` read joins a question that has left already.
+    /// A `strong` read joins a ReadIndex request that was already sent.
     ReadIndexJoinedLate,
-    /// A lease that was given once is held, whatever the clock says and whoever leads.
+    /// A lease never expires, regardless of the clock and of who leads.
     LeaseForEver,
-    /// A `session` read is answered by a replica that is behind the client's floor.
+    /// A `session` read is answered by a replica that is behind the client's minimum read index.
     SessionBelowFloor,
-    /// An `any` read is answered however old the state is.
+    /// An `any` read is answered regardless of staleness.
     AnyHoweverOld,
-    /// A write that comes again is executed again.
+    /// A retried write is executed again.
     RepeatsExecuted,
-    /// Replies that may be asked for again are in no snapshot.
+    /// The reply cache is omitted from snapshots.
     RepliesNotInSnapshots,
-    /// The reply to the lowest write that may be asked for again is dropped.
+    /// The cached reply to the lowest write that may still be retried is dropped.
     LowTooFar,
-    /// The reply to an earlier request is given to whoever has its place now.
+    /// The reply to an earlier request is delivered to the request that reused its record.
     RepliesSwapped,
-    /// A node takes what comes after a request that it refused (docs/internals/consistency.md: in order, R1).
+    /// A node accepts requests that follow one that it refused (docs/internals/consistency.md: in order, R1).
     RefusalsForgotten,
-    /// What was refused is sent again in another order.
+    /// Refused requests are retried in a different order.
     RetriesReordered,
-    /// A write that may have been taken is called one that surely was not.
+    /// A write with an unknown outcome is reported as definitely not executed.
     UnknownCalledNotSent,
-    /// A worker that comes to a feed late is not sent what it has missed.
+    /// A worker that joins a feed late is not sent what it has missed.
     FeedNotReplayed,
     /// A publisher forgets a message that a worker has not confirmed.
     SettledUnconfirmed,
-    /// A message that comes by a second relay is passed on again.
+    /// A message that arrives through a second relay is delivered again.
     RepeatsDelivered,
     /// A subscription is confirmed before nodes know of it.
     SubscribedUnheard,
-    /// A change that overtakes the reply to a tracked read is not told behind it.
+    /// An invalidation that overtakes the reply to a tracked read is not sent after that reply.
     InvalidationBeforeValue,
-    /// Reads judge expiry by the clock of their node.
+    /// Reads evaluate expiry by their node's clock.
     ExpiryByOwnClock,
     /// A key is evicted though it was written after it was chosen.
     RewrittenEvicted,
-    /// A replica spares a victim that it has just seen read.
+    /// A replica skips the eviction of a key that was just read locally.
     VictimSparedLocally,
     /// A volatile policy chooses among all keys.
     PersistentEvicted,
     /// A locked slot is read, written and swept.
     LockedSlotsOpen,
-    /// A locked slot is frozen for a move.
+    /// A locked slot is frozen for a migration.
     LockedSlotsFreeze,
-    /// A transaction over shards that comes again is decided again.
+    /// A retried cross-shard transaction is decided again.
     DecidedWithoutRecord,
-    /// The work of a lock is done at the time of its end.
+    /// A lock's write set is applied with the time at which the lock ends.
     WorkAtLaterTime,
-    /// A value that is lent may expire on its way.
+    /// A lent value may expire in transit.
     LentKeyExpires,
-    /// A transaction over shards goes through whatever it watches.
+    /// A cross-shard transaction commits regardless of its watched keys.
     WatchedElsewhereIgnored,
-    /// A coordinator that is asked gives up an attempt whose decision is in its log.
+    /// When asked, a coordinator aborts an attempt whose decision is already in its log.
     AbortedWhileDeciding,
-    /// A leader ends the locks of a later term's attempts.
+    /// A leader releases the locks of a later term's attempts.
     AbortedByStaleLeader,
-    /// A decision is forgotten before its lock has ended.
+    /// A decision is forgotten before its lock is released.
     DecisionForgottenEarly,
-    /// A participant that has no such lock does the work under any lock of the same coordinator.
+    /// A participant without the named lock applies the write set under any lock of the same coordinator.
     LockNumberIgnored,
-    /// An attempt waits for a lock whatever it holds.
+    /// An attempt waits for a lock regardless of which locks it holds.
     LocksInAnyOrder,
-    /// A leader that has not heard of a lock says that it has ended.
+    /// A leader that has not yet seen a lock reports it as released.
     FinishedByWhoIsBehind,
-    /// A shard retires with decisions that participants have not heard.
+    /// A shard retires with decisions that participants have not received.
     RetiredWithDecisions,
-    /// A participant takes a coordinator that its catalog does not know for a retired one.
+    /// A participant treats a coordinator that is missing from its catalog as retired.
     UnknownShardRetired,
-    /// A request overtakes one of its client that waits for a lock.
+    /// A request overtakes an earlier one of its client that is waiting for a lock.
     HeldLineOvertaken,
-    /// A proxy sends a transaction over shards before its client's earlier requests are answered.
+    /// A proxy sends a cross-shard transaction before its client's earlier requests are answered.
     TxnOvertakes,
-    /// After a transaction over shards, `session` reads go by the floors from before.
+    /// After a cross-shard transaction, `session` reads use the minimum read indexes from before it.
     FirstReadsWeak,
-    /// A wait over shards ends while its pop is on its way.
+    /// A cross-shard blocking pop times out while its pop is in flight.
     PopTimedOutEarly,
-    /// A follower whose node is full does not tell its leader.
+    /// A follower whose node is out of memory does not report its eviction target to the leader.
     DebtsUntold,
-    /// A snapshot that takes the place of a log says of the writes waiting there that they were dropped
+    /// When a snapshot replaces a log, the writes waiting in that log are reported as dropped
     /// (docs/internals/consistency.md: whole states, R12).
     DroppedBySnapshot,
-    /// The log is compacted before the snapshot that stands for it is on disk.
+    /// The log is compacted before the snapshot that covers it is on disk.
     CompactedBeforeSnapshot,
-    /// All that follows a damaged batch is cut from the log as if it were torn.
+    /// Recovery truncates the log at a corrupt batch as if it were torn.
     DamageCut,
-    /// The last batches are cut from the log when it is opened, whether they are valid or not.
+    /// Recovery truncates the last batches of the log even if they are valid.
     TailCutTooFar,
-    /// Replies that may be asked for again stay where their slot was.
+    /// Cached replies do not migrate with their slot.
     RepliesStayBehind,
-    /// A slot that comes back takes writes that were sent before others were refused.
+    /// A slot that migrates back accepts writes that were sent before others were refused.
     ReturnForgotten,
-    /// A replica reads a slot though it holds it as it was before it went away and came back.
+    /// A replica serves reads from its stale copy of a slot that has since migrated away and back.
     EpochNotCompared,
-    /// The flush of a database in a slot that moves is told to the target as one of database 0.
+    /// The flush of a database in a migrating slot reaches the target as a flush of database 0.
     FlushNotedForFirst,
     /// A blocked client that comes from a snapshot or from another shard waits in database 0.
     WaiterLosesDatabase,
     /// A read that had to wait is answered from database 0.
     WaitingReadLosesDatabase,
-    /// An XREAD waits with its `$`, which stands for the last id whenever it is tried.
+    /// A blocked `XREAD` keeps its `$`, which then resolves to the last ID at each attempt.
     DollarNotFixed,
-    /// An XREAD that was let go is asked again as its client sent it.
+    /// A released `XREAD` is retried as its client sent it, with `$` unresolved.
     DollarAskedAgain,
-    /// XADD makes an id of the leader's clock, also where that is behind the last id.
+    /// `XADD` generates an ID from the leader's clock, even if that is behind the last ID.
     IdByClockAlone,
     /// A waiter whose proxy has lost its connection is served.
     DetachedWaiterServed,
@@ -150,11 +150,11 @@ pub enum Bug {
     WritersNotSlowed,
     /// A leader's replacement is promoted before the leader has transferred its leadership.
     LeaderLeavesThroughFourVoters,
-    /// A leader answers the ReadIndex request of any member at once, also where the two are no majority.
+    /// A leader answers any member's ReadIndex request immediately, even if the two are not a majority.
     FollowerReadWithoutMajority,
 }
 
-/// All of them, with their names.
+/// Every bug, with its name for `PONTOON_PLANTED`.
 #[cfg(debug_assertions)]
 pub const ALL: &[(Bug, &str)] = &[
     (Bug::LeasesByLogTime, "leases-by-log-time"),
@@ -231,17 +231,17 @@ pub const ALL: &[(Bug, &str)] = &[
     (Bug::FollowerReadWithoutMajority, "follower-read-without-majority"),
 ];
 
-/// Whether this one is planted.
+/// Whether this bug is active. Always `false` in a release build.
 #[cfg(not(debug_assertions))]
 #[inline(always)]
 pub const fn is(_: Bug) -> bool {
     false
 }
 
-/// Whether this one is planted.
+/// Whether this bug is active.
 ///
 /// # Panics
-/// The variable names none: a check that passed would mean nothing.
+/// If the variable names an unknown bug, because a passing test would then prove nothing.
 #[cfg(debug_assertions)]
 pub fn is(bug: Bug) -> bool {
     use std::sync::LazyLock;

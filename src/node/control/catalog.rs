@@ -1,5 +1,5 @@
-//! How a node follows what the cluster has agreed on: it hears the catalog, forms and joins the replicas that it is given,
-//! and links to its peers.
+//! Reconciles a node with the catalog: the node fetches the catalog, bootstraps or joins its assigned replicas, and connects to its
+//! peers.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -15,22 +15,22 @@ use crate::protocol::internal::control::{ControlReply, ControlRequest, PeerRole}
 use crate::protocol::internal::frame::{Assembler, Heartbeat, Kind, split_frame, split_numbered};
 use crate::topology::{Catalog, CatalogOutcome, Incarnation, LogIndex, NodeName, ReplicaId, ShardId};
 
-/// Between two heartbeats to a member of the catalog.
+/// The interval between heartbeats to a member of the catalog.
 const HEARTBEAT: Duration = Duration::from_millis(250);
-/// Before something that failed is tried again.
+/// The default retry interval.
 const RETRY: Duration = Duration::from_millis(100);
-/// Before who is to lead a new shard stands again, and how often it does.
+/// The retry interval and the attempt limit for the campaigns of a new shard's first leader.
 const STAND_AGAIN: Duration = Duration::from_millis(25);
 const STANDS_MAX: u32 = 20;
-/// Before a full disk is tried again.
+/// The retry interval when the disk is full.
 const NO_ROOM_RETRY: Duration = Duration::from_secs(1);
-/// Before a node that was refused asks again.
+/// The retry interval after a refused registration.
 const REFUSED_RETRY: Duration = Duration::from_secs(1);
-/// Heartbeats without an answer, or to a node that is no member of the catalog's group, after which another node is asked.
+/// Switch to another node after this many heartbeats that are unanswered, or that go to a node outside the catalog's group.
 const SILENT_HEARTBEATS_MAX: u32 = 2;
-/// Heartbeats without anything learned after which another node is asked: a member, too, may hear nothing.
+/// Switch to another node after this many heartbeats without a new revision, because a member may be partitioned too.
 const NOTHING_NEW_HEARTBEATS_MAX: u32 = 12;
-/// The longest catalog.
+/// The maximum size of a catalog.
 const CATALOG_BYTES_MAX: usize = 64 << 20;
 
 /// Acts on every revision of the catalog.
@@ -69,7 +69,7 @@ pub async fn follow(shared: SharedNode) {
     }
 }
 
-/// The node was removed: it ends when nothing of the cluster is here any more.
+/// Destroys the replicas of a removed node, and stops the node once none is left.
 fn end_removed(shared: &SharedNode, catalog: &Catalog, removed: &NodeDataError) -> Result<(), Hindrance> {
     let node = &mut *shared.borrow_mut();
     if !removal::destroy_unlisted(node, catalog) {
@@ -81,19 +81,19 @@ fn end_removed(shared: &SharedNode, catalog: &Catalog, removed: &NodeDataError) 
     Ok(())
 }
 
-/// Why a node does not take part, or not yet wholly.
+/// Why a node has not fully applied the catalog yet.
 enum Hindrance {
     /// The catalog's leader was not reached.
     Unheard(String),
-    /// It was, and says no.
+    /// The catalog's leader refused the registration.
     Refused(String),
-    /// A replica that is to go has a state on its way to the disk.
+    /// A replica that should be removed is still writing a snapshot.
     Busy,
     /// The disk is full.
     NoRoom,
 }
 
-/// Does what the present revision asks for.
+/// Applies the current revision.
 async fn act(shared: &SharedNode, catalog: &Catalog) -> Result<(), Hindrance> {
     let (name, mine, retired) = {
         let node = shared.borrow();
@@ -114,7 +114,7 @@ async fn act(shared: &SharedNode, catalog: &Catalog) -> Result<(), Hindrance> {
         Some(Some(known)) if known == mine => {
             let node = &mut *shared.borrow_mut();
             node.check_address(catalog);
-            // Both rest on the copy of the catalog.
+            // Removing and adding replicas both require the catalog's copy to be on disk.
             let all_go = !is_kept || removal::destroy_unlisted(node, catalog);
             let (first_of, all_came) = if is_kept { take_replicas(node, catalog) } else { (Vec::new(), false) };
             for (shard, id) in first_of {
@@ -138,7 +138,7 @@ async fn act(shared: &SharedNode, catalog: &Catalog) -> Result<(), Hindrance> {
     }
 }
 
-/// Asks for the node's place. The answer is seen in the next revision.
+/// Registers this node's incarnation. The result appears in the next revision.
 async fn register(shared: &SharedNode, name: NodeName, incarnation: Incarnation) -> Result<(), Hindrance> {
     let (operator, targets, disk_lost) = {
         let node = shared.borrow();
@@ -153,7 +153,7 @@ async fn register(shared: &SharedNode, name: NodeName, incarnation: Incarnation)
     }
 }
 
-/// Takes the replicas that this node is given. Returns those that are to lead first, and whether there was room for all.
+/// Creates the replicas assigned to this node. Returns those that should lead first, and whether there was disk space for all.
 fn take_replicas(node: &mut Node, catalog: &Catalog) -> (Vec<(ShardId, ReplicaId)>, bool) {
     let name = node.name.clone();
     let (mut first_of, mut all_came) = (Vec::new(), true);
@@ -180,7 +180,7 @@ fn take_replicas(node: &mut Node, catalog: &Catalog) -> (Vec<(ShardId, ReplicaId
                     );
                 }
                 tracing::info!(shard = %shard.name, replica = %record.id, "replica {}", if born_here { "formed" } else { "joins" });
-                // The first node of the list leads first; the others take over by their election time.
+                // The first node of the list leads first. The others campaign only after their election timeout.
                 if shard.birth.first().is_some_and(|b| b.id == record.id) {
                     first_of.push((shard.id, record.id));
                 }
@@ -200,12 +200,12 @@ fn take_replicas(node: &mut Node, catalog: &Catalog) -> (Vec<(ShardId, ReplicaId
     (first_of, all_came)
 }
 
-/// Stands for election until somebody leads: the other members may not be there yet, and do not answer then.
+/// Campaigns until there is a leader, because the other members may not exist yet.
 async fn stand(shared: SharedNode, shard: ShardId, id: ReplicaId) {
     for _ in 0..STANDS_MAX {
         {
             let node = &mut *shared.borrow_mut();
-            // Another may have come in its place.
+            // Another replica may have replaced it.
             let is_needed = |replica: &&mut Replica| replica.id == id && replica.group.leader().is_none();
             let Some(replica) = node.engine.replica_mut(shard).filter(is_needed) else { return };
             replica.group.campaign();
@@ -215,15 +215,15 @@ async fn stand(shared: SharedNode, shard: ShardId, id: ReplicaId) {
     }
 }
 
-/// Hears the catalog from one of its members, as long as this node is not one itself that follows a leader. The first one comes from a node
-/// that this one's own file names.
+/// Fetches the catalog from one of its members, unless this node is itself a member that knows a leader. The first catalog comes from
+/// a node listed in the local `shards.toml`.
 pub async fn hear(shared: SharedNode) {
     let mut turn = 0;
     loop {
         let targets = {
             let node = shared.borrow();
-            // One that was removed from the group is told nothing any more, perhaps not even that; a voter then misses its leader. One that
-            // failed takes nothing in.
+            // A replica removed from the group receives nothing more, perhaps not even its removal, and then loses its leader. A failed
+            // replica applies nothing.
             let hears = |r: &Replica| r.group.votes() && r.group.leader().is_some();
             let follows = |r: &Replica| r.failed.is_none() && r.machine.is_readable() && hears(r);
             let is_member = node.engine.replica(ShardId::CATALOG).is_some_and(follows);
@@ -236,7 +236,7 @@ pub async fn hear(shared: SharedNode) {
                 tracing::debug!(node = %target.node, "the catalog is not heard: {error}");
             }
             turn += 1;
-            // Nothing else would tell this node that there is something to wake for.
+            // No idle sleep here, because nothing else would wake this node.
             tokio::time::sleep(RETRY).await;
             continue;
         }
@@ -253,9 +253,9 @@ fn members_first(catalog: Option<&Arc<Catalog>>, all: Vec<Target>) -> Vec<Target
     targets
 }
 
-/// Ends when the other node falls silent, or has known no more than this one for a while: another may know more.
+/// Polls one node until it falls silent, or has had no newer revision for a while. Another node may have one.
 async fn hear_from(shared: &SharedNode, target: &Target) -> std::io::Result<()> {
-    // As one who only wants to know: a node that lost its disk, or was replaced, learns it in this way.
+    // Connect as an operator, so that a node that lost its disk or was replaced is admitted and can learn of it.
     let Reached { stream, rest: mut unread, .. } = dial::connect(shared, target, PeerRole::Operator).await?;
     let mut assembler = Assembler::new(CATALOG_BYTES_MAX);
     let mut out = Vec::new();

@@ -1,4 +1,4 @@
-//! What a node does for an export (`protocol::internal::export`): its leaders stand still for a moment, and states at marks are read piece by piece.
+//! The node's side of an export (`protocol::internal::export`): leaders pause briefly, and the snapshots at a mark are read in pieces.
 
 use super::marks::NextPiece;
 use crate::node::server::Node;
@@ -6,7 +6,7 @@ use crate::protocol::internal::control::ControlReply;
 use crate::protocol::internal::export::{ExportAnswer, ExportRequest};
 use crate::protocol::reports::verification::MarkId;
 
-/// The answer, and the bytes that travel behind it.
+/// Returns the reply, and the raw bytes that follow it.
 pub fn answer(node: &mut Node, id: MarkId, question: ExportRequest) -> (ControlReply, Vec<u8>) {
     const NOT_KEPT: &str = "it does not keep the state that is being exported any more";
     let (now, mut piece) = (node.clock.now(), Vec::new());

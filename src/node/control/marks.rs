@@ -1,11 +1,11 @@
-//! States at marks (`pontoon verify`, exports): kept for as long as an operator reads them, and read by a thread that nobody waits
-//! for.
+//! In-memory snapshots at marks, for `pontoon verify` and exports. They are retained while an operator reads them, and are read on a
+//! background thread.
 //!
-//! A replica that applies a mark freezes its state, which is cheap; everything that reads keys, and the freeing of a frozen
-//! state, is done one piece of work after the other on another thread. A frozen state makes writes copy what they change,
-//! so it is let go of when the operator is done, or has not come back for `KEPT`.
+//! A replica that applies a mark freezes its state, which is cheap. Reading keys and freeing a snapshot happen on another thread, one
+//! job at a time. A snapshot makes writes copy what they change (copy-on-write), so it is released when the operator is done, or has
+//! not returned for `KEPT`.
 //!
-//! Invariant: at most `KEPT_PER_SHARD_MAX` states are kept of a shard; the one that was not asked for longest goes first.
+//! Invariant: at most `KEPT_PER_SHARD_MAX` snapshots are retained per shard. The least recently used is evicted first.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -28,11 +28,11 @@ use crate::protocol::internal::export::{ExportContents, ExportCounts, ExportPlan
 use crate::protocol::reports::verification::{MarkDigests, MarkId};
 use crate::topology::{LogIndex, ShardId, Slot};
 
-/// How long a state is kept at most.
+/// How long an unused snapshot is retained.
 const KEPT: Duration = Duration::from_secs(60);
-/// How many states of one shard are kept.
+/// Maximum snapshots retained per shard.
 const KEPT_PER_SHARD_MAX: usize = 6;
-/// Keys in one answer to a question for the keys of a slot.
+/// Maximum keys per reply when listing a slot.
 const LISTED_KEYS_MAX: usize = 10_000;
 /// The bytes of one piece of an export. The node's thread copies them.
 const PIECE_BYTES: usize = 256 * 1024;
@@ -44,31 +44,31 @@ struct Kept {
     index: LogIndex,
     since: Moment,
     state: Arc<Frozen>,
-    /// Whether somebody has asked for the digests, and the answer once they are known.
+    /// `Some` once the digests have been requested, and holds the reply once they are computed.
     json: Option<Option<Arc<[u8]>>>,
     reading: Reading,
 }
 
-/// How far an export has read a state.
+/// The progress of an export through a snapshot.
 #[derive(Debug, Default)]
 enum Reading {
     #[default]
     Nothing,
     Begun(ExportPlan),
-    /// The next piece is being made.
+    /// The next piece is being encoded.
     Working,
-    /// It is made; if it is empty, that was all.
+    /// The next piece is ready. An empty piece marks the end.
     Ready(Box<RdbCursor>, Vec<u8>),
 }
 
-/// What there is for an export.
+/// The result of asking for an export's next piece.
 #[derive(Debug)]
 pub enum NextPiece {
-    /// Nothing yet.
+    /// The piece is not ready yet.
     Pending,
     /// Bytes of the file.
     Bytes(Vec<u8>),
-    /// Nothing more.
+    /// The export is complete.
     End(ExportCounts),
 }
 
@@ -86,7 +86,7 @@ enum Done {
     Freed,
 }
 
-/// The states at marks of one node.
+/// A node's snapshots at marks, and the queue of jobs on them.
 #[derive(Default)]
 pub struct Marks {
     kept: Vec<Kept>,
@@ -95,7 +95,7 @@ pub struct Marks {
 }
 
 impl Marks {
-    /// Takes the state of a replica at a mark, to be read.
+    /// Retains a replica's snapshot at a mark.
     pub fn keep(&mut self, shard: ShardId, marked: Marked, now: Moment) {
         let Marked { id, index, state } = marked;
         let (state, reading) = (Arc::new(state), Reading::Nothing);
@@ -108,7 +108,7 @@ impl Marks {
         }
     }
 
-    /// The answer that carries the digests. `None`: nothing is kept of this mark; `Some(None)`: they are being made.
+    /// The reply with the digests. `None` if the mark is not retained, and `Some(None)` while they are being computed.
     pub fn digests(&mut self, shard: ShardId, id: MarkId) -> Option<Option<Arc<[u8]>>> {
         let kept = find(&mut self.kept, shard, id)?;
         let json = kept.json.get_or_insert_with(|| {
@@ -118,14 +118,14 @@ impl Marks {
         Some(json.clone())
     }
 
-    /// Lets an export read a state from its beginning. `None`: nothing is kept of this mark, or it is being read.
+    /// Starts exporting a snapshot from its beginning. `None` if the mark is not retained, or a piece is being encoded.
     pub fn begin_export(&mut self, shard: ShardId, id: MarkId, plan: ExportPlan) -> Option<ExportContents> {
         let kept = find(&mut self.kept, shard, id).filter(|kept| !matches!(kept.reading, Reading::Working))?;
         kept.reading = Reading::Begun(plan);
         Some(kept.state.contents())
     }
 
-    /// Hands a piece out, and has the next one made meanwhile. `None`: no export reads such a state.
+    /// Returns a piece, and starts encoding the next. `None` if no export is reading that snapshot.
     pub fn next_piece(&mut self, shard: ShardId, id: MarkId, now: Moment) -> Option<NextPiece> {
         let kept = find(&mut self.kept, shard, id)?;
         kept.since = now;
@@ -141,7 +141,7 @@ impl Marks {
         Some(next)
     }
 
-    /// Of the states at a mark keeps those of these shards, from now on.
+    /// Releases a mark's snapshots except those of these shards, whose retention is renewed.
     pub fn keep_only(&mut self, id: MarkId, shards: &[ShardId], now: Moment) {
         while let Some(other) = self.kept.iter().position(|kept| kept.id == id && !shards.contains(&kept.shard)) {
             self.free(other);
@@ -149,20 +149,20 @@ impl Marks {
         self.kept.iter_mut().filter(|kept| kept.id == id).for_each(|kept| kept.since = now);
     }
 
-    /// Answers `ticket` with the keys of a slot. `false`: nothing is kept of this mark, and nobody will answer.
+    /// Queues a reply to `ticket` with the keys of a slot. Returns `false`, and sends no reply, if the mark is not retained.
     pub fn list(&mut self, shard: ShardId, id: MarkId, slot: Slot, from: u64, ticket: Ticket) -> bool {
         let Some(state) = find(&mut self.kept, shard, id).map(|kept| Arc::clone(&kept.state)) else { return false };
         self.work.push_back(Work::List { state, slot, from, ticket });
         true
     }
 
-    /// Lets go of what is kept of a mark. Returns whether there was anything.
+    /// Releases a mark's snapshot. Returns whether there was one.
     pub fn let_go(&mut self, shard: ShardId, id: MarkId) -> bool {
         let found = self.kept.iter().position(|kept| (kept.shard, kept.id) == (shard, id));
         found.map(|position| self.free(position)).is_some()
     }
 
-    /// Lets go of what nobody came back for.
+    /// Releases snapshots that have been unused for too long.
     pub fn let_go_of_old(&mut self, now: Moment) {
         while let Some(old) = self.kept.iter().position(|kept| now.since(kept.since) > KEPT) {
             self.free(old);
@@ -174,7 +174,7 @@ impl Marks {
         self.work.push_back(Work::Free(Box::new(kept)));
     }
 
-    /// The next piece of work; none: the worker ends.
+    /// The next job. `None` ends the worker.
     fn next(&mut self) -> Option<Work> {
         let work = self.work.pop_front();
         self.working = work.is_some();
@@ -204,7 +204,7 @@ fn find(kept: &mut [Kept], shard: ShardId, id: MarkId) -> Option<&mut Kept> {
 }
 
 impl Work {
-    /// On another thread.
+    /// Runs the job, on a background thread.
     fn run(self) -> Done {
         let json = |reply: &ControlReply| serde_json::to_vec(reply).expect("an answer is plain data");
         match self {
@@ -228,7 +228,7 @@ impl Work {
     }
 }
 
-/// Sees that the work is done, if there is any.
+/// Starts the worker if there are jobs and it is not running.
 pub fn work(node: &mut Node, shared: &SharedNode) {
     if std::mem::replace(&mut node.marks.working, true) {
         return;
@@ -252,12 +252,12 @@ pub fn work(node: &mut Node, shared: &SharedNode) {
     });
 }
 
-/// A thread of its own, so that it can stand back: where processors are few, reading a state must not hold up the node.
+/// Runs a job on its own low-priority thread, so that reading a snapshot does not stall the node when CPUs are scarce.
 async fn on_a_thread(work: Work) -> Option<Done> {
     let (sender, done) = oneshot::channel();
     let run = move || {
         yield_to_others();
-        // Nobody waits any more when the node is ending.
+        // The receiver is gone if the node is stopping.
         drop(sender.send(work.run()));
     };
     thread::Builder::new().name("marks".to_owned()).spawn(run).ok()?;

@@ -1,4 +1,4 @@
-//! What operators' commands and other nodes ask of this one (`protocol::internal::control`).
+//! The control plane: handles requests from operators' commands and from other nodes (`protocol::internal::control`).
 
 pub(super) mod backup;
 pub mod balance;
@@ -25,7 +25,7 @@ use crate::protocol::internal::frame::{FrameError, Kind, put_numbered, split_num
 use crate::protocol::reports::verification::{MarkDigests, MarkId, SlotKeys};
 use crate::topology::{Catalog, CatalogCommand, LogIndex, Release, ShardId, ShardName};
 
-/// Answers one question, at once or when the catalog's group has decided.
+/// Handles one control request. It responds immediately, or when the catalog's group has decided.
 ///
 /// # Errors
 /// The frame is malformed.
@@ -142,11 +142,11 @@ fn put(node: &mut Node, key: usize, id: u64, json: &[u8]) {
     }
 }
 
-/// What there is to say of a mark.
+/// The result of a request for a mark's digests.
 enum Digests {
     /// The answer, as JSON.
     Here(Arc<[u8]>),
-    /// Why not.
+    /// The reply that explains why there are none.
     Not(Box<ControlReply>),
 }
 
@@ -173,7 +173,7 @@ const fn is_report(command: &CatalogCommand) -> bool {
     )
 }
 
-/// Forms the catalog of a new cluster on this node: one atomic act, durable when it returns.
+/// Bootstraps the catalog of a new cluster on this node. This is atomic, and durable on return.
 fn init(node: &mut Node, catalog: Catalog) -> Result<(), NodeDataError> {
     let replica = node.data.found(catalog)?;
     node.engine.add_replica(replica);
@@ -193,7 +193,7 @@ fn slot_usage(node: &Node, shard: ShardId) -> ControlReply {
 }
 
 fn release_locks(node: &mut Node, shard: ShardId, coordinator: ShardId) -> ControlReply {
-    /// Of each slot.
+    /// Maximum keys reported per slot.
     const KEYS_MAX: usize = 20;
     let (now, wall) = (node.clock.now(), node.clock.wall());
     let released = node.engine.release_locks((shard, coordinator), now, wall, &mut node.connections);
@@ -212,7 +212,7 @@ fn release_locks(node: &mut Node, shard: ShardId, coordinator: ShardId) -> Contr
 }
 
 fn report(node: &Node) -> NodeReport {
-    /// Of each shard.
+    /// Maximum queues reported per shard.
     const QUEUES_MAX: usize = 1000;
     const DIFFERS: &str = "scripts ran differently there than on the leader, whose state it is being sent";
     let catalog = node.engine.catalog();
@@ -289,7 +289,7 @@ fn report(node: &Node) -> NodeReport {
 fn proxies(node: &Node) -> Vec<ProxyReport> {
     let told = node.connections.proxy_reports().into_iter().map(|(key, report)| {
         let from = node.connections.peek(key).and_then(|connection| connection.outlet.stream.socket().peer_addr().ok());
-        // Each worker of a proxy learns the level by itself.
+        // Each worker of a proxy learns the feature level independently.
         let workers = node.connections.proxies_heard().filter(|(other, _)| other.run_id == report.run_id);
         let offered_level = workers.map(|(worker, _)| worker.offered_level).min().flatten();
         ProxyReport { from: from.map(|address| address.ip().to_string()), offered_level, ..report.clone() }

@@ -1,12 +1,12 @@
-//! Who acts under a node's name: a node asks the catalog for its place, and the catalog's leader sees to it that nobody
-//! else has it.
+//! Node registration: a node asks the catalog to record its incarnation, and the catalog's leader ensures that only one data directory
+//! acts under each name.
 //!
-//! A first incarnation is simply recorded. Another one takes over only when it is the one that answers at the name's
-//! address, when the old one is connected to none of the nodes, and when no shard of the node lacks a leader: what lacks one may need the
-//! old directory, which may only not be mounted yet, and which never acts again once it is replaced. An operator who knows that it is lost
-//! says so (`--disk-lost`), and that last condition falls. So an empty directory that is started beside a living
-//! node, under its name but elsewhere, changes nothing, and one whose node is out of reach waits. What the old one may still do does no harm:
-//! its replicas are voters until their groups have replaced them, and it is told that it is retired as soon as it hears the catalog.
+//! The first incarnation is simply recorded. Another one replaces it only if it responds at the node's address, no node is connected to
+//! the old one, and every shard of the node has a leader. A leaderless shard may need the old directory, which may merely be unmounted,
+//! and which can never act again once it is replaced. An operator who knows that it is lost waives this last condition with `--disk-lost`.
+//!
+//! So an empty directory started elsewhere under the name of a live node changes nothing, and one whose node is unreachable waits. The
+//! old directory can do no harm: its replicas are voters until their groups replace them, and the catalog tells it that it is retired.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -22,33 +22,33 @@ use crate::protocol::internal::control::{ControlReply, ControlRequest};
 use crate::protocol::internal::frame::RefusalReason;
 use crate::topology::{Catalog, CatalogCommand, CatalogOutcome, Incarnation, LogIndex, NodeName, ReplicaId, ShardId};
 
-/// Replacements that may be looked into at once; who asks beyond that is told to ask again.
+/// Maximum number of replacements checked concurrently. Further requests are told to retry.
 const LOOKED_INTO_MAX: usize = 64;
 /// How long a node may take to answer.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// How long it is looked again and again: shards whose leader was on the lost disk elect another one within a second.
+/// How long the checks are retried. Shards whose leader was on the lost disk elect a new one within a second.
 const LOOKED_FOR: Duration = Duration::from_secs(2);
 const LOOK_AGAIN: Duration = Duration::from_millis(200);
 
-/// A directory that asks for the place of another.
+/// A new data directory's request to replace an old one.
 struct Claim {
     ticket: Ticket,
-    /// Where it should answer. Which directory does is the question.
+    /// The node's address, at which the new incarnation must respond.
     target: Target,
     old: Incarnation,
     new: Incarnation,
-    /// Whether an operator says that the old one is lost.
+    /// Whether an operator has declared the old directory lost.
     disk_lost: bool,
 }
 
-/// Claims that nobody has looked into yet.
+/// Claims that are waiting or being checked.
 #[derive(Default)]
 pub struct Claims {
     waiting: Vec<Claim>,
     looked_into: usize,
 }
 
-/// Takes a node's request for its place.
+/// Handles a node's registration request.
 pub fn take(node: &mut Node, ticket: Ticket, name: NodeName, incarnation: Incarnation, disk_lost: bool) {
     let leads = node.engine.replica(ShardId::CATALOG).is_some_and(|replica| replica.group.leads_surely());
     let catalog = node.engine.catalog().filter(|_| leads);
@@ -62,15 +62,15 @@ pub fn take(node: &mut Node, ticket: Ticket, name: NodeName, incarnation: Incarn
     claims.waiting.push(Claim { ticket, target, old, new: incarnation, disk_lost });
 }
 
-/// Where a directory has to answer that asks for the place of another, and that other: at the accepted address alone. A file may be old,
-/// and lead to what was left behind where the node once was. A retired directory is refused by the catalog itself.
+/// For a replacement: the address to probe and the old incarnation. Only the accepted address counts, because an outdated file may point
+/// to something left behind at the node's former address. The catalog itself rejects a retired directory.
 fn claimed(catalog: &Catalog, name: &NodeName, new: Incarnation) -> Option<(Target, Incarnation)> {
     let record = catalog.nodes.get(name)?;
     let old = record.incarnation.filter(|old| *old != new && !catalog.is_retired(new))?;
     Some((Target::at(name.clone(), record.addr.clone()), old))
 }
 
-/// Looks into what was taken.
+/// Starts checking the waiting claims.
 pub fn work(node: &mut Node, shared: &SharedNode) {
     for claim in std::mem::take(&mut node.claims.waiting) {
         node.claims.looked_into += 1;
@@ -85,7 +85,7 @@ pub fn work(node: &mut Node, shared: &SharedNode) {
     }
 }
 
-/// Asks who answers at the name's address, then all others whether they hear the old directory and what they lead.
+/// Identifies the process at the node's address, then asks all other nodes whether the old incarnation is connected, and what they lead.
 async fn look_into(shared: &SharedNode, operator: &Operator, claim: &Claim) -> Result<(), String> {
     let found = match operator.ask(&claim.target, &ControlRequest::Identify).await {
         Ok(ControlReply::Identity(welcome)) => Ok(welcome.incarnation),
@@ -101,7 +101,7 @@ async fn look_into(shared: &SharedNode, operator: &Operator, claim: &Claim) -> R
             operator.ask_all_within(&others, &hears, PATIENCE),
             operator.ask_all_within(&others, &leaders, PATIENCE)
         );
-        // A node of the first release cannot say, and one that does not answer does not either.
+        // Nodes of the first release cannot report this, and neither can unresponsive ones.
         let hearing = others.iter().zip(hearing).find(|(_, answer)| *answer == Ok(ControlReply::Hears(true)));
         let led = leading.into_iter().filter_map(|answer| match answer {
             Ok(ControlReply::Leaders(report)) => Some(report.leading.into_iter().map(|leader| leader.shard)),
@@ -116,7 +116,7 @@ async fn look_into(shared: &SharedNode, operator: &Operator, claim: &Claim) -> R
     }
 }
 
-/// The catalog, and all of its nodes but the one that is asked for.
+/// The catalog, and all its nodes except the claimed one.
 fn others(node: &Node, claim: &Claim) -> Result<(Arc<Catalog>, Vec<Target>), String> {
     let catalog = node.engine.catalog().cloned().ok_or("the catalog is not known")?;
     let is_other = |target: &Target| target.node != claim.target.node && catalog.nodes.contains_key(&target.node);
@@ -146,7 +146,7 @@ fn decide(node: &mut Node, claim: Claim, judgement: Result<(), String>) {
 }
 
 impl Claim {
-    /// Whether the new directory may take the place of the old one, by who answers at the name's address.
+    /// Checks that the new incarnation is the one that responds at the node's address.
     fn judge(&self, found: Result<Incarnation, String>) -> Result<(), String> {
         let Self { target: Target { node: name, addr, .. }, old, new, .. } = self;
         match found {
@@ -161,7 +161,7 @@ impl Claim {
         }
     }
 
-    /// Whether it may, by which node hears the old one and which shards have a leader.
+    /// Checks that no node is connected to the old incarnation, and that the node's shards have leaders.
     fn weigh(&self, catalog: &Catalog, hearing: Option<&NodeName>, led: &BTreeSet<ShardId>) -> Result<(), String> {
         let Self { target: Target { node: name, addr, .. }, old, .. } = self;
         if catalog.addr(name) != Some(addr) {
@@ -182,12 +182,12 @@ impl Claim {
     }
 }
 
-/// Gives a command to the catalog's group.
+/// Proposes a command to the catalog's group.
 pub fn propose(node: &mut Node, ticket: Ticket, command: &CatalogCommand) {
     propose_all(node, &[ticket], std::slice::from_ref(command));
 }
 
-/// Gives commands to the catalog's group, at least one, for all who want them.
+/// Proposes one or more commands to the catalog's group, on behalf of all these tickets.
 pub fn propose_all(node: &mut Node, tickets: &[Ticket], commands: &[CatalogCommand]) {
     let (now, wall) = (node.clock.now(), node.clock.wall());
     match node.engine.replica(ShardId::CATALOG) {
@@ -199,7 +199,7 @@ pub fn propose_all(node: &mut Node, tickets: &[Ticket], commands: &[CatalogComma
     }
 }
 
-/// Whom to ask where this node is no member of the catalog's group: the leader is one of the members, and the first one knows more.
+/// The redirect target if this node is not in the catalog's group: the first member, which knows more about the leader.
 pub fn first_member(node: &Node) -> Option<ReplicaId> {
     node.engine.catalog().and_then(|catalog| catalog.catalog_shard().replicas.first().map(|replica| replica.id))
 }

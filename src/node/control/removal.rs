@@ -1,7 +1,7 @@
-//! Replicas that the cluster has given up are destroyed, and only those (docs/internals/consistency.md: named removal, R16): the catalog
-//! has the very (shard, replica) neither among the wanted nor among the leaving ones. A node that was removed ends when nothing is left.
+//! Destroys the replicas that the cluster has removed, and only those (docs/internals/consistency.md: named removal, R16): the catalog
+//! lists that exact (shard, replica) as neither wanted nor leaving. A removed node exits when it has nothing left.
 //!
-//! The copy of the catalog that says so is on disk before anything goes (`Node::catalog_is`); the rest of the order is `node_data::removal`'s.
+//! That catalog's copy is on disk before anything is deleted (`Node::catalog_is`). `data_dir::removal` describes the remaining order.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -16,28 +16,28 @@ use crate::node::server::{Node, SharedNode, background};
 use crate::storage::StorageError;
 use crate::topology::{Catalog, ShardId};
 
-/// Where a full disk is in the way, it is tried again so often.
+/// The retry interval when the disk is full.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// What is being destroyed on a node.
+/// The shards whose local replicas are being destroyed.
 #[derive(Debug, Default)]
 pub struct Removals {
     under_way: BTreeSet<ShardId>,
 }
 
 impl Removals {
-    /// Whether what was here of a shard is still going: no replica of it may come meanwhile.
+    /// Whether a shard's old replica is still being destroyed. No new replica of it may be created until that ends.
     pub fn is_under_way(&self, shard: ShardId) -> bool {
         self.under_way.contains(&shard)
     }
 
-    /// Whether nothing is going.
+    /// Whether no removal is in progress.
     pub fn is_empty(&self) -> bool {
         self.under_way.is_empty()
     }
 }
 
-/// Starts to destroy the replicas that this catalog does not list. `false`: some cannot go yet; ask again.
+/// Starts destroying the replicas that this catalog does not list. Returns `false` if some cannot be removed yet, so retry later.
 pub fn destroy_unlisted(node: &mut Node, catalog: &Catalog) -> bool {
     let listed = |shard, id| catalog.shard(shard).is_some_and(|record| record.all_replicas().any(|r| r.id == id));
     let gone = node.engine.replicas().filter(|replica| !listed(replica.shard, replica.id));
@@ -56,7 +56,7 @@ pub fn destroy_unlisted(node: &mut Node, catalog: &Catalog) -> bool {
     all_go
 }
 
-/// Destroys what a crash, or an older release, left of replicas that are not here any more.
+/// Destroys the remains of removed replicas that a crash or an older release left behind.
 pub fn destroy_leftovers(node: &mut Node, shards: &[ShardId]) {
     let here = |shard: &ShardId| node.engine.replica(*shard).is_some();
     let gone: Vec<ShardId> = shards.iter().copied().filter(|shard| !here(shard)).collect();
@@ -68,7 +68,7 @@ pub fn destroy_leftovers(node: &mut Node, shards: &[ShardId]) {
     node.wake.notify_one();
 }
 
-/// The log has forgotten a shard: the rest may go. Its states may be large, and the node goes on meanwhile.
+/// Deletes a shard's remaining files once the log has forgotten it. Snapshots may be large, so this runs in the background.
 pub fn finish(node: &Node, shared: &SharedNode, shard: ShardId) {
     let (snapshots, shared) = (node.data.snapshots(), Rc::clone(shared));
     spawn_local(async move {
@@ -84,7 +84,7 @@ pub fn finish(node: &Node, shared: &SharedNode, shard: ShardId) {
 }
 
 impl Node {
-    /// `false`: the disk is full, and it must be tried again.
+    /// Returns `false` if the disk is full and the removal must be retried.
     fn end_removal(&mut self, shard: ShardId, removed: Result<Result<(), StorageError>, RecvError>) -> bool {
         let removed = match removed {
             Ok(removed) => removed.map_err(NodeDataError::from),
@@ -96,7 +96,7 @@ impl Node {
         match removed.and_then(|()| self.data.end_removal(shard)) {
             Ok(()) => {
                 self.removals.under_way.remove(&shard);
-                // Another replica of the shard may come now, or the node may end.
+                // Another replica of the shard may now be created, or the node may exit.
                 self.catalog_changed.notify_one();
             }
             Err(NodeDataError::Storage(error)) if error.is_out_of_space() => {

@@ -7,13 +7,13 @@ use crate::node::server::SharedNode;
 use crate::protocol::internal::control::ControlRequest;
 use crate::topology::CatalogCommand;
 
-/// The least time between two reports of a shard.
+/// The minimum interval between two reports of a shard.
 const PERIOD: Duration = Duration::from_millis(250);
 
-/// Commands in one report; what is more comes with the next.
+/// Maximum commands per report. The rest goes into the next one.
 pub const COMMANDS_MAX: usize = 256;
 
-/// Reports for ever.
+/// Sends reports forever.
 pub async fn report(shared: SharedNode) {
     loop {
         let idle_sleep = shared.borrow().idle_sleep.clone();

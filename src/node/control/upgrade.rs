@@ -1,7 +1,7 @@
-//! The end of an upgrade: the cluster's level is raised, for ever, when everybody understands the next one.
+//! Finalizes an upgrade: irreversibly raises the cluster's feature level once every process supports the new one.
 //!
-//! Who does is not in the catalog, so its leader asks all nodes, and by them the proxies that are connected, before it proposes the
-//! command. Who is silent or older is named, and nothing happens: such a process could not take part any more.
+//! The catalog does not record that, so its leader first polls all nodes, and through them the connected proxies. If any process is
+//! silent or too old, it is reported and nothing is proposed, because it could no longer take part.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -20,14 +20,14 @@ use crate::topology::{CatalogCommand, CatalogOutcome, Level, LogIndex, ShardId};
 /// How long a node may take to answer.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// An operator's wish to end an upgrade; one at a time.
+/// An operator's request to finalize an upgrade. Only one is handled at a time.
 #[derive(Default)]
 pub struct Upgrade {
     wished: Option<(Ticket, Level)>,
     is_looked_into: bool,
 }
 
-/// Takes the wish for a level.
+/// Handles a request to raise the feature level.
 pub fn take(node: &mut Node, ticket: Ticket, level: Level) {
     let (reason, leader) = match node.engine.replica(ShardId::CATALOG) {
         None => (RefusalReason::NoReplica, registration::first_member(node)),
@@ -41,7 +41,7 @@ pub fn take(node: &mut Node, ticket: Ticket, level: Level) {
     node.connections.refuse(ticket, reason, leader);
 }
 
-/// Looks into what was taken.
+/// Starts checking the pending request.
 pub fn work(node: &mut Node, shared: &SharedNode) {
     let Some((ticket, level)) = node.upgrade.wished.take() else { return };
     let Some(catalog) = node.engine.catalog().cloned() else { return };
@@ -68,7 +68,7 @@ fn report(answer: Result<ControlReply, OperatorError>) -> Result<NodeReport, Str
     }
 }
 
-/// `version`: that of the file whose nodes were asked. Should another be accepted by the time that the catalog decides, it refuses.
+/// `version` is that of the file whose nodes were polled. The catalog refuses the command if another was accepted in the meantime.
 fn decide(node: &mut Node, ticket: Ticket, (level, version): (Level, u64), found: &[String]) {
     if found.is_empty() {
         return registration::propose(node, ticket, &CatalogCommand::Raise { level, version });

@@ -1,7 +1,8 @@
-//! The states that the shards of a restored cluster are born with. They come before the cluster exists, and lie in a directory of their own.
+//! The initial snapshots of the shards of a cluster that is restored from a backup. They arrive before the cluster exists, and have their
+//! own directory.
 //!
-//! Each names the cluster that it is for. So what a restore left that failed is never taken by another cluster, and a shard whose state is
-//! not there is an error, never an empty shard.
+//! Each names its cluster, so no other cluster ever uses the remains of a failed restore. A shard whose snapshot is missing is an error,
+//! never an empty shard.
 
 use std::path::PathBuf;
 
@@ -12,20 +13,20 @@ use crate::storage::{SnapshotReader, SnapshotWriter, StorageError};
 use crate::topology::{ClusterId, ShardId};
 
 impl NodeData {
-    /// Starts to write the state that a shard is to be born with, in the place of an earlier one.
+    /// Starts writing a shard's initial snapshot, replacing any earlier one.
     ///
     /// # Errors
-    /// The disk.
+    /// A disk error.
     pub fn birth_writer(&self, cluster: ClusterId, shard: ShardId) -> Result<SnapshotWriter, StorageError> {
         let (disk, dir) = (self.dir.disk(), self.births_dir());
         disk.create_dir(&dir)?;
         SnapshotWriter::create(disk, &dir, shard.0, BIRTH_INDEX.0, BIRTH_TERM.0, &cluster.0.to_le_bytes())
     }
 
-    /// Removes all such states: the shards are born, or the node belongs to another cluster.
+    /// Removes all initial snapshots, once the shards are bootstrapped or the node belongs to another cluster.
     ///
     /// # Errors
-    /// The disk.
+    /// A disk error.
     pub fn forget_births(&self) -> Result<(), StorageError> {
         let (disk, dir) = (self.dir.disk(), self.births_dir());
         disk.list_dir(&dir)?.unwrap_or_default().iter().try_for_each(|name| disk.remove(&dir.join(name)))

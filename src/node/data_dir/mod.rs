@@ -1,8 +1,8 @@
-//! What a node has on its disk, and how replicas come back from it.
+//! A node's data on disk, and the recovery of its replicas from it.
 //!
-//! A replica is its newest snapshot, then its part of the log. A new one is born by a snapshot as well, so there is one way
-//! back. Invariants: a shard is formed here only from the catalog's record of its birth, and only once
-//! (docs/internals/membership.md): a mark without a state means that the disk lost it, and is an error, never an empty shard.
+//! A replica is recovered from its newest snapshot and its part of the log. A new replica also starts from a snapshot, so there is one
+//! recovery path. Invariants: a shard is bootstrapped here only from its initial membership in the catalog, and only once
+//! (docs/internals/membership.md). A bootstrap mark without a snapshot means that the disk lost data: an error, never an empty shard.
 
 mod births;
 mod removal;
@@ -26,22 +26,22 @@ use crate::topology::{
     Catalog, ClusterId, Incarnation, Level, LogIndex, NodeName, ReplicaId, Revision, ShardId, ShardRecord, Slot, Term,
 };
 
-/// A state from elsewhere leaves the log so much: on a nearly full disk its segments are short. With less the node's other replicas would fall behind
-/// for as long as it comes.
+/// Free space that an incoming snapshot leaves for the log, whose segments are short on a nearly full disk. With less, the node's other
+/// replicas would fall behind for the duration of the transfer.
 const LEFT_BYTES: u64 = LEAST_BYTES + (4 << 20);
 const CATALOG_DOCUMENT: &str = "catalog";
-/// There in an old copy, from when it was found to be one: others may have forgotten by the next start.
+/// Written when the directory is found to be a stale copy, because other nodes may have forgotten that by the next start.
 const OLD_COPY_DOCUMENT: &str = "old-copy";
 const LEASES_DOCUMENT: &str = "leases";
 const SPOOL_DIR: &str = "spool";
 
-/// Why a node cannot start or a replica cannot be.
+/// Why a node cannot start, or a replica cannot be created or recovered.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeDataError {
-    /// The disk.
+    /// A storage error.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// A state on disk.
+    /// A snapshot on disk cannot be loaded.
     #[error("{}: the state of shard {shard}: {error}", path.display())]
     State {
         /// The snapshot.
@@ -61,7 +61,7 @@ pub enum NodeDataError {
         /// What is wrong.
         error: RestoreError,
     },
-    /// A state that was here is gone.
+    /// A snapshot that was here is gone.
     #[error(
         "shard {shard}: its state was in {dir} and is gone; start the node with an empty directory, and its replicas are made anew from the others"
     )]
@@ -74,7 +74,7 @@ pub enum NodeDataError {
     /// The log was lost.
     #[error("{0}: the log is gone, but this node belongs to a cluster; its state may be from any time")]
     LogLost(PathBuf),
-    /// The accepted file has the node no more, and nothing of the cluster is here.
+    /// The node was removed from the accepted `shards.toml`, and holds no more cluster data.
     #[error(
         "{dir}: node `{node}` was removed from the cluster, and this data directory (incarnation {incarnation}) holds nothing of \
          it any more and never acts again; should the name come back, start it with an empty directory"
@@ -87,7 +87,7 @@ pub enum NodeDataError {
         /// The directory's incarnation.
         incarnation: Incarnation,
     },
-    /// Another directory acts under the node's name since.
+    /// Another data directory has taken over the node's name.
     #[error(
         "{dir}: the cluster has replaced this data directory (incarnation {incarnation}) by another one of node `{node}`, \
          and it may never act again: empty it, and the node starts with new replicas"
@@ -100,7 +100,7 @@ pub enum NodeDataError {
         /// The directory's incarnation.
         incarnation: Incarnation,
     },
-    /// Others know that there was more here.
+    /// The directory is a stale copy: other nodes know that it had acknowledged more.
     #[error(
         "{dir}: this data directory is an old copy: replica {} of shard {} had acknowledged entry {} in term {}, and has {} in term {} now; start \
          the node with an empty directory, and its replicas are made anew from the others",
@@ -109,28 +109,28 @@ pub enum NodeDataError {
     OldCopy {
         /// The data directory.
         dir: PathBuf,
-        /// What gave it away.
+        /// The evidence.
         found: OldCopy,
     },
-    /// The state on disk is that of another replica of the shard.
+    /// The snapshot on disk belongs to another replica of the shard.
     #[error("{}: the state of replica {found} of shard {shard}, and the one of this node is {expected}", path.display())]
     OtherReplica {
         /// The snapshot.
         path: PathBuf,
         /// The group.
         shard: ShardId,
-        /// Whose state it is.
+        /// The replica that the snapshot belongs to.
         found: ReplicaId,
-        /// Whose it should be.
+        /// This node's replica.
         expected: ReplicaId,
     },
-    /// `pontoon init` twice, or on the wrong node.
+    /// `pontoon init` was run twice, or on the wrong node.
     #[error("{0}")]
     Init(String),
 }
 
 impl NodeDataError {
-    /// What whoever runs the node can do about it; nothing where the error itself says it.
+    /// Advice for the operator. Empty if the error message needs none.
     pub fn advice(&self) -> &'static str {
         match self {
             Self::Storage(error) => error.advice(),
@@ -152,19 +152,19 @@ pub struct NodeData {
     segment_bytes: u64,
     boot_nonce: u64,
     keeps_leases: bool,
-    /// Whether leaders counted on this node before its start.
+    /// Whether leaders relied on leases from this node before it started.
     kept_leases: bool,
-    /// What the log holds of groups that have no state yet.
+    /// Recovered log data that no replica has claimed yet.
     unclaimed: BTreeMap<u64, RecoveredGroup>,
-    /// Shards of which the directory holds the state of another replica than the catalog has here.
+    /// Shards whose snapshot belongs to a different replica than the one that the catalog places here.
     of_others: BTreeSet<ShardId>,
-    /// The copy of the catalog that was written last, since the start.
+    /// The last copy of the catalog written since startup.
     kept: Option<Catalog>,
-    /// The newest revision of which the copy says all that a start needs.
+    /// The newest revision for which the copy has everything that a restart needs.
     kept_revision: Revision,
-    /// Room for the next one.
+    /// Space for the next copy.
     reserve: Reserve,
-    /// What is kept for queues that go on without a majority.
+    /// State for queues that keep working without a majority.
     pub(super) orphans: super::control::orphans::Orphans,
 }
 
@@ -176,7 +176,7 @@ pub struct SnapshotDir {
     segment_bytes: u64,
 }
 
-/// What a snapshot says of itself.
+/// A snapshot's metadata.
 #[derive(serde::Serialize, serde::Deserialize)]
 struct Description {
     replica: ReplicaId,
@@ -184,7 +184,7 @@ struct Description {
 }
 
 impl NodeData {
-    /// Opens or makes the directory of the node `name`, and its log.
+    /// Opens or creates the directory of the node `name`, and its log.
     ///
     /// # Errors
     /// It belongs to another node or process, cannot be written, or is damaged.
@@ -197,7 +197,7 @@ impl NodeData {
         Self::open_with(disk, path, name, entropy, LogOptions::default())
     }
 
-    /// The same with a log of another layout. Its salt is drawn here.
+    /// Like `open`, with a custom log layout. The log's salt is generated here.
     ///
     /// # Errors
     /// As for [`NodeData::open`].
@@ -218,7 +218,7 @@ impl NodeData {
         snapshot::open_directory(disk, &dir.snapshot_dir())?;
         let options = LogOptions { salt: entropy.next(), ..options };
         let segment_bytes = options.segment_bytes;
-        // The log is made before a cluster or a replica comes. It must not be made again, or the next start would find one.
+        // The log is created before any cluster or replica. A lost log must not be recreated, or the next start would miss the loss.
         let had_log = dir.identity().cluster.is_some() || !dir.identity().bootstrapped.is_empty();
         let is_segment = |name: &String| Path::new(name).extension().is_some_and(|kind| kind == "log");
         if had_log && !disk.list_dir(&dir.log_dir())?.unwrap_or_default().iter().any(is_segment) {
@@ -255,7 +255,7 @@ impl NodeData {
         self.dir.identity().cluster
     }
 
-    /// The cluster's level, as far as it is on disk that this node knows it: it may be used from then on.
+    /// The cluster's feature level as stored on this node's disk. The node may use a feature level only once it is stored.
     pub fn level(&self) -> Level {
         self.dir.identity().level
     }
@@ -265,35 +265,35 @@ impl NodeData {
         self.dir.identity().incarnation
     }
 
-    /// Lets leaders count on this node's replicas from now on; to be called before any of them is restored. It is on disk
-    /// before anybody is told, so that a start without leases still waits for those that were given before it.
+    /// Lets leaders rely on leases from this node's replicas. Call this before restoring any of them. It is on disk before any
+    /// node is told, so that a later start without leases still waits for earlier ones to expire.
     ///
     /// # Errors
-    /// The disk.
+    /// A disk error.
     pub fn keep_leases(&mut self) -> Result<(), NodeDataError> {
         self.keeps_leases = true;
         Ok(self.dir.write_document(LEASES_DOCUMENT, &true)?)
     }
 
-    /// Whether leaders may count on this node's replicas.
+    /// Whether leaders may rely on leases from this node's replicas.
     pub const fn keeps_leases(&self) -> bool {
         self.keeps_leases
     }
 
-    /// Whether leaders may have counted on them before this start, and none does any more.
+    /// Whether leases were enabled before this start, and are now disabled.
     pub const fn kept_leases_once(&self) -> bool {
         self.kept_leases && !self.keeps_leases
     }
 
-    /// All leases that were given before this start have run out.
+    /// Records that all leases granted before this start have expired.
     ///
     /// # Errors
-    /// The disk.
+    /// A disk error.
     pub fn forget_leases(&self) -> Result<(), NodeDataError> {
         Ok(self.dir.write_document(LEASES_DOCUMENT, &false)?)
     }
 
-    /// What is free on its disk, as far as the file system tells.
+    /// The free disk space, if the file system reports it.
     pub fn free_bytes(&self) -> Option<u64> {
         self.dir.disk().free_bytes(self.dir.path())
     }
@@ -312,15 +312,15 @@ impl NodeData {
     /// The last catalog that the node knew.
     ///
     /// # Errors
-    /// It is damaged.
+    /// The stored copy is corrupt.
     pub fn catalog(&self) -> Result<Option<Catalog>, NodeDataError> {
         Ok(self.dir.read_document(CATALOG_DOCUMENT)?)
     }
 
-    /// Refuses a directory that was replaced by another one under its name, or whose node was removed.
+    /// Rejects a directory that was replaced by another one under its name, or whose node was removed.
     ///
     /// # Errors
-    /// It was.
+    /// The directory's incarnation is retired.
     pub fn check_not_retired(&self, catalog: &Catalog) -> Result<(), NodeDataError> {
         let DirectoryIdentity { node, incarnation, .. } = self.dir.identity();
         if !catalog.is_retired(*incarnation) {
@@ -333,7 +333,7 @@ impl NodeData {
         })
     }
 
-    /// Sees that the directory, which is an old copy, never acts again. Returns what there is to say.
+    /// Marks the directory as a stale copy, so that it is never used again. Returns the error to report.
     pub fn give_up_old_copy(&self, found: OldCopy) -> NodeDataError {
         match self.dir.write_document(OLD_COPY_DOCUMENT, &found) {
             Ok(()) => NodeDataError::OldCopy { dir: self.dir.path().to_path_buf(), found },
@@ -341,16 +341,16 @@ impl NodeData {
         }
     }
 
-    /// Keeps a copy of the catalog; the first one decides which cluster the node belongs to. A revision that tells of slots that
-    /// moved, and of nothing else, is not written: while slots move there are several a second, each would stop the node for a
-    /// sync, and a node that starts hears of them anew.
+    /// Persists a copy of the catalog. The first copy determines which cluster the node belongs to. A revision that only changes slot
+    /// owners is not written: a migration produces several per second, each would stall the node for a sync, and a restarted node
+    /// learns them again.
     ///
-    /// `false`: the disk has no room for it, and what was kept back for it is used up. The replicas that are here go on by the catalog in memory; but none may come or go
-    /// before this has been `true`, or the next start would take one that came for [left over](Self::leftovers), and
-    /// miss one that went.
+    /// Returns `false` if the disk is full and the reserve is used up. Existing replicas continue with the catalog in memory. But no
+    /// replica may be added or removed until this returns `true`, or the next start would treat an added one as
+    /// [left over](Self::leftovers), and miss a removed one.
     ///
     /// # Errors
-    /// The disk, or the catalog of another cluster.
+    /// A disk error, or the catalog belongs to another cluster.
     pub fn keep_catalog(&mut self, catalog: &Catalog) -> Result<bool, NodeDataError> {
         while self.kept_revision < catalog.revision {
             match self.write_catalog(catalog) {
@@ -374,10 +374,10 @@ impl NodeData {
         Ok(())
     }
 
-    /// Brings the replicas back that the directory holds.
+    /// Recovers all replicas in the directory.
     ///
     /// # Errors
-    /// A state is damaged, or was here and is gone.
+    /// A snapshot is corrupt or lost.
     pub fn restore_all(&mut self, catalog: Option<&Catalog>) -> Result<Vec<Replica>, NodeDataError> {
         let name = self.dir.identity().node.clone();
         let mut found = Vec::new();
@@ -391,7 +391,7 @@ impl NodeData {
         for (shard, replica, place) in known {
             match self.restore(shard, replica, place) {
                 Ok(restored) => found.extend(restored),
-                // Of one that the cluster gave up: its removal is resumed.
+                // The snapshot is of a replica that the cluster removed, so resume that removal.
                 Err(NodeDataError::OtherReplica { .. }) => drop(self.of_others.insert(shard)),
                 Err(error) => return Err(error),
             }
@@ -402,7 +402,7 @@ impl NodeData {
     fn restore(&mut self, shard: ShardId, id: ReplicaId, place: usize) -> Result<Option<Replica>, NodeDataError> {
         let snapshots = self.snapshots();
         let Some((description, machine, bytes)) = snapshots.read(shard)? else {
-            // A replica that was sent its state has no mark, but its log begins after that state.
+            // A replica that received its snapshot has no bootstrap mark, but its log begins after that snapshot.
             let had_state = |logged: &RecoveredGroup| logged.compacted.index > 0 || !logged.entries.is_empty();
             if self.dir.is_bootstrapped(shard, id) || self.unclaimed.get(&shard.0).is_some_and(had_state) {
                 return Err(NodeDataError::Lost { shard, dir: self.dir.path().to_path_buf() });
@@ -414,7 +414,7 @@ impl NodeData {
             return Err(NodeDataError::OtherReplica { path, shard, found, expected: id });
         }
         let logged = self.unclaimed.remove(&shard.0).unwrap_or_default();
-        // The log is cut behind a state only when that is on disk: what lies between them was here, and is gone.
+        // The log is compacted only up to a durable snapshot, so a gap between them means lost data.
         if logged.compacted.index > description.point.index.0 {
             let dir = self.dir.path().to_path_buf();
             return Err(NodeDataError::Restore { dir, shard, error: RestoreError::Gap });
@@ -446,11 +446,11 @@ impl NodeData {
         Ok(replica)
     }
 
-    /// Forms a data shard here, from the catalog's record of its birth; or brings the replica back, which is there already
-    /// when the copy of the catalog was missing at the start.
+    /// Bootstraps a data shard here from its initial membership in the catalog. Recovers the replica instead if it already exists,
+    /// which happens when the copy of the catalog was missing at startup.
     ///
     /// # Errors
-    /// The disk, or the shard was formed here before and its state is gone.
+    /// A disk error, or the shard was bootstrapped here before and its snapshot is gone.
     pub fn give_birth(
         &mut self,
         catalog: &Catalog,
@@ -472,7 +472,7 @@ impl NodeData {
         self.bear((shard.id, id, shard.place(id)), point, Machine::Data(keyspace.into()))
     }
 
-    /// Forms the catalog's group of a new cluster here.
+    /// Bootstraps the catalog's group of a new cluster here.
     ///
     /// # Errors
     /// The node belongs to a cluster, or is not the catalog's first member.
@@ -495,14 +495,14 @@ impl NodeData {
                 first.node
             )));
         }
-        // The mark decides; a node that belonged to a cluster before there is one could never create it.
+        // Write the bootstrap mark first: a node that joined the cluster and crashed before that could never create it.
         let cluster = catalog.cluster;
         let replica = self.bear((ShardId::CATALOG, first.id, 0), point, Machine::Catalog(Arc::new(catalog)))?;
         self.dir.join_cluster(cluster)?;
         Ok(replica)
     }
 
-    /// The state first, then the mark: a crash between them leaves a replica that is simply there.
+    /// Writes the snapshot, then the bootstrap mark. A crash between them leaves a replica that recovers normally.
     fn bear(
         &mut self,
         (shard, id, place): (ShardId, ReplicaId, usize),
@@ -517,10 +517,10 @@ impl NodeData {
         self.revive((shard, id, place), point, machine, RecoveredGroup::default(), 0)
     }
 
-    /// A replica that joins a shard: it has nothing until the leader sends it the state. Or brings it back, as above.
+    /// Creates a replica that joins a shard, and is empty until the leader sends a snapshot. Recovers the replica if it already exists.
     ///
     /// # Errors
-    /// What the log has of it is damaged.
+    /// Its data on disk is corrupt.
     pub fn newcomer(&mut self, shard: &ShardRecord, id: ReplicaId) -> Result<Replica, NodeDataError> {
         if let Some(replica) = self.restore(shard.id, id, shard.place(id))? {
             return Ok(replica);
@@ -530,8 +530,8 @@ impl NodeData {
         self.revive((shard.id, id, shard.place(id)), SnapshotPoint::default(), Machine::Empty, logged, 0)
     }
 
-    /// `place` sets the elections of a group's replicas apart; a replica has the place of the one that it replaces.
-    /// `took_part`: whether the replica may have voted or heard a leader before this start.
+    /// `place` staggers the election timeouts of a group's replicas. A replacement inherits the place of the replica that it replaces.
+    /// `took_part` says whether the replica may have voted or confirmed a leader before this start.
     fn group_options(&self, place: usize, took_part: bool) -> GroupOptions {
         let ticks = |ms: u128| (ms / TICK.as_millis()) as usize;
         let lease_ticks = ticks(450);
@@ -539,7 +539,7 @@ impl NodeData {
         GroupOptions {
             heartbeat_ticks: ticks(50),
             lease_ticks,
-            // The first tick may come at once.
+            // Add one, because the first tick may come immediately.
             quiet_ticks: if quiet { lease_ticks + 1 } else { 0 },
             keeps_leases: self.keeps_leases,
             election_ticks: ticks(600) + place * ticks(100),
@@ -548,16 +548,15 @@ impl NodeData {
             uncommitted_bytes_max: 256 << 20,
             committed_bytes_max: 8 << 20,
             boot_nonce: self.boot_nonce,
-            // What is in the catalog spreads from each of its voters.
         }
     }
 }
 
 impl SnapshotDir {
-    /// Writes a state that stands for `point`. Returns its size, and what it replaces.
+    /// Writes a snapshot at `point`. Returns its size, and the snapshots that it replaces.
     ///
     /// # Errors
-    /// The disk.
+    /// A disk error.
     pub fn write(
         &self,
         shard: ShardId,
@@ -572,19 +571,19 @@ impl SnapshotDir {
         writer.finish()
     }
 
-    /// Removes the states of a replica that is destroyed; of large ones it takes its time.
+    /// Removes the snapshots of a destroyed replica. Large files are removed slowly.
     ///
     /// # Errors
-    /// The disk. It can be done again.
+    /// A disk error. The call can be retried.
     pub fn remove_all(&self, shard: ShardId) -> Result<(), StorageError> {
         snapshot::remove_all(&self.disk, &self.dir, shard.0)
     }
 
-    /// Starts to write a state that another node sends. It leaves the log of this one room for its next segment, so that the
-    /// node's other shards go on.
+    /// Starts writing a snapshot that another node sends. It leaves space for the log's next segment, so that the node's other
+    /// shards keep working.
     ///
     /// # Errors
-    /// The disk.
+    /// A disk error.
     pub fn receiver(
         &self,
         shard: ShardId,
@@ -596,10 +595,10 @@ impl SnapshotDir {
         Ok(writer)
     }
 
-    /// Starts to write a state that stands for `point`.
+    /// Starts writing a snapshot at `point`.
     ///
     /// # Errors
-    /// The disk.
+    /// A disk error.
     pub fn writer(&self, shard: ShardId, id: ReplicaId, point: &SnapshotPoint) -> Result<SnapshotWriter, StorageError> {
         let description = Description { replica: id, point: point.clone() };
         let json = serde_json::to_vec(&description).expect("a description is plain data");
@@ -621,8 +620,8 @@ impl SnapshotDir {
     }
 }
 
-/// The logged entries that follow a snapshot, where the log reaches it with the same entry there. Otherwise what the log
-/// holds was never committed, and it must start afresh after the snapshot.
+/// The logged entries after a snapshot, if the log has the snapshot's term at its index. Otherwise `None`: the logged entries were
+/// never committed, and the log must restart after the snapshot.
 fn entries_after(start: &SnapshotPoint, logged: RecoveredGroup) -> Option<Vec<LogEntry>> {
     let known_term = if logged.compacted.index == start.index.0 {
         Some(logged.compacted.term)

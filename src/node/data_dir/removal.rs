@@ -1,21 +1,21 @@
-//! What a replica leaves on the disk goes when the cluster has given the replica up (docs/internals/consistency.md: named removal, R16).
+//! Deletes a replica's files after the cluster has removed it (docs/internals/consistency.md: named removal, R16).
 //!
-//! The order makes a crash at any point harmless: the copy of the catalog that does not list the replica is on disk first, so no
-//! start brings it back; then its log is forgotten (by the engine, in a batch); then its states go, then its mark. What a crash
-//! leaves is found at the next start, by [`NodeData::leftovers`], and goes in the same way.
+//! The order makes a crash at any point harmless. First the copy of the catalog without the replica is on disk, so no restart brings
+//! the replica back. Then the engine forgets its log, in a batch. Then its snapshots are deleted, and finally its bootstrap mark. After
+//! a crash, [`NodeData::leftovers`] finds the remains at startup, and they are removed in the same way.
 //!
-//! Invariant: nothing is removed of a shard of which the catalog lists the replica that is here.
+//! Invariant: no data is removed for a shard whose local replica is listed in the catalog.
 
 use super::{NodeData, NodeDataError};
 use crate::storage::snapshot;
 use crate::topology::{Catalog, ShardId};
 
 impl NodeData {
-    /// Shards of which something is on the disk, and no replica is here by this catalog; to be asked when the replicas have been
-    /// restored. Their logs are to be forgotten, and then they are to be destroyed as this says.
+    /// Shards that have data on disk but no replica here according to this catalog. Call this after the replicas are restored.
+    /// The caller must forget their logs, and then destroy them in the order that the module describes.
     ///
     /// # Errors
-    /// The disk.
+    /// A disk error.
     pub fn leftovers(&self, catalog: &Catalog) -> Result<Vec<ShardId>, NodeDataError> {
         let identity = self.dir.identity();
         let listed = |shard: &ShardId| catalog.replicas_on(&identity.node).any(|(record, _)| record.id == *shard);
@@ -30,16 +30,16 @@ impl NodeData {
         Ok(found)
     }
 
-    /// Ends the removal of a shard's replica, whose log has been forgotten durably and whose
-    /// [states are gone](super::SnapshotDir::remove_all).
+    /// Completes the removal of a shard's replica, once its log is durably forgotten and its
+    /// [snapshots are gone](super::SnapshotDir::remove_all).
     ///
     /// # Errors
-    /// The disk. It can be done again.
+    /// A disk error. The call can be retried.
     pub fn end_removal(&mut self, shard: ShardId) -> Result<(), NodeDataError> {
         self.dir.unmark_bootstrapped(shard)?;
         self.unclaimed.remove(&shard.0);
         self.of_others.remove(&shard);
-        // There may be room again.
+        // There may be space for the reserve again.
         Ok(self.reserve.hold()?)
     }
 }

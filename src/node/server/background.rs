@@ -1,5 +1,5 @@
-//! Work that must not take anything from the requests: on a thread of its own with a low priority, and not faster than the
-//! disk can bear beside the log.
+//! Background work that must not slow down requests. It runs on its own low-priority thread, and is throttled so that it leaves
+//! disk bandwidth for the log.
 
 use std::thread;
 use std::time::Duration;
@@ -9,22 +9,22 @@ use tokio::sync::oneshot;
 use crate::net::scheduling::yield_to_others;
 use crate::net::{Clock, Moment};
 
-/// States are written to disk no faster than this, so that the syncs of the log wait behind little.
+/// The rate limit for writing snapshots, so that the log's syncs are not delayed for long.
 const DISK_BYTES_PER_SECOND: u64 = 64 << 20;
 
-/// Does work on a thread that yields to the others. The receiver fails if the work panics.
+/// Runs work on a low-priority thread. The receiver fails if the work panics.
 pub fn spawn<T: Send + 'static>(name: &str, work: impl FnOnce() -> T + Send + 'static) -> oneshot::Receiver<T> {
     let (done, receiver) = oneshot::channel();
     let thread = thread::Builder::new().name(name.to_owned()).spawn(move || {
         yield_to_others();
-        // Nobody may be waiting any more.
+        // The receiver may have been dropped.
         drop(done.send(work()));
     });
     thread.expect("the operating system starts a thread");
     receiver
 }
 
-/// A limit to what goes to the disk in the background.
+/// A rate limiter for background disk writes.
 pub struct Pace {
     clock: Clock,
     began: Moment,
@@ -32,12 +32,12 @@ pub struct Pace {
 }
 
 impl Pace {
-    /// Begins now.
+    /// Starts measuring now.
     pub fn new(clock: Clock) -> Self {
         Self { began: clock.now(), clock, bytes: 0 }
     }
 
-    /// Waits until so many more bytes may be written.
+    /// Sleeps until `bytes` more may be written.
     pub fn wait_for(&mut self, bytes: usize) {
         self.bytes += bytes as u64;
         let due = Duration::from_micros(self.bytes.saturating_mul(1_000_000) / DISK_BYTES_PER_SECOND);

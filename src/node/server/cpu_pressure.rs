@@ -1,18 +1,17 @@
-//! Whether this thread has to wait for a processor, as the operating system counts it.
+//! Detects CPU pressure from this thread's run queue wait time, as reported by the operating system.
 //!
-//! Where processors are short, a thread that waits for the disk lets others run; where they are not, it leaves its
-//! own processor idle.
+//! Under CPU pressure, a thread that blocks on the disk lets others run. Without it, the thread leaves its CPU idle.
 
 use std::time::Duration;
 
 use crate::net::Moment;
 
-/// Processors are short where a thread waits for one for this part of the time.
+/// CPUs are scarce if a thread waits for one for at least `1 / SHORT_PART` of the time.
 const SHORT_PART: u32 = 8;
-/// A shorter time says little.
+/// The minimum sampling interval. Shorter ones are too noisy.
 const LOOK: Duration = Duration::from_millis(20);
 
-/// What was seen of how long a thread waited.
+/// Samples of a thread's run queue wait time.
 #[derive(Debug, Default)]
 pub struct CpuPressure {
     seen: Option<(Moment, Duration)>,
@@ -20,9 +19,9 @@ pub struct CpuPressure {
 }
 
 impl CpuPressure {
-    /// Takes how long the thread has waited until `now`.
+    /// Records the thread's total wait time up to `now`.
     pub fn look(&mut self, now: Moment, waited: Option<Duration>) {
-        // What the system tells no more holds no more.
+        // If the system no longer reports wait times, discard the earlier verdict.
         let Some(waited) = waited else { return *self = Self::default() };
         let Some((then, before)) = self.seen else { return self.seen = Some((now, waited)) };
         let passed = now.since(then);
@@ -32,7 +31,7 @@ impl CpuPressure {
         }
     }
 
-    /// Whether processors are short.
+    /// Whether CPUs are scarce.
     pub const fn is_short(&self) -> bool {
         self.is_short
     }

@@ -1,8 +1,8 @@
-//! How this node reaches others: at the address that the cluster has accepted, and else where this node's own file has them.
+//! Connects to other nodes, at the address that the cluster has accepted, or else at the one in this node's `shards.toml`.
 //!
-//! So nodes that all came back at new addresses find each other by their files, and can accept the file that says so. Nobody's address is
-//! taken from who calls: anybody could draw the connections of others to himself. Who answers has to be who is meant, by cluster, name and
-//! incarnation; anybody else is as good as nobody.
+//! So nodes that all restarted at new addresses find each other through their files, and can then accept the new file. An address is never
+//! learned from an inbound connection, because any caller could then divert another node's traffic. The responder's cluster, name and
+//! incarnation must match the target, or the attempt fails.
 
 use std::io;
 use std::rc::Rc;
@@ -14,11 +14,11 @@ use crate::net::tls::{Keyring, LinkKey, Stream};
 use crate::protocol::internal::control::{Hello, PeerRole, Welcome};
 use crate::topology::{Catalog, NodeName, Release};
 
-/// A connection to the right node.
+/// A connection to a node whose identity has been checked.
 pub struct Reached {
     /// The connection.
     pub stream: Rc<Stream>,
-    /// What the node said of itself.
+    /// The node's `Welcome`.
     pub welcome: Welcome,
     /// What it sent after that.
     pub rest: Vec<u8>,
@@ -38,8 +38,8 @@ impl Node {
         Target::of_node(self.engine.catalog()?, &self.file.borrow(), name)
     }
 
-    /// Says so, once, where the cluster has this node elsewhere than it listens. It may have been cut off while it was to move. Where its own
-    /// file is newer the cluster is about to follow.
+    /// Logs an error, once, if the accepted address of this node differs from its listen address. The node may have been partitioned when
+    /// its address changed. Nothing is logged if its own file is newer, because the cluster is about to accept that.
     pub fn check_address(&mut self, catalog: &Catalog) {
         let accepted = catalog.addr(&self.name).filter(|_| self.file.borrow().version <= catalog.version);
         if let (Some(accepted), Some(listens)) = (accepted, &self.listens)
@@ -52,7 +52,7 @@ impl Node {
         }
     }
 
-    /// This node, as one who asks others.
+    /// A client for control requests from this node.
     pub fn operator(&self) -> Operator {
         Operator {
             name: self.name.to_string(),
@@ -62,7 +62,7 @@ impl Node {
         }
     }
 
-    /// Its keys, and what it demands of others.
+    /// The node's keys and access policy.
     pub const fn keyring(&self) -> &Keyring {
         &self.links.table.keyring
     }
@@ -80,10 +80,10 @@ impl Node {
     }
 }
 
-/// Connects to a node, as another node or as somebody who only wants to know.
+/// Connects to a node in the given role: as a peer, or only to query it.
 ///
 /// # Errors
-/// It was not reached. [`io::ErrorKind::ConnectionRefused`]: nobody listens where it should be.
+/// The node was not reached. [`io::ErrorKind::ConnectionRefused`] means that no process listens at its address.
 pub async fn connect(shared: &SharedNode, target: &Target, role: PeerRole) -> io::Result<Reached> {
     let accepted = connect_at(shared, target, &target.addr, role);
     let Some(addr) = &target.elsewhere else { return accepted.await };
@@ -94,7 +94,7 @@ pub async fn connect(shared: &SharedNode, target: &Target, role: PeerRole) -> io
     })
 }
 
-/// The same, at just this address.
+/// Like `connect`, but tries only this address.
 ///
 /// # Errors
 /// As [`connect`].
@@ -103,7 +103,7 @@ pub async fn connect_at(shared: &SharedNode, target: &Target, addr: &str, role: 
     dial(&credentials, |key| connect_with(shared, target, addr, role, key), io::Error::other).await
 }
 
-/// The same, with just this key, or plain.
+/// Like `connect_at`, but tries only this key, or a plain connection if there is none.
 ///
 /// # Errors
 /// As [`connect`].
@@ -117,7 +117,7 @@ pub async fn connect_with(
     let hello = shared.borrow().hello(role, target.node.clone());
     let (stream, welcome, rest) = handshake::connect(shared, addr, &hello, key).await?;
     let mut recognized = target.recognize(&welcome);
-    // Another directory of the cluster may know more than this node does, and tell it so. It is not who messages are for.
+    // Another incarnation may have a newer catalog and may be queried for it, but it must not receive peer messages.
     if let Some(known) = target.incarnation.filter(|known| role == PeerRole::Node && *known != welcome.incarnation) {
         recognized = Err(format!("incarnation {} answers there, and not {known}", welcome.incarnation));
     }

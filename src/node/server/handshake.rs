@@ -1,4 +1,4 @@
-//! The beginning of a connection: who is there, and whether it may be.
+//! The link handshake (`Hello` and `Welcome`), which identifies the peer and admits or rejects it.
 
 use std::io;
 use std::rc::Rc;
@@ -14,28 +14,28 @@ use crate::protocol::internal::control::{Hello, Welcome};
 use crate::protocol::internal::frame::{Kind, PREAMBLE, put_message};
 use crate::topology::{Incarnation, Level};
 
-/// How long a newcomer may take to say who it is.
+/// How long a new peer may take to send its `Hello`.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// How long a connection may take to be made, and then to be welcomed.
+/// Timeouts for connecting, and then for receiving the `Welcome`.
 const CONNECT_MAX: Duration = Duration::from_secs(1);
 const WELCOME_MAX: Duration = Duration::from_secs(2);
-/// How long what was sent may stay without TCP's acknowledgement. Without it, a link that was cut for half a minute would
-/// sleep as long again after the cut has ended, because TCP doubles its pauses.
+/// How long sent data may remain unacknowledged by TCP. Without this limit, a link that was partitioned for half a minute would
+/// stall as long again afterwards, because of TCP's exponential backoff.
 const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(2);
 
-/// A connection that may stay.
+/// A connection that passed the handshake.
 pub struct Accepted {
-    /// What it speaks.
+    /// Its protocol.
     pub dialect: Dialect,
-    /// What it understands.
+    /// The peer's feature level.
     pub level: Level,
-    /// The data directory of a node.
+    /// The peer's incarnation, if it is a node.
     pub incarnation: Option<Incarnation>,
     /// What it sent after its `Hello`.
     pub rest: Vec<u8>,
 }
 
-/// Waits for the first byte and leaves it there.
+/// Peeks at the first byte.
 pub async fn first_byte(stream: &TcpStream) -> io::Result<u8> {
     let mut byte = [0];
     match stream.peek(&mut byte).await? {
@@ -44,7 +44,7 @@ pub async fn first_byte(stream: &TcpStream) -> io::Result<u8> {
     }
 }
 
-/// The accepting end.
+/// The accepting side of the handshake.
 pub async fn accept(shared: &SharedNode, stream: &Rc<Stream>) -> io::Result<Accepted> {
     let (hello, rest) = tokio::time::timeout(PATIENCE, read_greeting(stream, true, Kind::Hello)).await??;
     let hello: Hello = serde_json::from_slice(&hello).map_err(|e| invalid(format!("malformed Hello: {e}")))?;
@@ -80,7 +80,7 @@ pub async fn accept(shared: &SharedNode, stream: &Rc<Stream>) -> io::Result<Acce
     }
 }
 
-/// The connecting end: with this key, or plain.
+/// The connecting side of the handshake. Uses TLS if `key` is given.
 pub async fn connect(
     shared: &SharedNode,
     addr: &str,
@@ -120,7 +120,7 @@ async fn read_greeting(stream: &Stream, preamble: bool, kind: Kind) -> io::Resul
     }
 }
 
-/// Writes all of it.
+/// Writes all of `bytes`.
 pub async fn write_all(stream: &Stream, mut bytes: &[u8]) -> io::Result<()> {
     while !bytes.is_empty() {
         stream.writable().await?;
@@ -133,7 +133,7 @@ pub async fn write_all(stream: &Stream, mut bytes: &[u8]) -> io::Result<()> {
     Ok(())
 }
 
-/// Ends the sending direction, so that the other end sees what was sent and then the end.
+/// Shuts down the write half, so that the peer receives the pending data and then end of file.
 pub fn shut_down(stream: &Stream) {
     stream.shut_down(std::net::Shutdown::Write);
 }
@@ -145,7 +145,7 @@ pub async fn closed(stream: &Stream) {
         match stream.try_read(&mut sink) {
             Err(e) if e.kind() == io::ErrorKind::WouldBlock => {}
             Ok(0) | Err(_) => return,
-            // A socket that is ready does not wait, and who was refused must not keep the node to himself.
+            // A ready socket never suspends the task, so yield to keep a rejected peer from monopolizing the node.
             Ok(_) => tokio::task::yield_now().await,
         }
     }

@@ -1,12 +1,12 @@
-//! How a node sleeps longer while nobody wants anything of it.
+//! Idle sleep: an idle node ticks less often, to save CPU.
 //!
-//! Ticks and heartbeats are close to each other so that a node that hangs is missed soon, and waking for them is all that an idle node
-//! spends. Asleep, it has one heartbeat for each tick, however far these are apart. Its elections come later by that, never sooner.
+//! Ticks and heartbeats are frequent so that a hung node is detected quickly, and waking for them is an idle node's only cost. A sleeping
+//! node sends one heartbeat per tick, however far apart the ticks are. This can delay its elections, but never hastens them.
 //!
-//! - A node of its own sleeps for a third of an election time, so that followers who are awake keep their leader. It wakes when one is
-//!   silent who should speak.
-//! - The nodes of one process (`pontoon dev`) hang together, and one that ends closes its connections: so they sleep for a second. But the
-//!   first that gets something to do wakes all, since the ticks of one that is awake must not run out while the leader sleeps.
+//! - A standalone node sleeps for a third of the election timeout, so that followers that are awake keep their leader. It wakes up when
+//!   a peer is unexpectedly silent.
+//! - Nodes in one process (`pontoon dev`) hang together, and one that stops closes its connections, so they sleep for a second. The
+//!   first to get work wakes all, because an awake node's election timeout must not expire while its leader sleeps.
 
 use std::time::Duration;
 
@@ -17,15 +17,15 @@ use crate::net::Moment;
 use crate::node::engine::TICK;
 use crate::node::replica::ReadOptions;
 
-/// How much longer everything takes that is done now and then: in the nodes of one process, and in a node of its own.
+/// The factor by which periodic work slows down: for nodes that share a process, and for a standalone node.
 const SLOWER_TOGETHER: u32 = 40;
 const SLOWER_ALONE: u32 = 8;
-/// How late a heartbeat may be before a node wakes for it.
+/// How late a peer's heartbeat may be before a node wakes up.
 const LATE: Duration = Duration::from_millis(100);
-/// How long a node stays awake after it had something to do.
+/// How long a node stays awake after its last activity.
 const AWAKE: Duration = Duration::from_secs(5);
 
-/// What the nodes of one process know of each other's sleep: how many are awake. By default a node does not sleep.
+/// The count of awake nodes, shared by the nodes of one process. With the default value, a node never sleeps.
 #[derive(Clone, Debug, Default)]
 pub struct IdleSleep {
     awake: Option<watch::Sender<usize>>,
@@ -33,18 +33,18 @@ pub struct IdleSleep {
 }
 
 impl IdleSleep {
-    /// For nodes that each get a clone of it.
+    /// For nodes in one process, each of which gets a clone.
     pub fn together() -> Self {
         Self { awake: Some(watch::Sender::new(0)), slower: SLOWER_TOGETHER }
     }
 
-    /// For a node of its own. It does not sleep where its reads count on frequent ticks: for a lease, or to be nearly fresh.
+    /// For a standalone node. It never sleeps if its reads need frequent ticks, for leases or for a tight staleness bound.
     pub fn alone(reads: ReadOptions) -> Self {
         let may_sleep = !reads.lease && reads.max_staleness >= 10 * TICK * SLOWER_ALONE;
         Self { awake: may_sleep.then(|| watch::Sender::new(0)), slower: SLOWER_ALONE }
     }
 
-    /// Waits for so long; while all sleep longer, or until one wakes.
+    /// Sleeps for `usual`. While all nodes sleep, sleeps longer, or until one wakes up.
     pub async fn pause(&self, usual: Duration) {
         match &self.awake {
             Some(awake) if *awake.borrow() == 0 => {
@@ -61,16 +61,16 @@ pub struct Ticks {
     idle_sleep: IdleSleep,
     others: watch::Receiver<usize>,
     interval: Interval,
-    /// Whether the next tick is far away.
+    /// Whether the next tick is delayed by sleep.
     sleeps: bool,
     is_awake: bool,
-    /// When it last had something to do.
+    /// The time of its last activity.
     stirred: Moment,
     ticked: Moment,
 }
 
 impl Ticks {
-    /// The first comes at once.
+    /// The first tick fires immediately.
     pub fn new(idle_sleep: IdleSleep, now: Moment) -> Self {
         let mut interval = interval(TICK);
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -78,7 +78,7 @@ impl Ticks {
         Self { idle_sleep, others, interval, sleeps: false, is_awake: false, stirred: now, ticked: now }
     }
 
-    /// Waits for the next tick. Nothing is lost when that is given up, and begun again.
+    /// Waits for the next tick. Cancellation safe.
     pub async fn next(&mut self) {
         if self.sleeps {
             tokio::select! {
@@ -91,7 +91,7 @@ impl Ticks {
         self.interval.tick().await;
     }
 
-    /// How many ticks have passed with this one, as far as they were slept through.
+    /// The number of ticks that this one stands for, including those that were slept through.
     pub fn passed(&mut self, now: Moment) -> u64 {
         let since = now.since(std::mem::replace(&mut self.ticked, now));
         match self.idle_sleep.awake {
@@ -105,12 +105,12 @@ impl Ticks {
         self.idle_sleep.awake.is_some() && (!self.is_awake || now.since(self.stirred) >= AWAKE)
     }
 
-    /// For how long a node that sleeps, and is well, may be silent.
+    /// How long a healthy sleeping node may be silent.
     pub fn silence_max(&self) -> Duration {
         TICK * self.idle_sleep.slower + LATE
     }
 
-    /// Takes whether the node has something to do, and lets it sleep when none has.
+    /// Records whether the node is active, and lets it sleep if no node is.
     pub fn rest(&mut self, is_stirred: bool, now: Moment) {
         let Some(awake) = &self.idle_sleep.awake else { return };
         if is_stirred {

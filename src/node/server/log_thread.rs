@@ -1,9 +1,9 @@
-//! Where batches are written to the log: on a thread of its own, so that reads and messages go on while the disk works; but a
-//! small batch on a quick disk, while nothing else is asked for or processors are short, at once, which saves two switches
-//! between threads.
+//! Writes batches to the log. This normally happens on a dedicated thread, so that reads and messages continue during disk I/O. A
+//! small batch on a fast disk is written inline instead, if no other requests are arriving or CPUs are scarce, which saves two
+//! context switches.
 //!
-//! One batch at a time; what gathers meanwhile is the next batch (group commit that adapts to the disk). A failed write
-//! or sync ends the node: what was promised to be durable may not be, and trying again would hide it.
+//! One batch is in flight at a time, and whatever accumulates meanwhile forms the next (group commit that adapts to the disk). A failed
+//! write or sync stops the node: data that was promised to be durable may not be, and a retry would hide that.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, mpsc};
@@ -29,14 +29,14 @@ pub const SYNC_BUCKETS: [Duration; 10] = [
     Duration::from_secs(1),
 ];
 
-/// How long writing and syncing batches took.
+/// A histogram of the time to write and sync a batch.
 #[derive(Debug, Default)]
 pub struct SyncTimes {
     /// Batches per bucket; the last one holds those above all bounds.
     pub buckets: [AtomicU64; SYNC_BUCKETS.len() + 1],
-    /// All times together, in microseconds.
+    /// The total time, in microseconds.
     pub sum_us: AtomicU64,
-    /// When the batch that is under way began, in microseconds of the node's clock; zero: there is none.
+    /// When the current batch began, in microseconds of the node's clock. Zero if none is in flight.
     began_us: AtomicU64,
 }
 
@@ -48,7 +48,7 @@ impl SyncTimes {
         self.began_us.store(0, Ordering::Relaxed);
     }
 
-    /// How many batches there were, and how long they took together.
+    /// The number of batches, and their total time.
     pub fn totals(&self) -> (u64, Duration) {
         let count = self.buckets.iter().map(|bucket| bucket.load(Ordering::Relaxed)).sum();
         (count, Duration::from_micros(self.sum_us.load(Ordering::Relaxed)))
@@ -63,19 +63,19 @@ impl SyncTimes {
     }
 }
 
-/// A batch that came back.
+/// The result of writing a batch.
 pub struct Written {
-    /// The batch, to be used again.
+    /// The batch, for reuse.
     pub batch: WriteBatch,
     /// Whether it is on disk.
     pub result: Result<(), StorageError>,
-    /// Groups that keep old segments from being used again: time for a snapshot of each.
+    /// Groups that pin old segments, and should therefore take a snapshot.
     pub pinned_by: Vec<u64>,
     /// How long it took.
     took: Duration,
 }
 
-/// The log, and who measures it.
+/// The log, with the clock and metrics that time its writes.
 struct Pen {
     log: SegmentLog,
     clock: Clock,
@@ -94,8 +94,8 @@ impl Pen {
     }
 }
 
-/// Where batches are written: by the log's thread, or here and now while the disk is quick and there is little else to do, or no
-/// processor to do it. Handing a batch over and taking it back costs about as much processor time as a small batch itself.
+/// Writes each batch either on the log thread or inline. Inline writes need a fast disk, and either little other work or no spare
+/// CPU for it. A round trip to the thread costs about as much CPU time as writing a small batch.
 pub struct LogWriter {
     pen: Arc<Mutex<Pen>>,
     thread: mpsc::Sender<WriteBatch>,
@@ -104,21 +104,21 @@ pub struct LogWriter {
     idle_period: IdlePeriod,
 }
 
-/// Whether clients wait for what is being written and ask for nothing else meanwhile, as they do who come through one proxy in step.
-/// Only a batch that the thread writes can tell.
+/// Detects that clients send nothing while a batch is being written, as when they run in lockstep through one proxy.
+/// Only a batch that the thread writes can show this.
 #[derive(Debug, Default)]
 struct IdlePeriod {
-    /// Batches that may be written here before the thread gets one again.
+    /// Batches that may be written inline before the thread gets one again.
     left: u32,
 }
 
 impl IdlePeriod {
-    /// So many requests came while the thread wrote a batch.
+    /// Records how many requests arrived while the thread wrote a batch.
     const fn note(&mut self, came_meanwhile: usize) {
         self.left = if came_meanwhile <= REQUESTS_HERE_MAX { LULL_BATCHES } else { 0 };
     }
 
-    /// Whether it still lasts, for all that is known; to be asked once for each batch.
+    /// Whether the idle period is assumed to continue. Call this once per batch.
     const fn lasts(&mut self) -> bool {
         let lasts = self.left > 0;
         self.left = self.left.saturating_sub(1);
@@ -126,10 +126,10 @@ impl IdlePeriod {
     }
 }
 
-/// Whether the disk is quick, by the last batches.
+/// Whether the disk is fast, judging by recent batches.
 #[derive(Debug)]
 struct Trust {
-    /// Quick batches that are still to be seen before one is written here.
+    /// Fast batches that are still needed before one is written inline.
     wanting: u32,
 }
 
@@ -140,7 +140,7 @@ impl Default for Trust {
 }
 
 impl Trust {
-    /// A batch took so long; where processors are short, waiting for one was a part of it.
+    /// Records a batch's duration. Under CPU pressure, that includes waiting for a CPU.
     fn note(&mut self, took: Duration, is_crowded: bool) {
         if took >= if is_crowded { SLOW_CROWDED } else { SLOW } {
             self.wanting = QUICK_AFTER_SLOW;
@@ -183,7 +183,7 @@ impl LogWriter {
         }
     }
 
-    /// Whether this batch may hold up the caller, to whom so many requests came since the last one. None may be with the thread.
+    /// Whether to write this batch inline, given the number of requests since the last one. No batch may be in flight on the thread.
     pub fn is_quick_for(&mut self, batch: &WriteBatch, requests: usize) -> bool {
         let is_small = batch.len() <= BYTES_HERE_MAX && requests <= REQUESTS_HERE_MAX;
         let is_alone = is_small || self.cpu_pressure.is_short() || self.idle_period.lasts();
@@ -191,59 +191,59 @@ impl LogWriter {
         may_wait && !batch.makes_room() && self.disk.holds() && lock(&self.pen).log.has_room_for(batch)
     }
 
-    /// Looks whether processors are short; to be called now and then, by the caller of [`Self::write`].
+    /// Samples CPU pressure. Call this periodically, from the thread that calls [`Self::write`].
     pub fn look_around(&mut self, now: Moment) {
         self.cpu_pressure.look(now, scheduling::waited_for_processor());
     }
 
-    /// Whether processors are short.
+    /// Whether CPUs are scarce.
     pub const fn is_crowded(&self) -> bool {
         self.cpu_pressure.is_short()
     }
 
-    /// Writes a batch and syncs it. None may be with the thread.
+    /// Writes and syncs a batch inline. No batch may be in flight on the thread.
     pub fn write(&self, batch: WriteBatch) -> Written {
         lock(&self.pen).write(batch)
     }
 
-    /// Gives a batch to the thread. `false`: it has ended.
+    /// Sends a batch to the thread. Returns `false` if the thread has exited.
     pub fn hand_over(&self, batch: WriteBatch) -> bool {
         self.thread.send(batch).is_ok()
     }
 
-    /// Learns from a batch that came back how quick the disk is.
+    /// Updates the estimate of the disk's speed from a completed batch.
     pub fn note(&mut self, written: &Written) {
         self.disk.note(written.took, self.cpu_pressure.is_short());
     }
 
-    /// Learns how many requests came while the thread wrote a batch.
+    /// Records how many requests arrived while the thread wrote a batch.
     pub const fn note_requests(&mut self, came_meanwhile: usize) {
         self.idle_period.note(came_meanwhile);
     }
 }
 
 fn lock(pen: &Mutex<Pen>) -> MutexGuard<'_, Pen> {
-    // What is half written by who panicked with it must not be gone on with.
+    // A panic may have left a write half done, so the log must not be used again.
     pen.lock().expect("nobody panics while writing")
 }
 
-/// Needed segments above which the groups that need the oldest are asked for a snapshot.
+/// When more segments than this are needed, the groups that pin the oldest are asked to take a snapshot.
 const NEEDED_SEGMENTS_MAX: u64 = 4;
-/// A batch longer than that goes to the thread.
+/// A larger batch goes to the thread.
 const BYTES_HERE_MAX: usize = 16 * 1024;
-/// The same where processors are short, so that others have this one meanwhile, or nothing else is asked for.
+/// The higher limit that applies when no requests are arriving, or when CPUs are scarce and others can use this one meanwhile.
 const BYTES_ALONE_MAX: usize = 64 * 1024;
-/// So does one with more requests than this: as many will come while it is written, and could be looked at.
+/// A batch with more requests goes to the thread, because as many will arrive during the write and could be processed.
 const REQUESTS_HERE_MAX: usize = 4;
-/// Batches for which it holds that nothing was asked for while one was written.
+/// The number of batches for which an idle period is assumed to last.
 const LULL_BATCHES: u32 = 64;
-/// A batch that takes less is quick, one that takes as long as [`SLOW`] is slow.
+/// A batch that takes less than this is fast. One that takes at least [`SLOW`] is slow.
 const QUICK: Duration = Duration::from_millis(1);
 const SLOW: Duration = Duration::from_millis(5);
-/// The same where processors are short: the thread that wrote had to wait for one, which says nothing of the disk.
+/// The slow threshold under CPU pressure, where waiting for a CPU says nothing about the disk.
 const SLOW_CROWDED: Duration = Duration::from_millis(20);
-/// Quick batches before the first is written here, and after a slow one: a disk that stalls now and then holds up what needs no
-/// disk once in so many batches at most.
+/// Fast batches required before writing inline, initially and after a slow batch. A disk that stalls occasionally therefore blocks
+/// other work at most once in that many batches.
 const QUICK_AT_FIRST: u32 = 16;
 const QUICK_AFTER_SLOW: u32 = 1000;
 

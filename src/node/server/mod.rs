@@ -1,7 +1,7 @@
-//! The shell around the engine: one thread, one tokio runtime, all sockets of the node.
+//! The I/O shell around the engine: one thread with one tokio runtime, which handles all of the node's sockets.
 //!
-//! Tasks read sockets and feed the engine; nothing is written meanwhile. A turn runs when all that were readable have been
-//! read: the engine does its work, its batch goes to the log thread, and each socket gets one write.
+//! Tasks read sockets and feed the engine, without writing anything. Once all readable sockets have been read, a turn runs: the
+//! engine does its work, its batch goes to the log thread, and each socket gets one write.
 
 pub(super) mod background;
 pub mod connections;
@@ -57,22 +57,22 @@ use peer_link::Links;
 use resp::sockets::{self, Sockets};
 use security::{Admitted, Entrance};
 
-/// Ticks between two publications of the metrics; twice as many while the node sleeps.
+/// Ticks between metrics updates. Doubled while the node sleeps.
 const PUBLISH_TICKS: u64 = 10;
-/// Bytes that one read takes off a socket.
+/// Maximum bytes per socket read.
 const READ_BYTES: usize = 256 * 1024;
-/// How long a connection that is being closed may take to read what was written to it.
+/// How long the peer of a closing connection may take to read the remaining output.
 const LINGER: std::time::Duration = std::time::Duration::from_secs(1);
-/// How long the other end may be silent before it is asked whether it is there.
+/// Idle time before TCP keepalive probes the peer.
 const SILENT_MAX: std::time::Duration = std::time::Duration::from_secs(60);
-/// How long the other end may read nothing while too much waits for it.
+/// How long the peer may read nothing while its output buffer is over the limit.
 const UNREAD_MAX: std::time::Duration = std::time::Duration::from_secs(60);
-/// So many connections at most are written to before other nodes are: to more it takes as long as a follower needs to write a batch.
+/// Up to this many connections are flushed before the links to other nodes. More would take as long as a follower's log write.
 const CLIENTS_FIRST_MAX: usize = 4;
-/// The longest message that a node takes: the largest value and room for its command.
+/// The largest accepted message: the largest value, plus space for its command.
 const MESSAGE_BYTES_MAX: usize = 600 << 20;
 
-/// A node, as its tasks share it.
+/// The state of a node, shared by its tasks.
 pub struct Node {
     /// The replicas.
     pub engine: Engine,
@@ -82,49 +82,49 @@ pub struct Node {
     pub links: Links,
     /// The data directory.
     pub data: NodeData,
-    /// Time.
+    /// The clock.
     pub clock: Clock,
-    /// What has happened since its start.
+    /// Health history since startup.
     pub vitals: Vitals,
-    /// Who this is.
+    /// The node's name.
     pub name: NodeName,
-    /// The newest valid content of its own file.
+    /// The newest valid content of its local `shards.toml`.
     pub file: watch::Receiver<ShardsConfig>,
-    /// What is known of names.
+    /// The DNS resolver.
     pub names: Resolver,
     /// Whether it sleeps while there is nothing to do.
     pub idle_sleep: IdleSleep,
-    /// Whether the operator says that what the last data directory held is lost.
+    /// Whether the operator has declared the previous data directory lost (`--disk-lost`).
     pub disk_lost: bool,
-    /// The address of a file at which it listens; none where it was given another one.
+    /// The address from `shards.toml` at which it listens. `None` if the listen address was overridden.
     pub listens: Option<String>,
-    /// Where batches for the log go.
+    /// The log writer.
     pub log: LogWriter,
-    /// What machines are told.
+    /// The exported metrics.
     pub metrics: Arc<NodeMetrics>,
-    /// What plain RESP clients share.
+    /// State shared by plain RESP clients.
     pub server_state: Arc<ServerState>,
-    /// Their sockets.
+    /// The sockets of plain RESP clients.
     pub sockets: Sockets,
-    /// Wakes the turn.
+    /// Triggers a turn.
     pub wake: Rc<Notify>,
-    /// States that operators compare.
+    /// State retained for `pontoon verify`.
     pub marks: Marks,
-    /// Data directories that ask for the places of others.
+    /// Requests from new data directories to replace old ones.
     pub claims: Claims,
-    /// Files that are about to be proposed.
+    /// Checks of `shards.toml` changes that are about to be proposed.
     pub preflight: Preflight,
-    /// The wish for a higher level.
+    /// Requests to raise the feature level.
     pub upgrade: Upgrade,
-    /// What is being destroyed.
+    /// Replicas that are being destroyed.
     pub removals: Removals,
-    /// Why its file is not what is accepted.
+    /// Why its local `shards.toml` differs from the accepted one.
     pub file_trouble: FileTrouble,
-    /// Set when the node ends because the cluster does not have it any more: what there is to say.
+    /// The final message, set when the node exits because it was removed from the cluster.
     pub farewell: Option<String>,
-    /// Set when the node must end: why.
+    /// The reason, set when the node must stop.
     pub fatal: Option<String>,
-    /// Wakes whoever waits for `fatal`.
+    /// Notified when `fatal` or `farewell` is set.
     pub ended: Rc<Notify>,
     /// Wakes the task that follows the catalog.
     pub catalog_changed: Rc<Notify>,
@@ -134,21 +134,21 @@ pub struct Node {
 pub type SharedNode = Rc<RefCell<Node>>;
 
 impl Node {
-    /// Ends the node: what it promised cannot be kept.
+    /// Stops the node because it cannot keep its guarantees.
     pub fn fail(&mut self, reason: String) {
         tracing::error!("node stopped: {reason}");
         self.fatal.get_or_insert(reason);
         self.ended.notify_one();
     }
 
-    /// Ends the node, which has nothing to do any more.
+    /// Stops the node because it has no more work.
     pub fn leave(&mut self, farewell: String) {
         tracing::warn!("{farewell}");
         self.farewell.get_or_insert(farewell);
         self.ended.notify_one();
     }
 
-    /// One turn.
+    /// Runs one iteration of the event loop.
     fn turn(&mut self, shared: &SharedNode) {
         let (now, wall) = (self.clock.now(), self.clock.wall());
         if let Some(clients) = &mut self.connections.clients {
@@ -170,7 +170,7 @@ impl Node {
         self.engine.read_ahead(self.clock.now(), self.clock.wall(), &mut self.connections);
     }
 
-    /// Whether it must not sleep though nobody wants anything: something is unfinished, or a node is silent that should speak.
+    /// Whether the node must stay awake although it is idle, because work is unfinished or a peer is unexpectedly silent.
     fn is_restless(&self, silence_max: std::time::Duration) -> bool {
         let (now, heard) = (self.clock.now(), self.connections.nodes_heard());
         let is_silent = |peer: &NodeName| {
@@ -182,14 +182,14 @@ impl Node {
             || self.engine.heartbeat_peers().into_iter().any(is_silent)
     }
 
-    /// Has the gathered batch written, if none is under way.
+    /// Writes the accumulated batch, unless one is in flight.
     fn submit(&mut self, shared: &SharedNode, now: Moment) {
         let requests = self.engine.requests_since_batch();
         let Some(batch) = self.engine.take_batch() else { return };
         if !self.log.is_quick_for(&batch, requests) {
             return self.hand_over(batch);
         }
-        // Others work on what they are sent while this node writes.
+        // Send first, so that other nodes work concurrently with this write.
         self.handle_actions(shared, now);
         self.send(shared);
         let written = self.log.write(batch);
@@ -206,7 +206,7 @@ impl Node {
         }
     }
 
-    /// Takes a batch back that was written.
+    /// Handles a completed log write.
     pub fn batch_written(&mut self, written: Written) {
         self.log.note(&written);
         if let Err(error) = written.result {
@@ -219,7 +219,7 @@ impl Node {
     }
 
     fn send(&mut self, shared: &SharedNode) {
-        // What is sent wakes who gets it, and a follower that hears of a commit may take the processor before its client does.
+        // Sending wakes the receiver, and a follower that learns of a commit could take the CPU before the client does.
         if self.connections.dirty_count() <= CLIENTS_FIRST_MAX {
             self.flush(shared);
         }
@@ -292,7 +292,7 @@ impl Node {
         proxy_link::push_status(&self.engine, &mut self.connections, self.clock.now(), self.clock.wall());
     }
 
-    /// Writes the copy of the catalog, if that is not done. `false`: there is no room for it yet; ask again.
+    /// Persists the copy of the catalog if needed. Returns `false` if the disk is full, and the caller must retry.
     pub fn keep_catalog(&mut self, catalog: &Catalog) -> bool {
         let is_kept = self.data.keep_catalog(catalog).unwrap_or_else(|error| {
             self.fail(format!("{error}{}", error.advice()));
@@ -302,7 +302,7 @@ impl Node {
         is_kept
     }
 
-    /// Goes by the cluster's level as it is on disk here, and parts with those who do not understand it.
+    /// Adopts the feature level stored on disk, and disconnects peers that do not support it.
     fn take_on_level(&mut self) {
         let level = self.data.level();
         if level == self.engine.level() {
@@ -314,7 +314,7 @@ impl Node {
         self.connections.older_than(level).into_iter().for_each(|key| self.part_with_older(key));
     }
 
-    /// Closes the connection of somebody who does not understand the cluster's level.
+    /// Closes the connection of a peer that does not support the cluster's feature level.
     fn part_with_older(&mut self, key: usize) {
         let level = self.engine.level();
         let needed = level.came_with();
@@ -363,7 +363,7 @@ impl Node {
             Kind::Move => self.engine.peer_move(message.payload, now, wall, &mut self.connections),
             Kind::CrossShard => self.engine.peer_cross_shard(message.payload, now, wall, &mut self.connections),
             Kind::Control => control::handle(self, key, message.payload)?,
-            // A proxy may have been led here by an address: the first catalog comes from nodes that this one's own file names.
+            // A proxy may have reached this node by a wrong address. The first catalog must come from a node in the local `shards.toml`.
             Kind::Catalog if self.data.cluster().is_none() => {
                 tracing::debug!("a first catalog was offered and not taken")
             }
@@ -373,14 +373,14 @@ impl Node {
         Ok(())
     }
 
-    /// Takes a catalog that somebody else knows.
+    /// Handles a catalog received from a peer.
     pub fn handle_catalog(&mut self, json: &[u8]) {
         let heard = self.engine.catalog().map(|catalog| catalog.cluster);
         match Catalog::decode(json) {
             Ok(catalog) if self.data.cluster().or(heard).is_some_and(|mine| mine != catalog.cluster) => {
                 tracing::error!(other = %catalog.cluster, "a catalog of another cluster was offered and refused");
             }
-            // A node that belongs to no cluster joins one that names it, not whichever it hears of first.
+            // A node without a cluster joins only a cluster that lists it, not whichever contacts it first.
             Ok(catalog) if self.data.cluster().is_none() && !catalog.nodes.contains_key(&self.name) => {
                 tracing::warn!(cluster = %catalog.cluster, "a catalog that does not name this node was offered and refused");
             }
@@ -390,7 +390,7 @@ impl Node {
         self.wake.notify_one();
     }
 
-    /// Closes a connection with the reason, once that is sent.
+    /// Sends the reason, and then closes the connection.
     pub fn goodbye(&mut self, key: usize, reason: &str) {
         if let Some(connection) = self.connections.get_dirty(key) {
             put_message(&mut connection.outlet.out, Kind::Goodbye, |out| out.extend_from_slice(reason.as_bytes()));
@@ -408,7 +408,7 @@ pub async fn run_turns(shared: SharedNode) {
         node.connections.read_budget = ReadBudget::new(node.clock.clone());
         Ticks::new(node.idle_sleep.clone(), node.clock.now())
     };
-    // Whether the node sleeps is decided by the time of the last tick, so that no turn asks the clock for that.
+    // Sleep decisions use the time of the last tick, so that turns need not read the clock for them.
     let (mut ticked, mut ticked_at) = (0_u64, Moment::default());
     loop {
         tokio::select! {
@@ -450,13 +450,13 @@ pub async fn run_turns(shared: SharedNode) {
     }
 }
 
-/// Accepts connections for ever. When the process has no file descriptors left, it waits and goes on.
+/// Accepts connections forever. If the process runs out of file descriptors, it pauses and continues.
 pub async fn accept(shared: SharedNode, listener: TcpListener) {
     let entrance = Rc::new(Entrance::new(shared.borrow().keyring().clone()));
     let most = descriptors::limit().unwrap_or(u64::MAX);
     loop {
         match listener.accept().await {
-            // Without descriptors for its files the node would end.
+            // Keep the last descriptors for files, without which the node would stop.
             Ok((stream, _)) if descriptors::is_among_last(&stream, most) => {
                 tracing::warn!("a connection is closed at once: the last file descriptors are the node's own");
                 drop(stream);
@@ -495,7 +495,7 @@ async fn serve_frames(shared: &SharedNode, stream: Rc<Stream>) {
             (connection.level, connection.directory) = (level, incarnation.map(|incarnation| (incarnation, now)));
         }
         if level < node.engine.level() {
-            // That was raised after it was let in.
+            // The feature level was raised after the handshake.
             node.part_with_older(key);
         }
         key
@@ -505,7 +505,7 @@ async fn serve_frames(shared: &SharedNode, stream: Rc<Stream>) {
     let mut take = |node: &mut Node, bytes: &[u8]| {
         let mut consumed = 0;
         while handed_over.is_none() {
-            // The rest is taken when what waits is sent.
+            // Backpressure: process the rest after the pending output is sent.
             if node.connections.get(key).is_some_and(|c| c.outlet.is_clogged()) {
                 break;
             }
@@ -546,11 +546,11 @@ async fn serve_frames(shared: &SharedNode, stream: Rc<Stream>) {
     shared.borrow_mut().connections.remove(key);
 }
 
-/// How much of what came is done with, and whether there is more to take.
+/// The number of bytes consumed, and whether to continue reading.
 type Taken = Result<ControlFlow<usize, usize>, String>;
 
-/// Reads a socket to its end, giving `take` all that is unconsumed, what is in `tail` first. Ends early when `take` wants
-/// that, or when the connection is to be closed; `tail` is what is left.
+/// Reads a socket until end of file, passing all unconsumed bytes to `take`, starting with `tail`. Stops early if `take` breaks,
+/// or if the connection is closing. The unconsumed bytes remain in `tail`.
 async fn read_until(
     shared: &SharedNode,
     stream: &Stream,
@@ -604,9 +604,9 @@ async fn read_until(
         if done {
             return Ok(());
         }
-        // What was left for want of room is taken later, though there may be room by then.
+        // Check before yielding: input held back by backpressure must be processed even if the buffer drains meanwhile.
         let mut is_left = is_clogged(shared, key);
-        // Who sends faster than is worked on would keep all others from their turn: a socket that is ready does not wait.
+        // A ready socket never suspends the task, so yield to keep a fast sender from starving the others.
         tokio::task::yield_now().await;
         while is_left {
             await_room(shared, key).await?;
@@ -622,10 +622,10 @@ fn is_clogged(shared: &SharedNode, key: usize) -> bool {
     shared.borrow_mut().connections.get(key).is_some_and(|connection| connection.outlet.is_clogged())
 }
 
-/// Waits while so much is unsent that the connection should not ask for more.
+/// Waits until the connection's output buffer is within its limit.
 ///
 /// # Errors
-/// The connection is gone, or the other end reads nothing.
+/// The connection is broken, or the peer has stopped reading.
 async fn await_room(shared: &SharedNode, key: usize) -> io::Result<()> {
     loop {
         let stream = match shared.borrow_mut().connections.get(key) {
@@ -638,11 +638,11 @@ async fn await_room(shared: &SharedNode, key: usize) -> io::Result<()> {
     }
 }
 
-/// Waits until the other end has read some of what it was sent, for so long at most: what waits for it takes memory.
+/// Waits until the peer reads some output. The timeout is needed because its buffered output holds memory.
 async fn await_reader(stream: &Stream, patience: std::time::Duration) -> io::Result<()> {
     tokio::time::timeout(patience, stream.writable()).await.unwrap_or_else(|_| {
         tracing::warn!("connection closed: the other end reads nothing of what it asked for");
-        // Who waits to write to it is woken.
+        // This wakes any task that is waiting to write.
         handshake::shut_down(stream);
         Err(io::ErrorKind::TimedOut.into())
     })

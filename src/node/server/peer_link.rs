@@ -1,10 +1,10 @@
 //! Connections to the nodes that share a shard with this one: one ordered stream to each carries the messages of all
 //! groups.
 //!
-//! A link that breaks is made again at once. When that is refused, nobody listens there any more: the followers of the
-//! leaders that lived there need not wait for their election time ([`Engine::peer_lost`]).
+//! A broken link is reconnected immediately. If the connection is refused, the node is down, so the followers of its leaders need
+//! not wait for their election timeout ([`Engine::peer_lost`]).
 //!
-//! A link that works stays, whatever the cluster accepts, until the node has answered at its new address. The same holds for a new secret.
+//! When a node's address or the secret changes, a working link is kept until its replacement is established.
 
 use std::collections::HashMap;
 use std::io;
@@ -24,33 +24,33 @@ use crate::node::engine::Engine;
 use crate::protocol::internal::control::PeerRole;
 use crate::topology::{Level, NodeName};
 
-/// So much of long messages is put into a connection before all else has its turn.
+/// Bytes of long messages to buffer on a connection before other traffic gets a turn.
 const LONG_AHEAD_BYTES: usize = 512 << 10;
-/// The pause before the first try to connect again, doubled with each failure.
+/// The initial reconnect backoff, doubled after each failure.
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
-/// Failures in a row after which a node is worth a line in the log; about half a second.
+/// Consecutive failures before an unreachable node is logged: about half a second.
 const FAILURES_TOLD: u32 = 6;
-/// The longest pause.
+/// The maximum reconnect backoff.
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
-/// Before a node that is linked elsewhere is tried at its accepted address again.
+/// The retry interval for a node's accepted address while it is linked at another.
 const MOVED_RETRY: Duration = Duration::from_secs(2);
-/// Before a node that did not take the secret is offered it again.
+/// The retry interval for offering the secret to a node that rejected it.
 const RENEW_RETRY: Duration = Duration::from_secs(1);
 
 /// The links of a node.
 #[derive(Default)]
 pub struct Links {
     links: HashMap<NodeName, Link>,
-    /// These and all others, by what they have proven.
+    /// All links, including inbound ones, with the secret that each has proven.
     pub table: LinkTable,
 }
 
 struct Link {
-    /// Where the cluster has the node.
+    /// The node's accepted address.
     addr: String,
-    /// Told when that changes.
+    /// Notified when the address changes.
     moved: Rc<Notify>,
-    /// What the other end understands.
+    /// The peer's feature level.
     level: Level,
     outlet: Option<Outlet>,
     /// Keeps the link connected.
@@ -58,7 +58,7 @@ struct Link {
 }
 
 impl Links {
-    /// Makes the links fit the peers and their addresses. What is sent to a node that has none any more is dropped.
+    /// Reconciles the links with the wanted peers and addresses. Messages to a node without a link are dropped.
     pub fn fit(&mut self, wanted: Vec<Target>, shared: &SharedNode) {
         self.links.retain(|node, _| wanted.iter().any(|target| target.node == *node));
         for Target { node, addr, .. } in wanted {
@@ -75,7 +75,7 @@ impl Links {
         }
     }
 
-    /// Closes the links to those who do not understand a level.
+    /// Closes the links to peers that do not support this feature level.
     pub fn leave_older(&mut self, level: Level) {
         for outlet in self.links.values().filter(|link| link.level < level).filter_map(|link| link.outlet.as_ref()) {
             handshake::shut_down(&outlet.stream);
@@ -100,9 +100,9 @@ impl Links {
     }
 }
 
-/// `is_more`: there is a turn when the socket takes more, and others have had theirs.
+/// With `is_more`, schedules another turn for when the socket is writable and other tasks have run.
 fn flush_link(node: &NodeName, outlet: &mut Outlet, is_more: bool, shared: &SharedNode) {
-    // An error shows at the reading end, which makes the link again.
+    // The reading task sees any error, and reconnects.
     if outlet.waits || outlet.flush().unwrap_or(true) && !is_more {
         return;
     }
@@ -120,7 +120,7 @@ fn flush_link(node: &NodeName, outlet: &mut Outlet, is_more: bool, shared: &Shar
     });
 }
 
-/// Keeps the link to one node for ever.
+/// Keeps the link to one node connected, forever.
 async fn keep(shared: SharedNode, node: NodeName, moved: Rc<Notify>) {
     let mut backoff = BACKOFF_MIN;
     let mut failures = 0;
@@ -155,7 +155,7 @@ async fn reach(shared: &SharedNode, node: &NodeName) -> io::Result<Reached> {
     dial::connect(shared, &target, PeerRole::Node).await
 }
 
-/// Uses a link until it breaks. Where the cluster has the node elsewhere, the next one has to be there before this one is left.
+/// Uses a link until it breaks. If the node's address changes, the new link is established before this one is closed.
 async fn stay(shared: &SharedNode, node: &NodeName, mut reached: Reached, moved: &Notify) {
     loop {
         up(shared, node, &reached);
@@ -168,13 +168,13 @@ async fn stay(shared: &SharedNode, node: &NodeName, mut reached: Reached, moved:
             next = renewed(shared, node, &reached) => next,
         };
         handshake::shut_down(&reached.stream);
-        // What was still to be sent there is lost, as when a link breaks.
+        // Unsent messages are lost, as when a link breaks.
         down(shared, node, false);
         reached = next;
     }
 }
 
-/// Ends when the node answers where the cluster has it, and the link leads elsewhere.
+/// Completes when the link's address is outdated and the node responds at its accepted address.
 async fn moves(shared: &SharedNode, node: &NodeName, addr: &str, moved: &Notify) -> Reached {
     loop {
         let target = shared.borrow().target(node).filter(|target| target.addr != addr);
@@ -192,7 +192,7 @@ async fn moves(shared: &SharedNode, node: &NodeName, addr: &str, moved: &Notify)
     }
 }
 
-/// Ends when the node has proven the secret that this one uses, and the link has another or none.
+/// Completes when the link has an outdated secret, or none, and the node has authenticated with the current one.
 async fn renewed(shared: &SharedNode, node: &NodeName, link: &Reached) -> Reached {
     let keyring = shared.borrow().keyring().clone();
     loop {

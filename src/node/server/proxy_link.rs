@@ -1,7 +1,7 @@
-//! What a proxy's connection says to a node, from its first byte on: who is there, requests, heartbeats.
+//! Handles a proxy's connection to a node: the handshake, requests and heartbeats.
 //!
-//! Free of sockets and clocks, so that the shell and the simulation let in and turn away with the same code: whether a
-//! frame of a refused generation is refused again (docs/internals/consistency.md: in order, R1) is decided here and nowhere else.
+//! It uses no sockets or clocks, so the shell and the simulation share the same admission code. This is the only place that decides
+//! whether a frame of a refused generation is refused again (docs/internals/consistency.md: in order, R1).
 
 use super::connections::{Connections, Dialect, Refused};
 use crate::net::Moment;
@@ -20,11 +20,11 @@ use crate::topology::{
 /// The longest `Hello` or `Welcome`.
 const HELLO_BYTES_MAX: usize = 64 * 1024;
 
-/// Looks for a greeting of this kind at the start of what came, after the preamble where one is due. Returns its payload
-/// and how many bytes it took; none: more must come.
+/// Parses a greeting of this kind at the start of `bytes`, after the preamble if one is expected. Returns its payload and the
+/// bytes consumed, or `None` if more input is needed.
 ///
 /// # Errors
-/// Something else came; why.
+/// The input is not the expected greeting.
 pub fn greeting(bytes: &[u8], preamble: bool, kind: Kind) -> Result<Option<(Vec<u8>, usize)>, String> {
     let start = if preamble { PREAMBLE.len() } else { 0 };
     if bytes.len() > HELLO_BYTES_MAX {
@@ -43,7 +43,7 @@ pub fn greeting(bytes: &[u8], preamble: bool, kind: Kind) -> Result<Option<(Vec<
     }
 }
 
-/// What a node says about itself, and judges newcomers by.
+/// A node's identity, which it announces and checks new peers against.
 #[derive(Clone, Copy, Debug)]
 pub struct Host<'a> {
     /// Its name.
@@ -52,18 +52,18 @@ pub struct Host<'a> {
     pub cluster: Option<ClusterId>,
     /// The incarnation of its directory.
     pub incarnation: Incarnation,
-    /// Whether leaders may count on its replicas.
+    /// Whether leaders may rely on leases from its replicas.
     pub keeps_leases: bool,
-    /// The cluster's level, as far as it knows.
+    /// The cluster's feature level, as far as the node knows.
     pub level: Level,
-    /// What it knows of the others.
+    /// Its catalog.
     pub catalog: Option<&'a Catalog>,
 }
 
-/// Whether somebody who says this may stay: cluster, node and incarnation have to be right.
+/// Validates a peer's `Hello`: cluster, node and incarnation must match.
 ///
 /// # Errors
-/// Why not.
+/// The reason for rejecting the peer.
 pub fn judge(host: Host<'_>, hello: &Hello) -> Result<Welcome, String> {
     let me = host.name;
     if let Some(to) = hello.to.as_ref().filter(|to| *to != me) {
@@ -74,7 +74,7 @@ pub fn judge(host: Host<'_>, hello: &Hello) -> Result<Welcome, String> {
     {
         return Err(format!("node `{me}` belongs to cluster {mine}, not {theirs}"));
     }
-    // Who is older would take a catalog, drop what it does not know of it, and pass the rest on.
+    // An older release would drop the catalog fields that it does not know, and pass the rest on.
     hello.release.check(host.level)?;
     if hello.role == PeerRole::Node {
         let name = NodeName::new(&hello.name);
@@ -98,7 +98,7 @@ pub fn judge(host: Host<'_>, hello: &Hello) -> Result<Welcome, String> {
     })
 }
 
-/// What a connection speaks that was let in.
+/// The protocol of an admitted connection.
 pub fn dialect(hello: &Hello) -> Dialect {
     match hello.role {
         PeerRole::Proxy => Dialect::Proxy(Refused::default()),
@@ -106,10 +106,10 @@ pub fn dialect(hello: &Hello) -> Dialect {
     }
 }
 
-/// Takes a proxy's request from the connection at a place.
+/// Handles a proxy's request on the connection `key`.
 ///
 /// # Errors
-/// It makes no sense, or the connection is none of a proxy.
+/// The request is malformed, or the peer is not a proxy.
 pub fn take_request<S>(
     engine: &mut Engine,
     connections: &mut Connections<S>,
@@ -126,7 +126,7 @@ pub fn take_request<S>(
     let Some(connection) = connections.get(key) else { return Ok(()) };
     let Dialect::Proxy(refused) = &mut connection.dialect else { return Err(FrameError::Malformed("request")) };
     if !refused.admits(head.client, head.shard, head.generation) {
-        // What changes nothing now has no place in its client's order. Else each of a thousand would be sent again behind each other.
+        // A request that fails now has no place in its client's order. Otherwise a thousand of them would be retried one after another.
         let is_full = engine.is_full_for(&head, body);
         let reason = if is_full { RefusalReason::DiskFull } else { RefusalReason::Superseded };
         connections.refuse(ticket, reason, None);
@@ -137,7 +137,7 @@ pub fn take_request<S>(
     Ok(())
 }
 
-/// Answers a heartbeat that came over the connection at a place.
+/// Responds to a heartbeat on the connection `key`.
 pub fn take_heartbeat<S>(
     engine: &Engine,
     connections: &mut Connections<S>,
@@ -152,13 +152,13 @@ pub fn take_heartbeat<S>(
     }
     let status = connections.status_deltas.tell(heartbeat.sequence, engine.revision(), heartbeat.known);
     let Some((told, level)) = connections.peek(key).map(|c| (c.told.max(heartbeat.revision), c.level)) else { return };
-    // Who is older drops what it does not know of a catalog and passes the rest on. It may still be here: it came while the level was raised,
-    // or there is no room on the disk, without which this node does not take the level on.
+    // An older release would drop the catalog fields that it does not know, and pass the rest on. It may still be connected if it arrived
+    // while the feature level was raised, or if a full disk keeps this node from adopting the feature level.
     let newer = engine.catalog().filter(|c| c.revision > told && c.level <= level);
     let newer = newer.map(|catalog| connections.encoded(catalog));
     let Some(connection) = connections.get_dirty(key) else { return };
     if let Some((revision, json)) = newer {
-        // It may be long, and under way for long: once is enough.
+        // The catalog may be large and slow to transmit, so send it only once.
         connection.told = revision;
         put_numbered(&mut connection.outlet.out, Kind::Catalog, revision.0, &json);
     }
@@ -168,16 +168,16 @@ pub fn take_heartbeat<S>(
         connection.board_told = status.version;
         status.put(&mut connection.outlet.out);
     } else {
-        // Nodes ask for the catalog, and route nothing.
+        // Nodes only want the catalog, and do not route requests.
         NodeStatus { sequence: status.sequence, revision: status.revision, ..NodeStatus::default() }
             .put(&mut connection.outlet.out);
     }
 }
 
-/// Takes what a proxy says of itself over the connection at a place.
+/// Stores the report of the proxy on the connection `key`.
 ///
 /// # Errors
-/// It makes no sense, or the connection is none of a proxy.
+/// The report is malformed, or the peer is not a proxy.
 pub fn take_report<S>(connections: &mut Connections<S>, key: usize, payload: &[u8]) -> Result<(), FrameError> {
     let malformed = FrameError::Malformed("proxy report");
     if payload.len() > ProxyReport::BYTES_MAX {
@@ -192,10 +192,10 @@ pub fn take_report<S>(connections: &mut Connections<S>, key: usize, payload: &[u
     Ok(())
 }
 
-/// Answers a question about [memory](crate::protocol::reports::memory). The catalog's leader proposes the change in it.
+/// Responds to a [memory](crate::protocol::reports::memory) request. The catalog's leader also proposes any change that it carries.
 ///
 /// # Errors
-/// It makes no sense.
+/// The request is malformed.
 pub fn take_memory<S>(
     engine: &mut Engine,
     connections: &mut Connections<S>,
@@ -217,10 +217,10 @@ pub fn take_memory<S>(
     Ok(())
 }
 
-/// Takes a frame about [messages](crate::protocol::internal::pubsub).
+/// Handles a [pub/sub](crate::protocol::internal::pubsub) frame.
 ///
 /// # Errors
-/// It makes no sense.
+/// The frame is malformed.
 pub fn take_for_hub<S>(
     engine: &Engine,
     connections: &mut Connections<S>,
@@ -232,7 +232,7 @@ pub fn take_for_hub<S>(
     let frame = ToHub::decode(payload)?;
     connections.with_hub(|hub, out| {
         hub.start_relay(now, wall);
-        // The replica may have applied nothing since its state was loaded.
+        // The replica may have applied nothing since its snapshot was loaded.
         if let ToHub::Follow { feed, .. } = frame
             && let Some(progress) = engine.replica(feed).and_then(|replica| replica.log_progress())
         {
@@ -242,7 +242,7 @@ pub fn take_for_hub<S>(
     })
 }
 
-/// Tells all proxies how the replicas are.
+/// Pushes replica status changes to all proxies.
 pub fn push_status<S>(engine: &Engine, connections: &mut Connections<S>, now: Moment, wall: LogTime) {
     connections.status_deltas.look(engine.statuses(now, wall), now);
     for key in connections.proxies() {

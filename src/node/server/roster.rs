@@ -1,4 +1,4 @@
-//! Tells a proxy which others this node hears, for [clients of Redis Cluster](crate::protocol::internal::roster).
+//! Sends a proxy the list of live proxies that this node knows, for [Redis Cluster clients](crate::protocol::internal::roster).
 
 use super::connections::Connections;
 use crate::net::Moment;
@@ -6,7 +6,7 @@ use crate::protocol::internal::control::ProxyReport;
 use crate::protocol::internal::frame::{Kind, put_message};
 use crate::protocol::internal::roster::RosterEntry;
 
-/// Answers the connection at a place.
+/// Sends the roster on the connection `key`.
 pub fn tell(connections: &mut Connections, key: usize, now: Moment) {
     let entry = |(place, report): (usize, &ProxyReport)| {
         let endpoint = report.endpoint.clone()?;

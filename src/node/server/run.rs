@@ -1,4 +1,4 @@
-//! Starting and ending a node.
+//! Node startup and shutdown.
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
@@ -37,14 +37,14 @@ use crate::node::telemetry::vitals::Vitals;
 use crate::storage::{Disk, LogOptions, SegmentLog, StorageError};
 use crate::topology::{Catalog, NodeName, ShardsConfig};
 
-/// How often a data directory that is in use is tried again, and how long after.
+/// The number of retries for a locked data directory, and the pause between them.
 const IN_USE_TRIES_MAX: u32 = 20;
 const IN_USE_PAUSE: Duration = Duration::from_millis(100);
 
-/// How long a node that is to end waits for others to take over what it leads.
+/// How long a graceful shutdown waits for leadership transfers.
 const HAND_OVER_MAX: Duration = Duration::from_secs(5);
 
-/// No lease lasts for so long.
+/// Longer than any lease.
 const LEASES_OVER: Duration = Duration::from_secs(2);
 
 /// What a node needs to start.
@@ -54,23 +54,23 @@ pub struct NodeOptions {
     pub name: NodeName,
     /// Its data directory.
     pub data: PathBuf,
-    /// Where it listens, when that is not its address in `shards.toml`.
+    /// The listen address, if it differs from the one in `shards.toml`.
     pub listen: Option<SocketAddr>,
     /// Where metrics are served.
     pub admin_listen: Option<SocketAddr>,
-    /// Whether shards whose data were on a lost disk alone are to be given up.
+    /// Whether to give up shards whose only data was on a lost disk.
     pub disk_lost: bool,
     /// `shards.toml` as it was read.
     pub config: ShardsConfig,
-    /// Where `shards.toml` is, to watch it; none: it is not watched.
+    /// The path of `shards.toml`, which is watched for changes. `None` disables watching.
     pub config_path: Option<PathBuf>,
-    /// When states are written and how much of the log stays in memory.
+    /// When snapshots are taken, and how much of the log stays in memory.
     pub engine: EngineOptions,
-    /// How the log is laid out on disk; its salt is drawn anew at every start.
+    /// The log's layout on disk. Its salt is regenerated at every start.
     pub log: LogOptions,
-    /// How many lines the process could not write for people to read.
+    /// Counts the log lines that the process could not write.
     pub lost_lines: LostLines,
-    /// Whether it sleeps while neither it nor the others of its process have anything to do.
+    /// Whether it sleeps while all nodes of its process are idle.
     pub idle_sleep: IdleSleep,
     /// Its secrets and its certificate.
     pub keyring: Keyring,
@@ -79,32 +79,32 @@ pub struct NodeOptions {
 /// Why a node cannot run.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
-    /// The data directory.
+    /// The data directory cannot be used.
     #[error("{0}{advice}", advice = .0.advice())]
     NodeData(NodeDataError),
     /// The name is not in the file.
     #[error("`{0}` is not a node of shards.toml")]
     UnknownName(NodeName),
-    /// The address.
+    /// The listen address cannot be bound.
     #[error("node `{name}` cannot listen on {addr}: {error}")]
     Listen {
         /// The node.
         name: NodeName,
         /// Its address.
         addr: String,
-        /// Why not.
+        /// The cause.
         error: std::io::Error,
     },
-    /// It lacks what `[access]` demands.
+    /// The node lacks credentials that `[access]` requires.
     #[error("{0}")]
     Access(String),
-    /// The node stopped by itself, to keep what it promised.
+    /// The node stopped itself to preserve its guarantees.
     #[error("{0}")]
     Stopped(String),
 }
 
 impl From<NodeDataError> for NodeError {
-    // Not as its source, which would be told a second time.
+    // Not derived with `#[from]`, which would make it the error's source and print it twice.
     fn from(error: NodeDataError) -> Self {
         Self::NodeData(error)
     }
@@ -118,7 +118,7 @@ pub struct NodeHandle {
     pub address: SocketAddr,
     /// Where metrics are served.
     pub admin_address: Option<SocketAddr>,
-    /// What it tells about itself.
+    /// Its metrics.
     pub metrics: Arc<NodeMetrics>,
     stop: Option<oneshot::Sender<()>>,
     ended: Option<oneshot::Receiver<Result<(), NodeError>>>,
@@ -126,7 +126,7 @@ pub struct NodeHandle {
 }
 
 impl NodeHandle {
-    /// Waits until the node ends by itself, which it does only to keep a promise, or when it was removed from the cluster.
+    /// Waits until the node stops by itself, which happens only to preserve a guarantee, or after its removal from the cluster.
     pub async fn ended(&mut self) -> Result<(), NodeError> {
         match self.ended.as_mut() {
             Some(ended) => ended
@@ -136,7 +136,7 @@ impl NodeHandle {
         }
     }
 
-    /// Ends the node after others have taken over what it leads, or when none of them has in `HAND_OVER_MAX`.
+    /// Shuts down gracefully: transfers all leaderships, waiting at most `HAND_OVER_MAX`, and then stops.
     pub async fn hand_over_and_stop(mut self) {
         if let Some(stop) = self.stop.take() {
             // It may have ended by itself.
@@ -145,23 +145,23 @@ impl NodeHandle {
         let _ = self.ended().await;
     }
 
-    /// Ends the node at once. What it has acknowledged is on disk.
+    /// Stops the node immediately. Everything that it has acknowledged is on disk.
     pub fn stop(mut self) {
         drop(self.stop.take());
         if let Some(thread) = self.thread.take() {
-            // A panic of the node's thread was reported by itself.
+            // A panic on the node's thread has already been reported.
             let _ = thread.join();
         }
     }
 }
 
-/// Where a node listens, where it serves metrics, and these.
+/// A node's listen address, its metrics address, and its metrics.
 type Opened = (SocketAddr, Option<SocketAddr>, Arc<NodeMetrics>);
 
-/// Starts a node on a thread of its own. When this returns, it has its data and listens.
+/// Starts a node on its own thread. When this returns, the node has recovered its data and is listening.
 ///
 /// # Errors
-/// It cannot: the data directory, the address.
+/// The data directory or the address cannot be used.
 pub fn start(options: NodeOptions) -> Result<NodeHandle, NodeError> {
     let (ready_sender, ready) = std_mpsc::channel();
     let (stop_sender, stop) = oneshot::channel();
@@ -174,7 +174,7 @@ pub fn start(options: NodeOptions) -> Result<NodeHandle, NodeError> {
         let runtime = runtime.expect("the operating system gives an epoll descriptor");
         let local = LocalSet::new();
         let result = local.block_on(&runtime, run(options, &ready_sender, stop));
-        // Nobody may be waiting any more.
+        // The receiver may have been dropped.
         let _ = ended_sender.send(result);
     };
     let thread = thread::Builder::new().name(format!("node-{name}")).spawn(work);
@@ -236,7 +236,7 @@ async fn run(
     drop(ready.send(Ok((address, admin_address, Arc::clone(&shared.borrow().metrics)))));
     tokio::select! {
         stopped = stop => {
-            // Who only lets go of the handle does not wait.
+            // If the handle was only dropped, stop without transferring leadership.
             if stopped.is_ok() {
                 hand_over(&shared).await;
             }
@@ -251,7 +251,7 @@ async fn run(
     }
 }
 
-/// Has others lead what this node does, so that nobody waits for an election when it is gone.
+/// Transfers this node's leaderships, so that no shard waits for an election after it stops.
 async fn hand_over(shared: &SharedNode) {
     {
         let node = &mut *shared.borrow_mut();
@@ -344,12 +344,12 @@ async fn open(options: &NodeOptions) -> Result<(SharedNode, TcpListener, Option<
     Ok((shared, listener, admin))
 }
 
-/// Demands from the first connection on what the cluster did when the node last heard of it.
+/// Enforces the cluster's last known access policy from the first connection on.
 fn check_access(options: &NodeOptions, catalog: Option<&Catalog>) -> Result<(), NodeError> {
     let NodeOptions { keyring, config, .. } = options;
     let lack = |links| keyring.load().report().lack_for_links(links, "this node");
     match catalog {
-        // The secret may have been turned off while the node was away, and only its file can tell it.
+        // The secret may have been turned off while the node was down, in which case only its file says so.
         Some(old) if old.version < config.version && lack(old.access.links).is_some() => {
             keyring.demand(config.access, old.version, old.level)
         }
@@ -364,7 +364,7 @@ async fn listen(name: &NodeName, addr: &str) -> Result<TcpListener, NodeError> {
     TcpListener::bind(addr).await.map_err(listen)
 }
 
-/// Listens where the file has the node; where a newer one is known to be accepted, where that has it.
+/// Listens at the address in the local file, or at the accepted address if the catalog is newer than the file.
 async fn listen_at_addr(
     options: &NodeOptions,
     filed: &str,
@@ -387,7 +387,7 @@ async fn listen_at_addr(
     Ok((listen(&options.name, filed).await?, filed.to_owned()))
 }
 
-/// Opens the data directory. A process that was killed a moment ago may still be holding it.
+/// Opens the data directory, with retries because a process that was just killed may still hold its lock.
 async fn open_data(options: &NodeOptions, entropy: &Entropy) -> Result<(NodeData, SegmentLog), NodeDataError> {
     let mut patience = IN_USE_TRIES_MAX;
     loop {
@@ -399,7 +399,7 @@ async fn open_data(options: &NodeOptions, entropy: &Entropy) -> Result<(NodeData
     }
 }
 
-/// A node that kept leases until its last start and keeps none now goes on as others do, once they have run out.
+/// If leases were enabled before this start and are now disabled, waits for them to expire and then records that on disk.
 async fn forget_leases(shared: SharedNode) {
     if !shared.borrow().data.kept_leases_once() {
         return;

@@ -1,7 +1,7 @@
-//! Which connections a node takes and keeps, by its [`Keyring`].
+//! Authentication: which connections a node accepts and keeps, according to its [`Keyring`].
 //!
-//! One port has four kinds: links and clients, each plain or with TLS. Invariants: a client's handshake never leads to a link, whatever it
-//! sends inside. A link ends, in either direction, when its secret is no longer accepted, or when it is plain and plain ones are refused.
+//! One port serves links and clients, each plain or with TLS. Invariants: a client's handshake never yields a link, whatever the client
+//! sends afterwards. A link in either direction is closed when its secret is no longer accepted, or if it is plain and one is required.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,12 +21,12 @@ use crate::protocol::reports::tls::{LinkReport, TlsReport};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::topology::config::{ClientPolicy, NAME_BYTES_MAX};
 
-/// Handshakes that are computed between two looks at all sockets, so that a crowd does not hold up heartbeats.
+/// TLS handshakes to compute between two polls of the sockets, so that a connection storm does not delay heartbeats.
 const HANDSHAKES_AT_ONCE: usize = 4;
 const SECRET_NEEDED: &str =
     "links need the cluster's secret: put shards.secret beside shards.toml, or name it with --secret";
 
-/// A connection that may go on.
+/// An admitted connection.
 pub enum Admitted {
     /// It speaks frames.
     Link(Stream),
@@ -34,21 +34,21 @@ pub enum Admitted {
     Client(Stream),
 }
 
-/// Tells new connections apart, and takes them through their handshakes.
+/// Classifies new connections, and runs their TLS handshakes.
 pub struct Entrance {
     keyring: Keyring,
     computing: Semaphore,
 }
 
 impl Entrance {
-    /// By these keys and demands.
+    /// Uses the keys and access policy of this keyring.
     pub const fn new(keyring: Keyring) -> Self {
         Self { keyring, computing: Semaphore::const_new(HANDSHAKES_AT_ONCE) }
     }
 
-    /// None: it went away, or was refused.
+    /// Returns `None` if the peer disconnected or was rejected.
     pub async fn admit(&self, socket: TcpStream) -> Option<Admitted> {
-        // Only a plain client has a reason to be silent at first.
+        // Only a plain client may stay silent at first.
         let first = match self.keyring.load().access.clients {
             ClientPolicy::Any => handshake::first_byte(&socket).await.ok()?,
             _ => timeout(HANDSHAKE_MAX, handshake::first_byte(&socket)).await.ok()?.ok()?,
@@ -109,17 +109,17 @@ impl Entrance {
     }
 }
 
-/// All links of a node, whoever opened them and whatever for.
+/// All links of a node, inbound and outbound.
 #[derive(Default)]
 pub struct LinkTable {
-    /// The node's keys and demands.
+    /// The node's keys and access policy.
     pub keyring: Keyring,
-    /// With the name of the proxy or node that opened it, where another did.
+    /// Each link, with the name of the proxy or node that opened it if it is inbound.
     links: Vec<(Weak<Stream>, Option<String>)>,
 }
 
 impl LinkTable {
-    /// Notes a link; `hello` is that of the other end, if that opened it.
+    /// Registers a link. `hello` is the peer's, if the peer opened it.
     pub fn add(&mut self, stream: &Rc<Stream>, hello: Option<&Hello>) {
         let from = hello.and_then(|hello| {
             let name: String = hello.name.escape_debug().take(NAME_BYTES_MAX).collect();
@@ -132,7 +132,7 @@ impl LinkTable {
         self.links.push((Rc::downgrade(stream), from));
     }
 
-    /// Ends the links that would not be let in now, and forgets those that have ended.
+    /// Closes the links that would no longer be admitted, and forgets closed ones.
     pub fn sweep(&mut self) {
         let credentials = self.keyring.load();
         self.links.retain(|(stream, from)| {
@@ -152,7 +152,7 @@ impl LinkTable {
         });
     }
 
-    /// What operators are told.
+    /// The TLS status for operators.
     pub fn report(&self) -> TlsReport {
         let mut counts = BTreeMap::new();
         for link in self.links.iter().filter_map(|(stream, from)| Some((from.as_ref()?, stream.upgrade()?.key()))) {

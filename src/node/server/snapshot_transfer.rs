@@ -1,9 +1,9 @@
-//! States on their way: to this node's disk, to another node, and from one.
+//! Snapshot I/O: writing to the local disk, sending to another node, and receiving from one.
 //!
-//! A state travels on a connection of its own: first `u64 shard | Raft message`, then pieces, then an empty piece and
-//! `u64 count of pieces | u32 CRC-32 of all`; the receiver answers when all of it is on its disk. Only then does its group see the message, so that an acknowledged
-//! snapshot is a durable one. What is sent is always read from memory, never from the sender's disk, and carries a
-//! checksum of its own, so damage on the sender's disk or on the way does not spread.
+//! A snapshot uses its own connection: first `u64 shard | Raft message`, then the pieces, then an empty piece and
+//! `u64 count of pieces | u32 CRC-32 of all`. The receiver responds once all of it is on disk. Only then does its group see the Raft
+//! message, so an acknowledged snapshot is durable. The sender always reads from memory, never from disk, and adds a checksum, so
+//! corruption on its disk or in transit does not spread.
 
 use std::io;
 use std::rc::Rc;
@@ -30,16 +30,16 @@ use crate::topology::{NodeName, ReplicaId, ShardId};
 
 /// How long the other end may be silent.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
-/// A state that could not be sent is sent again after this: who refuses one because its disk is full does so for a while, and
-/// while a state is read from memory, writes cost more.
+/// The delay before retrying a failed transfer. A receiver with a full disk keeps refusing for a while, and writes cost more while a
+/// snapshot is being read from memory.
 const SEND_AGAIN_AFTER: Duration = Duration::from_secs(1);
-/// Pieces between the thread that makes them and the socket.
+/// Pieces buffered between the snapshot's thread and the socket.
 const PIECES_AHEAD: usize = 4;
 
-/// Writes a state to this node's disk.
+/// Writes a snapshot to this node's disk.
 pub fn write(node: &Node, shared: &SharedNode, shard: ShardId, point: SnapshotPoint, state: FrozenMachine) {
     let (snapshots, mut pace) = (node.data.snapshots(), Pace::new(node.clock.clone()));
-    // While a state is on its way to the disk its replica is not let go of.
+    // A replica is not removed while its snapshot is being written.
     let id = node.engine.replica(shard).expect("its state was just frozen").id;
     let shared = Rc::clone(shared);
     spawn_local(async move {
@@ -55,7 +55,7 @@ pub fn write(node: &Node, shared: &SharedNode, shard: ShardId, point: SnapshotPo
                 node.engine.snapshot_written(shard, &point, bytes);
                 spawn_local(remove(Rc::clone(&shared), shard, replaced));
             }
-            // The log goes on in the space that it has reserved; when that is used up too, the node stops.
+            // The log continues in its preallocated space. When that is used up too, the node stops.
             Ok(Err(error)) if error.is_out_of_space() => {
                 tracing::error!(%shard, "a snapshot cannot be written until there is room: {error}");
                 node.engine.snapshot_failed(shard);
@@ -67,7 +67,7 @@ pub fn write(node: &Node, shared: &SharedNode, shard: ShardId, point: SnapshotPo
     });
 }
 
-/// Sends a state to a replica on another node.
+/// Sends a snapshot to a replica on another node.
 pub fn send(
     node: &Node,
     shared: &SharedNode,
@@ -97,7 +97,7 @@ pub fn send(
     });
 }
 
-/// What the pieces of a state add up to.
+/// The count and checksum of a snapshot's pieces.
 #[derive(Default)]
 struct PieceSum {
     count: u64,
@@ -127,7 +127,7 @@ async fn stream_out(
 ) -> io::Result<()> {
     let Reached { stream, rest: mut unread, .. } = dial::connect(shared, target, PeerRole::Node).await?;
     let (sender, mut pieces) = mpsc::channel(PIECES_AHEAD);
-    // Ends with its last piece, or when the connection broke and nobody takes them.
+    // The thread ends after the last piece, or when the connection breaks and the channel closes.
     drop(background::spawn("state", move || state.pieces().all(|piece| sender.blocking_send(piece).is_ok())));
     let mut out = Vec::new();
     put_message(&mut out, Kind::Snapshot, |out| {
@@ -147,7 +147,7 @@ async fn stream_out(
         timeout(SILENCE_MAX, handshake::write_all(&stream, &out)).await?
     };
     let (kind, payload) = tokio::select! {
-        // Who answers before the end refuses it: the rest need not go.
+        // An early response is a rejection, so stop sending.
         early = next_frame(&stream, &mut unread) => early?,
         sent = send_all => {
             sent?;
@@ -160,7 +160,7 @@ async fn stream_out(
     }
 }
 
-/// Takes a state from another node. `header` is the first piece, `unread` what came after it.
+/// Receives a snapshot from another node. `header` is the first piece, and `unread` holds the bytes after it.
 pub async fn receive(shared: &SharedNode, stream: &Stream, header: &[u8], unread: Vec<u8>) {
     let mut out = Vec::new();
     let received = stream_in(shared, stream, header, unread).await;
@@ -173,13 +173,13 @@ pub async fn receive(shared: &SharedNode, stream: &Stream, header: &[u8], unread
     }
     let _ = timeout(SILENCE_MAX, handshake::write_all(stream, &out)).await;
     let _ = timeout(SILENCE_MAX, handshake::closed(stream)).await;
-    // After the answer: it may take long.
+    // Respond first, because the removal may take long.
     if let Ok((shard, replaced)) = received {
         remove(Rc::clone(shared), shard, replaced).await;
     }
 }
 
-/// Removes what a state has replaced. Nobody waits for it.
+/// Removes the snapshots that a new one has replaced, in the background.
 async fn remove(shared: SharedNode, shard: ShardId, replaced: Replaced) {
     match background::spawn("removal", || replaced.remove()).await {
         Ok(Ok(())) => {}
@@ -191,7 +191,7 @@ async fn remove(shared: SharedNode, shard: ShardId, replaced: Replaced) {
     }
 }
 
-/// Returns the shard, and the states of it that are not needed now.
+/// Returns the shard, and its snapshots that are now obsolete.
 async fn stream_in(
     shared: &SharedNode,
     stream: &Stream,
@@ -214,7 +214,7 @@ async fn stream_in(
             node.engine.snapshot_received(shard, message, state, bytes);
             replaced
         }
-        // The replica goes on with what it has, and the node with its other shards.
+        // The replica continues with its current state, and the node with its other shards.
         Err(NotKept::Disk(error)) if error.is_out_of_space() => {
             tracing::error!(%shard, "a state cannot be kept until there is room: {error}");
             node.engine.no_room_to_receive(shard);
@@ -234,10 +234,10 @@ async fn stream_in(
     Ok((shard, replaced))
 }
 
-/// Why a state that was let in is not there.
+/// Why an admitted snapshot was not stored.
 #[derive(Debug, thiserror::Error)]
 enum NotKept {
-    /// It did not come whole, or cannot be understood.
+    /// It was incomplete or malformed.
     #[error("{0}")]
     Stream(#[from] io::Error),
     /// This node could not write it.
@@ -256,7 +256,7 @@ async fn keep_stream(
     let (sender, receiver) = mpsc::channel(PIECES_AHEAD);
     let keep = spawn_blocking(move || keep_pieces(&snapshots, shard, id, &point, receiver));
     let fed = feed(stream, unread, sender).await;
-    // Whatever came: the thread must have let go of its file before another may be let in.
+    // Whatever the result, the thread must release its file before another snapshot is admitted.
     let kept = keep.await.map_err(io::Error::other)?;
     match (fed, kept) {
         (_, Err(NotKept::Disk(error))) => Err(error.into()),
@@ -277,7 +277,7 @@ async fn feed(stream: &Stream, unread: &mut Vec<u8>, pieces: mpsc::Sender<Vec<u8
         }
         if last {
             let (_, sum) = timeout(SILENCE_MAX, next_frame(stream, unread)).await??;
-            // The writer compares it, and is gone if something went wrong before.
+            // The writer verifies the checksum, unless it has already failed.
             let _ = pieces.send(sum).await;
             return Ok(());
         }
@@ -289,7 +289,7 @@ fn wanted(node: &mut Node, shard: ShardId, point: &SnapshotPoint) -> io::Result<
     Ok((node.data.snapshots(), id))
 }
 
-/// On a thread of its own: to disk and into memory at once. The state gets its name on disk only when its sum is right.
+/// Writes the pieces to disk and loads them into memory, on its own thread. The file gets its final name only if the checksum matches.
 fn keep_pieces(
     snapshots: &SnapshotDir,
     shard: ShardId,

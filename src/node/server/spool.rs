@@ -1,4 +1,4 @@
-//! Runs the file work of spools off the node's thread.
+//! Runs spool file I/O off the node's thread.
 
 use std::rc::Rc;
 
@@ -11,7 +11,7 @@ use crate::node::spool::SpoolJob;
 pub fn start(node: &Node, shared: &SharedNode, job: SpoolJob) {
     let (dir, shared) = (node.data.spools(), Rc::clone(shared));
     spawn_local(async move {
-        // Not a thread of low priority: on a busy machine the spool would fall behind the writers.
+        // Not on a low-priority thread, where the spool would fall behind the writers on a busy machine.
         let done = spawn_blocking(move || job.run(&dir)).await;
         let node = &mut *shared.borrow_mut();
         match done {

@@ -1,18 +1,18 @@
-//! What proxies are told of a node's replicas, and how little of it is said again.
+//! Delta encoding of the replica statuses that a node reports to proxies.
 //!
-//! Every proxy hears of every replica, so what is told ten times a second is told a hundred thousand times in a large cluster.
-//! So the node keeps the last status of each replica, with the version in which it changed. A proxy's heartbeat says which version
-//! the proxy has, and the answer has only what has changed since:
+//! Every proxy tracks every replica ten times a second, which adds up to a hundred thousand statuses in a large cluster.
+//! So the node keeps each replica's last status, with the version in which it changed. A proxy's heartbeat carries the version that
+//! the proxy has, and the response contains only what has changed since:
 //!
-//! - what decides where requests go (role, term, leader, whether and how the replica may be read): the whole status;
-//! - how far the replica is (applied and committed index): these alone;
-//! - a leader's clock, by which proxies date writes: with either of these, and otherwise once in [`LOG_TIME_STEP_MS`].
+//! - routing information (role, term, leader, whether and how the replica may be read): the whole status;
+//! - progress (applied and commit index): only these;
+//! - a leader's clock, which proxies use to timestamp writes: with either of the above, and otherwise every [`LOG_TIME_STEP_MS`].
 //!
-//! Invariants: a proxy that has a version and takes over what changed since then has every status as the node has it, but for a
-//! leader's clock, which is less than [`LOG_TIME_STEP_MS`] behind; a version is never used for two states.
+//! Invariants: a proxy that applies the changes since its version has the same statuses as the node, except for a leader's clock,
+//! which lags by less than [`LOG_TIME_STEP_MS`]. A version never identifies two different states.
 //!
-//! Nothing that is promised hangs on any of this: replicas judge reads and writes by themselves when they execute them. An old status
-//! costs a refusal. A birth that is too early makes a late copy of a write too old sooner, by no more than the clock was behind.
+//! No guarantee depends on this, because replicas validate reads and writes when they execute them. A stale status costs a refusal.
+//! A first-sent time that is too early makes a late retry of a write expire sooner, by at most the clock's lag.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,18 +21,18 @@ use crate::net::Moment;
 use crate::protocol::internal::frame::{NodeStatus, Progress, ReplicaStatus, Role};
 use crate::topology::{LogIndex, LogTime, Revision, ShardId};
 
-/// How far a leader's clock may go before it is told though nothing else has changed.
+/// How far a leader's clock may advance before it is reported even though nothing else has changed.
 pub const LOG_TIME_STEP_MS: u64 = 1_000;
-/// How long the kept statuses answer heartbeats before the replicas are looked at again: proxies by the hundred ask at the same time.
+/// How long cached statuses serve heartbeats before a refresh, because hundreds of proxies may ask at the same time.
 const LOOK_AGAIN: Duration = Duration::from_millis(10);
 
 /// The last status of each replica, and when it changed.
 #[derive(Debug, Default)]
 pub struct StatusDeltas {
     version: u64,
-    /// How often the replicas were looked at.
+    /// The number of refreshes so far.
     looks: u64,
-    /// Who has an older one is told everything: a replica has gone since.
+    /// A proxy with an older version gets all statuses, because a replica has been removed since.
     whole_since: u64,
     looked: Option<Moment>,
     known: BTreeMap<ShardId, KnownReplica>,
@@ -41,21 +41,21 @@ pub struct StatusDeltas {
 #[derive(Debug)]
 struct KnownReplica {
     last: ReplicaStatus,
-    /// The version with which it changed where requests go.
+    /// The version in which its routing information last changed.
     changed: u64,
-    /// The one with which it was further than before.
+    /// The version in which it last made progress.
     progressed: u64,
-    /// The look at which it was there.
+    /// The last refresh in which it existed.
     seen: u64,
 }
 
 impl StatusDeltas {
-    /// Whether the replicas are to be looked at again.
+    /// Whether the statuses need a refresh.
     pub fn is_old(&self, now: Moment) -> bool {
         self.looked.is_none_or(|looked| now.since(looked) >= LOOK_AGAIN)
     }
 
-    /// Takes over how all replicas are.
+    /// Refreshes the statuses of all replicas.
     pub fn look(&mut self, replicas: impl IntoIterator<Item = ReplicaStatus>, now: Moment) {
         self.looked = Some(now);
         self.looks += 1;
@@ -76,7 +76,7 @@ impl StatusDeltas {
         let count = self.known.len();
         self.known.retain(|_, replica| replica.seen == self.looks);
         if self.known.len() < count {
-            // That one went is told by a list that it is not on.
+            // A removal is reported by a full list that omits the replica.
             (self.whole_since, is_new) = (next, true);
         }
         if is_new {
@@ -84,7 +84,7 @@ impl StatusDeltas {
         }
     }
 
-    /// What has changed since a version; zero: everything.
+    /// The changes since a version, or all statuses if it is zero.
     pub fn tell(&self, sequence: u64, revision: Revision, since: u64) -> NodeStatus {
         let base = if since > self.version || since < self.whole_since { 0 } else { since };
         let changed = self.known.values().filter(|replica| replica.changed > base);
@@ -100,7 +100,7 @@ impl StatusDeltas {
     }
 }
 
-/// What of a replica decides where requests go.
+/// The part of a status that determines routing.
 const fn standing(status: &ReplicaStatus) -> ReplicaStatus {
     ReplicaStatus { applied: LogIndex(0), committed: LogIndex(0), log_time: LogTime(0), ..*status }
 }

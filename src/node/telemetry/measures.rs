@@ -1,6 +1,6 @@
-//! What a node tells operators of the load: the reports of proxies and of its own port, and the big keys of its shards.
+//! A node's load report for operators: the load of its proxies and of its own port, and the big keys of its shards.
 //!
-//! A proxy's report is kept as it came, and read only when somebody asks.
+//! A proxy's report is stored unparsed, and parsed only on request.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -12,25 +12,25 @@ use crate::node::server::connections::{Connections, Dialect};
 use crate::protocol::internal::frame::{FrameError, split_numbered};
 use crate::protocol::reports::measures::{BigKey, LoadReport, MeasuresReport};
 
-/// A report of load is followed by another within a second. Without that it is not true any more after so long.
+/// A busy proxy reports its load every second. A report expires after this long.
 const CURRENT_FOR: Duration = Duration::from_secs(3);
-/// Of a shard so many big keys are told.
+/// Maximum big keys reported per shard.
 const BIG_KEYS_OF_SHARD_MAX: usize = 64;
-/// Of all shards.
+/// Maximum big keys reported in total.
 const BIG_KEYS_MAX: usize = 1024;
 
 /// The last report that came over a connection.
 #[derive(Debug)]
 pub struct ToldLoad {
     json: Box<[u8]>,
-    /// None: it holds for as long as its proxy gives signs of life.
+    /// When it expires. `None` means that it is valid as long as its proxy is alive.
     until: Option<Moment>,
 }
 
-/// Keeps a report that came over the connection at a place.
+/// Stores a load report from the connection `key`.
 ///
 /// # Errors
-/// It is too long, or the connection is none of a proxy.
+/// The report is too long, or the peer is not a proxy.
 pub fn take_load<S>(
     connections: &mut Connections<S>,
     key: usize,
@@ -46,7 +46,7 @@ pub fn take_load<S>(
     Ok(())
 }
 
-/// Answers an operator.
+/// Builds the report for an operator.
 pub fn report(node: &Node) -> MeasuresReport {
     let mut loads = current_loads(&node.connections, node.clock.now());
     loads.extend(node.sockets.load().cloned());
@@ -58,7 +58,7 @@ fn current_loads<S>(connections: &Connections<S>, now: Moment) -> Vec<LoadReport
     let told = proxies.filter(|proxy| !proxy.dialect.is_silent_proxy(now)).filter_map(|proxy| proxy.load.as_ref());
     let current = told.filter(|load| load.until.is_none_or(|until| now < until));
     let mut loads: Vec<LoadReport> = current.filter_map(|load| serde_json::from_slice(&load.json).ok()).collect();
-    // A proxy may have come again before the end of its old connection was noticed.
+    // A proxy may have reconnected before the loss of its old connection was noticed.
     loads.sort_by(|a, b| (&a.name, &a.run_id, b.number).cmp(&(&b.name, &b.run_id, a.number)));
     loads.dedup_by(|older, newest| older.run_id == newest.run_id);
     loads

@@ -1,4 +1,4 @@
-//! A state that `pontoon restore` sends, on its way to the disk. It lies aside until the catalog of its cluster comes.
+//! Receives a snapshot from `pontoon restore` and writes it to disk, where it is staged until its cluster's catalog arrives.
 
 use tokio::task::spawn_blocking;
 
@@ -6,7 +6,7 @@ use crate::node::server::Node;
 use crate::storage::{SnapshotWriter, StorageError};
 use crate::topology::{ClusterId, ShardId};
 
-/// Dropped before its end, it leaves nothing.
+/// A snapshot being received. If it is dropped before it is complete, it leaves no file.
 pub struct Arriving {
     writer: SnapshotWriter,
     hasher: crc32fast::Hasher,

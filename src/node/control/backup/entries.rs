@@ -1,4 +1,4 @@
-//! The entries of a replica's log for a backup: only those that are applied, and so committed.
+//! Serves a replica's log entries to a backup. Only applied, and therefore committed, entries are sent.
 
 use super::BEHIND;
 use crate::consensus::{Committed, LogEntry};
@@ -27,7 +27,7 @@ pub fn answer(
         return Ok(BackupAnswer::Forgotten.encoded());
     }
     replica.hold_for(backup, last.index, now);
-    // The next answer is the fresher for it.
+    // This makes the next response fresher.
     replica.probe();
     let (mut bytes, mut skip) = (Vec::new(), usize::try_from(skip).unwrap_or(usize::MAX));
     while last.index < applied.index && bytes.len() < ANSWERED_BYTES {

@@ -1,8 +1,8 @@
-//! A connection of `pontoon backup` or `pontoon restore` (`protocol::internal::backup`): one question after the other.
+//! Serves a connection of `pontoon backup` or `pontoon restore` (`protocol::internal::backup`), one request at a time.
 //!
-//! The node's thread only copies entries and freezes states. States are read, and written, by threads that stand back.
+//! The node's thread only copies entries and freezes the state. Background threads read and write the snapshots.
 //!
-//! Invariant: a connection takes the memory of a few answers, and of what writes copy while it has a frozen state.
+//! Invariant: a connection uses the memory of a few responses, plus the copy-on-write overhead while it holds a snapshot.
 
 mod births;
 mod entries;
@@ -25,20 +25,20 @@ use crate::protocol::internal::frame::{Kind, put_message};
 use crate::protocol::wire::Wire;
 use crate::topology::{LogIndex, ShardId};
 
-/// How long the other end may be silent. It may be waiting for its store.
+/// How long the peer may be silent. It may be waiting for its backup store.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
 
-/// What is kept between two questions.
+/// The connection's state between requests.
 #[derive(Default)]
 struct Conversation {
-    /// The pieces of a frozen state.
+    /// The pieces of the snapshot being sent.
     pieces: Option<mpsc::Receiver<Vec<u8>>>,
     arriving: Option<Arriving>,
     /// The block of a spool that is being read, and its shard.
     spooled: Option<(ShardId, Arc<[LogEntry]>)>,
 }
 
-/// Answers until the connection ends. `first` is the first question, `unread` what came after it.
+/// Serves requests until the connection ends. `first` is the first request, and `unread` holds the bytes after it.
 pub async fn serve(shared: &SharedNode, stream: &Stream, first: Vec<u8>, mut unread: Vec<u8>) {
     let (mut conversation, mut question) = (Conversation::default(), first);
     let talk = async {
@@ -48,7 +48,7 @@ pub async fn serve(shared: &SharedNode, stream: &Stream, first: Vec<u8>, mut unr
             let mut out = Vec::new();
             put_message(&mut out, Kind::Backup, |out| out.extend_from_slice(&answer));
             timeout(SILENCE_MAX, handshake::write_all(stream, &out)).await??;
-            // A socket that is ready does not wait, and requests go first.
+            // A ready socket never suspends the task, so yield to give client requests priority.
             tokio::task::yield_now().await;
             match timeout(SILENCE_MAX, snapshot_transfer::next_frame(stream, &mut unread)).await?? {
                 (Kind::Backup, next) => question = next,
@@ -61,7 +61,7 @@ pub async fn serve(shared: &SharedNode, stream: &Stream, first: Vec<u8>, mut unr
     }
 }
 
-/// Takes what a backup says of itself.
+/// Handles a backup's progress report.
 pub fn hear(node: &mut Node, progress: &BackupProgress) {
     let now = node.clock.now();
     let shards: Vec<ShardId> = node.engine.replicas().map(|replica| replica.shard).collect();
@@ -114,7 +114,7 @@ impl Conversation {
         let done = spawn_blocking(move || job.run(&dir)).await.map_err(|error| error.to_string())?;
         match done.outcome {
             SpoolOutcome::Read(_, entries) => self.spooled = Some((shard, entries)),
-            // The spool is dropped, so the backup hears that the entries are gone.
+            // The spool is dropped, so the backup is told that the entries are gone.
             _ => shared.borrow_mut().engine.spool_job_done(done),
         }
         Ok(())
@@ -124,13 +124,13 @@ impl Conversation {
         check_level(node)?;
         let replica = node.engine.replica(shard).ok_or(NO_REPLICA)?;
         let (keyspace, index) = (replica.trusted_state()?, replica.applied());
-        // With a backlog the state may stand in the middle of a pack.
+        // With a backlog, the state may be in the middle of a pack.
         if index < at_least || !replica.backlog.is_empty() {
             return Err(BEHIND.to_owned());
         }
         let (sender, pieces) = mpsc::channel(1);
         let mut state = keyspace.freeze().pieces(ANSWERED_BYTES);
-        // Ends with its last piece, or when nobody takes them any more.
+        // The thread ends after the last piece, or when the channel closes.
         drop(background::spawn("backup", move || state.all(|piece| sender.blocking_send(piece).is_ok())));
         self.pieces = Some(pieces);
         Ok(BackupAnswer::Frozen { index, newest_target: keyspace.newest_target() }.encoded())

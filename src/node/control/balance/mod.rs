@@ -1,8 +1,8 @@
-//! The cluster spreads its leaders over hosts and their nodes by itself: the node that leads the catalog's group asks all nodes what they lead, and
-//! tells leaders to give way. When and how fast is `spreader`'s to say, where to `topology::balance`'s.
+//! Automatic leader balancing across hosts and their nodes. The catalog's leader polls all nodes for what they lead, and requests
+//! leadership transfers. `spreader` decides when and how fast, and `topology::balance` decides where to.
 //!
-//! There is one such node at a time, or, around an election, two for a moment: an action names the term of the leader that it is
-//! for, so the second of two changes nothing. A leader looks for itself whether it may give way (`engine::leaders`).
+//! There is one balancer, or briefly two around an election. Each request names the leader's term as a fencing token, so the second
+//! of two has no effect. A leader checks for itself whether it may transfer (`engine::leaders`).
 
 pub mod spreader;
 
@@ -21,14 +21,14 @@ use spreader::{LeaderTransfer, Spreader};
 
 pub use spreader::BalanceStats;
 
-/// Between two looks.
+/// The polling interval.
 const LOOK: Duration = Duration::from_millis(500);
-/// Between two looks while leaders are changing hands.
+/// The polling interval while transfers are in progress.
 const LOOK_BUSY: Duration = Duration::from_millis(100);
-/// A node that has not answered by then does not answer.
+/// The timeout for a node's response.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// Spreads leaders for ever, as long as it is this node's to do.
+/// Runs forever, and balances leaders whenever this node leads the catalog.
 pub async fn spread(shared: SharedNode) {
     let (mut spreader, mut lines) = (Spreader::default(), Lines::default());
     loop {
@@ -36,7 +36,7 @@ pub async fn spread(shared: SharedNode) {
         idle_sleep.pause(if spreader.is_busy() { LOOK_BUSY } else { LOOK }).await;
         let metrics = Arc::clone(&shared.borrow().metrics);
         let Some(catalog) = conducts(&shared.borrow()) else {
-            // Whoever does it next waits for calm itself.
+            // The next balancer waits for stability itself.
             (spreader, lines) = (Spreader::default(), Lines::default());
             metrics.balance.store(None);
             continue;
@@ -44,7 +44,7 @@ pub async fn spread(shared: SharedNode) {
         let (operator, targets) = (shared.borrow().operator(), shared.borrow().targets());
         let reports = lines.ask_all(&operator, &targets).await;
         let now = shared.borrow().clock.now();
-        // It may lead the catalog no more, or there may be another file by now.
+        // It may no longer lead the catalog, or the settings may have changed.
         if conducts(&shared.borrow()).is_none_or(|newer| newer.balance != catalog.balance) {
             continue;
         }
@@ -63,14 +63,14 @@ pub async fn spread(shared: SharedNode) {
     }
 }
 
-/// The catalog, if this node leads its group and there is something to spread leaders over.
+/// The catalog, if this node leads its group, automatic balancing is on, and there is more than one node.
 fn conducts(node: &Node) -> Option<Arc<Catalog>> {
     let leads = node.engine.replica(ShardId::CATALOG).is_some_and(|replica| replica.group.leads_surely());
     let catalog = node.engine.catalog().filter(|catalog| leads && catalog.balance.auto && catalog.nodes.len() > 1)?;
     Some(Arc::clone(catalog))
 }
 
-/// Connections to the nodes, kept while they hold.
+/// Cached connections to the nodes, kept until they fail.
 #[derive(Default)]
 struct Lines(BTreeMap<NodeName, (Target, OperatorConnection)>);
 

@@ -1,13 +1,13 @@
-//! When the cluster spreads its leaders by itself, and how fast: pure. Looks at the leaders go in, actions come out.
+//! The leader balancing policy: when to transfer leadership, and how fast. No I/O: leader reports go in, and transfers come out.
 //!
-//! - **Calm.** Nobody is told to give way before who leads what, and who may, has been the same for [`CALM`]: elections, evictions, nodes
-//!   that come back and those who hand over what they lead for reasons of their own are over by then. Only what was begun here
-//!   may change meanwhile. A node that comes and goes never lets it become calm, and nothing flaps.
-//! - **Pace.** At most `UNDER_WAY_MAX` transfers at a time, and the plan is made anew for the next ones.
-//! - **Who does not take it** is left alone for a while, for twice as long with each time.
-//! - Where leaders are weighed by writes, the wish must last for `WISHED`: rates go up and down.
+//! - **Stability.** No transfer starts until the leaders and the eligible nodes have been unchanged for [`CALM`]. By then elections,
+//!   evictions, node restarts and unrelated transfers are over. Only the balancer's own transfers may change anything in that time. A
+//!   flapping node keeps resetting the timer, so leaders do not flap.
+//! - **Rate.** At most `UNDER_WAY_MAX` transfers run at a time, and the plan is recomputed for the next ones.
+//! - **Backoff.** A node that fails to take a leadership is skipped for a while, twice as long each time.
+//! - If leaders are weighted by writes, the imbalance must last for `WISHED`, because write rates fluctuate.
 //!
-//! Nothing is remembered that matters: whoever leads the catalog's group next looks and waits for calm itself.
+//! No state here needs to survive: the catalog's next leader polls the nodes and waits for stability itself.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,19 +17,19 @@ use crate::net::Moment;
 use crate::topology::balance::{Placement, Unfit, Weigh};
 use crate::topology::{Catalog, NodeName, ReplicaId, ShardId, Term};
 
-/// How long nothing must have changed.
+/// How long the cluster must be stable before a transfer starts.
 pub const CALM: Duration = Duration::from_secs(2);
-/// How long writes must ask for transfers.
+/// How long an imbalance of writes must last before a transfer starts.
 const WISHED: Duration = Duration::from_secs(10);
-/// Transfers at a time.
+/// Maximum number of concurrent transfers.
 const UNDER_WAY_MAX: usize = 2;
-/// How long one may take.
+/// The timeout for one transfer.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// How long who did not take a leadership is left alone after the first time, and at most.
+/// The initial and the maximum backoff for a node that failed to take a leadership.
 const SHUNNED: Duration = Duration::from_secs(30);
 const SHUNNED_MAX: Duration = Duration::from_secs(600);
 
-/// A leader is to give way.
+/// A planned leadership transfer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaderTransfer {
     /// The shard.
@@ -38,28 +38,28 @@ pub struct LeaderTransfer {
     pub from: NodeName,
     /// The term that it leads in.
     pub term: Term,
-    /// The node that is to.
+    /// The node that should lead it.
     pub to: NodeName,
     /// Its replica.
     pub replica: ReplicaId,
-    /// Why.
+    /// The reason, for the log.
     pub reason: String,
 }
 
-/// What came of the actions, and what is left.
+/// The results of past transfers, and the remaining imbalance.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BalanceStats {
-    /// Leaders beyond the shares of their hosts, at the last look.
+    /// Leaders in excess of their hosts' shares, at the last poll.
     pub imbalance: u64,
-    /// The transfers that would end that.
+    /// The transfers needed to remove the imbalance.
     pub wanted: u64,
     /// Transfers that took effect.
     pub done: u64,
-    /// Transfers that did not.
+    /// Transfers that failed.
     pub failed: u64,
 }
 
-/// Spreads leaders.
+/// The leader balancer.
 #[derive(Debug, Default)]
 pub struct Spreader {
     sight: Option<Sight>,
@@ -70,7 +70,7 @@ pub struct Spreader {
     stats: BalanceStats,
 }
 
-/// What must stay the same.
+/// The part of the cluster's state that must be stable.
 #[derive(Debug, PartialEq, Eq)]
 struct Sight {
     leaders: BTreeMap<ShardId, Option<NodeName>>,
@@ -84,7 +84,7 @@ struct Shunned {
 }
 
 impl Spreader {
-    /// One look. Returns what is to be done now.
+    /// Processes one poll of the leaders. Returns the transfers to start now.
     pub fn look(&mut self, catalog: &Catalog, leaders: &Leaders, now: Moment) -> Vec<LeaderTransfer> {
         self.conclude(leaders, now);
         let sight = self.sight_of(leaders);
@@ -123,7 +123,7 @@ impl Spreader {
         actions
     }
 
-    /// A leader did not give way: something goes on that was not seen.
+    /// Records that a leader refused a transfer. That indicates an unobserved change, so the stability timer restarts.
     pub fn refused(&mut self, shard: ShardId, now: Moment) {
         if let Some((action, _)) = self.under_way.remove(&shard) {
             self.stats.failed += 1;
@@ -137,12 +137,12 @@ impl Spreader {
         !self.under_way.is_empty()
     }
 
-    /// What came of it.
+    /// The balancer's statistics.
     pub const fn stats(&self) -> BalanceStats {
         self.stats
     }
 
-    /// Sees what became of what is under way.
+    /// Resolves the transfers that have completed or timed out.
     fn conclude(&mut self, leaders: &Leaders, now: Moment) {
         let leader_of = |shard: ShardId| {
             let number = leaders.shards.iter().position(|other| *other == shard)?;
@@ -177,7 +177,7 @@ impl Spreader {
         self.shunned.insert(place, Shunned { until: now + pause, times: (times + 1).min(16) });
     }
 
-    /// What is seen. What is under way is as it was before: it changes because it is to.
+    /// The observed state. Shards in transfer keep their previous leader, because their change is intended.
     fn sight_of(&self, leaders: &Leaders) -> Sight {
         let led = leaders.shards.iter().zip(&leaders.situation.shards).map(|(shard, led)| {
             let known = self.sight.as_ref().and_then(|sight| sight.leaders.get(shard));
@@ -190,7 +190,7 @@ impl Spreader {
         Sight { leaders: led.collect(), nodes: nodes.map(|(name, node)| (name.clone(), node.unfit)).collect() }
     }
 
-    /// The leaders as they will be when all that is under way has come about, without those who are left alone.
+    /// The expected leaders once all running transfers complete. Nodes in backoff are removed from the candidates.
     fn expected(&self, leaders: &Leaders, now: Moment) -> Leaders {
         let mut expected = leaders.clone();
         for (number, shard) in expected.shards.iter().enumerate() {

@@ -1,7 +1,7 @@
-//! Queues with `ORPHAN yes` on a node whose replica has no leader: it hands out what runs out, keeps the results, and offers them to the
-//! owner of their slot until that has them.
+//! Serves queues with `ORPHAN yes` while their replica has no leader. The node hands out tasks that are due, stores the results, and
+//! offers them to the owner of their slot until it has merged them.
 //!
-//! Invariants: a result is on disk before it is answered; a replica hands a task out once for each of its deadlines and each outage.
+//! Invariants: a result is on disk before it is acknowledged. A replica hands out a task once per deadline and outage.
 
 mod results;
 
@@ -26,23 +26,23 @@ use crate::protocol::wire::Wire;
 use crate::topology::{Database, LogIndex, ShardId};
 
 const OFFER_INTERVAL: Duration = Duration::from_millis(250);
-/// The longest data of a result, and of all in one offer.
+/// The data limit for one result, and for all results of one offer.
 const DATA_BYTES_MAX: usize = OrphanQueue::DATA_BYTES_MAX;
 const OFFERED_MAX: usize = 512;
 
-/// What a node has for such queues.
+/// A node's state for leaderless queues.
 #[derive(Debug)]
 pub struct Orphans {
-    /// What is on its disk.
+    /// The stored results.
     pub results: OrphanResults,
-    /// How far each queue was handed out, and of which state of its replica.
+    /// How far each queue has been handed out, with the applied index for which that holds.
     cursors: BTreeMap<(Database, Vec<u8>), (LogIndex, OrphanCursor)>,
-    /// Results that are to be written, and who waits for that.
+    /// Results waiting to be written, each with the ticket for its reply.
     unwritten: Vec<(OrphanResult, Ticket)>,
 }
 
 impl Orphans {
-    /// Nothing is handed out yet.
+    /// Starts with no tasks handed out.
     pub const fn new(results: OrphanResults) -> Self {
         Self { results, cursors: BTreeMap::new(), unwritten: Vec::new() }
     }
@@ -65,10 +65,10 @@ impl Orphans {
     }
 }
 
-/// Takes a proxy's question.
+/// Handles a proxy's request.
 ///
 /// # Errors
-/// It makes no sense.
+/// The request is malformed.
 pub fn take_question(node: &mut Node, connection: usize, payload: &[u8]) -> Result<(), FrameError> {
     let ((id, question), mut spans, mut reply) = (split_numbered(payload)?, Vec::new(), Vec::new());
     let question =
@@ -86,7 +86,8 @@ pub fn take_question(node: &mut Node, connection: usize, payload: &[u8]) -> Resu
     Ok(())
 }
 
-/// Writes the reply, if there is one now, and which replica has `handed` out how many tasks. Returns a result that has to be kept before it is answered.
+/// Writes the reply, if there is one yet, and records in `handed` which replica handed out how many tasks. Returns a result that must be
+/// stored before it is acknowledged.
 fn answer(
     node: &mut Node,
     database: Database,
@@ -110,7 +111,7 @@ fn answer(
                 return None;
             }
         }
-        // Who does not wait for a task does not wait for a leader either.
+        // A non-blocking take does not wait for a leader either.
         if !take.waits && take.queues(args).all(|key| find(key).is_some()) {
             reply.array(0);
         }
@@ -121,7 +122,7 @@ fn answer(
         let (mut found, mut room) = (Vec::new(), OrphanQueue::ANSWER_BYTES_MAX);
         for id in args.from(2) {
             let data = queue.get(id).map(|task| orphans.results.latest(task).data);
-            // A longer answer waits for a leader.
+            // A larger reply must wait for a leader.
             room = room.checked_sub(data.as_ref().map_or(0, Vec::len))?;
             found.push(data);
         }
@@ -156,7 +157,7 @@ fn send(node: &mut Node, ticket: Ticket, reply: &[u8]) {
     }
 }
 
-/// Sees that results are written, and answered then.
+/// Writes pending results to disk, and then acknowledges them.
 #[inline]
 pub fn write(node: &mut Node, shared: &SharedNode) {
     while let Some((result, ticket)) = node.data.orphans.unwritten.pop() {
@@ -207,7 +208,7 @@ pub async fn offer(shared: SharedNode) {
     }
 }
 
-/// The first results for each shard.
+/// The next batch of results to offer to each shard.
 fn offers(node: &Node) -> BTreeMap<ShardId, Vec<OrphanResult>> {
     let mut offers: BTreeMap<ShardId, (usize, Vec<OrphanResult>)> = BTreeMap::new();
     for (result, catalog) in node.data.orphans.results.all().filter_map(|it| Some((it, node.engine.catalog()?))) {
@@ -220,7 +221,7 @@ fn offers(node: &Node) -> BTreeMap<ShardId, Vec<OrphanResult>> {
     offers.into_iter().map(|(shard, (_, results))| (shard, results)).collect()
 }
 
-/// As the leader of a shard: logs the results that would change something. Says of each whether nothing is left to do.
+/// On a shard's leader: logs the offered results that would change something. Reports for each whether it is settled.
 pub fn take_offer(node: &mut Node, shard: ShardId, results: &[OrphanResult]) -> ControlReply {
     let (now, wall) = (node.clock.now(), node.clock.wall());
     let settled = node.engine.replica_mut(shard).and_then(|replica| replica.merge_results(results, now, wall));

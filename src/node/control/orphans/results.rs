@@ -1,6 +1,6 @@
-//! The results that a node keeps for queues without a majority: in memory, and each as a document in `orphans/` of its data directory.
+//! Stores task results for queues that have no majority: in memory, and as one document each in `orphans/` of the data directory.
 //!
-//! They lie outside of any replica's files, which go when the cluster gives the replica up.
+//! They are separate from the replicas' files, which are deleted when the cluster removes a replica.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -11,23 +11,23 @@ use crate::storage::{Disk, StorageError};
 use crate::topology::Database;
 
 const FOLDER: &str = "orphans";
-/// What all of them may take in memory. Beyond that a `RELEASE` waits for a leader.
+/// The memory limit for all results. Beyond it, a `RELEASE` waits for a leader.
 const BYTES_MAX: usize = 64 << 20;
 const RESULT_BYTES: usize = 256;
 
-/// Queue, task, deadline.
+/// The key of a result: database, queue, task and deadline.
 type Place = (Database, Vec<u8>, Vec<u8>, u64);
 
-/// See the module.
+/// The task results that this node holds until their shard has merged them.
 #[derive(Debug)]
 pub struct OrphanResults {
     pub files: ResultFiles,
-    /// Each with whether it was handed out in its turn.
+    /// Each result, with whether its task has been handed out again for the new deadline.
     kept: BTreeMap<Place, (OrphanResult, bool)>,
     bytes: usize,
 }
 
-/// Their documents, for other threads.
+/// A handle to the results' files, for other threads.
 #[derive(Clone, Debug)]
 pub struct ResultFiles {
     disk: Disk,
@@ -35,11 +35,11 @@ pub struct ResultFiles {
 }
 
 impl OrphanResults {
-    /// Those that a data directory has.
+    /// Loads the results of a data directory.
     pub fn open(disk: &Disk, data: &Path) -> Result<Self, StorageError> {
         let files = ResultFiles { disk: disk.clone(), folder: data.join(FOLDER) };
         let mut results = Self { files: files.clone(), kept: BTreeMap::new(), bytes: 0 };
-        // One with an ending was cut off while it was written, and never answered.
+        // A file with an extension is an interrupted write, which was never acknowledged.
         for name in disk.list_dir(&files.folder)?.unwrap_or_default().iter().filter(|name| !name.contains('.')) {
             read_document(disk, &files.folder.join(name))?.into_iter().for_each(|result| results.keep(result));
         }
@@ -58,7 +58,7 @@ impl OrphanResults {
         self.bytes < BYTES_MAX
     }
 
-    /// One that is on disk.
+    /// Adds a result that is already on disk.
     pub fn keep(&mut self, result: OrphanResult) {
         self.forget(&result);
         self.bytes += bytes_of(&result);
@@ -69,14 +69,14 @@ impl OrphanResults {
         self.bytes -= self.kept.remove(&place_of(result)).map_or(0, |(kept, _)| bytes_of(&kept));
     }
 
-    /// A task of the replica's copy, or the latest that was made of it.
+    /// The latest result for a task from the replica's copy, or the task itself if there is none.
     pub fn latest(&self, task: OrphanResult) -> OrphanResult {
         let (first, last) = (place_of(&task), (task.database, task.key.clone(), task.id.clone(), u64::MAX));
         let later = self.kept.range(first..=last).rev().map(|(_, (result, _))| result);
         later.into_iter().find(|result| result.number == task.number).cloned().unwrap_or(task)
     }
 
-    /// Hands out results of a queue that run out in their turn, each once.
+    /// Hands out a queue's results whose own deadlines are now due, each once.
     pub fn take_due(&mut self, (database, key): (Database, &[u8]), horizon_ms: u64, count: usize) -> Vec<OrphanResult> {
         let of_queue = self.kept.range_mut((database, key.to_vec(), Vec::new(), 0)..);
         let of_queue =
@@ -96,7 +96,7 @@ impl ResultFiles {
         write_document(&self.disk, &self.path_of(result), result)
     }
 
-    /// One that comes back after a crash is offered once more, and changes nothing.
+    /// Not synced: a result that reappears after a crash is offered again, which has no effect.
     pub fn remove(&self, result: &OrphanResult) -> Result<(), StorageError> {
         self.disk.remove(&self.path_of(result))
     }

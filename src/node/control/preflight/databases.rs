@@ -1,18 +1,18 @@
-//! What hinders a file that changes which databases are spread: pure.
+//! Determines what blocks a change of which databases are spread. No I/O.
 //!
-//! A number that changes sides means another database from then on, so clients would see none of the keys that it has. The file waits until
-//! the leaders of all shards say that there are none. What is written in that very moment stays, and `status` names it.
+//! A number that switches between spread and whole refers to a different database, so clients would no longer see its keys. The change
+//! waits until all shard leaders report that it has none. Keys written during the switch remain, and `status` reports them.
 
 use crate::protocol::internal::control::{Hindrance, ReplicaReport};
 use crate::protocol::internal::frame::Role;
 use crate::topology::{Catalog, Database, ShardRecord};
 
-/// The databases that clients see by the one catalog, and not by the other.
+/// The databases that are visible to clients under `before`, but not under `after`.
 pub fn hidden(before: &Catalog, after: &Catalog) -> Vec<Database> {
     before.spread.databases().filter(|database| !after.spread.shows(*database)).collect()
 }
 
-/// What hinders a file that hides these databases, by what replicas say.
+/// What blocks a change that hides these databases, according to the replicas' reports.
 pub fn hindrances(catalog: &Catalog, hidden: &[Database], replicas: &[ReplicaReport]) -> Vec<Hindrance> {
     let reason = |shard: &ShardRecord| {
         let first = hidden.first()?;
@@ -26,7 +26,7 @@ pub fn hindrances(catalog: &Catalog, hidden: &[Database], replicas: &[ReplicaRep
                 "`spread` changes {database}, which has {keys} keys here that nobody would see again: flush it first, or use another number"
             ));
         }
-        // The keys of a frozen slot are counted by nobody.
+        // No replica counts the keys of a frozen slot.
         let moves = !catalog.moves_wanted(shard.id).is_empty();
         moves.then(|| format!("`spread` changes {first}, whose keys cannot be counted while slots move"))
     };

@@ -1,12 +1,12 @@
-//! What the catalog's leader asks around before it proposes a file: whether the nodes that the change needs answer.
+//! Preflight checks: before the catalog's leader proposes a new `shards.toml`, it checks that the nodes which the change needs respond.
 //!
-//! The catalog's log decides by what is in the catalog alone. That a node is dead is not in it, so it is asked here, by the one who
-//! proposes. A file that has to wait is not refused for good: whoever proposed it asks again
-//! (`cluster_view::reload`), and when the node is started it is accepted. Nothing of this is needed for safety, which the
-//! groups' own rules keep (`consensus::next_step`): it spares the cluster changes that would stand still half-way.
+//! The catalog's state machine decides only by the catalog's content, which does not say whether a node is dead. So the proposer checks
+//! that here. A blocked file is not rejected permanently: its sender retries (`cluster_view::reload`), and the file is accepted once
+//! the node is up. Safety does not depend on this, but on the groups' own rules (`consensus::next_step`). The checks only avoid
+//! changes that would stall halfway.
 //!
-//! Every process proposes what its file says, and all have the same. So a text is looked into once, and all who propose it meanwhile get that
-//! answer. `pontoon plan` is told the same beforehand, by the same inquiry ([`foresee`]), of which then nothing is proposed.
+//! Every process proposes its file, and all have the same one. So each text is checked once, and all concurrent proposers get that result.
+//! `pontoon plan` runs the same checks as a dry run ([`foresee`]).
 
 mod databases;
 mod needs;
@@ -29,14 +29,14 @@ use crate::topology::config::{AccessConfig, CATALOG_NAME};
 use crate::topology::{CatalogCommand, CatalogOutcome, Level, LogIndex, ShardId, ShardName, ShardsConfig, ShardsFile};
 use needs::{Found, FoundNodes, Needs};
 
-/// Files that may be looked into at once; who proposes more is told to come again.
+/// Maximum number of files checked concurrently. Further proposers are told to retry.
 const LOOKED_INTO_MAX: usize = 16;
 /// How long a node may take to answer.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// How long it counts that a file has to wait: less than anybody waits before he proposes it again.
+/// How long a blocked result is cached. Shorter than any proposer's retry interval.
 const FRESH: Duration = Duration::from_millis(500);
 
-/// A file whose nodes are asked.
+/// A file that is being checked.
 struct Inquiry {
     text: String,
     needs: Needs,
@@ -44,21 +44,21 @@ struct Inquiry {
     is_begun: bool,
 }
 
-/// Who wants to know what comes of a file.
+/// A requester that waits for the result of a check.
 struct Asker {
     ticket: Ticket,
-    /// Where his file comes from, if he proposes it.
+    /// The origin of its file. `None` for a dry run.
     origin: Option<String>,
 }
 
-/// A file that has to wait, and what is said to who proposes it.
+/// A blocked file, and the response for its proposers.
 struct Waits {
     text: String,
     since: Moment,
     outcome: CatalogOutcome,
 }
 
-/// What is known of files that were proposed.
+/// The checks in progress, and the last blocked file.
 #[derive(Default)]
 pub struct Preflight {
     inquiries: Vec<Inquiry>,
@@ -66,13 +66,13 @@ pub struct Preflight {
 }
 
 impl Preflight {
-    /// What was found a moment ago of a file that has to wait.
+    /// The cached result, if this file was found to be blocked a moment ago.
     fn fresh(&self, text: &str, now: Moment) -> Option<CatalogOutcome> {
         let waits = self.waits.as_ref().filter(|waits| waits.text == text && now.since(waits.since) < FRESH)?;
         Some(waits.outcome.clone())
     }
 
-    /// Waits with those who want to know the same; gives back who is the first.
+    /// Joins a running check of the same text. Returns the asker if there is none.
     fn join(&mut self, text: &str, asker: Asker) -> Option<Asker> {
         match self.inquiries.iter_mut().find(|inquiry| inquiry.text == text) {
             Some(inquiry) => inquiry.askers.push(asker),
@@ -82,7 +82,7 @@ impl Preflight {
     }
 }
 
-/// Takes a file that somebody proposes.
+/// Handles a proposed file.
 pub fn take(node: &mut Node, ticket: Ticket, text: String, origin: String) {
     if let Some(outcome) = node.preflight.fresh(&text, node.clock.now()) {
         return answer(node, ticket, &ControlReply::Decided(outcome));
@@ -92,12 +92,12 @@ pub fn take(node: &mut Node, ticket: Ticket, text: String, origin: String) {
         return answer(node, ticket, &ControlReply::Decided(CatalogOutcome::Refused { version, reason }));
     }
     if let Some((text, asker)) = inquire(node, text, Asker { ticket, origin: Some(origin) }) {
-        // What needs nobody, or is refused, is for the catalog to say.
+        // The catalog decides on a file that needs no nodes, or that it will reject.
         propose(node, &[ticket], text, asker.origin.unwrap_or_default());
     }
 }
 
-/// Why a valid file cannot be the next edit, if that is so. Processes of earlier releases, and those that start with it, propose it all the same.
+/// Why a valid file cannot be the next edit, if it cannot. Earlier releases, and processes that start with the file, still propose it.
 fn unfit(node: &Node, text: &str) -> Option<String> {
     let config = ShardsConfig::parse(text, "shards.toml").ok()?;
     let accepted = node.engine.catalog().map_or(0, |catalog| catalog.version);
@@ -105,7 +105,7 @@ fn unfit(node: &Node, text: &str) -> Option<String> {
     check_edit(&file, "shards.toml").err().map(|error| error.to_string())
 }
 
-/// Takes a file of which somebody wants to know what it would wait for.
+/// Handles a dry run, which reports what would block a file.
 pub fn foresee(node: &mut Node, ticket: Ticket, text: &str) {
     let Some(replica) = node.engine.replica(ShardId::CATALOG) else {
         return node.connections.refuse(ticket, RefusalReason::NoReplica, registration::first_member(node));
@@ -119,7 +119,7 @@ pub fn foresee(node: &mut Node, ticket: Ticket, text: &str) {
     }
 }
 
-/// Has nodes asked about a file, or waits with those who want to know the same. Gives it back where nobody need be asked.
+/// Queues a check of a file, or joins a running one. Returns the text and the asker if no node needs to be probed.
 fn inquire(node: &mut Node, text: String, asker: Asker) -> Option<(String, Asker)> {
     let asker = node.preflight.join(&text, asker)?;
     let Some(needs) = needs(node, &text).filter(|needs| !needs.is_empty()) else {
@@ -134,7 +134,7 @@ fn inquire(node: &mut Node, text: String, asker: Asker) -> Option<(String, Asker
     None
 }
 
-/// What the file needs; none: this node does not lead the catalog, or that would not accept it.
+/// What the file needs. `None` if this node does not lead the catalog, or if the catalog would reject the file.
 fn needs(node: &Node, text: &str) -> Option<Needs> {
     let config = ShardsConfig::parse(text, "shards.toml").ok()?;
     let leads = node.engine.replica(ShardId::CATALOG).is_some_and(|replica| replica.group.leads_surely());
@@ -142,14 +142,14 @@ fn needs(node: &Node, text: &str) -> Option<Needs> {
     Some(Needs::of(catalog, &catalog.after(&config)?))
 }
 
-/// Looks into what was taken.
+/// Starts the queued checks.
 pub fn work(node: &mut Node, shared: &SharedNode) {
     for at in 0..node.preflight.inquiries.len() {
         let inquiry = &mut node.preflight.inquiries[at];
         if std::mem::replace(&mut inquiry.is_begun, true) {
             continue;
         }
-        // Each at one address: one that moves has to answer at the right one.
+        // Probe each address separately, because a node whose address changes must respond at the right one.
         let asked = inquiry.needs.asked.iter();
         let targets: Vec<Target> = asked.map(|(name, addr)| Target::at(name.clone(), addr.clone())).collect();
         let (text, hidden, access) = (inquiry.text.clone(), inquiry.needs.hidden.clone(), inquiry.needs.access);
@@ -183,7 +183,7 @@ pub fn work(node: &mut Node, shared: &SharedNode) {
     }
 }
 
-/// Whom a stricter `[access]` would shut out, of a file's nodes and their proxies.
+/// The file's nodes, and their proxies, that a stricter `[access]` would lock out.
 async fn access_hindrances(
     shared: &SharedNode,
     text: &str,
@@ -224,7 +224,7 @@ fn decide(node: &mut Node, inquiry: Inquiry, hindrances: &[Hindrance]) {
     }
 }
 
-/// Gives a file to the catalog's log, for all who propose it.
+/// Proposes a file to the catalog's log, on behalf of all its proposers.
 fn propose(node: &mut Node, tickets: &[Ticket], text: String, origin: String) {
     let level = node.engine.catalog().map_or(Level::FIRST, |catalog| catalog.level);
     registration::propose_all(node, tickets, &[CatalogCommand::ProposeConfig { text, origin, level }]);

@@ -1,8 +1,8 @@
-//! What a file needs of nodes before it can be done, and what hinders it, by who answered: pure.
+//! Determines which nodes a `shards.toml` change needs, and what blocks it given their responses. No I/O.
 //!
-//! A replica is not promised to a node that does not answer, and members are not changed in a way that leaves no majority of those that there
-//! are or are to be. A node that moves has to answer at its new address, or nowhere: one that lives at the old one would be out of reach by a
-//! wrong address, or by one where somebody else has its name, and one that is down comes back where the file has it.
+//! No replica is assigned to an unresponsive node, and no membership change may leave the current or the future members without a majority.
+//! A node whose address changes must respond at the new address, or nowhere. If it still runs at the old one, a wrong address, or one
+//! where another process has its name, would make it unreachable. A node that is down restarts at the address in the file.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,30 +11,30 @@ use crate::protocol::internal::control::{ControlReply, Hindrance, Welcome};
 use crate::topology::config::{AccessConfig, CATALOG_NAME};
 use crate::topology::{Catalog, Database, NodeName, ReplicaRecord, ShardName};
 
-/// What a file changes that nodes are needed for.
+/// The parts of a change that depend on live nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Needs {
-    /// Whom to ask, and where: nodes that move at both addresses.
+    /// The nodes and addresses to probe. A node whose address changes is probed at both.
     pub asked: BTreeSet<(NodeName, String)>,
     /// The databases that have to be empty.
     pub hidden: Vec<Database>,
-    /// `[access]` as it is and as it is to be, where that demands more: all processes have to be ready for it.
+    /// The current and new `[access]`, if the new one is stricter. All processes must be ready for it.
     pub access: Option<(AccessConfig, AccessConfig)>,
     changes: Vec<Change>,
     moves: Vec<Move>,
 }
 
-/// What a file changes of the members of one shard.
+/// The membership change of one shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Change {
     shard: ShardName,
-    /// The nodes of the replicas that it has; none of a new shard.
+    /// The nodes of its current replicas. Empty for a new shard.
     present: Vec<NodeName>,
-    /// Those that it is to have; none of one that closes.
+    /// The nodes of its future replicas. Empty for a closing shard.
     wanted: Vec<NodeName>,
 }
 
-/// A node that is to be somewhere else.
+/// A change of a node's address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Move {
     node: NodeName,
@@ -42,24 +42,24 @@ struct Move {
     to: String,
 }
 
-/// Who answered where a node was asked.
+/// The result of probing a node's address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Found {
-    /// The node.
+    /// The expected node.
     Here,
-    /// Another data directory under its name than the cluster knows. It may take the node's place when the known one is gone.
+    /// The node's name, but with an unknown incarnation. It may replace the known one once that is gone.
     Another,
-    /// Somebody who is of no use, and why.
+    /// An unusable responder, with the reason.
     Other(String),
-    /// Nobody, and why.
+    /// No response, with the reason.
     Nobody(String),
 }
 
-/// What came of asking, by node and address.
+/// Probe results, by node and address.
 pub type FoundNodes = BTreeMap<(NodeName, String), Found>;
 
 impl Found {
-    /// By what was answered.
+    /// Classifies the result of a probe.
     pub fn of(catalog: Option<&Catalog>, answer: Result<ControlReply, OperatorError>) -> Self {
         match answer {
             Ok(ControlReply::Identity(welcome)) => catalog.map_or(Self::Here, |catalog| Self::by(catalog, &welcome)),
@@ -69,7 +69,7 @@ impl Found {
         }
     }
 
-    /// By who answers under the node's name.
+    /// Classifies a responder that has the node's name.
     fn by(catalog: &Catalog, welcome: &Welcome) -> Self {
         let known = catalog.nodes.get(&welcome.node).and_then(|record| record.incarnation);
         if catalog.is_retired(welcome.incarnation) {
@@ -85,7 +85,7 @@ impl Found {
 }
 
 impl Needs {
-    /// Of a file that makes the one catalog the other.
+    /// The needs of the change from one catalog to the other.
     pub fn of(before: &Catalog, after: &Catalog) -> Self {
         let moves = after.nodes.iter().filter_map(|(node, record)| {
             let from = before.addr(node).filter(|from| *from != record.addr)?;
@@ -102,19 +102,19 @@ impl Needs {
         Self { asked, access, hidden: super::databases::hidden(before, after), changes, moves }
     }
 
-    /// Whether the file can be done whoever answers.
+    /// Whether the change depends on no node.
     pub const fn is_empty(&self) -> bool {
         self.changes.is_empty() && self.moves.is_empty() && self.hidden.is_empty() && self.access.is_none()
     }
 
-    /// All that hinders the file.
+    /// Everything that blocks the change.
     pub fn hindrances(&self, answers: &FoundNodes) -> Vec<Hindrance> {
         let silent = self.silent(answers);
         let moves = self.moves.iter().filter_map(|m| m.hindrance(answers));
         moves.chain(self.changes.iter().filter_map(|change| change.hindrance(&silent))).collect()
     }
 
-    /// The nodes that cannot be counted on, and why: of one that moves, what it is like at its new address.
+    /// The unavailable nodes, with reasons. For a node whose address changes, the reason is that of its new address.
     fn silent(&self, answers: &FoundNodes) -> BTreeMap<NodeName, String> {
         let answers_for = |found: &Found| matches!(found, Found::Here | Found::Another);
         let is_here = |node: &NodeName| answers.iter().any(|((name, _), found)| name == node && answers_for(found));
@@ -158,7 +158,7 @@ fn changes(before: &Catalog, after: &Catalog) -> Vec<Change> {
         let change = |present, wanted| Change { shard: shard.name.clone(), present, wanted };
         match before.shard(shard.id) {
             None => changes.push(change(Vec::new(), nodes(&shard.replicas))),
-            // Its slots go, and it must be able to give them.
+            // A closing shard must be able to give away its slots.
             Some(known) if shard.closing && !known.closing && before.slot_count(shard.id) > 0 => {
                 changes.push(change(nodes(&known.replicas), Vec::new()));
             }
@@ -174,7 +174,7 @@ fn changes(before: &Catalog, after: &Catalog) -> Vec<Change> {
 }
 
 impl Change {
-    /// Why it cannot be done, while these nodes do not answer, for these reasons.
+    /// Why the change is blocked, given the unavailable nodes.
     fn hindrance(&self, silent: &BTreeMap<NodeName, String>) -> Option<Hindrance> {
         self.reason(silent).map(|reason| Hindrance { shard: self.shard.clone(), node: None, reason })
     }
@@ -194,7 +194,7 @@ impl Change {
     }
 }
 
-/// Who answers of these nodes, where that is no majority.
+/// Describes which of these nodes respond, if they are not a majority.
 fn minority(nodes: &[NodeName], silent: &BTreeMap<NodeName, String>) -> Option<String> {
     let (dead, alive): (Vec<&NodeName>, Vec<&NodeName>) = nodes.iter().partition(|node| silent.contains_key(*node));
     if nodes.is_empty() || alive.len() * 2 > nodes.len() {

@@ -1,8 +1,8 @@
-//! The sockets of a node: what is to be written to each, and what each speaks.
+//! A node's accepted connections: the output buffer and protocol of each.
 //!
-//! A reply is appended to its connection's buffer; one write per socket and turn sends what has gathered. A connection
-//! whose buffer is long is not read until it drained ([`Outlet::is_clogged`]). What a socket is matters to nothing but its
-//! [flush](Outlet::flush): a simulation has sockets of its own.
+//! Replies are appended to the connection's buffer, which is sent with one write per socket and turn. For backpressure, a connection
+//! with a long buffer is not read until it drains ([`Outlet::is_clogged`]). Only [flush](Outlet::flush) depends on the socket type,
+//! so the simulation can use its own sockets.
 
 mod read_budget;
 
@@ -27,53 +27,53 @@ use crate::protocol::internal::frame::{Kind, Refusal, RefusalReason, ReplyHead, 
 use crate::protocol::internal::pubsub::{FeedPosition, FromHub};
 use crate::topology::{Catalog, Incarnation, Level, LogIndex, NodeName, ReplicaId, Revision, ShardId, SlotLocation};
 
-/// Unsent bytes above which a connection is not read any more.
+/// Unsent bytes above which a connection is no longer read.
 const OUTLET_BYTES_MAX: usize = 64 << 20;
 /// Unsent bytes above which a proxy's reads are refused. Its heartbeats and writes are still read.
 const READ_REPLIES_BYTES_MAX: usize = 16 << 20;
-/// How long a refusal is remembered at least.
+/// The minimum time for which a refusal is remembered.
 const REFUSED_KEPT: Duration = Duration::from_secs(60);
-/// A proxy that was silent for this long does not answer its clients: heartbeats come ten times a second. A node is gone.
+/// A proxy that is silent this long is not serving its clients, as heartbeats come ten times a second. A node is considered dead.
 const SILENT_MAX: Duration = Duration::from_secs(5);
 /// A proxy that was silent for this long may hang, and its waiters are detached. With blocked clients it sends a heartbeat every 100 ms.
 const STALLED_AFTER: Duration = Duration::from_millis(350);
-/// A buffer that grew beyond this is given back once it is empty.
+/// A buffer that grew beyond this is freed once it is empty.
 const KEEP_BYTES_MAX: usize = 1 << 20;
 
-/// A socket and what waits to be written to it.
+/// A socket and its output buffer.
 #[derive(Debug)]
 pub struct Outlet<S = Rc<Stream>> {
     /// The socket.
     pub stream: S,
-    /// What waits; the first [`written`](Self::flush) bytes are sent.
+    /// The output buffer. The first [`written`](Self::flush) bytes have been sent.
     pub out: Vec<u8>,
     written: usize,
-    /// Whether somebody waits for the socket to take more.
+    /// Whether a task is waiting for the socket to become writable.
     pub waits: bool,
 }
 
 impl<S> Outlet<S> {
-    /// Nothing waits.
+    /// Starts with an empty buffer.
     pub const fn new(stream: S) -> Self {
         Self { stream, out: Vec::new(), written: 0, waits: false }
     }
 
-    /// How much is unsent.
+    /// The number of unsent bytes.
     pub const fn unsent_bytes(&self) -> usize {
         self.out.len() - self.written
     }
 
-    /// Whether so much is unsent that no more should be asked for.
+    /// Whether so much is unsent that the connection should not be read.
     pub const fn is_clogged(&self) -> bool {
         self.unsent_bytes() > OUTLET_BYTES_MAX
     }
 }
 
 impl Outlet {
-    /// Sends what the socket takes. `true`: all of it.
+    /// Writes as much as the socket accepts. Returns `true` if everything was sent.
     ///
     /// # Errors
-    /// The connection is gone, and with it what waited.
+    /// The connection is broken. The buffered output is discarded.
     pub fn flush(&mut self) -> io::Result<bool> {
         let sent = self.send();
         if sent.is_err() {
@@ -88,7 +88,7 @@ impl Outlet {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(sent) => self.written += sent,
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock => {
-                    // A buffer that is never empty would grow for ever.
+                    // Drop the sent prefix, or a buffer that never empties would grow forever.
                     if self.written >= self.unsent_bytes().max(READ_REPLIES_BYTES_MAX) {
                         self.out.drain(..std::mem::take(&mut self.written));
                     }
@@ -108,25 +108,25 @@ impl Outlet {
     }
 }
 
-/// The highest refused generation of each (client, shard) of a proxy (docs/internals/consistency.md: in order, R1), for as long as frames
-/// of it may be on their way: a proxy gives up a request long before.
+/// The highest refused generation of each (client, shard) of a proxy (docs/internals/consistency.md: in order, R1). It is kept as long as
+/// frames of that generation may be in flight: a proxy gives up on a request long before it expires.
 #[derive(Default)]
 pub struct Refused {
     young: HashMap<(u64, ShardId), u32>,
     old: HashMap<(u64, ShardId), u32>,
     aged: Moment,
-    /// When the proxy last gave a sign of life.
+    /// When the last frame arrived from the proxy.
     heard: Moment,
 }
 
 impl Refused {
-    /// A frame of this generation was refused.
+    /// Records that a frame of this generation was refused.
     pub fn note(&mut self, client: u64, shard: ShardId, generation: u32) {
         let highest = self.young.entry((client, shard)).or_insert(generation);
         *highest = generation.max(*highest);
     }
 
-    /// Whether a frame of this generation may be taken.
+    /// Whether a frame of this generation may be accepted.
     pub fn admits(&mut self, client: u64, shard: ShardId, generation: u32) -> bool {
         if self.young.is_empty() && self.old.is_empty() || planted::is(Bug::RefusalsForgotten) {
             return true;
@@ -150,12 +150,12 @@ impl Refused {
         knows && !planted::is(Bug::RefusalsForgotten) && (of(&self.young) || of(&self.old))
     }
 
-    /// Takes a sign of life.
+    /// Records that the proxy is alive.
     pub const fn hear(&mut self, now: Moment) {
         self.heard = now;
     }
 
-    /// Forgets what was refused long ago, so that clients that never came back do not stay for ever.
+    /// Expires old refusals, so that entries of clients that never return do not accumulate.
     pub fn age(&mut self, now: Moment) {
         if now.since(self.aged) >= REFUSED_KEPT {
             self.aged = now;
@@ -164,16 +164,16 @@ impl Refused {
     }
 }
 
-/// What a connection speaks.
+/// The protocol of a connection.
 pub enum Dialect {
     /// A proxy's requests and heartbeats.
     Proxy(Refused),
-    /// A node's messages, or an operator's questions.
+    /// A node's messages, or an operator's requests.
     Control,
 }
 
 impl Dialect {
-    /// Whether it is that of a proxy which has not given a sign of life for too long.
+    /// Whether the peer is a proxy that has been silent for too long.
     pub fn is_silent_proxy(&self, now: Moment) -> bool {
         matches!(self, Self::Proxy(proxy) if now.since(proxy.heard) > SILENT_MAX)
     }
@@ -182,9 +182,9 @@ impl Dialect {
 /// An accepted connection.
 pub struct Connection<S = Rc<Stream>> {
     generation: u32,
-    /// What waits to be written.
+    /// Its socket and output buffer.
     pub outlet: Outlet<S>,
-    /// What it speaks.
+    /// Its protocol.
     pub dialect: Dialect,
     /// Whether it is to be closed once everything is written.
     pub closing: bool,
@@ -192,15 +192,15 @@ pub struct Connection<S = Rc<Stream>> {
     pub told: Revision,
     /// The version of the replicas' status that was last sent over it.
     pub board_told: u64,
-    /// What the proxy at the other end said of itself.
+    /// The peer's report, if it is a proxy.
     pub proxy: Option<ProxyReport>,
-    /// What it said last of its load.
+    /// The proxy's latest load report.
     pub(in crate::node) load: Option<crate::node::telemetry::measures::ToldLoad>,
-    /// What the other end understands.
+    /// The peer's feature level.
     pub level: Level,
-    /// What has come of a long message.
+    /// The part of a long message that has arrived so far.
     pub long: Vec<u8>,
-    /// The data directory at the other end, of nodes, and when it last gave a sign of life.
+    /// If the peer is a node: its incarnation, and when its last message arrived.
     pub directory: Option<(Incarnation, Moment)>,
     dirty: bool,
 }
@@ -211,16 +211,16 @@ pub struct Connections<S = Rc<Stream>> {
     generation: u32,
     closed: u64,
     dirty: Vec<usize>,
-    /// Plain RESP clients, once there was one.
+    /// Plain RESP clients. Created when the first one connects.
     pub clients: Option<Box<Clients>>,
-    /// What proxies are told of the replicas.
+    /// The replica statuses that are reported to proxies.
     pub status_deltas: StatusDeltas,
     hub: Hub,
     /// The time that is left for reads in this turn.
     pub read_budget: ReadBudget,
     /// For redirects.
     pub catalog: Option<Arc<Catalog>>,
-    /// The catalog that was sent last, as bytes.
+    /// The last catalog that was sent, encoded.
     encoded: Option<(Revision, Arc<[u8]>)>,
 }
 
@@ -242,7 +242,7 @@ impl<S> Default for Connections<S> {
 }
 
 impl<S> Connections<S> {
-    /// Takes a connection; returns its place.
+    /// Adds a connection, and returns its key.
     pub fn insert(&mut self, stream: S, dialect: Dialect) -> usize {
         self.generation = self.generation.wrapping_add(1);
         let generation = self.generation;
@@ -262,7 +262,7 @@ impl<S> Connections<S> {
         })
     }
 
-    /// A catalog as it is sent, with its revision: made once for all who want it.
+    /// The encoded catalog and its revision. It is encoded once for all connections.
     pub fn encoded(&mut self, catalog: &Catalog) -> (Revision, Arc<[u8]>) {
         match &self.encoded {
             Some((revision, json)) if *revision == catalog.revision => (*revision, Arc::clone(json)),
@@ -277,22 +277,22 @@ impl<S> Connections<S> {
         self.hub.leave(key as u32);
     }
 
-    /// Lets the hub work, with the connections to write to.
+    /// Runs `work` on the pub/sub hub, with access to the connections.
     pub fn with_hub<R>(&mut self, work: impl FnOnce(&mut Hub, &mut dyn Outlets) -> R) -> R {
         work(&mut self.hub, &mut HubOutlets { slab: &mut self.slab, dirty: &mut self.dirty })
     }
 
-    /// The connection at a place.
+    /// The connection with this key, mutably.
     pub fn get(&mut self, key: usize) -> Option<&mut Connection<S>> {
         self.slab.get_mut(key)
     }
 
-    /// The connection at a place, to look at.
+    /// The connection with this key.
     pub fn peek(&self, key: usize) -> Option<&Connection<S>> {
         self.slab.get(key)
     }
 
-    /// The connection at a place, which will be flushed at the end of the turn.
+    /// The connection with this key, marked to be flushed at the end of the turn.
     pub fn get_dirty(&mut self, key: usize) -> Option<&mut Connection<S>> {
         let connection = self.slab.get_mut(key)?;
         if !connection.dirty {
@@ -318,30 +318,30 @@ impl<S> Connections<S> {
         std::mem::take(&mut self.dirty)
     }
 
-    /// The places of all proxies.
+    /// The keys of all proxy connections.
     pub fn proxies(&self) -> Vec<usize> {
         self.slab.iter().filter(|(_, c)| matches!(c.dialect, Dialect::Proxy(_))).map(|(key, _)| key).collect()
     }
 
-    /// The places of those whose other end does not understand a level.
+    /// The keys of the connections whose peer does not support this feature level.
     pub fn older_than(&self, level: Level) -> Vec<usize> {
         self.slab.iter().filter(|(_, connection)| connection.level < level).map(|(key, _)| key).collect()
     }
 
-    /// Notes a sign of life of the node at the other end.
+    /// Records that the node on this connection is alive.
     pub fn hear(&mut self, key: usize, now: Moment) {
         if let Some((_, heard)) = self.slab.get_mut(key).and_then(|connection| connection.directory.as_mut()) {
             *heard = now;
         }
     }
 
-    /// Whether a node with this data directory is connected. One that lives speaks once a second at least.
+    /// Whether a node with this incarnation is connected. A live node sends something at least once a second.
     pub fn hears(&self, incarnation: Incarnation, now: Moment) -> bool {
         let is_it = |(theirs, heard): (Incarnation, Moment)| theirs == incarnation && now.since(heard) <= SILENT_MAX;
         self.slab.iter().any(|(_, connection)| connection.directory.is_some_and(is_it))
     }
 
-    /// What the proxies say of themselves, one report for each process, with the place of a connection of it.
+    /// One report per proxy process, with the key of one of its connections.
     pub fn proxy_reports(&self) -> Vec<(usize, &ProxyReport)> {
         let mut found: Vec<(usize, &ProxyReport)> =
             self.slab.iter().filter_map(|(key, connection)| Some((key, connection.proxy.as_ref()?))).collect();
@@ -350,7 +350,7 @@ impl<S> Connections<S> {
         found
     }
 
-    /// When each node that is connected last gave a sign of life, by its data directory.
+    /// When the last message arrived from each connected node, by incarnation.
     pub fn nodes_heard(&self) -> BTreeMap<Incarnation, Moment> {
         let mut heard = BTreeMap::new();
         for (incarnation, at) in self.slab.iter().filter_map(|(_, connection)| connection.directory) {
@@ -359,7 +359,7 @@ impl<S> Connections<S> {
         heard
     }
 
-    /// The same of each connection of a proxy, with what that says of itself.
+    /// The report of each proxy connection, and when its last frame arrived.
     pub fn proxies_heard(&self) -> impl Iterator<Item = (&ProxyReport, Moment)> {
         self.slab.iter().filter_map(|(_, connection)| match &connection.dialect {
             Dialect::Proxy(refused) => Some((connection.proxy.as_ref()?, refused.heard)),
@@ -367,17 +367,17 @@ impl<S> Connections<S> {
         })
     }
 
-    /// How many there are, plain RESP clients included.
+    /// The number of connections, including plain RESP clients.
     pub fn len(&self) -> usize {
         self.slab.len() + self.clients.as_ref().map_or(0, |clients| clients.client_count())
     }
 
-    /// Whether there is none.
+    /// Whether there are no connections.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The ticket of a request on the connection at a place.
+    /// The ticket for a request on the connection `key`.
     pub fn ticket(&self, key: usize, id: u64, client: u64, generation: u32, shard: ShardId) -> Ticket {
         let connection_generation = self.slab.get(key).map_or(0, |c| c.generation);
         Ticket { connection: key as u32, connection_generation, id, client, generation, shard }
@@ -398,7 +398,7 @@ impl<S> Connections<S> {
     }
 }
 
-/// The connections as the hub has them.
+/// The pub/sub hub's view of the connections.
 struct HubOutlets<'a, S> {
     slab: &'a mut Slab<Connection<S>>,
     dirty: &'a mut Vec<usize>,
@@ -409,7 +409,7 @@ impl<S> Outlets for HubOutlets<'_, S> {
         let Some(connection) = self.slab.get_mut(key as usize) else { return };
         frame.frame(&mut connection.outlet.out);
         if !std::mem::replace(&mut connection.dirty, true) {
-            // Listeners hear of a write before its client does.
+            // Flush first, so that subscribers are notified of a write before its client gets the reply.
             self.dirty.insert(0, key as usize);
         }
     }
@@ -428,7 +428,7 @@ impl<S> Answers for Connections<S> {
         self.with_hub(|hub, out| hub.tell(shard, position, batch, now, out));
     }
 
-    /// Older proxies and plain RESP clients are never refused: they could not retry a read in its place.
+    /// Older proxies and plain RESP clients are never refused, because they could not retry a read in order.
     fn takes_read(&mut self, ticket: Ticket) -> bool {
         let Some(connection) = self.slab.get(ticket.connection as usize) else { return true };
         connection.outlet.unsent_bytes() <= READ_REPLIES_BYTES_MAX && self.read_budget.admits()
@@ -451,8 +451,8 @@ impl<S> Answers for Connections<S> {
             return;
         };
         match &mut connection.dialect {
-            // What came after a refused request was not carried out in its client's order: it is asked for again, and a
-            // write then gets this answer (docs/internals/consistency.md: in order, R1).
+            // A request that followed a refused one was not executed in its client's order. The proxy retries it, and a
+            // write then gets this reply (docs/internals/consistency.md: in order, R1).
             Dialect::Proxy(refused) if refused.is_refused(ticket.client, ticket.shard, ticket.generation) => {
                 let reason = RefusalReason::Unknown;
                 Refusal { id: ticket.id, reason, leader: None, moved: None }.put(&mut connection.outlet.out);

@@ -5,21 +5,21 @@ use std::time::Duration;
 
 use crate::net::{Clock, Moment};
 
-/// Once the reads of a turn have taken this long, clients with expensive reads have to send the rest again.
+/// Once the reads of a turn have taken this long, further expensive reads are refused and must be retried.
 const TURN_MAX: Duration = Duration::from_millis(50);
-/// The reads between two looks at the clock count as expensive if they took this long.
+/// The reads between two clock checks count as expensive if they took this long.
 const EXPENSIVE_MIN: Duration = Duration::from_millis(1);
-/// The most reads between two looks at the clock.
+/// Maximum number of reads between two clock checks.
 const INTERVAL_MAX: u32 = 16;
 
-/// See the module. Without a clock it admits every read.
+/// The time budget for the reads of one turn. Without a clock it admits every read.
 #[derive(Default)]
 pub struct ReadBudget {
     clock: Option<Clock>,
-    /// Reads that are admitted before the next look at the clock.
+    /// Reads to admit before the next clock check.
     unchecked: u32,
     interval: u32,
-    /// The first and the latest look in this turn.
+    /// The first and the latest clock check of this turn.
     looks: Option<(Moment, Moment)>,
 }
 
@@ -29,7 +29,7 @@ impl ReadBudget {
         Self { clock: Some(clock), ..Self::default() }
     }
 
-    /// A turn has ended.
+    /// Resets the budget at the end of a turn.
     pub const fn renew(&mut self) {
         (self.unchecked, self.interval, self.looks) = (1, 0, None);
     }

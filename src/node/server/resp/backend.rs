@@ -1,7 +1,7 @@
-//! This node's replicas, behind the side that faces plain RESP clients.
+//! The backend that connects the frontend for plain RESP clients to this node's replicas.
 //!
-//! A request waits in its client's [`SendQueue`] until the shell has it carried out: [`answer_requests`]. The answer comes back under the
-//! request's id, maybe before that call is over.
+//! A request waits in its client's [`SendQueue`] until the shell executes it with [`answer_requests`]. The reply comes back under the
+//! request's ID, possibly before that call returns.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,29 +34,29 @@ use crate::topology::{
     Catalog, DATABASES_FROM, Epoch, Level, LogIndex, LogTime, ShardId, ShardName, Slot, Spread, WriteId,
 };
 
-/// The place of a connection in the tickets of plain RESP clients: no connection has it.
+/// The connection key in the tickets of plain RESP clients. No real connection has it.
 const NO_CONNECTION: u32 = Ticket::OWN_PORT;
-/// The id of what no client has asked.
+/// The ID of an internal request, which no client sent.
 const NO_REQUEST: u64 = u64::MAX;
 
 /// The plain RESP clients of a node.
 pub type Clients = Frontend<OwnReplicas>;
 
-/// What the node knows, as far as its clients' requests need it.
+/// The node state that its clients' requests need.
 #[derive(Debug)]
 pub struct OwnReplicas {
-    /// A shard's index is its place there.
+    /// A `ShardIndex` is a position in this catalog.
     catalog: Option<Arc<Catalog>>,
     level: Level,
-    /// Clients of which requests may be sent.
+    /// Clients with requests that may be ready to send.
     due: Vec<u32>,
-    /// Clients (place and id) that want to know what the node has, before that is counted.
+    /// Clients (key and ID) that are waiting for the node's statistics to be collected.
     curious: Vec<(u32, u64)>,
     facts: Option<NodeFacts>,
     pub(super) waits: OwnWaits,
 }
 
-/// What `INFO` and `WAIT` tell of the whole node.
+/// Node-wide statistics for `INFO` and `WAIT`.
 #[derive(Debug)]
 pub struct NodeFacts {
     /// How long the process has been running.
@@ -69,20 +69,20 @@ pub struct NodeFacts {
     pub memory: MemoryReport,
     /// Keys of all replicas.
     pub keys: DatabaseKeys,
-    /// On how many replicas besides its leader an answered write is at least, of the shards that the node leads.
+    /// The number of followers that are guaranteed to hold an acknowledged write, over the shards that the node leads.
     pub replicas_acknowledging: usize,
 }
 
-/// What is kept of a request.
+/// The backend's state for one request.
 #[derive(Debug, Default)]
 pub struct OwnRequest {
-    /// The shard, by a name that a newer catalog does not change.
+    /// The shard's ID, which is stable across catalog revisions.
     shard: ShardId,
     transaction: bool,
     follows: Follows,
-    /// Its name, if it is one that waits.
+    /// Its write ID, if it is a blocking request.
     pub(super) wait: Option<WriteId>,
-    /// Whether its replica has taken it, so that it may wait on in the log.
+    /// Whether its replica has accepted it, so that it may remain blocked in the log.
     is_held: bool,
 }
 
@@ -158,7 +158,7 @@ impl Backend for OwnReplicas {
         Taken::Yes
     }
 
-    /// What is about the whole node comes when all before it is answered. What `INFO` and its like tell is counted for them alone.
+    /// A node-wide command runs after all earlier requests are answered. Statistics are collected only on demand, for `INFO` and the like.
     fn take_connection(side: &mut Clients, client: u32, spec: &'static CommandSpec, _: Args<'_>) -> Option<Taken> {
         let tells = matches!(spec.id, CommandId::Info | CommandId::LastSave | CommandId::Memory | CommandId::Wait)
             || spec.name == "config|resetstat";
@@ -216,7 +216,7 @@ impl Backend for OwnReplicas {
         (WaitedFor::by_kind(request, reply_bytes), shard.map(|shard| shard.name.clone()))
     }
 
-    /// An answer that comes finds nothing.
+    /// A late reply is ignored.
     fn withdraw(side: &mut Clients, key: RequestKey) {
         side.abandon_wait(key);
     }
@@ -238,7 +238,7 @@ impl Backend for OwnReplicas {
         side.find_due_waits();
     }
 
-    /// Replicas answer in time.
+    /// Nothing to do, because replicas enforce the deadlines.
     fn expire(_: &mut Clients) {}
 
     fn is_waiting(_: &Clients) -> bool {
@@ -268,10 +268,10 @@ impl OwnReplicas {
     }
 }
 
-/// A request that a replica is about to get.
+/// A request that is ready for a replica.
 #[derive(Debug)]
 pub struct Sent {
-    /// What is said of it.
+    /// Its header.
     pub head: RequestHead,
     /// Where its answer goes.
     pub ticket: Ticket,
@@ -280,7 +280,7 @@ pub struct Sent {
 }
 
 impl Clients {
-    /// Tells the time and what the node has heard of its cluster; called before bytes are taken.
+    /// Updates the time, feature level and catalog. Call this before processing input.
     pub fn keep_up(&mut self, engine: &Engine, now: Moment) {
         self.at(now);
         let backend = &mut self.backend;
@@ -293,9 +293,9 @@ impl Clients {
         }
     }
 
-    /// Lets clients go on that had to wait. `count` is called if one of them wants to know what the node has.
+    /// Resumes waiting clients. Calls `count` if one of them needs the node's statistics.
     pub fn go_on(&mut self, count: impl FnOnce() -> NodeFacts) {
-        // One whose writes are answered by now may be the next that wants to know.
+        // A client whose writes are now answered may need the statistics next.
         self.settle();
         let backend = &mut self.backend;
         if !backend.curious.is_empty() {
@@ -306,7 +306,7 @@ impl Clients {
         }
     }
 
-    /// The next request that a replica may get.
+    /// The next request that may be sent to a replica.
     pub fn next_request(&mut self) -> Option<Sent> {
         while let Some(client) = self.backend.due.last().copied() {
             if let Some(sent) = self.next_of(client) {
@@ -315,7 +315,7 @@ impl Clients {
             self.backend.due.pop();
         }
         let (key, cancel) = self.next_cancel()?;
-        // Its own reply is for nobody: the request that waits is answered.
+        // The cancellation's own reply is discarded, and the blocked request is answered instead.
         Some(self.addressed(key, NO_REQUEST, RequestKind::Write(cancel), 0))
     }
 
@@ -340,7 +340,7 @@ impl Clients {
         let request = &mut self.requests[key];
         request.state = State::Handed;
         request.backend.follows = follows;
-        // Nothing is sent again here, so only waits need a name.
+        // Nothing is retried here, so only blocking requests need a write ID.
         let kind = match (request.write, request.backend.transaction) {
             _ if let Some(name) = request.backend.wait => RequestKind::Write(WriteKind::Block(named(name))),
             (_, true) => RequestKind::Write(WriteKind::Transaction(None)),
@@ -352,7 +352,7 @@ impl Clients {
         Sent { bytes: self.requests.lend(key), large, ..addressed }
     }
 
-    /// A request without its bytes, for the shard of this one.
+    /// A request without a body, addressed to the shard of the request `key`.
     fn addressed(&self, key: RequestKey, id: u64, kind: RequestKind, client_id: u64) -> Sent {
         let request = &self.requests[key];
         let shard = request.backend.shard;
@@ -375,12 +375,12 @@ impl Clients {
         Sent { head, ticket, bytes: Vec::new(), large: None }
     }
 
-    /// Whether somebody still wants the answer.
+    /// Whether a client still awaits the reply.
     pub fn awaits(&self, ticket: Ticket) -> bool {
         ticket.connection == NO_CONNECTION && self.requests.find(ticket.id).is_some()
     }
 
-    /// An answer came.
+    /// Handles a reply.
     pub fn replied(&mut self, ticket: Ticket, index: LogIndex, reply: &[u8]) {
         let Some(key) = self.find(ticket) else { return };
         let client = self.requests[key].client;
@@ -388,7 +388,7 @@ impl Clients {
         self.finish(key, reply);
     }
 
-    /// No answer came. `leader`: the address to go to.
+    /// Handles a refusal. `leader` is the address to redirect to.
     pub fn refused(&mut self, ticket: Ticket, reason: RefusalReason, leader: Option<String>) {
         let Some(key) = self.find(ticket) else { return };
         let request = &self.requests[key];
@@ -429,13 +429,13 @@ impl Clients {
         if queue.answered(follows) {
             self.backend.due.push(client);
         }
-        // What is answered at once, and has lent its bytes, was not slow.
+        // A request that is answered while its bytes are still lent out was answered immediately, so it is not slow.
         self.note_if_slow(key, reply.len(), |request| request.body().into());
         self.answer(key, reply, None);
     }
 }
 
-/// Has the replicas carry out what clients ask, as far as their order allows now. Returns whether there was something.
+/// Executes the clients' requests on the replicas, as far as their ordering allows. Returns whether there were any.
 pub fn answer_requests<S>(
     engine: &mut Engine,
     connections: &mut Connections<S>,

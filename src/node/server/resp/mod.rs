@@ -1,9 +1,9 @@
-//! Plain RESP on a node's port: for looking at one node, and for clients that want no proxy between. Redirects are shown,
-//! nothing is retried, a request is of one shard.
+//! Plain RESP on a node's port, for inspecting one node and for clients that want no proxy. Redirects are returned to the client,
+//! nothing is retried, and each request addresses one shard.
 //!
-//! What faces clients is [`Frontend`], as in a proxy. `backend` gives it this node's replicas in place of shards, free of IO, and `send_queue` keeps
-//! each client's requests in order. `waits` has those that wait for streams.
-//! `sockets` reads, writes and closes. A node to which no such client ever came has none of this.
+//! The client-facing code is [`Frontend`], as in a proxy. `backend` connects it to this node's replicas, without I/O. `send_queue` keeps
+//! each client's requests in order, `waits` handles blocking stream reads, and `sockets` does the I/O. None of this is allocated
+//! until the first such client connects.
 
 mod backend;
 mod send_queue;
@@ -26,12 +26,12 @@ use crate::net::Clock;
 use crate::protocol::resp::request::Limits;
 use crate::topology::SessionId;
 
-/// Requests of one client without an answer above which no more are taken from it.
+/// Unanswered requests above which a client is no longer read.
 const PIPELINE_DEPTH_MAX: u32 = 16_384;
-/// Bytes of replies that a client has not read above which no more is taken from it.
+/// Unread reply bytes above which a client is no longer read.
 const OUTPUT_BYTES_MAX: usize = 64 << 20;
 
-/// The side that faces plain RESP clients, before the first of them comes.
+/// Creates the frontend for plain RESP clients.
 fn new_clients(server_state: Arc<ServerState>, access: AccessControl, clock: &Clock, session: SessionId) -> Clients {
     let stats = Arc::new(WorkerStats::default());
     let constant = ServerStats {

@@ -1,7 +1,7 @@
-//! One client's requests on their way to replicas here, and what their order asks for.
+//! Orders one client's requests to the local replicas.
 //!
-//! A replica answers reads when it may, and writes when they are committed. So a read that comes behind an unanswered write is marked, to be
-//! answered after it. And a write that comes behind an unanswered read waits here, with all that came behind it: the read would show it.
+//! A replica answers reads as soon as it can, and writes when they are committed. So a read that follows an unanswered write is marked
+//! to be answered after it. A write that follows an unanswered read waits here, with all later requests, or the read could see it.
 //!
 //! Nothing is retried on this port, so replies are bounded by sending only some of the requests that may return much data.
 
@@ -11,13 +11,13 @@ use crate::frontend::limits::window::{SlowStart, Window};
 use crate::frontend::routing::request::RequestKey;
 use crate::topology::{LogIndex, ShardId};
 
-/// How many requests of one client that may return any amount of data are at replicas at a time.
+/// Maximum number of one client's in-flight requests that may return any amount of data.
 const UNBOUNDED_REPLIES_MAX: u32 = 256;
 
-/// What is known of one client's requests.
+/// The queue and ordering state of one client.
 #[derive(Debug, Default)]
 pub struct SendQueue {
-    /// Those that were not sent yet, and whether they write.
+    /// Unsent requests, each with whether it is a write.
     waiting: VecDeque<(RequestKey, bool)>,
     /// Unanswered writes, and reads that follow them.
     unanswered_in_log: usize,
@@ -28,11 +28,11 @@ pub struct SendQueue {
     slow_start: SlowStart,
     /// Whether the next request waits for earlier replies to arrive, or to be read.
     is_paused: bool,
-    /// The highest index that answered, of each shard: indexes of different shards say nothing of each other.
+    /// The minimum read index of each shard: the highest index of any reply. Indexes of different shards are not comparable.
     floors: Vec<(ShardId, LogIndex)>,
 }
 
-/// Where a request is among the others of its client.
+/// How a request is ordered relative to its client's other requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Follows {
     /// It is a read that follows no unanswered write.
@@ -45,7 +45,7 @@ pub enum Follows {
 }
 
 impl SendQueue {
-    /// Puts a request at the end. Returns whether it is the only one that waits.
+    /// Enqueues a request. Returns whether it is the only one waiting.
     pub fn enter(&mut self, request: RequestKey, write: bool) -> bool {
         self.waiting.push_back((request, write));
         self.waiting.len() == 1
@@ -99,7 +99,7 @@ impl SendQueue {
         Some((request, follows))
     }
 
-    /// A request that was sent is answered. Returns whether others may go on that waited for it.
+    /// Records that a request was answered. Returns whether that unblocks waiting requests.
     pub fn answered(&mut self, follows: Follows) -> bool {
         *self.unanswered(follows) -= 1;
         self.resume() || follows == Follows::Nothing && self.unanswered_reads == 0 && !self.waiting.is_empty()
@@ -112,12 +112,12 @@ impl SendQueue {
         }
     }
 
-    /// What a replica of this shard must have applied, for the client to see nothing older than it saw.
+    /// The index that a replica of this shard must have applied for the client's reads to be monotonic.
     pub fn floor(&self, shard: ShardId) -> LogIndex {
         self.floors.iter().find(|(s, _)| *s == shard).map_or(LogIndex(0), |(_, floor)| *floor)
     }
 
-    /// The client sees what a shard had at this index.
+    /// Records that the client has seen a shard's state at this index.
     pub fn saw(&mut self, shard: ShardId, index: LogIndex) {
         match self.floors.iter_mut().find(|(s, _)| *s == shard) {
             Some((_, floor)) => *floor = (*floor).max(index),

@@ -1,4 +1,4 @@
-//! The sockets of plain RESP clients: a task for each reads it, and a turn of the node writes to those that have replies.
+//! The sockets of plain RESP clients. One task per socket reads, and the node's turn writes the replies.
 
 use std::cell::RefCell;
 use std::io::{self, ErrorKind, IoSlice};
@@ -21,16 +21,16 @@ use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::reports::measures::LoadReport;
 use crate::topology::{SessionId, ShardId};
 
-/// Bytes that one read takes off a socket. They are worked on before another client's turn; more of a large request is read at once.
+/// Maximum bytes per read, which are processed before the next client is served. Large requests are read in bigger chunks.
 const READ_BYTES: usize = 16 * 1024;
 
-/// The sockets, by the places of their clients.
+/// The sockets, indexed by client key.
 #[derive(Default)]
 pub struct Sockets {
     list: Vec<Option<Socket>>,
-    /// Clients since the start.
+    /// Clients opened since startup.
     opened: u64,
-    /// What measures their load, from the first of them on.
+    /// Measures their load. Created with the first client.
     meter: Option<Box<LoadMeter>>,
     load: Option<LoadReport>,
 }
@@ -41,12 +41,12 @@ struct Socket {
     stream: Rc<Stream>,
     /// Wakes the task that reads it.
     go_on: Rc<Notify>,
-    /// Whether somebody waits for the socket to take more.
+    /// Whether a task is waiting for the socket to become writable.
     waits: bool,
 }
 
 impl Sockets {
-    /// What their clients did in the last second; none if there never was one.
+    /// The clients' load in the last second. `None` if there has never been a client.
     pub const fn load(&self) -> Option<&LoadReport> {
         self.load.as_ref()
     }
@@ -59,7 +59,7 @@ impl Sockets {
         if self.list.len() <= key as usize {
             self.list.resize_with(key as usize + 1, || None);
         }
-        // The one whose place this was may not have been closed yet.
+        // The previous socket with this key may not have been closed yet.
         if let Some(before) = self.list[key as usize].replace(socket) {
             before.end();
         }
@@ -74,14 +74,14 @@ impl Sockets {
 }
 
 impl Socket {
-    /// Ends the sending direction. The task that reads the socket closes it.
+    /// Shuts down the write half. The reading task closes the socket.
     fn end(&self) {
         handshake::shut_down(&self.stream);
         self.go_on.notify_one();
     }
 }
 
-/// Serves one client until it goes or is closed.
+/// Serves one client until it disconnects or is closed.
 pub async fn serve(shared: &SharedNode, stream: Rc<Stream>) {
     let go_on = Rc::new(Notify::new());
     let (key, id) = open(&mut shared.borrow_mut(), &stream, &go_on);
@@ -101,7 +101,7 @@ pub async fn serve(shared: &SharedNode, stream: Rc<Stream>) {
             },
         }
         read(&mut shared.borrow_mut(), &stream, key, id);
-        // Who sends faster than is worked on would keep all others from their turn: a socket that is ready does not wait.
+        // A ready socket never suspends the task, so yield to keep a fast sender from starving the others.
         tokio::task::yield_now().await;
     }
     // The last replies are on their way; the client closes when it has read them.
@@ -128,13 +128,13 @@ fn open(node: &mut Node, stream: &Rc<Stream>, go_on: &Rc<Notify>) -> (u32, u64) 
     (key, id)
 }
 
-/// Whether a client is to be read; none if it is gone.
+/// Whether to read from a client. `None` if it is gone.
 fn wants_input(node: &mut Node, key: u32, id: u64) -> Option<bool> {
     node.sockets.get(key).filter(|socket| socket.id == id)?;
     node.connections.clients.as_ref().map(|clients| clients.wants_input(key))
 }
 
-/// Takes in what came, and has it carried out.
+/// Reads input and executes the requests.
 fn read(node: &mut Node, stream: &Stream, key: u32, id: u64) {
     let Some(clients) = &mut node.connections.clients else { return };
     clients.keep_up(&node.engine, node.clock.now());
@@ -151,7 +151,7 @@ fn read(node: &mut Node, stream: &Stream, key: u32, id: u64) {
     node.wake.notify_one();
 }
 
-/// Reads once, to where the client has room for a large request, or has the bytes taken at once.
+/// Reads once, either into the client's buffer for a large request, or into a scratch buffer that is parsed immediately.
 fn read_to(stream: &Stream, clients: &mut Clients, key: u32) -> io::Result<usize> {
     thread_local! {
         static SCRATCH: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
@@ -172,7 +172,7 @@ fn read_to(stream: &Stream, clients: &mut Clients, key: u32) -> io::Result<usize
     })
 }
 
-/// Lets clients go on as far as they can: what they ask for is carried out, and what follows from it.
+/// Executes client requests and the resulting actions until no client can make progress.
 pub fn work(node: &mut Node) {
     let times = (node.clock.now(), node.clock.wall());
     let connections = node.connections.len() as u64;
@@ -202,7 +202,7 @@ fn carry_out(clients: &mut Clients, sockets: &mut Sockets, action: Action) {
         Action::Kill(ids) => clients.kill(&ids),
         Action::Pause(until, writes_only) => clients.pause(until, writes_only),
         Action::Unblock(id, how) => clients.unblock(id, how),
-        // Only backends with connections ask for the first seven, and only one worker of several for the last.
+        // Only backends with connections emit the first seven, and only one of several workers emits the last.
         Action::Connect(..)
         | Action::ConnectInTurn(..)
         | Action::SoundOut(..)
@@ -229,7 +229,7 @@ fn count(engine: &Engine, connections: u64, now: Moment) -> NodeFacts {
     }
 }
 
-/// Lets time pass for clients: pauses end, and those that do not read are closed.
+/// Advances time for clients: ends pauses, and closes clients that do not read.
 pub fn tick(node: &mut Node) {
     if let Some(clients) = &mut node.connections.clients {
         let now = node.clock.now();
@@ -253,7 +253,7 @@ pub fn flush(node: &mut Node, shared: &SharedNode) {
 
 fn flush_one(clients: &mut Clients, sockets: &mut Sockets, key: u32, shared: &SharedNode) {
     let Some(socket) = sockets.get(key).filter(|socket| !socket.waits) else { return };
-    // It may only have waited for this to be closed.
+    // The client may only be waiting for this flush in order to be closed.
     let mut sent = 0;
     while let Some(output) = clients.client_output(key) {
         if output.is_empty() && sent > 0 {

@@ -1,7 +1,7 @@
-//! Clients of a node's own port that wait for entries of streams.
+//! Blocking stream reads by clients of a node's own port.
 //!
-//! They wait in the log as those of a proxy do, but nothing is asked again: when the leader goes, the client gets an error. What a group
-//! delivers to it after that stays pending. An element that is popped so would be lost, so the blocking pops are refused here.
+//! They block through the log, as a proxy's clients do, but nothing is retried: if the leader fails, the client gets an error. Entries
+//! that a consumer group delivers to it after that stay pending. A popped element would be lost, so blocking pops are rejected here.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,15 +16,15 @@ use crate::protocol::internal::request_kind::{Named, WriteKind};
 use crate::protocol::resp::request::Args;
 use crate::topology::{LogTime, SessionId, WriteId};
 
-/// The end of a wait is asked for again so often: a replica may be too busy to log it.
+/// The retry interval for cancelling a wait, because a replica may be too busy to log the cancellation.
 const REPEAT: Duration = Duration::from_millis(500);
 
-/// The waits that are to end.
+/// Waits that are scheduled to end.
 #[derive(Debug, Default)]
 pub struct OwnWaits {
-    /// By the id of the request: when, and how.
+    /// When and how each wait ends, by request ID.
     endings: BTreeMap<u64, (Moment, CancelHow)>,
-    /// Those whose time has come.
+    /// Cancellations that are due.
     due: Vec<(u64, CancelHow)>,
     sequence: u64,
     abandoned: u64,
@@ -51,7 +51,7 @@ impl Clients {
         Taken::Yes
     }
 
-    /// Whether the clock is to end a wait.
+    /// Whether any wait is scheduled to end.
     pub fn has_timeouts(&self) -> bool {
         !self.backend.waits.endings.is_empty()
     }
@@ -61,18 +61,18 @@ impl Clients {
         self.find_due_waits();
     }
 
-    /// How many clients have closed while they waited.
+    /// The number of clients that disconnected while blocked.
     pub const fn abandoned_waits(&self) -> u64 {
         self.backend.waits.abandoned
     }
 
-    /// A request's client is gone. The leader cancels the wait of a request that nobody awaits.
+    /// Handles the disconnect of a request's client. The leader cancels a wait that no client awaits.
     pub(super) fn abandon_wait(&mut self, key: RequestKey) {
         self.backend.waits.abandoned += u64::from(self.requests[key].backend.wait.is_some());
         self.forget_ending(key);
     }
 
-    /// A request has its answer.
+    /// Drops the scheduled end of a request's wait.
     pub(super) fn forget_ending(&mut self, key: RequestKey) {
         self.backend.waits.endings.remove(&self.requests.id(key));
     }
@@ -80,7 +80,7 @@ impl Clients {
     pub(super) fn find_due_waits(&mut self) {
         let OwnWaits { endings, due, .. } = &mut self.backend.waits;
         for (id, (at, how)) in endings.iter_mut().filter(|(_, (at, _))| *at <= self.now) {
-            // One that waits behind its client's reads has not reached its shard.
+            // A request that is queued behind its client's reads has not reached its shard yet.
             if self.requests.find(*id).is_some_and(|key| self.requests[key].state == State::Handed) {
                 *at = self.now + REPEAT;
                 due.push((*id, *how));
@@ -88,7 +88,7 @@ impl Clients {
         }
     }
 
-    /// The next wait whose shard is to be asked to end it, and that request.
+    /// The next wait to cancel, and the cancel request for its shard.
     pub(super) fn next_cancel(&mut self) -> Option<(RequestKey, WriteKind)> {
         std::iter::from_fn(|| self.backend.waits.due.pop()).find_map(|(id, how)| {
             let key = self.requests.find(id)?;
@@ -98,7 +98,7 @@ impl Clients {
     }
 }
 
-/// When it was born is said when its replica gets it.
+/// Wraps a write ID. The first-sent time is filled in when the replica gets the request.
 pub fn named(id: WriteId) -> Named {
     Named { identity: Identity { id, low: id.sequence, born: LogTime(0) }, retried: false }
 }

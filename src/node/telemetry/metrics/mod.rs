@@ -1,5 +1,5 @@
-//! What a node tells machines about itself: Prometheus text, made when somebody asks from what the node's thread last
-//! published. What is one number is a row in `rows`; here is how it is shown, and what is more than a number.
+//! A node's Prometheus metrics, rendered on request from the values that the node's thread last published. `rows` defines the
+//! scalar metrics. This file renders them, and adds the others.
 
 mod queues;
 mod rows;
@@ -35,9 +35,9 @@ type Labels = Vec<(&'static str, String)>;
 /// A node's metrics: one writer, any readers.
 #[derive(Debug, Default)]
 pub struct NodeMetrics {
-    /// The log's thread counts here.
+    /// Updated by the log thread.
     pub sync_times: SyncTimes,
-    /// What comes of spreading leaders, where this node does it.
+    /// Leader balancing statistics, if this node is the balancer.
     pub balance: ArcSwapOption<BalanceStats>,
     /// How many lines of the process's log were lost.
     pub lost_lines: LostLines,
@@ -50,7 +50,7 @@ pub struct NodeMetrics {
 #[derive(Debug, Default)]
 struct Published {
     readiness: NodeReadiness,
-    /// A version of the file, and whether it lets clients in without a login.
+    /// A `shards.toml` version, and whether it admits clients without a login.
     logins: Option<(u64, bool)>,
     disk_free_bytes: Option<u64>,
     gauges: Vec<Metric>,
@@ -68,7 +68,7 @@ struct PublishedReplica {
     databases: Vec<DatabaseReport>,
 }
 
-/// A metric's name, its meaning and its value.
+/// A metric's name, help text and value.
 type Metric = (&'static str, &'static str, u64);
 
 fn read<V>(rows: &[(&'static str, &'static str, V)], number: impl Fn(&V) -> u64) -> Vec<Metric> {
@@ -76,20 +76,20 @@ fn read<V>(rows: &[(&'static str, &'static str, V)], number: impl Fn(&V) -> u64)
 }
 
 impl NodeMetrics {
-    /// Nothing is counted yet but the lines that are lost.
+    /// Creates empty metrics. Only the count of lost lines carries over.
     pub fn new(lost_lines: LostLines, keyring: Keyring, is_public: bool) -> Self {
         Self { lost_lines, keyring, is_public, ..Self::default() }
     }
 
-    /// How far the node was when it last published.
+    /// The node's readiness when it last published.
     pub fn readiness(&self) -> NodeReadiness {
         self.published.load().readiness.clone()
     }
 
-    /// Publishes the present state of the node; whether its file is another one than what is accepted.
+    /// Publishes the node's current state. `config_refused` says whether its file differs from the accepted one.
     pub fn publish(&self, engine: &Engine, connections: usize, config_refused: bool, now: Moment, wall: LogTime) {
         let catalog = engine.catalog().map(|catalog| &**catalog);
-        // The users have to be parsed, so once for each version.
+        // Parsing the users takes time, so do it once per version.
         let logins = catalog.filter(|_| self.is_public).map(|catalog| {
             let known = self.published.load().logins.filter(|(version, _)| *version == catalog.version);
             known.unwrap_or_else(|| (catalog.version, catalog.users().is_some_and(|users| users.is_open())))
@@ -136,7 +136,7 @@ impl MetricsSource for NodeMetrics {
         }
         security::register_metrics(registry, &self.keyring);
         upgrade::register_metrics(registry);
-        // Not every file system tells.
+        // Not every file system reports free space.
         if let Some(free) = published.disk_free_bytes {
             gauge(registry, "disk_free_bytes", "Bytes that are free on the node's disk", free);
         }
@@ -167,7 +167,7 @@ impl MetricsSource for NodeMetrics {
         registry.register(LOST_LINES.0, LOST_LINES.1, lost);
         registry.register_collector(Box::new(SyncHistogram(self.sync_times.read())));
         let mut text = String::new();
-        // Only a writer that fails makes an error, and a String does not.
+        // Encoding fails only if the writer does, and writing to a `String` cannot fail.
         encode(&mut text, &root).expect("a String takes all text");
         text
     }
@@ -177,7 +177,7 @@ impl MetricsSource for NodeMetrics {
     }
 }
 
-/// Every replica tells of its shard; the leader's numbers are the shard's.
+/// Registers key and byte counts per shard. Every replica reports them, but the leader's are authoritative.
 fn holdings(registry: &mut Registry, replicas: &[PublishedReplica]) {
     let mut gauges = Vec::new();
     for replica in replicas {
@@ -197,7 +197,7 @@ fn holdings(registry: &mut Registry, replicas: &[PublishedReplica]) {
             gauges.push((("database_keys", "Keys by database, as this node's replica has them", held.keys), labels));
         }
     }
-    // A number whose `spread` changed may have keys from before and from after.
+    // A database number whose `spread` changed may have keys from before and after, so sum them.
     families(registry, gauges, |family: &Family<Labels, Gauge>, labels, value| {
         family.get_or_create(labels).inc_by(i64::try_from(value).unwrap_or(i64::MAX));
     });
@@ -231,7 +231,7 @@ where
     }
 }
 
-/// The times of the log's batches at one moment.
+/// A snapshot of the histogram of log sync times.
 #[derive(Debug)]
 struct SyncHistogram((Vec<u64>, f64));
 

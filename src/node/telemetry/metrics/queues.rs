@@ -10,7 +10,7 @@ use crate::protocol::reports::queues::{QueueCounts, QueueReport, summed};
 use crate::topology::LogTime;
 
 const COUNT_INTERVAL: Duration = Duration::from_secs(2);
-/// Of one shard: each is six series.
+/// Maximum queues per shard, because each adds six series.
 const QUEUES_MAX: usize = 200;
 
 /// The queues of the shards that a node leads, and when they were counted.
@@ -21,7 +21,7 @@ pub struct CountedQueues {
 }
 
 impl CountedQueues {
-    /// These, or newer ones if they are old.
+    /// Returns these counts, or recounts if they are stale.
     pub fn renewed(&self, engine: &Engine, now: Moment, wall: LogTime) -> Self {
         if now.since(self.at) < COUNT_INTERVAL {
             return self.clone();

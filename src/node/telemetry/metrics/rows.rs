@@ -1,4 +1,4 @@
-//! The metrics of a node that are one number each. A row here is all that such a metric needs beside the place that counts.
+//! A node's scalar metrics. To add one, add a row here and the code that counts it.
 
 use crate::keyspace::{Keyspace, ReplyCacheUsage, ScriptCounts, Usage};
 use crate::net::Moment;
@@ -10,28 +10,28 @@ use crate::protocol::internal::frame::{ReplicaStatus, Role};
 use crate::protocol::reports::verification::Verdict;
 use crate::topology::{Catalog, Level, LogIndex, LogTime, ReplicaId, ReplicaRecord, ShardRecord};
 
-/// A voter that answers is in step if it lacks no more entries than this: one that is far away never has the newest.
+/// A responsive voter counts as caught up within this many entries, because a distant one never has the newest.
 const LAG_MAX: u64 = 1_000;
 
-/// A metric of the whole node: its name, its meaning, and where its value comes from.
+/// A node metric: its name, its help text, and the function that reads its value.
 pub type NodeRow = (&'static str, &'static str, fn(&OfNode<'_>) -> u64);
-/// The same of a replica.
+/// A per-replica metric.
 pub type ReplicaRow = (&'static str, &'static str, fn(&OfReplica<'_>) -> u64);
 
-/// The same of how leaders are spread; none where another node does that.
+/// A leader balancing metric. The argument is `None` if another node is the balancer.
 pub type BalanceRow = (&'static str, &'static str, fn(Option<&BalanceStats>) -> u64);
 
-/// What the values of the whole node come from.
+/// The inputs of the node metrics.
 pub struct OfNode<'a> {
     pub engine: &'a Engine,
     pub connections: usize,
-    /// Whether the node's file is another one than what is accepted.
+    /// Whether the node's file differs from the accepted one.
     pub config_refused: bool,
     /// Whether other machines get in without a password, or without the secret.
     pub is_exposed: bool,
 }
 
-/// What the values of a replica come from.
+/// The inputs of a replica's metrics.
 pub struct OfReplica<'a> {
     pub replica: &'a Replica,
     pub status: ReplicaStatus,
@@ -40,7 +40,7 @@ pub struct OfReplica<'a> {
     scripts: ScriptCounts,
     locks: Vec<LockReport>,
     catalog: Option<&'a Catalog>,
-    /// What that says of its shard.
+    /// The catalog's record of its shard.
     pub record: Option<&'a ShardRecord>,
     now: Moment,
 }
@@ -55,12 +55,12 @@ impl<'a> OfReplica<'a> {
         Self { replica, status, usage, remembered, scripts, locks, catalog, record, now }
     }
 
-    /// The voters of a leader's group; none of a follower's, which may not know the newest.
+    /// The group's voters on a leader. Empty on a follower, whose view may be stale.
     fn voters(&self) -> &[ReplicaId] {
         if self.status.role == Role::Leader { &self.replica.group.members().voters } else { &[] }
     }
 
-    /// Whom the library has heard of it forgets at times, to count again; the pulse remembers.
+    /// raft-rs periodically resets its activity flags, so this also counts the voters that the pulse remembers as caught up.
     fn voters_in_step(&self) -> u64 {
         let followers = self.replica.group.matched();
         let near =
@@ -69,7 +69,7 @@ impl<'a> OfReplica<'a> {
         self.voters().iter().filter(|id| **id == self.replica.id || in_step.contains(id)).count() as u64
     }
 
-    /// Whether it joined a shard that was there before, and has nothing of it yet.
+    /// Whether it joined an existing shard, and has not received a snapshot yet.
     fn awaits_state(&self) -> bool {
         let joined = |record: &ShardRecord| {
             let is_this = |other: &ReplicaRecord| other.id == self.replica.id;

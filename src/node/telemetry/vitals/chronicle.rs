@@ -1,4 +1,4 @@
-//! The last events of a node, and since when something is wrong: pure.
+//! A node's recent events, and its current problems with their start times. No I/O.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -9,10 +9,10 @@ use crate::protocol::prose::named;
 use crate::protocol::reports::vitals::{ConditionReport, EVENTS_MAX, EventReport, TroubleKind};
 use crate::topology::Catalog;
 
-/// What is over sooner is no event: links are made anew, and leaders are elected.
+/// A shorter problem is not an event, because reconnects and elections are normal.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// What is wrong, and with which node or shard.
+/// A problem, and the node or shard that it affects.
 pub type NodeCondition = (TroubleKind, String);
 
 #[derive(Debug)]
@@ -22,7 +22,7 @@ struct Held {
     is_told: bool,
 }
 
-/// See the module.
+/// A bounded event history, and the problems that are currently active.
 #[derive(Debug, Default)]
 pub struct Chronicle {
     newest_first: VecDeque<(Moment, EventReport)>,
@@ -30,7 +30,7 @@ pub struct Chronicle {
 }
 
 impl Chronicle {
-    /// Something happened.
+    /// Records an event.
     pub fn note(&mut self, at: Moment, says: String) {
         self.keep(at, says, false);
     }
@@ -40,7 +40,7 @@ impl Chronicle {
         self.newest_first.truncate(EVENTS_MAX);
     }
 
-    /// Takes all that is wrong now, each with the earliest moment that it is known of.
+    /// Updates the set of active problems, each given with its earliest known time.
     pub fn follow(&mut self, present: BTreeMap<NodeCondition, Moment>, now: Moment) {
         let mut before = std::mem::take(&mut self.conditions);
         let mut begun: BTreeMap<TroubleKind, (Moment, Vec<String>)> = BTreeMap::new();
@@ -64,7 +64,7 @@ impl Chronicle {
         }
     }
 
-    /// One event for all, so that a node with a thousand shards does not forget what came before.
+    /// Records one event for all subjects, so that a node with a thousand shards does not flush its earlier history.
     fn tell(&mut self, at: Moment, kind: TroubleKind, words: Option<&str>, about: &[String]) {
         if let Some((words, about)) = words.zip(named(about)) {
             let is_of_others = matches!(kind, TroubleKind::ProcessGone | TroubleKind::ShardWithoutLeader);
@@ -72,7 +72,7 @@ impl Chronicle {
         }
     }
 
-    /// Notes what differs between two revisions of the catalog.
+    /// Records events for the differences between two revisions of the catalog.
     pub fn compare(&mut self, old: &Catalog, new: &Catalog, now: Moment) {
         if new.version > old.version {
             self.note(now, format!("version {} is accepted{}", new.version, edits(old, new)));
@@ -97,14 +97,14 @@ impl Chronicle {
         }
     }
 
-    /// So many of the newest events.
+    /// The newest `count` events.
     pub fn events(&self, count: usize, now: Moment) -> Vec<EventReport> {
         let report =
             |(at, event): &(Moment, EventReport)| EventReport { ago_ms: millis(now.since(*at)), ..event.clone() };
         self.newest_first.iter().take(count).map(report).collect()
     }
 
-    /// What is wrong now.
+    /// The active problems.
     pub fn conditions(&self, now: Moment) -> Vec<ConditionReport> {
         let report = |((kind, about), held): (&NodeCondition, &Held)| ConditionReport {
             kind: kind.name().to_owned(),
@@ -115,11 +115,11 @@ impl Chronicle {
     }
 }
 
-/// What is said when it begins, and when it is over.
+/// The event texts for a problem's start and end.
 const fn words(kind: TroubleKind) -> (Option<&'static str>, Option<&'static str>) {
     match kind {
         TroubleKind::ProcessGone => (Some("{} gone"), Some("{} back")),
-        // The new leader tells of the end.
+        // The new leader reports the end.
         TroubleKind::ShardWithoutLeader => (Some("no leader of {}"), None),
         TroubleKind::ReplicasDiffer => (Some("replicas of {} differ"), Some("replicas of {} differ no more")),
         TroubleKind::DiskFills => (Some("the disk of {} fills"), Some("the disk of {} has room")),
@@ -139,7 +139,7 @@ fn slots_move(catalog: &Catalog) -> bool {
     })
 }
 
-/// The shards and nodes that came and went.
+/// Describes the shards and nodes that were added or removed.
 fn edits(old: &Catalog, new: &Catalog) -> String {
     let shards = |one: &Catalog, other: &Catalog| {
         let open = one.shards.iter().filter(|shard| !shard.closing);

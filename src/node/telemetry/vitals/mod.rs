@@ -1,7 +1,7 @@
-//! What a node notes for people (`protocol::reports::vitals`). It looks at itself four times a second and compares, so nothing on the path of a
-//! request knows of it. What lasts less than that may be missed.
+//! A node's health report for operators (`protocol::reports::vitals`). The node samples its state four times a second and compares the
+//! samples, so the request path is not involved. Shorter events may be missed.
 //!
-//! Deliberately absent: anything on disk. The other nodes remember what came before a restart.
+//! Nothing is stored on disk. The other nodes remember what happened before a restart.
 
 mod chronicle;
 mod proxies;
@@ -24,15 +24,15 @@ use proxies::KnownProxies;
 use syncs::RecentSyncs;
 use trend::Trend;
 
-/// A node that lives speaks once a second at least.
+/// A live node sends something at least once a second.
 const PEER_SPEAKS: Duration = Duration::from_millis(1050);
 const PEER_SILENT_MAX: Duration = Duration::from_secs(2);
-/// So much time between two looks means that the node itself hung.
+/// A gap this long between two samples means that the node itself stalled.
 const STANDSTILL: Duration = Duration::from_secs(3);
-/// What a node learns so soon after a restart is no news: the proxies were there before, and the catalog has changed meanwhile.
+/// Changes seen this soon after a restart are not events: the proxies were already there, and the catalog changed during the downtime.
 const CATCHING_UP: Duration = Duration::from_secs(3);
 
-/// See the module.
+/// A node's event history, active problems and forecasts.
 #[derive(Debug)]
 pub struct Vitals {
     /// When the node started.
@@ -44,7 +44,7 @@ pub struct Vitals {
     looked: Moment,
     chronicle: Chronicle,
     catalog: Option<Arc<Catalog>>,
-    /// What it led at the last look, in order.
+    /// The shards that it led at the last sample, sorted.
     led: Vec<ShardId>,
     syncs: RecentSyncs,
     disk: Trend,
@@ -52,7 +52,7 @@ pub struct Vitals {
 }
 
 impl Vitals {
-    /// Of a node that starts now. `is_exposed`: other machines can reach its port.
+    /// Creates the vitals of a starting node. `is_exposed` says whether other machines can reach its port.
     pub fn new(name: &NodeName, engine: &Engine, is_exposed: bool, now: Moment) -> Self {
         let mut chronicle = Chronicle::default();
         chronicle.note(now, format!("{name} started, release {}", Release::own().version));
@@ -96,13 +96,13 @@ impl Vitals {
     fn follow_room(&mut self, engine: &Engine, now: Moment) {
         let (disks, memory) = (engine.disks(), engine.memory());
         self.disk.follow(disks.free_bytes().map(|free| free.saturating_sub(disks.wanted_bytes())), now);
-        // Where keys are evicted, memory is meant to be full.
+        // With an eviction policy, memory is expected to be full.
         let limit = Some(memory.limit_bytes()).filter(|limit| *limit > 0 && !memory.policy().evicts());
         self.memory.follow(limit.map(|limit| limit.saturating_sub(memory.used_bytes())), now);
     }
 }
 
-/// Notes what has changed since the last look.
+/// Takes a sample, and records what has changed since the last one.
 pub fn look(node: &mut Node, now: Moment) {
     let Node { vitals, engine, connections, metrics, name, .. } = node;
     let pause = now.since(std::mem::replace(&mut vitals.looked, now));
@@ -119,7 +119,7 @@ pub fn look(node: &mut Node, now: Moment) {
     node.vitals.chronicle.follow(present, now);
 }
 
-/// The answer to an operator, with so many events at most.
+/// The report for an operator, with at most `events` events.
 pub fn report(node: &mut Node, events: usize) -> VitalsReport {
     let now = node.clock.now();
     look(node, now);
@@ -168,7 +168,8 @@ fn conditions(node: &Node, now: Moment) -> BTreeMap<NodeCondition, Moment> {
     present
 }
 
-/// When each node that shares a shard with this one was last heard, if it is connected. Who leaves the cluster is not missed.
+/// When the last message arrived from each node that shares a shard with this one, if it is connected. A disconnected node that is
+/// leaving the cluster is omitted.
 fn peers_heard(node: &Node) -> impl Iterator<Item = (&NodeName, Option<Moment>)> {
     let heard = node.connections.nodes_heard();
     node.engine.peer_names().filter_map(move |peer| {

@@ -1,4 +1,4 @@
-//! Which proxies a node misses: pure. No file lists proxies, so one is missed only if it was here and went without a word.
+//! Detects missing proxies. No I/O. No file lists the proxies, so one is missing only if it was connected and vanished without notice.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,9 +9,9 @@ use crate::net::Moment;
 use crate::protocol::internal::control::ProxyReport;
 use crate::protocol::reports::vitals::{ProxySign, ProxyState};
 
-/// Three heartbeats of a proxy at rest.
+/// Three heartbeats of an idle proxy.
 const SILENT_AFTER: Duration = Duration::from_millis(1500);
-/// One that is gone is forgotten after so long, or when another comes in its place.
+/// A missing proxy is forgotten after this long, or when another replaces it.
 const MISSED_MAX: Duration = Duration::from_secs(600);
 
 #[derive(Debug)]
@@ -22,19 +22,19 @@ struct Known {
     is_ending: bool,
 }
 
-/// The proxies that are connected or missed, by their run.
+/// The connected and missing proxies, by run ID.
 #[derive(Debug, Default)]
 pub struct KnownProxies(BTreeMap<String, Known>);
 
 impl KnownProxies {
-    /// Takes what a proxy has just said of itself. One that ends may be gone before the next look.
+    /// Handles a proxy's report as it arrives, because a proxy that is shutting down may be gone before the next sample.
     pub fn hear(&mut self, report: Option<&ProxyReport>) {
         if let Some((known, report)) = report.and_then(|report| Some((self.0.get_mut(&report.run_id)?, report))) {
             known.is_ending |= report.is_ending;
         }
     }
 
-    /// Takes the connections of proxies, each with its last sign of life. `is_news`: whether one that comes was not there before this node.
+    /// Updates from the proxy connections and the times of their last frames. `is_news` is false while new proxies may predate this node.
     pub fn follow<'a>(
         &mut self,
         connected: impl Iterator<Item = (&'a ProxyReport, Moment)>,
@@ -73,7 +73,7 @@ impl KnownProxies {
         }
     }
 
-    /// A proxy that is started anew may have another name and address: it stands for the one of its name, or the one missed longest.
+    /// A restarted proxy may have a new name and address. It replaces the missing proxy of the same name, or else the one missing longest.
     fn forget_one_for(&mut self, name: &str) {
         let gone = self.0.iter().filter(|(_, known)| !known.is_connected);
         if let Some((run_id, _)) = gone.min_by_key(|(_, known)| (known.name != name, known.is_ending, known.heard)) {
@@ -82,14 +82,14 @@ impl KnownProxies {
         }
     }
 
-    /// How each is now.
+    /// The current state of each proxy.
     pub fn signs(&self, now: Moment) -> Vec<ProxySign> {
         let sign = |(run_id, known): (&String, &Known)| {
             let ago = now.since(known.heard);
             let state = match known.is_connected {
                 true if ago < SILENT_AFTER => ProxyState::Heard,
                 true => ProxyState::Silent,
-                // A node that was cut off meanwhile has not heard that, and is told better by the others.
+                // A node that was partitioned missed the shutdown notice, and the other nodes' reports correct it.
                 false if known.is_ending => ProxyState::Ended,
                 false => ProxyState::Gone,
             };

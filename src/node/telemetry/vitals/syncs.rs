@@ -1,4 +1,4 @@
-//! Whether the disk is slow now, by the times of the log's last batches: pure.
+//! Detects a slow disk from the sync times of the log's recent batches. No I/O.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -10,13 +10,13 @@ const SLOW: Duration = Duration::from_millis(100);
 const HANGS: Duration = Duration::from_secs(1);
 /// The time over which the average is taken.
 const WINDOW: Duration = Duration::from_millis(1500);
-/// For so long a disk stays slow after that: there may be few writes.
+/// How long a disk still counts as slow afterwards, because writes may be infrequent.
 const KEPT: Duration = Duration::from_secs(2);
 
-/// All batches since the start: how many, and how long they took together.
+/// The number and total time of all batches since startup.
 pub type SyncTotals = (u64, Duration);
 
-/// See the module.
+/// A sliding window of sync times.
 #[derive(Debug, Default)]
 pub struct RecentSyncs {
     oldest_first: VecDeque<(Moment, SyncTotals)>,
@@ -24,7 +24,7 @@ pub struct RecentSyncs {
 }
 
 impl RecentSyncs {
-    /// Takes the totals, and for how long the batch has been under way that is.
+    /// Records the totals, and how long the current batch has been in flight.
     pub fn follow(&mut self, totals: SyncTotals, under_way: Duration, now: Moment) {
         self.oldest_first.push_back((now, totals));
         while self.oldest_first.get(1).is_some_and(|(at, _)| now.since(*at) >= WINDOW) {
@@ -40,7 +40,7 @@ impl RecentSyncs {
         self.slow = self.slow.filter(|(at, _)| now.since(*at) < KEPT);
     }
 
-    /// How long a sync takes, if that is long.
+    /// The sync time, if the disk is slow.
     pub fn slow(&self) -> Option<Duration> {
         self.slow.map(|(_, took)| took)
     }

@@ -1,7 +1,7 @@
-//! When room will be used up, if it goes on as it did: pure.
+//! Forecasts when free space will run out at the current rate. No I/O.
 //!
-//! Snapshots and expiry make room come and go. So of each third of the past the moment with most room counts, and there is a trend only if
-//! that fell twice: one step is none.
+//! Snapshots and expiry make free space fluctuate. So the forecast takes the maximum of each third of the history, and reports a trend only
+//! if that fell twice. A single step is not a trend.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,10 +12,10 @@ const SAMPLE_PERIOD: Duration = Duration::from_secs(10);
 /// Three minutes, and an hour.
 const SAMPLES_MIN: usize = 18;
 const SAMPLES_MAX: usize = 360;
-/// The future is told for so many times the past: a day after an hour.
+/// The forecast looks ahead this many times the length of the history: a day after an hour.
 const REACH: u32 = 24;
 
-/// The room of one thing, over the last hour.
+/// The free space of one resource over the last hour.
 #[derive(Debug, Default)]
 pub struct Trend {
     oldest_first: VecDeque<(Moment, u64)>,
@@ -23,7 +23,7 @@ pub struct Trend {
 }
 
 impl Trend {
-    /// Takes the bytes that are left; none where there is no limit.
+    /// Records the free bytes. `None` means that there is no limit.
     pub fn follow(&mut self, room_bytes: Option<u64>, now: Moment) {
         let Some(room_bytes) = room_bytes else { return *self = Self::default() };
         if self.oldest_first.back().is_some_and(|(at, _)| now.since(*at) < SAMPLE_PERIOD) {
@@ -36,7 +36,7 @@ impl Trend {
         self.used_up_in = self.foresee(room_bytes, now);
     }
 
-    /// When nothing will be left, if that is soon.
+    /// The time until no space is left, if that is within the forecast's range.
     pub const fn used_up_in(&self) -> Option<Duration> {
         self.used_up_in
     }
