@@ -1,8 +1,8 @@
-//! HSCAN, SSCAN and ZSCAN: a walk over the elements of one collection in hash order.
+//! HSCAN, SSCAN and ZSCAN: iteration over the elements of one collection in hash order.
 //!
-//! The cursor is the position where the walk goes on ([`element_position`](crate::keyspace::value::element_position)), whatever
-//! was added or removed meanwhile. All elements of one position are returned together, so one that is there during the
-//! whole walk is returned exactly once. A collection in a small encoding is returned whole, as Redis does.
+//! The cursor is the position at which to resume ([`element_position`](crate::keyspace::value::element_position)), and stays valid across
+//! insertions and removals. All elements with one position are returned together, so an element that exists throughout the scan is returned
+//! exactly once. As in Redis, a collection with a compact encoding is returned in one reply.
 
 use super::keys::scan_number;
 use crate::keyspace::apply::call::{ErrorReply, Word, integer};
@@ -12,23 +12,23 @@ use crate::topology::Level;
 
 const COUNT_DEFAULT: u64 = 10;
 
-/// The position at which the walk of these arguments goes on. Redis judges it before it looks for the key.
+/// Parses the cursor. Redis validates it before it looks up the key.
 pub fn scan_cursor(args: Args<'_>) -> Result<u64, ErrorReply> {
     scan_number(args.get(2)).ok_or_else(|| errors::INVALID_CURSOR.into())
 }
 
-/// The options behind the cursor. Redis judges them after it has found the key.
+/// The options after the cursor. Redis validates them only after it has found the key.
 #[derive(Clone, Copy, Debug)]
 pub struct ScanOptions<'a> {
     count: u64,
     pattern: Option<&'a [u8]>,
     level: Level,
-    /// NOVALUES, of HSCAN alone.
+    /// NOVALUES, which only HSCAN accepts.
     pub no_values: bool,
 }
 
 impl<'a> ScanOptions<'a> {
-    /// The options in these arguments, for a shard at this feature level.
+    /// Parses the options for a shard at the given feature level.
     pub fn parse(args: Args<'a>, level: Level) -> Result<Self, ErrorReply> {
         let mut options = Self { count: COUNT_DEFAULT, pattern: None, level, no_values: false };
         let mut position = 3;
@@ -51,8 +51,7 @@ impl<'a> ScanOptions<'a> {
         Ok(options)
     }
 
-    /// Takes about as many elements as COUNT says from those that come, each with its position, or all; those that
-    /// match, and the cursor that goes on, 0 at the end.
+    /// Visits about COUNT of the positioned `elements`, or all of them. Returns the matches, and the next cursor (0 at the end).
     pub fn walk<T>(
         &self,
         elements: impl Iterator<Item = (u64, T)>,

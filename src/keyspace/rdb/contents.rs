@@ -1,4 +1,4 @@
-//! What a payload holds, for who brings values from another server: a digest to compare them by, and commands that build a large one.
+//! Decoded payloads, for importing from another server: a digest to compare values by, and commands that rebuild a large value.
 
 use xxhash_rust::xxh3::Xxh3;
 
@@ -9,12 +9,12 @@ use crate::keyspace::store::limits::ValueLimits;
 use crate::keyspace::store::slot_time::SlotTime;
 use crate::topology::Level;
 
-/// The bytes of a HyperLogLog in which Redis keeps its last count.
+/// The bytes of a HyperLogLog in which Redis caches its cardinality.
 const CACHED_COUNT: std::ops::Range<usize> = 8..16;
-/// Arguments of one command at most, beside its limit of bytes.
+/// The maximum number of arguments per command, in addition to the byte limit.
 const WORDS_MAX: usize = 8192;
 
-/// Takes the words of a command.
+/// Receives the arguments of one command.
 type SendCommand<'a, E> = dyn FnMut(&[&[u8]]) -> Result<(), E> + 'a;
 
 /// A decoded payload.
@@ -24,7 +24,7 @@ impl ValueContents {
     /// Decodes a payload of any size.
     ///
     /// # Errors
-    /// `RESTORE` would refuse it for another reason than its size, or a string in it is too long.
+    /// `RESTORE` would reject the payload for a reason other than its size, or a string in it is too long.
     pub fn of_payload(payload: &[u8]) -> Result<Self, RdbError> {
         let input = Input::new(unseal(payload)?, ValueLimits::default().value_bytes_max as usize, usize::MAX);
         read::whole_value(input, Level::NEWEST).map(Self)
@@ -39,7 +39,7 @@ impl ValueContents {
         if let Value::String(text) = &self.0 { Some(text.with_bytes(read)) } else { None }
     }
 
-    /// What `TYPE` says.
+    /// The name that `TYPE` returns.
     pub fn type_name(&self) -> &'static str {
         self.0.type_name()
     }
@@ -49,8 +49,8 @@ impl ValueContents {
         matches!(self.0, Value::String(_))
     }
 
-    /// A number that is the same for equal values, whatever their encodings. Not in it is what a replica of Redis need not have as its
-    /// master does: the cached count of a HyperLogLog, and times, counts and idle consumers of a stream's groups.
+    /// A digest that is equal for equal values, regardless of encoding. It excludes what may differ between a Redis replica and its master:
+    /// the cached count of a HyperLogLog, and the times, counts and idle consumers of a stream's groups.
     pub fn digest(&self) -> u128 {
         match &self.0 {
             Value::String(text) => text.with_bytes(|bytes| match bytes.get(CACHED_COUNT.end..) {
@@ -62,7 +62,7 @@ impl ValueContents {
             Value::Hash(hash) => sum(hash.iter().map(|field| {
                 digest_of([field.name, field.value, &field.expire_at.map_or(0, |at| at.get()).to_le_bytes()])
             })),
-            // Adding zero makes one of the two zeros.
+            // Adding zero normalizes -0 to 0.
             Value::SortedSet(set) => {
                 sum(set.iter().map(|(member, score)| digest_of([member, &(score + 0.0).to_le_bytes()])))
             }
@@ -71,10 +71,10 @@ impl ValueContents {
         }
     }
 
-    /// Gives the commands that make this value under a name that is free, each with about `piece_bytes`.
+    /// Sends commands that build this value under an unused key, each with about `piece_bytes` of data.
     ///
     /// # Errors
-    /// The first of `send`.
+    /// The first error from `send`.
     pub fn rebuild<E>(&self, name: &[u8], piece_bytes: usize, send: &mut SendCommand<'_, E>) -> Result<(), E> {
         match &self.0 {
             Value::String(text) => text.with_bytes(|bytes| send(&[b"SET", name, bytes])),
@@ -105,7 +105,7 @@ fn digest_of<'a>(strings: impl IntoIterator<Item = &'a [u8]>) -> u128 {
     hash.digest128()
 }
 
-/// Of items in any order.
+/// Combines digests independently of their order.
 fn sum(digests: impl Iterator<Item = u128>) -> u128 {
     digests.fold(0, u128::wrapping_add)
 }
@@ -140,7 +140,7 @@ fn in_pieces<W: AsRef<[u8]>, const N: usize, E>(
     Ok(())
 }
 
-/// The groups come first, in a stream without entries: no command could make an entry pending that is deleted.
+/// Creates the groups first, in a stream without entries, because no command can make a deleted entry pending.
 fn rebuild_stream<E>(stream: &Stream, name: &[u8], send: &mut SendCommand<'_, E>) -> Result<(), E> {
     let (mut bare, head) = (stream.clone(), stream.head());
     bare.trim(stream.length());

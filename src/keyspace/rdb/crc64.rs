@@ -1,10 +1,10 @@
-//! CRC-64 with Jones's polynomial, reflected, from zero: the checksum of everything in RDB form. Eight bytes a step, since
-//! a value may be tens of megabytes and is checked where an entry is applied.
+//! The RDB checksum: CRC-64 with the Jones polynomial, reflected, starting from zero. It processes eight bytes per step (slicing-by-8),
+//! because a value may be tens of megabytes and is verified while a log entry is applied.
 
 const POLYNOMIAL: u64 = 0x95ac_9329_ac4b_c9b5;
 const STEP_BYTES: usize = 8;
 
-/// `TABLES[n][b]` is the sum of byte `b` with `n` zero bytes after it.
+/// `TABLES[n][b]` is the CRC of byte `b` followed by `n` zero bytes.
 static TABLES: [[u64; 256]; STEP_BYTES] = tables();
 
 const fn tables() -> [[u64; 256]; STEP_BYTES] {
@@ -32,12 +32,12 @@ const fn tables() -> [[u64; 256]; STEP_BYTES] {
     tables
 }
 
-/// The checksum.
+/// The checksum of `bytes`.
 pub fn crc64(bytes: &[u8]) -> u64 {
     crc64_from(0, bytes)
 }
 
-/// The checksum of bytes whose checksum is `sum`, and these behind them.
+/// Extends the checksum `sum` with more bytes.
 pub fn crc64_from(mut sum: u64, bytes: &[u8]) -> u64 {
     let (steps, rest) = bytes.as_chunks::<STEP_BYTES>();
     for step in steps {

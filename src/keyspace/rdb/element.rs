@@ -1,4 +1,4 @@
-//! One string of an object, as it was found: bytes, or a number that stands for its digits.
+//! One string of an RDB object as it was encoded: bytes, or an integer that stands for its decimal text.
 
 use std::borrow::Cow;
 use std::io::Write;
@@ -44,7 +44,7 @@ impl<'a> Element<'a> {
         }
     }
 
-    /// The score that it reads as.
+    /// Parses the element as a score.
     pub fn score(&self) -> Result<f64, RdbError> {
         match self {
             Self::Bytes(bytes) => score_of_text(bytes),
@@ -53,7 +53,7 @@ impl<'a> Element<'a> {
     }
 }
 
-/// A score from its text.
+/// Parses a score, and rejects NaN.
 pub fn score_of_text(text: &[u8]) -> Result<f64, RdbError> {
     let number = str::from_utf8(text).ok().and_then(|text| text.parse::<f64>().ok());
     number.filter(|number| !number.is_nan()).ok_or(RdbError::Malformed("a score that is no number"))

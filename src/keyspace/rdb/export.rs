@@ -1,4 +1,4 @@
-//! Frozen states as an RDB file: each state as pieces of bounded length, and the frame around the pieces of all.
+//! Exports frozen states as an RDB file: each state in pieces of bounded size, with one header and trailer around all of them.
 //!
 //! Invariant: the same state and plan give the same bytes, so a file can be measured before it is sent.
 
@@ -15,14 +15,14 @@ use crate::keyspace::store::table::at_or_after;
 use crate::protocol::internal::export::{ExportContents, ExportCounts, ExportDialect, ExportPlan};
 use crate::topology::{Database, Slot};
 
-/// The beginning and the end of a file.
+/// The header and trailer of a file.
 #[derive(Debug, Default)]
 pub struct RdbFrame {
     checksum: u64,
 }
 
 impl RdbFrame {
-    /// The first bytes of a file that is made at this second.
+    /// The header of a file created at `unix_seconds`.
     pub fn head(dialect: ExportDialect, needs_redis_7: bool, unix_seconds: u64) -> Vec<u8> {
         let version = if needs_redis_7 { VERSION_OF_REDIS_7_0 } else { VERSION_OF_REDIS_4_0 };
         let mut out = match dialect {
@@ -36,12 +36,12 @@ impl RdbFrame {
         out
     }
 
-    /// Takes note of the next bytes of the file, from its head on.
+    /// Adds the next bytes of the file to the checksum, starting with the header.
     pub fn note(&mut self, bytes: &[u8]) {
         self.checksum = crc64_from(self.checksum, bytes);
     }
 
-    /// The last bytes.
+    /// The trailer: the end opcode and the checksum.
     pub fn tail(mut self) -> Vec<u8> {
         self.note(&[opcode::END]);
         [&[opcode::END][..], &self.checksum.to_le_bytes()].concat()
@@ -49,7 +49,7 @@ impl RdbFrame {
 }
 
 impl Frozen {
-    /// What an export has to know beforehand.
+    /// The summary that an export needs before it starts.
     pub fn contents(&self) -> ExportContents {
         let usage = self.usage();
         ExportContents {
@@ -65,21 +65,21 @@ impl Frozen {
     }
 }
 
-/// How far a state has been read.
+/// The progress of exporting one state.
 #[derive(Debug)]
 pub struct RdbCursor {
     plan: ExportPlan,
-    /// The first key that is not written; none: all are.
+    /// The first key that is not encoded yet, or `None` when all are.
     next: Option<(Slot, Database, HashPosition)>,
     selected: Option<u8>,
-    /// Bytes that are written, and how many of them were handed out. A value is written whole.
+    /// The encoded bytes, and how many of them have been returned. A value is always encoded in full.
     written: Vec<u8>,
     handed: usize,
     counts: ExportCounts,
 }
 
 impl RdbCursor {
-    /// At the beginning of a state.
+    /// A cursor at the start of `state`.
     pub fn new(state: &Frozen, plan: ExportPlan) -> Self {
         let (mut written, mut counts) = (Vec::new(), ExportCounts::default());
         for source in state.library_sources() {
@@ -91,12 +91,12 @@ impl RdbCursor {
         Self { plan, next, selected: None, written, handed: 0, counts }
     }
 
-    /// What was written so far.
+    /// Counts of what has been written so far.
     pub const fn counts(&self) -> ExportCounts {
         self.counts
     }
 
-    /// The next bytes, `bytes_max` at most. None are left when it is empty.
+    /// Returns the next piece of at most `bytes_max` bytes. An empty piece marks the end.
     pub fn piece(&mut self, state: &Frozen, bytes_max: usize) -> Vec<u8> {
         if self.written.len() - self.handed < bytes_max {
             self.written = self.written.split_off(std::mem::take(&mut self.handed));
@@ -107,7 +107,7 @@ impl RdbCursor {
         self.written[from..self.handed].to_vec()
     }
 
-    /// Writes keys until there are so many bytes; returns where to go on.
+    /// Encodes keys until the buffer reaches `bytes`. Returns the position at which to resume.
     fn write_from(
         &mut self,
         state: &Frozen,
@@ -150,7 +150,7 @@ impl RdbCursor {
             out.push(opcode::EXPIRY_MS);
             out.extend_from_slice(&time.date_of(at).min(i64::MAX.unsigned_abs()).to_le_bytes());
         }
-        // In a file the key stands between an object's form and its content.
+        // In a file, the key comes between the object's type byte and its content.
         let form_at = out.len();
         out.push(0);
         write_string(out, record.key.as_bytes());
@@ -167,14 +167,14 @@ impl RdbCursor {
     }
 }
 
-/// The date at which the first of the fields that live expires.
+/// The earliest expiry among the live fields, as wall-clock time.
 fn first_expiry(hash: &Hash, time: SlotTime) -> Option<u64> {
     hash.next_expiry()?;
     let live = hash.iter().filter(|field| !field.is_expired(time.now_ms));
     live.filter_map(|field| field.expire_at).min().map(|at| time.date_of(at))
 }
 
-/// The first expiry, then the fields: each behind its distance from that, plus one, or zero if it has none.
+/// Writes the earliest expiry, then the fields. Each is preceded by its expiry's offset from the earliest plus one, or zero for none.
 fn write_hash_of_redis(out: &mut Vec<u8>, hash: &Hash, time: SlotTime) -> u8 {
     let Some(first) = first_expiry(hash, time) else { return write_plain_hash(out, hash, time) };
     out.extend_from_slice(&first.to_le_bytes());

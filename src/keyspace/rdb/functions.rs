@@ -1,4 +1,4 @@
-//! The payload of `FUNCTION DUMP` and `FUNCTION RESTORE`: the source of each library behind an opcode, then the footer.
+//! The payload of `FUNCTION DUMP` and `FUNCTION RESTORE`: an opcode and the source code for each library, followed by the footer.
 
 use std::borrow::Cow;
 
@@ -9,7 +9,7 @@ use super::{RdbError, seal, unseal};
 const OPCODE_FUNCTION: u8 = 245;
 const VERSION_OF_REDIS_7_0: u16 = 10;
 
-/// The payload with these sources.
+/// Encodes library sources as a payload.
 pub fn dump_libraries<'a>(sources: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     let mut payload = Vec::new();
     sources.for_each(|source| write_library(&mut payload, source));
@@ -22,7 +22,7 @@ pub(super) fn write_library(out: &mut Vec<u8>, source: &[u8]) {
     write_string(out, source);
 }
 
-/// The sources in a payload, which may come to `bytes_max`.
+/// Decodes the library sources in a payload, with `bytes_max` as the size limit.
 pub fn decode_libraries(payload: &[u8], bytes_max: usize) -> Result<Vec<Cow<'_, [u8]>>, RdbError> {
     if payload.len() > bytes_max {
         return Err(RdbError::TooLarge);

@@ -1,4 +1,4 @@
-//! The bytes of an object, from the front: lengths and strings.
+//! A cursor that reads lengths and strings from an RDB object.
 
 use std::borrow::Cow;
 
@@ -7,12 +7,12 @@ use super::{EXPANDED_BYTES_MAX, RdbError, length, lzf};
 
 const CUT_SHORT: RdbError = RdbError::Malformed("cut short");
 
-/// What is left of an object.
+/// The unread part of an object.
 #[derive(Debug)]
 pub struct Input<'a> {
     rest: &'a [u8],
     string_bytes_max: usize,
-    /// How many more bytes may come out of compressed strings.
+    /// The remaining budget for decompressed bytes.
     expansion_left: usize,
 }
 
@@ -50,7 +50,7 @@ impl<'a> Input<'a> {
         self.length_from(first)
     }
 
-    /// A count of items, of which there is at least one.
+    /// Reads an item count, which must not be zero.
     pub fn count(&mut self) -> Result<u64, RdbError> {
         match self.length()? {
             0 => Err(RdbError::Malformed("a collection without items")),

@@ -1,14 +1,14 @@
-//! Intsets: what Redis packs small sets of integers into. Bytes of a number, count, numbers in order.
+//! Intsets, Redis's encoding for small sets of integers: the integer width, the count, and the sorted integers.
 
 use super::RdbError;
 use super::element::Element;
 
 const WRONG: RdbError = RdbError::Malformed("an intset that is none");
 
-/// The numbers of an intset; each must be above the one before.
+/// Iterates over an intset, whose integers must be strictly increasing.
 ///
 /// # Errors
-/// The head does not fit the bytes.
+/// The header does not match the data.
 pub fn intset(bytes: &[u8]) -> Result<impl Iterator<Item = Result<Element<'_>, RdbError>>, RdbError> {
     let (width, rest) = bytes.split_first_chunk().ok_or(WRONG)?;
     let (count, rest) = rest.split_first_chunk().ok_or(WRONG)?;

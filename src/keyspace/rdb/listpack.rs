@@ -1,24 +1,24 @@
-//! Listpacks: what Redis 7 packs small collections into. Total bytes, count, entries with their length behind them, end.
+//! Listpacks, Redis 7's encoding for small collections: the total size, the count, entries with a trailing length, and an end marker.
 
 use super::RdbError;
 use super::element::Element;
 
 const WRONG: RdbError = RdbError::Malformed("a listpack that is none");
 const END: u8 = 0xff;
-/// The count of one that has as many or more.
+/// The count stored for a listpack with this many entries or more.
 const COUNT_UNKNOWN: u16 = u16::MAX;
 
 /// The entries of a listpack.
 #[derive(Debug)]
 pub struct Listpack<'a> {
     rest: &'a [u8],
-    /// How many entries there still have to be, if it says so.
+    /// How many entries remain, if the header has a count.
     missing: Option<u16>,
 }
 
 impl<'a> Listpack<'a> {
     /// # Errors
-    /// The head does not fit the bytes.
+    /// The header does not match the data.
     pub fn new(bytes: &'a [u8]) -> Result<Self, RdbError> {
         let (total, rest) = bytes.split_first_chunk().ok_or(WRONG)?;
         let (count, rest) = rest.split_first_chunk().ok_or(WRONG)?;
@@ -29,7 +29,7 @@ impl<'a> Listpack<'a> {
         Ok(Self { rest, missing: (count != COUNT_UNKNOWN).then_some(count) })
     }
 
-    /// The entry that comes now, with how many bytes it takes before its length.
+    /// The next entry, and its size without the trailing length.
     fn entry(&self) -> Option<(Element<'a>, usize)> {
         let (&first, after) = self.rest.split_first()?;
         let string = |head: usize, length: usize| {
@@ -116,12 +116,12 @@ impl ListpackWriter {
     }
 }
 
-/// A number of three bytes.
+/// Decodes a signed 24-bit integer.
 pub fn integer_of_24_bits([a, b, c]: [u8; 3]) -> i64 {
     i64::from(i32::from_le_bytes([0, a, b, c]) >> 8)
 }
 
-/// The length that stands behind an entry of so many bytes, to be read from its end.
+/// Encodes the trailing length of an entry of `bytes` bytes, which is read backwards.
 fn length_behind(bytes: usize) -> ([u8; 5], usize) {
     let count = match bytes {
         0..=127 => 1,

@@ -1,18 +1,18 @@
-//! LZF, read only: literal runs, and references to what came before.
+//! LZF decompression: literal runs and back-references.
 
-/// Below it the first byte of a command is the length of a literal run, less one.
+/// A control byte below this is the length of a literal run, minus one.
 const LITERALS_END: u8 = 1 << 5;
-/// A length of this in a reference's three bits goes on in the next byte.
+/// This value in a back-reference's three length bits means that the length continues in the next byte.
 const LONG: usize = 7;
-/// A reference is to at least this many bytes and one.
+/// Added to a back-reference's encoded length, which is at least one.
 const REFERENCE_BYTES_MIN: usize = 2;
-/// What a command of three bytes comes to at most.
+/// The size of the longest command, and the most that it can expand to.
 const COMMAND_BYTES: usize = 3;
 const COMMAND_EXPANDED_BYTES_MAX: usize = LONG + u8::MAX as usize + REFERENCE_BYTES_MIN;
 
-/// The `length` bytes that were compressed; none: they are not what these bytes come to.
+/// Decompresses exactly `length` bytes. Returns `None` if the input is invalid or expands to another length.
 pub fn expand(compressed: &[u8], length: usize) -> Option<Vec<u8>> {
-    // Not more than these bytes can come to, whatever was claimed.
+    // Never allocate more than the input can expand to, whatever length it claims.
     let possible = (compressed.len() / COMMAND_BYTES + 1).saturating_mul(COMMAND_EXPANDED_BYTES_MAX);
     if length > possible {
         return None;
@@ -39,7 +39,7 @@ pub fn expand(compressed: &[u8], length: usize) -> Option<Vec<u8>> {
     (out.len() == length).then_some(out)
 }
 
-/// Appends `count` bytes from `back` bytes before the end on; they may reach into what is being written.
+/// Appends `count` bytes, starting `back` bytes before the end. The source may overlap the bytes being written.
 fn copy_back(out: &mut Vec<u8>, back: usize, count: usize, length: usize) -> Option<()> {
     let start = out.len().checked_sub(back)?;
     if out.len() + count > length {

@@ -1,16 +1,15 @@
-//! Values in the form that DUMP and RESTORE exchange with Redis and Valkey: one object as an RDB file has it, then a
-//! footer of version and checksum. Pure: bytes in, values out, and the other way.
+//! The payload format that DUMP and RESTORE exchange with Redis and Valkey: one RDB object, followed by a footer with a version and a
+//! checksum. This module only converts between bytes and values, and does no I/O.
 //!
-//! Written are the plain forms alone (strings, lists, sets, hashes, sorted sets with binary scores), which every server
-//! since Redis 4.0 reads; a hash with field expiries has no form but Valkey's, and a stream has that of Redis 7.0.
-//! Read is all that Redis 2.2 to 8.8 and
-//! Valkey 9.1 write for these types, the packed forms included (`listpack`, `ziplist`, `zipmap`, `intset`), and strings
-//! compressed by LZF.
+//! The encoder writes only the plain formats (strings, lists, sets, hashes, sorted sets with binary scores), which every server since Redis
+//! 4.0 reads. The exceptions are hashes with field expiries, which use Valkey's format, and streams, which use that of Redis 7.0.
+//! The decoder reads everything that Redis 2.2 to 8.8 and Valkey 9.1 write for these types, including the packed formats (`listpack`,
+//! `ziplist`, `zipmap`, `intset`) and LZF-compressed strings.
 //!
-//! Invariants: no bytes make the decoder panic; memory follows the bytes received, but for compressed strings, whose sum
-//! is at most [`EXPANDED_BYTES_MAX`]; what says the same thing twice, or more than it has to, is an error.
+//! Invariants: no input makes the decoder panic; memory use is bounded by the bytes received, except for compressed strings, which expand
+//! to at most [`EXPANDED_BYTES_MAX`] in total; duplicate items and surplus data are errors.
 //!
-//! Whole files are read by `file`, which also writes the forms of Redis 7.4 and later anew. Deliberately absent: modules.
+//! `file` reads whole RDB files, and transcodes the formats of Redis 7.4 and later. Module types are deliberately unsupported.
 
 mod contents;
 mod crc64;
@@ -40,43 +39,43 @@ pub use functions::{decode_libraries, dump_libraries};
 pub use read::decode;
 pub use write::{dump, dump_string};
 
-/// The newest version of Redis's format that is decoded; the versions after it were never Valkey's.
+/// The newest Redis format version that is decoded directly. Valkey never used the later ones.
 const VERSION_OF_REDIS_7_2: u16 = 11;
-/// The newest that is translated.
+/// The newest version that is transcoded.
 const VERSION_OF_REDIS_8_10: u16 = 15;
-/// The version of Valkey 9, which is none of Redis.
+/// The version of Valkey 9, which Redis does not use.
 const VERSION_OF_VALKEY_9: u16 = 80;
-/// The version of streams as they are written here.
+/// The version written for streams.
 const VERSION_OF_REDIS_7_0: u16 = 10;
-/// The version with all other forms that are written here: the lower, the more servers read it.
+/// The version written for all other formats. The lower it is, the more servers can read the payload.
 const VERSION_OF_REDIS_4_0: u16 = 8;
 const VERSION_BYTES: usize = 2;
 const CHECKSUM_BYTES: usize = 8;
-/// An expiry that is none.
+/// Marks the absence of an expiry.
 const NO_EXPIRY: i64 = -1;
-/// The lengths of a score's text that are no lengths.
+/// Special values of a text score's length byte: negative infinity, positive infinity and NaN.
 const SCORE_LOWEST: u8 = 255;
 const SCORE_HIGHEST: u8 = 254;
 const SCORE_NONE: u8 = 253;
 
-/// What all compressed strings of one value may come to. They grow to nearly a hundred times of what was received.
+/// The limit on the total decompressed size of one value's strings. LZF can expand its input nearly a hundredfold.
 pub const EXPANDED_BYTES_MAX: usize = 256 * 1024 * 1024;
 
-/// Why bytes are no value.
+/// Why a payload cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RdbError {
-    /// Of a version that is not known, or damaged on the way.
+    /// The version is unknown, or the checksum does not match.
     #[error("the footer is of an unknown version or does not fit the bytes")]
     Footer,
-    /// Not an object of a type that is known here, whole and without contradiction.
+    /// The object has an unknown type, or is truncated or inconsistent.
     #[error("no value: {0}")]
     Malformed(&'static str),
-    /// A string in it is longer than a value may be, or all of it more than is expanded at once.
+    /// A string exceeds the value size limit, or the total exceeds the decompression limit.
     #[error("a value that is too large")]
     TooLarge,
 }
 
-/// The numbers of the objects' forms.
+/// The type bytes of RDB objects.
 mod form {
     pub const STRING: u8 = 0;
     pub const LIST: u8 = 1;
@@ -101,7 +100,7 @@ mod form {
     pub const HASH_OF_REDIS_7_4: u8 = 24;
 }
 
-/// The first bits of a length, and what they announce.
+/// The leading bits of an encoded length, which select its format.
 mod length {
     pub const SHORT_BITS: u32 = 6;
     pub const BITS_32: u8 = 0x80;
@@ -112,17 +111,17 @@ mod length {
     pub const ENCODED_LZF: u8 = 0xc3;
 }
 
-/// Ends an object with its footer.
+/// Appends the footer to an object.
 pub fn seal(object: &mut Vec<u8>, version: u16) {
     object.extend_from_slice(&version.to_le_bytes());
     let checksum = crc64(object);
     object.extend_from_slice(&checksum.to_le_bytes());
 }
 
-/// The object before a footer that fits.
+/// Verifies the footer, and returns the object before it.
 ///
 /// # Errors
-/// The footer does not fit, or is of a version that is not known.
+/// The checksum does not match, or the version is unknown.
 pub fn unseal(payload: &[u8]) -> Result<&[u8], RdbError> {
     match version_of(payload) {
         Some(..=VERSION_OF_REDIS_7_2 | VERSION_OF_VALKEY_9) => open(payload),
@@ -130,13 +129,13 @@ pub fn unseal(payload: &[u8]) -> Result<&[u8], RdbError> {
     }
 }
 
-/// The version that a footer says.
+/// The version in a payload's footer.
 fn version_of(payload: &[u8]) -> Option<u16> {
     let (sealed, _) = payload.split_last_chunk::<CHECKSUM_BYTES>()?;
     sealed.last_chunk().copied().map(u16::from_le_bytes)
 }
 
-/// The object before a footer that fits, of whatever version.
+/// Verifies the checksum and returns the object, regardless of its version.
 fn open(payload: &[u8]) -> Result<&[u8], RdbError> {
     let (sealed, checksum) = payload.split_last_chunk::<CHECKSUM_BYTES>().ok_or(RdbError::Footer)?;
     let (object, _) = sealed.split_last_chunk::<VERSION_BYTES>().ok_or(RdbError::Footer)?;

@@ -1,4 +1,4 @@
-//! Objects into values.
+//! Decodes RDB objects into values.
 
 use super::super::value::{Collection, End, Hash, ItemOrder, List, Set, SetEncoding, SortedSet, Text, Value};
 use super::element::{Element, score_of_text};
@@ -13,20 +13,20 @@ use crate::protocol::command::STREAMS_FROM;
 use crate::topology::Level;
 
 const TWICE: RdbError = RdbError::Malformed("an item that is there twice");
-/// A list's node is one element.
+/// A quicklist node that holds a single element.
 const NODE_PLAIN: u64 = 1;
-/// A list's node is a listpack.
+/// A quicklist node that holds a listpack.
 const NODE_PACKED: u64 = 2;
 
-/// The value that an object without its footer is at this level. No string in it may be longer than `string_bytes_max`.
+/// Decodes an object without its footer, at the given feature level. No string in it may be longer than `string_bytes_max`.
 ///
 /// # Errors
-/// It is no object of a known form, not whole, or followed by more.
+/// The object has an unknown type, is truncated, or has trailing bytes.
 pub fn decode(object: &[u8], string_bytes_max: usize, level: Level) -> Result<Value, RdbError> {
     whole_value(Input::new(object, string_bytes_max, EXPANDED_BYTES_MAX), level)
 }
 
-/// The value that is all of the input.
+/// Decodes a value that must fill the whole input.
 pub(super) fn whole_value(mut input: Input<'_>, level: Level) -> Result<Value, RdbError> {
     let value = value(&mut input, level)?;
     if input.is_empty() { Ok(value) } else { Err(RdbError::Malformed("bytes behind its end")) }
@@ -60,7 +60,7 @@ fn value(input: &mut Input<'_>, level: Level) -> Result<Value, RdbError> {
     Ok(value)
 }
 
-/// So many times as many strings as the count before them says.
+/// Reads an item count, and then `per_item` strings for each item.
 fn strings<'a, 'b>(
     input: &'b mut Input<'a>,
     per_item: u64,
@@ -69,7 +69,7 @@ fn strings<'a, 'b>(
     Ok((0..count).map(move |_| input.string()))
 }
 
-/// A collection, unless it is empty.
+/// Rejects an empty collection.
 fn filled<C: Collection>(collection: C) -> Result<C, RdbError> {
     if collection.is_empty() { Err(RdbError::Malformed("a collection without items")) } else { Ok(collection) }
 }
@@ -88,7 +88,7 @@ fn list<'a>(elements: impl Iterator<Item = Result<Element<'a>, RdbError>>) -> Re
     filled(list)
 }
 
-/// A list in nodes, in ziplists or, from Redis 7 on, in listpacks and large elements alone.
+/// Reads a quicklist, whose nodes are ziplists or, since Redis 7, listpacks and single large elements.
 fn quicklist(input: &mut Input<'_>, has_kinds: bool) -> Result<List, RdbError> {
     let mut list = List::default();
     for _ in 0..input.count()? {
@@ -116,14 +116,14 @@ fn set<'a>(members: impl Iterator<Item = Result<Element<'a>, RdbError>>, order: 
     filled(set)
 }
 
-/// A set whose object does not say which encoding it had.
+/// Reads a set whose object does not record its encoding.
 fn plain_set(input: &mut Input<'_>, order: ItemOrder) -> Result<Set, RdbError> {
     let mut set = set(strings(input, 1)?, order)?;
     set.set_encoding(SetEncoding::of_members(set.len(), set.iter()));
     Ok(set)
 }
 
-/// The next two strings, if any is left.
+/// The next two strings, or `None` at the end.
 fn pair<'a>(
     strings: &mut impl Iterator<Item = Result<Element<'a>, RdbError>>,
 ) -> Result<Option<(Element<'a>, Element<'a>)>, RdbError> {
@@ -145,14 +145,14 @@ fn hash<'a>(
     filled(hash)
 }
 
-/// Names, values and expiries in turn, as Valkey has them.
+/// Reads Valkey's format: triples of name, value and expiry.
 fn hash_with_expiries(input: &mut Input<'_>) -> Result<Hash, RdbError> {
     let mut hash = Hash::default();
     for _ in 0..input.count()? {
         let (name, value) = (input.string()?, input.string()?);
         let expire_at = match i64::from_le_bytes(input.chunk()?) {
             NO_EXPIRY => None,
-            // The beginning of time is as long gone as the moment after it.
+            // Zero is not a valid expiry, and 1 ms is just as expired.
             ms => ExpireAt::new(u64::try_from(ms).map_err(|_| RdbError::Malformed("an expiry that is none"))?.max(1)),
         };
         if !name.with_bytes(|name| value.with_bytes(|value| hash.put(name, value, expire_at))) {

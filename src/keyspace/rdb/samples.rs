@@ -1,7 +1,7 @@
-//! What real servers dumped, and what those values are: one of each form that they have. The forms of servers that are
-//! too old to be had are made by hand, and were taken by Redis 7.2.
+//! Payloads dumped by real servers, with their expected values: one for each format. Formats of servers that are too old to obtain were
+//! constructed directly, and Redis 7.2 accepted them.
 
-/// Who dumped, what (see `tests::describe`), the payload.
+/// The server, a description of the value (see `tests::describe`), and the payload.
 #[rustfmt::skip]
 pub const SAMPLES: &[(&str, &str, &[u8])] = &[
     ("Redis 6.2", "string hello",

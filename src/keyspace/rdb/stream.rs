@@ -1,8 +1,8 @@
-//! Streams as objects: nodes of entries in listpacks, what the stream knows beside them, and its groups.
+//! The RDB format of streams: listpack nodes of entries, the stream's metadata, and its consumer groups.
 //!
-//! A node has an id, and in its listpack: how many entries, how many deleted ones, the fields of its first entry behind their count, a zero.
-//! Then each entry: flags, the distances of its id from the node's, its fields and values behind their count or the values alone, and how
-//! many elements that were.
+//! A node has an ID and a listpack. The listpack starts with the number of entries, the number of deleted entries, the count and names of
+//! the first entry's fields, and a zero. Each entry then has: flags; its ID as deltas from the node's; either a count with fields and
+//! values, or only the values; and the number of listpack elements that it used.
 
 use std::collections::BTreeMap;
 
@@ -17,13 +17,13 @@ use crate::keyspace::commands::streams::entries_up_to;
 const WRONG: RdbError = RdbError::Malformed("a stream that contradicts itself");
 const DELETED: i64 = 1;
 const SAME_FIELDS: i64 = 2;
-/// A node that is written ends with so many entries, or past so many bytes.
+/// The encoder ends a node at this many entries, or once it exceeds this many bytes.
 const NODE_ENTRIES: usize = 100;
 const NODE_BYTES: usize = 4096;
-/// A count of entries or a time that is not known.
+/// Marks an unknown entry count or time.
 const NONE: u64 = u64::MAX;
 
-/// The stream of an object of one of the three forms.
+/// Decodes a stream in any of the three formats.
 pub fn read(input: &mut Input<'_>, form: u8) -> Result<Stream, RdbError> {
     let mut nodes = Nodes { stream: Stream::default(), last: StreamId::MIN, expansion_left: EXPANDED_BYTES_MAX };
     for _ in 0..input.length()? {
@@ -50,7 +50,7 @@ pub fn read(input: &mut Input<'_>, form: u8) -> Result<Stream, RdbError> {
 struct Nodes {
     stream: Stream,
     last: StreamId,
-    /// Each entry gets its own copy of the fields that it shares with its node.
+    /// Limits memory use, because each entry gets its own copy of the fields that it shares with its node.
     expansion_left: usize,
 }
 
@@ -144,7 +144,7 @@ fn count(node: &mut Listpack<'_>) -> Result<u64, RdbError> {
     u64::try_from(number(node)?).map_err(|_| WRONG)
 }
 
-/// Appends a stream in the form of Redis 7.0, which does not tell when consumers were active.
+/// Appends a stream in the format of Redis 7.0, which does not record when consumers were last active.
 pub fn write(out: &mut Vec<u8>, stream: &Stream) {
     let (mut entries, mut nodes, mut node_count) = (stream.entries(Stream::ALL).peekable(), Vec::new(), 0);
     while entries.peek().is_some() {

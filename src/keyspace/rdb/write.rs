@@ -1,12 +1,11 @@
-//! Values into objects with their footers.
+//! Encodes values as RDB objects with footers.
 
 use super::super::value::{Hash, SortedSet, Value};
 use super::{NO_EXPIRY, VERSION_OF_REDIS_4_0, VERSION_OF_REDIS_7_0, VERSION_OF_VALKEY_9, form, length, seal, stream};
 use crate::keyspace::store::slot_time::SlotTime;
 use crate::protocol::numbers::parse_i64;
 
-/// What DUMP returns of a value; fields that are expired are left out.
-/// It must not be a queue.
+/// The DUMP payload of a value, without expired fields. The value must not be a queue.
 pub fn dump(value: &Value, time: SlotTime) -> Vec<u8> {
     let mut out = Vec::with_capacity(value.heap_bytes() + 64);
     out.push(0);
@@ -20,7 +19,7 @@ pub fn dump(value: &Value, time: SlotTime) -> Vec<u8> {
     out
 }
 
-/// What DUMP returns of a string.
+/// The DUMP payload of a string.
 pub fn dump_string(bytes: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(bytes.len() + 32);
     out.push(form::STRING);
@@ -29,7 +28,7 @@ pub fn dump_string(bytes: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Writes what follows the form of an object, and returns that form.
+/// Writes the content of an object, and returns its type byte.
 pub(super) fn write_object(out: &mut Vec<u8>, value: &Value, time: SlotTime) -> u8 {
     match value {
         Value::String(text) => {
@@ -60,7 +59,7 @@ pub(super) fn write_object(out: &mut Vec<u8>, value: &Value, time: SlotTime) -> 
     }
 }
 
-/// The same of a hash, without the expiries of its fields.
+/// Like `write_object` for a hash, but without field expiries.
 pub(super) fn write_plain_hash(out: &mut Vec<u8>, hash: &Hash, time: SlotTime) -> u8 {
     write_hash(out, hash, time, false)
 }
@@ -80,7 +79,7 @@ fn write_hash(out: &mut Vec<u8>, hash: &Hash, time: SlotTime, with_expiries: boo
 
 fn write_sorted_set(out: &mut Vec<u8>, set: &SortedSet) {
     write_length(out, set.len() as u64);
-    // From the highest down, as Redis does: its list of scores grows fastest at the front.
+    // Write in descending order, as Redis does, because inserting at the front of its skip list is fastest.
     for (member, score) in set.iter().rev() {
         write_string(out, member);
         out.extend_from_slice(&score.to_le_bytes());

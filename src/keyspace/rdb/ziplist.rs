@@ -1,5 +1,5 @@
-//! Ziplists: what Redis before 7 packed small collections into. Total bytes, place of the last entry, count, entries
-//! with the length of the one before in front of them, end.
+//! Ziplists, the encoding for small collections before Redis 7: the total size, the last entry's offset, the count, entries that each start
+//! with the previous entry's length, and an end marker.
 
 use super::RdbError;
 use super::element::Element;
@@ -8,16 +8,16 @@ use super::listpack::integer_of_24_bits;
 const WRONG: RdbError = RdbError::Malformed("a ziplist that is none");
 const END: u8 = 0xff;
 const HEAD_BYTES: usize = 10;
-/// The count of one that has as many or more.
+/// The count stored for a ziplist with this many entries or more.
 const COUNT_UNKNOWN: u16 = u16::MAX;
-/// A length of the entry before that takes four more bytes.
+/// Marks a previous-entry length that follows in four more bytes.
 const LONG: u8 = 0xfe;
 
 /// The entries of a ziplist.
 #[derive(Debug)]
 pub struct Ziplist<'a> {
     rest: &'a [u8],
-    /// Where the rest and the last entry stand in the whole.
+    /// The offsets of `rest` and of the last entry in the ziplist.
     at: usize,
     last_at: usize,
     bytes_before: usize,
@@ -26,7 +26,7 @@ pub struct Ziplist<'a> {
 
 impl<'a> Ziplist<'a> {
     /// # Errors
-    /// The head does not fit the bytes.
+    /// The header does not match the data.
     pub fn new(bytes: &'a [u8]) -> Result<Self, RdbError> {
         let (head, rest) = bytes.split_first_chunk::<HEAD_BYTES>().ok_or(WRONG)?;
         let [t0, t1, t2, t3, l0, l1, l2, l3, c0, c1] = *head;
@@ -43,7 +43,7 @@ impl<'a> Ziplist<'a> {
         })
     }
 
-    /// The entry that `bytes` start with, and how many bytes it takes.
+    /// Parses the entry at the start of `bytes`, and returns it with its size.
     fn entry(bytes: &'a [u8]) -> Option<(Element<'a>, usize)> {
         let (&first, after) = bytes.split_first()?;
         let string = |head: usize, length: usize| {

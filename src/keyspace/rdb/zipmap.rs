@@ -1,26 +1,26 @@
-//! Zipmaps: what Redis before 2.6 packed small hashes into. Count, then names and values in turn, each with its length
-//! before it; a value also has a byte that says how many unused bytes follow it.
+//! Zipmaps, the encoding for small hashes before Redis 2.6: a count, then alternating names and values with length prefixes. Each value
+//! also has a byte with the number of unused bytes that follow it.
 
 use super::RdbError;
 use super::element::Element;
 
 const WRONG: RdbError = RdbError::Malformed("a zipmap that is none");
 const END: u8 = 0xff;
-/// A length that takes four more bytes, and a count that is not known.
+/// Marks a length that follows in four more bytes, or an unknown count.
 const LONG: u8 = 0xfe;
 
-/// Names and values of a zipmap in turn.
+/// Iterates over the alternating names and values of a zipmap.
 #[derive(Debug)]
 pub struct Zipmap<'a> {
     rest: &'a [u8],
-    /// Strings that still have to come, if it says so.
+    /// How many strings remain, if the header has a count.
     missing: Option<u16>,
     is_value: bool,
 }
 
 impl<'a> Zipmap<'a> {
     /// # Errors
-    /// There are no bytes.
+    /// The input is empty.
     pub fn new(bytes: &'a [u8]) -> Result<Self, RdbError> {
         let (&count, rest) = bytes.split_first().ok_or(WRONG)?;
         Ok(Self { rest, missing: (count < LONG).then_some(u16::from(count) * 2), is_value: false })

@@ -1,11 +1,12 @@
-//! Values as streams of bytes, cut anywhere: what snapshots and slot moves ship.
+//! Serializes values as byte streams that can be split at any byte. Snapshots and slot migrations send these streams.
 //!
-//! A string is its bytes, then its [notes](super::Notes) if it has any. A collection is its items, each part of an item as `u32 length | bytes`, little endian: a
-//! list's elements; a set's members; a hash's fields, each with its value and its expiry in eight big-endian bytes or
-//! none; a sorted set's members, each with its score in eight bytes; the rows of a [`Stream`] or a [`Queue`], each behind its prefix. The `form` says
-//! which, and with which encoding and order; the `size` says how many bytes or items there are.
+//! A string is its bytes, followed by its [notes](super::Notes) if it has any. A collection is a sequence of items, with each part of an
+//! item encoded as `u32 length | bytes`, little endian. The items are: a list's elements; a set's members; a hash's fields, each with its
+//! value and its expiry (eight big-endian bytes, or empty); a sorted set's members, each with an eight-byte score; the rows of a [`Stream`]
+//! or a [`Queue`], each preceded by its prefix. The `form` identifies the type, encoding and order. The `size` is the number of bytes or
+//! items.
 //!
-//! Invariant: memory follows the bytes received, never a claimed size; what cannot be is an error, never a panic.
+//! Invariants: memory use is bounded by the bytes received, never by a claimed size; invalid input causes an error, never a panic.
 
 use std::sync::Arc;
 
@@ -18,7 +19,7 @@ use crate::keyspace::store::record::ExpireAt;
 const FORM_INTEGER: u8 = 0;
 const FORM_PLAIN: u8 = 1;
 const FORM_RAW: u8 = 2;
-/// A string with notes (level 1).
+/// A string with notes (feature level 1).
 const FORM_NOTED: u8 = 3;
 const FORM_LIST: u8 = 0x10;
 const FORM_SET: u8 = 0x20;
@@ -26,12 +27,12 @@ const FORM_HASH: u8 = 0x30;
 const FORM_SORTED_SET: u8 = 0x40;
 const FORM_STREAM: u8 = 0x50;
 const FORM_QUEUE: u8 = 0x60;
-/// The forms of a `listpack` in insertion order (level 1).
+/// The forms of a `listpack` in insertion order (feature level 1).
 const FORM_INSERTED_SET: u8 = 0x29;
 const FORM_INSERTED_HASH: u8 = 0x38;
 const LENGTH_BYTES: usize = 4;
 
-/// Where a stream goes on.
+/// The position at which a stream resumes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StreamPlace {
     /// Items written.
@@ -46,14 +47,14 @@ impl StreamPlace {
         (self.item as u64, self.byte as u64)
     }
 
-    /// The place of these parts.
+    /// The inverse of `parts`.
     pub fn of_parts(item: u64, byte: u64) -> Option<Self> {
         Some(Self { item: usize::try_from(item).ok()?, byte: usize::try_from(byte).ok()? })
     }
 }
 
 impl Value {
-    /// What kind of stream it is.
+    /// The form byte of the value's stream: its type, encoding and item order.
     pub fn stream_form(&self) -> u8 {
         match self {
             Self::String(text) if text.has_notes() => FORM_NOTED,
@@ -73,10 +74,10 @@ impl Value {
         }
     }
 
-    /// A value of a form's type that has nothing: what no key holds, but a patch may pass through.
+    /// An empty value of the form's type. No key holds one, but it can be an intermediate state of a patch.
     ///
     /// # Errors
-    /// There is no such form.
+    /// The form is unknown.
     pub fn without_items(form: u8) -> Result<Self, &'static str> {
         let mut value = match form & 0xf0 {
             0 => Self::String(Text::raw(Vec::new())),
@@ -88,15 +89,15 @@ impl Value {
             FORM_QUEUE => Queue::default().into_value(),
             _ => return Err("a value of unknown form"),
         };
-        // As the replicas have it that came here without a restart.
+        // Match the replicas that reached this state without a restart.
         value.take_form(form)?;
         Ok(value)
     }
 
-    /// Takes the encoding that a form of its type names; a string has the one that it was made with.
+    /// Adopts the encoding that `form` specifies. A string keeps the encoding that it was created with.
     ///
     /// # Errors
-    /// The form is of another type, or names an encoding that there is not.
+    /// The form belongs to another type, or specifies an unknown encoding.
     pub(super) fn take_form(&mut self, form: u8) -> Result<(), &'static str> {
         if self.is_in_insertion_order() || order_of(form) == ItemOrder::Inserted {
             return if self.stream_form() == form {
@@ -128,7 +129,7 @@ impl Value {
         Ok(())
     }
 
-    /// A string whose stream is all there, and what follows it; none if it is no string or not all there.
+    /// Decodes a complete string, and returns it with the remaining bytes. Returns `None` for other types or an incomplete stream.
     pub fn from_short_stream(form: u8, size: u64, bytes: &[u8]) -> Option<(Result<Self, &'static str>, &[u8])> {
         if form > FORM_NOTED {
             return None;
@@ -150,8 +151,8 @@ impl Value {
         }
     }
 
-    /// Appends the stream from `from` on, at least one byte if there is any and at most about `room`; where it goes on,
-    /// if it does.
+    /// Appends the stream starting at `from`: at least one byte if any remain, and at most about `room`. Returns the position at which to
+    /// resume, or `None` at the end.
     pub fn write_stream(&self, from: StreamPlace, room: usize, out: &mut Vec<u8>) -> Option<StreamPlace> {
         let mut pen = Pen { place: from, end: out.len() + room.max(1), out };
         let unfinished = match self {
@@ -173,7 +174,7 @@ impl Value {
     }
 }
 
-/// Writes until there is no room.
+/// Writes a stream until the output limit is reached.
 struct Pen<'a> {
     place: StreamPlace,
     end: usize,
@@ -181,7 +182,7 @@ struct Pen<'a> {
 }
 
 impl Pen<'_> {
-    /// Writes one item, or what is left of it; whether all of it was written.
+    /// Writes the unwritten part of one item. Returns whether the item is complete.
     pub(super) fn item<const PARTS: usize>(&mut self, parts: [&[u8]; PARTS]) -> bool {
         let mut skip = self.place.byte;
         for part in parts {
@@ -193,7 +194,7 @@ impl Pen<'_> {
         true
     }
 
-    /// Writes the bytes that are not written yet; whether there was room for all.
+    /// Writes the bytes that remain after `skip`. Returns whether they all fit.
     fn write(&mut self, skip: &mut usize, bytes: &[u8]) -> bool {
         let left = &bytes[(*skip).min(bytes.len())..];
         *skip = skip.saturating_sub(bytes.len());
@@ -204,15 +205,15 @@ impl Pen<'_> {
     }
 }
 
-/// A value from its stream.
+/// Rebuilds a value incrementally from its stream.
 #[derive(Clone, Debug)]
 pub struct ValueBuilder {
     form: u8,
-    /// Bytes or items of the whole.
+    /// The total number of bytes or items.
     size: u64,
     /// Bytes or items that are still to come.
     missing: u64,
-    /// Bytes of an item that is not all there yet, or of a string. Shared with frozen copies.
+    /// The buffered bytes of an incomplete item, or of a string. Shared with frozen copies.
     rest: Arc<Vec<u8>>,
     parts: Parts,
 }
@@ -232,7 +233,7 @@ impl ValueBuilder {
     /// A builder for a stream of this form and size.
     ///
     /// # Errors
-    /// There is no such form, or a collection without items.
+    /// The form is unknown, or the collection has no items.
     pub fn new(form: u8, size: u64) -> Result<Self, &'static str> {
         let parts = match form & 0xf0 {
             0 if form <= FORM_NOTED => Parts::String,
@@ -250,15 +251,15 @@ impl ValueBuilder {
         Ok(Self { form, size, missing: size, rest: Arc::default(), parts })
     }
 
-    /// Whether all is there.
+    /// Whether the whole stream has arrived.
     pub const fn is_complete(&self) -> bool {
         self.missing == 0
     }
 
-    /// Takes as much of `bytes` as belongs to the value; what is left.
+    /// Consumes the prefix of `bytes` that belongs to the value, and returns the rest.
     ///
     /// # Errors
-    /// An item that cannot be.
+    /// An item is invalid.
     pub fn push<'a>(&mut self, bytes: &'a [u8]) -> Result<&'a [u8], &'static str> {
         if let Parts::String = self.parts {
             let there = usize::try_from(self.missing).unwrap_or(usize::MAX).min(bytes.len());
@@ -286,10 +287,10 @@ impl ValueBuilder {
         Ok(&bytes[taken - before..])
     }
 
-    /// The value.
+    /// Returns the completed value.
     ///
     /// # Errors
-    /// Something is missing, or the form says what the items are not.
+    /// The stream is incomplete, or the items contradict the form.
     pub fn finish(self) -> Result<Value, &'static str> {
         if !self.is_complete() {
             return Err("a value that is not all there");
@@ -309,17 +310,17 @@ impl ValueBuilder {
         Ok(value)
     }
 
-    /// What kind of stream it is.
+    /// The stream's form byte.
     pub const fn form(&self) -> u8 {
         self.form
     }
 
-    /// How many bytes or items the whole has.
+    /// The total number of bytes or items.
     pub const fn size(&self) -> u64 {
         self.size
     }
 
-    /// What there is so far: the items of a collection, if there are any, and the bytes after them.
+    /// The progress so far: a collection's complete items, if any, and the buffered bytes after them.
     pub fn so_far(&self) -> (Option<Value>, &[u8]) {
         let items = match &self.parts {
             Parts::String => None,
@@ -333,7 +334,7 @@ impl ValueBuilder {
         (items.filter(|_| self.missing < self.size), &self.rest)
     }
 
-    /// What it takes in memory so far, roughly.
+    /// Approximate memory usage so far.
     pub fn heap_bytes(&self) -> u64 {
         let items = match &self.parts {
             Parts::String => 0,
@@ -347,7 +348,7 @@ impl ValueBuilder {
         items + self.rest.len() as u64
     }
 
-    /// What there is of a collection, to be freed.
+    /// Returns the partial value, so that the caller can free it.
     pub fn into_unfinished(self) -> Option<Value> {
         match self.parts {
             Parts::String => Some(Value::String(Text::raw(Arc::unwrap_or_clone(self.rest)))),
@@ -360,7 +361,7 @@ impl ValueBuilder {
         }
     }
 
-    /// Adds the whole items that `bytes` starts with; how many bytes they are.
+    /// Adds the complete items at the start of `bytes`. Returns the number of bytes consumed.
     fn take_items(&mut self, bytes: &[u8]) -> Result<usize, &'static str> {
         const TWICE: &str = "an item that is there twice";
         let mut taken = 0;
@@ -445,7 +446,7 @@ fn word<T: Copy>(words: &[T], number: u8) -> Result<T, &'static str> {
     words.get(usize::from(number)).copied().ok_or("a collection of unknown encoding")
 }
 
-/// The item that `bytes` starts with, if it is all there, and its length.
+/// Parses the item at the start of `bytes` and returns it with its length, or `None` if it is incomplete.
 pub(super) fn item<const PARTS: usize>(bytes: &[u8]) -> Option<([&[u8]; PARTS], usize)> {
     let mut parts = [&[][..]; PARTS];
     let mut at = 0;

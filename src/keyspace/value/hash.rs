@@ -1,6 +1,6 @@
-//! Hashes: fields with values in an [`ItemOrder`], and the fields that expire in the order of their expiry.
+//! Hashes: fields and values in an [`ItemOrder`], with an index of the expiring fields by expiry time.
 //!
-//! An expired field stays until it is removed. So every read says at which time it reads, and does not see expired fields
+//! An expired field stays until it is removed. So every read passes the current time, and skips expired fields
 //! ([`Hash::live`], [`Hash::live_len`]).
 //!
 //! Invariants: `expiries` has exactly one item for each field that has an expiry; only a `listpack` is in insertion order, and none of
@@ -16,7 +16,7 @@ const LISTPACK_ENTRIES_MAX: usize = 512;
 /// Hashes with longer fields or values are not a `listpack` (Redis's `hash-max-listpack-value`).
 const LISTPACK_VALUE_BYTES_MAX: usize = 64;
 
-/// What `OBJECT ENCODING` says of a hash.
+/// A hash's encoding, as `OBJECT ENCODING` reports it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(u8)]
 pub enum HashEncoding {
@@ -28,7 +28,7 @@ pub enum HashEncoding {
 }
 
 impl HashEncoding {
-    /// The word.
+    /// The name that `OBJECT ENCODING` returns.
     pub const fn name(self) -> &'static str {
         match self {
             Self::ListPack => "listpack",
@@ -37,33 +37,33 @@ impl HashEncoding {
     }
 }
 
-/// A hash.
+/// A Redis hash, with optional per-field expiry.
 #[derive(Clone, Debug, Default)]
 pub struct Hash {
-    /// Field, value, expiry in eight big-endian bytes or none.
+    /// Field, value, and expiry (eight big-endian bytes, or empty).
     fields: Packed<4, 3>,
-    /// Expiry, and the position of the field in four big-endian bytes: fields that share both are there as often as
-    /// they are in `fields`. Boxed, since few hashes have any.
+    /// Expiry, and the field's position as four big-endian bytes. Fields that share both get one item each.
+    /// Boxed, because few hashes have expiring fields.
     expiries: Option<Box<Packed<8, 1>>>,
     encoding: HashEncoding,
     order: ItemOrder,
 }
 
-/// What a field that is set gets as its expiry.
+/// The expiry to give a field that is being set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FieldExpiry {
-    /// This one, or none.
+    /// This expiry, or none.
     Is(Option<ExpireAt>),
-    /// The one that it has.
+    /// Its existing expiry.
     Kept,
 }
 
-/// A field as it is in a hash.
+/// A borrowed view of one field of a hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Field<'a> {
-    /// Its name.
+    /// The field's name.
     pub name: &'a [u8],
-    /// What it holds.
+    /// The field's value.
     pub value: &'a [u8],
     /// When it expires, if it does.
     pub expire_at: Option<ExpireAt>,
@@ -76,14 +76,14 @@ impl<'a> Field<'a> {
         Self { name, value, expire_at }
     }
 
-    /// Whether it is gone at `now_ms`.
+    /// Whether it has expired at `now_ms`.
     pub fn is_expired(&self, now_ms: u64) -> bool {
         self.expire_at.is_some_and(|at| at.get() <= now_ms)
     }
 }
 
 impl Hash {
-    /// An empty one that has this order while it is small.
+    /// An empty hash that uses `order` while it is small.
     pub fn new(order: ItemOrder) -> Self {
         Self { order, ..Self::default() }
     }
@@ -93,7 +93,7 @@ impl Hash {
         self.order
     }
 
-    /// How many fields there are, those expired and not yet removed included.
+    /// The number of fields, including expired ones that have not been removed yet.
     pub const fn len(&self) -> usize {
         self.fields.len()
     }
@@ -108,12 +108,12 @@ impl Hash {
         self.expiries.as_ref().map_or(0, |expiries| due(expiries, now_ms))
     }
 
-    /// What it costs in memory, roughly.
+    /// Approximate memory usage.
     pub fn heap_bytes(&self) -> u64 {
         self.fields.heap_bytes() + self.expiries.as_ref().map_or(0, |expiries| expiries.heap_bytes())
     }
 
-    /// What of that is not also of an earlier or later state of it.
+    /// The memory that is not shared with `other`, an earlier or later version of this hash.
     pub fn unshared_bytes(&self, other: &Self) -> u64 {
         let expiries = match (&self.expiries, &other.expiries) {
             (Some(mine), Some(theirs)) => mine.unshared_bytes(theirs),
@@ -122,12 +122,12 @@ impl Hash {
         self.fields.unshared_bytes(&other.fields) + expiries
     }
 
-    /// What `OBJECT ENCODING` says.
+    /// The encoding that `OBJECT ENCODING` reports.
     pub const fn encoding(&self) -> HashEncoding {
         self.encoding
     }
 
-    /// Gives it the encoding that another replica had.
+    /// Restores the encoding that the hash had on another replica.
     pub(super) const fn set_encoding(&mut self, encoding: HashEncoding) {
         self.encoding = encoding;
     }
@@ -142,38 +142,38 @@ impl Hash {
         self.order.find(&self.fields, name).map(Field::of)
     }
 
-    /// The field with this many before it, expired or not.
+    /// The field at `index`, expired or not.
     pub fn nth(&self, index: usize) -> Option<Field<'_>> {
         self.fields.get(index).map(Field::of)
     }
 
-    /// The fields that are not expired at `now_ms`, in its order.
+    /// The fields that have not expired at `now_ms`, in storage order.
     pub fn iter_live(&self, now_ms: u64) -> impl Iterator<Item = Field<'_>> {
         self.iter().filter(move |field| !field.is_expired(now_ms))
     }
 
-    /// All fields in its order, expired or not.
+    /// All fields in storage order, expired or not.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = Field<'_>> + ExactSizeIterator {
         self.fields.iter().map(Field::of)
     }
 
-    /// Of a `hashtable`: the fields at or after `position`, each with its position (see [`element_position`]).
+    /// For a `hashtable`: the fields at or after `position`, each with its position (see [`element_position`]).
     pub fn iter_from_position(&self, position: u64) -> impl Iterator<Item = (u64, Field<'_>)> {
         let (Ok(index) | Err(index)) = self.fields.search(position, b"");
         self.fields.iter_from(index).map(|item| (item.prefix(), Field::of(item)))
     }
 
-    /// The items in the order of their stream.
+    /// The items in serialization order.
     pub(super) const fn tree(&self) -> &Packed<4, 3> {
         &self.fields
     }
 
-    /// Sets a field, its expiry included; whether it is new.
+    /// Sets a field and its expiry. Returns whether the field is new.
     pub fn put(&mut self, name: &[u8], value: &[u8], expire_at: Option<ExpireAt>) -> bool {
         self.set(name, value, FieldExpiry::Is(expire_at), 0, self.order)
     }
 
-    /// Sets a field; whether it is new at `now_ms`, which one that was expired is. `order`: that of the shard's level.
+    /// Sets a field. Returns whether it is new, or had expired at `now_ms`. `order` comes from the shard's feature level.
     pub fn set(&mut self, name: &[u8], value: &[u8], expiry: FieldExpiry, now_ms: u64, order: ItemOrder) -> bool {
         if (self.encoding, order) == (HashEncoding::ListPack, ItemOrder::Inserted) && self.expiries.is_none() {
             self.order = order;
@@ -184,7 +184,7 @@ impl Hash {
         self.place(name, value.into(), expiry, now_ms)
     }
 
-    /// Sets or takes away a field's expiry; false: no such field.
+    /// Sets or clears a field's expiry. Returns `false` if the field does not exist.
     pub fn set_expiry(&mut self, name: &[u8], expire_at: Option<ExpireAt>) -> bool {
         let Some(item) = self.order.find(&self.fields, name) else { return false };
         let small;
@@ -199,7 +199,7 @@ impl Hash {
         true
     }
 
-    /// Lets all fields expire so much later.
+    /// Shifts all field expiries by `by_ms`.
     pub fn shift_expiries(&mut self, by_ms: i64) {
         let expiring = self.iter().filter_map(|field| Some((field.name.to_vec(), field.expire_at?)));
         for (name, at) in expiring.collect::<Vec<_>>() {
@@ -207,7 +207,7 @@ impl Hash {
         }
     }
 
-    /// A hash that is given so many fields at once is a large one, even if some are the same.
+    /// Converts to a `hashtable` if a command is about to set too many fields at once, even if some are duplicates.
     pub fn expect_fields(&mut self, count: usize) {
         if count > LISTPACK_ENTRIES_MAX {
             self.make_table();
@@ -244,7 +244,7 @@ impl Hash {
         is_new
     }
 
-    /// Takes a field out; false: it is not there.
+    /// Removes a field. Returns whether it existed.
     pub fn remove(&mut self, name: &[u8]) -> bool {
         let position = element_position(name);
         let Ok(index) = self.order.search(&self.fields, position, name) else { return false };
@@ -254,7 +254,7 @@ impl Hash {
         true
     }
 
-    /// Takes a field out, unless it is expired at `now_ms`; false: it is not there.
+    /// Removes a field unless it has expired at `now_ms`. Returns whether it was removed.
     pub fn remove_live(&mut self, name: &[u8], now_ms: u64) -> bool {
         self.live(name, now_ms).is_some() && self.remove(name)
     }
@@ -277,7 +277,7 @@ impl Hash {
         expiries.get(due(expiries, after_ms)).is_some_and(|item| item.prefix() <= until_ms)
     }
 
-    /// Removes at most `fields_max` fields that are expired at `now_ms`, the longest due first; how many.
+    /// Removes at most `fields_max` fields that have expired at `now_ms`, oldest first. Returns the count.
     pub fn remove_expired(&mut self, now_ms: u64, fields_max: usize) -> usize {
         let Some(expiries) = &mut self.expiries else { return 0 };
         let count = due(expiries, now_ms).min(fields_max);
@@ -312,12 +312,12 @@ impl Hash {
 
 /// How many of the expiries are at or before `now_ms`.
 fn due(expiries: &Packed<8, 1>, now_ms: u64) -> usize {
-    // The times end before the numbers do: Redis counts them with a sign.
+    // Saturation is harmless: Redis's times are signed, so no expiry reaches `u64::MAX`.
     let (Ok(index) | Err(index)) = expiries.search(now_ms.saturating_add(1), b"");
     index
 }
 
-/// Where the first field of this position and expiry is.
+/// The index of the first field with this position and expiry.
 fn index_of_expiry(fields: &Packed<4, 3>, position: u64, expire_at: u64) -> Option<usize> {
     let (Ok(first) | Err(first)) = fields.search(position, b"");
     let peers = fields.iter_from(first).take_while(|item| item.prefix() == position);

@@ -1,10 +1,10 @@
-//! Lists: elements in the order in which they were put, reached from both ends and by rank.
+//! Lists: sequences of elements, accessible from both ends and by index.
 //!
-//! The encoding is what Redis would use with `list-max-listpack-size -2`: a listpack until what is about to be added
-//! would take it over its limit, and again from half of the limit down. Redis goes back only if the quicklist is of one
-//! node; how it is cut into nodes is not followed here.
+//! The reported encoding is what Redis would use with `list-max-listpack-size -2`: a listpack until an insertion would exceed the limit,
+//! and again once the list shrinks to half the limit. Redis converts back only if the quicklist has a single node, but its division into
+//! nodes is not modelled here.
 //!
-//! Invariant: `listpack_bytes` is the sum of what the elements would take in a listpack.
+//! Invariant: `listpack_bytes` is the total size that the elements would have in a listpack.
 
 use std::ops::Range;
 
@@ -13,9 +13,9 @@ use crate::protocol::numbers::parse_i64;
 
 /// Past this many bytes a list is a `quicklist`.
 const LISTPACK_BYTES_MAX: u64 = 8 * 1024;
-/// Where ranges to be removed lie closer than this on the average, a list is built anew.
+/// If the ranges to remove are on average closer together than this, the list is rebuilt.
 const REMOVED_RANGES_DISTANCE: usize = 64;
-/// What a listpack takes beside its elements.
+/// The fixed overhead of a listpack.
 const LISTPACK_FRAME_BYTES: u64 = 7;
 
 /// One end of a list.
@@ -27,7 +27,7 @@ pub enum End {
     Right,
 }
 
-/// What `OBJECT ENCODING` says of a list.
+/// A list's encoding, as `OBJECT ENCODING` reports it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(u8)]
 pub enum ListEncoding {
@@ -39,7 +39,7 @@ pub enum ListEncoding {
 }
 
 impl ListEncoding {
-    /// The word.
+    /// The name that `OBJECT ENCODING` returns.
     pub const fn name(self) -> &'static str {
         match self {
             Self::ListPack => "listpack",
@@ -48,7 +48,7 @@ impl ListEncoding {
     }
 }
 
-/// A list.
+/// A Redis list.
 #[derive(Clone, Debug, Default)]
 pub struct List {
     elements: Packed<0, 1>,
@@ -62,27 +62,27 @@ impl List {
         self.elements.len()
     }
 
-    /// Whether there is none.
+    /// Whether the list has no elements.
     pub const fn is_empty(&self) -> bool {
         self.elements.is_empty()
     }
 
-    /// What it costs in memory, roughly.
+    /// Approximate memory usage.
     pub const fn heap_bytes(&self) -> u64 {
         self.elements.heap_bytes()
     }
 
-    /// What `OBJECT ENCODING` says.
+    /// The encoding that `OBJECT ENCODING` reports.
     pub const fn encoding(&self) -> ListEncoding {
         self.encoding
     }
 
-    /// Gives it the encoding that another replica had.
+    /// Restores the encoding that the list had on another replica.
     pub(super) const fn set_encoding(&mut self, encoding: ListEncoding) {
         self.encoding = encoding;
     }
 
-    /// Gives it the encoding that a list built at once has in Redis: RESTORE's, SORT's.
+    /// Sets the encoding that Redis gives a list built in one step, as by RESTORE or SORT.
     pub const fn settle_encoding(&mut self) {
         let bytes = LISTPACK_FRAME_BYTES + self.listpack_bytes;
         self.encoding = if bytes > LISTPACK_BYTES_MAX { ListEncoding::QuickList } else { ListEncoding::ListPack };
@@ -110,7 +110,7 @@ impl List {
         self.range(0..self.len())
     }
 
-    /// The items in the order of their stream.
+    /// The items in serialization order.
     pub(super) const fn tree(&self) -> &Packed<0, 1> {
         &self.elements
     }
@@ -121,7 +121,7 @@ impl List {
         self.push_as_is(end, element);
     }
 
-    /// Adds elements at one end, the first one first.
+    /// Pushes elements onto one end, in iteration order.
     pub fn push_all<'a>(&mut self, end: End, elements: impl Iterator<Item = &'a [u8]> + Clone) {
         self.note_growth(elements.clone().map(<[u8]>::len).sum());
         elements.for_each(|element| self.push_as_is(end, element));
@@ -131,15 +131,15 @@ impl List {
         self.put_in(if end == End::Left { 0 } else { self.len() }, element);
     }
 
-    /// Puts an element before the one at `index`.
+    /// Inserts an element before the one at `index`.
     pub fn insert(&mut self, index: usize, element: &[u8]) {
         self.note_growth(element.len());
         self.put_in(index, element);
     }
 
-    /// Puts another element in the place of the one at `index`, which is there.
+    /// Replaces the element at `index`, which must exist.
     pub fn replace(&mut self, index: usize, element: &[u8]) {
-        // As if the old one stayed, as in Redis.
+        // Like Redis, choose the encoding as if the old element stayed.
         self.note_growth(element.len());
         self.listpack_bytes -= self.listpack_bytes_of(index..index + 1);
         self.listpack_bytes += listpack_entry_bytes(element);
@@ -147,7 +147,7 @@ impl List {
         self.note_shrinking();
     }
 
-    /// Puts the element at one end to another end, or to the same.
+    /// Pops the element at `from` and pushes it at `to`, which may be the same end.
     pub fn turn(&mut self, from: End, to: End) {
         let Some(element) = self.at_end(from).map(<[u8]>::to_vec) else { return };
         self.take_out(self.end_range(from, 1));
@@ -155,18 +155,18 @@ impl List {
         self.note_shrinking();
     }
 
-    /// Takes out the elements of a range.
+    /// Removes the elements in a range.
     pub fn remove_range(&mut self, range: Range<usize>) {
         self.take_out(range);
         self.note_shrinking();
     }
 
-    /// Takes out the elements of many ranges, which are in order.
+    /// Removes the elements in several ranges, which must be sorted.
     pub fn remove_ranges(&mut self, ranges: &[Range<usize>]) {
         if ranges.is_empty() {
             return;
         }
-        // Where most leaves lose something, they are filled anew.
+        // If most leaves are affected, rebuilding is faster.
         if ranges.len() > self.len() / REMOVED_RANGES_DISTANCE {
             self.keep_others(ranges);
         } else {
@@ -189,7 +189,7 @@ impl List {
     }
 
     fn take_out(&mut self, range: Range<usize>) {
-        // What stays may be quicker to sum up than what goes.
+        // Sum whichever is shorter: the removed part or the remaining part.
         self.listpack_bytes = if range.len() <= self.len() / 2 {
             self.listpack_bytes - self.listpack_bytes_of(range.clone())
         } else {
@@ -198,13 +198,13 @@ impl List {
         self.elements.remove_range(range);
     }
 
-    /// Takes out at most `count` elements at one end.
+    /// Removes at most `count` elements from one end.
     pub fn remove_at_end(&mut self, end: End, count: usize) {
         let range = self.end_range(end, count);
         self.remove_range(range);
     }
 
-    /// Where at most `count` elements at one end are.
+    /// The index range of at most `count` elements at one end.
     pub fn end_range(&self, end: End, count: usize) -> Range<usize> {
         let count = count.min(self.len());
         if end == End::Left { 0..count } else { self.len() - count..self.len() }
@@ -225,14 +225,14 @@ impl List {
         self.range(range).map(listpack_entry_bytes).sum()
     }
 
-    /// Looks at the encoding before elements of this many bytes are added; Redis counts them bare.
+    /// Updates the encoding before elements are added. Like Redis, this counts their bytes without entry overhead.
     const fn note_growth(&mut self, added_bytes: usize) {
         if LISTPACK_FRAME_BYTES + self.listpack_bytes + added_bytes as u64 > LISTPACK_BYTES_MAX {
             self.encoding = ListEncoding::QuickList;
         }
     }
 
-    /// Looks at the encoding after something was taken away. Well below the limit only, so that it does not flap.
+    /// Updates the encoding after a removal. It converts back only well below the limit, so that it does not flap.
     const fn note_shrinking(&mut self) {
         if LISTPACK_FRAME_BYTES + self.listpack_bytes <= LISTPACK_BYTES_MAX / 2 {
             self.encoding = ListEncoding::ListPack;
@@ -240,7 +240,7 @@ impl List {
     }
 }
 
-/// What an element takes in a listpack: its head, its bytes or those of the number that it is, and its length once more.
+/// An element's size in a listpack: its header, its bytes or integer encoding, and the trailing length.
 fn listpack_entry_bytes(element: &[u8]) -> u64 {
     let length = element.len() as u64;
     let number = if element.len() <= 20 { parse_i64(element) } else { None };

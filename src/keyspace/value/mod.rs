@@ -1,13 +1,13 @@
-//! What a key holds: a string or a collection.
+//! The value of a key: a string or a collection.
 //!
-//! A value must be cheap to clone, since a write beside a snapshot copies its record: strings are short or
-//! shared (`text`), collections are shared and made of packed trees, whose copies are free. A write copies what it
-//! changes and a snapshot still holds, and nothing else.
+//! A value must be cheap to clone, because a write during a snapshot copies its record. So strings are short or shared (`text`), and
+//! collections are shared and built from copy-on-write packed trees. A write copies only the parts that it changes and that a snapshot
+//! still holds.
 //!
-//! Every value is also a stream of items (`codec`): what snapshots and slot moves ship, and what digests are over.
+//! Every value can be serialized as a stream of items (`codec`). Snapshots and slot migrations send that stream, and digests cover it.
 //!
-//! Invariant: a collection that a key holds is never empty; everything that a command could ever see follows from the
-//! items and the encoding, which are part of the stream.
+//! Invariants: a stored collection is never empty; everything that a command can observe follows from the items and the encoding, which are
+//! both part of the stream.
 
 mod codec;
 mod hash;
@@ -40,14 +40,14 @@ pub use text::{Encoding, INTEGER_TEXT_BYTES_MAX, Notes, Text};
 
 use super::store::record::ExpireAt;
 
-/// What a key holds.
+/// The value of a key.
 #[derive(Clone, Debug)]
 pub enum Value {
     /// A string of bytes.
     String(Text),
-    /// Elements in the order in which they were put.
+    /// A sequence of elements.
     List(Arc<List>),
-    /// Members, each once.
+    /// Unique members.
     Set(Arc<Set>),
     /// Fields with values.
     Hash(Arc<Hash>),
@@ -59,7 +59,7 @@ pub enum Value {
     Queue(Arc<Queue>),
 }
 
-/// Which type a value has.
+/// The type of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum ValueType {
@@ -84,7 +84,7 @@ impl ValueType {
     pub const ALL: [Self; 7] =
         [Self::String, Self::List, Self::Set, Self::Hash, Self::SortedSet, Self::Stream, Self::Queue];
 
-    /// What `TYPE` says.
+    /// The name that `TYPE` returns.
     pub const fn name(self) -> &'static str {
         match self {
             Self::String => "string",
@@ -102,13 +102,13 @@ impl ValueType {
 pub trait Collection: Clone + Default {
     /// The collection in a value, if it is of this type.
     fn of(value: &Value) -> Option<&Self>;
-    /// The collection in a value, to be changed; what a copy shares is copied first.
+    /// Mutable access to the collection in a value. It is cloned first if it is shared.
     fn of_mut(value: &mut Value) -> Option<&mut Self>;
-    /// As a value.
+    /// Wraps the collection in a value.
     fn into_value(self) -> Value;
     /// How many items it has.
     fn len(&self) -> usize;
-    /// Whether it has none.
+    /// Whether it has no items.
     fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -157,7 +157,7 @@ impl Value {
         }
     }
 
-    /// What of that is not also of another value, of which it is an earlier or later state. A string shares nothing.
+    /// The heap bytes that are not shared with `other`, an earlier or later version of this value. A string shares nothing.
     pub fn unshared_bytes(&self, other: &Self) -> u64 {
         match (self, other) {
             (Self::List(list), Self::List(other)) => list.tree().unshared_bytes(other.tree()),
@@ -183,7 +183,7 @@ impl Value {
         }
     }
 
-    /// What `TYPE` says.
+    /// The name that `TYPE` returns.
     pub fn type_name(&self) -> &'static str {
         match self {
             Self::Queue(queue) if queue.head().is_group => "group",
@@ -191,7 +191,7 @@ impl Value {
         }
     }
 
-    /// What `OBJECT ENCODING` says.
+    /// The name that `OBJECT ENCODING` returns.
     pub fn encoding_name(&self) -> &'static str {
         match self {
             Self::String(text) => text.encoding().name(),
@@ -204,7 +204,7 @@ impl Value {
         }
     }
 
-    /// Whether it is a small hash or set whose items are in the order in which they came.
+    /// Whether it is a small hash or set whose items are in insertion order.
     pub fn is_in_insertion_order(&self) -> bool {
         match self {
             Self::Set(set) => set.order() == ItemOrder::Inserted,
@@ -223,7 +223,7 @@ impl Value {
         if let Self::Hash(hash) = self { hash.expires_between(after_ms, until_ms) } else { false }
     }
 
-    /// Lets all fields expire so much later.
+    /// Shifts all field expiries by `by_ms`.
     pub fn shift_expiries(&mut self, by_ms: i64) {
         if let Self::Hash(hash) = self
             && hash.next_expiry().is_some()
@@ -232,15 +232,15 @@ impl Value {
         }
     }
 
-    /// Whether nothing of it is left at `now_ms` because all its fields are expired.
+    /// Whether it is a hash whose fields have all expired at `now_ms`.
     pub fn is_gone(&self, now_ms: u64) -> bool {
         if let Self::Hash(hash) = self { hash.is_gone(now_ms) } else { false }
     }
 }
 
-/// The place in the order of a collection's trees: elements that are sought by their bytes are kept in hash order, which
-/// is what HSCAN, SSCAN and ZSCAN walk. Unseeded on purpose: colliding elements cost no more than others, since the
-/// trees order them by their bytes.
+/// An element's position in a collection's trees. Elements that are looked up by their bytes are kept in hash order, which HSCAN, SSCAN
+/// and ZSCAN iterate in. The hash is deliberately unseeded: collisions cost nothing extra, because the trees order colliding elements by
+/// their bytes.
 pub fn element_position(element: &[u8]) -> u64 {
     xxhash_rust::xxh3::xxh3_64(element) >> 32
 }

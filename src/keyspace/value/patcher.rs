@@ -1,6 +1,6 @@
-//! Taking a [patch](super::patch): what the target of a move does to a value that it has in an earlier state.
+//! Applies a [patch](super::patch). The target of a slot migration uses this to update its earlier version of a value.
 //!
-//! Invariant: every operation is checked against the value; one that does not fit it is an error, never a panic.
+//! Invariant: every operation is validated against the value. A mismatch is an error, never a panic.
 
 use std::sync::Arc;
 
@@ -8,50 +8,50 @@ use super::codec::{expiry_of, item, string_of};
 use super::patch::{END, HEADER_BYTES};
 use super::{End, Value};
 
-/// Strings up to this length are made anew when they are done, in the form that fits their length.
+/// Strings up to this length are rebuilt on completion, in the representation that suits their length.
 const SHORT_BYTES_MAX: u64 = 4096;
 
-/// A value on its way from an earlier state to a later one.
+/// A value that is being patched from an earlier version to a later one.
 #[derive(Clone, Debug)]
 pub struct Patcher {
     value: Value,
-    /// Form and size of the later state.
+    /// Form and size of the later version.
     form: u8,
     size: u64,
-    /// Items of the later state that are there.
+    /// How many items of the later version are in place.
     at: usize,
-    /// Items that the operation at hand has still to insert.
+    /// Items that the current operation has yet to insert.
     left: u32,
     is_over: bool,
-    /// Bytes of an operation or an item that is not all there yet. Shared with frozen copies.
+    /// The buffered bytes of an incomplete operation or item. Shared with frozen copies.
     rest: Arc<Vec<u8>>,
 }
 
-/// Where a [`Patcher`] is: what another has to know to go on with the same value.
+/// The progress of a [`Patcher`], from which another one can resume with the same value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Patching {
-    /// Form and size of the later state.
+    /// The form of the later version.
     pub form: u8,
-    /// See `form`.
+    /// The size of the later version.
     pub size: u64,
-    /// Items of the later state that are there.
+    /// How many items of the later version are in place.
     pub at: u64,
-    /// Items that the operation at hand has still to insert.
+    /// Items that the current operation has yet to insert.
     pub left: u32,
 }
 
 impl Patcher {
-    /// Begins with the earlier state; form and size are those of the later one.
+    /// Starts from the earlier version. `form` and `size` describe the later one.
     pub fn new(value: Value, form: u8, size: u64) -> Self {
-        // A patch is about the stream, notes included. `finish` tells them from the bytes again.
+        // A patch applies to the stream, including the notes. `finish` separates them from the bytes again.
         let value = if let Value::String(text) = value { Value::String(text.into_stream()) } else { value };
         Self { value, form, size, at: 0, left: 0, is_over: false, rest: Arc::default() }
     }
 
-    /// Goes on where another was.
+    /// Resumes from another patcher's progress.
     ///
     /// # Errors
-    /// Nobody can have been there.
+    /// The progress is impossible for this value.
     pub fn resume(value: Value, place: Patching) -> Result<Self, &'static str> {
         let Patching { form, size, at, left } = place;
         let at = usize::try_from(at).ok().filter(|at| *at as u64 <= value.stream_size());
@@ -59,35 +59,35 @@ impl Patcher {
         Ok(Self { value, form, size, at, left, is_over: false, rest: Arc::default() })
     }
 
-    /// Where it is.
+    /// The current progress.
     pub const fn place(&self) -> Patching {
         Patching { form: self.form, size: self.size, at: self.at as u64, left: self.left }
     }
 
-    /// What it has come to so far, and the bytes of what is not all there.
+    /// The partly patched value, and the buffered bytes of an incomplete operation or item.
     pub fn so_far(&self) -> (&Value, &[u8]) {
         (&self.value, &self.rest)
     }
 
-    /// Whether all of the patch is there.
+    /// Whether the whole patch has arrived.
     pub const fn is_complete(&self) -> bool {
         self.is_over
     }
 
-    /// What it takes in memory, roughly.
+    /// Approximate memory usage.
     pub fn heap_bytes(&self) -> u64 {
         self.value.heap_bytes() as u64 + self.rest.len() as u64
     }
 
-    /// What there is, to be freed.
+    /// Returns the partly patched value, so that the caller can free it.
     pub fn into_unfinished(self) -> Value {
         self.value
     }
 
-    /// Takes as much of `bytes` as belongs to the patch; what is left.
+    /// Consumes the prefix of `bytes` that belongs to the patch, and returns the rest.
     ///
     /// # Errors
-    /// It does not fit the value.
+    /// The patch does not match the value.
     pub fn push<'a>(&mut self, bytes: &'a [u8]) -> Result<&'a [u8], &'static str> {
         let before = self.rest.len();
         let mut all = Arc::unwrap_or_clone(std::mem::take(&mut self.rest));
@@ -109,10 +109,10 @@ impl Patcher {
         Ok(&[])
     }
 
-    /// The later state.
+    /// Returns the later version.
     ///
     /// # Errors
-    /// It is not of the size or the form that it was to have.
+    /// The result does not have the expected size or form.
     pub fn finish(mut self) -> Result<Value, &'static str> {
         if !self.is_over || self.value.stream_size() != self.size {
             return Err("a patched value of another size");
@@ -126,7 +126,7 @@ impl Patcher {
         Ok(self.value)
     }
 
-    /// Executes what is all there; how many bytes that was.
+    /// Applies the complete operations and items in `bytes`. Returns the number of bytes consumed.
     fn take(&mut self, bytes: &[u8]) -> Result<usize, &'static str> {
         let mut taken = 0;
         loop {
@@ -199,7 +199,7 @@ impl Patcher {
         Ok(())
     }
 
-    /// Inserts the item that `bytes` begins with, if it is all there; its length.
+    /// Inserts the item at the start of `bytes` and returns its length, or `None` if it is incomplete.
     fn insert(&mut self, bytes: &[u8]) -> Result<Option<usize>, &'static str> {
         const WRONG: &str = "an item that has no place there";
         let at = self.at;
@@ -253,7 +253,7 @@ impl Patcher {
     }
 }
 
-/// Puts `added` in the place of `count` bytes at `at`.
+/// Replaces the `count` bytes at `at` with `added`.
 fn drop_in(whole: &mut Vec<u8>, at: usize, count: usize, added: &[u8]) {
     if count == added.len() {
         whole[at..at + count].copy_from_slice(added);

@@ -1,4 +1,4 @@
-//! Sets: members in an [`ItemOrder`], each once. An `intset` is kept in hash order, and sorted for whoever reads it.
+//! Sets: unique members in an [`ItemOrder`]. An `intset` is stored in hash order, and sorted when it is read.
 //!
 //! Invariant: only a `listpack` is in insertion order.
 
@@ -12,14 +12,14 @@ const INTSET_ENTRIES_MAX: usize = 512;
 const LISTPACK_ENTRIES_MAX: usize = 128;
 /// Sets with longer members are not a `listpack` (Redis's `set-max-listpack-value`).
 const LISTPACK_VALUE_BYTES_MAX: usize = 64;
-/// Where more than one in so many members goes at once, a set is made anew of those that stay.
+/// If more than one in this many members is removed at once, the set is rebuilt from the remaining ones.
 const REBUILD_FACTOR: usize = 4;
 
-/// What `OBJECT ENCODING` says of a set.
+/// A set's encoding, as `OBJECT ENCODING` reports it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(u8)]
 pub enum SetEncoding {
-    /// Integers alone, and few.
+    /// A small one with only integers.
     #[default]
     IntSet = 0,
     /// A small one.
@@ -29,7 +29,7 @@ pub enum SetEncoding {
 }
 
 impl SetEncoding {
-    /// The word.
+    /// The name that `OBJECT ENCODING` returns.
     pub const fn name(self) -> &'static str {
         match self {
             Self::IntSet => "intset",
@@ -38,7 +38,7 @@ impl SetEncoding {
         }
     }
 
-    /// What Redis gives a set that it makes of these members, one after the other.
+    /// The encoding that Redis gives a set when these members are added one by one.
     pub fn of_members<'a>(count: usize, members: impl Iterator<Item = &'a [u8]> + Clone) -> Self {
         if count <= INTSET_ENTRIES_MAX && members.clone().all(|member| parse_i64(member).is_some()) {
             Self::IntSet
@@ -72,12 +72,12 @@ impl SetEncoding {
     }
 }
 
-/// Brings the members of an `intset` in the order of the numbers that they are.
+/// Sorts the members of an `intset` numerically.
 pub fn sort_numbers(members: &mut [&[u8]]) {
     members.sort_by_cached_key(|member| parse_i64(member));
 }
 
-/// A set.
+/// A Redis set.
 #[derive(Clone, Debug, Default)]
 pub struct Set {
     members: Packed<4, 1>,
@@ -86,7 +86,7 @@ pub struct Set {
 }
 
 impl Set {
-    /// An empty one that has this order while it is small.
+    /// An empty set that uses `order` while it is small.
     pub fn new(order: ItemOrder) -> Self {
         let encoding = if order == ItemOrder::Inserted { SetEncoding::ListPack } else { SetEncoding::IntSet };
         Self { members: Packed::default(), encoding, order }
@@ -102,17 +102,17 @@ impl Set {
         self.members.len()
     }
 
-    /// What it costs in memory, roughly.
+    /// Approximate memory usage.
     pub const fn heap_bytes(&self) -> u64 {
         self.members.heap_bytes()
     }
 
-    /// What `OBJECT ENCODING` says.
+    /// The encoding that `OBJECT ENCODING` reports.
     pub const fn encoding(&self) -> SetEncoding {
         self.encoding
     }
 
-    /// Gives it an encoding.
+    /// Sets the encoding, and switches to hash order unless it is `listpack`.
     pub fn set_encoding(&mut self, encoding: SetEncoding) {
         self.encoding = encoding;
         if encoding != SetEncoding::ListPack {
@@ -120,17 +120,17 @@ impl Set {
         }
     }
 
-    /// Whether `member` is one.
+    /// Whether the set contains `member`.
     pub fn contains(&self, member: &[u8]) -> bool {
         self.order.find(&self.members, member).is_some()
     }
 
-    /// Adds a member; false: it is there already.
+    /// Adds a member. Returns whether it is new.
     pub fn insert(&mut self, member: &[u8]) -> bool {
         self.add(member, self.order)
     }
 
-    /// The same for a command. `order`: that of the shard's level.
+    /// Like `insert`, for commands. `order` comes from the shard's feature level.
     pub fn add(&mut self, member: &[u8], order: ItemOrder) -> bool {
         let position = element_position(member);
         let Err(mut index) = self.order.search(&self.members, position, member) else { return false };
@@ -146,7 +146,7 @@ impl Set {
         true
     }
 
-    /// A set of members that come in this order with their positions, each once.
+    /// Builds a set from unique members and their positions, which must already be in `order`.
     pub fn of_ordered<'a>(
         members: impl Iterator<Item = (u64, &'a [u8])>,
         order: ItemOrder,
@@ -158,8 +158,8 @@ impl Set {
         set
     }
 
-    /// Chooses the encoding for `count` members that a command is about to add, of which this is the first: as in Redis,
-    /// by how many the command names, and not by how many turn out to be new.
+    /// Chooses the encoding before a command adds `count` members, starting with `first`. As in Redis, this depends on how many members the
+    /// command passes, not on how many are new.
     pub fn expect(&mut self, first: &[u8], count: usize) {
         if self.len() == 0 {
             self.encoding = SetEncoding::expected(first, count);
@@ -168,12 +168,12 @@ impl Set {
         }
     }
 
-    /// Takes a member out; false: it is not there.
+    /// Removes a member. Returns whether it existed.
     pub fn remove(&mut self, member: &[u8]) -> bool {
         self.rank(member).map(|rank| self.members.remove(rank)).is_some()
     }
 
-    /// Takes out the members of these ranks, which are in ascending order and below the length.
+    /// Removes the members with these ranks, which must be ascending and in bounds.
     pub fn remove_ranks(&mut self, ranks: &[usize]) {
         if ranks.len() * REBUILD_FACTOR < self.len() {
             return ranks.iter().rev().for_each(|&rank| self.members.remove(rank));
@@ -187,34 +187,34 @@ impl Set {
         self.members = kept;
     }
 
-    /// Chooses the encoding anew for a set that a command emptied for the most part, which Redis then makes anew.
+    /// Recomputes the encoding after a command removed most members, because Redis rebuilds the set in that case.
     pub fn pack(&mut self) {
         if self.encoding == SetEncoding::HashTable && SetEncoding::is_short(self.len(), self.iter()) {
             self.encoding = SetEncoding::ListPack;
         }
     }
 
-    /// How many members come before this one; none: it is not there.
+    /// The index of a member, or `None` if it is absent.
     pub fn rank(&self, member: &[u8]) -> Option<usize> {
         self.order.search(&self.members, element_position(member), member).ok()
     }
 
-    /// The member with this many before it.
+    /// The member at `index`.
     pub fn nth(&self, index: usize) -> Option<&[u8]> {
         self.members.get(index).map(|item| item.part(0))
     }
 
-    /// All members, as they are kept.
+    /// All members in storage order.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = &[u8]> + ExactSizeIterator + Clone {
         self.members.iter().map(|item| item.part(0))
     }
 
-    /// The same, each with its position.
+    /// All members in storage order, with their positions.
     pub fn positioned(&self) -> impl Iterator<Item = (u64, &[u8])> {
         self.members.iter().map(|item| (item.prefix(), item.part(0)))
     }
 
-    /// The same in hash order, however they are kept.
+    /// All members with their positions in hash order, regardless of the storage order.
     pub fn in_hash_order(&self) -> impl Iterator<Item = (u64, &[u8])> {
         let (mut kept, mut sorted) = (self.positioned(), Vec::new());
         if self.order == ItemOrder::Inserted {
@@ -224,13 +224,13 @@ impl Set {
         sorted.into_iter().chain(kept)
     }
 
-    /// Of a `hashtable`: the members at or after `position`, each with its position (see [`element_position`]).
+    /// For a `hashtable`: the members at or after `position`, each with its position (see [`element_position`]).
     pub fn iter_from_position(&self, position: u64) -> impl Iterator<Item = (u64, &[u8])> {
         let (Ok(index) | Err(index)) = self.members.search(position, b"");
         self.members.iter_from(index).map(|item| (item.prefix(), item.part(0)))
     }
 
-    /// All members: numbers in their order where the set is an `intset`, else as they are kept.
+    /// All members: in numeric order for an `intset`, and otherwise in storage order.
     pub fn in_order(&self) -> impl Iterator<Item = &[u8]> {
         let is_intset = self.encoding == SetEncoding::IntSet;
         let mut numbers: Vec<&[u8]> = is_intset.then(|| self.iter()).into_iter().flatten().collect();
@@ -238,12 +238,12 @@ impl Set {
         numbers.into_iter().chain((!is_intset).then(|| self.iter()).into_iter().flatten())
     }
 
-    /// The items in the order of their stream.
+    /// The items in serialization order.
     pub(super) const fn tree(&self) -> &Packed<4, 1> {
         &self.members
     }
 
-    /// The encoding that it has with one more member.
+    /// The encoding after `member` is added.
     fn encoding_with(&self, member: &[u8]) -> SetEncoding {
         let is_short = self.len() < LISTPACK_ENTRIES_MAX && member.len() <= LISTPACK_VALUE_BYTES_MAX;
         match self.encoding {

@@ -1,11 +1,11 @@
-//! Bytes on the heap behind a handle of 10 bytes. That of a `Box<[u8]>` has 16, which leaves a [`Value`](super::Value) no room for its tag.
+//! Heap bytes with a 10-byte handle. A `Box<[u8]>` takes 16 bytes, which would leave a [`Value`](super::Value) no space for its tag.
 
 use std::ops::Deref;
 use std::ptr::NonNull;
 
 /// A `Box<[u8]>` of less than 64 KiB.
 ///
-/// Invariant: `start` and `len` are those of a box that this alone owns.
+/// Invariant: `start` and `len` describe a box that this value owns exclusively.
 #[repr(C, packed)]
 pub struct ShortBytes {
     len: u16,
@@ -24,7 +24,7 @@ impl ShortBytes {
         Self { len, start: NonNull::from(Box::<[u8]>::leak(bytes.into())).cast() }
     }
 
-    /// A copy of both, one after the other.
+    /// The concatenation of `first` and `second`.
     pub fn joined(first: &[u8], second: &[u8]) -> Self {
         let bytes = [first, second].concat().into_boxed_slice();
         let len = u16::try_from(bytes.len()).expect("longer strings are shared");

@@ -1,10 +1,10 @@
-//! Strings: a number, a few bytes in place, a small box, or, past [`BOXED_BYTES_MAX`], shared. A shared string is changed
-//! in place while nothing else holds it, so that APPEND, SETRANGE and SETBIT stay cheap on large values.
+//! Strings, stored as an integer, a few inline bytes, a small box or, above [`BOXED_BYTES_MAX`], a shared buffer. A shared string is
+//! modified in place while nothing else references it, so that APPEND, SETRANGE and SETBIT stay cheap on large values.
 //!
-//! A string that memcached's clients have given flags or marks has those behind its bytes ([`Notes`]), in forms of its own: other strings
-//! pay nothing for them.
+//! If memcached clients have set flags or marks on a string, those follow its bytes ([`Notes`]). Such strings have their own
+//! representations, so other strings pay nothing for this.
 //!
-//! Invariant: the form follows from the content, the notes and `raw` alone, so that replicas and restored snapshots agree.
+//! Invariant: the representation depends only on the content, the notes and `raw`, so that replicas and restored snapshots agree.
 
 use std::borrow::Cow;
 use std::io::Write;
@@ -13,18 +13,18 @@ use std::sync::Arc;
 use super::short_bytes::ShortBytes;
 use crate::protocol::numbers::parse_i64;
 
-/// The longest string kept in place.
+/// The longest string stored inline.
 const INLINE_BYTES_MAX: usize = 13;
-/// The longest string that counts as part of its record. Replicas compare their sums, so it is the same in all releases.
+/// The longest string that is accounted as part of its record. Replicas compare their totals, so this must be equal in all releases.
 const UNCOUNTED_BYTES_MAX: usize = 21;
 /// The longest string kept in a box of its own; longer ones are shared.
 const BOXED_BYTES_MAX: usize = 1024;
 /// The longest string that `OBJECT ENCODING` calls `embstr`.
 const EMBSTR_BYTES_MAX: usize = 44;
-/// Room for the digits of any `i64`.
+/// The buffer size for the text of any `i64`.
 pub const INTEGER_TEXT_BYTES_MAX: usize = 20;
 
-/// A string of bytes in one of its forms.
+/// A byte string in one of several representations.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Text(Form);
 
@@ -38,19 +38,19 @@ enum Form {
     NotedShared(Arc<Vec<u8>>),
 }
 
-/// What memcached's clients keep beside a string (level 1). By default nothing.
+/// The memcached metadata of a string (feature level 1). Empty by default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Notes {
-    /// The client's own number, which mostly says how the bytes are encoded.
+    /// An opaque client value, which usually describes how the bytes are encoded.
     pub flags: u32,
-    /// Whether it was invalidated, and is served until somebody sets it anew.
+    /// Whether the string was invalidated. It is still served until a client sets it again.
     pub is_stale: bool,
-    /// Whether a client was told to set it anew.
+    /// Whether a client has already been told to refresh it.
     pub is_won: bool,
 }
 
 impl Notes {
-    /// What they take behind a string: the flags, little endian, and a byte of marks.
+    /// The encoded size: the flags in little endian, and one byte of marks.
     const BYTES: usize = 5;
 
     fn to_bytes(self) -> [u8; Self::BYTES] {
@@ -58,7 +58,7 @@ impl Notes {
         [a, b, c, d, u8::from(self.is_stale) | u8::from(self.is_won) << 1]
     }
 
-    /// Those that `stream` ends with, if it does.
+    /// Decodes the notes at the end of `stream`, if they are valid.
     fn behind(stream: &[u8]) -> Option<Self> {
         let &[a, b, c, d, marks] = stream.last_chunk()?;
         let notes = Self { flags: u32::from_le_bytes([a, b, c, d]), is_stale: marks & 1 != 0, is_won: marks & 2 != 0 };
@@ -66,12 +66,12 @@ impl Notes {
     }
 }
 
-/// The bytes of a string that has notes behind them.
+/// Strips the trailing notes from a string's stream.
 fn before_notes(stream: &[u8]) -> &[u8] {
     &stream[..stream.len() - Notes::BYTES]
 }
 
-/// What `OBJECT ENCODING` says of a string.
+/// A string's encoding, as `OBJECT ENCODING` reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Encoding {
     /// A number.
@@ -83,7 +83,7 @@ pub enum Encoding {
 }
 
 impl Encoding {
-    /// The word.
+    /// The name that `OBJECT ENCODING` returns.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Int => "int",
@@ -94,7 +94,7 @@ impl Encoding {
 }
 
 impl Text {
-    /// A string as a client set it: a number when it reads as one.
+    /// A string set by a client. It is stored as an integer if it parses as one.
     pub fn encode(bytes: &[u8]) -> Self {
         match parse_i64(bytes) {
             Some(number) => Self::integer(number),
@@ -107,7 +107,7 @@ impl Text {
         Self(Form::Integer(number))
     }
 
-    /// A string that stays one, even if it reads as a number.
+    /// A string that is stored as bytes, even if it parses as an integer.
     pub fn plain(bytes: &[u8]) -> Self {
         Self::form(bytes, false)
     }
@@ -117,12 +117,12 @@ impl Text {
         if bytes.len() > BOXED_BYTES_MAX { Self(Form::Shared(Arc::new(bytes))) } else { Self::form(&bytes, true) }
     }
 
-    /// The same of bytes that have to be copied.
+    /// Like `raw`, for borrowed bytes.
     pub fn raw_copy(bytes: &[u8]) -> Self {
         Self::form(bytes, true)
     }
 
-    /// A string with notes; without any, as a client set it.
+    /// A string with notes. With empty notes, this is the same as `encode`.
     pub fn noted(bytes: &[u8], notes: Notes) -> Self {
         if notes == Notes::default() {
             return Self::encode(bytes);
@@ -134,7 +134,7 @@ impl Text {
         Self(Form::NotedBoxed(ShortBytes::joined(bytes, &notes.to_bytes())))
     }
 
-    /// The string with notes whose [stream](Self::with_stream) this is; none if it ends with no notes.
+    /// Decodes the [stream](Self::with_stream) of a string with notes. Returns `None` if it does not end with valid notes.
     pub fn of_noted_stream(stream: Vec<u8>) -> Option<Self> {
         Notes::behind(&stream).map(|_| Self::of_noted(stream))
     }
@@ -169,7 +169,7 @@ impl Text {
         if self.notes() == notes { self } else { self.with_bytes(|bytes| Self::noted(bytes, notes)) }
     }
 
-    /// Calls `read` with what snapshots and moves ship: the bytes, then the notes if there are any.
+    /// Calls `read` with the serialized form for snapshots and migrations: the bytes, followed by any notes.
     pub fn with_stream<R>(&self, read: impl FnOnce(&[u8]) -> R) -> R {
         match self.noted_stream() {
             Some(stream) => read(stream),
@@ -202,7 +202,7 @@ impl Text {
             return Self(Form::Inline { raw, len: bytes.len() as u8, bytes: inline });
         }
         if bytes.len() <= BOXED_BYTES_MAX {
-            // Past the embstr limit `raw` says nothing: one form per content.
+            // Above the embstr limit `raw` has no effect, so normalize it: each content has one representation.
             return Self(Form::Boxed { raw: raw && bytes.len() <= EMBSTR_BYTES_MAX, bytes: ShortBytes::new(bytes) });
         }
         Self(Form::Shared(Arc::new(bytes.to_vec())))
@@ -225,7 +225,7 @@ impl Text {
         }
     }
 
-    /// The bytes; those of a number are made for the caller.
+    /// The bytes. For an integer, this allocates.
     pub fn as_bytes(&self) -> Cow<'_, [u8]> {
         match &self.0 {
             Form::Integer(number) => Cow::Owned(number.to_string().into_bytes()),
@@ -242,7 +242,7 @@ impl Text {
         read(self.bytes(&mut [0; INTEGER_TEXT_BYTES_MAX]))
     }
 
-    /// Reads from where its bytes are, so that they are at hand.
+    /// Prefetches the string's heap memory into the CPU cache by reading from it.
     pub fn fetch(&self) -> u64 {
         match &self.0 {
             Form::Boxed { bytes, .. } | Form::NotedBoxed(bytes) => bytes.first().copied().map_or(0, u64::from),
@@ -256,7 +256,7 @@ impl Text {
         self.with_bytes(<[u8]>::len)
     }
 
-    /// The number that it reads as.
+    /// The string parsed as an integer.
     pub fn as_integer(&self) -> Option<i64> {
         match &self.0 {
             Form::Integer(number) => Some(*number),
@@ -284,7 +284,7 @@ impl Text {
         result
     }
 
-    /// Its bytes, which are not copied if they are many and nothing else holds them.
+    /// Takes the bytes. A long string with notes is not copied unless it is shared.
     fn take_bytes(&mut self) -> Vec<u8> {
         let Form::NotedShared(stream) = &mut self.0 else { return self.with_bytes(<[u8]>::to_vec) };
         let mut bytes = std::mem::take(Arc::make_mut(stream));
@@ -300,7 +300,7 @@ impl Text {
         Self::of_noted(bytes)
     }
 
-    /// What `OBJECT ENCODING` says.
+    /// The encoding that `OBJECT ENCODING` reports.
     pub fn encoding(&self) -> Encoding {
         match &self.0 {
             Form::Integer(_) => Encoding::Int,
@@ -310,7 +310,7 @@ impl Text {
         }
     }
 
-    /// The bytes on the heap, roughly.
+    /// Approximate heap usage.
     pub fn heap_bytes(&self) -> usize {
         match &self.0 {
             Form::Integer(_) | Form::Inline { .. } => 0,

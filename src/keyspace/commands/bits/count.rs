@@ -6,10 +6,10 @@ use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Read, Re
 use crate::protocol::errors;
 use crate::protocol::resp::request::Args;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("bitcount", Read(bitcount)), ("bitpos", Read(bitpos))];
 
-/// Whether the argument at `position` says BIT; BYTE where there is none.
+/// Whether the argument at `position` is BIT. The default is BYTE.
 fn counts_bits(args: Args<'_>, position: usize) -> Result<bool, ErrorReply> {
     if position >= args.len() {
         return Ok(false);
@@ -21,7 +21,7 @@ fn counts_bits(args: Args<'_>, position: usize) -> Result<bool, ErrorReply> {
     }
 }
 
-/// The bits from `start` to `end`, both included and counted from the end where negative; units of 8 bits, or of 1.
+/// The bit range from `start` to `end` inclusive, where negative values count from the end. The unit is 8 bits or 1.
 fn bit_range(start: i64, end: i64, unit_bits: i64, length_bits: i64) -> Range<u64> {
     let total = length_bits / unit_bits;
     let from_front = |at: i64| if at < 0 { total.saturating_add(at).max(0) } else { at };
@@ -42,7 +42,7 @@ fn count_ones(bytes: &[u8], range: &Range<u64>) -> u64 {
     ones + in_words + rest.iter().map(|byte| u64::from(byte.count_ones())).sum::<u64>()
 }
 
-/// The first bit of a range that is as wanted.
+/// The first bit in a range that has the value `wanted`.
 fn find_bit(bytes: &[u8], range: &Range<u64>, wanted: bool) -> Option<u64> {
     let skipped = if wanted { 0 } else { 0xff };
     let mut at = range.start;
@@ -114,7 +114,7 @@ fn bitpos(call: &mut ReadCall<'_>) -> CommandResult {
         _ => return Err(errors::SYNTAX.into()),
     };
     let found = text.with_bytes(|bytes| find_bit(bytes, &range, wanted));
-    // A string is followed by endless zeros, unless the client said where to end.
+    // A string counts as padded with zeros, unless the client specified an end.
     let beyond = !wanted && args.len() <= 4 && !range.is_empty();
     let position = found.map_or(if beyond { range.end as i64 } else { -1 }, |at| at as i64);
     call.reply.integer(position);

@@ -13,10 +13,10 @@ use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("bitfield", Write(bitfield)), ("bitfield_ro", Read(bitfield_ro))];
 
-/// Where a field is, and how its bits are read.
+/// A field's offset, width and signedness.
 #[derive(Clone, Copy, Debug)]
 struct Field {
     signed: bool,
@@ -61,7 +61,7 @@ fn bitfield(call: &mut WriteCall<'_>) -> CommandResult {
         let results: Vec<_> = steps.iter().map(step).collect();
         (changed, results)
     })?;
-    // A string that grew for nothing but writes that failed is no event in Redis.
+    // Redis raises no event if the string grew but all writes failed.
     let wrote = |((_, action), result): (&Step, &Option<i64>)| !matches!(action, Action::Get) && result.is_some();
     if changed == Changed::Yes && steps.iter().zip(&results).any(wrote) {
         call.notify(EventClass::String, "setbit", key);
@@ -76,7 +76,7 @@ fn bitfield(call: &mut WriteCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// How many bytes BITFIELD makes of a string that is shorter, unless it is an error or only reads.
+/// The length to which BITFIELD extends a shorter string, or `None` if the command is invalid or only reads.
 pub fn reach_of_bitfield(args: Args<'_>, limits: ValueLimits) -> Option<u64> {
     last_written_bit(&parse(args, limits).ok()?).map(|bit| (bit >> 3) + 1)
 }
@@ -142,7 +142,7 @@ fn parse(args: Args<'_>, limits: ValueLimits) -> Result<Vec<Step>, ErrorReply> {
     Ok(steps)
 }
 
-/// Does one step on bytes that reach to the end of the field; none: the number did not fit, nothing was written.
+/// Executes one operation. `bytes` must cover the field. Returns `None`, and writes nothing, if the result does not fit.
 fn execute(bytes: &mut [u8], field: Field, action: Action) -> Option<i64> {
     let old = field.read(bytes);
     let (wanted, overflow) = match action {
@@ -150,7 +150,7 @@ fn execute(bytes: &mut [u8], field: Field, action: Action) -> Option<i64> {
         Action::Set(number, Overflow::Saturate) if field.counts_as_above(number) => {
             (field.range().1, Overflow::Saturate)
         }
-        // An unsigned field takes a negative number for the large one with the same bits.
+        // An unsigned field reinterprets a negative number as unsigned.
         Action::Set(number, overflow) if field.signed => (i128::from(number), overflow),
         Action::Set(number, overflow) => (i128::from(number as u64), overflow),
         Action::IncrementBy(number, overflow) => (old + i128::from(number), overflow),
@@ -177,8 +177,8 @@ impl Field {
         if self.signed { (-(1 << (self.bits - 1)), (1 << (self.bits - 1)) - 1) } else { (0, (1 << self.bits) - 1) }
     }
 
-    /// Whether Redis takes a number that is to be set for one above the range. It computes the distance to the greatest
-    /// one in 64 bits; where that overflows, so are numbers far below.
+    /// Whether Redis treats a SET value as too large. It computes the distance to the maximum in 64 bits, so very negative values overflow
+    /// and count as too large as well.
     fn counts_as_above(self, number: i64) -> bool {
         self.signed && self.bits < 64 && (self.range().1 as i64).wrapping_sub(number) < 0
     }
@@ -195,7 +195,7 @@ impl Field {
         }
     }
 
-    /// The number that the lowest bits of `word` stand for.
+    /// Interprets the low bits of `word` as the field's value.
     fn number_of(self, word: u64) -> i128 {
         let unused = 64 - self.bits;
         if self.signed { i128::from((word << unused) as i64 >> unused) } else { i128::from(word << unused >> unused) }

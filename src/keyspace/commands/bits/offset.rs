@@ -1,4 +1,4 @@
-//! Bit offsets as clients give them, and the room that a write to them needs.
+//! Parses bit offsets, and extends strings for writes at those offsets.
 
 use crate::keyspace::apply::call::{ErrorReply, WriteCall};
 use crate::keyspace::store::limits::ValueLimits;
@@ -7,7 +7,7 @@ use crate::keyspace::value::{Text, Value};
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
 
-/// A bit offset; with `#` in front it counts fields of `field_bits` bits, where the command has fields.
+/// Parses a bit offset. For commands with fields, a leading `#` multiplies it by `field_bits`.
 pub fn parse(text: &[u8], field_bits: Option<u32>, limits: ValueLimits) -> Result<u64, ErrorReply> {
     let offset = match (text, field_bits) {
         ([b'#', number @ ..], Some(bits)) => parse_i64(number).map(|number| number.wrapping_mul(i64::from(bits))),
@@ -17,8 +17,8 @@ pub fn parse(text: &[u8], field_bits: Option<u32>, limits: ValueLimits) -> Resul
     offset.filter(|offset| offset >> 3 < u64::from(limits.value_bytes_max)).ok_or_else(|| errors::BIT_OFFSET.into())
 }
 
-/// Makes the string of `key` reach to `bit_max`, padded with zeros, and calls `change` with its bytes. A string that was
-/// long enough, and of which `change` says that it is as it was, keeps its version; the result says which it was.
+/// Zero-pads the string at `key` to cover `bit_max`, and calls `change` with its bytes. If no padding was needed and `change` reports no
+/// modification, the key keeps its version. The result indicates which case applies.
 pub fn edit_up_to<R>(
     call: &mut WriteCall<'_>,
     key: &[u8],

@@ -5,12 +5,12 @@ use crate::keyspace::apply::events::EventClass;
 use crate::keyspace::value::{INTEGER_TEXT_BYTES_MAX, Text, Value};
 use crate::protocol::errors;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("bitop", Write(bitop))];
 
 fn bitop(call: &mut WriteCall<'_>) -> CommandResult {
     let args = call.args;
-    // Each has a loop of its own, over many bytes at a time.
+    // Each operation gets its own loop, which processes many bytes at a time.
     let combine: fn(&mut [u8], &[u8]) = match Word::of(args.get(1)).as_slice() {
         b"AND" => |result, bytes| fold(result, bytes, |a, b| a & b),
         b"OR" => |result, bytes| fold(result, bytes, |a, b| a | b),
@@ -44,7 +44,7 @@ fn bitop(call: &mut WriteCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Combines each byte with its counterpart, and with nought where there is none.
+/// Combines each byte of `result` with the corresponding one of `bytes`, or with zero past its end.
 #[inline]
 fn fold(result: &mut [u8], bytes: &[u8], combine: impl Fn(u8, u8) -> u8) {
     let (inside, beyond) = result.split_at_mut(bytes.len());

@@ -9,7 +9,7 @@ use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("setbit", Write(setbit)), ("getbit", Read(getbit))];
 
 fn getbit(call: &mut ReadCall<'_>) -> CommandResult {
@@ -38,7 +38,7 @@ fn setbit(call: &mut WriteCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// How many bytes SETBIT makes of a string that is shorter, unless it is an error.
+/// The length to which SETBIT extends a shorter string, or `None` if the offset is invalid.
 pub fn reach_of_setbit(args: Args<'_>, limits: ValueLimits) -> Option<u64> {
     offset::parse(args.get(2), None, limits).ok().map(|offset| (offset >> 3) + 1)
 }

@@ -1,12 +1,12 @@
-//! Geohashes: the map is halved in both directions again and again, and the bits of a cell's column and row take turns. So all points of
-//! a cell are one range of scores.
+//! Geohashes: the map is repeatedly halved in both directions, and the bits of a cell's column and row are interleaved. So the points of a
+//! cell form one contiguous range of scores.
 
 use super::point::{GeoPoint, LATITUDE_MAX, LONGITUDE_MAX};
 use crate::keyspace::value::ScoreRange;
 
 /// How often the map is halved for a score.
 pub const DEPTH_MAX: u32 = 26;
-/// The standard's geohashes go from pole to pole.
+/// Standard geohashes cover all latitudes, from pole to pole.
 const STANDARD_LATITUDE_MAX: f64 = 90.0;
 const STANDARD_DIGITS: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
 
@@ -38,7 +38,7 @@ impl Cell {
         Self { column: place(point.longitude, LONGITUDE_MAX), row: place(point.latitude, latitude_max), depth }
     }
 
-    /// The cell so many columns to the east and rows to the north, around the edges of the map.
+    /// The cell `east` columns and `north` rows away, wrapping around the edges of the map.
     pub const fn beside(self, east: i32, north: i32) -> Self {
         const fn moved(place: u32, by: i32, depth: u32) -> u32 {
             if by == 0 { place } else { place.wrapping_add_signed(by) & ((1 << depth) - 1) }
@@ -46,7 +46,7 @@ impl Cell {
         Self { column: moved(self.column, east, self.depth), row: moved(self.row, north, self.depth), ..self }
     }
 
-    /// Where it lies.
+    /// The cell's bounding coordinates.
     pub fn corners(self) -> Corners {
         let degrees = |place: u32, max: f64| -max + f64::from(place) / f64::from(1 << self.depth) * (2.0 * max);
         let corner = |past: u32| GeoPoint {
@@ -73,12 +73,12 @@ impl Cell {
 }
 
 impl GeoPoint {
-    /// The score of a member that is here.
+    /// The score of a member at this point.
     pub fn score(self) -> f64 {
         Cell::around(self, DEPTH_MAX).bits() as f64
     }
 
-    /// The middle of the cell that a score names. Any score is some point of the map.
+    /// The centre of the cell that a score encodes. Every score maps to some point.
     pub fn of_score(score: f64) -> Self {
         let bits = score as i64 as u64;
         let Corners { low, high } = Cell { column: gather(bits >> 1), row: gather(bits), depth: DEPTH_MAX }.corners();
@@ -88,7 +88,7 @@ impl GeoPoint {
         }
     }
 
-    /// Its standard geohash. The bits fill ten digits; Redis adds a zero.
+    /// The standard geohash. The bits fill ten characters, and Redis appends a zero.
     pub fn geohash(self) -> [u8; 11] {
         let bits = Cell::on_map(self, DEPTH_MAX, STANDARD_LATITUDE_MAX).bits();
         std::array::from_fn(|at| if at < 10 { STANDARD_DIGITS[(bits >> (47 - 5 * at)) as usize & 31] } else { b'0' })
@@ -105,7 +105,7 @@ const ALTERNATING: [u64; 6] = [
     0x0000_0000_ffff_ffff,
 ];
 
-/// Puts a zero in front of each bit.
+/// Inserts a zero before each bit.
 const fn spread(number: u32) -> u64 {
     let (mut bits, mut round) = (number as u64, 5);
     while round > 0 {
@@ -115,7 +115,7 @@ const fn spread(number: u32) -> u64 {
     bits
 }
 
-/// Takes every other bit, from the lowest on.
+/// Extracts every other bit, starting with the lowest.
 fn gather(bits: u64) -> u32 {
     (0..5).fold(bits & ALTERNATING[0], |bits, round| (bits | bits >> (1 << round)) & ALTERNATING[round + 1]) as u32
 }

@@ -1,4 +1,4 @@
-//! Members that the client names: GEOADD, GEOPOS, GEOHASH, GEODIST.
+//! Commands on individual members: GEOADD, GEOPOS, GEOHASH, GEODIST.
 
 use super::super::sorted_sets::{AddOptions, add_members};
 use super::point::{GeoPoint, parse_unit, write_distance};
@@ -6,7 +6,7 @@ use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, Word
 use crate::keyspace::value::SortedSet;
 use crate::protocol::errors;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands =
     &[("geoadd", Write(geoadd)), ("geopos", Read(geopos)), ("geohash", Read(geohash)), ("geodist", Read(geodist))];
 

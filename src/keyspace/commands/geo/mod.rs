@@ -1,9 +1,9 @@
-//! Places on the earth, as members of a sorted set whose scores are geohashes of 52 bits.
+//! Geospatial commands. Locations are members of a sorted set whose scores are 52-bit geohashes.
 //!
-//! Every replica computes what a search stores, so all must agree to the last bit: angles go through `libm`, never through the system's
-//! library. The order of operations is that of Redis 7.2, so that rounding is, too.
+//! Every replica computes the results that a search stores, so they must agree bit for bit: trigonometry uses `libm`, never the system's
+//! library. Operations are in the same order as in Redis 7.2, so that rounding matches too.
 //!
-//! From the ground up: `point` < `cell` < `shape` < `query` < `members`, `search` (commands).
+//! The layers, from the bottom: `point`, `cell`, `shape`, `query`, and the commands in `members` and `search`.
 
 mod cell;
 mod members;
@@ -16,5 +16,5 @@ pub use search::candidates;
 
 use crate::keyspace::apply::call::Commands;
 
-/// The commands of every file here.
+/// The command handlers of all submodules.
 pub const COMMANDS: &[Commands] = &[members::COMMANDS, search::COMMANDS];

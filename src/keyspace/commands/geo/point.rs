@@ -1,4 +1,4 @@
-//! Points and the distances between them, and how both are read and told.
+//! Points and distances, with their parsing and formatting.
 
 use std::io::{Cursor, Write};
 
@@ -12,26 +12,26 @@ use crate::protocol::resp::request::Args;
 pub const LONGITUDE_MAX: f64 = 180.0;
 /// Degrees north and south: where the square map of Web Mercator ends.
 pub const LATITUDE_MAX: f64 = 85.051_128_78;
-/// The earth is taken to be a sphere.
+/// The earth is modelled as a sphere.
 pub const EARTH_RADIUS_M: f64 = 6_372_797.560_856;
 /// One degree in radians.
 pub const DEGREE: f64 = std::f64::consts::PI / 180.0;
 
 const UNKNOWN_UNIT: &str = "ERR unsupported unit provided. please use M, KM, FT, MI";
-/// Room for a coordinate or a distance.
+/// The buffer size for a formatted coordinate or distance.
 const NUMBER_BYTES_MAX: usize = 32;
 
-/// A place, in degrees.
+/// A location, in degrees.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct GeoPoint {
-    /// To the east.
+    /// Positive to the east.
     pub longitude: f64,
-    /// To the north.
+    /// Positive to the north.
     pub latitude: f64,
 }
 
 impl GeoPoint {
-    /// The point that the argument at `position` and the next one name.
+    /// Parses the longitude at `position` and the latitude after it.
     pub fn parse(args: Args<'_>, position: usize) -> Result<Self, ErrorReply> {
         let number = |at| parse_double(args.get(at)).ok_or(errors::NOT_A_FLOAT);
         let (longitude, latitude) = (number(position)?, number(position + 1)?);
@@ -41,12 +41,12 @@ impl GeoPoint {
         Ok(Self { longitude, latitude })
     }
 
-    /// The metres along a meridian to the latitude of another point.
+    /// The distance in metres along a meridian to the latitude of another point.
     pub fn meridian_distance_m(self, to: Self) -> f64 {
         EARTH_RADIUS_M * (to.latitude * DEGREE - self.latitude * DEGREE).abs()
     }
 
-    /// The metres along a great circle, by the haversine formula.
+    /// The great-circle distance in metres, by the haversine formula.
     pub fn distance_m(self, to: Self) -> f64 {
         let txn = libm::sin((to.longitude * DEGREE - self.longitude * DEGREE) / 2.0);
         if txn == 0.0 {
@@ -55,11 +55,11 @@ impl GeoPoint {
         let (from, to) = (self.latitude * DEGREE, to.latitude * DEGREE);
         let up = libm::sin((to - from) / 2.0);
         let haversine = up * up + libm::cos(from) * libm::cos(to) * txn * txn;
-        // Between antipodes rounding may go past one, and a score must be a number.
+        // For antipodes, rounding can exceed 1. That would give NaN, which is not a valid score.
         2.0 * EARTH_RADIUS_M * libm::asin(haversine.sqrt().min(1.0))
     }
 
-    /// Writes both coordinates, with 17 digits behind the point at most.
+    /// Writes both coordinates, with at most 17 decimal places.
     pub fn write(self, reply: &mut ReplyWriter<'_>) {
         reply.array(2);
         for degrees in [self.longitude, self.latitude] {
@@ -75,7 +75,7 @@ impl GeoPoint {
     }
 }
 
-/// How many metres the unit is that an argument names.
+/// Parses a unit, and returns its length in metres.
 pub fn parse_unit(word: &[u8]) -> Result<f64, ErrorReply> {
     match Word::of(word).as_slice() {
         b"M" => Ok(1.0),
@@ -86,7 +86,7 @@ pub fn parse_unit(word: &[u8]) -> Result<f64, ErrorReply> {
     }
 }
 
-/// Writes a distance with four digits behind the point.
+/// Writes a distance with four decimal places.
 pub fn write_distance(reply: &mut ReplyWriter<'_>, distance: f64) {
     let scaled = (distance * 10_000.0).round_ties_even() as u64;
     with_text(format_args!("{}.{:04}", scaled / 10_000, scaled % 10_000), |text| reply.bulk(text.as_bytes()));

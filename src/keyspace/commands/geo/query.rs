@@ -1,4 +1,4 @@
-//! The arguments of GEORADIUS, GEOSEARCH and their relatives, checked in the order of Redis 7.2.
+//! The arguments of GEORADIUS, GEOSEARCH and their variants, validated in the same order as in Redis 7.2.
 
 use super::point::GeoPoint;
 use super::shape::Shape;
@@ -16,10 +16,10 @@ const SEARCH_STORE_WITH: &str = "ERR GEOSEARCHSTORE is not compatible with WITHD
 const NO_CENTRE: &str = "ERR exactly one of FROMMEMBER or FROMLONLAT can be specified for ";
 const NO_SHAPE: &str = "ERR exactly one of BYRADIUS and BYBOX can be specified for ";
 
-/// Where a command has its centre and its shape.
+/// How a command specifies its centre and shape.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SearchSyntax {
-    /// GEORADIUS: a point and a radius behind the key.
+    /// GEORADIUS: a point and a radius after the key.
     Radius,
     /// GEORADIUSBYMEMBER: a member and a radius.
     RadiusByMember,
@@ -27,7 +27,7 @@ pub enum SearchSyntax {
     Options,
 }
 
-/// What a command of this family says by its name.
+/// The properties of a search that follow from the command name.
 #[derive(Clone, Copy, Debug)]
 pub struct SearchForm {
     /// Where its arguments are.
@@ -43,18 +43,18 @@ impl SearchForm {
     }
 }
 
-/// A search.
+/// A parsed search request.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct GeoQuery {
-    /// Of no meaning if the key is not there.
+    /// Meaningless if the key does not exist.
     pub centre: GeoPoint,
-    /// None only if the key is not there.
+    /// `None` only if the key does not exist.
     pub shape: Option<Shape>,
-    /// Whether the result is sorted, and then whether the farthest is first.
+    /// The sort direction: `None` for unsorted, `Some(true)` for farthest first.
     pub descending: Option<bool>,
-    /// How many members at most.
+    /// The maximum number of members to return.
     pub count: Option<usize>,
-    /// Whether the first that are found will do.
+    /// `ANY`: whether to stop at the first matches found.
     pub takes_any: bool,
     /// `WITHDIST`.
     pub with_distance: bool,
@@ -62,13 +62,13 @@ pub struct GeoQuery {
     pub with_score: bool,
     /// `WITHCOORD`.
     pub with_point: bool,
-    /// The position of the key that the result is stored to.
+    /// The argument position of the destination key.
     pub target: Option<usize>,
     /// Whether distances are stored as scores.
     pub stores_distance: bool,
 }
 
-/// Which of two options that exclude each other were given.
+/// Which of the mutually exclusive options were given.
 #[derive(Clone, Copy, Debug, Default)]
 struct Given {
     member: bool,
@@ -78,7 +78,7 @@ struct Given {
 }
 
 impl GeoQuery {
-    /// Reads a request, whose key holds `set`.
+    /// Parses a request whose key holds `set`.
     pub fn parse(args: Args<'_>, form: SearchForm, set: Option<&SortedSet>) -> Result<Self, ErrorReply> {
         let mut query = Self::default();
         let mut position = match form.syntax {
@@ -107,12 +107,12 @@ impl GeoQuery {
         Ok(query)
     }
 
-    /// How many things are told of each member besides its name.
+    /// How many fields the reply has for each member in addition to its name.
     pub fn details(&self) -> usize {
         usize::from(self.with_distance) + usize::from(self.with_score) + usize::from(self.with_point)
     }
 
-    /// Reads the option at `position`; how many arguments it has.
+    /// Parses the option at `position`. Returns its number of arguments.
     fn take_option(
         &mut self,
         args: Args<'_>,
@@ -161,7 +161,7 @@ impl GeoQuery {
         Ok(0)
     }
 
-    /// Whether the options fit together.
+    /// Checks that the options are compatible.
     fn check(&self, args: Args<'_>, form: SearchForm, given: Given) -> Result<(), ErrorReply> {
         let is_search = form.syntax == SearchSyntax::Options;
         if self.target.is_some() && self.details() > 0 {
@@ -180,7 +180,7 @@ impl GeoQuery {
     }
 }
 
-/// Where a member is. Without a key that is no error, since nothing is found anywhere.
+/// A member's location. A missing key is not an error, because the search then finds nothing anyway.
 fn place_of(set: Option<&SortedSet>, member: &[u8]) -> Result<GeoPoint, ErrorReply> {
     let Some(set) = set else { return Ok(GeoPoint::default()) };
     Ok(GeoPoint::of_score(set.score(member).ok_or(NO_MEMBER)?))

@@ -1,6 +1,6 @@
-//! The members within a shape: GEOSEARCH, GEOSEARCHSTORE, and GEORADIUS with its relatives.
+//! Searches for the members within a shape: GEOSEARCH, GEOSEARCHSTORE, and GEORADIUS with its variants.
 //!
-//! Members at the same distance stay in the order in which they were found, which Redis leaves open.
+//! Members at equal distances stay in the order in which they were found. Redis leaves that order unspecified.
 
 use std::ops::Range;
 
@@ -17,7 +17,7 @@ use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 use crate::topology::Database;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("georadius", Write(|call| search_or_store(call, Radius))),
     ("georadiusbymember", Write(|call| search_or_store(call, RadiusByMember))),
@@ -34,7 +34,7 @@ struct Found<'a> {
     distance_m: f64,
 }
 
-/// How many members a request of this family has to look at, at most.
+/// An upper bound on the number of members that a search request examines.
 pub fn candidates(keyspace: &Keyspace, database: Database, spec: &CommandSpec, args: Args<'_>) -> u64 {
     let syntax = match spec.name.trim_end_matches("_ro") {
         "georadius" => Radius,
@@ -67,14 +67,14 @@ fn search_or_store(call: &mut WriteCall<'_>, syntax: SearchSyntax) -> CommandRes
     };
     let score = |found: &Found<'_>| if query.stores_distance { in_unit(&query, found) } else { found.score };
     let mut members: Vec<(&[u8], f64)> = found.iter().map(|found| (found.member, score(found))).collect();
-    // Adding zero makes both zeros one, as they are in the order of a sorted set.
+    // Adding zero normalizes -0 to 0, to match the order of a sorted set.
     members.sort_unstable_by(|a, b| (a.1 + 0.0).total_cmp(&(b.1 + 0.0)).then(a.0.cmp(b.0)));
     let result = SortedSet::of_ordered(&members, false);
     store(call, if syntax == Options { "geosearchstore" } else { "georadiusstore" }, args.get(target), result);
     Ok(())
 }
 
-/// The members of each cell that covers the shape.
+/// The rank range of each cell that covers the shape.
 fn ranks(set: &SortedSet, query: &GeoQuery) -> impl Iterator<Item = Range<usize>> {
     let cells = query.shape.into_iter().flat_map(|shape| shape.cells(query.centre));
     cells.map(|cell| set.ranks_of_scores(&cell.scores()))

@@ -1,4 +1,4 @@
-//! What is searched: a circle or a box around a point, and the nine cells at most that cover it.
+//! The search area: a circle or box around a point, and up to nine cells that cover it.
 
 use super::cell::{Cell, Corners, DEPTH_MAX};
 use super::point::{DEGREE, EARTH_RADIUS_M, GeoPoint, parse_unit};
@@ -14,14 +14,14 @@ const NEGATIVE_SIDE: &str = "ERR height or width cannot be negative";
 
 /// Half the width of the map.
 const HALF_EQUATOR_M: f64 = 20_037_726.37;
-/// Columns to the east and rows to the north, in the order in which Redis searches, which is that of an unsorted reply.
+/// Neighbour offsets (east, north) in Redis's search order, which determines the order of an unsorted reply.
 const NEIGHBOURS: [(i32, i32); 9] = [(0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)];
 
 /// A circle or a box.
 #[derive(Clone, Copy, Debug)]
 pub struct Shape {
     outline: Outline,
-    /// The metres of the unit in which its size is given, and distances are told.
+    /// The length in metres of the unit used for its size and for reported distances.
     pub unit_m: f64,
 }
 
@@ -51,7 +51,7 @@ impl Shape {
         Ok(Self { outline: Outline::Box { width, height }, unit_m: parse_unit(args.get(position + 2))? })
     }
 
-    /// The metres from the centre to a point, if that is inside.
+    /// The distance in metres from the centre to `point`, if the point is inside the shape.
     pub fn distance_within(self, centre: GeoPoint, point: GeoPoint) -> Option<f64> {
         match self.outline {
             Outline::Circle { radius } => Some(centre.distance_m(point)).filter(|it| *it <= radius * self.unit_m),
@@ -92,7 +92,7 @@ impl Shape {
             .filter(move |cell| last.replace(*cell) != Some(*cell))
     }
 
-    /// A rectangle around it, as wide as it is on the side of the nearer pole.
+    /// A bounding rectangle, with the width that the shape has on the side of the nearer pole.
     fn bounds(self, centre: GeoPoint) -> Corners {
         let (half_width, half_height) = match self.outline {
             Outline::Circle { radius } => (radius, radius),

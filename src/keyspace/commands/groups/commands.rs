@@ -13,7 +13,7 @@ use crate::keyspace::value::{NAME_BYTES_MAX, Task, TaskId, TaskState};
 use crate::protocol::errors;
 use crate::protocol::resp::request::Args;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("group.join", Block(&BlockingCommand { attempt: join, awaited: AwaitedType::Place, moves: false })),
     ("group.wait", ReadOrBlock(look, &BlockingCommand { attempt: wait, awaited: AwaitedType::Round, moves: false })),
@@ -23,7 +23,7 @@ pub const COMMANDS: Commands = &[
     ("group.members", Read(members)),
 ];
 
-/// Each round passes all members.
+/// Limited because each round iterates over all members.
 const MEMBERS_MAX: u64 = 10_000;
 const DATA_BYTES_MAX: usize = 64 << 10;
 const WEIGHT_MAX: u64 = 1_000_000;
@@ -49,7 +49,7 @@ fn join(call: &mut WriteCall<'_>) -> Result<bool, ErrorReply> {
     }
     let has_candidates = most.is_some() && call.keyspace.has_candidates(args.get(1));
     let token = call.keyspace.edit_group(args.get(1), |group, clock, have_ended| {
-        // A place that has become free just now is for who has waited longest.
+        // A place that has just become free goes to the client that has waited longest.
         let is_full = most.is_some_and(|most| group.task_count() >= most) || have_ended && has_candidates;
         if is_full || group.get(&id).is_some() {
             return (GroupChange::Nothing, Ok(None));
@@ -67,10 +67,10 @@ fn join(call: &mut WriteCall<'_>) -> Result<bool, ErrorReply> {
     Ok(token.inspect(|token| call.reply.integer(token.cast_signed())).is_some())
 }
 
-/// The `MAX` of a `GROUP.JOIN` that was found valid.
+/// The `MAX` option of an already validated `GROUP.JOIN`.
 pub fn members_max(args: Args<'_>) -> u64 {
     let option = (5..args.len()).step_by(2).rfind(|at| args.is(at - 1, "max"));
-    // Above the limit of every group, the command is tried and answers with that limit's error.
+    // If `MAX` exceeds the limit for all groups, the command is attempted, and fails with that limit's error.
     option.and_then(|at| within(args, at, 1, MEMBERS_MAX).ok()).unwrap_or(u64::MAX)
 }
 
@@ -87,7 +87,7 @@ fn beat(call: &mut WriteCall<'_>) -> CommandResult {
             return (GroupChange::Nothing, false);
         };
         let mut shares = MemberShares::of(&member);
-        // Nobody has seen a round that has not begun.
+        // A member cannot have seen a future round.
         let are_free = seen <= GroupHead::of(group).round && shares.let_go(seen);
         group.put(&Task { lease_end_ms: clock.lease_ms + lease_ms, extra: shares.encode(), ..member }, None);
         if are_free {
@@ -120,7 +120,7 @@ fn leave(call: &mut WriteCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Another number would put objects into other shares while members work on them.
+/// The share count can be set only once: changing it would move objects to other shares while members work on them.
 fn set(call: &mut WriteCall<'_>) -> CommandResult {
     if !call.args.is(2, "shares") {
         return Err(errors::SYNTAX.into());
@@ -166,7 +166,7 @@ fn wait(call: &mut WriteCall<'_>) -> Result<bool, ErrorReply> {
     Ok(is_next)
 }
 
-/// A `WAIT` that must not wait.
+/// The non-blocking form of `WAIT`.
 fn look(call: &mut ReadCall<'_>) -> CommandResult {
     match call.keyspace.round_of(FullKey::new(call.selection.database, call.args.get(1)), call.clock)? {
         round if round > within(call.args, 2, 0, ANY)? => call.reply.integer(round.cast_signed()),
@@ -175,12 +175,12 @@ fn look(call: &mut ReadCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// A member may be called `:1.5`, as no task may: so its name stands behind a sign.
+/// Member names get an `@` prefix, because they may be invalid as task names (such as `:1.5`).
 fn member_id(name: &[u8]) -> Option<TaskId> {
     (1..=NAME_BYTES_MAX).contains(&name.len()).then(|| TaskId::Name([b"@", name].concat().into()))
 }
 
-/// The member and the token of a request; none: nobody can have them.
+/// The member and fencing token of a request, or `None` if no member can have them.
 fn claim(args: Args<'_>) -> Result<Option<(TaskId, u64)>, ErrorReply> {
     Ok(member_id(args.get(2)).zip(u64::try_from(integer(args, 3)?).ok()))
 }

@@ -1,9 +1,9 @@
-//! Groups of workers: `GROUP.*`. Locks, semaphores and leaders are groups with a limit.
+//! Worker groups: `GROUP.*`. Locks, semaphores and leader election are groups with a member limit.
 //!
-//! A group is a queue of another kind. A member is a task that is taken as it is put, and gone when its lease ends. So tokens and lease time
-//! are [those of tasks](super::tasks).
+//! A group is stored as a queue. A member is a task that is taken on creation and removed when its lease expires. So fencing tokens and
+//! lease time work [as for tasks](super::tasks).
 //!
-//! Invariants: the round rises whenever members come or go, and only then; a group without members and shares is no key.
+//! Invariants: the round increases exactly when members join or leave; a group without members and shares has no key.
 
 mod commands;
 mod shares;
@@ -23,7 +23,7 @@ use crate::keyspace::value::{Queue, QueueHead, TaskLine, notes};
 use crate::protocol::errors;
 use crate::topology::{LogTime, Slot};
 
-/// What a group knows beside its members.
+/// A group's metadata.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct GroupHead {
     round: u64,
@@ -51,14 +51,14 @@ impl GroupHead {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum GroupChange {
     Nothing,
-    /// A member is another, and nobody has to hear of it.
+    /// A member's record changed, and no waiting client needs to be woken.
     Member,
-    /// Members have come or gone.
+    /// Members have joined or left.
     Round,
 }
 
 impl Keyspace {
-    /// Changes the group of a key, an empty one if it is not there. `change` is told whether leases have just ended.
+    /// Modifies the group at `key`, or an empty one if the key is missing. `change` is told whether any leases have just expired.
     fn edit_group<R>(
         &mut self,
         key: &[u8],
@@ -97,7 +97,7 @@ impl Keyspace {
         drop(self.edit_group(key, |_, _, _| (GroupChange::Nothing, ())));
     }
 
-    /// A group that is not there has had no round since its slot's last removal.
+    /// The group's current round. A missing group has had no round since the last removal in its slot.
     fn round_of(&self, key: FullKey<'_>, clock: LogTime) -> Result<u64, ErrorReply> {
         match self.live(key, clock) {
             Some(record) => Ok(GroupHead::of(group_of(record)?).round),
@@ -105,8 +105,8 @@ impl Keyspace {
         }
     }
 
-    /// The members of a group, to pass over candidates whose `MAX` they exhaust. Zero where every candidate has to be tried: below
-    /// feature level 2, and while a member's lease is over.
+    /// The member count, used to skip waiting candidates whose `MAX` is reached. Returns zero if every candidate must be tried: below
+    /// feature level 2, and while a member's lease has expired.
     pub(in crate::keyspace) fn places_taken(&self, key: FullKey<'_>) -> u64 {
         let group = self.queue_at(key, self.log_time).filter(|group| group.head().is_group && self.is_unbatched());
         let has_expired =

@@ -1,9 +1,9 @@
-//! Shares of work, divided among the members of a group by their weights, with the fewest moves.
+//! Rebalancing: divides shares of work among a group's members by weight, moving as few as possible.
 //!
-//! A share that is to move is left out of its holder's answers from a round on. It is free when the holder says that it has seen that round
-//! or a later one, or is no member any more. So no share ever has two owners, though answers are lost.
+//! From the round that revokes a share, replies to its holder omit it. The share becomes free when the holder confirms that it has seen
+//! that round or a later one, or stops being a member. So a share never has two owners, even if replies are lost.
 //!
-//! Invariant: shares are taken away only when a round begins. Else a holder might have said already that it has seen the round.
+//! Invariant: shares are revoked only when a round begins. Otherwise the holder might already have confirmed the round.
 
 use super::GroupHead;
 use crate::keyspace::value::{Queue, Task};
@@ -15,14 +15,14 @@ const LEAVING_BYTES: usize = 10;
 /// The shares of one member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberShares {
-    /// Those that it is told of, in order.
+    /// The shares assigned to the member, sorted.
     pub own: Vec<u16>,
-    /// Those that it may still be working on, each with the round from which on it is told not to.
+    /// Revoked shares that the member may still be working on, each with the round that revoked it.
     leaving: Vec<(u16, u64)>,
 }
 
 impl MemberShares {
-    /// As a member's task has it: `u16` how many are its own, these, then `u16 share | u64 round` of the others.
+    /// Decodes a member's `extra`: a `u16` count, that many own shares, and then `u16 share | u64 round` for each revoked share.
     pub fn of(member: &Task) -> Self {
         let (count, rest) = member.extra.split_first_chunk().unwrap_or((&[0; 2], &[]));
         let (own, leaving) = rest.split_at(rest.len().min(2 * usize::from(u16::from_le_bytes(*count))));
@@ -45,13 +45,13 @@ impl MemberShares {
         own.chain(leaving).collect()
     }
 
-    /// The member has seen this round, and has stopped with what it lacked there. Returns whether shares are free now.
+    /// Frees the shares revoked up to round `seen`, which the member has confirmed. Returns whether any were freed.
     pub fn let_go(&mut self, seen: u64) -> bool {
         self.leaving.extract_if(.., |(_, round)| *round <= seen).count() > 0
     }
 }
 
-/// Gives free shares to those who have too few. When a round begins, those who have too many are told to stop with some.
+/// Assigns free shares to members below their quota. When a round begins, also revokes shares from members above their quota.
 pub fn divide(group: &mut Queue, is_new_round: bool) {
     let GroupHead { round, shares } = GroupHead::of(group);
     if shares == 0 {
@@ -73,7 +73,7 @@ pub fn divide(group: &mut Queue, is_new_round: bool) {
     }
     let mut free = (0..shares).filter(|share| is_free[usize::from(*share)]);
     for ((member, mut holding), quota) in members.into_iter().zip(quotas) {
-        // What it has not let go of yet need not move.
+        // Prefer shares that the member has not released yet, since they need not move.
         while holding.own.len() < quota
             && let Some(share) = holding.leaving.pop().map(|(share, _)| share).or_else(|| free.next())
         {
@@ -87,7 +87,7 @@ pub fn divide(group: &mut Queue, is_new_round: bool) {
     }
 }
 
-/// How many each is to have: its weight's part, rounded down or up. Up for those first who have so many already.
+/// Each member's quota: its weighted fraction, rounded down or up. Members that already hold the higher count are rounded up first.
 fn quotas(members: &[(Task, MemberShares)], shares: u64) -> Vec<usize> {
     let total = members.iter().map(|(member, _)| u64::from(member.priority)).sum::<u64>().max(1);
     let part = |at: usize| shares * u64::from(members[at].0.priority);

@@ -1,4 +1,4 @@
-//! HSET, HGET and their relatives: fields that the client names.
+//! HSET, HGET and other commands on individual fields.
 
 use super::{changed, hash_of};
 use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Write, WriteCall};
@@ -7,7 +7,7 @@ use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{FieldExpiry, Hash};
 use crate::protocol::errors;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("hset", Write(hset)),
     ("hmset", Write(hmset)),
@@ -19,7 +19,7 @@ pub const COMMANDS: Commands = &[
     ("hstrlen", Read(hstrlen)),
 ];
 
-/// Sets the pairs of the arguments; how many fields are new.
+/// Sets the field-value pairs in the arguments. Returns how many fields are new.
 fn set_pairs(call: &mut WriteCall<'_>, name: &str) -> Result<usize, ErrorReply> {
     let (args, now_ms, order) = (call.args, call.now_ms(), call.item_order());
     if args.len() % 2 == 1 {

@@ -7,14 +7,14 @@ use crate::keyspace::value::{FieldExpiry, Hash};
 use crate::protocol::errors;
 use crate::protocol::numbers::{LongDouble, format_float, parse_float, parse_i64};
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("hincrby", Write(hincrby)), ("hincrbyfloat", Write(hincrbyfloat))];
 
 const NOT_AN_INTEGER: &str = "ERR hash value is not an integer";
 const NOT_A_FLOAT: &str = "ERR hash value is not a float";
 const NOT_FINITE: &str = "ERR value is NaN or Infinity";
 
-/// What the field holds, read as a number, or `zero` if it is absent.
+/// The field's value parsed as a number, or `zero` if the field is absent.
 fn number<T>(
     call: &WriteCall<'_>,
     zero: T,

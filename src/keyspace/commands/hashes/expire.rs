@@ -1,4 +1,4 @@
-//! HEXPIRE, HTTL, HPERSIST and their relatives: when fields expire.
+//! Field expiry: HEXPIRE, HTTL, HPERSIST and their variants.
 
 use super::super::keys::Conditions;
 use super::super::strings::{GivenTime, TimeUnit};
@@ -9,7 +9,7 @@ use crate::keyspace::store::record::ExpireAt;
 use crate::keyspace::value::Hash;
 use crate::protocol::errors;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("hexpire", Write(|call| hexpire(call, "hexpire", TimeUnit::Seconds, false))),
     ("hpexpire", Write(|call| hexpire(call, "hpexpire", TimeUnit::Milliseconds, false))),
@@ -22,7 +22,7 @@ pub const COMMANDS: Commands = &[
     ("hpexpiretime", Read(|call| httl(call, TimeUnit::Milliseconds, true))),
 ];
 
-// What is said of each field.
+// The per-field reply codes.
 const ABSENT: i64 = -2;
 const WITHOUT_EXPIRY: i64 = -1;
 const REFUSED: i64 = 0;
@@ -104,7 +104,7 @@ fn httl(call: &mut ReadCall<'_>, unit: TimeUnit, absolute: bool) -> CommandResul
     if !call.args.is(2, "fields") {
         return Err(errors::SYNTAX.into());
     }
-    // Here a wrong number is said to be one of syntax.
+    // These commands report a wrong field count as a syntax error.
     let first = fields_from(call.args, Some(2), 1).map_err(|error| match error == FIELD_COUNT.into() {
         true => errors::SYNTAX.into(),
         false => error,

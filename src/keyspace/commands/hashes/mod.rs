@@ -1,9 +1,7 @@
-//! Commands on hashes. Replies and the order of their checks are those of Redis 7.2, and of Valkey 9.1 where fields have
-//! expiries, which Redis 7.2 does not know.
+//! Hash commands. Replies and the order of validation match Redis 7.2, or Valkey 9.1 for field expiry, which Redis 7.2 lacks.
 //!
-//! Invariant: no command sees a field that is expired at its time. Some of them are removed before a write begins
-//! ([`Keyspace::remove_if_expired`](crate::keyspace::store::Keyspace)), the others are still there, so every command says when it
-//! lives.
+//! Invariant: no command sees a field that has expired at the command's time. Only some expired fields are removed before a write
+//! ([`Keyspace::remove_if_expired`](crate::keyspace::store::Keyspace)), so every command passes its current time to the hash.
 
 mod basic;
 mod counter;
@@ -20,16 +18,16 @@ use crate::keyspace::apply::events::EventClass;
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::Hash;
 
-/// The commands of every file here.
+/// The command handlers of all submodules.
 pub const COMMANDS: &[Commands] =
     &[basic::COMMANDS, counter::COMMANDS, expire::COMMANDS, random::COMMANDS, timed::COMMANDS, whole::COMMANDS];
 
-/// The hash of a command that reads.
+/// The hash at the key of a read command.
 fn hash_of<'a>(call: &ReadCall<'a>) -> Result<Option<&'a Hash>, ErrorReply> {
     call.collection(call.args.get(1))
 }
 
-/// Raises the event of fields whose expiry was set to this time, or taken away.
+/// Raises the keyspace event for fields whose expiry was set to `at_ms`, or removed.
 fn notify_expiry(call: &mut WriteCall<'_>, at_ms: Option<u64>) {
     let event = match at_ms {
         Some(at_ms) if at_ms <= call.now_ms() => "hexpired",

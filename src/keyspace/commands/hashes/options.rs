@@ -1,4 +1,4 @@
-//! What the commands on expiring fields are given: a time, conditions, and the fields behind their number.
+//! Arguments of the field expiry commands: a time, conditions, and a counted list of fields.
 
 use super::super::strings::{ExpiryOption, GivenTime, TimeUnit};
 use crate::keyspace::apply::call::{CommandResult, ErrorReply, Word, integer};
@@ -7,11 +7,11 @@ use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
 
-/// The number of fields is not that of the fields that follow.
+/// The error for a field count that does not match the fields that follow.
 pub const FIELD_COUNT: &str = "ERR numfields should be greater than 0 and match the provided number of fields";
 
-/// Where the fields begin that the arguments name after FIELDS and their number, each with `width` arguments; FIELDS is
-/// at `at`, or absent.
+/// Validates the count after the FIELDS keyword, which is at `at` if present, and returns the position of the first field. Each field
+/// takes `width` arguments.
 pub fn fields_from(args: Args<'_>, at: Option<usize>, width: usize) -> Result<usize, ErrorReply> {
     let at = at.ok_or(FIELD_COUNT)?;
     let count = integer(args, at + 1)?;
@@ -21,12 +21,12 @@ pub fn fields_from(args: Args<'_>, at: Option<usize>, width: usize) -> Result<us
     if fits { Ok(first) } else { Err(FIELD_COUNT.into()) }
 }
 
-/// Where FIELDS is, from `from` on; not the last argument.
+/// The position of the FIELDS keyword, searching from `from` and excluding the last argument.
 pub fn fields_word(args: Args<'_>, from: usize) -> Option<usize> {
     (from..args.len() - 1).find(|&at| args.is(at, "fields"))
 }
 
-/// The point in time that is meant, in milliseconds; it may be over.
+/// Resolves a given time to a deadline in milliseconds, which may be in the past.
 pub fn deadline(given: GivenTime<'_>, time: SlotTime, command: &str) -> Result<u64, ErrorReply> {
     let number = parse_i64(given.text).ok_or(errors::NOT_AN_INTEGER)?;
     let factor = if given.unit == TimeUnit::Seconds { 1000 } else { 1 };
@@ -36,10 +36,10 @@ pub fn deadline(given: GivenTime<'_>, time: SlotTime, command: &str) -> Result<u
     Ok(at.ok_or_else(|| errors::invalid_expire(command))?.max(0).cast_unsigned())
 }
 
-/// A condition on what is there before HSETEX sets anything.
+/// A precondition on existence that HSETEX checks before it sets anything.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Presence {
-    /// None.
+    /// No condition.
     #[default]
     Any,
     /// NX, FNX.
@@ -48,14 +48,14 @@ pub enum Presence {
     There,
 }
 
-/// The options of HSETEX, or of HGETEX, which has those about expiry only.
+/// The options of HSETEX, or of HGETEX, which has only the expiry options.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TimedOptions<'a> {
-    /// NX or XX: of the key.
+    /// NX or XX, which apply to the key.
     pub key: Presence,
-    /// FNX or FXX: of every field.
+    /// FNX or FXX, which apply to every field.
     pub fields: Presence,
-    /// The rest.
+    /// The expiry option.
     pub expiry: ExpiryOption<'a>,
 }
 
@@ -87,7 +87,7 @@ impl<'a> TimedOptions<'a> {
         Ok(options)
     }
 
-    /// Takes EX and the like. The same option may come again, another may not.
+    /// Parses EX and similar options. The same option may be repeated, but different ones conflict.
     fn give_time(&mut self, word: &[u8], text: Option<&'a [u8]>) -> CommandResult {
         let (unit, absolute) = GivenTime::form(word).ok_or(errors::SYNTAX)?;
         let fits = match self.expiry {

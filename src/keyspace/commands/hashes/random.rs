@@ -8,10 +8,10 @@ use crate::keyspace::random::Random;
 use crate::keyspace::value::{Field, Hash};
 use crate::protocol::errors;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("hrandfield", Read(hrandfield))];
 
-/// Fewer live fields than one in so many are counted through before any is drawn.
+/// If fewer than one in this many fields is live, the live ones are listed before sampling.
 const LIVE_SHARE_MIN: usize = 8;
 const COUNT_RANGE: &str = "ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807";
 
@@ -67,7 +67,7 @@ fn many(call: &mut ReadCall<'_>, count: i64, with_values: bool) -> CommandResult
     if count < 0 {
         (0..wanted).filter_map(|_| draw.next(&mut random)).for_each(|(_, field)| reply(field));
     } else if total * 3 > live {
-        // Every field is taken with the chance that leaves as many as are still wanted.
+        // Selection sampling: take each field with probability `missing / left`.
         let (mut left, mut missing) = (live, total);
         for field in hash.iter_live(call.time.now_ms) {
             if random.below(left) < missing {
@@ -88,16 +88,16 @@ fn many(call: &mut ReadCall<'_>, count: i64, with_values: bool) -> CommandResult
     Ok(())
 }
 
-/// Draws from the fields of a hash that are not expired, each as likely as the other.
+/// Samples uniformly from the unexpired fields of a hash.
 struct Draw<'a> {
     hash: &'a Hash,
     now_ms: u64,
-    /// The indexes of those, if they are few among the others.
+    /// The indexes of the live fields, if they are a small minority.
     live: Option<Vec<usize>>,
 }
 
 impl<'a> Draw<'a> {
-    /// None: there is nothing to draw.
+    /// Returns `None` if there are no live fields.
     fn new(hash: &'a Hash, now_ms: u64) -> Option<Self> {
         let count = hash.live_len(now_ms);
         let few = count < hash.len() / LIVE_SHARE_MIN;

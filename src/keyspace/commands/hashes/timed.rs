@@ -1,4 +1,4 @@
-//! HSETEX, HGETEX and HGETDEL: fields are set or read, and their expiry is given, or they are gone afterwards.
+//! HSETEX, HGETEX and HGETDEL: set or read fields, and also change their expiry or delete them.
 
 use super::super::strings::ExpiryOption;
 use super::options::{Presence, TimedOptions, deadline, fields_from, fields_word};
@@ -10,7 +10,7 @@ use crate::keyspace::value::{FieldExpiry, Hash};
 use crate::protocol::errors;
 use crate::protocol::resp::reply::ReplyWriter;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("hgetex", Write(hgetex)), ("hsetex", Write(hsetex)), ("hgetdel", Write(hgetdel))];
 
 fn hsetex(call: &mut WriteCall<'_>) -> CommandResult {
@@ -41,7 +41,7 @@ fn hsetex(call: &mut WriteCall<'_>) -> CommandResult {
     };
     call.keyspace.edit_collection(key, |hash: &mut Hash| {
         if at.is_some_and(|at| at <= now_ms) {
-            // What would expire at once is not set, and what was there is gone.
+            // Fields that would expire immediately are not set, and their old values are removed.
             let removed = names().filter(|name| hash.remove(name)).count();
             return (changed(removed > 0), ());
         }
@@ -122,7 +122,7 @@ fn hgetdel(call: &mut WriteCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Replies with a field's value; whether it has an expiry, if it is there.
+/// Replies with a field's value. Returns whether it has an expiry, or `None` if it is absent.
 fn reply_field(reply: &mut ReplyWriter<'_>, hash: &Hash, name: &[u8], now_ms: u64) -> Option<bool> {
     let field = hash.live(name, now_ms);
     match field {

@@ -6,7 +6,7 @@ use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Read, Re
 use crate::keyspace::apply::events::EventClass;
 use crate::keyspace::value::Text;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("pfadd", Write(pfadd)), ("pfmerge", Write(pfmerge)), ("pfcount", Read(pfcount))];
 
 fn pfadd(call: &mut WriteCall<'_>) -> CommandResult {
@@ -16,7 +16,7 @@ fn pfadd(call: &mut WriteCall<'_>) -> CommandResult {
     let (is_new, is_dense) = (stored.is_none(), stored.as_ref().is_some_and(Sketch::is_dense));
     let mut sketch = stored.unwrap_or_else(Sketch::empty);
     sketch.bound_runs();
-    // Most elements change nothing, and then nothing is copied.
+    // Most elements change no register, so avoid copying the sketch for them.
     let mut all = args.from(2).map(Observation::of);
     let first = all.find(|seen| !sketch.covers(*seen));
     let changes = is_new || first.is_some();
@@ -63,7 +63,7 @@ fn pfmerge(call: &mut WriteCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Raises `ranks` to those of all these sketches; whether one of them is dense.
+/// Merges all these sketches into `ranks`. Returns whether any of them is dense.
 fn unite<'a>(
     texts: impl Iterator<Item = Result<Option<&'a Text>, ErrorReply>>,
     ranks: &mut Ranks,

@@ -1,16 +1,16 @@
-//! PFDEBUG and PFSELFTEST, by which Redis's own tests look inside.
+//! PFDEBUG and PFSELFTEST, which Redis's own tests use to inspect sketches.
 
 use super::registers::{Observation, REGISTERS};
 use super::sketch::{DENSE_BYTES, Sketch};
 use super::sparse::RankRun;
 use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Word, Write, WriteCall};
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("pfdebug", Write(pfdebug))];
 
 const NO_KEY: &str = "ERR The specified key does not exist";
 const NOT_SPARSE: &str = "ERR HLL encoding is not sparse";
-/// Of a subcommand that is quoted in an error.
+/// How much of a subcommand an error quotes.
 const QUOTED_BYTES_MAX: usize = 128;
 
 fn pfdebug(call: &mut WriteCall<'_>) -> CommandResult {
@@ -56,10 +56,10 @@ fn describe(run: RankRun) -> String {
     }
 }
 
-/// PFSELFTEST: whether both encodings count alike, and within six standard errors. It takes a few milliseconds.
+/// PFSELFTEST: checks that both encodings give the same count, within six standard errors. It takes a few milliseconds.
 ///
 /// # Errors
-/// What a client is told.
+/// The error message for the client.
 pub fn test_hyperloglog() -> Result<(), String> {
     let (mut sparse, mut dense, mut added) = (Sketch::empty(), Sketch::empty(), 0);
     dense.make_dense();

@@ -1,8 +1,8 @@
-//! Registers of six bits each, the lowest bits first: four in three bytes.
+//! The dense encoding: six bits per register, lowest bits first, so four registers take three bytes.
 
 use super::registers::{Observation, REGISTERS};
 
-/// What all registers take.
+/// The size of all registers.
 pub const BYTES: usize = REGISTERS / 4 * 3;
 
 const fn word_of(bytes: [u8; 3]) -> u32 {
@@ -23,7 +23,7 @@ pub fn ranks(bytes: &[u8]) -> impl Iterator<Item = u8> {
     bytes.as_chunks().0.iter().flat_map(|four| [0, 1, 2, 3].map(|place| rank_in(word_of(*four), place)))
 }
 
-/// Gives a register this rank, unless it has as much.
+/// Raises a register to at least this rank.
 pub fn raise(bytes: &mut [u8], Observation { index, rank }: Observation) {
     let (four, place) = (&mut bytes.as_chunks_mut().0[index / 4], index % 4);
     let word = word_of(*four);

@@ -1,11 +1,11 @@
 //! HyperLogLog: a string that counts distinct elements in 12 KiB at most, with a standard error of 0.81%.
 //!
-//! The string is a *sketch* in Redis's own bytes, so `GET` and `SET` carry it from one to the other. Any client can write any string, so
-//! a sketch is checked whole before it is used.
+//! The string is a *sketch* in Redis's own format, so `GET` and `SET` can copy it between Redis and Pontoon. Any client can write any
+//! string, so a sketch is fully validated before use.
 //!
-//! Deliberately absent: `PFCOUNT` is a read, so it does not keep its result in the sketch as Redis's does.
+//! Deliberate difference from Redis: `PFCOUNT` is a read, so it does not cache its result in the sketch.
 //!
-//! From the ground up: `registers` < `dense`, `sparse` < `sketch` < `commands`, `debug`.
+//! The layers, from the bottom: `registers`; `dense` and `sparse`; `sketch`; `commands` and `debug`.
 
 mod commands;
 mod debug;
@@ -21,5 +21,5 @@ pub use sketch::sparse_bytes;
 
 use crate::keyspace::apply::call::Commands;
 
-/// The commands of every file here.
+/// The command handlers of all submodules.
 pub const COMMANDS: &[Commands] = &[commands::COMMANDS, debug::COMMANDS];

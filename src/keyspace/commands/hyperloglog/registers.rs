@@ -1,9 +1,9 @@
-//! What an element does to the registers, and what they say of the number of elements.
+//! Maps elements to registers, and estimates the cardinality from the registers.
 //!
 //! The estimator is the improved raw one of Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog sketches" (2017). It needs
 //! only operations that IEEE 754 rounds exactly, so all replicas agree.
 
-/// So many bits of a hash choose the register.
+/// How many bits of a hash select the register.
 const INDEX_BITS: u32 = 14;
 /// How many registers there are.
 pub const REGISTERS: usize = 1 << INDEX_BITS;
@@ -11,7 +11,7 @@ pub const REGISTERS: usize = 1 << INDEX_BITS;
 const RANK_MAX: usize = (u64::BITS - INDEX_BITS + 1) as usize;
 /// 1 / (2 ln 2).
 const ALPHA: f64 = 0.721_347_520_444_481_7;
-/// Redis's.
+/// The hash seed that Redis uses.
 const SEED: u64 = 0xadc8_3b19;
 
 /// All registers, a byte each.
@@ -19,17 +19,17 @@ pub type Ranks = [u8; REGISTERS];
 /// How many registers have each rank that six bits can hold.
 pub type RankCounts = [u32; 64];
 
-/// A register is to have this rank at least.
+/// The effect of one element: a register must have at least this rank.
 #[derive(Clone, Copy, Debug)]
 pub struct Observation {
-    /// Which register.
+    /// The register's index.
     pub index: usize,
-    /// One more than the zeros that the rest of the hash ends with.
+    /// The number of trailing zeros in the rest of the hash, plus one.
     pub rank: u8,
 }
 
 impl Observation {
-    /// What an element says.
+    /// Hashes an element.
     pub fn of(element: &[u8]) -> Self {
         let hash = murmur_64a(element);
         let rest = hash >> INDEX_BITS | 1 << (RANK_MAX - 1);
@@ -37,14 +37,14 @@ impl Observation {
     }
 }
 
-/// Counts ranks.
+/// Builds a histogram of the ranks.
 pub fn count_ranks(ranks: impl Iterator<Item = u8>) -> RankCounts {
     let mut counts = [0; 64];
     ranks.for_each(|rank| counts[usize::from(rank & 63)] += 1);
     counts
 }
 
-/// How many distinct elements there were, probably.
+/// Estimates the number of distinct elements.
 pub fn estimate(counts: &RankCounts) -> i64 {
     let all = REGISTERS as f64;
     let full = all * tau((all - f64::from(counts[RANK_MAX])) / all);
@@ -52,7 +52,7 @@ pub fn estimate(counts: &RankCounts) -> i64 {
     (ALPHA * all * all / (sum + all * sigma(f64::from(counts[0]) / all))).round() as i64
 }
 
-/// The correction for this share of empty registers.
+/// The correction for this fraction of empty registers.
 fn sigma(mut share: f64) -> f64 {
     if share == 1.0 {
         return f64::INFINITY;
@@ -68,7 +68,7 @@ fn sigma(mut share: f64) -> f64 {
     }
 }
 
-/// The correction for this share of registers that are not full.
+/// The correction for this fraction of registers that are not full.
 fn tau(mut share: f64) -> f64 {
     if share == 0.0 || share == 1.0 {
         return 0.0;

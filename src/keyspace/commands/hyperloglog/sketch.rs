@@ -1,4 +1,4 @@
-//! The string of a HyperLogLog: `HYLL`, a byte for the encoding, three unused, a cached count of eight, and the registers.
+//! The string format of a HyperLogLog: `HYLL`, an encoding byte, three unused bytes, an eight-byte cached count, and the registers.
 
 use std::borrow::Cow;
 
@@ -17,26 +17,26 @@ const DENSE: u8 = 0;
 const SPARSE: u8 = 1;
 const COUNT_AT: usize = 8;
 const HEAD_BYTES: usize = 16;
-/// In the last byte of the head: the cached count is out of date.
+/// A flag in the header's last byte: the cached count is out of date.
 const STALE: u8 = 0x80;
 /// Redis's default of `hll-sparse-max-bytes`.
 const SPARSE_BYTES_MAX: usize = 3000;
 /// The length of a dense sketch.
 pub const DENSE_BYTES: usize = HEAD_BYTES + dense::BYTES;
 
-/// Bytes that were found to be a whole sketch.
+/// A validated sketch.
 #[derive(Clone, Debug)]
 pub struct Sketch<'a>(Cow<'a, [u8]>);
 
 impl<'a> Sketch<'a> {
-    /// One without elements.
+    /// A sketch without elements.
     pub fn empty() -> Self {
         const EMPTY: [u8; HEAD_BYTES + 2] =
             [b'H', b'Y', b'L', b'L', SPARSE, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, sparse::EMPTY[0], sparse::EMPTY[1]];
         Self(Cow::Borrowed(&EMPTY))
     }
 
-    /// The sketch that a string is.
+    /// Validates a string as a sketch.
     pub fn of(text: &'a Text) -> Result<Self, ErrorReply> {
         let sketch = Self(text.as_bytes());
         match encoding(&sketch.0) {
@@ -47,23 +47,23 @@ impl<'a> Sketch<'a> {
         }
     }
 
-    /// Whether each register has its own bits.
+    /// Whether it uses the dense encoding.
     pub fn is_dense(&self) -> bool {
         self.0[ENCODING_AT] == DENSE
     }
 
-    /// Its runs; none if it is dense.
+    /// The runs of a sparse sketch. Empty for a dense one.
     pub fn runs(&self) -> impl Iterator<Item = RankRun> {
         sparse::runs(if self.is_dense() { &[] } else { self.registers() })
     }
 
-    /// Whether it has seen as much already.
+    /// Whether the register already has at least the observed rank.
     pub fn covers(&self, seen: Observation) -> bool {
         let get = if self.is_dense() { dense::get } else { sparse::get };
         get(self.registers(), seen.index) >= seen.rank
     }
 
-    /// How many distinct elements it has seen, probably.
+    /// The estimated number of distinct elements.
     pub fn count(&self) -> i64 {
         if self.0[HEAD_BYTES - 1] & STALE == 0 {
             return i64::from_le_bytes(self.0[COUNT_AT..HEAD_BYTES].try_into().expect("eight bytes"));
@@ -76,7 +76,7 @@ impl<'a> Sketch<'a> {
         estimate(&counts)
     }
 
-    /// Raises `ranks` to its own.
+    /// Merges this sketch's registers into `ranks`.
     pub fn unite_into(&self, ranks: &mut Ranks) {
         if self.is_dense() {
             dense::ranks(self.registers()).enumerate().for_each(|(at, own)| ranks[at] = own.max(ranks[at]));
@@ -86,20 +86,20 @@ impl<'a> Sketch<'a> {
         }
     }
 
-    /// Takes in what elements say.
+    /// Adds the observations of some elements.
     pub fn add(&mut self, all: impl Iterator<Item = Observation>) {
         all.for_each(|seen| self.raise(&mut RunStart::default(), seen));
         self.0.to_mut()[HEAD_BYTES - 1] |= STALE;
     }
 
-    /// Raises its ranks to these.
+    /// Merges `ranks` into this sketch.
     pub fn merge(&mut self, ranks: &Ranks) {
         let (mut from, ranked) = (RunStart::default(), ranks.iter().enumerate().filter(|(_, rank)| **rank > 0));
         ranked.for_each(|(index, &rank)| self.raise(&mut from, Observation { index, rank }));
         self.0.to_mut()[HEAD_BYTES - 1] |= STALE;
     }
 
-    /// Gives each register its own bits.
+    /// Converts to the dense encoding.
     pub fn make_dense(&mut self) {
         if self.is_dense() {
             return;
@@ -115,14 +115,14 @@ impl<'a> Sketch<'a> {
         self.0 = Cow::Owned(bytes);
     }
 
-    /// Makes one dense that is longer than we would have let it grow: each element has to pass its runs.
+    /// Converts an oversized sparse sketch to the dense encoding, because each added element has to scan the runs.
     pub fn bound_runs(&mut self) {
         if self.0.len() > SPARSE_BYTES_MAX {
             self.make_dense();
         }
     }
 
-    /// As the new string of a key. Runs shift and shrink, which no change of a string in place may do.
+    /// Converts to a new string for the key. Runs shift and shrink, which an in-place edit of a string must not do.
     pub fn into_text(self) -> Text {
         Text::raw(self.0.into_owned())
     }
@@ -139,13 +139,13 @@ impl<'a> Sketch<'a> {
     }
 }
 
-/// As [`Sketch::add`], in the bytes of a dense sketch where they are.
+/// Like [`Sketch::add`], but modifies the bytes of a dense sketch in place.
 pub fn add_in_place(bytes: &mut [u8], all: impl Iterator<Item = Observation>) {
     all.for_each(|seen| dense::raise(&mut bytes[HEAD_BYTES..], seen));
     bytes[HEAD_BYTES - 1] |= STALE;
 }
 
-/// How many bytes of runs an element may have to pass when `added` elements go into this value; none: the key is not there.
+/// How many bytes of runs each element may have to scan when `added` elements are added to `value` (`None` for a missing key).
 pub fn sparse_bytes(value: Option<&Value>, added: usize) -> usize {
     let grown = |length: usize| length.max(SPARSE_BYTES_MAX.min(length + 3 * added));
     match value {

@@ -1,4 +1,4 @@
-//! Registers as runs of the same rank, for sketches of few elements.
+//! The sparse encoding: run-length encoded registers, for sketches with few elements.
 //!
 //! | bits | run |
 //! | --- | --- |
@@ -6,7 +6,7 @@
 //! | `01llllll llllllll` | 1 to 16,384 empty ones |
 //! | `1rrrrrll` | 1 to 4 of a rank from 1 to 32 |
 //!
-//! The same registers can be written in many ways. Runs are split and joined where Redis does it, so the bytes are Redis's.
+//! The same registers have many valid encodings. Runs are split and joined exactly as in Redis, so that the bytes match.
 
 use super::registers::{Observation, REGISTERS};
 
@@ -15,13 +15,13 @@ pub const EMPTY: [u8; 2] = [0x7f, 0xff];
 const RANK_MAX: u8 = 32;
 const RANKED_LENGTH_MAX: usize = 4;
 const SHORT_LENGTH_MAX: usize = 64;
-/// So many runs are looked at after a change, to be joined with the next.
+/// How many runs are checked after a change for merging with their successor.
 const JOINS_TRIED: usize = 5;
 
-/// Registers of one rank.
+/// Consecutive registers with the same rank.
 #[derive(Clone, Copy, Debug)]
 pub struct RankRun {
-    /// Where it is.
+    /// Where the run begins.
     pub start: RunStart,
     /// Zero if they are empty.
     pub rank: u8,
@@ -39,7 +39,7 @@ pub struct RunStart {
     pub index: usize,
 }
 
-/// The runs cannot hold the rank, or would take too many bytes.
+/// The sparse encoding cannot hold the rank, or would become too large.
 #[derive(Clone, Copy, Debug)]
 pub struct Outgrown;
 
@@ -68,7 +68,7 @@ fn runs_from(bytes: &[u8], start: RunStart) -> impl Iterator<Item = RankRun> {
     std::iter::successors(RankRun::at(bytes, start), |run| RankRun::at(bytes, run.end()))
 }
 
-/// Whether the bytes are runs of all registers, and nothing else.
+/// Whether the bytes are runs that cover exactly all registers.
 pub fn is_whole(bytes: &[u8]) -> bool {
     let end = runs(bytes).map(RankRun::end).find(|end| end.index >= REGISTERS);
     end.is_some_and(|end| end.index == REGISTERS && end.offset == bytes.len())
@@ -79,9 +79,9 @@ pub fn get(bytes: &[u8], index: usize) -> u8 {
     runs(bytes).find(|run| index < run.end().index).map_or(0, |run| run.rank)
 }
 
-/// Gives a register this rank, unless it has as much. The runs are whole, and begin at `runs_at` in `bytes`.
+/// Raises a register to at least this rank. The runs must be valid, and begin at `runs_at` in `bytes`.
 ///
-/// The search begins at `from`, which is left at a place that will do for any later register: a merge passes the runs once.
+/// The search starts at `from`, which is updated to a valid start for any later register. So a merge scans the runs only once.
 pub fn raise(
     bytes: &mut Vec<u8>,
     runs_at: usize,
@@ -123,7 +123,7 @@ fn encode(rank: u8, length: usize) -> impl Iterator<Item = u8> + Clone {
     bytes.into_iter().take(count)
 }
 
-/// Joins neighbours of the same rank, from this offset on.
+/// Joins adjacent runs of the same rank, starting at `offset`.
 fn join(bytes: &mut Vec<u8>, mut offset: usize) {
     for _ in 0..JOINS_TRIED {
         let Some(run) = RankRun::at(bytes, RunStart { offset, index: 0 }) else { return };

@@ -1,4 +1,4 @@
-//! DUMP and RESTORE: a value to and from another server (see `rdb`).
+//! DUMP and RESTORE, which transfer values between servers (see `rdb`).
 
 use crate::keyspace::apply::call::{
     CommandResult, Commands, ErrorReply, Read, ReadCall, Word, Write, WriteCall, integer,
@@ -14,11 +14,11 @@ use crate::protocol::errors;
 use crate::protocol::resp::request::Args;
 use crate::topology::{EvictionPolicy, Level};
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands =
     &[("restore", Write(restore)), ("restore-asking", Write(restore)), ("dump", Read(dump_key))];
 
-/// The level from which on values of Redis 7.4 and later are taken.
+/// The feature level from which payloads of Redis 7.4 and later are accepted.
 const TRANSLATED_FROM: Level = Level(1);
 
 const NO_FORM: &str = "ERR DUMP has no form for queues and groups: use COPY, or a backup";
@@ -29,7 +29,6 @@ const INVALID_FREQUENCY: &str = "ERR Invalid FREQ value, must be >= 0 and <= 255
 const BAD_FOOTER: &str = "ERR DUMP payload version or checksum are wrong";
 const BAD_FORMAT: &str = "ERR Bad data format";
 
-/// DUMP.
 fn dump_key(call: &mut ReadCall<'_>) -> CommandResult {
     match call.find(call.args.get(1)) {
         Some(record) if matches!(record.value, Value::Queue(_)) => return Err(NO_FORM.into()),
@@ -75,7 +74,7 @@ impl Options {
         Ok(options)
     }
 
-    /// As in Redis, only that of the two options counts which the policy goes by.
+    /// As in Redis, only the option that the eviction policy uses (FREQ or IDLETIME) has an effect.
     fn stamp(self, policy: EvictionPolicy, now_ms: u64) -> Stamp {
         match (self.frequency, self.idle_seconds) {
             (Some(frequency), _) if policy.is_lfu() => Stamp::counted(now_ms, frequency),
@@ -85,7 +84,7 @@ impl Options {
     }
 }
 
-/// RESTORE. What the bytes are is judged here, where the entry is applied, so that all replicas judge alike.
+/// The payload is validated here, when the entry is applied, so that all replicas reach the same result.
 fn restore(call: &mut WriteCall<'_>) -> CommandResult {
     let options = Options::parse(call.args)?;
     let (key, time) = (call.args.get(1), call.time);
@@ -95,7 +94,7 @@ fn restore(call: &mut WriteCall<'_>) -> CommandResult {
     let ttl = u64::try_from(integer(call.args, 2)?).map_err(|_| INVALID_TTL)?;
     let expire_at = match ttl {
         0 => None,
-        // Neither number is above the half of its range; their sum may be.
+        // Each number fits in an `i64`, but their sum may not.
         ttl => ExpireAt::new(ttl.saturating_add_signed(time.origin_ms(options.absolute)).max(1)),
     };
     if expire_at.is_some_and(|at| i64::try_from(at.get()).is_err()) {
@@ -127,7 +126,7 @@ fn value_of(payload: &[u8], string_bytes_max: usize, level: Level) -> Result<Val
     decode(unseal(&payload)?, string_bytes_max, level)
 }
 
-/// A value whose fields expire at dates, without those that are expired; none: nothing is left of it.
+/// Converts field expiries from wall-clock time to the slot's time, and drops expired fields. Returns `None` if nothing is left.
 fn live(mut value: Value, time: SlotTime) -> Option<Value> {
     let now_ms = time.now_ms;
     if time.distance_ms != 0 {

@@ -1,4 +1,4 @@
-//! EXPIRE, TTL and their relatives.
+//! EXPIRE, TTL and their variants.
 
 use crate::keyspace::apply::call::{
     CommandResult, Commands, ErrorReply, Read, ReadCall, Word, Write, WriteCall, integer,
@@ -7,7 +7,7 @@ use crate::keyspace::apply::events::EventClass;
 use crate::keyspace::store::record::ExpireAt;
 use crate::protocol::errors;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("expire", Write(|call| expire(call, EXPIRE))),
     ("pexpire", Write(|call| expire(call, PEXPIRE))),
@@ -28,13 +28,9 @@ struct ExpireForm {
     absolute: bool,
 }
 
-/// EXPIRE.
 const EXPIRE: ExpireForm = ExpireForm { name: "expire", seconds: true, absolute: false };
-/// PEXPIRE.
 const PEXPIRE: ExpireForm = ExpireForm { name: "pexpire", seconds: false, absolute: false };
-/// EXPIREAT.
 const EXPIREAT: ExpireForm = ExpireForm { name: "expireat", seconds: true, absolute: true };
-/// PEXPIREAT.
 const PEXPIREAT: ExpireForm = ExpireForm { name: "pexpireat", seconds: false, absolute: true };
 
 /// How a command of the TTL family gives its time.
@@ -44,13 +40,9 @@ struct TtlForm {
     absolute: bool,
 }
 
-/// TTL.
 const TTL: TtlForm = TtlForm { seconds: true, absolute: false };
-/// PTTL.
 const PTTL: TtlForm = TtlForm { seconds: false, absolute: false };
-/// EXPIRETIME.
 const EXPIRETIME: TtlForm = TtlForm { seconds: true, absolute: true };
-/// PEXPIRETIME.
 const PEXPIRETIME: TtlForm = TtlForm { seconds: false, absolute: true };
 
 /// Under which conditions an expiry is set.
@@ -63,7 +55,7 @@ pub struct Conditions {
 }
 
 impl Conditions {
-    /// The conditions that these words are.
+    /// Parses the condition keywords.
     pub fn parse<'a>(words: impl Iterator<Item = &'a [u8]>) -> Result<Self, ErrorReply> {
         let mut conditions = Self::default();
         for word in words {
@@ -84,7 +76,7 @@ impl Conditions {
         Ok(conditions)
     }
 
-    /// Whether they allow another expiry. None yet counts as one at the end of time.
+    /// Whether the conditions allow changing the expiry to `wanted`. No expiry counts as infinitely late.
     pub fn allow(self, current: Option<ExpireAt>, wanted: i64) -> bool {
         let current_ms = current.map(|at| at.get() as i64);
         let refused = self.none_yet && current.is_some()

@@ -1,12 +1,12 @@
-//! The hold on expiry: while an import fills a database, nothing in it expires, and a time that has passed may be set.
+//! Expiry holds: while an import fills a database, nothing in it expires, and expiry times in the past may be set.
 //!
-//! The import is behind its source. A session that was extended there in time would be gone here before the extension comes. So the source's
-//! `DEL`s alone say what has expired.
+//! The import lags behind its source. Without the hold, a session that was extended in time at the source could expire here before the
+//! extension arrives. So only the source's `DEL`s determine what has expired.
 //!
-//! Each slot knows which of its databases are held, and takes that along when it moves. To commands the present of such a database is the
-//! beginning of time ([`SlotTime`](crate::keyspace::SlotTime)), and it has no timers.
+//! Each slot records which of its databases are held, and that record migrates with it. In a held database, commands see the current time
+//! as zero ([`SlotTime`](crate::keyspace::SlotTime)), and there are no timers.
 //!
-//! One slot of each database, its *anchor*, also knows which import holds it. Two imports of one stream would execute each command twice.
+//! One slot per database, its *anchor*, also records which import holds it. Two imports of one stream would execute each command twice.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
 use crate::topology::{Database, Slot};
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("import.hold", Write(|call| set(call, true))),
     ("import.release", Write(|call| set(call, false))),
@@ -33,7 +33,7 @@ const HELD_BY_ANOTHER: &str = "ERR another import holds this database";
 pub struct SlotHolds {
     /// A bit for each database.
     pub databases: u32,
-    /// The import that holds the database whose anchor this is; zero: none, or one without a number.
+    /// The import that holds the database anchored at this slot. Zero means no import, or one without an ID.
     pub holder: u32,
 }
 
@@ -48,24 +48,24 @@ impl SlotHolds {
         self.databases != 0
     }
 
-    /// Whether this one is.
+    /// Whether `database` is held.
     pub const fn has(self, database: Database) -> bool {
         self.databases as u64 >> database.byte() & 1 == 1
     }
 
-    /// As they are stored and sent.
+    /// The encoding for storage and the wire.
     pub const fn to_le_bytes(self) -> [u8; 8] {
         (self.databases as u64 | (self.holder as u64) << 32).to_le_bytes()
     }
 
-    /// The other way.
+    /// The inverse of `to_le_bytes`.
     pub const fn from_le_bytes(bytes: [u8; 8]) -> Self {
         let both = u64::from_le_bytes(bytes);
         Self { databases: both as u32, holder: (both >> 32) as u32 }
     }
 }
 
-/// No two databases have the same.
+/// The slot that records a database's holder. Each database has a different one.
 fn anchor(database: Database) -> Slot {
     database.home().or(Slot::new(database.number().into())).expect("there are more slots than databases")
 }
@@ -103,7 +103,7 @@ impl Keyspace {
         Ok(())
     }
 
-    /// Begins the hold of the selected database for a holder, or ends it, in those of these slots that it may have keys in.
+    /// Starts the hold on the selected database for `holder`, or ends it for `None`, in those `slots` that can contain its keys.
     pub(in crate::keyspace) fn set_hold(&mut self, slots: &[Slot], holder: Option<u32>) {
         let database = self.selection.database;
         let bit = (1_u64 << database.byte()) as u32;

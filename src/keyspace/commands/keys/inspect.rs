@@ -1,11 +1,11 @@
-//! Whether keys are there, what they are, and away with them: EXISTS, TOUCH, TYPE, OBJECT, MEMORY USAGE, DEL, UNLINK.
+//! Commands that inspect or delete keys: EXISTS, TOUCH, TYPE, OBJECT, MEMORY USAGE, DEL, UNLINK.
 
 use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, Word, Write, WriteCall, integer};
 use crate::keyspace::store::record::Record;
 use crate::keyspace::value::Value;
 use crate::protocol::errors;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("del", Write(del)),
     ("unlink", Write(del)),
@@ -16,9 +16,9 @@ pub const COMMANDS: Commands = &[
     ("memory", Read(memory)),
 ];
 
-/// Redis keeps these numbers once for all keys.
+/// Redis shares one object for each of these integers among all keys.
 const SHARED_INTEGERS: std::ops::Range<i64> = 0..10_000;
-/// What Redis says of a value that is never freed.
+/// The reference count that Redis reports for a shared object.
 const SHARED_REFCOUNT: i64 = i32::MAX as i64;
 
 const OBJECT_HELP: &[&str] = &[
@@ -39,7 +39,7 @@ const OBJECT_HELP: &[&str] = &[
     "    Print this help.",
 ];
 
-/// DEL and UNLINK: large values are freed off the thread in both.
+/// DEL and UNLINK. Both free large values on another thread.
 fn del(call: &mut WriteCall<'_>) -> CommandResult {
     let removed = call.args.from(1).filter(|key| call.delete(key)).count();
     call.reply.integer(removed as i64);
@@ -94,7 +94,7 @@ fn refcount(call: &mut ReadCall<'_>, record: &Record) -> CommandResult {
 }
 
 fn idletime(call: &mut ReadCall<'_>, record: &Record) -> CommandResult {
-    // The last access and the policy are each replica's own, so the log cannot tell them.
+    // The last access time and the policy differ between replicas, so a logged read must not depend on them.
     let idle_ms = match call.logged {
         Some(_) => 0,
         None if call.keyspace.policy().is_lfu() => return Err(errors::NO_IDLE_TIME.into()),

@@ -1,4 +1,4 @@
-//! Commands about keys, whatever they hold.
+//! Generic key commands, for values of any type.
 
 mod dump;
 mod expire;
@@ -17,7 +17,7 @@ pub use hold::SlotHolds;
 
 use crate::keyspace::apply::call::Commands;
 
-/// The commands of every file here.
+/// The command handlers of all submodules.
 pub const COMMANDS: &[Commands] = &[
     dump::COMMANDS,
     expire::COMMANDS,

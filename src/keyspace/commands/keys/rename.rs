@@ -9,7 +9,7 @@ use crate::keyspace::value::Value;
 use crate::protocol::errors;
 use crate::topology::{DATABASES_FROM, Database};
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands =
     &[("rename", Write(rename)), ("renamenx", Write(renamenx)), ("copy", Write(copy)), ("move", Write(move_key))];
 
@@ -62,12 +62,12 @@ fn copy(call: &mut WriteCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// A key of another database may be expired and still there.
+/// Checks expiry too, because an expired key in another database may not have been removed yet.
 fn is_free(call: &WriteCall<'_>, key: FullKey<'_>) -> bool {
     call.keyspace.live(key, call.keyspace.log_time).is_none()
 }
 
-/// The value is moved and never copied, so that it stays the only handle to its bytes.
+/// Moves the value without cloning it, so that its bytes stay unshared.
 fn relocate(call: &mut WriteCall<'_>, to: FullKey<'_>) {
     let from = call.keyspace.selected(call.args.get(1));
     if from != to
@@ -81,7 +81,7 @@ fn relocate(call: &mut WriteCall<'_>, to: FullKey<'_>) {
     }
 }
 
-/// Sets a key to what another had, whose slot may have another time.
+/// Stores a value that comes from another key, whose slot may have a different time.
 fn put_from(
     call: &mut WriteCall<'_>,
     from: FullKey<'_>,

@@ -1,9 +1,9 @@
-//! SCAN: a walk over slots in order, within a slot in hash order.
+//! SCAN: iterates over the slots in order, and within each slot in hash order.
 //!
-//! A cursor is `slot << 32 | position`: where the walk goes on, whatever was added or removed meanwhile. All keys of one
-//! position are returned together, so a key that is there during the whole walk is returned exactly once. The walk ends
-//! at the first slot that this shard does not own, or that is locked: the proxy takes the cursor to that slot's owner
-//! (docs/internals/consistency.md: each slot once, R15). The walk over a whole database begins and ends in its one slot.
+//! A cursor is `slot << 32 | position`, the point at which to resume, and stays valid across insertions and removals. All keys with one
+//! position are returned together, so a key that exists throughout the scan is returned exactly once. A shard stops at the first slot that
+//! it does not own or that is locked, and the proxy sends the cursor to that slot's owner
+//! (docs/internals/consistency.md: each slot once, R15). The scan of a whole (single-slot) database begins and ends in its one slot.
 
 use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Word, integer};
 use crate::keyspace::store::record::{HashPosition, Record};
@@ -12,12 +12,12 @@ use crate::protocol::resp::request::Args;
 use crate::protocol::{errors, glob};
 use crate::topology::slot::{CURSOR_SLOT_SHIFT, SLOT_COUNT, Slot};
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("scan", Read(scan))];
 
 const COUNT_DEFAULT: i64 = 10;
 
-/// Where a walk goes on; past the last slot it is over.
+/// The point at which a scan resumes. Past the last slot, the scan is complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Cursor {
     slot: usize,
@@ -37,15 +37,15 @@ impl Cursor {
         Self { slot, position: number & ((1 << CURSOR_SLOT_SHIFT) - 1) }
     }
 
-    /// What the client is told; 0 at the end.
+    /// The cursor as the client sees it: 0 at the end.
     fn number(self) -> u64 {
         Slot::new(self.slot as u16).map_or(0, |slot| slot.cursor() | self.position)
     }
 }
 
-/// Reads a cursor as Redis does, which takes what `strtoul` takes.
+/// Parses a cursor as Redis does, accepting whatever `strtoul` accepts.
 pub fn scan_number(text: &[u8]) -> Option<u64> {
-    // A C text ends at its first zero byte.
+    // A C string ends at its first zero byte.
     let text = text.split(|byte| *byte == 0).next().unwrap_or_default();
     let (negative, digits) = match text {
         [b'-', digits @ ..] => (true, digits),
@@ -62,7 +62,7 @@ pub fn scan_number(text: &[u8]) -> Option<u64> {
     Some(if negative { number.wrapping_neg() } else { number })
 }
 
-/// The slot at which the walk of these arguments goes on; none if they name none, which the command answers itself.
+/// The slot at which this SCAN resumes. Returns `None` if the cursor identifies no slot; the command handles that case itself.
 pub fn scan_slot(args: Args<'_>) -> Option<Slot> {
     let cursor = Cursor::parse(args.get(1))?;
     u16::try_from(cursor.slot).ok().and_then(Slot::new)
@@ -118,7 +118,7 @@ fn scan(call: &mut ReadCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Visits about `count` records from `cursor` on; where the walk goes on.
+/// Visits about `count` records starting at `cursor`. Returns the next cursor.
 fn walk<'a>(call: &ReadCall<'a>, cursor: Cursor, count: u64, mut visit: impl FnMut(&'a Record)) -> Cursor {
     let (keyspace, database) = (call.keyspace, call.selection.database);
     let (mut from, end) = match database.home() {

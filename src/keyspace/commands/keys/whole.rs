@@ -1,4 +1,4 @@
-//! Commands over all keys of the shard: FLUSHALL, DBSIZE, KEYS, RANDOMKEY. They cover the slots owned at their position.
+//! Commands on all keys of a shard: FLUSHALL, DBSIZE, KEYS, RANDOMKEY. They cover the slots that it owns at their log position.
 
 use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall};
 use crate::keyspace::store::Keyspace;
@@ -9,7 +9,7 @@ use crate::protocol::resp::request::Args;
 use crate::protocol::{errors, glob};
 use crate::topology::{Database, LogTime, Slot};
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("flushall", Write(|call| flush(call, CommandId::FlushAll))),
     ("flushdb", Write(|call| flush(call, CommandId::FlushDb))),
@@ -18,10 +18,10 @@ pub const COMMANDS: Commands = &[
     ("dbsize", Read(dbsize)),
 ];
 
-/// How many keys RANDOMKEY draws before it takes the first one that is not expired.
+/// How many keys RANDOMKEY samples before it falls back to the first unexpired one.
 const DRAWS_MAX: usize = 100;
 
-/// FLUSHALL and FLUSHDB; the data is freed off the thread whatever the client says.
+/// FLUSHALL and FLUSHDB. The data is freed on another thread, whether the client passes SYNC or ASYNC.
 fn flush(call: &mut WriteCall<'_>, command: CommandId) -> CommandResult {
     check_flush(call.args)?;
     let selected = call.keyspace.selection.database;
@@ -43,7 +43,7 @@ fn occupied(keyspace: &Keyspace, database: Database) -> impl Iterator<Item = Slo
     database.home().into_iter().chain(spread.into_iter().flatten())
 }
 
-/// Whether these are arguments of FLUSHALL.
+/// Validates the arguments of a flush.
 pub fn check_flush(args: Args<'_>) -> CommandResult {
     let known = args.from(1).all(|word| word.eq_ignore_ascii_case(b"sync") || word.eq_ignore_ascii_case(b"async"));
     if args.len() > 2 || !known { Err(errors::SYNTAX.into()) } else { Ok(()) }
@@ -80,7 +80,7 @@ fn randomkey(call: &mut ReadCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// RANDOMKEY of the slots that are wanted, which have so many keys together.
+/// RANDOMKEY over the selected slots, which hold `total` keys.
 pub fn random_key_of(call: &mut ReadCall<'_>, total: u64, is_wanted: impl Fn(Slot) -> bool) {
     match random_record(call, total, is_wanted) {
         Some(record) => call.reply.bulk(record.key.as_bytes()),
@@ -88,7 +88,7 @@ pub fn random_key_of(call: &mut ReadCall<'_>, total: u64, is_wanted: impl Fn(Slo
     }
 }
 
-/// A record that is not expired, each as likely as the other.
+/// A uniformly random unexpired record.
 fn random_record<'a>(call: &ReadCall<'a>, total: u64, is_wanted: impl Fn(Slot) -> bool) -> Option<&'a Record> {
     let keyspace = call.keyspace;
     let mut random = call.random();
@@ -112,7 +112,7 @@ fn random_record<'a>(call: &ReadCall<'a>, total: u64, is_wanted: impl Fn(Slot) -
     })
 }
 
-/// The records of a database in a slot that are not expired when log time is `clock`.
+/// The records of a database in a slot that have not expired at log time `clock`.
 fn live(data: &SlotData, database: Database, clock: LogTime) -> impl Iterator<Item = &Record> {
     let now_ms = data.expired_until_ms(database, clock);
     let records = data.table(database).into_iter().flat_map(|table| table.records().iter());

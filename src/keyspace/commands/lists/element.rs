@@ -1,4 +1,4 @@
-//! One element in the middle, or those of one value: LSET, LINSERT, LREM.
+//! Commands that address elements by index or value: LSET, LINSERT, LREM.
 
 use std::ops::Range;
 
@@ -9,7 +9,7 @@ use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::List;
 use crate::protocol::errors;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("lset", Write(lset)), ("linsert", Write(linsert)), ("lrem", Write(lrem))];
 
 const INDEX_OUT_OF_RANGE: &str = "ERR index out of range";
@@ -39,7 +39,7 @@ fn linsert(call: &mut WriteCall<'_>) -> CommandResult {
     }
     let (pivot, element) = (call.args.get(3), call.args.get(4));
     let length = call.keyspace.edit_present(call.args.get(1), |list: &mut List| {
-        // Unlike in Redis, the encoding stays as it is where nothing is inserted.
+        // Unlike in Redis, the encoding does not change if nothing is inserted.
         let Some(index) = list.iter().position(|other| other == pivot) else { return (Changed::No, -1) };
         list.insert(index + usize::from(after), element);
         (Changed::Yes, list.len() as i64)
@@ -66,7 +66,7 @@ fn lrem(call: &mut WriteCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Where the elements are that LREM takes out, in order.
+/// The sorted index ranges of the elements that LREM removes.
 fn runs_of(list: &List, element: &[u8], count: i64) -> Vec<Range<usize>> {
     let wanted = if count == 0 { usize::MAX } else { count.unsigned_abs() as usize };
     let mut runs: Vec<Range<usize>> = Vec::new();

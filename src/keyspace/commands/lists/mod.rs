@@ -1,6 +1,6 @@
-//! Commands on lists. Replies and the order of their checks are those of Redis 7.2.
+//! List commands. Replies and the order of validation match Redis 7.2.
 //!
-//! The cores of `pop` and `relocate` take keys, ends and counts, not arguments: what serves a blocked client calls them.
+//! The core functions of `pop` and `relocate` take keys, ends and counts instead of raw arguments, so that blocking commands can call them.
 
 mod element;
 mod end;
@@ -16,6 +16,6 @@ pub use end::end_of;
 
 use crate::keyspace::apply::call::Commands;
 
-/// The commands of every file here.
+/// The command handlers of all submodules.
 pub const COMMANDS: &[Commands] =
     &[element::COMMANDS, pop::COMMANDS, position::COMMANDS, push::COMMANDS, range::COMMANDS, relocate::COMMANDS];

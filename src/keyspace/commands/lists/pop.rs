@@ -1,4 +1,4 @@
-//! LPOP, RPOP, LMPOP, and the cores that their blocking relatives share.
+//! LPOP, RPOP, LMPOP, and the functions that they share with their blocking variants.
 
 use super::end::{end_of, notify_pop};
 use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Write, WriteCall};
@@ -9,7 +9,7 @@ use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("lpop", Write(|call| pop(call, End::Left))),
     ("rpop", Write(|call| pop(call, End::Right))),
@@ -19,8 +19,7 @@ pub const COMMANDS: Commands = &[
 const COUNT_NOT_POSITIVE: &str = "ERR count should be greater than 0";
 const NUMKEYS_NOT_POSITIVE: &str = "ERR numkeys should be greater than 0";
 
-/// Takes one element from an end of a list and writes it, after what `before` writes. False: there is no list, and
-/// nothing was written.
+/// Pops one element, and writes it after the output of `before`. Returns `false`, and writes nothing, if the list does not exist.
 pub fn pop_one(
     call: &mut WriteCall<'_>,
     key: &[u8],
@@ -39,8 +38,8 @@ pub fn pop_one(
     Ok(popped.is_some())
 }
 
-/// Takes at most `count` elements, one at least, from an end of the first of these lists that is there, and writes its
-/// key and the elements. False: there is none, and nothing was written.
+/// Pops between one and `count` elements from the first of these lists that exists, and writes its key and the elements. Returns `false`,
+/// and writes nothing, if none exists.
 pub fn pop_many<'k>(
     call: &mut WriteCall<'_>,
     keys: impl Iterator<Item = &'k [u8]>,
@@ -62,7 +61,7 @@ pub fn pop_many<'k>(
     Ok(false)
 }
 
-/// Takes at most `count` elements from an end of a list and writes them as an array.
+/// Pops at most `count` elements, and writes them as an array.
 fn pop_range(list: &mut List, end: End, count: usize, reply: &mut ReplyWriter<'_>) {
     let range = list.end_range(end, count);
     reply.array(range.len());
@@ -104,19 +103,19 @@ fn pop(call: &mut WriteCall<'_>, end: End) -> CommandResult {
     Ok(())
 }
 
-/// What LMPOP and BLMPOP are asked for.
+/// The parsed arguments of LMPOP and BLMPOP.
 #[derive(Clone, Copy, Debug)]
 pub struct MultiPop {
-    /// How many keys there are; the first one follows their number.
+    /// The number of keys, which directly follow this count in the arguments.
     pub keys: usize,
-    /// Which end.
+    /// The end to pop from.
     pub end: End,
-    /// How many elements at most.
+    /// The maximum number of elements.
     pub count: usize,
 }
 
 impl MultiPop {
-    /// Reads the arguments from the number of keys on.
+    /// Parses the arguments, starting at the key count.
     pub fn of(args: Args<'_>, numkeys_at: usize) -> Result<Self, ErrorReply> {
         let keys = count_from(args.get(numkeys_at), 1, NUMKEYS_NOT_POSITIVE)?;
         let end_at = numkeys_at.saturating_add(keys).saturating_add(1);
@@ -139,7 +138,6 @@ impl MultiPop {
     }
 }
 
-/// LMPOP.
 fn lmpop(call: &mut WriteCall<'_>) -> CommandResult {
     let MultiPop { keys, end, count } = MultiPop::of(call.args, 1)?;
     let keys = call.args.from(2).take(keys);
@@ -149,7 +147,7 @@ fn lmpop(call: &mut WriteCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// A count that is at least `least`; else this error.
+/// Parses a count of at least `least`, or returns `error`.
 pub fn count_from(text: &[u8], least: i64, error: &'static str) -> Result<usize, ErrorReply> {
     parse_i64(text).filter(|&count| count >= least).map(|count| count as usize).ok_or_else(|| error.into())
 }

@@ -1,4 +1,4 @@
-//! LPOS: where elements of a value are.
+//! LPOS: finds the indexes of matching elements.
 
 use super::pop::count_from;
 use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Word, integer};
@@ -6,7 +6,7 @@ use crate::keyspace::value::List;
 use crate::protocol::errors;
 use crate::protocol::resp::request::Args;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("lpos", Read(lpos))];
 
 const RANK_ZERO: &str = "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use \
@@ -18,12 +18,12 @@ const MAXLEN_NEGATIVE: &str = "ERR MAXLEN can't be negative";
 
 #[derive(Clone, Copy, Debug)]
 struct Options {
-    /// Which match is the first one wanted, from 1 on.
+    /// The first match to return, counting from 1.
     rank: usize,
     from_tail: bool,
-    /// How many matches; 0: all.
+    /// How many matches to return, or 0 for all.
     count: Option<usize>,
-    /// How many elements are looked at; 0: all.
+    /// How many elements to examine, or 0 for all.
     elements_max: usize,
 }
 
@@ -56,7 +56,7 @@ impl Options {
         Ok(())
     }
 
-    /// How many elements lie on the way to each match that is wanted.
+    /// The offset of each requested match from the start of the search.
     fn distances<'l>(self, elements: impl Iterator<Item = &'l [u8]>, wanted: &[u8]) -> Vec<usize> {
         let or_all = |number: usize| if number == 0 { usize::MAX } else { number };
         let matches = elements.take(or_all(self.elements_max)).enumerate().filter(|(_, element)| *element == wanted);

@@ -1,4 +1,4 @@
-//! What is at some place of a list: LLEN, LINDEX, LRANGE, LTRIM.
+//! Commands on list lengths and index ranges: LLEN, LINDEX, LRANGE, LTRIM.
 
 use std::ops::Range;
 
@@ -7,7 +7,7 @@ use crate::keyspace::apply::events::EventClass;
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::List;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands =
     &[("ltrim", Write(ltrim)), ("llen", Read(llen)), ("lindex", Read(lindex)), ("lrange", Read(lrange))];
 
@@ -47,7 +47,7 @@ fn ltrim(call: &mut WriteCall<'_>) -> CommandResult {
         let kept = clamp(start, end, list.len());
         list.remove_range(kept.end..list.len());
         list.remove_range(0..kept.start);
-        // Redis tells those who watch the key even if nothing was outside of the range.
+        // Redis notifies the key's watchers even if nothing was trimmed.
         (Changed::Yes, ())
     })?;
     if trimmed.is_some() {
@@ -57,14 +57,14 @@ fn ltrim(call: &mut WriteCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// The index that a client means, who counts from the end below zero; none: there is nothing.
+/// Resolves a client's index, where negative values count from the end. Returns `None` if it is out of range.
 pub fn index_in(given: i64, length: usize) -> Option<usize> {
     let length = length as i64;
     let index = if given < 0 { given.saturating_add(length) } else { given };
     (0..length).contains(&index).then_some(index as usize)
 }
 
-/// The range from `start` to `end`, both included and counted from the end where negative, inside of `length`.
+/// The inclusive range from `start` to `end`, clamped to `length`. Negative values count from the end.
 fn clamp(start: i64, end: i64, length: usize) -> Range<usize> {
     let length = length as i64;
     let from_front = |at: i64| if at < 0 { at.saturating_add(length) } else { at };

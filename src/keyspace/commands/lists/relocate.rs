@@ -1,14 +1,14 @@
-//! From an end of a list to an end of a list: LMOVE, RPOPLPUSH, and the core that BLMOVE and BRPOPLPUSH share.
+//! Moves an element between list ends: LMOVE, RPOPLPUSH, and the function that they share with BLMOVE and BRPOPLPUSH.
 
 use super::end::{end_of, notify_pop, notify_push};
 use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Write, WriteCall};
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{End, List};
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("lmove", Write(lmove)), ("rpoplpush", Write(rpoplpush))];
 
-/// Moves one element and writes it. False: there is no source, and nothing was written.
+/// Moves one element and writes it. Returns `false`, and writes nothing, if the source does not exist.
 pub fn move_one(
     call: &mut WriteCall<'_>,
     (source, from): (&[u8], End),
@@ -28,13 +28,11 @@ pub fn move_one(
     Ok(true)
 }
 
-/// LMOVE.
 fn lmove(call: &mut WriteCall<'_>) -> CommandResult {
     let (from, to) = (end_of(call.args.get(3))?, end_of(call.args.get(4))?);
     relocate(call, from, to)
 }
 
-/// RPOPLPUSH.
 fn rpoplpush(call: &mut WriteCall<'_>) -> CommandResult {
     relocate(call, End::Right, End::Left)
 }

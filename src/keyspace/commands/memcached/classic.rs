@@ -1,4 +1,4 @@
-//! memcached's classic commands: `get`, `set` and their relatives.
+//! memcached's classic commands: `get`, `set` and their variants.
 
 use super::item::{self, CachedString, StoreOutcome, Storing, number};
 use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall};
@@ -7,7 +7,7 @@ use crate::protocol::memcached::lines;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::topology::Database;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("mc.get", Read(|call| get(call, false))),
     ("mc.gets", Read(|call| get(call, true))),
@@ -20,7 +20,7 @@ pub const COMMANDS: Commands = &[
     ("mc.decr", Write(|call| count(call, false))),
 ];
 
-/// Writes `VALUE ...` and the data, or the null for none. With its database an item tells its token.
+/// Writes `VALUE ...` and the data, or null for a miss. If `database` is given, the line includes the CAS token.
 fn reply_value(reply: &mut ReplyWriter<'_>, item: Option<CachedString<'_>>, database: Option<Database>) {
     let Some(item) = item else { return reply.null() };
     let (key, flags) = (item.record.key.as_bytes(), DecimalText::of(item.text.notes().flags.into()));

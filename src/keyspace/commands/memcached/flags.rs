@@ -1,4 +1,4 @@
-//! Flags for clients of Redis: MC.ADD and MC.FLAGS, by which data of a memcached is brought in and compared.
+//! MC.ADD and MC.FLAGS, which give Redis clients access to memcached flags, for importing and comparing memcached data.
 
 use super::super::strings::{GivenTime, TimeUnit};
 use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall, integer};
@@ -6,7 +6,7 @@ use crate::keyspace::apply::events::EventClass;
 use crate::keyspace::value::{Notes, Text, Value};
 use crate::protocol::errors;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("mc.add", Write(add)), ("mc.flags", Read(flags))];
 
 /// `MC.ADD key flags expiry data`. The expiry is a date in milliseconds, or 0.

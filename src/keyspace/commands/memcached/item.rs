@@ -10,25 +10,25 @@ use crate::protocol::memcached::decimal::{self, DecimalText};
 use crate::protocol::memcached::{DURATION_SECONDS_MAX, lines};
 use crate::topology::{Database, SLOT_COUNT};
 
-/// Later dates are taken for this one, in some thirty thousand years.
+/// Later dates are clamped to this one, about thirty thousand years from now.
 const DATE_SECONDS_MAX: i64 = 1 << 40;
 
 /// A key that holds a string.
 #[derive(Clone, Copy, Debug)]
 pub struct CachedString<'a> {
-    /// The key.
+    /// The key's record.
     pub record: &'a Record,
     /// Its string.
     pub text: &'a Text,
 }
 
 impl<'a> CachedString<'a> {
-    /// The item that a record is, unless it has another type.
+    /// The record as an item, or `None` if it is not a string.
     pub fn of(record: &'a Record) -> Option<Self> {
         text_of(record).ok().map(|text| Self { record, text })
     }
 
-    /// The item that is to be changed.
+    /// Looks up an item for modification.
     ///
     /// # Errors
     /// The key has another type.
@@ -36,13 +36,13 @@ impl<'a> CachedString<'a> {
         call.find(key).map(|record| Ok(Self { record, text: text_of(record)? })).transpose()
     }
 
-    /// Its token.
+    /// The item's CAS token.
     pub fn token(self, database: Database) -> u64 {
         self.record.version << SLOT_COUNT.ilog2() | u64::from(database.slot(self.record.key.as_bytes()).number())
     }
 }
 
-/// When a key expires that is given this expiry now.
+/// Converts a memcached expiry, given now, to an expiry time.
 pub fn expire_at(expiry: i64, time: SlotTime) -> Option<ExpireAt> {
     let at = match expiry {
         0 => return None,
@@ -52,43 +52,43 @@ pub fn expire_at(expiry: i64, time: SlotTime) -> Option<ExpireAt> {
     ExpireAt::new(at.max(1).cast_unsigned())
 }
 
-/// A number that the parser has passed already, unless a client of Redis sent the command.
+/// Parses a number. The memcached parser has already validated it, unless a Redis client sent the command.
 pub fn number<T: TryFrom<i128>>(word: &[u8]) -> Result<T, ErrorReply> {
     decimal::parse(word).ok_or_else(|| lines::BAD_LINE.into())
 }
 
-/// A value that is to be stored, and on which conditions.
+/// A value to store, with its conditions.
 #[derive(Clone, Copy, Debug)]
 pub struct Storing<'a> {
-    /// The letter that `ms` has for it: `S` set, `E` add, `R` replace, `A` append, `P` prepend.
+    /// The mode letter of `ms`: `S` set, `E` add, `R` replace, `A` append, `P` prepend.
     pub mode: u8,
     /// The client's flags.
     pub flags: u32,
     /// The expiry, as the client gave it.
     pub expiry: i64,
-    /// The token that the key must have.
+    /// The CAS token that the key must have.
     pub token: Option<u64>,
-    /// Whether an older token will do, and makes the value stale.
+    /// Whether an older token is accepted, in which case the value is marked stale.
     pub may_be_stale: bool,
-    /// The bytes.
+    /// The value's bytes.
     pub data: &'a [u8],
 }
 
-/// What became of it.
+/// The result of a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StoreOutcome {
     /// It was stored.
     Stored,
-    /// Its mode forbade that.
+    /// The mode's condition was not met.
     NotStored,
-    /// The key has another token.
+    /// The key has a different CAS token.
     Exists,
-    /// There is no key to have its token.
+    /// A CAS token was given, but the key does not exist.
     NotFound,
 }
 
 impl Storing<'_> {
-    /// Stores it. The key may be expired then: see [`end`].
+    /// Stores the value. The key may already be expired afterwards: see [`end`].
     pub fn store(self, call: &mut WriteCall<'_>, key: &[u8]) -> Result<StoreOutcome, ErrorReply> {
         call.check_length(self.data.len() as u64).map_err(|_| lines::TOO_LARGE)?;
         let (old, database) = (CachedString::find(call, key)?, call.keyspace.selection.database);
@@ -119,7 +119,7 @@ impl Storing<'_> {
         Ok(StoreOutcome::Stored)
     }
 
-    /// Appends or prepends. Flags and expiry stay, marks go.
+    /// Appends or prepends. Flags and expiry are kept, and marks are cleared.
     fn join(self, call: &mut WriteCall<'_>, key: &[u8]) {
         call.keyspace.edit_text(key, |text| {
             text.edit(|bytes| {
@@ -133,19 +133,19 @@ impl Storing<'_> {
     }
 }
 
-/// What a string comes to if it is counted up, which wraps, or down, which ends at 0.
+/// The result of incrementing a string, which wraps around, or decrementing it, which stops at 0.
 pub fn counted(text: &Text, is_up: bool, delta: u64) -> Result<u64, ErrorReply> {
     let old: u64 = text.with_bytes(decimal::parse).ok_or(lines::NOT_A_NUMBER)?;
     Ok(if is_up { old.wrapping_add(delta) } else { old.saturating_sub(delta) })
 }
 
-/// Sets a counter. One that is there keeps its expiry and its notes.
+/// Sets a counter. An existing one keeps its expiry and its notes.
 pub fn set_counter(call: &mut WriteCall<'_>, key: &[u8], number: u64) {
     call.keyspace.replace_text(key, Text::encode(DecimalText::of(number).as_bytes()));
     call.notify(EventClass::String, "incrby", key);
 }
 
-/// Gives a key that is there an expiry, and leaves its token. It may be expired then: see [`end`].
+/// Sets the expiry of an existing key without changing its CAS token. The key may already be expired afterwards: see [`end`].
 pub fn touch(call: &mut WriteCall<'_>, key: &[u8], expire_at: Option<ExpireAt>) {
     if call.keyspace.peek(key).is_some_and(|record| record.expire_at != expire_at) {
         call.keyspace.keeping_version(key, |keyspace| _ = keyspace.set_expiry(key, expire_at));
@@ -153,16 +153,16 @@ pub fn touch(call: &mut WriteCall<'_>, key: &[u8], expire_at: Option<ExpireAt>) 
     }
 }
 
-/// Gives an item other marks, and a new token.
+/// Changes an item's marks, and gives it a new CAS token.
 pub fn mark(keyspace: &mut Keyspace, key: &[u8], change: impl FnOnce(&mut Notes)) {
     let Some(item) = keyspace.peek(key).and_then(CachedString::of) else { return };
     let mut notes = item.text.notes();
     change(&mut notes);
-    // Not in place: a slot that moves takes two states of a value with the same version for the same.
+    // Do not edit in place: slot migration assumes that two states of a value with the same version are equal.
     keyspace.put(key, Value::String(item.text.clone().with_notes(notes)), item.record.expire_at);
 }
 
-/// Ends a command that may have given its key an expiry in the past. Its reply tells of the key all the same.
+/// Finishes a command that may have set an expiry in the past, by removing the key if so. The reply still reports the key.
 pub fn end(call: &mut WriteCall<'_>, key: &[u8]) {
     call.keyspace.remove_if_expired(key);
 }

@@ -1,7 +1,7 @@
-//! memcached's meta commands. Each has its key, the flags as the client wrote them, and `ms` its data. A reply that `q` hides is empty.
+//! memcached's meta commands. Each takes a key and the client's flags verbatim, and `ms` also data. A reply that `q` suppresses is empty.
 //!
-//! `mg` is a write if it has `T` or `N`. Else it is a read, which may find that its client is the one to set the key anew. Only the log can
-//! decide that, so the read answers with a request, `MC.WIN`, which carries the reply and completes it.
+//! `mg` is a write if it has `T` or `N`. Otherwise it is a read, which may find that its client should refresh the key. Only the log can
+//! decide which client wins that right, so the read returns a follow-up request, `MC.WIN`, which carries the reply and completes it.
 
 use super::item::{self, CachedString, StoreOutcome, Storing};
 use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Write, WriteCall};
@@ -15,7 +15,7 @@ use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 use crate::topology::Database;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("mc.mg", Read(get)),
     ("mc.win", Write(win)),
@@ -27,7 +27,7 @@ pub const COMMANDS: Commands = &[
     ("mc.me", Read(debug)),
 ];
 
-/// The flags that mean something to a reply, by what it is about.
+/// The flags that affect each kind of reply.
 const OF_GET: &[u8] = b"cfhklNORstT";
 const OF_COUNTER: &[u8] = b"ckNOtT";
 const OF_SET: &[u8] = b"ckO";
@@ -41,7 +41,7 @@ struct Meta<'a> {
     time: SlotTime,
 }
 
-/// What flags tell of an item, and what they make of it. They act in their order: `T30 t` tells the new expiry, `t T30` the old one.
+/// The item state that flags report and modify. Flags apply in order: `T30 t` reports the new expiry, and `t T30` the old one.
 #[derive(Default)]
 struct Told {
     size: usize,
@@ -49,9 +49,9 @@ struct Told {
     notes: Notes,
     idle_seconds: u64,
     expire_at: Option<ExpireAt>,
-    /// Whether this request has made it.
+    /// Whether this request created the item.
     is_new: bool,
-    /// Whether it is time to set it anew.
+    /// Whether the item is due for a refresh.
     is_due: bool,
 }
 
@@ -79,7 +79,7 @@ impl<'a> Meta<'a> {
         if self.flags.has(b'b') { base64::encode(self.key, line) } else { line.extend_from_slice(self.key) }
     }
 
-    /// The whole seconds that are left, rounded up; -1 for ever.
+    /// Writes the remaining seconds, rounded up, or -1 for no expiry.
     fn put_seconds_left(&self, line: &mut Vec<u8>, name: &[u8], expire_at: Option<ExpireAt>) {
         match expire_at {
             Some(at) => put_number(line, name, self.time.left_ms(at).div_ceil(1000)),
@@ -87,7 +87,7 @@ impl<'a> Meta<'a> {
         }
     }
 
-    /// A line without its end: `code`, and what those flags tell whose letters count.
+    /// Builds a reply line without its terminator: `code`, and the output of the request's flags that are in `letters`.
     fn line(&self, code: &[u8], letters: &[u8], told: &mut Told) -> Vec<u8> {
         let mut line = Vec::with_capacity(64);
         if code == b"VA" {
@@ -102,7 +102,7 @@ impl<'a> Meta<'a> {
                 b'R' => told.is_due |= told.expire_at.is_some() && told.expire_at < self.expire_at(self.flags.recache),
                 b'c' => put_number(&mut line, b" c", told.token),
                 b'f' => put_number(&mut line, b" f", told.notes.flags.into()),
-                // Reads leave no trace in the replicated state, so any key may have been read that is not new.
+                // Reads leave no trace in the replicated state, so any key that is not new may have been read.
                 b'h' => put_number(&mut line, b" h", u64::from(!told.is_new)),
                 b'l' => put_number(&mut line, b" l", told.idle_seconds),
                 b's' => put_number(&mut line, b" s", told.size as u64),
@@ -123,7 +123,7 @@ impl<'a> Meta<'a> {
         self.line(if self.flags.has(b'v') { b"VA" } else { b"HD" }, letters, told)
     }
 
-    /// Writes a line with marks, and the data if it is wanted.
+    /// Writes a line with marks, and the data if it was requested.
     fn reply_item(&self, reply: &mut ReplyWriter<'_>, line: &[u8], marks: &[u8], text: &Text) {
         if self.flags.has(b'v') {
             text.with_bytes(|data| reply.bulk_of(&[line, marks, b"\r\n", data, b"\r\n"]));
@@ -132,7 +132,7 @@ impl<'a> Meta<'a> {
         }
     }
 
-    /// Writes a reply that tells nothing of an item. `is_usual`: `q` hides it.
+    /// Writes a reply that has no item. `q` suppresses it if `is_usual`.
     fn reply_code(&self, reply: &mut ReplyWriter<'_>, code: &[u8], is_usual: bool) {
         if is_usual && self.flags.has(b'q') {
             return reply.bulk(b"");
@@ -146,7 +146,7 @@ fn put_number(line: &mut Vec<u8>, name: &[u8], number: u64) {
     line.extend_from_slice(DecimalText::of(number).as_bytes());
 }
 
-/// `Z`: another client sets it anew. `X`: it is stale. `W`: this client is to set it anew.
+/// `Z`: another client is refreshing the item. `X`: it is stale. `W`: this client should refresh it.
 const fn marks(notes: Notes, wins: bool) -> &'static [u8] {
     match (notes.is_won, notes.is_stale, wins) {
         (true, true, _) => b" Z X",
@@ -158,7 +158,7 @@ const fn marks(notes: Notes, wins: bool) -> &'static [u8] {
     }
 }
 
-/// The last use differs between replicas, and a reply in the log must not: there it is 0.
+/// Returns 0 for a logged read, because the last access time differs between replicas and a logged reply must not.
 fn idle_seconds(call: &ReadCall<'_>, item: CachedString<'_>) -> u64 {
     if call.logged.is_some() { 0 } else { item.record.accessed.get().idle_ms(call.clock.get()) / 1000 }
 }
@@ -187,7 +187,7 @@ fn get(call: &mut ReadCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// `MC.WIN key token marks reply`. Who finds the key changed has lost too: what it has read is not to be set anew any more.
+/// `MC.WIN key token marks reply`. A client also loses if the key has changed, because the value that it read no longer needs a refresh.
 fn win(call: &mut WriteCall<'_>) -> CommandResult {
     let (key, token, database) =
         (call.args.get(1), item::number::<u64>(call.args.get(2))?, call.keyspace.selection.database);

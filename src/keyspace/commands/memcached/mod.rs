@@ -1,10 +1,10 @@
-//! What memcached's clients do to strings: the commands that [their requests](crate::protocol::memcached) become.
+//! The string commands that [memcached requests](crate::protocol::memcached) are translated to.
 //!
-//! A reply is memcached's text inside of RESP: a word as a simple string, anything longer as a byte string, the values of `get` as an
-//! array. Keys of other types are absent to reads, and an error to changes.
+//! A reply is memcached's text wrapped in RESP: a single word as a simple string, anything longer as a bulk string, and the values of `get`
+//! as an array. Reads treat keys of other types as missing, and writes to them fail.
 //!
-//! A key's token for `cas` is its version and its slot. So it follows from the replicated state, moves with the slot, and no two keys
-//! share one. A new expiry and the mark `W` leave it as it is.
+//! A key's CAS token consists of its version and its slot. So it is derived from replicated state, migrates with the slot, and is unique
+//! across keys. Changing the expiry or setting the `W` mark does not change it.
 
 mod classic;
 mod flags;
@@ -15,5 +15,5 @@ mod tests;
 
 use crate::keyspace::apply::call::Commands;
 
-/// The commands of every file here.
+/// The command handlers of all submodules.
 pub const COMMANDS: &[Commands] = &[classic::COMMANDS, flags::COMMANDS, meta::COMMANDS];

@@ -1,9 +1,9 @@
-//! Sets made of sets: SINTER, SUNION, SDIFF, what stores them, SINTERCARD.
+//! Set algebra: SINTER, SUNION, SDIFF, their STORE variants, and SINTERCARD.
 //!
-//! All large sets are in the same order, that of the hashes, so results come out in it and are stored without being sorted.
+//! All large sets are in hash order, so results are produced in that order and stored without sorting.
 //!
-//! Of sets in insertion order results have the order that Redis gives them. An intersection has that of the smallest set. For a union or a
-//! difference Redis adds members to a new set one by one, which is an `intset` until the first one comes that is no number.
+//! For sets in insertion order, results have the same order as in Redis. An intersection follows the smallest set. For a union or
+//! difference, Redis adds members one by one to a new set, which is an `intset` until the first non-integer arrives.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("sinterstore", Write(|call| store(call, inter, "sinterstore"))),
     ("sunionstore", Write(|call| store(call, union, "sunionstore"))),
@@ -25,11 +25,11 @@ pub const COMMANDS: Commands = &[
     ("sintercard", Read(sintercard)),
 ];
 
-/// Members of the operands that are the result, with their positions.
+/// The result of an operation: members borrowed from the operands, with their positions.
 #[derive(Debug, Default)]
 pub struct Combined<'a> {
     members: Vec<(u64, &'a [u8])>,
-    /// What Redis gives a key that it stores the result to.
+    /// The encoding that Redis gives the stored result.
     encoding: SetEncoding,
     order: ItemOrder,
 }
@@ -40,7 +40,7 @@ impl<'a> Combined<'a> {
         Self { members, encoding, order }
     }
 
-    /// The members as a client gets them.
+    /// The members in reply order.
     pub fn in_order(&self) -> Vec<&'a [u8]> {
         let mut members: Vec<&[u8]> = self.members.iter().map(|member| member.1).collect();
         if (self.encoding, self.order) == (SetEncoding::IntSet, ItemOrder::Hashed) {
@@ -57,22 +57,22 @@ impl<'a> Combined<'a> {
         self
     }
 
-    /// Of members that are added one by one.
+    /// The result that Redis gets by adding these members one by one.
     fn added(members: Vec<(u64, &'a [u8])>, order: ItemOrder) -> Self {
         let numbers = leading_numbers(members.iter().map(|member| member.1), order);
         Self::of(members, order).sort_first(numbers)
     }
 }
 
-/// How many members in insertion order come before the first one that is no number.
+/// For insertion order: how many members precede the first non-integer.
 fn leading_numbers<'a>(members: impl Iterator<Item = &'a [u8]>, order: ItemOrder) -> usize {
     members.take_while(|member| order == ItemOrder::Inserted && parse_i64(member).is_some()).count()
 }
 
-/// An operation on sets; a key that is not there is no set.
+/// A set operation. A missing key is passed as `None`.
 pub type SetFunction = for<'a> fn(&[Option<&'a Set>]) -> Combined<'a>;
 
-/// Answers with the result of an operation on all keys.
+/// Replies with the result of an operation on all keys.
 fn reply(call: &mut ReadCall<'_>, operation: SetFunction) -> CommandResult {
     let sets = call.args.from(1).map(|key| call.collection::<Set>(key)).collect::<Result<Vec<_>, _>>()?;
     let members = operation(&sets).in_order();
@@ -81,7 +81,7 @@ fn reply(call: &mut ReadCall<'_>, operation: SetFunction) -> CommandResult {
     Ok(())
 }
 
-/// Stores the result of an operation on all keys but the first to the first.
+/// Applies an operation to all keys except the first, and stores the result in the first.
 fn store(call: &mut WriteCall<'_>, operation: SetFunction, event: &str) -> CommandResult {
     let args = call.args;
     let sets = args.from(2).map(|key| call.collection::<Set>(key)).collect::<Result<Vec<_>, _>>()?;
@@ -93,20 +93,20 @@ fn store(call: &mut WriteCall<'_>, operation: SetFunction, event: &str) -> Comma
     Ok(())
 }
 
-/// What all sets have.
+/// The intersection of the sets.
 pub fn inter<'a>(sets: &[Option<&'a Set>]) -> Combined<'a> {
     let smallest = sets.iter().flatten().min_by_key(|set| set.len());
     Combined::of(common(sets).collect(), smallest.map_or(ItemOrder::Hashed, |set| set.order()))
 }
 
-/// What any set has.
+/// The union of the sets.
 pub fn union<'a>(sets: &[Option<&'a Set>]) -> Combined<'a> {
     let (mut members, mut different, mut seen) = (Vec::new(), 0, BTreeSet::new());
-    // Of what many sets have, no more than twice is held at a time, and a set that is named again has nothing new.
+    // Deduplicate whenever the list doubles, to bound memory. Skip sets that are passed more than once.
     for set in sets.iter().flatten().filter(|set| seen.insert(std::ptr::from_ref::<Set>(set))) {
         members.extend(set.positioned());
         if members.len() > different * 2 {
-            // Sorted runs one after the other are merged.
+            // The stable sort merges the consecutive sorted runs.
             members.sort();
             members.dedup();
             different = members.len();
@@ -124,14 +124,14 @@ pub fn union<'a>(sets: &[Option<&'a Set>]) -> Combined<'a> {
     Combined::added(added.collect(), ItemOrder::Inserted)
 }
 
-/// What the first set has and no other.
+/// The members of the first set that are in no other.
 pub fn diff<'a>(sets: &[Option<&'a Set>]) -> Combined<'a> {
     let Some((&Some(first), others)) = sets.split_first() else { return Combined::default() };
     let others: Vec<&Set> = others.iter().flatten().copied().collect();
     if others.iter().any(|other| std::ptr::eq(*other, first)) {
         return Combined::default();
     }
-    // Redis's choice between two ways to the same members; it shows in the encoding of what is stored.
+    // Mirror Redis's choice between its two algorithms, because it affects the encoding of the stored result.
     let by_lookup = first.len() * (others.len() + 1) / 2;
     let by_removal = first.len() + others.iter().map(|set| set.len()).sum::<usize>();
     if by_lookup <= by_removal {
@@ -168,7 +168,7 @@ fn sintercard(call: &mut ReadCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// How many keys there are, and the count to stop at.
+/// Parses the number of keys and the LIMIT.
 fn parse_card(args: Args<'_>) -> Result<(usize, usize), ErrorReply> {
     let keys = parse_i64(args.get(1)).filter(|&keys| keys > 0).ok_or(errors::NUMKEYS_NOT_POSITIVE)?;
     let keys = usize::try_from(keys).ok().filter(|&keys| keys <= args.len() - 2).ok_or(errors::NUMKEYS_TOO_MANY)?;

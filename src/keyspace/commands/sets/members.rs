@@ -1,11 +1,11 @@
-//! Members in, out, asked for and moved: SADD, SREM, SCARD, SISMEMBER, SMISMEMBER, SMEMBERS, SMOVE.
+//! Commands that add, remove, query and move members: SADD, SREM, SCARD, SISMEMBER, SMISMEMBER, SMEMBERS, SMOVE.
 
 use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, Write, WriteCall};
 use crate::keyspace::apply::events::EventClass;
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::Set;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("sadd", Write(sadd)),
     ("srem", Write(srem)),
@@ -53,7 +53,7 @@ const fn count_changes(count: usize) -> (Changed, i64) {
 
 fn smove(call: &mut WriteCall<'_>) -> CommandResult {
     let (from, to, member) = (call.args.get(1), call.args.get(2), call.args.get(3));
-    // A missing source is looked at before the type of the target.
+    // Check for a missing source before checking the destination's type.
     let present = call.collection::<Set>(from)?.map(|set| set.contains(member));
     let moved = match present {
         Some(present) => {

@@ -1,4 +1,4 @@
-//! Commands on sets, one file per family. Replies and the order of their checks are those of Redis 7.2.
+//! Set commands, one file per family. Replies and the order of validation match Redis 7.2.
 
 mod algebra;
 mod members;
@@ -9,5 +9,5 @@ mod tests;
 
 use crate::keyspace::apply::call::Commands;
 
-/// The commands of every file here.
+/// The command handlers of all submodules.
 pub const COMMANDS: &[Commands] = &[algebra::COMMANDS, members::COMMANDS, random::COMMANDS, scan::COMMANDS];

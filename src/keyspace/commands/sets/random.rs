@@ -1,4 +1,4 @@
-//! Random members: SPOP and SRANDMEMBER. Every member, and every choice of several, is as likely as any other.
+//! Random members: SPOP and SRANDMEMBER. Sampling is uniform over members, and over subsets of several.
 
 use super::algebra::union;
 use crate::keyspace::apply::call::{
@@ -10,10 +10,10 @@ use crate::keyspace::value::{ItemOrder, Set};
 use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("spop", Write(spop)), ("srandmember", Read(srandmember))];
 
-/// Redis makes a set anew where it keeps less than one in so many of what it pops, which shows in the encoding.
+/// Redis rebuilds a set if the popped members are at least this multiple of the remaining ones. That affects the encoding.
 const ANEW_FACTOR: usize = 5;
 
 fn spop(call: &mut WriteCall<'_>) -> CommandResult {
@@ -55,7 +55,7 @@ fn pop_several(call: &mut WriteCall<'_>) -> CommandResult {
         if let Some(record) = keyspace.peek(key) {
             let set = collection_of::<Set>(record)?;
             if set.order() == ItemOrder::Inserted {
-                // Redis answers with the union of this one set, in which leading numbers are sorted.
+                // Redis replies with the union of this one set, in which leading integers are sorted.
                 union(&[Some(set)]).in_order().into_iter().for_each(|member| reply.bulk(member));
             } else {
                 set.in_order().for_each(|member| reply.bulk(member));

@@ -5,7 +5,7 @@ use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall};
 use crate::keyspace::value::{Set, SetEncoding};
 use crate::protocol::resp::reply::ReplyWriter;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("sscan", Read(sscan))];
 
 fn sscan(call: &mut ReadCall<'_>) -> CommandResult {

@@ -8,7 +8,7 @@ use crate::protocol::errors;
 use crate::protocol::numbers::parse_double;
 use crate::protocol::resp::request::Args;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands =
     &[("zadd", Write(|call| zadd(call, false))), ("zincrby", Write(|call| zadd(call, true)))];
 
@@ -17,7 +17,7 @@ const GT_LT_NX: &str = "ERR GT, LT, and/or NX options at the same time are not c
 const INCR_OF_SEVERAL: &str = "ERR INCR option supports a single increment-element pair";
 const NOT_A_NUMBER: &str = "ERR resulting score is not a number (NaN)";
 
-/// Which members are set, and what is told of it.
+/// Which members to set, and what the reply counts.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct AddOptions {
     /// `NX`.
@@ -29,7 +29,7 @@ pub struct AddOptions {
     /// `CH`.
     pub count_changed: bool,
     increment: bool,
-    /// Where the first score is.
+    /// The argument position of the first score.
     first: usize,
 }
 
@@ -65,7 +65,7 @@ impl AddOptions {
         Ok(options)
     }
 
-    /// The score that a member gets; none: it is left as it is.
+    /// The member's new score, or `None` to leave it unchanged.
     fn decide(&self, old: Option<f64>, given: f64) -> Option<f64> {
         let Some(old) = old else { return (!self.only_present).then_some(given) };
         let score = if self.increment { old + given } else { given };
@@ -75,7 +75,7 @@ impl AddOptions {
     }
 }
 
-/// ZADD, and ZINCRBY, which has the option INCR without saying it.
+/// ZADD, and ZINCRBY, which implies the INCR option.
 fn zadd(call: &mut WriteCall<'_>, increment: bool) -> CommandResult {
     let options = AddOptions::parse(call.args, increment)?;
     let args = call.args;
@@ -84,7 +84,7 @@ fn zadd(call: &mut WriteCall<'_>, increment: bool) -> CommandResult {
     add_members(call, &options, scores.iter().zip(args.from(options.first + 1).step_by(2)))
 }
 
-/// Gives members of the first key these scores, and replies as ZADD does.
+/// Sets these scores in the sorted set at the first key, and replies like ZADD.
 pub fn add_members<'a>(
     call: &mut WriteCall<'_>,
     options: &AddOptions,
@@ -122,7 +122,7 @@ struct Counts {
     moved: usize,
 }
 
-/// What an increment came to.
+/// The result of an increment.
 #[derive(Clone, Copy, Debug)]
 enum Last {
     Is(f64),

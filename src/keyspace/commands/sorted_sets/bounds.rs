@@ -1,4 +1,4 @@
-//! The ranges that clients ask for: of ranks, of scores, of members.
+//! Parses ranges of ranks, scores and members.
 
 use std::ops::Range;
 
@@ -10,7 +10,7 @@ use crate::protocol::resp::request::Args;
 const NOT_SCORES: &str = "ERR min or max is not a float";
 const NOT_MEMBERS: &str = "ERR min or max not valid string range item";
 
-/// What a range is a range of.
+/// What a range's bounds refer to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Measure {
     /// Ranks.
@@ -24,7 +24,7 @@ pub enum Measure {
 /// A range of a sorted set.
 #[derive(Clone, Copy, Debug)]
 pub enum Interval<'a> {
-    /// From rank to rank, both included; negative ones count from the end.
+    /// An inclusive range of ranks. Negative ones count from the end.
     Ranks(i64, i64),
     /// Scores.
     Scores(ScoreRange),
@@ -49,7 +49,7 @@ impl<'a> Interval<'a> {
         })
     }
 
-    /// The ranks that are meant, lowest first. Ranks that are given count from the highest if `reverse`.
+    /// The selected ranks, lowest first. If `reverse`, rank bounds count from the highest.
     pub fn ranks(&self, set: &SortedSet, reverse: bool) -> Range<usize> {
         match self {
             Self::Ranks(first, last) => {
@@ -77,7 +77,7 @@ fn score_bound(text: &[u8]) -> Option<(f64, bool)> {
 
 fn member_bound(text: &[u8]) -> Option<LexBound<'_>> {
     match text {
-        // Redis looks up to a zero byte here.
+        // Redis stops reading at a zero byte here.
         [b'-'] | [b'-', 0, ..] => Some(LexBound::Lowest),
         [b'+'] | [b'+', 0, ..] => Some(LexBound::Highest),
         [b'[', member @ ..] => Some(LexBound::Including(member)),

@@ -1,7 +1,7 @@
 //! ZUNION, ZINTER and ZDIFF, their storing forms, and ZINTERCARD. Plain sets may be among the inputs: their members have
 //! the score 1.
 //!
-//! Invariant: inputs are taken in the order of their size, as in Redis, since sums of scores depend on the order.
+//! Invariant: inputs are processed in order of size, as in Redis, because floating-point sums depend on the order.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
@@ -16,7 +16,7 @@ use crate::protocol::errors;
 use crate::protocol::numbers::parse_double;
 use crate::protocol::resp::request::Args;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("zunionstore", Write(|call| combine_and_store(call, Operation::Union))),
     ("zinterstore", Write(|call| combine_and_store(call, Operation::Intersection))),
@@ -30,18 +30,18 @@ pub const COMMANDS: Commands = &[
 const NOT_A_WEIGHT: &str = "ERR weight value is not a float";
 const NEGATIVE_LIMIT: &str = "ERR LIMIT can't be negative";
 
-/// Which members come out.
+/// Which members the result contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
     /// Those of any input.
     Union,
-    /// Those of all.
+    /// Those in all inputs.
     Intersection,
     /// Those of the first that no other has.
     Difference,
 }
 
-/// What is done with them.
+/// What the command does with the result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Use {
     Reply,
@@ -49,7 +49,7 @@ enum Use {
     Count,
 }
 
-/// How the scores of one member become one.
+/// How a member's scores are combined.
 #[derive(Clone, Copy, Debug)]
 enum Aggregate {
     Sum,
@@ -60,7 +60,7 @@ enum Aggregate {
 impl Aggregate {
     fn apply(self, total: f64, score: f64) -> f64 {
         match self {
-            // Infinity and its opposite make zero.
+            // Opposite infinities sum to zero.
             Self::Sum => number_or_zero(total + score),
             Self::Min if score < total => score,
             Self::Max if score > total => score,
@@ -126,19 +126,19 @@ impl<'a> Input<'a> {
     }
 }
 
-/// A command of this family.
+/// A parsed command of this family.
 #[derive(Debug)]
 struct Query<'a> {
     operation: Operation,
     inputs: Vec<Input<'a>>,
     aggregate: Aggregate,
     with_scores: bool,
-    /// How many members are counted at most.
+    /// The count at which to stop.
     limit: usize,
 }
 
 impl<'a> Query<'a> {
-    /// The command whose number of keys is the argument at `number`.
+    /// Parses a command whose key count is the argument at `number`.
     fn parse(
         args: Args<'a>,
         operation: Operation,
@@ -199,7 +199,7 @@ impl<'a> Query<'a> {
         Ok(())
     }
 
-    /// The members that come out, in order of score and member.
+    /// The result, in (score, member) order.
     fn members(&self) -> Vec<(&'a [u8], f64)> {
         let mut members = match self.operation {
             Operation::Union => self.union(),
@@ -210,7 +210,7 @@ impl<'a> Query<'a> {
         members
     }
 
-    /// All inputs have their members in the same order, so that equal ones meet.
+    /// A k-way merge: all inputs are in hash order, so equal members are adjacent.
     fn union(&self) -> Vec<(&'a [u8], f64)> {
         let mut rest: Vec<_> = self.inputs.iter().map(Input::members).collect();
         let head = |input: usize, (place, member, score): Placed<'a>| Head {
@@ -256,8 +256,7 @@ impl<'a> Query<'a> {
     }
 }
 
-/// The next member of an input. The first in hash order is the greatest, and among equal members that of the first
-/// input.
+/// The next member of an input, ordered for a max-heap: the first in hash order is the greatest, and ties go to the first input.
 #[derive(Clone, Copy, Debug)]
 struct Head<'a> {
     place: u64,
@@ -296,7 +295,7 @@ fn combine(call: &mut ReadCall<'_>, operation: Operation) -> CommandResult {
 /// ZUNIONSTORE, ZINTERSTORE and ZDIFFSTORE.
 fn combine_and_store(call: &mut WriteCall<'_>, operation: Operation) -> CommandResult {
     let query = Query::parse(call.args, operation, Use::Store, |key| call.find(key))?;
-    // The result has been large when one of its members is, or when there are many: its own members tell.
+    // The result's encoding depends only on its own members: their number and their lengths.
     let combined = SortedSet::of_ordered(&query.members(), false);
     let event = match operation {
         Operation::Union => "zunionstore",

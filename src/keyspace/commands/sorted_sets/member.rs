@@ -1,10 +1,10 @@
-//! What is asked of single members: ZCARD, ZSCORE, ZMSCORE, ZRANK, ZREVRANK.
+//! Queries for the size and for individual members: ZCARD, ZSCORE, ZMSCORE, ZRANK, ZREVRANK.
 
 use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall};
 use crate::keyspace::value::SortedSet;
 use crate::protocol::errors;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("zcard", Read(zcard)),
     ("zscore", Read(zscore)),

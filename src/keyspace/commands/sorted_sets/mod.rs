@@ -1,4 +1,4 @@
-//! Commands on sorted sets, one file per family. Replies and the order of their checks are those of Redis 7.2.
+//! Sorted set commands, one file per family. Replies and the order of validation match Redis 7.2.
 
 mod add;
 mod bounds;
@@ -18,7 +18,7 @@ pub use range::store;
 
 use crate::keyspace::apply::call::Commands;
 
-/// The commands of every file here.
+/// The command handlers of all submodules.
 pub const COMMANDS: &[Commands] = &[
     add::COMMANDS,
     combine::COMMANDS,

@@ -1,4 +1,4 @@
-//! ZPOPMIN, ZPOPMAX and ZMPOP, and what they share with the commands that wait for a member.
+//! ZPOPMIN, ZPOPMAX, ZMPOP, and the functions that they share with their blocking variants.
 
 use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Write, WriteCall, integer};
 use crate::keyspace::apply::events::EventClass;
@@ -8,7 +8,7 @@ use crate::keyspace::value::{Collection, SortedSet};
 use crate::protocol::errors;
 use crate::protocol::resp::reply::ReplyWriter;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("zpopmin", Write(|call| zpop(call, PopFrom::Lowest))),
     ("zpopmax", Write(|call| zpop(call, PopFrom::Highest))),
@@ -27,21 +27,20 @@ pub enum PopFrom {
     Highest,
 }
 
-/// How popped members are told.
+/// The reply format for popped members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PopForm {
-    /// ZPOPMIN: members and scores in turn.
+    /// ZPOPMIN: alternating members and scores.
     Flat,
     /// ZPOPMIN with a count in RESP3: pairs of member and score.
     Pairs,
-    /// BZPOPMIN: the key, and then members and scores in turn.
+    /// BZPOPMIN: the key, and then alternating members and scores.
     KeyAndFlat,
     /// ZMPOP: the key, and the pairs in an array of their own.
     KeyAndPairs,
 }
 
-/// Takes at most `count` members, which is not zero, out of the sorted set that a key holds, and tells them. False: the
-/// key holds none, and nothing was told.
+/// Pops at most `count` members, which must not be zero, and writes them. Returns `false`, and writes nothing, if the key does not exist.
 pub fn pop(
     keyspace: &mut Keyspace,
     key: &[u8],
@@ -111,7 +110,6 @@ fn zpop(call: &mut WriteCall<'_>, from: PopFrom) -> CommandResult {
     Ok(())
 }
 
-/// ZMPOP.
 fn zmpop(call: &mut WriteCall<'_>) -> CommandResult {
     if !pop_members(call, 1)? {
         call.reply.null_array();
@@ -119,8 +117,8 @@ fn zmpop(call: &mut WriteCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Takes members out of the first sorted set that is there, as the arguments from the number of keys on say, and writes its
-/// key and them. False: there is none, and nothing was written.
+/// Parses the arguments from the key count at `number_at`, pops from the first sorted set that exists, and writes its key and the members.
+/// Returns `false`, and writes nothing, if none exists.
 pub fn pop_members(call: &mut WriteCall<'_>, number_at: usize) -> Result<bool, ErrorReply> {
     let args = call.args;
     let keys = integer(args, number_at).ok().and_then(|keys| usize::try_from(keys).ok()).filter(|keys| *keys > 0);

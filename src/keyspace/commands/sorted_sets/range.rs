@@ -12,7 +12,7 @@ use crate::protocol::errors;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("zrangestore", Write(zrangestore)),
     ("zcount", Read(|call| zcount(call, Measure::Score))),
@@ -28,7 +28,7 @@ pub const COMMANDS: Commands = &[
 const LIMIT_OF_RANKS: &str = "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX";
 const SCORES_OF_MEMBERS: &str = "ERR syntax error, WITHSCORES not supported in combination with BYLEX";
 
-/// What a command of this family says by its name. The rest is said by options.
+/// The settings that the command name implies. Options supply the rest.
 #[derive(Clone, Copy, Debug)]
 struct Kind {
     measure: Option<Measure>,
@@ -37,31 +37,26 @@ struct Kind {
 
 /// ZRANGE and ZRANGESTORE.
 const ZRANGE: Kind = Kind { measure: None, reverse: None };
-/// ZREVRANGE.
 const ZREVRANGE: Kind = Kind { measure: Some(Measure::Rank), reverse: Some(true) };
-/// ZRANGEBYSCORE.
 const ZRANGEBYSCORE: Kind = Kind { measure: Some(Measure::Score), reverse: Some(false) };
-/// ZREVRANGEBYSCORE.
 const ZREVRANGEBYSCORE: Kind = Kind { measure: Some(Measure::Score), reverse: Some(true) };
-/// ZRANGEBYLEX.
 const ZRANGEBYLEX: Kind = Kind { measure: Some(Measure::Member), reverse: Some(false) };
-/// ZREVRANGEBYLEX.
 const ZREVRANGEBYLEX: Kind = Kind { measure: Some(Measure::Member), reverse: Some(true) };
 
-/// A question for a range.
+/// A parsed range query.
 #[derive(Clone, Copy, Debug)]
 struct Query<'a> {
     interval: Interval<'a>,
     reverse: bool,
     with_scores: bool,
-    /// How many of the range are left out first; below zero: all.
+    /// How many members of the range to skip. A negative value skips all.
     offset: i64,
-    /// How many there are to be at most; below zero: any number.
+    /// The maximum number of members. A negative value means no limit.
     limit: i64,
 }
 
 impl<'a> Query<'a> {
-    /// The question of a command whose source key is the argument at `key`.
+    /// Parses a command whose source key is the argument at `key`.
     fn parse(args: Args<'a>, kind: Kind, key: usize, stores: bool) -> Result<Self, ErrorReply> {
         let Kind { mut measure, mut reverse } = kind;
         let (mut with_scores, mut offset, mut limit) = (false, 0, -1);
@@ -73,7 +68,7 @@ impl<'a> Query<'a> {
                     (offset, limit) = (integer(args, position + 1)?, integer(args, position + 2)?);
                     position += 2;
                 }
-                // What the name says is not said again, but REV may be.
+                // An option is not accepted if the command name, or an earlier option, has already decided it.
                 b"REV" if kind.reverse.is_none() && reverse.is_none() => reverse = Some(true),
                 b"BYLEX" if measure.is_none() => measure = Some(Measure::Member),
                 b"BYSCORE" if measure.is_none() => measure = Some(Measure::Score),
@@ -91,12 +86,12 @@ impl<'a> Query<'a> {
         let turned = reverse && measure != Measure::Rank;
         let (min, max) = if turned { (key + 2, key + 1) } else { (key + 1, key + 2) };
         let interval = Interval::parse(args, measure, min, max)?;
-        // Without a limit, ranks take an offset and do nothing with it.
+        // Without a limit, a rank range accepts an offset but ignores it.
         let offset = if measure == Measure::Rank { 0 } else { offset };
         Ok(Self { interval, reverse, with_scores, offset, limit })
     }
 
-    /// The ranks that are asked for, lowest first.
+    /// The selected ranks, lowest first.
     fn ranks(&self, set: &SortedSet) -> Range<usize> {
         let Range { start, end } = self.interval.ranks(set, self.reverse);
         let Ok(offset) = usize::try_from(self.offset) else { return start..start };
@@ -151,7 +146,7 @@ fn zrangestore(call: &mut WriteCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Puts a sorted set in the place of the destination, raises this event, and replies with its length.
+/// Replaces the destination with `set`, raises `event`, and replies with the set's length.
 pub fn store(call: &mut WriteCall<'_>, event: &str, destination: &[u8], set: SortedSet) {
     call.reply.integer(set.len() as i64);
     call.store_result(EventClass::SortedSet, event, destination, (!set.is_empty()).then(|| set.into_value()));

@@ -6,7 +6,7 @@ use crate::keyspace::apply::events::EventClass;
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::SortedSet;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("zrem", Write(zrem)),
     ("zremrangebyrank", Write(|call| zremrange(call, Measure::Rank, "zremrangebyrank"))),

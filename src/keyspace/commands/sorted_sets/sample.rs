@@ -5,7 +5,7 @@ use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall, chec
 use crate::keyspace::value::SortedSet;
 use crate::protocol::errors;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("zrandmember", Read(zrandmember))];
 
 const COUNT_RANGE: &str = "ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807";
@@ -35,7 +35,7 @@ fn zrandmember(call: &mut ReadCall<'_>) -> CommandResult {
     reply_some(call, count, with_scores)
 }
 
-/// Replies with so many different members, or, if the number is negative, with so many that may be equal.
+/// Replies with `count` distinct members. A negative count allows repeats.
 fn reply_some(call: &mut ReadCall<'_>, count: i64, with_scores: bool) -> CommandResult {
     let Some(set) = call.collection::<SortedSet>(call.args.get(1))? else {
         call.reply.array(0);

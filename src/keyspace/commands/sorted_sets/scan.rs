@@ -5,7 +5,7 @@ use crate::keyspace::apply::call::{CommandResult, Commands, Read, ReadCall};
 use crate::keyspace::value::{SortedSet, SortedSetEncoding};
 use crate::protocol::numbers::{format_double, format_double_in_full};
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("zscan", Read(zscan))];
 
 fn zscan(call: &mut ReadCall<'_>) -> CommandResult {
@@ -30,7 +30,7 @@ fn zscan(call: &mut ReadCall<'_>) -> CommandResult {
     let mut text = Vec::new();
     for (member, score) in found {
         text.clear();
-        // Large ones are told with all their digits, here alone.
+        // Only in this command, the scores of a large set are formatted with all their digits.
         if is_small {
             format_double(score, &mut text)
         } else {

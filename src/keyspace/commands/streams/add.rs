@@ -1,4 +1,4 @@
-//! What changes the entries of a stream: XADD, XTRIM, XDEL, XSETID.
+//! Commands that modify a stream's entries: XADD, XTRIM, XDEL, XSETID.
 
 use super::arguments::{self, INVALID_ID};
 use super::replies::write_id;
@@ -10,14 +10,14 @@ use crate::planted::{self, Bug};
 use crate::protocol::errors;
 use crate::protocol::resp::request::Args;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands =
     &[("xadd", Write(xadd)), ("xtrim", Write(xtrim)), ("xdel", Write(xdel)), ("xsetid", Write(xsetid))];
 
-/// `~` trims whole blocks of so many entries, or of fewer that take so many bytes: what Redis's nodes hold by default.
+/// `~` trims whole blocks, which end at this many entries or bytes. These are Redis's default node limits.
 const BLOCK_ENTRIES: usize = 100;
 const BLOCK_BYTES: usize = 4096;
-/// And no more entries than so many, unless `LIMIT` says otherwise.
+/// The maximum number of entries that `~` trims, unless `LIMIT` overrides it.
 const TRIMMED_MAX: usize = 100 * BLOCK_ENTRIES;
 
 const TWO_THRESHOLDS: &str = "ERR syntax error, MAXLEN and MINID options at the same time are not compatible";
@@ -35,7 +35,7 @@ const BELOW_DELETED: &str = "ERR The ID specified in XSETID is smaller than curr
 const BELOW_LAST_ENTRY: &str = "ERR The ID specified in XSETID is smaller than the target stream top item";
 const BELOW_LENGTH: &str = "ERR The entries_added specified in XSETID is smaller than the target stream length";
 
-/// The id that XADD is asked for.
+/// The ID argument of XADD.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum NewId {
     #[default]
@@ -53,7 +53,7 @@ impl NewId {
         })
     }
 
-    /// While the clock is behind the last id, the sequence counts on. So no id comes twice, whichever clock the next leader has.
+    /// While the clock is behind the last ID, the sequence is incremented. So IDs never repeat, whatever the next leader's clock shows.
     fn after(self, last: StreamId, now_ms: u64) -> Result<StreamId, &'static str> {
         let next = last.next().ok_or(NO_ID_LEFT)?;
         let id = match self {
@@ -69,7 +69,7 @@ impl NewId {
     }
 }
 
-/// Which entries are to stay.
+/// Which entries a trim keeps.
 #[derive(Clone, Copy, Debug)]
 enum Threshold {
     Length(usize),
@@ -83,7 +83,7 @@ struct Options {
     limit: Option<usize>,
     must_exist: bool,
     id: NewId,
-    /// Where the options end; XADD has its id there.
+    /// The position after the options, where XADD has its ID.
     end: usize,
 }
 
@@ -116,7 +116,7 @@ impl Options {
         }
     }
 
-    /// Returns the position of the last argument that belongs to it.
+    /// Parses the threshold, and returns the position of its last argument.
     fn take_threshold(&mut self, args: Args<'_>, mut at: usize, is_id: bool) -> Result<usize, ErrorReply> {
         if self.threshold.is_some() {
             return Err(TWO_THRESHOLDS.into());
@@ -133,7 +133,7 @@ impl Options {
         Ok(at)
     }
 
-    /// Returns how many entries are gone.
+    /// Returns the number of removed entries.
     #[inline]
     fn trim(&self, stream: &mut Stream) -> usize {
         let Some(threshold) = self.threshold else { return 0 };
@@ -154,7 +154,7 @@ impl Options {
     }
 }
 
-/// How many entries the first blocks have that are no more than `most` together. Blocks are counted from the first entry that was ever added.
+/// The number of entries in the leading whole blocks that total at most `most`. Blocks are aligned to the first entry ever added.
 fn whole_blocks(stream: &Stream, length: usize, most: usize) -> usize {
     let (gone_before, mut count) = (stream.head().added.saturating_sub(length as u64) as usize, 0);
     while count < most
@@ -219,7 +219,7 @@ fn xtrim(call: &mut WriteCall<'_>) -> CommandResult {
 }
 
 fn xdel(call: &mut WriteCall<'_>) -> CommandResult {
-    // Of a key that is not there no id is looked at.
+    // If the key does not exist, the IDs are not validated.
     if call.collection::<Stream>(call.args.get(1))?.is_none() {
         call.reply.integer(0);
         return Ok(());
@@ -228,7 +228,7 @@ fn xdel(call: &mut WriteCall<'_>) -> CommandResult {
     remove(call, "xdel", |stream| ids.filter(|id| stream.delete(*id)).count())
 }
 
-/// Removes entries, and answers how many.
+/// Removes entries, and replies with the count.
 fn remove(call: &mut WriteCall<'_>, event: &str, remove: impl FnOnce(&mut Stream) -> usize) -> CommandResult {
     let key = call.args.get(1);
     let edited = call.keyspace.edit_present(key, |stream| {

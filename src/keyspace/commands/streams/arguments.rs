@@ -1,4 +1,4 @@
-//! Ids and ranges of ids as clients give them, and the errors that name what they gave.
+//! Parses stream IDs and ID ranges, and builds the errors that quote a client's arguments.
 
 use std::ops::RangeInclusive;
 
@@ -12,12 +12,12 @@ pub const INVALID_ID: &str = "ERR Invalid stream ID specified as stream command 
 const INVALID_START: &str = "ERR invalid start ID for the interval";
 const INVALID_END: &str = "ERR invalid end ID for the interval";
 
-/// An id, whose sequence may be left out if it is 0.
+/// Parses an ID. The sequence defaults to 0.
 pub fn id(text: &[u8]) -> Result<StreamId, &'static str> {
     StreamId::parse(text, 0).ok_or(INVALID_ID)
 }
 
-/// All arguments from a position on as ids, unless one is none.
+/// Parses all arguments from `position` as IDs. Fails if any is invalid.
 pub fn ids(args: Args<'_>, position: usize) -> Result<impl Iterator<Item = StreamId>, &'static str> {
     args.from(position).try_for_each(|text| id(text).map(drop))?;
     Ok(args.from(position).flat_map(id))
@@ -40,7 +40,7 @@ pub fn start(text: &[u8]) -> Result<StreamId, &'static str> {
     }
 }
 
-/// The ids from one text to another.
+/// Parses both bounds of an ID range.
 pub fn range(from: &[u8], to: &[u8]) -> Result<RangeInclusive<StreamId>, &'static str> {
     let start = start(from)?;
     let end = match to {
@@ -50,12 +50,12 @@ pub fn range(from: &[u8], to: &[u8]) -> Result<RangeInclusive<StreamId>, &'stati
     Ok(start..=end?)
 }
 
-/// An integer, with an error of its own.
+/// Parses an integer, with a custom error.
 pub fn integer_or(args: Args<'_>, position: usize, error: &'static str) -> Result<i64, &'static str> {
     parse_i64(args.get(position)).ok_or(error)
 }
 
-/// A count; less than none is none.
+/// Converts to a count, treating negative values as zero.
 pub fn count_of(number: i64) -> usize {
     usize::try_from(number).unwrap_or(0)
 }
@@ -71,7 +71,7 @@ pub fn no_key_or_group(key: &[u8], group: &[u8], ending: &str) -> ErrorReply {
     ErrorReply::Quoting("NOGROUP No such key '", names.concat())
 }
 
-/// Of a subcommand, whose key and group follow its name.
+/// The NOGROUP error for a subcommand, whose key and group follow its name.
 pub fn no_group(args: Args<'_>) -> ErrorReply {
     let names = [c_string(args.get(3)), b"' for key name '", c_string(args.get(2)), b"'"];
     ErrorReply::Quoting("NOGROUP No such consumer group '", names.concat())

@@ -1,4 +1,4 @@
-//! Taking over what is pending for others: XCLAIM, XAUTOCLAIM.
+//! Claiming other consumers' pending entries: XCLAIM, XAUTOCLAIM.
 
 use super::arguments::{self, group_of, integer_or, unknown_option};
 use super::groups::{Visit, visit};
@@ -9,13 +9,13 @@ use crate::protocol::errors;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("xclaim", Write(xclaim)), ("xautoclaim", Write(xautoclaim))];
 
-/// XAUTOCLAIM looks at so many pending ids for each that it is to claim.
+/// XAUTOCLAIM examines this many pending IDs for each entry that it should claim.
 pub const LOOKS_PER_CLAIM: usize = 10;
 const COUNT_DEFAULT: usize = 100;
-/// Redis takes no greater count.
+/// The largest count that Redis accepts.
 const COUNT_MAX: i64 = i64::MAX / 16;
 
 const INVALID_IDLE_TIME: &str = "ERR Invalid min-idle-time argument for XCLAIM";
@@ -25,13 +25,13 @@ const INVALID_TIME: &str = "ERR Invalid TIME option argument for XCLAIM";
 const INVALID_RETRIES: &str = "ERR Invalid RETRYCOUNT option argument for XCLAIM";
 const INVALID_COUNT: &str = "ERR COUNT must be > 0";
 
-/// What is claimed, and what its delivery is then.
+/// Which entries to claim, and how to record their delivery.
 #[derive(Clone, Copy, Debug, Default)]
 struct Claim {
     idle_ms_min: i64,
-    /// Also an entry that is not pending.
+    /// FORCE: also claim entries that are not pending.
     is_forced: bool,
-    /// The reply has ids alone, and it counts as no delivery.
+    /// JUSTID: reply with IDs only, and do not increment the delivery count.
     just_ids: bool,
     at_ms: Option<u64>,
     count: Option<u64>,
@@ -42,15 +42,15 @@ struct Claim {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outcome {
     Claimed,
-    /// Its entry is gone, so it is pending no more.
+    /// The entry was deleted, so its ID is no longer pending.
     Deleted,
     Passed,
 }
 
 impl Claim {
-    /// Takes the options of XCLAIM, which begin at this position.
+    /// Parses the options of XCLAIM, starting at `at`.
     fn with_options(mut self, args: Args<'_>, mut at: usize, now_ms: u64) -> Result<Self, ErrorReply> {
-        // A time that cannot be is the present.
+        // A negative or future time is replaced by the current time.
         let date = |ms: i64| u64::try_from(ms).ok().filter(|ms| *ms <= now_ms);
         while at < args.len() {
             let word = Word::of(args.get(at));
@@ -71,7 +71,7 @@ impl Claim {
         Ok(self)
     }
 
-    /// Claims one id, and writes it to the reply if it does.
+    /// Tries to claim one ID, and writes it to the reply on success.
     fn take(&self, visit: &mut Visit<'_>, id: StreamId, reply: &mut ReplyWriter<'_>) -> Outcome {
         let Some(entry) = visit.stream.entry(id) else {
             visit.stream.acknowledge(visit.group, id);
@@ -113,7 +113,7 @@ fn xclaim(call: &mut WriteCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// The count of XAUTOCLAIM, and whether it wants just ids.
+/// Parses the COUNT and JUSTID options of XAUTOCLAIM.
 pub(super) fn auto_options(args: Args<'_>) -> Result<(usize, bool), &'static str> {
     let (mut count, mut just_ids, mut at) = (COUNT_DEFAULT, false, 6);
     while at < args.len() {

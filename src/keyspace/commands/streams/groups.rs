@@ -1,4 +1,4 @@
-//! XGROUP, and what all commands do that name a consumer.
+//! XGROUP, and the logic shared by all commands that name a consumer.
 
 use super::arguments::{self, no_group, subcommand_syntax};
 use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Word, Write, WriteCall, integer};
@@ -8,7 +8,7 @@ use crate::keyspace::value::{Consumer, ConsumerGroup, Stream, StreamId};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("xgroup", Write(xgroup))];
 
 const NO_STREAM: &str = "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use \
@@ -17,17 +17,17 @@ const NEGATIVE_READ: &str = "ERR value for ENTRIESREAD must be positive or -1";
 const GROUP_EXISTS: &str = "BUSYGROUP Consumer Group name already exists";
 const TOO_MANY_GROUPS: &str = "ERR the stream has too many consumer groups";
 
-/// A consumer that asks for entries.
+/// The context of one consumer's request for entries.
 #[derive(Debug)]
 pub struct Visit<'a> {
     pub stream: &'a mut Stream,
-    /// Both are stored when it is over.
+    /// The group and the consumer are written back when the visit ends.
     pub group: ConsumerGroup,
     pub consumer: Consumer,
     pub now_ms: u64,
 }
 
-/// Lets a consumer, which may be new, do something in a group that is there.
+/// Runs an action for a consumer in an existing group, creating the consumer if necessary.
 pub fn visit<R>(
     call: &mut WriteCall<'_>,
     [key, group_name, name]: [&[u8]; 3],
@@ -60,7 +60,7 @@ struct Options {
 }
 
 impl Options {
-    /// Only CREATE and SETID may have so many arguments.
+    /// Only CREATE and SETID can have enough arguments to reach the options.
     fn parse(args: Args<'_>) -> Result<Self, ErrorReply> {
         let (mut options, mut at) = (Self::default(), 5);
         while at < args.len() {
@@ -130,7 +130,7 @@ fn xgroup(call: &mut WriteCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Changes the stream, a new one if there is none, and raises an event unless that gives nothing.
+/// Modifies the stream, creating it if necessary, and raises `event` unless `change` returns `None`.
 fn change<R>(call: &mut WriteCall<'_>, event: &str, change: impl FnOnce(&mut Stream) -> Option<R>) -> Option<R> {
     let key = call.args.get(2);
     let result = call.keyspace.edit_collection(key, |stream| {

@@ -9,12 +9,12 @@ use crate::protocol::errors;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("xinfo", Read(xinfo))];
 
-/// How many entries and pending ids `FULL` lists, unless it is told.
+/// How many entries and pending IDs `FULL` lists by default.
 const LISTED_DEFAULT: usize = 10;
-/// There is no radix tree here. Its size is told as if each of its keys stood for so many entries.
+/// Pontoon has no radix tree. Its size is reported as if each of its keys held this many entries.
 const NODE_ENTRIES: usize = 100;
 
 fn xinfo(call: &mut ReadCall<'_>) -> CommandResult {
@@ -107,7 +107,7 @@ impl<'b> Info<'_, 'b> {
         }
     }
 
-    /// Seven fields.
+    /// Writes seven reply fields.
     fn head(&mut self) {
         let (head, length) = (self.stream.head(), self.stream.length());
         self.count("length", length);
@@ -119,7 +119,7 @@ impl<'b> Info<'_, 'b> {
         self.id("recorded-first-entry-id", self.stream.first_id());
     }
 
-    /// Three fields.
+    /// Writes three reply fields.
     fn progress(&mut self, group: ConsumerGroup) {
         self.id("last-delivered-id", group.last);
         for (name, count) in [("entries-read", group.read), ("lag", self.extent.lag(group))] {
@@ -130,7 +130,7 @@ impl<'b> Info<'_, 'b> {
         }
     }
 
-    /// Two fields.
+    /// Writes two reply fields.
     fn pending(&mut self, group: ConsumerGroup, consumer: Option<Consumer>, listed_max: usize) {
         let (stream, count) = (self.stream, self.stream.pending_count(group, consumer));
         self.count("pel-count", count);
@@ -146,7 +146,7 @@ impl<'b> Info<'_, 'b> {
         }
     }
 
-    /// Writes the name of a field; its value is to follow.
+    /// Writes a field name. The caller writes the value next.
     fn field(&mut self, name: &str) -> &mut ReplyWriter<'b> {
         self.reply.bulk(name.as_bytes());
         self.reply

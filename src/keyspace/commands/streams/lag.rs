@@ -1,8 +1,8 @@
-//! How many entries a group has read, and how many it has not. Both are counted where no deleted entry makes that unsure, as in Redis.
+//! A group's `entries-read` and `lag`. As in Redis, they are known only where no deleted entry makes the count uncertain.
 
 use crate::keyspace::value::{ConsumerGroup, Stream, StreamHead, StreamId};
 
-/// What of a stream the counts follow from.
+/// The properties of a stream from which the counts are computed.
 #[derive(Clone, Copy, Debug)]
 pub struct StreamExtent {
     head: StreamHead,
@@ -15,9 +15,9 @@ impl StreamExtent {
         Self { head: stream.head(), first: stream.first_id(), length: stream.length() as u64 }
     }
 
-    /// A group gets the entry with this id, which is its next.
+    /// Updates a group for the delivery of its next entry, `id`.
     pub fn advance(&self, group: &mut ConsumerGroup, id: StreamId) {
-        // Entries may have been trimmed that the group never got.
+        // Entries that the group never received may have been trimmed.
         group.read = match self.counted(*group).filter(|_| group.last >= self.first) {
             Some(read) => Some(read.wrapping_add(1)),
             None if self.head.added == 0 => group.read,
@@ -26,7 +26,7 @@ impl StreamExtent {
         group.last = id;
     }
 
-    /// How many entries a group has still to get.
+    /// How many entries the group has yet to receive.
     pub fn lag(&self, group: ConsumerGroup) -> Option<u64> {
         if self.head.added == 0 || self.length == 0 {
             return Some(0);
@@ -58,7 +58,7 @@ impl StreamExtent {
     }
 }
 
-/// How many entries were added to a stream up to this id, where that can be told.
+/// How many entries were added to a stream up to `id`, if that can be determined.
 pub fn entries_up_to(stream: &Stream, id: StreamId) -> Option<u64> {
     StreamExtent::of(stream).entries_up_to(id)
 }

@@ -1,6 +1,6 @@
-//! Commands on streams (docs/guides/streams.md). The value is in `value/stream`; who waits for entries, in `blocking`.
+//! Stream commands (docs/guides/streams.md). The value is in `value/stream`, and `blocking` handles clients that wait for entries.
 //!
-//! The times in ids and deliveries are dates, by what the log says of the wall clock. So they mean the same in every slot and shard.
+//! Times in IDs and deliveries are wall-clock times as recorded in the log. So they mean the same in every slot and shard.
 
 mod add;
 mod arguments;
@@ -24,7 +24,7 @@ pub use work::searches;
 
 use crate::keyspace::apply::call::Commands;
 
-/// The commands of all files here.
+/// The command handlers of all submodules.
 pub const COMMANDS: &[Commands] = &[
     add::COMMANDS,
     claim::COMMANDS,

@@ -1,4 +1,4 @@
-//! What was delivered and is not acknowledged: XACK, XPENDING.
+//! Pending entries, which are delivered but not acknowledged: XACK, XPENDING.
 
 use super::arguments::{self, count_of, group_of};
 use super::replies::write_id;
@@ -8,7 +8,7 @@ use crate::keyspace::value::{ConsumerGroup, Stream};
 use crate::protocol::errors;
 use crate::protocol::resp::reply::ReplyWriter;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("xack", Write(xack)), ("xpending", Read(xpending))];
 
 fn xack(call: &mut WriteCall<'_>) -> CommandResult {

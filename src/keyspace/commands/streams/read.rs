@@ -1,4 +1,4 @@
-//! XREAD and XREADGROUP. Each is an attempt that may find nothing; `blocking` lets the client wait, and tries again.
+//! XREAD and XREADGROUP. Each makes one attempt that may find nothing. `blocking` then blocks the client, and retries.
 
 use super::arguments::{self, no_key_or_group};
 use super::groups::{Visit, visit};
@@ -15,7 +15,7 @@ use crate::protocol::command::StreamRead;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("xread", ReadOrBlock(xread, &BlockingCommand { attempt: try_xread, awaited: AwaitedType::Stream, moves: false })),
     ("xreadgroup", Block(&BlockingCommand { attempt: try_xreadgroup, awaited: AwaitedType::Stream, moves: false })),
@@ -27,7 +27,7 @@ const LAST_IN_GROUP: &str = "ERR The $ ID is meaningless in the context of XREAD
     this consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID would just return an empty \
     result set.";
 
-/// An XREAD that is about to wait, with the ids in it that its `$` stand for now.
+/// Rewrites an XREAD that is about to block, replacing each `$` with the stream's current last ID.
 pub fn with_fixed_ids(keyspace: &Keyspace, args: Args<'_>) -> Option<Vec<u8>> {
     let read = StreamRead::parse(args, false).ok()?;
     let mut request = Vec::new();
@@ -56,7 +56,7 @@ fn try_xread(call: &mut WriteCall<'_>) -> Result<bool, ErrorReply> {
     write_new_entries(&read, args, &records, &mut call.reply)
 }
 
-/// Whether there were any.
+/// Returns whether any entries were written.
 fn write_new_entries(
     read: &StreamRead,
     args: Args<'_>,
@@ -81,7 +81,7 @@ fn write_new_entries(
     Ok(end_streams(reply, start, served))
 }
 
-/// The id after which XREAD begins.
+/// The ID after which XREAD starts.
 fn start_of(stream: Option<&Stream>, id: &[u8]) -> Result<StreamId, &'static str> {
     match id {
         b"$" => Ok(stream.map_or(StreamId::MIN, |stream| stream.head().last)),
@@ -90,17 +90,17 @@ fn start_of(stream: Option<&Stream>, id: &[u8]) -> Result<StreamId, &'static str
     }
 }
 
-/// The id from which on a consumer wants what is pending for it; none: it wants new entries.
+/// The first ID of the pending entries that a consumer requests, or `None` if it requests new entries.
 pub(super) fn history_start(id: &[u8]) -> Result<Option<StreamId>, &'static str> {
     match id {
         b"$" => Err(LAST_IN_GROUP),
         b">" => Ok(None),
-        // For Redis the greatest id is `>`.
+        // Redis treats the greatest ID as `>`.
         _ => Ok(arguments::id(id)?.next()),
     }
 }
 
-/// The consumer is there afterwards, and was seen, also where there is nothing for it.
+/// Creates the consumer and updates its last-seen time even if there is nothing to deliver.
 fn try_xreadgroup(call: &mut WriteCall<'_>) -> Result<bool, ErrorReply> {
     let (read, args) = (StreamRead::parse(call.args, true)?, call.args);
     let (group, consumer) = read.member(args).expect("XREADGROUP has a group");
@@ -131,7 +131,7 @@ fn try_xreadgroup(call: &mut WriteCall<'_>) -> Result<bool, ErrorReply> {
 fn deliver_new(visit: &mut Visit<'_>, read: &StreamRead, reply: &mut ReplyWriter<'_>) {
     let (extent, left) = (StreamExtent::of(visit.stream), visit.stream.entries_after(visit.group.last).len());
     reply.array(left.min(read.count));
-    // Deliveries are put in before the entries, so these are counted from the end.
+    // Delivery rows are inserted before the entries in the tree, so index the entries from the end.
     for left in (1..=left).rev().take(read.count) {
         let Some(entry) = visit.stream.first_of_last(left) else { break };
         write_entry(reply, entry);
@@ -168,7 +168,7 @@ fn begin_stream(reply: &mut ReplyWriter<'_>, key: &[u8]) {
     reply.bulk(key);
 }
 
-/// Puts the head before the streams that were written from `start` on; whether there are any.
+/// Inserts the reply header before the streams written since `start`. Returns whether there are any.
 fn end_streams(reply: &mut ReplyWriter<'_>, start: usize, served: usize) -> bool {
     if served > 0 {
         reply.insert(start, |reply| if reply.resp3() { reply.map(served) } else { reply.array(served) });

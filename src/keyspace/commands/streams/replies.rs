@@ -1,4 +1,4 @@
-//! Ids and entries in replies.
+//! Writes stream IDs and entries in replies.
 
 use crate::keyspace::value::{StreamEntry, StreamId};
 use crate::protocol::resp::reply::ReplyWriter;

@@ -1,4 +1,4 @@
-//! How much a command on streams may have to do that neither its request nor its reply shows. Scripts pay for it (`scripts/prices.rs`).
+//! Estimates the work of a stream command that its request and reply sizes do not show. Scripts pay for it (`scripts/prices.rs`).
 
 use super::claim::{LOOKS_PER_CLAIM, auto_options};
 use super::read::history_start;
@@ -6,10 +6,10 @@ use crate::keyspace::value::{Stream, StreamId};
 use crate::protocol::command::{CommandSpec, StreamRead};
 use crate::protocol::resp::request::Args;
 
-/// What it is worth to deliver, claim or acknowledge one entry.
+/// The cost of delivering, claiming or acknowledging one entry.
 const SEARCHES_PER_DELIVERY: usize = 6;
 
-/// How many searches in a tree a command is worth at most. `find` gives the stream of a key.
+/// An upper bound on a command's cost, in tree searches. `find` looks up the stream at a key.
 pub fn searches<'a>(spec: &CommandSpec, args: Args<'_>, find: impl Fn(&[u8]) -> Option<&'a Stream>) -> u64 {
     let group = |at: usize| find(args.get(at)).and_then(|stream| Some((stream, stream.group(args.get(at + 1))?)));
     let pending = |at: usize| group(at).map_or(0, |(stream, group)| stream.pending_count(group, None));
@@ -30,7 +30,7 @@ pub fn searches<'a>(spec: &CommandSpec, args: Args<'_>, find: impl Fn(&[u8]) -> 
     (count as u64).saturating_add(SEARCHES_PER_DELIVERY as u64)
 }
 
-/// Of XREADGROUP. A key may be named twice: what one mention delivers the next may deliver again.
+/// An upper bound on the deliveries of an XREADGROUP. A key may appear twice, and the second occurrence may redeliver the same entries.
 fn deliveries<'a>(args: Args<'_>, find: impl Fn(&[u8]) -> Option<&'a Stream>) -> Option<usize> {
     let read = StreamRead::parse(args, true).ok()?;
     let (group, consumer) = read.member(args)?;

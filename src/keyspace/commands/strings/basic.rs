@@ -1,4 +1,4 @@
-//! GET, SET and their relatives.
+//! GET, SET and their variants.
 
 use super::options::{Condition, ExpiryOption, GivenTime, SetOptions, TimeUnit};
 use crate::keyspace::apply::call::{CommandResult, Commands, ErrorReply, Read, ReadCall, Write, WriteCall, text_of};
@@ -7,7 +7,7 @@ use crate::keyspace::store::record::{ExpireAt, Record};
 use crate::keyspace::value::{Text, Value};
 use crate::protocol::resp::reply::ReplyWriter;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("set", Write(set)),
     ("setnx", Write(setnx)),
@@ -23,7 +23,7 @@ pub const COMMANDS: Commands = &[
     ("mget", Read(mget)),
 ];
 
-/// Writes a string, or the null for none.
+/// Writes a string, or null for `None`.
 fn reply_text(reply: &mut ReplyWriter<'_>, text: Option<&Text>) {
     match text {
         Some(text) => text.with_bytes(|bytes| reply.bulk(bytes)),
@@ -47,7 +47,7 @@ fn mget(call: &mut ReadCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Replies with what the key holds; whether it is there.
+/// Replies with the key's current value. Returns whether the key exists.
 fn reply_old(call: &mut WriteCall<'_>) -> Result<bool, ErrorReply> {
     let record = call.keyspace.peek(call.args.get(1));
     let text = record.map(text_of).transpose()?;
@@ -90,8 +90,8 @@ fn store(call: &mut WriteCall<'_>, key: &[u8], value: Value, expire_at: Option<E
     call.notify(EventClass::String, "set", key);
 }
 
-/// Sets the key with an expiry that the client gave. One that is expired at once is removed again, so that who watches an absent key sees
-/// that it was set.
+/// Sets the key with a client's expiry. An already expired key is set and then removed, so that a client that watches the absent key
+/// notices the write.
 fn store_until(call: &mut WriteCall<'_>, key: &[u8], value: Value, expire_at: ExpireAt) {
     store(call, key, value, Some(expire_at));
     call.notify(EventClass::Generic, "expire", key);
@@ -137,7 +137,7 @@ fn getdel(call: &mut WriteCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// How a lock is given back by who still has it.
+/// Compare-and-delete, with which a client releases a lock only if it still holds it.
 fn delifeq(call: &mut WriteCall<'_>) -> CommandResult {
     let (key, value) = (call.args.get(1), call.args.get(2));
     let is_equal = match call.find(key) {
@@ -181,7 +181,7 @@ fn getex(call: &mut WriteCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// The pairs of MSET and MSETNX: nothing is set before all are known to be good.
+/// Validates all values of MSET or MSETNX, before any key is set.
 fn pairs(call: &WriteCall<'_>) -> Result<Vec<Value>, ErrorReply> {
     (2..call.args.len()).step_by(2).map(|position| call.value(position)).collect()
 }

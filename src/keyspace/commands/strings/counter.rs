@@ -1,4 +1,4 @@
-//! Numbers in strings: INCR and its relatives.
+//! Counters in strings: INCR and its variants.
 
 use crate::keyspace::apply::call::{CommandResult, Commands, Write, WriteCall, integer};
 use crate::keyspace::apply::events::EventClass;
@@ -6,7 +6,7 @@ use crate::keyspace::value::Text;
 use crate::protocol::errors;
 use crate::protocol::numbers::{LongDouble, format_float, parse_float};
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("incr", Write(|call| add(call, 1))),
     ("decr", Write(|call| add(call, -1))),

@@ -1,4 +1,4 @@
-//! LCS: the longest common subsequence of two strings, by the table of the lengths for all pairs of prefixes.
+//! LCS: the longest common subsequence of two strings, by dynamic programming over all pairs of prefixes.
 
 use std::ops::Range;
 
@@ -7,7 +7,7 @@ use crate::protocol::errors;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("lcs", Read(lcs))];
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -87,7 +87,7 @@ impl<'a> Table<'a> {
         Self { a, b, lengths }
     }
 
-    /// For the first `i` bytes of one string and the first `j` of the other.
+    /// The LCS length for the first `i` bytes of one string and the first `j` of the other.
     fn length(&self, i: usize, j: usize) -> u32 {
         self.lengths[i * (self.b.len() + 1) + j]
     }

@@ -1,4 +1,4 @@
-//! String commands, one file per family. Replies and the order of their checks are those of Redis 7.2.
+//! String commands, one file per family. Replies and the order of validation match Redis 7.2.
 
 mod basic;
 mod counter;
@@ -10,5 +10,5 @@ pub use options::{ExpiryOption, GivenTime, TimeUnit};
 
 use crate::keyspace::apply::call::Commands;
 
-/// The commands of every file here.
+/// The command handlers of all submodules.
 pub const COMMANDS: &[Commands] = &[basic::COMMANDS, counter::COMMANDS, lcs::COMMANDS, range::COMMANDS];

@@ -23,12 +23,12 @@ pub struct GivenTime<'a> {
     pub text: &'a [u8],
     /// Its unit.
     pub unit: TimeUnit,
-    /// Whether it counts from 1970 and not from now.
+    /// Whether it is a Unix time, as opposed to relative to now.
     pub absolute: bool,
 }
 
 impl GivenTime<'_> {
-    /// In which unit, and whether since 1970, the option with this word gives a time; none: it is not about a time.
+    /// The unit of the option `word`, and whether it is absolute. Returns `None` if it is not a time option.
     pub const fn form(word: &[u8]) -> Option<(TimeUnit, bool)> {
         match word {
             b"EX" => Some((TimeUnit::Seconds, false)),
@@ -39,7 +39,7 @@ impl GivenTime<'_> {
         }
     }
 
-    /// The point in time that is meant.
+    /// Resolves the time to an expiry.
     pub fn resolve(&self, time: SlotTime, command: &str) -> Result<ExpireAt, ErrorReply> {
         let invalid = || ErrorReply::from(errors::invalid_expire(command));
         let number = parse_i64(self.text).ok_or(errors::NOT_AN_INTEGER)?;
@@ -59,11 +59,11 @@ pub enum Condition {
     Always,
     /// NX: one that is absent.
     Absent,
-    /// XX: one that is there.
+    /// XX: one that exists.
     Present,
 }
 
-/// What becomes of the expiry of a key, or of fields.
+/// How a command changes the expiry of a key or of fields.
 #[derive(Clone, Copy, Debug, Default)]
 pub enum ExpiryOption<'a> {
     /// Not given.
@@ -77,14 +77,14 @@ pub enum ExpiryOption<'a> {
     At(GivenTime<'a>),
 }
 
-/// The options of SET, or of GETEX, which has those about expiry only.
+/// The options of SET, or of GETEX, which has only the expiry options.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SetOptions<'a> {
     /// NX or XX.
     pub condition: Condition,
     /// GET.
     pub get: bool,
-    /// The rest.
+    /// The expiry option.
     pub expiry: ExpiryOption<'a>,
 }
 
@@ -126,7 +126,7 @@ impl<'a> SetOptions<'a> {
         Ok(options)
     }
 
-    /// Takes EX and the like. The same option may come again, another may not.
+    /// Parses EX and similar options. The same option may be repeated, but different ones conflict.
     fn give_time(&mut self, word: &[u8], text: Option<&'a [u8]>) -> CommandResult {
         let (unit, absolute) = GivenTime::form(word).ok_or(errors::SYNTAX)?;
         let fits = match self.expiry {

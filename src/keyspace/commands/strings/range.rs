@@ -5,7 +5,7 @@ use crate::keyspace::apply::events::EventClass;
 use crate::keyspace::value::{Text, Value};
 use crate::protocol::errors;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("append", Write(append)),
     ("setrange", Write(setrange)),
@@ -52,7 +52,7 @@ fn getrange(call: &mut ReadCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// The range from `start` to `end`, both included and counted from the end where negative, inside of `length`.
+/// The inclusive range from `start` to `end`, clamped to `length`. Negative values count from the end.
 fn clamp(start: i64, end: i64, length: usize) -> std::ops::Range<usize> {
     let length = length as i64;
     let from_front = |at: i64| if at < 0 { (length.saturating_add(at)).max(0) } else { at };

@@ -1,4 +1,4 @@
-//! What workers say of the tasks that they took, and what operators do with others: TASK.ACK, TOUCH, FAIL, RELEASE, RETRY and DEL.
+//! Commands with which workers report on taken tasks, and operators manage the others: TASK.ACK, TOUCH, FAIL, RELEASE, RETRY and DEL.
 
 use super::clock::QueueClock;
 use super::ids::QueueIds;
@@ -11,7 +11,7 @@ use crate::protocol::errors;
 use crate::protocol::internal::orphan::ORPHAN_TOKEN;
 use crate::protocol::resp::request::Args;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("task.ack", Write(acknowledge)),
     ("task.touch", Write(touch)),
@@ -21,11 +21,11 @@ pub const COMMANDS: Commands = &[
     ("task.del", Write(delete)),
 ];
 
-/// Below feature level 2: the tasks that one `RETRY` makes ready.
+/// Below feature level 2: the maximum number of tasks that one `RETRY` makes ready.
 const RETRIED_MAX: usize = 10_000;
 const SCHEDULE_WITH_DEADLINE: &str = "ERR a task with a schedule cannot have a deadline";
 
-/// An id and a token. None: no task can have them.
+/// A task ID and its fencing token, or `None` if no task can have them.
 type Claim = Option<(TaskId, u64)>;
 
 fn acknowledge(call: &mut WriteCall<'_>) -> CommandResult {
@@ -78,7 +78,7 @@ fn release(call: &mut WriteCall<'_>) -> CommandResult {
         match when {
             Some(When::Deadline(_)) if !task.lane.is_empty() => return Err(LANE_WITH_DEADLINE),
             Some(When::Deadline(_)) if task.has_schedule() => return Err(SCHEDULE_WITH_DEADLINE),
-            // The times of later runs follow from that of this one.
+            // Keep `due_ms`, because the times of later runs are computed from it.
             Some(When::Delay(ms)) if task.has_schedule() => task.delay_end_ms = clock.elapsed_ms + ms,
             Some(When::At(at)) if task.has_schedule() => {
                 task.delay_end_ms = clock.elapsed_ms + at.saturating_sub(clock.date_ms)
@@ -128,7 +128,7 @@ fn delete(call: &mut WriteCall<'_>) -> CommandResult {
     })
 }
 
-/// Does something with the tasks whose tokens count, and says with how many. One that was put anew meanwhile is only freed.
+/// Applies `change` to each task whose token is valid, and replies with the count. A task that was replaced meanwhile is only freed.
 fn answer(
     call: &mut WriteCall<'_>,
     claims: &[Claim],
@@ -155,7 +155,7 @@ fn answer(
     Ok(())
 }
 
-/// Answers with how many tasks `change` has changed.
+/// Replies with the number of tasks that `change` modified.
 fn count(call: &mut WriteCall<'_>, change: impl FnOnce(&mut Queue, QueueClock) -> usize) -> CommandResult {
     let changed = call.edit_queue(call.args.get(1), |queue, clock| {
         let changed = change(queue, clock);

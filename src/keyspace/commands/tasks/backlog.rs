@@ -1,8 +1,8 @@
-//! Queues in which very many tasks come due at once.
+//! Backpressure for queues in which very many tasks become due at once.
 //!
-//! Every command first moves all due tasks to where they belong, so that its result does not depend on a batch size. A million of them
+//! Every command first moves all due tasks to their proper lines, so that its result does not depend on a batch size. Moving a million
 //! would stall the node for seconds. So the leader logs [`QueueStep::Advance`](super::QueueStep::Advance), which moves one batch, and holds
-//! back the queue's commands until no more than a batch is left.
+//! back the queue's commands until at most one batch is left.
 
 use super::clock::QueueClock;
 use crate::keyspace::store::Keyspace;
@@ -13,16 +13,16 @@ use crate::topology::{Level, LogTime};
 
 /// The feature level from which no result depends on a batch size.
 const UNBATCHED_FROM: Level = Level(2);
-/// The due tasks that one step moves.
+/// The batch size: how many due tasks one step moves.
 pub const ADVANCED_MAX: usize = 16_384;
 
 impl Queue {
-    /// Whether it has so many tasks with a timer that they can become a backlog.
+    /// Whether the queue has enough tasks with a timer to form a backlog.
     pub(super) fn may_have_backlog(&self) -> bool {
         Self::TIMED_LINES.into_iter().any(|line| self.count(line) > ADVANCED_MAX as u64)
     }
 
-    /// In how many milliseconds more than a batch is due, unless a command comes first.
+    /// Milliseconds until more than one batch is due, unless a command runs first.
     pub(super) fn backlog_in_ms(&self, clock: QueueClock) -> Option<u64> {
         let long = Self::timed_lines(clock).filter(|(line, _)| self.count(*line) > ADVANCED_MAX as u64);
         let waits = long.filter_map(|(line, now_ms)| {
@@ -45,7 +45,7 @@ impl Keyspace {
         self.level() >= UNBATCHED_FROM
     }
 
-    /// How many items a command may process that was limited to `before` at earlier feature levels.
+    /// The number of items that a command may process: `before` at earlier feature levels, and otherwise unlimited.
     pub(in crate::keyspace) fn batch_limit(&self, before: usize) -> usize {
         if self.is_unbatched() { usize::MAX } else { before }
     }

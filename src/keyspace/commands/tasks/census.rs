@@ -1,4 +1,4 @@
-//! Tasks by their states as clients see them: one whose time has come is ready, though no command has brought it there yet.
+//! Counts tasks by their client-visible state. A due task counts as ready even if no command has moved it yet.
 
 use std::ops::Range;
 
@@ -10,12 +10,12 @@ use crate::protocol::reports::queues::{QueueCounts, QueueReport};
 use crate::topology::LogTime;
 
 const ALL: Range<u128> = 0..u128::MAX;
-/// The priorities whose first tasks a periodic report considers for the oldest; below feature level 2, `TASK.INFO` too.
+/// How many priorities a periodic report examines to find the oldest task. Below feature level 2, this also limits `TASK.INFO`.
 pub const PRIORITIES_MAX: usize = 64;
-/// Queues and groups that one report passes.
+/// The maximum number of queues and groups that one report scans.
 const PASSED_MAX: usize = 20_000;
 
-/// A state as `TASK.INFO` and `TASK.LIST` call it.
+/// A task's state as `TASK.INFO` and `TASK.LIST` report it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ShownState {
     Ready,
@@ -58,7 +58,7 @@ impl ShownState {
         Self::ALL[self as usize].1
     }
 
-    /// Where its tasks stand, in the order of the lines.
+    /// The index ranges that hold the tasks in this state, in line order.
     pub fn stretches(self, clock: QueueClock) -> Vec<(TaskLine, Range<u128>)> {
         let [date, elapsed, lease] = [clock.date_ms, clock.elapsed_ms, clock.lease_ms].map(|ms| u128::from(ms) + 1);
         match self {
@@ -84,7 +84,7 @@ impl ShownState {
     }
 }
 
-/// For how long the oldest task has been due that nobody has. Of ready tasks the first of each of so many priorities is looked at.
+/// How long the oldest untaken task has been due. Among ready tasks, only the first of each of the first `priorities` is examined.
 pub fn oldest_ms(queue: &Queue, clock: QueueClock, priorities: usize) -> u64 {
     let ready = std::iter::successors(queue.first_ready(0), |task| queue.first_ready(task.priority.checked_add(1)?));
     let stretches = [ShownState::Ready, ShownState::Overdue].into_iter().flat_map(|state| state.stretches(clock));
@@ -92,7 +92,7 @@ pub fn oldest_ms(queue: &Queue, clock: QueueClock, priorities: usize) -> u64 {
     firsts.map(|task| clock.date_ms.saturating_sub(task.due_ms)).max().unwrap_or(0)
 }
 
-/// The spots of a state's tasks, each once, behind this one.
+/// The distinct spots of the tasks in `state` that come after `last`.
 pub fn spots_behind(
     queue: &Queue,
     state: ShownState,
@@ -110,7 +110,7 @@ pub fn spots_behind(
 }
 
 impl Keyspace {
-    /// What so many queues at most hold when log time is `clock`. Groups are none.
+    /// Reports on at most `most` queues at log time `clock`. Groups are skipped.
     pub fn queue_reports(&self, clock: LogTime, most: usize) -> Vec<QueueReport> {
         let report = |(key, queue): (FullKey<'_>, &Queue)| {
             let clock = self.slot_clocks(key, clock).of(queue);

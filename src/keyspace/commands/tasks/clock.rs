@@ -1,15 +1,15 @@
-//! The times that a queue lives in.
+//! The three clocks of a queue.
 //!
-//! | time | counts | for |
+//! | clock | measures | used for |
 //! | --- | --- | --- |
-//! | date | what the wall clock shows | `AT`, `DEADLINE`, schedules |
-//! | elapsed | the time of the slot | delays and pauses |
-//! | lease | the same, without the time in which nobody could answer for the slot | leases |
+//! | date | wall-clock time | `AT`, `DEADLINE`, schedules |
+//! | elapsed | the slot's time | delays and pauses |
+//! | lease | the slot's time, excluding periods in which the slot was unavailable | leases |
 //!
-//! Lease time stands still from a leader's last entry to the first of the next one, and while a slot is frozen. Else an outage would end
-//! all leases while their workers' answers wait for it to be over.
+//! Lease time pauses from a leader's last entry to the next leader's first, and while a slot is frozen. Otherwise an outage would expire
+//! all leases while the workers' acknowledgements wait for it to end.
 //!
-//! Invariant: elapsed time and lease time of a queue never go back, wherever it is moved or copied to.
+//! Invariant: a queue's elapsed time and lease time never decrease, wherever the queue is moved or copied.
 
 use std::collections::BTreeMap;
 
@@ -21,34 +21,34 @@ use crate::protocol::wire::{Wire, wire_struct};
 use crate::topology::LogTime;
 
 wire_struct! {
-    /// The present in a slot.
+    /// The current clock readings of a slot.
     pub struct SlotClocks {
-        /// The date.
+        /// Wall-clock time.
         pub date_ms: u64,
-        /// Its time.
+        /// The slot's time.
         pub elapsed_ms: u64,
-        /// Its lease time.
+        /// The slot's time, excluding outages.
         pub lease_ms: u64,
-        /// Its version.
+        /// The slot's version counter.
         pub version: u64,
     }
 }
 
-/// The present in a queue.
+/// The current clock readings of a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct QueueClock {
-    /// The date.
+    /// Wall-clock time.
     pub date_ms: u64,
-    /// Elapsed time.
+    /// Elapsed time, for delays and pauses.
     pub elapsed_ms: u64,
-    /// Lease time.
+    /// Lease time, which pauses during outages.
     pub lease_ms: u64,
-    /// The version that the slot has after the next change: the number of a task that is put, the token of one that is taken.
+    /// The slot's version after the next change. It becomes the number of a new task, or the fencing token of a taken one.
     pub number: u64,
 }
 
 impl SlotClocks {
-    /// The present in a queue of this slot.
+    /// The clock readings of a queue in this slot.
     pub fn of(self, queue: &Queue) -> QueueClock {
         QueueClock {
             date_ms: self.date_ms.min(DATE_MAX_MS),
@@ -60,7 +60,7 @@ impl SlotClocks {
 }
 
 impl Keyspace {
-    /// The present in the slot of a key when log time is `clock`.
+    /// The clock readings of a key's slot at log time `clock`.
     pub fn slot_clocks(&self, key: FullKey<'_>, clock: LogTime) -> SlotClocks {
         let (time, data) = (self.time_of(Some(key), clock), self.slot(key.slot()));
         let lease_ms = data.map_or(time.present_ms(), |data| data.lease_time_ms(clock));
@@ -72,8 +72,8 @@ impl Keyspace {
         }
     }
 
-    /// Lets a key's value be what it was at a key whose slot had these clocks. `put` stores it. A queue goes on with its times, and its
-    /// numbers and tokens go on rising.
+    /// Stores, through `put`, a value that comes from a slot with the clocks `from`. A queue's clocks continue without a jump, and its task
+    /// numbers and tokens keep increasing.
     pub(in crate::keyspace) fn put_moved(
         &mut self,
         key: FullKey<'_>,
@@ -96,7 +96,7 @@ impl Keyspace {
         });
     }
 
-    /// Lets the lease time of each slot go on to where its last lease ends.
+    /// Advances the lease time of each slot to the end of its last lease.
     pub(in crate::keyspace) fn end_leases(&mut self) {
         let mut left_ms = BTreeMap::new();
         for (key, queue) in self.queues() {
@@ -113,7 +113,7 @@ impl Keyspace {
         }
     }
 
-    /// So much time has gone by without a leader. A locked slot is left alone: its work has to do what its trial did.
+    /// Excludes `by_ms` of leaderless time from lease time. Skips locked slots, whose write set must match its prepare step.
     pub(super) fn pause_leases(&mut self, by_ms: u64) {
         let slots: Vec<_> = self.slots_with_queues().filter(|slot| !self.ledger.closes(*slot)).collect();
         for slot in slots {

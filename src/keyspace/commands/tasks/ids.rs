@@ -1,14 +1,14 @@
-//! Ids as clients see them. In a [part](crate::protocol::queue_parts) of a queue that of a job begins with the part.
+//! Task IDs as clients see them. In a [part](crate::protocol::queue_parts) of a queue, a job's ID begins with the part number.
 
 use crate::keyspace::value::TaskId;
 use crate::protocol::queue_parts::{PartedName, split_part};
 
-/// How one queue's ids are written.
+/// Parses and formats the task IDs of one queue.
 #[derive(Clone, Copy, Debug)]
 pub struct QueueIds<'a> {
-    /// What its clients call the queue.
+    /// The queue's name as clients know it.
     pub queue: &'a [u8],
-    /// Where it is a part: which, and of how many.
+    /// If the key is a part of a queue: the part number, and the parsed name with the part count.
     pub part: Option<(u32, PartedName<'a>)>,
 }
 
@@ -18,7 +18,7 @@ impl<'a> QueueIds<'a> {
         Self { queue: part.map_or(key, |(_, name)| name.whole), part }
     }
 
-    /// None: no task here can have it.
+    /// Returns `None` if no task in this queue or part can have the ID.
     pub fn parse(self, text: &[u8]) -> Option<TaskId> {
         match (self.part, text.strip_prefix(b":")) {
             (Some((own, _)), Some(rest)) => {

@@ -1,4 +1,4 @@
-//! What reads a queue: TASK.GET, READY, INFO and LIST.
+//! Commands that read a queue: TASK.GET, READY, INFO and LIST.
 
 use super::census::{PRIORITIES_MAX, ShownState, oldest_ms, spots_behind};
 use super::clock::QueueClock;
@@ -10,7 +10,7 @@ use crate::protocol::errors;
 use crate::protocol::queue_parts::split_part;
 use crate::protocol::resp::reply::ReplyWriter;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands =
     &[("task.get", Read(get)), ("task.info", Read(info)), ("task.list", Read(list)), ("task.ready", Read(ready))];
 
@@ -31,7 +31,7 @@ fn get(call: &mut ReadCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Of tasks that come due by the clock only the first is counted, so that it is quick.
+/// For speed, only the first of the tasks that became due through the passage of time is counted.
 fn ready(call: &mut ReadCall<'_>) -> CommandResult {
     let queue = call.queue(call.args.get(1))?.filter(|(queue, clock)| queue.next_chance_ms(*clock) == Some(0));
     let count = queue.map_or(0, |(queue, _)| (queue.count(TaskLine::Jobs) + queue.count(TaskLine::Named)).max(1));
@@ -98,7 +98,7 @@ fn write_numbers(reply: &mut ReplyWriter<'_>, numbers: impl IntoIterator<Item = 
     }
 }
 
-/// The date at which a task's lease or delay ends; of others, when they are due.
+/// The wall-clock time at which a task's lease or delay ends, or otherwise its due time.
 const fn time_of(task: &Task, clock: QueueClock) -> u64 {
     match task.state {
         TaskState::Taken => clock.date_ms.saturating_add(task.lease_end_ms).saturating_sub(clock.lease_ms),
@@ -127,7 +127,7 @@ fn list(call: &mut ReadCall<'_>) -> CommandResult {
             cursor = format!("{}-{}-{}", spot.line as u8, spot.key, spot.position);
         }
     }
-    // The cursor of a part goes on to the next one.
+    // At the end of a part, the cursor continues with the next part.
     match ids.part {
         Some((part, _)) if cursor != "0" => cursor = format!("{part}:{cursor}"),
         Some((part, name)) if part + 1 < name.count => cursor = format!("{}:0", part + 1),
@@ -143,7 +143,7 @@ fn list(call: &mut ReadCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// The last spot that was listed.
+/// Decodes a cursor into the last spot that was listed.
 fn spot_of(cursor: &[u8], state: ShownState) -> Option<TaskSpot> {
     let mut parts = std::str::from_utf8(cursor).ok()?.splitn(3, '-');
     let number: u8 = parts.next()?.parse().ok()?;

@@ -1,34 +1,34 @@
-//! What happens to a task, from its `PUT` to its `ACK`.
+//! The life cycle of a task, from `PUT` to `ACK`.
 //!
 //! Invariants:
 //! - A lane has at most one task that is ready or taken. If it has none, none of its tasks is held.
-//! - A task has at most one token that counts. It counts until the task is answered for, put anew, or taken again.
+//! - A task has at most one valid fencing token. It stays valid until the worker reports a result, or the task is replaced or taken again.
 
 use super::clock::QueueClock;
 use crate::keyspace::value::{DATE_MAX_MS, Queue, Task, TaskId, TaskLine, TaskState};
 use crate::planted::{self, Bug};
 
-/// Below feature level 2: the due tasks that one command moves to where they belong.
+/// Below feature level 2: the maximum number of due tasks that one command moves to their proper lines.
 pub const BROUGHT_MAX: usize = 64;
-/// After a first failure; it doubles with each further one.
+/// The retry backoff after the first failure. It doubles with each further failure.
 const PAUSE_MS: u64 = 1000;
 const PAUSE_MAX_MS: u64 = 3_600_000;
-/// One take in so many looks at ordinary tasks first. Else nothing but urgent ones is done while these keep all workers busy.
+/// One take in this many prefers ordinary tasks. Otherwise they would starve while urgent tasks keep all workers busy.
 const ORDINARY_FIRST_ONE_IN: u64 = 8;
 
-/// How long a task that has failed waits.
+/// When a failed task is retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Retry {
-    /// Longer with each try.
+    /// With exponential backoff.
     Growing,
-    /// So many milliseconds.
+    /// After this many milliseconds.
     After(u64),
-    /// For somebody to ask.
+    /// Only on request.
     Never,
 }
 
 impl Queue {
-    /// Stores a task that is not taken, in the state that its times say.
+    /// Stores an untaken task in the state that follows from its times.
     pub(in crate::keyspace) fn place(&mut self, task: Task, data: Option<&[u8]>, clock: QueueClock) {
         if task.delay_end_ms == 0 && !task.has_deadline && task.due_ms > clock.date_ms {
             self.store(task, TaskState::Later, data, clock);
@@ -37,13 +37,13 @@ impl Queue {
         }
     }
 
-    /// The same of one whose date has come once. It does not wait for that again, though the wall clock was set back.
+    /// Like `place`, for a task that has already been due. It does not wait for its date again, even if the wall clock was set back.
     pub(in crate::keyspace) fn put_back(&mut self, mut task: Task, data: Option<&[u8]>, clock: QueueClock) {
         if task.delay_end_ms <= clock.elapsed_ms {
             task.delay_end_ms = 0;
         }
         let state = match &task {
-            // Its first time is not known yet.
+            // Its first run time is not known yet.
             Task { due_ms: 0, cron, .. } if !cron.is_empty() => TaskState::Unplanned,
             Task { delay_end_ms: 1.., .. } => TaskState::Delayed,
             Task { has_deadline: true, .. } => TaskState::Deadline,
@@ -53,7 +53,7 @@ impl Queue {
         self.store(task, state, data, clock);
     }
 
-    /// Stores a task that is not taken in this state.
+    /// Stores an untaken task in the given state.
     pub(in crate::keyspace) fn store(
         &mut self,
         mut task: Task,
@@ -70,12 +70,12 @@ impl Queue {
         }
     }
 
-    /// Removes a task in whatever state.
+    /// Removes a task in any state.
     pub(in crate::keyspace) fn delete(&mut self, id: &TaskId) -> bool {
         self.remove(id).map(|task| self.advance_lane(task.occupied_lane())).is_some()
     }
 
-    /// Lets the oldest task of a lane that could be taken be the one that is ready, unless one is taken.
+    /// Makes the oldest eligible task of a lane its ready task, unless a task of the lane is taken.
     fn advance_lane(&mut self, lane: u64) {
         let keys = u128::from(lane) << u64::BITS..u128::from(lane + 1) << u64::BITS;
         let Some(oldest) = (lane != 0).then(|| self.first(TaskLine::Held, keys)).flatten() else { return };
@@ -91,15 +91,15 @@ impl Queue {
         (lane != 0).then(|| self.first(TaskLine::Occupied, lane.into()..u128::from(lane) + 1))?
     }
 
-    /// The lines whose tasks move when their time has come.
+    /// The lines whose tasks change state when a timer expires.
     pub(super) const TIMED_LINES: [TaskLine; 3] = [TaskLine::Leases, TaskLine::Delays, TaskLine::Dates];
 
-    /// Those lines, each with its present time.
+    /// The timed lines, each with the current reading of its clock.
     pub(super) fn timed_lines(clock: QueueClock) -> impl Iterator<Item = (TaskLine, u64)> {
         Self::TIMED_LINES.into_iter().zip([clock.lease_ms, clock.elapsed_ms, clock.date_ms])
     }
 
-    /// Brings so many tasks at most whose time has come to where they belong. Returns whether there were any.
+    /// Moves at most `most` due tasks to their proper lines. Returns whether there were any.
     pub(in crate::keyspace) fn bring_due(&mut self, clock: QueueClock, most: usize) -> bool {
         let mut brought = 0;
         for (line, now_ms) in Self::timed_lines(clock) {
@@ -117,7 +117,7 @@ impl Queue {
         brought > 0
     }
 
-    /// Forgets what means nothing any more, so that a queue without tasks and settings is no key.
+    /// Clears obsolete metadata, so that the key of a queue without tasks and settings is removed.
     pub(in crate::keyspace) fn tidy(&mut self, clock: QueueClock) {
         let head = self.head();
         let is_shifted = (head.elapsed_shift_ms, head.lease_shift_ms) != (0, 0);
@@ -132,12 +132,12 @@ impl Queue {
         }
     }
 
-    /// Whether it has neither tasks nor a pause.
+    /// Whether the queue is empty and not paused.
     pub(super) const fn is_idle(&self, clock: QueueClock) -> bool {
         self.task_count() == 0 && self.head().pause_end_ms <= clock.elapsed_ms
     }
 
-    /// An error if it may have no more tasks.
+    /// Returns an error if the queue has reached its task limit.
     pub(super) fn check_room(&self) -> Result<(), String> {
         match self.head().limit {
             limit @ 1.. if limit <= self.task_count() => Err(format!("FULL the queue has its limit of {limit} tasks")),
@@ -145,7 +145,7 @@ impl Queue {
         }
     }
 
-    /// The task that is to be taken next. `chance`: any number, so that the order is turned now and then.
+    /// The task to hand out next. `chance` is an arbitrary number that occasionally puts ordinary tasks first.
     pub(in crate::keyspace) fn next_to_take(&self, clock: QueueClock, chance: u64) -> Option<Task> {
         let (head, now) = (self.head(), u128::from(clock.date_ms));
         if head.pause_end_ms > clock.elapsed_ms {
@@ -162,7 +162,7 @@ impl Queue {
         first.or_else(|| ahead(head.lead_ms))
     }
 
-    /// In how many milliseconds something may be taken at the earliest; none: not without a command.
+    /// Milliseconds until a task may become available at the earliest, or `None` if only a command can make one available.
     pub(in crate::keyspace) fn next_chance_ms(&self, clock: QueueClock) -> Option<u64> {
         let first = |line| {
             self.spots_from(crate::keyspace::value::TaskSpot::before(line, 0)).next().map(|spot| spot.key as u64)
@@ -177,7 +177,7 @@ impl Queue {
         Some(waits.into_iter().flatten().min()?.max(self.head().pause_end_ms.saturating_sub(clock.elapsed_ms)))
     }
 
-    /// Gives a task to a worker, for so long or for as long as task or queue say. Returns it as it is then.
+    /// Leases a task to a worker for `lease_ms`, which defaults to the task's setting and then the queue's. Returns the updated task.
     pub(in crate::keyspace) fn hand_out(&mut self, mut task: Task, lease_ms: Option<u64>, clock: QueueClock) -> Task {
         let lease_ms = lease_ms.or(Some(task.lease_ms).filter(|ms| *ms > 0)).unwrap_or(self.head().lease_ms);
         let keeps_token = task.token > 0 && planted::is(Bug::TokenGivenAgain);
@@ -188,17 +188,17 @@ impl Queue {
         task
     }
 
-    /// The task for which this token counts.
+    /// Returns the task if `token` is its valid fencing token.
     pub(in crate::keyspace) fn claimed(&self, id: &TaskId, token: u64) -> Option<Task> {
         self.get(id).map(|(task, _)| task).filter(|task| token != 0 && task.token == token)
     }
 
-    /// The worker of what a task was before it was put anew is done with it.
+    /// Frees a task that was replaced while taken, once the worker is done with the old version.
     pub(in crate::keyspace) fn free_replaced(&mut self, task: Task, clock: QueueClock) {
         self.place(Task { token: 0, ..task }, None, clock);
     }
 
-    /// A task is done.
+    /// Completes a task: deletes it, or schedules its next run.
     pub(in crate::keyspace) fn finish(&mut self, mut task: Task, clock: QueueClock) {
         if !task.has_schedule() {
             self.delete(&task.id);
@@ -211,7 +211,7 @@ impl Queue {
         }
     }
 
-    /// A try has failed. A run is tried again by the time of the next one at the latest.
+    /// Handles a failed attempt. A scheduled task is retried no later than the time of its next run.
     pub(in crate::keyspace) fn fail(&mut self, mut task: Task, retry: Retry, clock: QueueClock) {
         let pause_ms = match retry {
             _ if task.state == TaskState::Failed => return,
@@ -229,7 +229,7 @@ impl Queue {
         }
     }
 
-    /// The leader has said when a `CRON` task runs next. One that has failed only waits no longer than that.
+    /// Applies the next run time that the leader computed for a `CRON` task. After a failed attempt, that time only caps the backoff.
     pub(super) fn plan(&mut self, mut task: Task, next_ms: Option<u64>, clock: QueueClock) {
         let Some(next_ms) = next_ms else { return self.store(task, TaskState::Failed, None, clock) };
         match task.delay_end_ms {
@@ -241,7 +241,8 @@ impl Queue {
         self.place(task, None, clock);
     }
 
-    /// Lets a lease end so long from now, also one that is over. `false`: the task has failed for good, or its lane has gone on.
+    /// Renews a lease, even an expired one, for `lease_ms` from now. Returns `false` if the task has failed permanently, or its lane has
+    /// moved on.
     pub(in crate::keyspace) fn prolong(&mut self, mut task: Task, lease_ms: u64, clock: QueueClock) -> bool {
         match (task.state, self.occupant(task.lane_hash()).filter(|other| other.id != task.id)) {
             (TaskState::Taken, _) | (TaskState::Ready | TaskState::Deadline, None) => {}
@@ -259,13 +260,13 @@ impl Queue {
         (1..=task.tries.into()).contains(&self.head().tries)
     }
 
-    /// A schedule goes on with its next run: none ends in silence.
+    /// Marks a task as failed. A scheduled task continues with its next run instead, so that no schedule ends silently.
     fn give_up(&mut self, task: Task, clock: QueueClock) {
         if task.has_schedule() { self.finish(task, clock) } else { self.store(task, TaskState::Failed, None, clock) }
     }
 }
 
-/// Of an `EVERY` task: its first time after that of its run, and after now.
+/// For an `EVERY` task: the first scheduled time after both the current run and the present.
 fn next_run_ms(task: &Task, clock: QueueClock) -> Option<u64> {
     let passed = clock.date_ms.saturating_sub(task.due_ms).checked_div(task.every_ms)?;
     Some((task.due_ms + (passed + 1) * task.every_ms).min(DATE_MAX_MS))

@@ -1,8 +1,8 @@
-//! Queues of tasks: `TASK.*` (docs/internals/tasks.md has the rules).
+//! Task queues: `TASK.*` (see docs/internals/tasks.md for the rules).
 //!
-//! From the ground up: `clock` (the times that a queue lives in) < `life` (what happens to a task) < the commands: `put`, `take`, `answer`,
-//! `settings`, `inspect`. Beside them `steps` is what leaders log for queues, `backlog` paces very many due tasks, `census` counts tasks, and `tubes` is
-//! for clients of beanstalkd.
+//! The layers, from the bottom: `clock` (a queue's clocks), `life` (the task life cycle), and the commands in `put`, `take`, `answer`,
+//! `settings` and `inspect`. In addition, `steps` has the entries that leaders log for queues, `backlog` applies backpressure when very
+//! many tasks are due, `census` counts tasks, and `tubes` serves beanstalkd clients.
 
 mod answer;
 mod backlog;
@@ -35,7 +35,7 @@ use crate::keyspace::value::{Queue, TaskLine};
 use crate::protocol::errors;
 use crate::protocol::queue_parts::{PartedName, SEVERAL_PARTS};
 
-/// The commands here.
+/// The command handlers of all submodules.
 pub const COMMANDS: &[Commands] = &[
     put::COMMANDS,
     take::COMMANDS,
@@ -47,8 +47,8 @@ pub const COMMANDS: &[Commands] = &[
 ];
 
 impl WriteCall<'_> {
-    /// Changes the queue of a key, an empty one if it is not there, after what has come due is brought to where it belongs. A `change`
-    /// that says no has changed nothing.
+    /// Modifies the queue at `key`, or an empty one if the key is missing, after moving due tasks to their proper lines. If `change`
+    /// returns `Changed::No`, it must not have modified the queue.
     pub(super) fn edit_queue<R>(
         &mut self,
         key: &[u8],
@@ -82,7 +82,7 @@ impl WriteCall<'_> {
 }
 
 impl<'a> ReadCall<'a> {
-    /// The queue that a key holds, and the present there.
+    /// The queue at `key`, and its clock readings.
     pub(in crate::keyspace) fn queue(&self, key: &[u8]) -> Result<Option<(&'a Queue, QueueClock)>, ErrorReply> {
         refuse_whole(key)?;
         let clocks = self.keyspace.slot_clocks(FullKey::new(self.selection.database, key), self.clock);
@@ -93,7 +93,7 @@ impl<'a> ReadCall<'a> {
     }
 }
 
-/// The name of a queue with parts is no key. It comes here only where a request could not go to one part.
+/// The name of a queue with parts is not a key. It arrives here only if the request could not be routed to a single part.
 fn refuse_whole(key: &[u8]) -> Result<(), &'static str> {
     if PartedName::of(key).is_some_and(|name| name.part.is_none()) { Err(SEVERAL_PARTS) } else { Ok(()) }
 }

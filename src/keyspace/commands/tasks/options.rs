@@ -1,4 +1,4 @@
-//! What several commands on queues take as arguments.
+//! Arguments that several queue commands share.
 
 use super::clock::QueueClock;
 use crate::keyspace::apply::call::{ErrorReply, integer};
@@ -7,10 +7,10 @@ use crate::protocol::resp::request::Args;
 
 pub const LANE_WITH_DEADLINE: &str = "ERR a task in a lane cannot have a deadline";
 
-/// When a task is to be done.
+/// When a task should run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum When {
-    /// Not before so long from now.
+    /// Not before this many milliseconds from now.
     Delay(u64),
     /// Not before this date.
     At(u64),
@@ -19,7 +19,7 @@ pub enum When {
 }
 
 impl When {
-    /// What the option with this word says, whose value is at `position`; none: it is another.
+    /// Parses the option `word`, whose value is at `position`. Returns `None` for any other option.
     pub fn parse(word: &[u8], args: Args<'_>, position: usize) -> Result<Option<Self>, ErrorReply> {
         let when = match word {
             b"DELAY" => Self::Delay,
@@ -30,7 +30,7 @@ impl When {
         Ok(Some(when(milliseconds(args, position, 0)?)))
     }
 
-    /// Lets a task have this time in the place of the one that it has.
+    /// Replaces the task's time with this one.
     pub fn set(self, task: &mut Task, clock: QueueClock) {
         (task.due_ms, task.delay_end_ms, task.has_deadline) = match self {
             Self::Delay(ms) => ((clock.date_ms + ms).min(DATE_MAX_MS), clock.elapsed_ms + ms, false),
@@ -40,12 +40,12 @@ impl When {
     }
 }
 
-/// The argument at `position` as a duration or a date of at least so much.
+/// Parses the argument at `position` as a duration or date of at least `least` milliseconds.
 pub fn milliseconds(args: Args<'_>, position: usize, least: u64) -> Result<u64, ErrorReply> {
     within(args, position, least, DATE_MAX_MS)
 }
 
-/// The value of an option, at `position`, as a number in this range.
+/// Parses the argument at `position` as a number in `least..=most`.
 pub fn within(args: Args<'_>, position: usize, least: u64, most: u64) -> Result<u64, ErrorReply> {
     let number = u64::try_from(integer(args, position)?).ok().filter(|number| (least..=most).contains(number));
     number

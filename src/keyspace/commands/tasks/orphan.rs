@@ -1,7 +1,7 @@
-//! Queues that go on without a majority: what a replica without a leader reads from its copy, and how results are merged.
+//! Queues that stay available without a majority: how a leaderless replica reads tasks from its copy, and how results are merged.
 //!
-//! A result counts if nobody has put its task anew, and its deadline is the later one. By the deadline alone, a user's new credentials would
-//! be covered by a token that was made from the old ones.
+//! A result is accepted if its task has not been replaced, and the result has the later deadline. Comparing deadlines alone would let a
+//! token derived from a user's old credentials overwrite the new credentials.
 
 use super::clock::QueueClock;
 use super::ids::QueueIds;
@@ -26,9 +26,9 @@ pub struct OrphanQueue<'a> {
 pub struct OrphanCursor(Option<TaskSpot>);
 
 impl<'a> OrphanQueue<'a> {
-    /// The longest data of a task that is handed out, and of a result.
+    /// The size limit for the data of a task that is handed out, and of a result.
     pub const DATA_BYTES_MAX: usize = 128 << 10;
-    /// An answer gets no further task once it has so much data.
+    /// No further task is added to a reply once it holds this much data.
     pub const ANSWER_BYTES_MAX: usize = 4 << 20;
 
     /// The latest deadline that is handed out at this date.
@@ -36,7 +36,7 @@ impl<'a> OrphanQueue<'a> {
         date_ms.saturating_add(self.queue.head().urgent_ms.min(self.queue.head().lead_ms))
     }
 
-    /// The next tasks that run out and that nobody has, the earliest first: `count` or, where they share a spot, a few more.
+    /// The next untaken tasks whose deadlines are near, earliest first. Returns up to `count`, or a few more if they share a spot.
     pub fn next_due(self, cursor: &mut OrphanCursor, date_ms: u64, count: usize) -> Vec<OrphanResult> {
         let (last, mut due, mut bytes) = (cursor.0, Vec::new(), 0);
         let spots = self.queue.spots_from(last.unwrap_or(TaskSpot::before(TaskLine::Deadlines, 0)));
@@ -53,7 +53,7 @@ impl<'a> OrphanQueue<'a> {
         due
     }
 
-    /// A task as the copy has it. One without a deadline has zero there.
+    /// A task as stored in this copy. Its deadline is zero if it has none.
     pub fn get(self, id: &[u8]) -> Option<OrphanResult> {
         let (task, data) = self.queue.get(&QueueIds::of(self.key.bytes).parse(id)?)?;
         let (database, key, deadline_ms) =
@@ -61,7 +61,7 @@ impl<'a> OrphanQueue<'a> {
         Some(OrphanResult { database, key, id: id.into(), number: task.number, deadline_ms, data: data.into() })
     }
 
-    /// Whether this token was given for a task as it is: by a replica without a leader, or by the last leader.
+    /// Whether `token` was issued for the current version of the task, by a leaderless replica or by the last leader.
     pub fn counts(self, id: &[u8], token: u64) -> bool {
         let task = QueueIds::of(self.key.bytes).parse(id).and_then(|id| self.queue.get(&id));
         let is_its =
@@ -69,7 +69,7 @@ impl<'a> OrphanQueue<'a> {
         task.is_some_and(|(task, _)| task.has_deadline && is_its(&task))
     }
 
-    /// Writes the answer to a `TASK.TAKE`.
+    /// Writes the reply to a `TASK.TAKE`.
     pub fn write_taken(self, tasks: &[OrphanResult], reply: &mut ReplyWriter<'_>) {
         reply.array(tasks.len());
         for task in tasks {
@@ -87,7 +87,7 @@ impl Queue {
         (is_same && task.has_deadline && task.due_ms < deadline_ms).then_some(task)
     }
 
-    /// Takes a result, if it counts. Who has the task meanwhile keeps it.
+    /// Merges a result if it is still valid. A worker that has taken the task meanwhile keeps its lease.
     pub(super) fn merge(
         &mut self,
         id: &TaskId,
@@ -105,15 +105,15 @@ impl Queue {
 }
 
 impl Keyspace {
-    /// The queue of a key, if it may go on without a majority.
+    /// The queue at `key`, if it may be served without a majority.
     pub fn orphan_queue<'a>(&'a self, database: Database, key: &'a [u8]) -> Option<OrphanQueue<'a>> {
         let key = FullKey::new(database, key);
         self.queue_at(key, self.log_time).filter(|queue| queue.head().is_orphan).map(|queue| OrphanQueue { key, queue })
     }
 
-    /// Whether a result would change something; none: this state cannot tell.
+    /// Whether merging a result would change anything, or `None` if this replica cannot tell.
     pub fn wants_result(&self, result: &OrphanResult) -> Option<bool> {
-        // An older state than the one that the task was read from does not know it yet.
+        // This replica's state may be older than the one that the task was read from.
         self.slot_version(result.database.slot(&result.key)).filter(|version| *version >= result.number)?;
         let found = self.orphan_queue(result.database, &result.key).zip(QueueIds::of(&result.key).parse(&result.id));
         Some(found.is_some_and(|(it, id)| it.queue.outdated_by(&id, result.number, result.deadline_ms).is_some()))

@@ -10,18 +10,18 @@ use crate::protocol::cron::Cron;
 use crate::protocol::errors;
 use crate::protocol::resp::request::Args;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("task.put", Write(put))];
 
 const BAD_NAME: &str = "ERR a name has 1 to 200 bytes, and that of a task does not begin with a colon";
 const OTHER_PART: &str = "ERR a task of this name belongs to another part: name the whole queue";
 const NEEDS_ID: &str = "ERR NX, XX, EVERY and CRON need an ID";
 
-/// What a `PUT` says.
+/// The parsed options of a `PUT`.
 #[derive(Debug, Default)]
 struct Wish<'a> {
     name: Option<&'a [u8]>,
-    /// Whether the task has to be there, or must not be.
+    /// Whether the task must exist (`XX`) or must not exist (`NX`).
     is_there: Option<bool>,
     priority: Option<u32>,
     lane: &'a [u8],
@@ -88,7 +88,7 @@ impl<'a> Wish<'a> {
         Ok(wish)
     }
 
-    /// Returns the task's id; none: `NX` or `XX` forbid it.
+    /// Returns the task's ID, or `None` if `NX` or `XX` prevents the write.
     fn carry_out(&self, queue: &mut Queue, data: &[u8], clock: QueueClock) -> Result<Option<TaskId>, ErrorReply> {
         let mut task = self.task(queue, clock);
         let id = task.id.clone();
@@ -100,11 +100,11 @@ impl<'a> Wish<'a> {
             queue.check_room()?;
         }
         match before {
-            // Every worker may say its schedule when it starts. That changes neither its time nor a run that is under way.
+            // Every worker may declare the schedule at startup. That affects neither the next run time nor a run in progress.
             Some(before) if is_same_schedule(&before, &task) => {
                 queue.put(&Task { priority: task.priority, lease_ms: task.lease_ms, ..before }, Some(data));
             }
-            // A name is one task: nobody gets the new data while somebody works on the old.
+            // A name identifies one task: no worker gets the new data while another is working on the old data.
             Some(before) if before.state == TaskState::Taken => {
                 (task.state, task.is_replaced, task.taken_in) = (TaskState::Taken, true, before.occupied_lane());
                 (task.token, task.lease_end_ms) = (before.token, before.lease_end_ms);

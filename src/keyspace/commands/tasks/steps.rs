@@ -1,7 +1,7 @@
-//! What a leader logs for queues, and what it asks the state to know when.
+//! The entries that a leader logs for queues, and the queries that tell it when to log them.
 //!
-//! Nothing is logged when a task comes due, unless somebody waits for it or very many do at once. Which queues need a look is no replicated
-//! state: a new leader looks at all of them.
+//! Nothing is logged when a task becomes due, unless a client is waiting or very many tasks are due at once. The set of queues to check is
+//! not replicated state: a new leader checks all of them.
 
 use std::collections::BTreeSet;
 
@@ -15,35 +15,35 @@ use crate::planted::{self, Bug};
 use crate::protocol::wire::{Wire, wire_enum};
 use crate::topology::{Database, LogTime, Slot};
 
-/// Keys that are remembered for a leader that does not ask.
+/// The maximum number of changed keys that are remembered until a leader collects them.
 const NEWS_MAX: usize = 16_384;
-/// Tasks of one queue that are planned in one go.
+/// The maximum number of tasks of one queue that are planned in one batch.
 const PLANNED_MAX: usize = 256;
 
 wire_enum! {
-    /// What [`Entry::Queue`](crate::keyspace::Entry::Queue) says.
+    /// The payload of [`Entry::Queue`](crate::keyspace::Entry::Queue).
     pub enum QueueStep<'a> {
-        /// A new leader's first entry: no lease has run since the entry before.
+        /// A new leader's first entry. The time since the previous entry does not count against leases.
         Lead {} = 0,
-        /// Something has come due for those who wait, or the lease of a member has ended.
+        /// A task has become due for waiting clients, or a member's lease has expired.
         Wake { database: Database, key: &'a [u8] } = 1,
-        /// When a task runs next that has been unplanned `since` that change. None: never.
+        /// The next run time (`None` for never) of a task that became unplanned in the change `since`.
         Plan { database: Database, key: &'a [u8], name: &'a [u8], since: u64, next_ms: Option<u64> } = 2,
-        /// What a worker has made of a task while its replica had no leader.
+        /// A result that a worker produced while its replica had no leader.
         Merge { database: Database, key: &'a [u8], id: &'a [u8], number: u64, deadline_ms: u64, data: &'a [u8] } = 3,
-        /// One batch of a backlog of due tasks is moved. From feature level 2 on.
+        /// Moves one batch of a backlog of due tasks. Requires feature level 2.
         Advance { database: Database, key: &'a [u8] } = 4,
     }
 }
 
-/// The queues that a leader has to look at again.
+/// The queues that the leader must check again.
 #[derive(Clone, Debug, Default)]
 pub struct QueueNews {
     keys: BTreeSet<OwnedKey>,
 }
 
 impl QueueNews {
-    /// Notes one.
+    /// Records that a queue needs checking.
     pub fn note(&mut self, key: FullKey<'_>) {
         if self.keys.len() < NEWS_MAX {
             self.keys.insert(key.into());
@@ -54,18 +54,18 @@ impl QueueNews {
 /// What a leader has to do for a queue.
 #[derive(Debug, Default)]
 pub struct QueueAttention {
-    /// In how many milliseconds those who wait are to be tried, or a member is gone.
+    /// Milliseconds until waiting clients should be retried, or a member's lease expires.
     pub wake_in_ms: Option<u64>,
-    /// In how many milliseconds the queue has a backlog.
+    /// Milliseconds until the queue has a backlog.
     pub backlog_in_ms: Option<u64>,
-    /// Tasks whose next times it has to say.
+    /// Tasks whose next run times the leader must compute.
     pub unplanned: Vec<Task>,
-    /// The date.
+    /// The current wall-clock time.
     pub date_ms: u64,
 }
 
 impl Keyspace {
-    /// What a step does before it raises log time to `time`.
+    /// Pauses leases if the step is a new leader's first entry. Called before the step advances log time to `time`.
     #[cold]
     pub(in crate::keyspace) fn pause_leases_until(&mut self, step: &[u8], time: LogTime) {
         if QueueStep::decoded(step) == Some(QueueStep::Lead {}) && !planted::is(Bug::LeasesByLogTime) {
@@ -97,7 +97,7 @@ impl Keyspace {
         Ok(())
     }
 
-    /// It is void if the task was put anew meanwhile: else a new expression would get the time of the old one.
+    /// Ignored if the task was replaced meanwhile. Otherwise a new cron expression would get the time computed for the old one.
     fn plan(&mut self, key: &[u8], id: &TaskId, since: u64, next_ms: Option<u64>) {
         let full_key = self.selected(key);
         let found = self.queue_at(full_key, self.log_time).and_then(|queue| queue.get(id));
@@ -111,12 +111,12 @@ impl Keyspace {
         self.blocking.queue_news.note(full_key);
     }
 
-    /// The queues that need another look since the last call; none: all do.
+    /// The queues that need checking since the last call, or `None` if all do.
     pub fn take_queue_news(&mut self) -> Option<BTreeSet<OwnedKey>> {
         Some(std::mem::take(&mut self.blocking.queue_news.keys)).filter(|keys| keys.len() < NEWS_MAX)
     }
 
-    /// What a leader whose clock shows this has to do for a key.
+    /// What the leader has to do for `key` at log time `clock`.
     pub fn attention_for(&self, key: FullKey<'_>, clock: LogTime) -> QueueAttention {
         let Some(queue) = self.queue_at(key, clock) else { return QueueAttention::default() };
         let now = self.slot_clocks(key, clock).of(queue);
@@ -148,7 +148,7 @@ impl Keyspace {
         self.slots_with_queues().flat_map(|slot| self.queues_in(slot))
     }
 
-    /// Those of one slot.
+    /// The queues and groups of one slot.
     pub(in crate::keyspace) fn queues_in(&self, slot: Slot) -> impl Iterator<Item = (FullKey<'_>, &Queue)> {
         let tables = self.slot(slot).into_iter().flat_map(|data| data.tables());
         tables.flat_map(|(database, table)| {

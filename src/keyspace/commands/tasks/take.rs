@@ -17,11 +17,11 @@ use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::reply_scan::{bulk, elements, integer};
 use crate::topology::{Database, Slot};
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands =
     &[("task.take", Block(&BlockingCommand { attempt: take, awaited: AwaitedType::Task, moves: false }))];
 
-/// An answer gets no further task once it has so much data.
+/// No further task is added to a reply once it holds this much data.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
 fn take(call: &mut WriteCall<'_>) -> Result<bool, ErrorReply> {
@@ -65,7 +65,7 @@ fn take_from(queue: &mut Queue, request: &TakeRequest, clock: QueueClock) -> Vec
     tasks
 }
 
-/// Writes one task of an answer.
+/// Writes one task of a reply.
 pub fn write_row(reply: &mut ReplyWriter<'_>, [queue, id, data]: [&[u8]; 3], [token, tries, due_ms]: [u64; 3]) {
     reply.array(6);
     reply.bulk(queue);
@@ -77,14 +77,14 @@ pub fn write_row(reply: &mut ReplyWriter<'_>, [queue, id, data]: [&[u8]; 3], [to
 }
 
 impl Keyspace {
-    /// Undoes what an answer granted that nobody has read: a place in a group of this slot, or leases of tasks, which then count as no try.
+    /// Revokes what an unread reply granted: membership in a group of this slot, or task leases, which then do not count as attempts.
     pub(in crate::keyspace) fn give_back_unread(&mut self, slot: Slot, answer: &[u8]) {
         let mut rows = elements(answer);
         if self.level() >= DETACHING_FROM {
             if let Some(token) = integer(answer) {
                 return self.revoke_membership(slot, token.cast_unsigned());
             }
-            // A client that waits for several shards takes in a transaction, whose reply wraps the rows.
+            // A client that blocks on several shards takes tasks in a transaction, whose reply wraps the rows.
             if answer.starts_with(b"*1\r\n*")
                 && rows.first().is_some_and(|it| elements(it).iter().all(|it| it.starts_with(b"*")))
             {
@@ -95,7 +95,7 @@ impl Keyspace {
             let [queue, id, token, ..] = elements(row)[..] else { continue };
             let (Some(queue), Some(id), Some(token)) = (bulk(queue), bulk(id), integer(token)) else { continue };
             let key = PartedName::of(queue).map_or_else(|| queue.to_vec(), |name| name.key(name.part_of_id(id)));
-            // The end of a wait names no database. No two queues of a slot have given the same token.
+            // The entry that ends a wait has no database, so try all of them. Tokens are unique among the queues of a slot.
             for key in Database::all().map(|database| FullKey::new(database, &key)) {
                 let queue = self.queue_at(key, self.log_time).filter(|_| self.admits(key.slot()));
                 let task = queue

@@ -1,4 +1,4 @@
-//! Why an RDB cannot be read on, and why one key of it cannot be taken.
+//! Errors that stop the reading of an RDB file, and reasons why a single key cannot be imported.
 
 use std::{fmt, io};
 
@@ -8,28 +8,28 @@ use super::source::OBJECT_BYTES_MAX;
 /// What is wrong with an RDB.
 #[derive(Debug, thiserror::Error)]
 pub enum RdbFault {
-    /// There are no more bytes.
+    /// The input ended early.
     #[error("the RDB is cut short")]
     CutShort,
-    /// What it is read from failed.
+    /// The underlying reader failed.
     #[error("{0}")]
     Io(io::Error),
-    /// It does not begin as one.
+    /// The input does not start with an RDB header.
     #[error("this is no RDB")]
     NoRdb,
-    /// Of a newer server.
+    /// The version is too new.
     #[error("the RDB is of version {0}, which is not known here")]
     Version(u16),
-    /// Some byte is not what was written.
+    /// The checksum does not match.
     #[error("the RDB is damaged: its checksum does not fit")]
     Checksum,
-    /// Where such an object ends cannot be known.
+    /// The object's type is unknown, so its end cannot be found.
     #[error("the RDB is damaged, or has a type that is not known here (number {0})")]
     UnknownForm(u8),
-    /// Only its module knows where the value ends.
+    /// An old-style module value, whose end only its module can find.
     #[error("the RDB has a value of the module type {0} in a form from before Redis 4.0, which cannot be passed over")]
     OldModule(String),
-    /// No server writes this.
+    /// Content that no server writes.
     #[error("the RDB is damaged: {0}")]
     Malformed(&'static str),
 }
@@ -50,7 +50,7 @@ pub struct RdbFileError {
     pub fault: RdbFault,
     /// How many bytes were read.
     pub at: u64,
-    /// The beginning of the last name of a key that was read.
+    /// A prefix of the last key name that was read.
     pub last_key: Option<Vec<u8>>,
     /// Whether the value of that key was being read.
     pub inside_key: bool,
@@ -73,19 +73,19 @@ impl fmt::Display for RdbFileError {
 
 impl std::error::Error for RdbFileError {}
 
-/// Why a key cannot be taken.
+/// Why a key cannot be imported.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Untaken {
-    /// With the name of the type, as `TYPE` says it.
+    /// A module type, with the name that `TYPE` reports.
     #[error("a value of the module type {0}")]
     Module(String),
-    /// The type of Redis 8.8.
+    /// The array type of Redis 8.8.
     #[error("a value of the type array")]
     Array,
-    /// More than is held in memory for one key.
+    /// The value exceeds the memory limit for one key.
     #[error("a value of more than {} MiB", OBJECT_BYTES_MAX >> 20)]
     TooLarge,
-    /// A payload of `DUMP` that is none.
+    /// An invalid `DUMP` payload.
     #[error(transparent)]
     NoValue(RdbError),
 }

@@ -1,12 +1,12 @@
-//! A whole RDB as it is read from a file or a socket: one item after the other, each key with a payload for RESTORE. No IO
-//! of its own: it takes any `Read`, from which it asks for a few bytes at a time, so that should have a buffer.
+//! A streaming reader for a whole RDB from a file or socket. It yields items one by one, each key with a payload for RESTORE. It accepts
+//! any `Read`, which should be buffered because only a few bytes are requested at a time.
 //!
-//! Read are versions 1 to 15 of Redis, which up to 11 are Valkey's too, and version 80 of Valkey.
+//! It supports Redis versions 1 to 15 (Valkey shares those up to 11), and Valkey's version 80.
 //!
-//! Invariants: no byte behind the checksum is read, since commands may follow; memory follows the bytes that came, not
-//! those that were announced; the items count only if the last one is followed by the end and not by an error.
+//! Invariants: nothing after the checksum is read, because commands may follow; memory use is bounded by the bytes received, not by claimed
+//! lengths; the items are valid only if the iteration ends without an error.
 //!
-//! Deliberately absent: what is inside an object is not checked, RESTORE does that; the age and the frequency of a key.
+//! Deliberately omitted: validation of an object's contents, which RESTORE does; a key's idle time and access frequency.
 
 mod error;
 mod object;
@@ -30,16 +30,16 @@ use super::{NO_EXPIRY, VERSION_OF_REDIS_8_10, VERSION_OF_VALKEY_9};
 /// `REDIS0011` or `VALKEY080`.
 const HEAD_BYTES: usize = 9;
 const FIRST_VERSION_WITH_CHECKSUM: u16 = 5;
-/// So much of a key's name is told in an error.
+/// How much of a key name an error includes.
 const NAME_BYTES_MAX: usize = 200;
-/// So many different things that are left out are told.
+/// The maximum number of distinct notes about skipped content.
 const NOTES_MAX: usize = 100;
 
-/// What stands between the keys.
+/// The opcodes that appear between keys.
 pub(super) mod opcode {
-    /// Redis Enterprise alone.
+    /// Used only by Redis Enterprise.
     pub const IDLE_IN_MEMORY: u8 = 107;
-    /// Redis: what modules keep beside the next key. Valkey: slots that are on their way to this server.
+    /// Redis: module metadata for the next key. Valkey: slots that the server is importing.
     pub const KEY_META_OR_SLOT_IMPORT: u8 = 243;
     pub const SLOT_INFO: u8 = 244;
     pub const FUNCTION: u8 = 245;
@@ -64,45 +64,45 @@ pub struct RdbKey {
     pub name: Vec<u8>,
     /// Unix time, at least 1; it may have passed.
     pub expire_at_ms: Option<u64>,
-    /// What RESTORE takes.
+    /// The payload for RESTORE.
     pub payload: Vec<u8>,
 }
 
-/// One thing that an RDB has.
+/// One item of an RDB.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RdbItem {
     /// A key.
     Key(RdbKey),
-    /// A key that cannot be taken.
+    /// A key that cannot be imported.
     Untaken {
         /// The number of its database.
         database: u32,
         /// Its name.
         name: Vec<u8>,
-        /// Why.
+        /// Why it cannot be imported.
         reason: Untaken,
     },
     /// The source of a library, for `FUNCTION LOAD`.
     Library(Vec<u8>),
-    /// What the server says of itself, such as `redis-ver` or `repl-stream-db`. Before Redis 7 also scripts, as `lua`.
+    /// Server metadata, such as `redis-ver` or `repl-stream-db`. Before Redis 7, this includes scripts, under `lua`.
     Aux {
         /// Its name.
         name: Vec<u8>,
         /// Its value.
         value: Vec<u8>,
     },
-    /// A sentence for the operator, about something that is no key and is left out. Each comes once.
+    /// A message for the operator about skipped content other than keys. Each message appears only once.
     Note(String),
 }
 
-/// The items of an RDB. After an error there are no more.
+/// Iterates over the items of an RDB, and stops after an error.
 #[derive(Debug)]
 pub struct RdbReader<R> {
     source: RdbBytes<R>,
-    /// Known once the head is read.
+    /// Set once the header has been read.
     origin: Option<RdbOrigin>,
     database: u32,
-    /// The beginning of the last name that was read, and whether its value is still being read.
+    /// A prefix of the last key name that was read, and whether its value is still being read.
     last_key: Option<Vec<u8>>,
     inside_key: bool,
     notes: Notes,
@@ -124,13 +124,13 @@ impl Notes {
     }
 }
 
-/// Whether an RDB may begin with these bytes, of which six are enough.
+/// Whether `bytes` looks like the start of an RDB. Six bytes are enough.
 pub fn begins_as_rdb(bytes: &[u8]) -> bool {
     bytes.starts_with(b"REDIS0") || bytes.starts_with(b"VALKEY")
 }
 
 impl<R: Read> RdbReader<R> {
-    /// Reads nothing yet.
+    /// Creates a reader without reading anything yet.
     pub fn new(read: R) -> Self {
         let (source, notes) = (RdbBytes::new(read), Notes::default());
         Self { source, origin: None, database: 0, last_key: None, inside_key: false, notes, ended: false }
@@ -141,17 +141,17 @@ impl<R: Read> RdbReader<R> {
         self.source.position()
     }
 
-    /// What it reads from.
+    /// The underlying reader.
     pub const fn get_ref(&self) -> &R {
         self.source.get_ref()
     }
 
-    /// What it reads from; after the last item, at the first byte behind the RDB.
+    /// Returns the underlying reader. After the last item, it is positioned at the first byte after the RDB.
     pub fn into_inner(self) -> R {
         self.source.into_inner()
     }
 
-    /// Reads on by one opcode, or to the end of one key.
+    /// Reads one opcode, or one whole key.
     fn step(&mut self) -> Result<Option<RdbItem>, RdbFault> {
         let Some(origin) = self.origin else {
             self.origin = Some(origin_of(self.source.chunk()?)?);
@@ -179,7 +179,7 @@ impl<R: Read> RdbReader<R> {
         Ok(None)
     }
 
-    /// A key, with what is said of it before its form.
+    /// Reads a key, including the metadata that precedes its type byte.
     fn key(&mut self, mut next: u8, origin: RdbOrigin) -> Result<RdbItem, RdbFault> {
         let (source, database, mut expiry) = (&mut self.source, self.database, NO_EXPIRY);
         loop {
@@ -204,7 +204,7 @@ impl<R: Read> RdbReader<R> {
         self.inside_key = true;
         let payload = object::payload(source, next, anatomy, origin, &mut |note| self.notes.add(note))?;
         self.inside_key = false;
-        // The beginning of time is as long gone as the moment after it.
+        // Zero is not a valid expiry, and 1 ms is just as expired.
         let expire_at_ms = (expiry != NO_EXPIRY).then(|| expiry.max(1).unsigned_abs());
         Ok(match payload {
             Ok(payload) => RdbItem::Key(RdbKey { database, name, expire_at_ms, payload }),
@@ -212,7 +212,7 @@ impl<R: Read> RdbReader<R> {
         })
     }
 
-    /// Name, engine, perhaps a description, source: as the release candidates of Redis 7.0 wrote a library.
+    /// Reads a library in the format of the Redis 7.0 release candidates: name, engine, optional description, source.
     fn old_library(&mut self) -> Result<Vec<u8>, RdbFault> {
         let (name, engine) = (self.source.string()?, self.source.string()?);
         let described = self.source.length()? != 0;
@@ -220,7 +220,7 @@ impl<R: Read> RdbReader<R> {
         Ok([&b"#!"[..], &engine, b" name=", &name, b"\n", &self.source.string()?].concat())
     }
 
-    /// The name of a job, and its ranges of slots.
+    /// Skips a slot import record: a job name and its slot ranges.
     fn slot_import(&mut self) -> Result<(), RdbFault> {
         self.source.pass_strings(1)?;
         let ranges = self.source.length()?;

@@ -1,5 +1,5 @@
-//! One object of an RDB into a payload for RESTORE. Most are copied as they are, which needs only to know where they end.
-//! The forms that Redis has since 7.4 are written anew: a hash with expiries in Valkey's form, a stream in that of Redis 7.2.
+//! Converts one RDB object into a payload for RESTORE. Most objects are copied verbatim, which only requires finding their end. The formats
+//! added since Redis 7.4 are transcoded: a hash with expiries to Valkey's format, and a stream to that of Redis 7.2.
 
 use std::borrow::Cow;
 use std::io::Read;
@@ -17,7 +17,7 @@ use super::{RdbFault, Untaken, opcode};
 const ID_BYTES: u64 = 16;
 const TIME_BYTES: u64 = 8;
 
-/// The forms that RESTORE is never given. The first two of Redis's hashes are of its release candidates.
+/// Type bytes that are never passed to RESTORE. The first two Redis hash formats come from release candidates.
 mod foreign {
     pub const MODULE_BEFORE_4_0: u8 = 6;
     pub const MODULE: u8 = 7;
@@ -30,17 +30,17 @@ mod foreign {
     pub const ARRAY: u8 = 28;
 }
 
-/// Whose numbers these are: from 22 on those of Redis and Valkey differ.
+/// Which server wrote the file. Type bytes from 22 up differ between Redis and Valkey.
 #[derive(Clone, Copy, Debug)]
 pub struct RdbOrigin {
     pub version: u16,
 }
 
-/// What an object is made of.
+/// The layout of an object.
 #[derive(Clone, Copy, Debug)]
 pub enum Anatomy {
     String,
-    /// A count of items, each of so many lengths, then strings, then bytes.
+    /// An item count, followed by items that each have this many lengths, strings and raw bytes, in that order.
     Items(u64, u64, u64),
     TextScores,
     Stream,
@@ -86,10 +86,10 @@ impl RdbOrigin {
     }
 }
 
-/// What `DUMP` of Redis 7.4 or later returned, as a payload in the forms that are decoded here. Any other stays as it is.
+/// Transcodes a `DUMP` payload from Redis 7.4 or later into the formats that Pontoon decodes. Other payloads are returned unchanged.
 ///
 /// # Errors
-/// It is of a type that is not known here, or damaged.
+/// The payload is corrupt, or its type is unknown.
 pub fn translate(dumped: &[u8]) -> Result<Cow<'_, [u8]>, Untaken> {
     let origin = version_of(dumped).map(|version| RdbOrigin { version });
     let Some(origin) = origin.filter(|origin| origin.is_after_redis_7_2()) else { return Ok(dumped.into()) };
@@ -112,7 +112,7 @@ pub fn translate(dumped: &[u8]) -> Result<Cow<'_, [u8]>, Untaken> {
     }
 }
 
-/// Reads an object to its end, whether it can be taken or not.
+/// Reads an object to its end, whether or not it can be imported.
 pub fn payload<R: Read>(
     source: &mut RdbBytes<R>,
     form: u8,
@@ -152,7 +152,7 @@ pub fn payload<R: Read>(
     Ok(Ok(payload))
 }
 
-/// A count, and so many items. Each takes a byte at least, so a false count ends with the bytes.
+/// Reads a count and that many items. Each item takes at least one byte, so a corrupt count fails when the input ends.
 fn each<R: Read>(
     source: &mut RdbBytes<R>,
     mut item: impl FnMut(&mut RdbBytes<R>) -> Result<(), RdbFault>,
@@ -160,12 +160,12 @@ fn each<R: Read>(
     (0..source.length()?).try_for_each(|_| item(source))
 }
 
-/// A field's expiry as Valkey writes it; Redis's zero is none.
+/// Encodes a field's expiry in Valkey's format. In Redis, zero means no expiry.
 fn valkey_expiry(ms: u64) -> [u8; 8] {
     (if ms == 0 { NO_EXPIRY } else { i64::try_from(ms).unwrap_or(i64::MAX) }).to_le_bytes()
 }
 
-/// Each field behind its expiry, which in the later form counts from the millisecond before the earliest.
+/// Each field is preceded by its expiry. In the newer format, that is relative to the millisecond before the earliest expiry.
 fn redis_hash<R: Read>(source: &mut RdbBytes<R>, form: u8) -> Result<(), RdbFault> {
     let earliest =
         if form == foreign::HASH_FROM_EARLIEST { u64::from_le_bytes(source.aside(RdbBytes::chunk)?) } else { 1 };
@@ -178,7 +178,7 @@ fn redis_hash<R: Read>(source: &mut RdbBytes<R>, form: u8) -> Result<(), RdbFaul
     })
 }
 
-/// Names, values and dates in turn.
+/// The listpack holds triples of name, value and expiry.
 fn redis_hash_listpack<R: Read>(source: &mut RdbBytes<R>, form: u8) -> Result<(), RdbFault> {
     if form == foreign::HASH_LISTPACK_FROM_EARLIEST {
         source.aside(|source| source.pass(TIME_BYTES))?;
@@ -228,7 +228,7 @@ fn group<R: Read>(source: &mut RdbBytes<R>, form: u8) -> Result<(), RdbFault> {
         source.pass(if form >= form::STREAM_3 { 2 * TIME_BYTES } else { TIME_BYTES })?;
         each(source, |source| source.pass(ID_BYTES))?;
     }
-    // Pending entries that XNACK released have no consumer. Redis shows them under an empty name, so one of that name gets them.
+    // Pending entries released by XNACK have no consumer. Redis shows them under an empty name, so assign them to a consumer of that name.
     let released = if form >= foreign::STREAM_WITH_RELEASED { source.aside(RdbBytes::length)? } else { 0 };
     source.keep(|kept| {
         let mut count = Vec::new();
@@ -236,7 +236,7 @@ fn group<R: Read>(source: &mut RdbBytes<R>, form: u8) -> Result<(), RdbFault> {
         kept.splice(count_at..count_at, count);
         if released > 0 {
             write_raw(kept, b"");
-            // Seen at the beginning of time, and never active.
+            // Last seen at time zero, and never active.
             kept.extend([0, u64::MAX].into_iter().flat_map(u64::to_le_bytes));
             write_length(kept, released);
         }
@@ -244,13 +244,13 @@ fn group<R: Read>(source: &mut RdbBytes<R>, form: u8) -> Result<(), RdbFault> {
     source.pass(released.saturating_mul(ID_BYTES))
 }
 
-/// Goes over what a module wrote, and returns the name of its type.
+/// Skips a module value, and returns the name of its type.
 pub fn pass_module<R: Read>(source: &mut RdbBytes<R>) -> Result<String, RdbFault> {
     let id = source.length()?;
     pass_module_values(source).map(|()| module_name(id))
 }
 
-/// Each value stands behind its kind: an integer with or without sign, a float, a double, a string.
+/// Each value is preceded by its kind: signed or unsigned integer, float, double or string.
 fn pass_module_values<R: Read>(source: &mut RdbBytes<R>) -> Result<(), RdbFault> {
     loop {
         match source.length()? {
@@ -264,18 +264,18 @@ fn pass_module_values<R: Read>(source: &mut RdbBytes<R>) -> Result<(), RdbFault>
     }
 }
 
-/// Nine letters of six bits, above ten bits of version.
+/// A module ID is nine 6-bit characters, followed by a 10-bit version.
 fn module_name(id: u64) -> String {
     const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
     (0..9).map(|at| char::from(LETTERS[(id >> (58 - 6 * at)) as usize % LETTERS.len()])).collect()
 }
 
-/// Goes over what modules attached to a key: each behind four bytes that name it.
+/// Skips the metadata that modules attached to a key. Each record starts with a four-byte identifier.
 pub fn pass_key_meta<R: Read>(source: &mut RdbBytes<R>) -> Result<(), RdbFault> {
     each(source, |source| source.pass(4).and_then(|()| pass_module_values(source)))
 }
 
-/// A count, perhaps a cursor, then each element behind its index and kind: a string, an integer, a double, a short string.
+/// Skips an array: a count, an optional cursor, and each element after its index and kind (string, integer, double or short string).
 fn pass_array<R: Read>(source: &mut RdbBytes<R>) -> Result<(), RdbFault> {
     let (count, has_cursor) = (source.length()?, source.length()? != 0);
     source.pass_lengths(has_cursor.into())?;

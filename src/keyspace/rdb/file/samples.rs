@@ -1,6 +1,6 @@
-//! Files that real servers saved after the same commands, as far as each knows them: see `tests::COMMON`.
+//! RDB files that real servers saved after running the same commands, as far as each supports them (see `tests::COMMON`).
 
-// A zero byte before a digit is no octal number.
+// `\0` followed by a digit is not meant as an octal escape.
 #![allow(clippy::octal_escapes)]
 
 pub const REDIS_6_2: &[u8] = b"\

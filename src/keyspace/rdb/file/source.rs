@@ -1,4 +1,4 @@
-//! The bytes of an RDB as they come: counted, summed, and kept while they are those of a payload.
+//! The byte source of an RDB reader. It counts and checksums all input, and keeps a copy of the bytes that belong to a payload.
 
 use std::io::{ErrorKind, Read};
 
@@ -7,20 +7,20 @@ use super::super::input::Input;
 use super::super::{EXPANDED_BYTES_MAX, length};
 use super::RdbFault;
 
-/// A longer object is passed over. Else one damaged length has all the rest of a file read into memory.
+/// Larger objects are skipped. Otherwise one corrupt length would load the rest of the file into memory.
 pub const OBJECT_BYTES_MAX: usize = 1 << 30;
-/// So much is asked for at a time, whatever was announced.
+/// The maximum size of one read, regardless of the claimed length.
 const STEP_BYTES: usize = 64 * 1024;
 
-/// An RDB from some byte on.
+/// The unread part of an RDB.
 #[derive(Debug)]
 pub struct RdbBytes<R> {
     read: R,
     position: u64,
     checksum: u64,
-    /// A copy of what is read, while somebody wants one and it is not too long.
+    /// A copy of the bytes read, while a caller wants one and it is within the size limit.
     pub kept: Option<Vec<u8>>,
-    /// Where bytes that are passed over are read to.
+    /// The scratch buffer for skipped bytes.
     step: Vec<u8>,
 }
 
@@ -33,7 +33,7 @@ impl<R: Read> RdbBytes<R> {
         self.position
     }
 
-    /// Of all that was read.
+    /// The checksum of everything read so far.
     pub const fn checksum(&self) -> u64 {
         self.checksum
     }
@@ -71,7 +71,7 @@ impl<R: Read> RdbBytes<R> {
         }
     }
 
-    /// Reads what is not to be in the copy.
+    /// Runs `read` without adding its bytes to the copy.
     pub fn aside<T>(&mut self, read: impl FnOnce(&mut Self) -> Result<T, RdbFault>) -> Result<T, RdbFault> {
         let kept = self.kept.take();
         let result = read(self);
@@ -88,7 +88,7 @@ impl<R: Read> RdbBytes<R> {
         self.chunk().map(|[byte]| byte)
     }
 
-    /// Goes over so many bytes.
+    /// Skips `count` bytes.
     pub fn pass(&mut self, mut count: u64) -> Result<(), RdbFault> {
         if count > OBJECT_BYTES_MAX as u64 {
             self.kept = None;
@@ -125,7 +125,7 @@ impl<R: Read> RdbBytes<R> {
         (0..count).try_for_each(|_| self.length().map(drop))
     }
 
-    /// Goes over so many strings, without expanding them.
+    /// Skips `count` strings without decompressing them.
     pub fn pass_strings(&mut self, count: u64) -> Result<(), RdbFault> {
         for _ in 0..count {
             let bytes = match self.byte()? {
@@ -140,7 +140,7 @@ impl<R: Read> RdbBytes<R> {
         Ok(())
     }
 
-    /// A string, expanded. It is not in the copy.
+    /// Reads and decompresses a string, without adding it to the copy.
     pub fn string(&mut self) -> Result<Vec<u8>, RdbFault> {
         let written = self.aside(|source| {
             source.kept = Some(Vec::with_capacity(64));

@@ -1,9 +1,9 @@
 //! The order in which a hash or a set keeps its items.
 //!
-//! Redis answers with the items of a `listpack` in the order in which they came, and people see that. So from level 1 on such a collection
-//! is kept in this order, and searched from its beginning, as in Redis. That takes no memory, and the order is that of the value's stream:
-//! snapshots, moves and digests need not know of it. All other collections are in hash order. So is a `listpack` from before level 1, whose
-//! items stay where they are when new ones come behind them.
+//! Redis returns the items of a `listpack` in insertion order, and users notice. So from feature level 1, such a collection is kept in
+//! insertion order and searched linearly, as in Redis. This costs no memory, and the value's stream has the same order, so snapshots,
+//! migrations and digests need no special handling. All other collections are in hash order. So is a `listpack` from before feature level
+//! 1, whose existing items stay in place when new ones are appended.
 //!
 //! Invariant: in both orders an item's prefix is the [position](element_position) of its first part.
 
@@ -11,23 +11,23 @@ use super::element_position;
 use crate::keyspace::collections::packed::{Packed, PackedItem};
 use crate::topology::Level;
 
-/// See the module.
+/// The storage order of a hash's or set's items.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ItemOrder {
     /// By position, then by bytes.
     #[default]
     Hashed,
-    /// As they came.
+    /// In insertion order.
     Inserted,
 }
 
 impl ItemOrder {
-    /// That of a `listpack` which gets an item at this level.
+    /// The order of a `listpack` that receives an item at this feature level.
     pub const fn of_level(level: Level) -> Self {
         if level.is_first() { Self::Hashed } else { Self::Inserted }
     }
 
-    /// The index of the wanted item, or the one at which it would have to be put.
+    /// The index of the item, or the index at which to insert it.
     #[inline]
     pub(super) fn search<const PARTS: usize>(
         self,
@@ -41,7 +41,7 @@ impl ItemOrder {
         }
     }
 
-    /// The wanted item.
+    /// Looks up an item by name.
     #[inline]
     pub(super) fn find<'a, const PARTS: usize>(
         self,
@@ -55,7 +55,7 @@ impl ItemOrder {
         }
     }
 
-    /// Becomes hash order, and so does the tree that has this one.
+    /// Switches to hash order, and re-sorts `tree` if necessary.
     #[inline]
     pub(super) fn make_hashed<const PARTS: usize>(&mut self, tree: &mut Packed<4, PARTS>) {
         if std::mem::take(self) == Self::Inserted {

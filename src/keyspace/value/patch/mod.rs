@@ -1,54 +1,54 @@
-//! The difference between an earlier and a later state of a value, as a stream of bytes that may be cut anywhere. With it, a large value that
-//! changes while its slot moves is not sent whole again.
+//! Delta encoding: the difference between two versions of a value, as a byte stream that can be split at any byte. A large value that
+//! changes while its slot migrates is patched instead of being resent in full.
 //!
-//! A patch is a run of operations, little endian: `u64 keep | u32 drop | u32 insert` and then the inserted items in the form that they
-//! have in a value's [stream](super::codec). Each goes on where the one before it ended: so many items (of a string: bytes) are as
-//! they were, so many are gone, and so many are new. `u32::MAX` inserted items: it is over, and the rest is as it was. The
-//! items are those of the stream, in its order, for all types.
+//! A patch is a sequence of little-endian operations: `u64 keep | u32 drop | u32 insert`, followed by the inserted items as they appear in
+//! a value's [stream](super::codec). Each operation starts where the previous one ended, and keeps, drops and inserts that many items
+//! (bytes, for a string). An insert count of `u32::MAX` ends the patch, and keeps the rest. For all types, the items and their order are
+//! those of the stream.
 //!
-//! Collections share what was not changed with their copies, so what is the same is passed over leaf by leaf; strings are
-//! compared in blocks. Where a collection shares nothing with its earlier state (that came with a snapshot), keyed items are
-//! still found by their order; a list may then be sent whole from the first difference on.
+//! Collections share unchanged leaves with their copies, so equal parts are skipped leaf by leaf. Strings are compared in blocks. If a
+//! collection shares nothing with its earlier version (because that came from a snapshot), keyed items are still matched by their order,
+//! but a list may be resent in full from the first difference.
 //!
-//! Invariants: a place is a position in both the earlier and the later state, so work can go on there on any replica that has both,
-//! whatever their trees look like; a patch is only applied to exactly the earlier state.
+//! Invariants: a place is a position in both versions, so any replica that has both can resume there, whatever the shape of its trees; a
+//! patch is applied only to exactly the earlier version.
 
 use super::Value;
 use crate::keyspace::collections::packed::{Packed, PackedItem};
 
-/// What an operation takes before the items that it inserts.
+/// The size of an operation without its inserted items.
 pub(super) const HEADER_BYTES: usize = 16;
-/// In the place of a count: there is no more.
+/// The insert count that marks the end of a patch.
 pub(super) const END: u32 = u32::MAX;
-/// Items that one operation drops at most.
+/// The maximum number of items that one operation drops.
 const DROPPED_MAX: usize = 4096;
-/// The end of a gap is looked at for items that are the same, if it has no more than so many.
+/// The end of a gap is checked for equal items only if the gap has at most this many.
 const GAP_ITEMS_MAX: usize = 1024;
-/// Bytes of strings that are compared at once, at first and where they differ.
+/// Strings are compared in stretches of this size, and then in blocks where a stretch differs.
 const STRETCH_BYTES: usize = 64 * 1024;
 const BLOCK_BYTES: usize = 256;
-/// Bytes of strings that count as one item.
+/// How many bytes of a string count as one item visit.
 const VISIT_BYTES: usize = 1024;
 
-/// Where a patch goes on.
+/// The position at which a patch resumes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PatchPlace {
-    /// Items of the earlier state that are behind it.
+    /// Items of the earlier version that have been processed.
     pub base: u64,
-    /// Items of the later state that are behind it.
+    /// Items of the later version that have been processed.
     pub item: u64,
     /// Bytes that were written of the next item.
     pub byte: u64,
 }
 
 impl Value {
-    /// Whether a patch can make this value of `base`. Items in insertion order cannot be compared by their order, and are few.
+    /// Whether a patch can turn `base` into this value. Collections in insertion order cannot be matched by order, and are small anyway.
     pub fn has_patch_from(&self, base: &Self) -> bool {
         self.value_type() == base.value_type() && !self.is_in_insertion_order() && !base.is_in_insertion_order()
     }
 
-    /// Appends more of the patch that makes this value of `base`, at least one byte and at most about `room`, and with about as
-    /// many looks at items as `visits` allows; where it goes on, if it does. None at once: they are of different types.
+    /// Appends more of the patch from `base` to this value: at least one byte and at most about `room`, visiting about `visits` items.
+    /// Returns the position at which to resume, or `None` at the end. Returns `None` immediately if the types differ.
     pub fn write_patch(
         &self,
         base: &Self,
@@ -81,7 +81,7 @@ impl Value {
 struct Pen<'a> {
     place: PatchPlace,
     end: usize,
-    /// Whether the prefix of an item goes before its parts, since it does not follow from them.
+    /// Whether each item's prefix is sent before its parts, because it cannot be derived from them.
     sends_prefix: bool,
     visits: &'a mut usize,
     out: &'a mut Vec<u8>,
@@ -98,7 +98,7 @@ impl Pen<'_> {
         self.out.extend_from_slice(&insert.to_le_bytes());
     }
 
-    /// Whether all is written.
+    /// Returns whether the patch is complete.
     fn write_string(&mut self, new: &[u8], base: &[u8]) -> bool {
         let common = new.len().min(base.len());
         let mut kept = 0;
@@ -137,7 +137,7 @@ impl Pen<'_> {
         }
     }
 
-    /// Replaces `drop` bytes by as many of `added` as there is room for.
+    /// Replaces `drop` bytes with as much of `added` as fits.
     fn put_bytes(&mut self, kept: usize, drop: usize, added: &[u8]) {
         let added = &added[..added.len().min(self.room().max(1)).min(END as usize - 1)];
         self.operation(kept, drop, added.len() as u32);
@@ -146,7 +146,7 @@ impl Pen<'_> {
         self.place.item += added.len() as u64;
     }
 
-    /// Whether all is written.
+    /// Returns whether the patch is complete.
     fn write_items<const PREFIX: usize, const PARTS: usize>(
         &mut self,
         new: &Packed<PREFIX, PARTS>,
@@ -186,7 +186,7 @@ impl Pen<'_> {
         }
     }
 
-    /// Writes one operation, with as many of the next `count` items as there is room for; false: the last of them was cut.
+    /// Writes one operation, with as many of the next `count` items as fit. Returns `false` if the last item is incomplete.
     fn put_items<const PREFIX: usize, const PARTS: usize>(
         &mut self,
         kept: usize,
@@ -199,7 +199,7 @@ impl Pen<'_> {
         let mut written = 0_u32;
         let mut is_whole = true;
         for item in new.iter_from(self.place.item as usize).take(count) {
-            // At least a byte of the first.
+            // Always write at least one byte of the first item.
             if written > 0 && (self.room() == 0 || *self.visits == 0) {
                 break;
             }
@@ -214,7 +214,7 @@ impl Pen<'_> {
         is_whole
     }
 
-    /// Writes what is left of an item; whether all of it is written.
+    /// Writes the unwritten part of an item. Returns whether the item is complete.
     fn put_item<const PREFIX: usize, const PARTS: usize>(&mut self, item: &PackedItem<'_, PREFIX>) -> bool {
         let mut skip = self.place.byte as usize;
         let mut room = self.room().max(1);
@@ -237,7 +237,7 @@ impl Pen<'_> {
     }
 }
 
-/// How many bytes at the beginning are the same, in whole blocks.
+/// The length of the common prefix, in whole blocks.
 fn same_blocks(one: &[u8], other: &[u8]) -> usize {
     if one == other {
         return one.len();
@@ -246,13 +246,13 @@ fn same_blocks(one: &[u8], other: &[u8]) -> usize {
     blocks.take_while(|(one, other)| one == other).map(|(one, _)| one.len()).sum()
 }
 
-/// How many bytes at the beginning are of blocks that differ.
+/// The total length of the leading blocks that differ.
 fn different_blocks(one: &[u8], other: &[u8]) -> usize {
     let blocks = one.chunks(BLOCK_BYTES).zip(other.chunks(BLOCK_BYTES));
     blocks.take_while(|(one, other)| one != other).map(|(one, _)| one.len()).sum()
 }
 
-/// Of items in order, where they differ: how many are gone there, and how many are new.
+/// For sorted items at a point where the versions differ: how many were removed there, and how many were added.
 fn keyed_gap<const PREFIX: usize, const PARTS: usize>(
     new: &Packed<PREFIX, PARTS>,
     at: usize,
@@ -277,7 +277,7 @@ fn keyed_gap<const PREFIX: usize, const PARTS: usize>(
     }
 }
 
-/// The same of items that have no order of their own: all up to where both go on alike, or as many as are worth looking at at once.
+/// Like `keyed_gap`, for unsorted items. The gap extends to where both versions match again, or to the limit for one step.
 fn gap<const PREFIX: usize, const PARTS: usize>(
     new: &Packed<PREFIX, PARTS>,
     at: usize,

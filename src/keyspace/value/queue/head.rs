@@ -1,4 +1,4 @@
-//! What a queue knows beside its tasks. Most queues have nothing to say here, and then it is not written down.
+//! A queue's metadata. Most queues use the defaults, and then it is not stored.
 
 use super::notes;
 
@@ -6,30 +6,30 @@ const DEFAULT_LEASE_MS: u64 = 60_000;
 const DEFAULT_LEAD_MS: u64 = 300_000;
 const DEFAULT_URGENT_MS: u64 = 60_000;
 
-/// The settings of a queue, and how its clocks stand to those of its slot.
+/// A queue's settings, and the offsets of its clocks from those of its slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QueueHead {
-    /// How many tasks it may have; zero: any number.
+    /// The maximum number of tasks, or zero for no limit.
     pub limit: u64,
-    /// How often a task is tried; zero: until it is done.
+    /// The maximum number of attempts per task, or zero for no limit.
     pub tries: u64,
-    /// How long a lease is, where neither task nor taker says.
+    /// The lease duration if neither the task nor the worker specifies one.
     pub lease_ms: u64,
     /// How long before its deadline a task can be taken.
     pub lead_ms: u64,
-    /// How long before its deadline it goes first.
+    /// How long before its deadline a task takes precedence.
     pub urgent_ms: u64,
-    /// Until when nothing is taken, by the queue's elapsed time.
+    /// The elapsed time until which the queue is paused.
     pub pause_end_ms: u64,
-    /// Whether replicas without a leader hand out what runs out.
+    /// Whether leaderless replicas hand out tasks whose deadlines are near.
     pub is_orphan: bool,
     /// Whether it is a group, whose tasks are its members.
     pub is_group: bool,
-    /// How far its elapsed time is ahead of its slot's time, since it came from another key.
+    /// The offset of the queue's elapsed time from its slot's time, set when the queue comes from another key.
     pub elapsed_shift_ms: i64,
-    /// The same of lease time.
+    /// The corresponding offset of lease time.
     pub lease_shift_ms: i64,
-    /// What another protocol or kind of queue keeps with it.
+    /// Opaque data for another protocol or kind of queue.
     pub extra: Vec<u8>,
 }
 

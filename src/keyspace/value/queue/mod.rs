@@ -1,9 +1,10 @@
-//! A queue: tasks by their ids, and in the orders in which they are wanted. What happens to them is in `keyspace/tasks`.
+//! The queue value: tasks by ID, and an index of them in processing order. The task life cycle is in `keyspace/commands/tasks`.
 //!
-//! Its items are one packed tree, which snapshots, moves and digests treat as any other collection: position, then id, [notes](task) and
-//! data. One more item is the [head], if that says anything. The [order] follows from the items.
+//! The items form one packed tree, which snapshots, migrations and digests treat like any other collection. Each has a position, an ID,
+//! [notes](task) (metadata) and data. One more item holds the [head], unless that has default values. The [order] is derived from the
+//! items.
 //!
-//! Invariants: every item can be decoded; the order has exactly the spots of the tasks; `head` is what its item says.
+//! Invariants: every item can be decoded; the order has exactly the spots of the tasks; `head` matches its item.
 
 mod head;
 pub mod notes;
@@ -19,10 +20,10 @@ pub use task::{DATE_MAX_MS, DEFAULT_PRIORITY, NAME_BYTES_MAX, Task, TaskId, Task
 
 use crate::keyspace::collections::packed::{Packed, PackedItem, PackedPart};
 
-/// What stands in the place of an id in the item of the head, at position 0. No task has it.
+/// The ID of the head's item, at position 0. No task can have it.
 const HEAD_ID: &[u8] = b":";
 
-/// A queue (see the module).
+/// A task queue or a group.
 #[derive(Clone, Debug, Default)]
 pub struct Queue {
     items: Packed<4, 3>,
@@ -42,17 +43,17 @@ impl Queue {
         self.items.len() as u64 - self.has_head_item as u64
     }
 
-    /// What it costs in memory, roughly.
+    /// Approximate memory usage.
     pub const fn heap_bytes(&self) -> u64 {
         size_of::<Self>() as u64 + self.items.heap_bytes() + self.order.heap_bytes()
     }
 
-    /// What it knows beside its tasks.
+    /// The queue's settings and metadata.
     pub const fn head(&self) -> &QueueHead {
         &self.head
     }
 
-    /// Changes that.
+    /// Modifies the head, and updates its item.
     pub fn edit_head(&mut self, change: impl FnOnce(&mut QueueHead)) {
         change(&mut self.head);
         self.has_head_item = self.head != QueueHead::default();
@@ -69,12 +70,12 @@ impl Queue {
         Some((task_of(&item)?, item.part(2)))
     }
 
-    /// All tasks with their data, in no order that means anything.
+    /// All tasks with their data, in arbitrary order.
     pub fn tasks(&self) -> impl Iterator<Item = (Task, &[u8])> {
         self.items.iter().filter_map(|item| Some((task_of(&item)?, item.part(2))))
     }
 
-    /// Adds a task, or puts it in the place of the one with its id, which is returned. Without `data` it keeps that one's.
+    /// Inserts a task, or replaces and returns the one with the same ID. If `data` is `None`, the existing data is kept.
     pub fn put(&mut self, task: &Task, data: Option<&[u8]>) -> Option<Task> {
         let (position, notes) = (u64::from(task.id.position()), task.encode());
         let before = task.id.with_part(|id| match self.items.search(position, id) {
@@ -104,7 +105,7 @@ impl Queue {
         before
     }
 
-    /// Takes a task out.
+    /// Removes and returns a task.
     pub fn remove(&mut self, id: &TaskId) -> Option<Task> {
         let index = id.with_part(|part| self.items.search(id.position().into(), part)).ok()?;
         let task = task_of(&self.items.get(index)?)?;
@@ -118,17 +119,17 @@ impl Queue {
         self.order.count(line)
     }
 
-    /// How many of them have these keys. That takes a step for every few dozen before the end.
+    /// How many tasks of a line have keys in this range. Costs one step for every few dozen tasks before the end of the range.
     pub fn count_within(&self, line: TaskLine, keys: Range<u128>) -> u64 {
         self.order.count_within(line, keys)
     }
 
-    /// The spots of a line from this one on.
+    /// The spots of a line, starting at `first`.
     pub fn spots_from(&self, first: TaskSpot) -> impl Iterator<Item = TaskSpot> {
         self.order.from(first)
     }
 
-    /// The tasks at a spot. Nearly always that is one.
+    /// The tasks at a spot. There is almost always exactly one.
     pub fn tasks_at(&self, spot: TaskSpot) -> impl Iterator<Item = Task> {
         let (Ok(first) | Err(first)) = self.items.search(spot.position.into(), &[]);
         let items = (first..)
@@ -142,7 +143,7 @@ impl Queue {
         self.tasks_at(spot).next()
     }
 
-    /// The first task that is ready with this priority or a later one: of the lowest, the one that came first.
+    /// The oldest ready task with the lowest priority value that is at least `priority`.
     pub fn first_ready(&self, priority: u32) -> Option<Task> {
         let key = u128::from(priority) << task::SORTED_BITS;
         let (job, named) =
@@ -150,7 +151,7 @@ impl Queue {
         job.into_iter().chain(named).min_by_key(|task| (task.priority, task.number))
     }
 
-    /// How many tasks are ready with an earlier priority than this.
+    /// How many ready tasks have a priority value below `priority`.
     pub fn count_ready_before(&self, priority: u32) -> u64 {
         let key = u128::from(priority) << task::SORTED_BITS;
         self.count_within(TaskLine::Jobs, 0..key >> u32::BITS) + self.count_within(TaskLine::Named, 0..key)
@@ -160,10 +161,10 @@ impl Queue {
         &self.items
     }
 
-    /// Puts in an item that came as bytes, with its position as the first of them.
+    /// Inserts a serialized item, whose first part is its position.
     ///
     /// # Errors
-    /// It is no item of a queue, or has another place.
+    /// The item is not a valid queue item, or does not belong at index `at`.
     pub(super) fn insert_item(
         &mut self,
         at: usize,
@@ -195,7 +196,7 @@ impl Queue {
     }
 }
 
-/// None: it is the head.
+/// Returns `None` for the head's item.
 fn task_of(item: &PackedItem<'_, 4>) -> Option<Task> {
     Task::decode(item.prefix() as u32, item.part(0), item.part(1))
 }

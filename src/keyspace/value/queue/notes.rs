@@ -1,6 +1,6 @@
-//! Numbers and strings of which most are zero or empty, written short: a varint with a bit for each that is not, then these.
+//! A compact encoding for numbers and strings that are mostly zero or empty: a varint presence bitmap, followed by the present values.
 
-/// Appends them.
+/// Appends the encoded numbers and strings to `out`.
 pub fn put<const NUMBERS: usize, const STRINGS: usize>(
     out: &mut Vec<u8>,
     numbers: [u64; NUMBERS],
@@ -12,7 +12,7 @@ pub fn put<const NUMBERS: usize, const STRINGS: usize>(
     strings.iter().for_each(|string| out.extend_from_slice(string));
 }
 
-/// Reads what [`put`] wrote, which is all of `bytes`.
+/// Decodes the output of [`put`], which must fill all of `bytes`.
 pub fn take<const NUMBERS: usize, const STRINGS: usize>(
     mut bytes: &[u8],
 ) -> Option<([u64; NUMBERS], [&[u8]; STRINGS])> {

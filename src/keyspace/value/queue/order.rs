@@ -1,9 +1,9 @@
-//! The order of a queue's tasks: sorted lines of spots, at four to twelve bytes a task. It follows from the tasks, and is never shipped.
+//! A queue's index: sorted lists (*lines*) of *spots*, at 4 to 12 bytes per task. It is derived from the tasks, and never serialized.
 //!
-//! A spot is a line, a key, and the position of its task. The line and the upper bits of the key are a *place*, the prefix of a packed item.
-//! The item is a *bucket*: the lower bytes of the keys with their positions, of tasks at that place, sorted. A place may have many buckets.
+//! A spot is a line, a sort key, and its task's position. The line and the key's upper bits form a *place*, the prefix of a packed item.
+//! That item is a *bucket*: the sorted lower key bytes and positions of tasks at that place. A place may have many buckets.
 //!
-//! Invariants: equal spots are in one bucket. How spots are divided into buckets depends on history, so nothing that replicas compare may.
+//! Invariants: equal spots are in one bucket. Bucket boundaries depend on history, so nothing that replicas compare may depend on them.
 
 use std::ops::Range;
 
@@ -14,35 +14,35 @@ const BUCKET_BYTES_MAX: usize = 240;
 const POSITION_BYTES: usize = 4;
 const ENTRY_BYTES_MAX: usize = 8 + POSITION_BYTES;
 
-/// A line of tasks, and what its keys are.
+/// A sorted list in the index. Each variant states its sort key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TaskLine {
-    /// Ready, without a name: priority, upper half of the number. The position is its lower half.
+    /// Ready unnamed tasks, by priority and the upper half of the number. The position is the lower half.
     Jobs,
-    /// Ready, with a name: priority, number.
+    /// Ready named tasks, by priority and number.
     Named,
-    /// The deadline.
+    /// By deadline.
     Deadlines,
-    /// The date at which it is due.
+    /// By due date.
     Dates,
-    /// The end of its delay.
+    /// By the end of the delay.
     Delays,
-    /// The end of its lease.
+    /// By the end of the lease.
     Leases,
-    /// When it failed.
+    /// By the change in which the task failed.
     Failed,
-    /// When it became unplanned.
+    /// By the change in which the task became unplanned.
     Unplanned,
-    /// Its lane, its number.
+    /// By lane and number.
     Held,
-    /// Its lane. These tasks are in another line too.
+    /// By lane. These tasks are also in another line.
     Occupied,
 }
 
 impl TaskLine {
     const COUNT: usize = Self::Occupied as usize + 1;
 
-    /// How many of the lower bytes of a key are in a bucket: as few as let many tasks share a place.
+    /// How many low bytes of a key are stored in the bucket: the fewest that let many tasks share a place.
     const fn low_bytes(self) -> usize {
         match self {
             Self::Jobs | Self::Occupied => 0,
@@ -58,19 +58,19 @@ impl TaskLine {
     }
 }
 
-/// Where a task stands.
+/// A task's entry in the index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TaskSpot {
-    /// In which line.
+    /// The line that holds the entry.
     pub line: TaskLine,
-    /// By what it is sorted there.
+    /// The sort key within the line.
     pub key: u128,
     /// The position of the task, which others may share.
     pub position: u32,
 }
 
 impl TaskSpot {
-    /// Before all tasks of a line with this key or a later one.
+    /// A spot that sorts before all tasks of `line` whose key is at least `key`.
     pub const fn before(line: TaskLine, key: u128) -> Self {
         Self { line, key, position: 0 }
     }
@@ -80,7 +80,7 @@ impl TaskSpot {
         (self.line as u64) << SORTED_BITS | upper as u64
     }
 
-    /// Lends its bytes in a bucket.
+    /// Calls `read` with the spot's encoding in a bucket.
     fn with_entry<R>(self, read: impl FnOnce(&[u8]) -> R) -> R {
         let mut bytes = [0; ENTRY_BYTES_MAX];
         bytes[..8].copy_from_slice(&(self.key as u64).to_be_bytes());
@@ -96,7 +96,7 @@ impl TaskSpot {
     }
 }
 
-/// See the module.
+/// The index of a queue's tasks.
 #[derive(Clone, Debug, Default)]
 pub struct TaskOrder {
     buckets: Packed<8, 1>,
@@ -105,7 +105,7 @@ pub struct TaskOrder {
 }
 
 impl TaskOrder {
-    /// What it costs in memory where tasks share places, roughly.
+    /// Approximate memory usage, assuming that tasks share places.
     pub const fn heap_bytes(&self) -> u64 {
         self.entry_bytes + self.entry_bytes / 3
     }
@@ -115,7 +115,7 @@ impl TaskOrder {
         self.counts[line as usize]
     }
 
-    /// How many of them have these keys. It passes a bucket for every forty, or more where they are far apart.
+    /// How many tasks of a line have keys in this range. Visits one bucket per forty tasks, or more if the keys are far apart.
     pub fn count_within(&self, line: TaskLine, keys: Range<u128>) -> u64 {
         let before = |key: u128| match key {
             0 => 0,
@@ -134,7 +134,7 @@ impl TaskOrder {
         before(keys.end).saturating_sub(before(keys.start))
     }
 
-    /// The spots of a line from this one on.
+    /// The spots of a line, starting at `first`.
     pub fn from(&self, first: TaskSpot) -> impl Iterator<Item = TaskSpot> {
         let (line, is_empty) = (first.line, self.count(first.line) == 0);
         let buckets = self.buckets.iter_from(if is_empty { self.buckets.len() } else { self.bucket_of(first).0 });
@@ -158,7 +158,7 @@ impl TaskOrder {
             let at = offset_in(entries, entry);
             (at, [&entries[..at], entry, &entries[at..]].concat())
         });
-        // Who comes last begins a bucket, so those of a queue stay full.
+        // An append starts a new bucket, so that FIFO use leaves the buckets full.
         let wanted = if at == entries.len() { at } else { grown.len() / width / 2 * width };
         let differs = |cut: &usize| grown[cut - width..*cut] != grown[*cut..cut + width];
         let cuts = (wanted..grown.len()).step_by(width).filter(|_| grown.len() > BUCKET_BYTES_MAX);
@@ -169,7 +169,7 @@ impl TaskOrder {
         }
     }
 
-    /// Takes out a spot that was put in.
+    /// Removes a spot, which must be present.
     pub fn remove(&mut self, spot: TaskSpot) {
         let width = spot.line.entry_bytes();
         let (index, entries) = self.bucket_of(spot);
@@ -186,7 +186,7 @@ impl TaskOrder {
         self.entry_bytes -= width as u64;
     }
 
-    /// The bucket that has a spot or would take it, and its entries. Where its place has none: the index at which one belongs.
+    /// The index and entries of the bucket that holds or would hold a spot. If its place has no bucket, the index at which to insert one.
     fn bucket_of(&self, spot: TaskSpot) -> (usize, Option<&[u8]>) {
         spot.with_entry(|entry| {
             let (Ok(index) | Err(index)) = self.buckets.search(spot.place(), entry);
@@ -202,7 +202,7 @@ impl TaskOrder {
     }
 }
 
-/// Where the first of these entries is that is not before this one.
+/// The offset of the first entry that is not less than `entry` (binary search).
 fn offset_in(entries: &[u8], entry: &[u8]) -> usize {
     let (mut low, mut high) = (0, entries.len() / entry.len());
     while low < high {

@@ -1,7 +1,7 @@
-//! A task without its data, and how it is written down.
+//! A task's metadata, and its encoding.
 //!
-//! Its notes begin with six bytes: three bits of state, a bit for more, 44 bits of the date at which it is due. A job that just waits, and a
-//! record with a deadline, have no more than that. The rest is [written short](super::notes).
+//! The encoding (*notes*) begins with six bytes: three bits of state, a continuation bit, and 44 bits of due date. A job that is simply
+//! waiting, or a record with a deadline, needs nothing else. Other fields use the [compact encoding](super::notes).
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -10,7 +10,7 @@ use super::notes;
 use super::order::{TaskLine, TaskSpot};
 use crate::protocol::numbers::parse_i64;
 
-/// Of a task that says none.
+/// The priority of a task that specifies none.
 pub const DEFAULT_PRIORITY: u32 = 1024;
 /// The last date that a task can be due at, in the year 2527.
 pub const DATE_MAX_MS: u64 = (1 << DATE_BITS) - 1;
@@ -19,21 +19,21 @@ pub const NAME_BYTES_MAX: usize = 200;
 
 const DATE_BITS: u32 = 44;
 const HEAD_BYTES: usize = 6;
-/// Numbers, times and hashes of lanes have so many bits where they are sorted.
+/// The width of numbers, times and lane hashes in sort keys.
 pub(super) const SORTED_BITS: u32 = 60;
 const SORTED_MAX: u64 = (1 << SORTED_BITS) - 1;
 
-/// What a task is called.
+/// Identifies a task within its queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TaskId {
-    /// By its number, behind a colon.
+    /// A job's number, written with a leading colon.
     Number(u64),
-    /// By a name, which is not empty and begins with no colon.
+    /// A name, which is not empty and does not begin with a colon.
     Name(Box<[u8]>),
 }
 
 impl TaskId {
-    /// The id that a client has written; none: no task can have it.
+    /// Parses an ID from a client. Returns `None` if no task can have it.
     pub fn parse(text: &[u8]) -> Option<Self> {
         match text.strip_prefix(b":") {
             Some(digits) => u64::try_from(parse_i64(digits)?).ok().map(Self::Number),
@@ -41,7 +41,7 @@ impl TaskId {
         }
     }
 
-    /// As clients see it.
+    /// The ID as clients see it.
     pub fn text(&self) -> Vec<u8> {
         match self {
             Self::Number(number) => format!(":{number}").into_bytes(),
@@ -49,7 +49,7 @@ impl TaskId {
         }
     }
 
-    /// Jobs lie in the order in which they came, so they fill their leaves.
+    /// The position in the packed tree. Jobs are positioned in arrival order, so they fill their leaves.
     pub(super) fn position(&self) -> u32 {
         match self {
             Self::Number(number) => *number as u32,
@@ -57,7 +57,7 @@ impl TaskId {
         }
     }
 
-    /// Lends what tells it from others at its position. Of a number that is its upper half behind a colon, or nothing.
+    /// Calls `read` with the bytes that distinguish IDs at the same position. For a number: a colon and its upper half, or nothing.
     pub(super) fn with_part<R>(&self, read: impl FnOnce(&[u8]) -> R) -> R {
         match self {
             Self::Name(name) => read(name),
@@ -86,12 +86,12 @@ impl TaskId {
     }
 }
 
-/// Where a task is in its life.
+/// A task's stage in its life cycle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TaskState {
     /// It can be taken.
     Ready,
-    /// It could, but another task of its lane is ready or taken.
+    /// It is eligible, but another task of its lane is ready or taken.
     Held,
     /// It can be taken when its deadline is near.
     Deadline,
@@ -99,11 +99,11 @@ pub enum TaskState {
     Later,
     /// It waits for the end of a delay or a pause.
     Delayed,
-    /// Somebody has it.
+    /// It is leased to a worker.
     Taken,
-    /// Its tries are used up.
+    /// It has used up its attempts.
     Failed,
-    /// The leader has to say when it runs next.
+    /// The leader must compute its next run time.
     Unplanned,
 }
 
@@ -120,28 +120,28 @@ impl TaskState {
     ];
 }
 
-/// All that is known of a task but its data. Zero and empty mean none.
+/// A task without its data. Zero and empty fields mean "not set".
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Task {
-    /// What it is called.
+    /// Its number or name.
     pub id: TaskId,
-    /// Where it is.
+    /// Its stage in the life cycle.
     pub state: TaskState,
-    /// The date from which on it was to be done, or its deadline.
+    /// The date at which it becomes due, or its deadline.
     pub due_ms: u64,
-    /// Whether that is a deadline.
+    /// Whether `due_ms` is a deadline.
     pub has_deadline: bool,
-    /// Whether it was put anew while it is taken: its token only frees it.
+    /// Whether it was replaced by a `PUT` while taken. Its token can then only free it.
     pub is_replaced: bool,
     /// Its place in the order of arrival. A named task with a deadline has one only where `ORPHAN` needs it.
     pub number: u64,
-    /// The lowest is first.
+    /// Lower values are taken first.
     pub priority: u32,
     /// How often it was taken since it was put or released.
     pub tries: u32,
-    /// Of who took it last, while that counts.
+    /// The fencing token of the last worker that took it, while the token is valid.
     pub token: u64,
-    /// How long its leases are, unless a taker says.
+    /// Its lease duration, unless the worker specifies one.
     pub lease_ms: u64,
     /// When its lease ends, by lease time.
     pub lease_end_ms: u64,
@@ -149,22 +149,22 @@ pub struct Task {
     pub delay_end_ms: u64,
     /// The number of the change by which it failed, or became unplanned.
     pub since: u64,
-    /// The lane that it was taken in, while it is replaced.
+    /// While `is_replaced`: the hash of the lane in which it was taken.
     pub taken_in: u64,
-    /// Its lane.
+    /// The name of its lane.
     pub lane: Vec<u8>,
-    /// The distance of its runs.
+    /// The interval between runs.
     pub every_ms: u64,
-    /// The expression of its runs.
+    /// The cron expression that schedules its runs.
     pub cron: Vec<u8>,
-    /// The time zone of that.
+    /// The time zone of the cron expression.
     pub zone: Vec<u8>,
-    /// What another protocol or kind of queue keeps with it.
+    /// Opaque data for another protocol or kind of queue.
     pub extra: Vec<u8>,
 }
 
 impl Task {
-    /// One that is ready since this date, and of which nothing else is said.
+    /// A task that is ready since `due_ms`, with defaults for everything else.
     pub const fn new(id: TaskId, number: u64, due_ms: u64) -> Self {
         Self {
             id,
@@ -189,17 +189,17 @@ impl Task {
         }
     }
 
-    /// Whether it is planned again when it is done.
+    /// Whether it is rescheduled on completion.
     pub const fn has_schedule(&self) -> bool {
         self.every_ms > 0 || !self.cron.is_empty()
     }
 
-    /// What stands for its lane; zero: it has none. Lanes that share a hash are worked on as one.
+    /// The hash of its lane, or zero if it has none. Lanes with the same hash are treated as one.
     pub fn lane_hash(&self) -> u64 {
         if self.lane.is_empty() { 0 } else { (xxh3_64(&self.lane) & SORTED_MAX).max(1) }
     }
 
-    /// The lane in which no other task may be ready or taken for its sake.
+    /// The hash of the lane in which this task prevents others from being ready or taken, or zero.
     pub fn occupied_lane(&self) -> u64 {
         match self.state {
             TaskState::Taken if self.is_replaced => self.taken_in,
@@ -208,7 +208,7 @@ impl Task {
         }
     }
 
-    /// Where it stands in the queue's order.
+    /// Its entries in the queue's index.
     pub(super) fn spots(&self) -> impl Iterator<Item = TaskSpot> + use<> {
         let pair = |first: u64, second: u64| u128::from(first) << SORTED_BITS | u128::from(second.min(SORTED_MAX));
         let (line, key) = match self.state {

@@ -1,17 +1,17 @@
-//! Ranges of scores and of members, as a sorted set is asked for them.
+//! Score ranges and lexicographic ranges for sorted set queries.
 
 use std::cmp::Ordering;
 
-/// Scores between two others, each of which belongs to the range unless it is excluded.
+/// A range of scores. Each bound is inclusive unless marked otherwise.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct ScoreRange {
     /// The lowest score.
     pub min: f64,
-    /// Whether the lowest score itself is not meant.
+    /// Whether `min` is exclusive.
     pub without_min: bool,
     /// The highest score.
     pub max: f64,
-    /// Whether the highest score itself is not meant.
+    /// Whether `max` is exclusive.
     pub without_max: bool,
 }
 
@@ -20,16 +20,16 @@ pub struct ScoreRange {
 pub enum LexBound<'a> {
     /// Before all members.
     Lowest,
-    /// Behind all members.
+    /// After all members.
     Highest,
-    /// This member, which belongs to the range.
+    /// An inclusive bound.
     Including(&'a [u8]),
-    /// This member, which does not.
+    /// An exclusive bound.
     Excluding(&'a [u8]),
 }
 
 impl LexBound<'_> {
-    /// Where a member lies, seen from the bound. Equal: it is the one that belongs to the range.
+    /// Compares `member` with the bound. A member equal to an exclusive bound gives `excluded`.
     fn order_of(self, member: &[u8], excluded: Ordering) -> Ordering {
         match self {
             Self::Lowest => Ordering::Greater,
@@ -40,22 +40,22 @@ impl LexBound<'_> {
     }
 }
 
-/// Members between two others, by their bytes.
+/// A range of members in byte order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LexRange<'a> {
-    /// Where it begins.
+    /// The lower bound.
     pub min: LexBound<'a>,
-    /// Where it ends.
+    /// The upper bound.
     pub max: LexBound<'a>,
 }
 
 impl LexRange<'_> {
-    /// Whether a member does not lie before the range.
+    /// Whether `member` satisfies the lower bound.
     pub fn reaches(&self, member: &[u8]) -> bool {
         self.min.order_of(member, Ordering::Less).is_ge()
     }
 
-    /// Whether a member does not lie behind the range.
+    /// Whether `member` satisfies the upper bound.
     pub fn lasts_to(&self, member: &[u8]) -> bool {
         self.max.order_of(member, Ordering::Greater).is_le()
     }

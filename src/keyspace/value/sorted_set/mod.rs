@@ -1,7 +1,7 @@
-//! Sorted sets: members with scores, found by member in hash order and by rank in the order of score and member.
+//! Sorted sets: members with scores, in two trees. One is in hash order for lookups, and the other in (score, member) order for ranks.
 //!
-//! Invariants: both trees have the same members with the same scores; `negative_zeros` members have the score -0, whose
-//! sign the order of the scores does not know.
+//! Invariants: both trees have the same members with the same scores; `negative_zeros` counts the members with the score -0, whose sign the
+//! score tree does not store.
 
 mod bounds;
 #[cfg(test)]
@@ -18,7 +18,7 @@ const LISTPACK_ENTRIES_MAX: usize = 128;
 /// Sorted sets with longer members are not a `listpack` (Redis's `zset-max-listpack-value`).
 const LISTPACK_VALUE_BYTES_MAX: usize = 64;
 
-/// What `OBJECT ENCODING` says of a sorted set.
+/// A sorted set's encoding, as `OBJECT ENCODING` reports it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(u8)]
 pub enum SortedSetEncoding {
@@ -30,7 +30,7 @@ pub enum SortedSetEncoding {
 }
 
 impl SortedSetEncoding {
-    /// The word.
+    /// The name that `OBJECT ENCODING` returns.
     pub const fn name(self) -> &'static str {
         match self {
             Self::ListPack => "listpack",
@@ -39,31 +39,30 @@ impl SortedSetEncoding {
     }
 }
 
-/// What became of a member.
+/// The effect of an update on a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Updated {
     /// It is new.
     Added,
-    /// It has another score.
+    /// Its score changed.
     Moved,
-    /// It is as it was, there or not.
+    /// It is unchanged, or still absent.
     Nothing,
 }
 
-/// A sorted set.
+/// A Redis sorted set.
 #[derive(Clone, Debug, Default)]
 pub struct SortedSet {
     /// Member, score in eight bytes.
     members: Packed<4, 2>,
-    /// Score as [`sortable`] has it, member.
+    /// Score as encoded by [`sortable`], member.
     scores: Packed<8, 1>,
     negative_zeros: usize,
     encoding: SortedSetEncoding,
 }
 
 impl SortedSet {
-    /// A sorted set of these members, each there once, in order of score and member. `is_large`: it is to have been
-    /// large, whatever its members are.
+    /// Builds a sorted set from unique members in (score, member) order. `is_large` forces the `skiplist` encoding.
     pub fn of_ordered(members: &[(&[u8], f64)], is_large: bool) -> Self {
         let mut set = Self::default();
         if is_large || members.len() > LISTPACK_ENTRIES_MAX {
@@ -73,7 +72,7 @@ impl SortedSet {
         let mut places: Vec<_> =
             members.iter().map(|(member, score)| (element_position(member), *member, *score)).collect();
         places.sort_unstable_by_key(|(position, member, _)| (*position, *member));
-        // The order of the scores shares the large members.
+        // The score tree shares large members with the member tree.
         for (position, member, score) in places {
             set.add_to_members(set.len(), position, PackedPart::to_share(member), set.kept_score(score));
         }
@@ -90,27 +89,27 @@ impl SortedSet {
         self.members.len()
     }
 
-    /// What it costs in memory, roughly.
+    /// Approximate memory usage.
     pub const fn heap_bytes(&self) -> u64 {
         self.members.heap_bytes() + self.scores.heap_bytes()
     }
 
-    /// What of that is not also of an earlier or later state of it.
+    /// The memory that is not shared with `other`, an earlier or later version of this set.
     pub fn unshared_bytes(&self, other: &Self) -> u64 {
         self.members.unshared_bytes(&other.members) + self.scores.unshared_bytes(&other.scores)
     }
 
-    /// What `OBJECT ENCODING` says.
+    /// The encoding that `OBJECT ENCODING` reports.
     pub const fn encoding(&self) -> SortedSetEncoding {
         self.encoding
     }
 
-    /// Gives it the encoding that another replica had.
+    /// Restores the encoding that the set had on another replica.
     pub(super) const fn set_encoding(&mut self, encoding: SortedSetEncoding) {
         self.encoding = encoding;
     }
 
-    /// Notes that it is to hold this many members, as far as a command can tell.
+    /// Updates the encoding for the number of members that a command expects the set to hold.
     pub const fn expect(&mut self, members: usize) {
         if members > LISTPACK_ENTRIES_MAX {
             self.encoding = SortedSetEncoding::SkipList;
@@ -122,13 +121,13 @@ impl SortedSet {
         self.members.find(element_position(member), member).map(|item| score_of(item.part(1)))
     }
 
-    /// How many members come before this one, and its score.
+    /// The rank and score of a member.
     pub fn rank(&self, member: &[u8]) -> Option<(usize, f64)> {
         let score = self.score(member)?;
         self.scores.search(sortable(score), member).ok().map(|rank| (rank, score))
     }
 
-    /// Sets a member's score, which is a number, to the bit; whether the member is new.
+    /// Sets a member's score exactly, including the sign of zero. The score must not be NaN. Returns whether the member is new.
     pub fn put(&mut self, member: &[u8], score: f64) -> bool {
         debug_assert!(!score.is_nan(), "a score is a number");
         let position = element_position(member);
@@ -146,13 +145,13 @@ impl SortedSet {
         }
     }
 
-    /// Gives a member the score that `decide` makes of the one it has, if any, and if it is another.
+    /// Sets a member's score to what `decide` computes from the current one, unless that is `None` or unchanged.
     pub fn update(&mut self, member: &[u8], decide: impl FnOnce(Option<f64>) -> Option<f64>) -> Updated {
         let position = element_position(member);
         match self.members.search(position, member) {
             Ok(index) => {
                 let old = self.score_at(index);
-                // The other zero is no other score.
+                // 0 and -0 count as the same score.
                 let Some(score) = decide(Some(old)).filter(|score| *score != old) else { return Updated::Nothing };
                 self.change_score(index, member, old, self.kept_score(score));
                 Updated::Moved
@@ -166,7 +165,7 @@ impl SortedSet {
         }
     }
 
-    /// Takes a member out; its score, if it was there.
+    /// Removes a member. Returns its score if it existed.
     pub fn remove(&mut self, member: &[u8]) -> Option<f64> {
         let index = self.members.search(element_position(member), member).ok()?;
         let score = self.score_at(index);
@@ -176,7 +175,7 @@ impl SortedSet {
         Some(score)
     }
 
-    /// Takes out the members of a range of ranks.
+    /// Removes the members in a range of ranks.
     pub fn remove_range(&mut self, range: Range<usize>) {
         for item in self.scores.range(range.clone()) {
             let member = item.part(0);
@@ -209,9 +208,8 @@ impl SortedSet {
         start..end.max(start)
     }
 
-    /// The ranks of the members in a range of members. It means something only where all scores are equal; where they
-    /// are not, a small sorted set gives what Redis gives: what follows the first member, or in reverse order the last
-    /// one, that is in the range, up to one that is not.
+    /// The ranks of the members in a lexicographic range. This is meaningful only if all scores are equal. Otherwise a small sorted set
+    /// behaves as in Redis: it starts at the first member in the range (the last, if `reverse`), and stops at the first one outside it.
     pub fn ranks_of_members(&self, range: &LexRange<'_>, reverse: bool) -> Range<usize> {
         let (Some(first), Some(last)) = (self.scores.get(0), self.scores.last()) else { return 0..0 };
         let ranks = if first.prefix() == last.prefix() {
@@ -249,7 +247,7 @@ impl SortedSet {
         start..end
     }
 
-    /// How many members come before the first for which `is_before` is false, if they are in such order.
+    /// The rank of the first member for which `is_before` is false. The members must be partitioned by that predicate.
     fn partition_point(&self, is_before: impl Fn(&[u8]) -> bool) -> usize {
         let (mut low, mut high) = (0, self.len());
         while low < high {
@@ -274,7 +272,7 @@ impl SortedSet {
         self.members.iter_from(index).map(|item| (item.prefix(), item.part(0), score_of(item.part(1))))
     }
 
-    /// The items in the order of their stream.
+    /// The items in serialization order.
     pub(super) const fn tree(&self) -> &Packed<4, 2> {
         &self.members
     }
@@ -283,7 +281,7 @@ impl SortedSet {
         self.members.get(index).map_or(0.0, |item| score_of(item.part(1)))
     }
 
-    /// A score as it is kept: what Redis keeps in a listpack loses the sign of a zero.
+    /// The score to store. In Redis, a listpack drops the sign of zero.
     fn kept_score(&self, score: f64) -> f64 {
         if self.encoding == SortedSetEncoding::ListPack { score + 0.0 } else { score }
     }
@@ -346,7 +344,7 @@ fn is_negative_zero(score: f64) -> bool {
     score == 0.0 && score.is_sign_negative()
 }
 
-/// A number with the order of the scores; both zeros are one. At most `u64::MAX - 1`, since no score is NaN.
+/// An order-preserving integer encoding of a score, in which 0 and -0 are equal. At most `u64::MAX - 1`, since no score is NaN.
 fn sortable(score: f64) -> u64 {
     let bits = (score + 0.0).to_bits();
     if bits >> 63 == 1 { !bits } else { bits | 1 << 63 }

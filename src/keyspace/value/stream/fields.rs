@@ -1,13 +1,13 @@
-//! The fields and values of an entry as one run of bytes: how many strings, then each behind its length. Numbers have seven bits to the byte.
+//! Encodes an entry's fields and values: the number of strings, and then each string with a length prefix. Numbers are 7-bit varints.
 
 use std::sync::Arc;
 
 use crate::keyspace::collections::packed::PackedPart;
 
-/// So many bytes are put together on the stack. A leaf holds no longer part itself.
+/// Encodings up to this size are built on the stack. A leaf does not store longer parts inline.
 const SHORT_BYTES_MAX: usize = 256;
 
-/// The fields and values of an entry, in turn.
+/// Iterates over an entry's alternating fields and values.
 #[derive(Clone, Copy, Debug)]
 pub struct EntryFields<'a> {
     left: usize,
@@ -15,19 +15,19 @@ pub struct EntryFields<'a> {
 }
 
 impl<'a> EntryFields<'a> {
-    /// Of bytes that [are such](Self::is_valid).
+    /// The bytes must be [valid](Self::is_valid).
     pub(super) fn new(mut rest: &'a [u8]) -> Self {
         Self { left: take_number(&mut rest).unwrap_or(0), rest }
     }
 
-    /// Whether bytes are pairs of strings and nothing else.
+    /// Whether `bytes` encodes pairs of strings and nothing else.
     pub(super) fn is_valid(bytes: &'a [u8]) -> bool {
         let mut fields = Self::new(bytes);
         let count = fields.left;
         count.is_multiple_of(2) && !bytes.is_empty() && fields.by_ref().count() == count && fields.rest.is_empty()
     }
 
-    /// The bytes that those take which are left.
+    /// The encoded size of the remaining strings.
     pub const fn bytes(&self) -> usize {
         self.rest.len()
     }
@@ -50,7 +50,7 @@ impl<'a> Iterator for EntryFields<'a> {
 
 impl ExactSizeIterator for EntryFields<'_> {}
 
-/// Calls `store` with the bytes of these strings. Only long ones allocate, and once.
+/// Calls `store` with the encoding of `strings`. Only a long encoding allocates, and only once.
 #[inline]
 pub(super) fn with_packed<'a, R>(
     strings: impl ExactSizeIterator<Item = &'a [u8]> + Clone,
@@ -81,7 +81,7 @@ const fn number_bytes(number: usize) -> usize {
     (number | 1).ilog2() as usize / 7 + 1
 }
 
-/// Where it ends.
+/// Writes a varint at `at`, and returns the offset after it.
 const fn put_number(out: &mut [u8], mut at: usize, mut number: usize) -> usize {
     while number >= 0x80 {
         out[at] = number as u8 | 0x80;

@@ -1,7 +1,7 @@
-//! The consumer groups of a stream, their consumers, and what is pending for these.
+//! A stream's consumer groups, their consumers, and their pending entries lists.
 //!
-//! Invariants: a group or consumer has the `name` row of its number; an id is `pending` in a group exactly if it is `owned` there by the
-//! consumer that its delivery names.
+//! Invariants: every group and consumer has a `name` row under its number; an ID is `pending` in a group if and only if it is `owned` there
+//! by the consumer that its delivery names.
 
 use std::ops::{Range, RangeInclusive};
 
@@ -9,11 +9,11 @@ use super::rows::{CONSUMER, GROUP, GROUPS_MAX, IdKey, NAME, OWNED, PENDING, id_o
 use super::{Consumer, ConsumerGroup, LastDelivery, Stream, StreamId};
 use crate::keyspace::collections::packed::Iter;
 
-/// The prefixes that are about one group, of each kind.
+/// The size of one group's prefix range, for each kind of row.
 const GROUP_PREFIXES: u64 = 1 << u32::BITS;
 
 impl Stream {
-    /// The groups with their names, in the order of those.
+    /// The groups with their names, sorted by name.
     pub fn groups(&self) -> impl ExactSizeIterator<Item = (&[u8], ConsumerGroup)> {
         self.rows_of(GROUP).map(|row| (row.part(0), ConsumerGroup::decode(row)))
     }
@@ -23,19 +23,19 @@ impl Stream {
         self.rows.find(GROUP, name).map(ConsumerGroup::decode)
     }
 
-    /// Adds a group of a new name; none: there are too many.
+    /// Adds a group, whose name must be new. Returns `None` if there are too many groups.
     pub fn add_group(&mut self, name: &[u8], last: StreamId, read: Option<u64>) -> Option<ConsumerGroup> {
         let group = ConsumerGroup { number: self.take_number(NAME, GROUPS_MAX, &[])?, last, read };
         self.set_group(name, group);
         Some(group)
     }
 
-    /// Stores how far a group has come.
+    /// Stores a group's progress.
     pub fn set_group(&mut self, name: &[u8], group: ConsumerGroup) {
         self.set_row(GROUP, name, &group.encode());
     }
 
-    /// Removes a group with all that it has; false: there is none.
+    /// Removes a group with its consumers and pending entries. Returns whether it existed.
     pub fn remove_group(&mut self, name: &[u8]) -> bool {
         let Some(group) = self.group(name) else { return false };
         for prefix in [CONSUMER, NAME, PENDING, OWNED].map(|kind| group.prefix(kind)) {
@@ -45,7 +45,7 @@ impl Stream {
         self.rows.remove_found(GROUP, name)
     }
 
-    /// The consumers of a group with their names, in the order of those.
+    /// The consumers of a group with their names, sorted by name.
     pub fn consumers(&self, group: ConsumerGroup) -> impl ExactSizeIterator<Item = (&[u8], Consumer)> {
         self.rows_of(group.prefix(CONSUMER)).map(|row| (row.part(0), Consumer::decode(row)))
     }
@@ -55,7 +55,7 @@ impl Stream {
         self.rows.find(group.prefix(CONSUMER), name).map(Consumer::decode)
     }
 
-    /// Adds a consumer of a new name, who was seen then.
+    /// Adds a consumer, whose name must be new, as last seen at `seen_ms`.
     pub fn add_consumer(&mut self, group: ConsumerGroup, name: &[u8], seen_ms: u64) -> Consumer {
         let number = self.take_number(group.prefix(NAME), u32::MAX, name).expect("no memory holds so many consumers");
         let consumer = Consumer { number, seen_ms, active_ms: None };
@@ -68,7 +68,7 @@ impl Stream {
         self.set_row(group.prefix(CONSUMER), name, &consumer.encode());
     }
 
-    /// Removes a consumer, and what is pending for it; how much that was.
+    /// Removes a consumer and its pending entries. Returns how many were pending.
     pub fn remove_consumer(&mut self, group: ConsumerGroup, name: &[u8]) -> Option<usize> {
         let consumer = self.consumer(group, name)?;
         let ids: Vec<StreamId> = self.pending_ids(group, Some(consumer), Self::ALL).collect();
@@ -80,7 +80,7 @@ impl Stream {
         Some(ids.len())
     }
 
-    /// Those of these ids that are pending in a group, or for one of its consumers.
+    /// The IDs in a range that are pending in a group, or for one of its consumers.
     pub fn pending_ids(
         &self,
         group: ConsumerGroup,
@@ -93,7 +93,7 @@ impl Stream {
         self.rows.range(start..end.max(start)).map(id_of)
     }
 
-    /// The same with their deliveries.
+    /// Like `pending_ids`, with the last delivery of each ID.
     pub fn pending(
         &self,
         group: ConsumerGroup,
@@ -113,12 +113,12 @@ impl Stream {
         self.rows.find(group.prefix(PENDING), IdKey::of(id).whole()).map(LastDelivery::decode)
     }
 
-    /// The name of the consumer that has got a delivery.
+    /// The name of the consumer that received a delivery.
     pub fn recipient(&self, group: ConsumerGroup, delivery: LastDelivery) -> &[u8] {
         self.rows.find(group.prefix(NAME) | u64::from(delivery.consumer), &[]).map_or(&[], |row| row.part(1))
     }
 
-    /// Makes an id pending, whoever had it before.
+    /// Records a delivery and makes the ID pending, replacing any previous owner.
     pub fn deliver(&mut self, group: ConsumerGroup, id: StreamId, delivery: LastDelivery) {
         let (key, prefix) = (IdKey::of(id), group.prefix(PENDING));
         let before = match self.rows.search(prefix, key.whole()) {
@@ -140,7 +140,7 @@ impl Stream {
         }
     }
 
-    /// An id is pending no more; false: it was not.
+    /// Removes an ID from the pending entries. Returns whether it was pending.
     pub fn acknowledge(&mut self, group: ConsumerGroup, id: StreamId) -> bool {
         let Some(delivery) = self.delivery(group, id) else { return false };
         let key = IdKey::of(id);
@@ -148,10 +148,10 @@ impl Stream {
         self.rows.remove_found(group.prefix(PENDING), key.whole())
     }
 
-    /// Adds the `name` row of the least free number behind a prefix. So numbers never run out, however many come and go.
+    /// Allocates the lowest free number under a prefix, and adds its `name` row. Numbers are reused, so churn never exhausts them.
     fn take_number(&mut self, prefix: u64, most: u32, name: &[u8]) -> Option<u32> {
         let ranks = self.ranks(prefix + 1..prefix + GROUP_PREFIXES);
-        // Up to the first gap each number is one more than its place.
+        // Before the first gap, each number is its index plus one.
         let (mut low, mut high) = (0, ranks.len());
         while low < high {
             let middle = usize::midpoint(low, high);
@@ -165,7 +165,7 @@ impl Stream {
         Some(number)
     }
 
-    /// A row that is there has a second part of this length.
+    /// Inserts or overwrites a row. An existing row's second part must have the same length.
     fn set_row(&mut self, prefix: u64, first: &[u8], second: &[u8]) {
         match self.rows.search(prefix, first) {
             Ok(rank) => self.rows.overwrite(rank, 1, second),

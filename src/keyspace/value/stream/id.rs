@@ -1,10 +1,10 @@
-//! The id of an entry: how it is ordered, read from a client and written to one.
+//! Stream entry IDs: ordering, parsing and formatting.
 
 use crate::protocol::numbers::parse_i64;
 
 /// The digits of two numbers, and the dash.
 const TEXT_BYTES_MAX: usize = 41;
-/// Longer texts are no ids, however many zeros they begin with.
+/// Longer text is not a valid ID, even if it only has leading zeros.
 const PARSED_BYTES_MAX: usize = 127;
 
 /// The id of an entry.
@@ -12,14 +12,14 @@ const PARSED_BYTES_MAX: usize = 127;
 pub struct StreamId {
     /// Usually the time at which it was added.
     pub ms: u64,
-    /// Its number among those of that time.
+    /// Distinguishes entries with the same `ms`.
     pub sequence: u64,
 }
 
 impl StreamId {
-    /// The least, which no entry has.
+    /// The smallest ID, which no entry can have.
     pub const MIN: Self = Self { ms: 0, sequence: 0 };
-    /// The greatest.
+    /// The largest ID.
     pub const MAX: Self = Self { ms: u64::MAX, sequence: u64::MAX };
 
     /// The next greater one.
@@ -32,17 +32,17 @@ impl StreamId {
         self.number().checked_sub(1).map(Self::of_number)
     }
 
-    /// Bytes that sort as it does.
+    /// An order-preserving byte encoding.
     pub const fn to_bytes(self) -> [u8; 16] {
         self.number().to_be_bytes()
     }
 
-    /// The id of those bytes.
+    /// The inverse of `to_bytes`.
     pub const fn from_bytes(bytes: [u8; 16]) -> Self {
         Self::of_number(u128::from_be_bytes(bytes))
     }
 
-    /// Reads `ms-sequence` or `ms` alone, and the sequence as it was given. `sequence` reads what stands behind the dash.
+    /// Parses `ms-sequence` or just `ms`. The `sequence` function parses the text after the dash, if there is one.
     pub fn parse_parts<S>(text: &[u8], sequence: impl FnOnce(&[u8]) -> Option<S>) -> Option<(u64, Option<S>)> {
         if text.len() > PARSED_BYTES_MAX {
             return None;
@@ -54,12 +54,12 @@ impl StreamId {
         }
     }
 
-    /// Reads `ms-sequence`, or `ms` alone with the sequence that is `missing`.
+    /// Parses `ms-sequence`, or just `ms` with `missing` as the sequence.
     pub fn parse(text: &[u8], missing: u64) -> Option<Self> {
         Self::parse_parts(text, Self::parse_part).map(|(ms, given)| Self { ms, sequence: given.unwrap_or(missing) })
     }
 
-    /// One of its numbers. What is no plain integer Redis leaves to C's `strtoull`, which takes blanks, signs and zeros in front.
+    /// Parses one number of an ID. For anything but a plain integer, Redis uses `strtoull`, which accepts leading spaces, signs and zeros.
     pub fn parse_part(text: &[u8]) -> Option<u64> {
         if let Some(number) = parse_i64(text) {
             return u64::try_from(number).ok();

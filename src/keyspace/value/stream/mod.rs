@@ -1,10 +1,10 @@
-//! A stream of Redis: entries in the order of their ids, and the groups that consume them.
+//! Redis streams: entries ordered by ID, and their consumer groups.
 //!
-//! All of it is one packed tree in order (`rows`), so snapshots, moves, patches and digests treat it as any other collection. The head is the
-//! first item: a stream without entries is no empty collection. Entries are the last, so new ones fill their leaves. Nothing is counted
-//! twice: a length is a difference of ranks.
+//! Everything is stored in one sorted packed tree (`rows`), so snapshots, migrations, patches and digests treat a stream like any other
+//! collection. The head is the first item, so a stream without entries is not an empty collection. Entries sort last, so new ones fill
+//! their leaves. No counts are stored redundantly: a length is a difference of ranks.
 //!
-//! Invariant: every item has the form of its kind. That rows agree with each other is kept by `groups`; where they do not, nothing panics.
+//! Invariant: every item is well-formed for its kind. `groups` keeps the rows consistent with each other; inconsistent rows cause no panic.
 
 mod fields;
 mod groups;
@@ -20,18 +20,18 @@ use rows::{ENTRY, HEAD, IdKey, StreamRow, id_of};
 
 use crate::keyspace::collections::packed::{Packed, PackedPart};
 
-/// A stream (see the module).
+/// A Redis stream with its consumer groups.
 #[derive(Clone, Debug)]
 pub struct Stream {
     rows: Packed<8, 2>,
 }
 
-/// One entry where it lies.
+/// A borrowed view of one entry.
 #[derive(Clone, Copy, Debug)]
 pub struct StreamEntry<'a> {
     /// Its id.
     pub id: StreamId,
-    /// What it says.
+    /// Its fields and values.
     pub fields: EntryFields<'a>,
 }
 
@@ -58,18 +58,18 @@ impl Stream {
         self.rows.len()
     }
 
-    /// What it costs in memory, roughly.
+    /// Approximate memory usage.
     pub const fn heap_bytes(&self) -> u64 {
         self.rows.heap_bytes()
     }
 
-    /// What it knows beside its entries.
+    /// The stream's metadata.
     #[inline]
     pub fn head(&self) -> StreamHead {
         self.head_row().map(StreamHead::decode).unwrap_or_default()
     }
 
-    /// Changes that. The last id stays at least that of the last entry.
+    /// Sets the metadata. Its last ID must be at least that of the last entry.
     #[inline]
     pub fn set_head(&mut self, head: StreamHead) {
         match self.head_row() {
@@ -105,18 +105,18 @@ impl Stream {
         self.rows.find(prefix, part).map(StreamEntry::of)
     }
 
-    /// The entry that is the first of the last so many, which are at most all.
+    /// The first of the last `count` entries. `count` must not exceed the length.
     pub fn first_of_last(&self, count: usize) -> Option<StreamEntry<'_>> {
         let row = self.rows.get(self.rows.len().checked_sub(count)?)?;
         (row.prefix() >= ENTRY).then(|| StreamEntry::of(row))
     }
 
-    /// The id of the first entry; the least where there is none.
+    /// The ID of the first entry, or the smallest ID if there are no entries.
     pub fn first_id(&self) -> StreamId {
         self.first_of_last(self.length()).map_or(StreamId::MIN, |entry| entry.id)
     }
 
-    /// Adds an entry whose id is greater than all others. The head is the caller's.
+    /// Appends an entry, whose ID must be greater than all others. The caller updates the head.
     #[inline]
     pub fn push<'a>(&mut self, id: StreamId, strings: impl ExactSizeIterator<Item = &'a [u8]> + Clone) {
         let key = IdKey::of(id);
@@ -124,7 +124,7 @@ impl Stream {
         fields::with_packed(strings, |fields| self.rows.push(prefix, &[PackedPart::Bytes(part), fields]));
     }
 
-    /// Deletes an entry; false: there is none. It stays pending where it is.
+    /// Deletes an entry, and returns whether it existed. It remains in any pending entries lists.
     pub fn delete(&mut self, id: StreamId) -> bool {
         let key = IdKey::of(id);
         let (prefix, part) = key.of_entry();
@@ -136,13 +136,13 @@ impl Stream {
         was_there
     }
 
-    /// Removes the first so many entries, which are at most all.
+    /// Removes the first `count` entries. `count` must not exceed the length.
     pub fn trim(&mut self, count: usize) {
         let start = self.rank(ENTRY, &[]);
         self.rows.remove_range(start..start + count);
     }
 
-    /// Not even a head: what is put together from items begins so.
+    /// A stream without even a head, as the starting point for rebuilding one from items.
     pub(super) fn without_items() -> Self {
         Self { rows: Packed::default() }
     }
@@ -151,10 +151,10 @@ impl Stream {
         &self.rows
     }
 
-    /// Puts in an item that came as bytes, with its prefix as the first of them.
+    /// Inserts a serialized item, whose first part is its prefix.
     ///
     /// # Errors
-    /// It is no row of a stream, or has another place.
+    /// The item is not a valid stream row, or does not belong at index `at`.
     pub(super) fn insert_item(&mut self, at: usize, [prefix, first, second]: [&[u8]; 3]) -> Result<(), &'static str> {
         let prefix = prefix.try_into().map(u64::from_be_bytes).ok();
         let prefix = prefix.filter(|it| rows::is_valid(*it, first, second)).ok_or("an item that no stream has")?;
@@ -176,7 +176,7 @@ impl Stream {
         self.rows.get(0).filter(|row| row.prefix() == HEAD)
     }
 
-    /// How many items come before this one, be it there or not.
+    /// How many items sort before this one, whether or not it exists.
     fn rank(&self, prefix: u64, part: &[u8]) -> usize {
         let (Ok(rank) | Err(rank)) = self.rows.search(prefix, part);
         rank

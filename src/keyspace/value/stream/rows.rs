@@ -1,4 +1,4 @@
-//! What the items of a stream's tree are. The top byte of an item's prefix says its kind; numbers in the second part are little endian.
+//! The row formats in a stream's tree. The top byte of an item's prefix is its kind. Numbers in the second part are little endian.
 //!
 //! | kind | rest of the prefix | first part | second part |
 //! | --- | --- | --- | --- |
@@ -10,8 +10,8 @@
 //! | owned | group, consumer | id | |
 //! | entry | upper seven bytes of the id's time | rest of the id | [fields and values](super::fields) |
 //!
-//! Groups and consumers are numbered from 1, so that a long name is stored twice, not with all that is pending. The numbers of groups have
-//! rows of the kind `name` too, as if they were the consumers of a group 0.
+//! Groups and consumers are numbered from 1, so that a long name is stored only twice, not with every pending entry. Group numbers also
+//! have `name` rows, as if they were the consumers of a group 0.
 
 use super::{EntryFields, StreamId};
 use crate::keyspace::collections::packed::PackedItem;
@@ -28,13 +28,13 @@ pub(super) const OWNED: u64 = 5 << KIND_SHIFT;
 pub(super) const ENTRY: u64 = 6 << KIND_SHIFT;
 /// A group's number has 24 bits.
 pub(super) const GROUPS_MAX: u32 = (1 << 24) - 1;
-/// In the place of a number that is not known.
+/// Marks an unknown number.
 const NONE: u64 = u64::MAX;
 
-/// What a stream knows beside its entries.
+/// A stream's metadata.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StreamHead {
-    /// No entry has a greater id, and a new one must.
+    /// The last ID. No existing entry has a greater one, and a new entry must.
     pub last: StreamId,
     /// The greatest id that `XDEL` has deleted.
     pub deleted: StreamId,
@@ -48,17 +48,17 @@ pub struct ConsumerGroup {
     pub(super) number: u32,
     /// The last id that was delivered.
     pub last: StreamId,
-    /// How many entries were added up to that one, where that is known.
+    /// How many entries were added up to `last`, if known.
     pub read: Option<u64>,
 }
 
-/// A consumer. Times are dates in milliseconds.
+/// A consumer. Times are wall-clock milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Consumer {
     pub(super) number: u32,
     /// When it last asked for entries.
     pub seen_ms: u64,
-    /// When it last got one.
+    /// When it last received an entry.
     pub active_ms: Option<u64>,
 }
 
@@ -66,9 +66,9 @@ pub struct Consumer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LastDelivery {
     pub(super) consumer: u32,
-    /// The date of the last delivery.
+    /// The wall-clock time of the last delivery.
     pub at_ms: u64,
-    /// How many there were.
+    /// The number of deliveries.
     pub count: u64,
 }
 
@@ -96,7 +96,7 @@ impl ConsumerGroup {
         Self { number: number as u32 & GROUPS_MAX, last: StreamId { ms, sequence }, read: known(read) }
     }
 
-    /// The prefix of its rows of a kind; those of its consumers follow.
+    /// The prefix of the group's rows of one kind. The prefixes of its consumers follow it.
     pub(super) const fn prefix(self, kind: u64) -> u64 {
         kind | (self.number as u64) << u32::BITS
     }
@@ -114,12 +114,12 @@ impl Consumer {
 }
 
 impl LastDelivery {
-    /// One to this consumer.
+    /// A delivery to `consumer`.
     pub const fn to(consumer: Consumer, at_ms: u64, count: u64) -> Self {
         Self { consumer: consumer.number, at_ms, count }
     }
 
-    /// Whether it was at least so long ago.
+    /// Whether the delivery was at least `idle_ms_min` ago.
     pub fn is_idle(self, idle_ms_min: i64, now_ms: u64) -> bool {
         i128::from(now_ms.saturating_sub(self.at_ms)) >= idle_ms_min.into()
     }
@@ -134,7 +134,7 @@ impl LastDelivery {
     }
 }
 
-/// An id as short bytes that sort as it does: the time, then the sequence without zeros in front and behind its length.
+/// A short order-preserving encoding of an ID: the time, the sequence's length, and the sequence without leading zero bytes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct IdKey {
     bytes: [u8; 17],
@@ -151,7 +151,7 @@ impl IdKey {
         Self { bytes, length: if digits == 0 { 8 } else { 9 + digits as usize } }
     }
 
-    /// The first part of a row that is about the id.
+    /// The whole encoding, used as the first part of rows that refer to the ID.
     pub fn whole(&self) -> &[u8] {
         &self.bytes[..self.length]
     }
@@ -163,7 +163,7 @@ impl IdKey {
     }
 }
 
-/// The id that a row is about.
+/// The ID that a row refers to.
 #[inline]
 pub(super) fn id_of(row: StreamRow<'_>) -> StreamId {
     id_at(row.prefix(), row.part(0))
@@ -176,7 +176,7 @@ fn id_at(prefix: u64, part: &[u8]) -> StreamId {
     StreamId { ms: upper | big_endian(time), sequence: big_endian(sequence.get(1..).unwrap_or_default()) }
 }
 
-/// Whether an item has the form of its kind.
+/// Whether an item is well-formed for its kind.
 pub(super) fn is_valid(prefix: u64, first: &[u8], second: &[u8]) -> bool {
     let key = || IdKey::of(id_at(prefix, first));
     match prefix >> KIND_SHIFT << KIND_SHIFT {

@@ -1,7 +1,7 @@
-//! SORT and SORT_RO: the elements of a list, a set or a sorted set in another order, or what other keys say of them.
+//! SORT and SORT_RO: sort a list, set or sorted set, optionally looking up weights and results in other keys.
 //!
-//! Whether other keys have expired is judged by log time alone: they are not among the arguments, so it was not checked whether one of them
-//! is about to expire. Elements that are equal stay in the order of the key, which Redis leaves open.
+//! The expiry of those other keys is decided by log time alone: they are not among the arguments, so nothing has checked whether they are
+//! about to expire. Equal elements keep their order in the key. Redis leaves that order unspecified.
 
 mod options;
 #[cfg(test)]
@@ -22,12 +22,12 @@ use crate::protocol::errors;
 use crate::protocol::numbers::parse_weight;
 use crate::protocol::resp::reply::ReplyWriter;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[("sort", Write(sort)), ("sort_ro", Read(sort_ro))];
 
-/// What all that SORT returns or stores may take: an element may stand for a large value many times.
+/// The size limit for what SORT returns or stores, needed because elements can expand to a large value many times.
 const RESULT_BYTES_MAX: usize = 512 * 1024 * 1024;
-/// What each result costs beside its bytes.
+/// The overhead counted for each result.
 const RESULT_FRAME_BYTES: usize = 32;
 
 fn sort(call: &mut WriteCall<'_>) -> CommandResult {
@@ -71,7 +71,7 @@ fn write_results(reply: &mut ReplyWriter<'_>, results: &[Option<Cow<'_, [u8]>>])
 #[derive(Debug)]
 enum Weight<'a> {
     Number(f64),
-    /// What another key holds, if it is there.
+    /// The value of another key, if it exists.
     Bytes(Option<Cow<'a, [u8]>>),
     /// Its own bytes.
     Itself,
@@ -81,7 +81,7 @@ enum Weight<'a> {
 struct Sorter<'a, 'o> {
     keyspace: &'a Keyspace,
     options: &'o SortOptions<'o>,
-    /// Room for the names of other keys.
+    /// A scratch buffer for the names of other keys.
     name: Vec<u8>,
 }
 
@@ -90,7 +90,7 @@ impl<'a, 'o> Sorter<'a, 'o> {
         Self { keyspace, options, name: Vec::new() }
     }
 
-    /// What is returned or stored; none where Redis has a null.
+    /// The results to return or store, with `None` where Redis has a null.
     fn run(mut self, record: Option<&'a Record>) -> Result<Vec<Option<Cow<'a, [u8]>>>, ErrorReply> {
         let value = record.map(|record| &record.value);
         let is_set = matches!(value, Some(Value::Set(_)));
@@ -98,7 +98,7 @@ impl<'a, 'o> Sorter<'a, 'o> {
         let elements = if self.options.unsorted && !(is_set && needs_order) {
             self.elements_as_they_are(value)?
         } else {
-            // A set has no order that could be stored or given to a script, so it is sorted after all.
+            // A set has no defined order to store or pass to a script, so it is sorted anyway.
             self.sorted(value, self.options.unsorted)?
         };
         if self.options.get.is_empty() {
@@ -122,7 +122,7 @@ impl<'a, 'o> Sorter<'a, 'o> {
         Ok(results)
     }
 
-    /// The wanted elements in the order of the key.
+    /// The requested range of elements, in the key's own order.
     fn elements_as_they_are(&self, value: Option<&'a Value>) -> Result<Vec<&'a [u8]>, ErrorReply> {
         let count = match value {
             None => 0,
@@ -134,7 +134,7 @@ impl<'a, 'o> Sorter<'a, 'o> {
             }
         };
         let range = self.options.range(count);
-        // Only the range is visited; turned around it is as far from the end.
+        // Visit only the range. In descending order, it is mirrored from the end.
         let turned = count - range.end..count - range.start;
         Ok(match value {
             Some(Value::List(list)) if self.options.descending => list.range(turned).rev().collect(),
@@ -146,7 +146,7 @@ impl<'a, 'o> Sorter<'a, 'o> {
         })
     }
 
-    /// The wanted elements in the wanted order; `plain`: by their own bytes, whatever the options say.
+    /// The requested range of elements, sorted. `plain` sorts by their own bytes, regardless of the options.
     fn sorted(&mut self, value: Option<&'a Value>, plain: bool) -> Result<Vec<&'a [u8]>, ErrorReply> {
         let elements: Vec<&[u8]> = match value {
             None => Vec::new(),
@@ -180,7 +180,7 @@ impl<'a, 'o> Sorter<'a, 'o> {
         number.map(Weight::Number).ok_or_else(|| errors::SORT_SCORES.into())
     }
 
-    /// What the key that a pattern names for an element holds.
+    /// The value of the key that `pattern` forms for `element`.
     fn look_up(&mut self, pattern: &Pattern<'_>, element: &[u8]) -> Option<Cow<'a, [u8]>> {
         let key = FullKey::new(self.options.database, pattern.key(element, &mut self.name));
         let clock = self.keyspace.log_time;
@@ -202,7 +202,7 @@ fn compare((weight, element): &(Weight<'_>, &[u8]), (other, other_element): &(We
             let ordering = number.partial_cmp(other).expect("a weight is a number");
             ordering.then_with(|| element.cmp(other_element))
         }
-        // A missing one is before all others.
+        // A missing value sorts first.
         (Weight::Bytes(bytes), Weight::Bytes(other)) => bytes.cmp(other),
         _ => element.cmp(other_element),
     }

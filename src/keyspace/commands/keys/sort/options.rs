@@ -1,6 +1,6 @@
 //! The options of SORT, and the patterns that name other keys.
 //!
-//! Invariant: every key that a pattern can form is owned whenever the sorted key is. Either it is in the same slot, or the shard has all slots.
+//! Invariant: the shard that owns the sorted key owns every key that a pattern can form: they share a slot, or the shard has all slots.
 
 use super::Keyspace;
 use crate::keyspace::apply::call::{ErrorReply, Word, integer};
@@ -8,7 +8,7 @@ use crate::protocol::errors;
 use crate::protocol::resp::request::Args;
 use crate::topology::{Database, Slot, hash_tag};
 
-/// What a client wants of SORT.
+/// The parsed options of SORT.
 #[derive(Debug, Default)]
 pub struct SortOptions<'a> {
     /// The database of all keys.
@@ -17,19 +17,19 @@ pub struct SortOptions<'a> {
     pub descending: bool,
     /// By bytes, not by number.
     pub alpha: bool,
-    /// Not at all: the order of the key.
+    /// Do not sort, and keep the key's own order.
     pub unsorted: bool,
     /// By other keys.
     pub by: Option<Pattern<'a>>,
-    /// What to return of each element; itself if empty.
+    /// What to return for each element. If empty, the element itself.
     pub get: Vec<Get<'a>>,
-    /// The position of the key to store to.
+    /// The argument position of the destination key.
     pub store: Option<usize>,
     limit: Option<(i64, i64)>,
 }
 
 impl<'a> SortOptions<'a> {
-    /// Reads the arguments; only SORT may store.
+    /// Parses the arguments. Only SORT may store, not SORT_RO.
     pub fn parse(args: Args<'a>, keyspace: &Keyspace, database: Database, may_store: bool) -> Result<Self, ErrorReply> {
         let slot = Slot::of_key(args.get(1));
         let has_all_keys = database.is_whole() || !keyspace.level().is_first() && keyspace.admits_all();
@@ -54,7 +54,7 @@ impl<'a> SortOptions<'a> {
                     match Pattern::parse(args.get(at)) {
                         Some(pattern) if may_leave(&pattern) => return Err(errors::SORT_BY_SLOTS.into()),
                         Some(pattern) => options.by = Some(pattern),
-                        // As in Redis, one constant is enough, whatever else is said.
+                        // As in Redis, one constant pattern disables sorting, regardless of other options.
                         None => options.unsorted = true,
                     }
                 }
@@ -75,7 +75,7 @@ impl<'a> SortOptions<'a> {
         Ok(options)
     }
 
-    /// Which of `count` elements are wanted.
+    /// The range that LIMIT selects from `count` elements.
     pub fn range(&self, count: usize) -> std::ops::Range<usize> {
         let Some((start, wanted)) = self.limit else { return 0..count };
         let start = usize::try_from(start).unwrap_or(0).min(count);
@@ -84,14 +84,14 @@ impl<'a> SortOptions<'a> {
     }
 }
 
-/// What to return of an element.
+/// What to return for an element.
 #[derive(Debug)]
 pub enum Get<'a> {
-    /// Itself.
+    /// The element itself.
     Element,
-    /// What another key holds.
+    /// The value of another key.
     Of(Pattern<'a>),
-    /// A constant, which Redis takes for nothing.
+    /// A constant pattern, for which Redis returns nothing.
     Nothing,
 }
 
@@ -104,35 +104,35 @@ impl<'a> Get<'a> {
     }
 }
 
-/// The name of another key, with a place for the element, and maybe the field of a hash.
+/// A key name with a placeholder for the element, and optionally a hash field.
 #[derive(Debug)]
 pub struct Pattern<'a> {
     before: &'a [u8],
     after: &'a [u8],
-    /// The field of the hash that the key is.
+    /// The field to read from the hash at that key.
     pub field: Option<&'a [u8]>,
 }
 
 impl<'a> Pattern<'a> {
-    /// None: there is no place for the element.
+    /// Returns `None` if there is no `*` placeholder.
     fn parse(text: &'a [u8]) -> Option<Self> {
         let visible = until_zero(text);
         let star = memchr::memchr(b'*', visible)?;
         let (before, rest) = (&text[..star], &text[star + 1..]);
         let arrow = visible[star + 1..].windows(2).position(|pair| pair == b"->");
-        // An arrow at the end is a part of the name.
+        // A trailing `->` is part of the key name.
         match arrow.filter(|arrow| star + 1 + arrow + 2 < visible.len()) {
             Some(arrow) => Some(Self { before, after: &rest[..arrow], field: Some(&rest[arrow + 2..]) }),
             None => Some(Self { before, after: rest, field: None }),
         }
     }
 
-    /// The slot of all keys that it can form, if its hash tag names one whatever the element is.
+    /// The slot of all keys that the pattern can form, if its hash tag does not depend on the element.
     fn slot(&self) -> Option<Slot> {
         (hash_tag(self.before).len() < self.before.len()).then(|| Slot::of_key(self.before))
     }
 
-    /// The key for an element, in the room given.
+    /// Builds the key for `element` in the buffer `room`.
     pub fn key<'k>(&self, element: &[u8], room: &'k mut Vec<u8>) -> &'k [u8] {
         room.clear();
         [self.before, element, self.after].into_iter().for_each(|part| room.extend_from_slice(part));
@@ -140,7 +140,7 @@ impl<'a> Pattern<'a> {
     }
 }
 
-/// What C sees of a string.
+/// Truncates at the first zero byte, like a C string.
 fn until_zero(text: &[u8]) -> &[u8] {
     &text[..memchr::memchr(0, text).unwrap_or(text.len())]
 }

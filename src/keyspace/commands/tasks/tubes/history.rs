@@ -1,12 +1,12 @@
-//! What beanstalkd's statistics say of the past of a job or a tube. It is kept in their `extra`; a job that only waits has none.
+//! The counters behind beanstalkd's job and tube statistics. They are stored in `extra`, which is empty for a job that is simply waiting.
 
 use super::super::clock::QueueClock;
 use crate::keyspace::value::{Queue, Task, notes};
 
-/// Of a job. Its present tries are in none of the counts yet.
+/// A job's counters. As stored, they exclude the attempts that the task's `tries` still counts.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct JobHistory {
-    /// The date of its `put`.
+    /// The wall-clock time of its `put`.
     pub born_ms: u64,
     pub delay_seconds: u64,
     pub reserves: u64,
@@ -17,7 +17,7 @@ pub struct JobHistory {
 }
 
 impl JobHistory {
-    /// With all tries of a task. Each has ended by its time, but for the last if that `is_held`.
+    /// The counters including all attempts of the task. Each attempt counts as timed out, except the last one if `is_held`.
     pub fn of(task: &Task, is_held: bool) -> Self {
         let ([born_ms, delay_seconds, reserves, timeouts, releases, buries, kicks], []) =
             notes::take(&task.extra).unwrap_or_default();
@@ -33,7 +33,7 @@ impl JobHistory {
         }
     }
 
-    /// Writes it into its task, whose tries begin anew, and which is nobody's.
+    /// Stores the counters in the task, and resets its attempt count and token.
     pub fn keep_in(self, task: &mut Task) {
         let Self { born_ms, delay_seconds, reserves, timeouts, releases, buries, kicks } = self;
         (task.tries, task.token) = (0, 0);
@@ -42,14 +42,14 @@ impl JobHistory {
     }
 }
 
-/// Of a tube, since it was last empty.
+/// A tube's counters since it was last empty.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TubeHistory {
     pub puts: u64,
     pub deletes: u64,
     pub pauses: u64,
     pub pause_seconds: u64,
-    /// How many tasks it has, unless `TASK.*` has put or removed some since the last `put`.
+    /// The number of tasks, unless `TASK.*` has added or removed some since the last `put`.
     pub tasks: u64,
 }
 
@@ -59,12 +59,12 @@ impl TubeHistory {
         Self { puts, deletes, pauses, pause_seconds, tasks }
     }
 
-    /// As a report has it.
+    /// The counters in the order of a report.
     pub const fn counts(self) -> [u64; 3] {
         [self.puts, self.deletes, self.pauses]
     }
 
-    /// Writes it into its queue. An idle one is about to [forget it](Queue::tidy): then its counts are returned, else zeros.
+    /// Stores the counters in the queue. Returns them if the queue is idle and about to [drop them](Queue::tidy), and zeros otherwise.
     pub fn keep_in(self, queue: &mut Queue, clock: QueueClock) -> [u64; 3] {
         queue.edit_head(|head| {
             head.extra.clear();

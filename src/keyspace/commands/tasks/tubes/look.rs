@@ -1,4 +1,4 @@
-//! What reads jobs and tubes. States that beanstalkd does not have count as the nearest that it has.
+//! Commands that read jobs and tubes. States that beanstalkd lacks are mapped to its closest equivalent.
 
 use super::super::census::ShownState;
 use super::super::clock::QueueClock;
@@ -10,23 +10,23 @@ use crate::keyspace::value::{Queue, Task, TaskLine, TaskSpot};
 use crate::protocol::beanstalk::reply::{TubeReport, Yaml};
 use crate::protocol::resp::reply::ReplyWriter;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands =
     &[("bs.peek", Read(peek)), ("bs.first", Read(first)), ("bs.job", Read(job)), ("bs.tubes", Read(tubes))];
 
 /// A ready job is urgent below this priority.
 const URGENT_BELOW: u32 = 1024;
-/// Below feature level 2: the due jobs that a read considers among those that no write has moved yet.
+/// Below feature level 2: how many due jobs a read considers among those that no write has moved yet.
 const DUE_MAX: usize = 1024;
 
-/// `space id`: number and data, or nil.
+/// `space id`: replies with the job's number and data, or nil.
 fn peek(call: &mut ReadCall<'_>) -> CommandResult {
     let found = seek(call).map(|(_, task, data)| (task, data));
     write_job(&mut call.reply, found);
     Ok(())
 }
 
-/// `tube ready|delayed|buried`: the same of the first job in that state.
+/// `tube ready|delayed|buried`: like `peek`, for the first job in that state.
 fn first(call: &mut ReadCall<'_>) -> CommandResult {
     let (args, most) = (call.args, call.keyspace.batch_limit(DUE_MAX));
     let found = call.queue(args.get(1))?.and_then(|(queue, clock)| {
@@ -43,7 +43,7 @@ fn first(call: &mut ReadCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// `space id`: its statistics, or nil.
+/// `space id`: replies with the job's statistics, or nil.
 fn job(call: &mut ReadCall<'_>) -> CommandResult {
     let Some((Tube { name, queue, clock, .. }, task, _)) = seek(call) else {
         call.reply.null();
@@ -74,7 +74,7 @@ fn job(call: &mut ReadCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// `space tube`, with the space in the place of the tube for all of them: reports of those that are not idle.
+/// `space tube`: replies with a report for the tube, unless it is idle. Passing the space as the tube selects all tubes.
 fn tubes(call: &mut ReadCall<'_>) -> CommandResult {
     let (space, key) = (space_of(call), key_in_space(call.args)?);
     let wanted = call.keyspace.tubes(space, call.clock).filter(|tube| key == space.bytes || key == tube.key);
@@ -102,7 +102,7 @@ fn report(Tube { key, queue, clock, .. }: Tube<'_>, most: usize) -> TubeReport<'
     }
 }
 
-/// Of those that wait for a delay the one that is due first, else of those that wait for a date.
+/// The delayed task that is due first or, if there is none, the first task that waits for a date.
 pub fn first_delayed(queue: &Queue, clock: QueueClock) -> Option<Task> {
     ShownState::Later.stretches(clock).into_iter().rev().find_map(|(line, keys)| queue.first(line, keys))
 }
@@ -116,7 +116,7 @@ fn due(queue: &Queue, clock: QueueClock, most: usize) -> impl Iterator<Item = Ta
     spots.take(most).flat_map(|spot| queue.tasks_at(spot))
 }
 
-/// Whole seconds, of which the present millisecond has begun.
+/// The whole seconds left. The current millisecond has already begun, so it does not count.
 const fn seconds_left(left_ms: u64) -> u64 {
     left_ms.saturating_sub(1) / 1000
 }

@@ -1,10 +1,10 @@
-//! Queues as [tubes of beanstalkd](crate::protocol::beanstalk): `BS.*`. `work` changes jobs, `look` reads them, `history` is what only
-//! this protocol counts.
+//! Queues as [beanstalkd tubes](crate::protocol::beanstalk): `BS.*`. `work` modifies jobs, `look` reads them, and `history` has the
+//! counters that only this protocol needs.
 //!
-//! A command that has only the id of a job names the space, and seeks the job in all of its tubes. These are of the same slot, so what
-//! holds for the key that it names holds for them: owner, locks, moves.
+//! A command that has only a job ID uses the space as its key, and searches all tubes of the space. They share the space's slot, so the
+//! checks on that key (ownership, locks, migration) cover them too.
 //!
-//! Invariant: the counter of a space is never ahead of its slot's version. So `TASK.PUT`, which numbers by that, takes no id that was given.
+//! Invariant: a space's ID counter never exceeds its slot's version. So `TASK.PUT`, which numbers by that version, never reuses an ID.
 
 mod history;
 mod look;
@@ -34,7 +34,7 @@ struct Tube<'a> {
 }
 
 impl Keyspace {
-    /// The tubes of a space when log time is `clock`, in no order that replicas share.
+    /// The tubes of a space at log time `clock`. Their order can differ between replicas.
     fn tubes<'a>(&'a self, space: FullKey<'_>, clock: LogTime) -> impl Iterator<Item = Tube<'a>> {
         let table = self.slot(space.slot()).filter(|_| is_space(space.bytes)).and_then(|it| it.table(space.database));
         let clocks = self.slot_clocks(space, clock);
@@ -46,7 +46,7 @@ impl Keyspace {
         })
     }
 
-    /// The job with this id, its data and its tube. One that came by `TASK.PUT` may share its id: then the first name counts.
+    /// The job with this ID, its data and its tube. A job from `TASK.PUT` may share its ID with another; then the first tube by name wins.
     fn seek_job<'a>(&'a self, space: FullKey<'_>, id: &[u8], clock: LogTime) -> Option<(Tube<'a>, Task, &'a [u8])> {
         let id = TaskId::parse(id)?;
         let jobs =
@@ -55,13 +55,13 @@ impl Keyspace {
     }
 }
 
-/// The key at position 2, which is that of the space at position 1, or of a tube there.
+/// The key at position 2, which must be the space at position 1 or one of its tubes.
 fn key_in_space(args: Args<'_>) -> Result<&[u8], ErrorReply> {
     let is_within = is_space(args.get(1)) && args.get(2).starts_with(args.get(1));
     if is_within { Ok(args.get(2)) } else { Err(errors::SYNTAX.into()) }
 }
 
-/// A priority, or seconds.
+/// Parses a priority or a number of seconds.
 fn number(args: Args<'_>, position: usize) -> Result<u64, ErrorReply> {
     within(args, position, 0, u32::MAX.into())
 }

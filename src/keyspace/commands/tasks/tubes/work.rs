@@ -1,4 +1,4 @@
-//! What changes jobs and tubes. Ids are written as `TASK.*` has them. Nil says that there is no such job, or not for this.
+//! Commands that modify jobs and tubes. IDs have the `TASK.*` format. A nil reply means that the job is missing or in the wrong state.
 
 use super::super::census::ShownState;
 use super::super::clock::QueueClock;
@@ -16,7 +16,7 @@ use crate::keyspace::value::{DATE_MAX_MS, Queue, Task, TaskId, TaskLine, TaskSta
 use crate::protocol::beanstalk::reply::TubeReport;
 use crate::protocol::errors;
 
-/// The commands here.
+/// The command handlers of this module.
 pub const COMMANDS: Commands = &[
     ("bs.put", Write(put)),
     ("bs.reserve", Block(&BlockingCommand { attempt: reserve, awaited: AwaitedType::Task, moves: false })),
@@ -32,12 +32,12 @@ pub const COMMANDS: Commands = &[
     ("bs.pause", Write(pause)),
 ];
 
-/// Below feature level 2: the jobs that one `kick` makes ready.
+/// Below feature level 2: the maximum number of jobs that one `kick` makes ready.
 const KICKED_MAX: usize = 10_000;
-/// For [`Queue::next_to_take`]: its order is never turned.
+/// The `chance` for which [`Queue::next_to_take`] keeps its normal order.
 const USUAL_ORDER: u64 = 1;
 
-/// `space tube priority delay ttr data`: the id.
+/// `space tube priority delay ttr data`: replies with the ID.
 fn put(call: &mut WriteCall<'_>) -> CommandResult {
     let (args, space, data) = (call.args, call.args.get(1), call.args.get(6));
     let key = Some(key_in_space(args)?).filter(|key| *key != space).ok_or(errors::SYNTAX)?;
@@ -48,7 +48,7 @@ fn put(call: &mut WriteCall<'_>) -> CommandResult {
         if let Err(error) = queue.check_room() {
             return (Changed::No, Err(error));
         }
-        // Behind what `TASK.PUT` has numbered, ids go on where that would.
+        // After `TASK.PUT` has added tasks, IDs continue from its numbering.
         let history = TubeHistory::of(queue);
         let is_next = |id: &u64| history.tasks == queue.task_count() && queue.get(&TaskId::Number(*id)).is_none();
         let id = last.map(|last| last + 1).filter(is_next).map_or(clock.number, |id| id.min(clock.number));
@@ -68,12 +68,12 @@ fn put(call: &mut WriteCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// `tube ... timeout`: the answer of `TASK.TAKE`, with the lease in the place of the date.
+/// `tube ... timeout`: replies like `TASK.TAKE`, but with the lease duration in place of the date.
 fn reserve(call: &mut WriteCall<'_>) -> Result<bool, ErrorReply> {
     take_first(call, call.args.len() - 2)
 }
 
-/// `tube ...`: the same, or nil.
+/// `tube ...`: like `reserve`, but replies nil instead of blocking.
 fn take(call: &mut WriteCall<'_>) -> CommandResult {
     if !take_first(call, call.args.len() - 1)? {
         call.reply.null();
@@ -81,7 +81,7 @@ fn take(call: &mut WriteCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Of the jobs that so many tubes would give next, takes that with the least priority, then the least id.
+/// Among the next jobs of the first `tubes` tubes, takes the one with the lowest priority value, and then the lowest ID.
 fn take_first(call: &mut WriteCall<'_>, tubes: usize) -> Result<bool, ErrorReply> {
     let mut first: Option<(&[u8], Task)> = None;
     for key in call.args.from(1).take(tubes) {
@@ -92,7 +92,7 @@ fn take_first(call: &mut WriteCall<'_>, tubes: usize) -> Result<bool, ErrorReply
     first.map_or(Ok(false), |(key, task)| hand_out(call, key, &task.id))
 }
 
-/// `space id`: as `BS.TAKE`.
+/// `space id`: replies like `BS.TAKE`.
 fn take_job(call: &mut WriteCall<'_>) -> CommandResult {
     match seek(call, call.args.get(2)) {
         Some((key, id)) if hand_out(call, &key, &id)? => {}
@@ -101,7 +101,7 @@ fn take_job(call: &mut WriteCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Answers with a job, unless somebody has it or it would overtake another of its lane.
+/// Leases a job and replies with it, unless it is taken or would overtake another job of its lane.
 fn hand_out(call: &mut WriteCall<'_>, key: &[u8], id: &TaskId) -> Result<bool, ErrorReply> {
     let taken = edit_job(call, key, id, |queue, task, clock| {
         let is_free = !is_taken(&task, clock) && (task.lane.is_empty() || task.state == TaskState::Ready);
@@ -116,7 +116,7 @@ fn hand_out(call: &mut WriteCall<'_>, key: &[u8], id: &TaskId) -> Result<bool, E
     Ok(true)
 }
 
-/// `space tube id token`, with the space in the place of a tube that is not known: a report with the history that the tube forgets.
+/// `space tube id token`: replies with a report of the counters that the tube drops. If the tube is unknown, the space is passed instead.
 fn delete(call: &mut WriteCall<'_>) -> CommandResult {
     let (args, token) = (call.args, integer(call.args, 4)?.cast_unsigned());
     let found = match key_in_space(args)? {
@@ -176,7 +176,7 @@ fn touch(call: &mut WriteCall<'_>) -> CommandResult {
     })
 }
 
-/// `tube count`: how many.
+/// `tube count`: replies with the number of kicked jobs.
 fn kick(call: &mut WriteCall<'_>) -> CommandResult {
     let most = number(call.args, 2)?.min(call.keyspace.batch_limit(KICKED_MAX) as u64);
     let kicked = call.edit_queue(call.args.get(1), |queue, clock| {
@@ -203,7 +203,7 @@ fn kick_job(call: &mut WriteCall<'_>) -> CommandResult {
     confirm(call, kicked)
 }
 
-/// `tube seconds is-in-use`: as `BS.DELETE`. A tube is there while it has jobs or a pause, or a connection uses or watches it.
+/// `tube seconds is-in-use`: replies like `BS.DELETE`. A tube exists while it has jobs, is paused, or a connection uses or watches it.
 fn pause(call: &mut WriteCall<'_>) -> CommandResult {
     let (key, pause_seconds, is_in_use) = (call.args.get(1), number(call.args, 2)?, call.args.is(3, "1"));
     let forgotten = call.edit_queue(key, |queue, clock| {
@@ -231,7 +231,7 @@ fn delay(task: &mut Task, seconds: u64, clock: QueueClock) {
     }
 }
 
-/// When so many seconds are over; zero: none. Part of the present millisecond has gone, and does not count.
+/// The elapsed time at which `seconds` have passed, or zero for no delay. The current millisecond is partly over, so it does not count.
 const fn end_ms(seconds: u64, clock: QueueClock) -> u64 {
     if seconds == 0 { 0 } else { clock.elapsed_ms + seconds * 1000 + 1 }
 }
@@ -240,13 +240,13 @@ fn is_taken(task: &Task, clock: QueueClock) -> bool {
     ShownState::of(task, clock) == ShownState::Taken
 }
 
-/// The key of the tube that has a job, in the space at position 1.
+/// Finds the key of the tube that holds a job, in the space at position 1.
 fn seek(call: &WriteCall<'_>, id: &[u8]) -> Option<(Vec<u8>, TaskId)> {
     let found = call.keyspace.seek_job(call.keyspace.selected(call.args.get(1)), id, call.keyspace.log_time);
     found.map(|(tube, task, _)| (tube.key.to_vec(), task.id))
 }
 
-/// A `change` that returns nothing has changed nothing.
+/// If `change` returns `None`, it must not have modified the queue.
 fn edit_job<R>(
     call: &mut WriteCall<'_>,
     key: &[u8],
@@ -259,7 +259,7 @@ fn edit_job<R>(
     })
 }
 
-/// Changes the job of `tube id token`. Unlike in `TASK.*`, a token counts only while its lease runs.
+/// Modifies the job identified by `tube id token`. Unlike in `TASK.*`, a token is valid only until its lease expires.
 fn edit_own(call: &mut WriteCall<'_>, change: impl FnOnce(&mut Queue, Task, QueueClock)) -> CommandResult {
     let (key, token) = (call.args.get(1), integer(call.args, 3)?.cast_unsigned());
     let Some(id) = TaskId::parse(call.args.get(2)) else { return confirm(call, None) };
@@ -269,7 +269,7 @@ fn edit_own(call: &mut WriteCall<'_>, change: impl FnOnce(&mut Queue, Task, Queu
     confirm(call, done)
 }
 
-/// The same, where the job is nobody's afterwards. One that was put anew meanwhile is only freed.
+/// Like `edit_own`, for changes that end the lease. A job that was replaced meanwhile is only freed.
 fn end_lease(call: &mut WriteCall<'_>, change: impl FnOnce(&mut Queue, Task, JobHistory, QueueClock)) -> CommandResult {
     edit_own(call, |queue, task, clock| {
         let history = JobHistory::of(&task, true);
