@@ -1,18 +1,18 @@
-//! Compiled code: instructions for a register machine, and the lines and names that error texts need.
+//! Compiled code: instructions for a register machine, and the line numbers and names that error messages need.
 //!
-//! It is never stored or sent, and only the compiler makes it. So the machine trusts it.
+//! Bytecode is never stored or sent, and only the compiler produces it. So the virtual machine trusts it.
 
 use std::ops::Range;
 
 use super::LuaValue;
 use super::meter::size;
 
-/// An operand from here on is a constant, below it a register.
+/// Operands from this value up are constants, and lower ones are registers.
 pub const FIRST_CONSTANT: u16 = 256;
-/// As a count of values: all up to the top of the stack.
+/// A value count that means "all values up to the top of the stack".
 pub const ALL: u16 = u16::MAX;
 
-/// A compiled chunk. It belongs to no run, and threads can share it.
+/// A compiled chunk. It is independent of any run, and threads can share it.
 #[derive(Debug, Default)]
 pub struct Bytecode {
     pub(super) name: Vec<u8>,
@@ -21,7 +21,7 @@ pub struct Bytecode {
     /// Strings are ranges of `text`.
     pub(super) constants: Vec<LuaValue>,
     pub(super) text: Vec<u8>,
-    /// The names of variables are ranges of this.
+    /// Variable names are ranges of this buffer.
     pub(super) names: Vec<u8>,
 }
 
@@ -33,7 +33,7 @@ pub struct Prototype {
     pub registers: u8,
     pub varargs: Varargs,
     pub upvalues: Vec<(VariableHome, Range<u32>)>,
-    /// In the order of their declarations.
+    /// In declaration order.
     pub locals: Vec<LocalVariable>,
 }
 
@@ -42,11 +42,11 @@ pub enum Varargs {
     #[default]
     None,
     Dots,
-    /// A function that declares `...` and never uses it finds the values in a table `arg`, as in Lua 5.0.
+    /// A function that declares `...` but never uses it receives the values in a table `arg`, as in Lua 5.0.
     Table,
 }
 
-/// Where a function has a variable.
+/// Where a function stores a variable.
 #[derive(Clone, Copy, Debug)]
 pub enum VariableHome {
     Register(u8),
@@ -79,7 +79,7 @@ pub enum Opcode {
     LoadConstant,
     /// `A = flag`, and `c` instructions are skipped
     LoadBoolean,
-    /// `b` registers from `a` on
+    /// Sets `b` registers to nil, starting at `a`
     LoadNil,
     /// `A =` the upvalue `b`
     GetUpvalue,
@@ -93,7 +93,7 @@ pub enum Opcode {
     SetTable,
     /// `A = B[C]`, and `B` into the next register
     GetMethod,
-    /// `A = {}` with room for `wide` items and `(1 << b) / 2` fields
+    /// `A = {}` with capacity for `wide` items and `(1 << b) / 2` fields
     NewTable,
     /// The `b` registers after `a` become the items of `A` after the first `wide`
     SetItems,
@@ -108,7 +108,7 @@ pub enum Opcode {
     Negate,
     Not,
     Length,
-    /// `A =` the registers `b` to `c`, joined
+    /// `A =` the concatenation of the registers `b` to `c`
     Concat,
     Jump,
     /// Jumps if `(B == C) == flag`
@@ -117,28 +117,28 @@ pub enum Opcode {
     LessEqual,
     /// Jumps if the truth of `B` is `flag`
     Test,
-    /// The same, with `A = B` if it jumps
+    /// Like `Test`, with `A = B` if it jumps
     TestSet,
-    /// `A` with the `b` registers after it; `c` results from `a` on
+    /// Calls `A` with the `b` registers after it, and stores `c` results starting at `a`
     Call,
     TailCall,
-    /// `b` registers from `a` on
+    /// Returns `b` registers, starting at `a`
     Return,
-    /// From `a` on: index, limit, step, the visible variable
+    /// The registers from `a` hold: index, limit, step, the visible variable
     ForPrepare,
     ForLoop,
-    /// From `a` on: iterator, state, control, `c` visible variables
+    /// The registers from `a` hold: iterator, state, control, `c` visible variables
     ForIn,
     /// Closes the upvalues from `a` on
     Close,
     /// `A =` a closure of the prototype `wide`
     Closure,
-    /// `c` values of `...` from `a` on
+    /// Copies `c` values of `...` to the registers from `a`
     Vararg,
 }
 
 impl Bytecode {
-    /// About the memory that it holds. The same on every machine.
+    /// Approximate memory usage, computed identically on every machine.
     pub fn size_bytes(&self) -> usize {
         let of =
             |function: &Prototype| 128 + 16 * (function.code.len() + function.locals.len() + function.upvalues.len());
@@ -147,7 +147,7 @@ impl Bytecode {
     }
 }
 
-/// The name of a chunk as error texts have it, where C has a buffer of `room` bytes for it.
+/// A chunk's name as it appears in error messages, for a C buffer of `room` bytes.
 pub fn short_name(name: &[u8], room: usize) -> Vec<u8> {
     match name {
         [b'=', rest @ ..] => rest[..rest.len().min(room - 1)].to_vec(),

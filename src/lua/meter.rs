@@ -1,16 +1,16 @@
-//! The budget of a run: steps and memory, and what things cost.
+//! Metering: a run's budget of steps and memory, and the cost of each operation.
 //!
-//! Where a script is stopped must be the same on all replicas. So prices and sizes are fixed numbers, never `size_of` or a
-//! capacity, and to change one takes a new level of the cluster.
+//! All replicas must stop a script at the same point. So prices and sizes are constants, never `size_of` or a capacity, and changing one
+//! requires a new feature level.
 
 use std::cell::Cell;
 
 use super::{LuaResult, Raised};
 
-/// Steps. An instruction costs 1, and no step should take more than 20 ns: `benches/micro/lua/main.rs` measures that.
+/// Costs in steps. An instruction costs 1, and no step should take more than 20 ns, which `benches/micro/lua/main.rs` measures.
 pub mod price {
     pub const CALL: usize = 2;
-    /// On top of `CALL`, if native code calls: `pcall`, a metamethod, the order of a sort.
+    /// Added to `CALL` for a call from native code: `pcall`, a metamethod, or a sort comparator.
     pub const NESTED_CALL: usize = 3;
     pub const ALLOCATION: usize = 4;
     pub const NEW_KEY: usize = 2;
@@ -18,23 +18,23 @@ pub mod price {
     pub const RESUME: usize = 8;
     /// `^`, `math.sin` and the like.
     pub const TRANSCENDENTAL: usize = 8;
-    /// Some processors multiply and divide numbers below 1e-308 in microcode.
+    /// Some CPUs multiply and divide numbers below 1e-308 in microcode.
     pub const SUBNORMAL: usize = 6;
     pub const CACHE_MISS: usize = 8;
     pub const COMPILATION: usize = 200;
     pub const COMPILED_BYTE: usize = 6;
 
-    /// Copied, compared or searched in bulk.
+    /// For bytes that are copied, compared or searched in bulk.
     pub const BULK_BYTES_PER_STEP: usize = 64;
-    /// New memory has to come from the system and go back to it.
+    /// For new memory, which must be obtained from the system and returned to it.
     pub const NEW_BYTES_PER_STEP: usize = 16;
-    /// Looked at one by one.
+    /// For bytes that are examined one by one.
     pub const SCANNED_BYTES_PER_STEP: usize = 8;
-    /// Moved or passed over.
+    /// For values that are moved or skipped.
     pub const VALUES_PER_STEP: usize = 4;
 }
 
-/// Bytes that things count as.
+/// The accounted size of each kind of object, in bytes.
 pub mod size {
     pub const VALUE: usize = 16;
     pub const TABLE: usize = 64;
@@ -47,9 +47,9 @@ pub mod size {
     pub const REGION: usize = 32;
 }
 
-/// Places in arenas have 32 bits.
+/// Arena offsets have 32 bits.
 const MEMORY_BYTES_MAX: usize = 1 << 31;
-/// A run with no more memory than this is taken to fit into the processor's caches.
+/// A run that uses at most this much memory is assumed to fit in the CPU caches.
 const CACHED_BYTES_MAX: usize = 2 << 20;
 const CACHE_BITS: u32 = 12;
 
@@ -59,7 +59,7 @@ pub struct LuaLimits {
     pub memory_bytes: usize,
 }
 
-/// Why a run is over, whatever the script does about it.
+/// Why a run was aborted. A script cannot catch this.
 #[derive(Clone, Copy)]
 pub enum RunEnd {
     Steps,
@@ -67,7 +67,7 @@ pub enum RunEnd {
     Stopped,
 }
 
-/// A neighbourhood in a run's memory.
+/// A location in a run's memory, for the cache model.
 #[derive(Clone, Copy)]
 pub enum MemoryArea {
     Text(u32),
@@ -85,7 +85,7 @@ pub struct StepMeter {
     memory_bytes: usize,
     memory_bytes_max: usize,
     end: Option<RunEnd>,
-    /// A model of a cache: the areas used last. Empty while the run is small.
+    /// The cache model: the most recently used areas. Empty while the run is small.
     recent: Vec<Cell<u32>>,
 }
 
@@ -108,7 +108,7 @@ impl StepMeter {
         }
     }
 
-    /// For work that cannot fail. The next `charge` notices a debt.
+    /// Deducts steps for work that cannot fail. The next `charge` detects an exceeded budget.
     #[inline]
     pub fn spend(&self, steps: usize) {
         self.steps_left.set(self.steps_left.get() - steps as i64);
@@ -120,7 +120,7 @@ impl StepMeter {
         if self.steps_left.get() < 0 { Err(Raised) } else { Ok(()) }
     }
 
-    /// Comes before the memory is taken.
+    /// Accounts for memory. Call this before allocating it.
     #[inline]
     pub fn allocate(&mut self, bytes: usize) -> LuaResult<()> {
         if bytes > self.memory_bytes_max - self.memory_bytes {
@@ -137,7 +137,7 @@ impl StepMeter {
         self.memory_bytes = self.memory_bytes.saturating_sub(bytes);
     }
 
-    /// One instruction that waits for memory takes as long as fifty that do not. So a large run pays for jumping around.
+    /// Charges a large run for cache misses, because one instruction that waits for memory takes as long as fifty that do not.
     #[inline]
     pub fn touch(&self, area: MemoryArea) {
         if self.recent.is_empty() {
@@ -169,7 +169,7 @@ impl StepMeter {
         self.end.or((self.steps_left.get() < 0).then_some(RunEnd::Steps))
     }
 
-    /// Fails if the run is over. Whoever catches errors asks this first.
+    /// Fails if the run has been aborted. Code that catches errors must check this first.
     pub fn check(&self) -> LuaResult<()> {
         self.end().map_or(Ok(()), |_| Err(Raised))
     }

@@ -1,12 +1,12 @@
-//! Lua 5.1 as Redis's scripts know it, for programs that run on every replica. `docs/internals/lua.md` is the tour.
+//! A Lua 5.1 interpreter, compatible with Redis scripting, for programs that run on every replica. See `docs/internals/lua.md`.
 //!
-//! - **The same everywhere.** What a run returns, and the steps and memory that it takes, depend on its code, its input and its
-//!   seed alone: not on the processor, on addresses, or on earlier runs.
-//! - **Bounded.** All work is paid for in steps and all memory is counted. No `pcall` catches the end of either. Native
-//!   recursion has a fixed depth.
-//! - **No collector.** Values are numbers of places in arenas, and the next run cuts the arenas back to the libraries.
+//! - **Deterministic.** A run's result, and the steps and memory that it uses, depend only on its code, input and seed: not on the CPU,
+//!   memory addresses or earlier runs.
+//! - **Bounded.** All work is metered in steps, and all memory is counted. `pcall` cannot catch the exhaustion of either. Native
+//!   recursion has a fixed maximum depth.
+//! - **No garbage collector.** Values are indexes into arenas, and the next run truncates the arenas to just the libraries.
 //!
-//! Deliberately absent: IO, clocks, the `debug` library, loading of bytecode, and any knowledge of keys or commands.
+//! Deliberately omitted: I/O, clocks, the `debug` library, loading of bytecode, and any knowledge of keys or commands.
 
 #![forbid(unsafe_code)]
 
@@ -30,5 +30,5 @@ pub use numbers::format_general;
 pub use state::{Lua, LuaFailure, LuaHost};
 pub use value::{LuaFunction, LuaResult, LuaString, LuaTable, LuaThread, LuaValue, Raised};
 
-/// How deep calls through native code and levels of syntax nest, together. C Lua has the same limit.
+/// The combined nesting limit for calls through native code and syntax levels. C Lua has the same limit.
 const NESTING_MAX: usize = 200;

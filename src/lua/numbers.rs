@@ -1,4 +1,4 @@
-//! Numbers as C reads, writes and casts them on x86-64, with the same result on every processor.
+//! Parses, formats and casts numbers as C does on x86-64, with identical results on every CPU.
 
 use std::io::Write;
 
@@ -6,10 +6,10 @@ use super::meter::price;
 use super::strings::is_space;
 
 const TWO_TO_63: f64 = 9_223_372_036_854_775_808.0;
-/// Digits of numbers in this range can be found with 128 bits.
+/// The digits of numbers in this range can be computed with 128-bit arithmetic.
 const ORDINARY: std::ops::Range<f64> = 1e-5..1e38;
 const ORDINARY_DIGITS_MAX: usize = 17;
-/// For a conversion that may need arithmetic with big integers.
+/// The cost of a conversion that may need big-integer arithmetic.
 const LONG_CONVERSION_STEPS: usize = 600;
 
 /// `(long) number`.
@@ -23,7 +23,7 @@ pub fn to_unsigned(number: f64) -> u64 {
     if number >= TWO_TO_63 { to_signed(number - TWO_TO_63) as u64 ^ 1 << 63 } else { to_signed(number) as u64 }
 }
 
-/// Processors differ in the bits of the NaN that they compute. Scripts see only that of `0/0` on x86-64.
+/// CPUs produce different NaN bit patterns. Scripts only ever see that of `0/0` on x86-64.
 pub fn double_bits(number: f64) -> u64 {
     if number.is_nan() { 0xfff8 << 48 } else { number.to_bits() }
 }
@@ -36,7 +36,7 @@ pub fn has_minus(number: f64) -> bool {
     double_bits(number) >> 63 == 1
 }
 
-/// A whole string as a number, with spaces around it.
+/// Parses a whole string as a number, allowing surrounding whitespace.
 pub fn parse_number(text: &[u8]) -> Option<f64> {
     let text = skip_spaces(text);
     let (number, len) = parse_prefix(text)?;
@@ -85,7 +85,7 @@ fn mantissa_len(text: &[u8], is_digit: impl Fn(&u8) -> bool + Copy) -> Option<us
     (digits > 0).then_some(digits + point)
 }
 
-/// The value and the length; zeros if there is none.
+/// Returns the exponent and its length, or zeros if there is none.
 fn parse_exponent(text: &[u8], letter: u8) -> (i64, usize) {
     if text.first().map(u8::to_ascii_lowercase) != Some(letter) {
         return (0, 0);
@@ -107,14 +107,14 @@ fn parse_hex(text: &[u8]) -> Option<(f64, usize)> {
             Some(digit) if mantissa >> 60 == 0 => {
                 (mantissa, exponent) = (mantissa << 4 | u64::from(digit), exponent - shift)
             }
-            // What does not fit still decides a tie.
+            // Digits that do not fit still break a rounding tie (sticky bit).
             Some(digit) => (mantissa, exponent) = (mantissa | u64::from(digit != 0), exponent + 4 - shift),
         }
     }
     Some((libm::scalbn(mantissa as f64, exponent.clamp(-5000, 5000) as i32), len + exponent_len))
 }
 
-/// The price of `format_general`.
+/// The cost of `format_general` in steps.
 pub fn format_steps(number: f64, precision: usize) -> usize {
     if small_integer(number.abs(), precision).is_some() || !number.is_finite() {
         2
@@ -125,7 +125,7 @@ pub fn format_steps(number: f64, precision: usize) -> usize {
     }
 }
 
-/// The price of so many digits from the standard library, which may divide a big integer for each.
+/// The cost of formatting `digits` digits with the standard library, which may do a big-integer division for each.
 pub fn digits_steps(number: f64, digits: usize) -> usize {
     (digits + 10) * (2 + libm::frexp(number).1.unsigned_abs() as usize / 64)
 }
@@ -197,7 +197,7 @@ fn write_exponent(exponent: i32, out: &mut Vec<u8>) {
     write_integer(exponent.unsigned_abs().into(), out);
 }
 
-/// Writes so many digits, correctly rounded, and returns the power of ten of the first.
+/// Writes `digits` correctly rounded digits, and returns the decimal exponent of the first.
 fn write_digits(magnitude: f64, digits: usize, out: &mut Vec<u8>) -> i32 {
     if ORDINARY.contains(&magnitude) && digits <= ORDINARY_DIGITS_MAX {
         let (integer, exponent) = ordinary_digits(magnitude, digits as u32);
@@ -217,7 +217,7 @@ fn write_digits(magnitude: f64, digits: usize, out: &mut Vec<u8>) -> i32 {
 fn ordinary_digits(magnitude: f64, digits: u32) -> (u64, i32) {
     let mantissa = u128::from(magnitude.to_bits() & ((1 << 52) - 1) | 1 << 52);
     let twos = (magnitude.to_bits() >> 52) as i32 - 1075;
-    // 1233 / 4096 is the logarithm of 2. The guess is right, or one too low.
+    // 1233 / 4096 approximates log10(2). The estimate is either exact or one too low.
     let mut exponent = ((twos + 52) * 1233) >> 12;
     loop {
         let tens = digits as i32 - 1 - exponent;

@@ -1,4 +1,4 @@
-//! The interpreter as its host sees it: set up once, then one run after the other.
+//! The interpreter's interface to its host. It is set up once, and then executes one run after another.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -11,26 +11,26 @@ use super::strings::StringArena;
 use super::table::TableContents;
 use super::{Bytecode, LuaFunction, LuaLimits, LuaResult, LuaString, LuaTable, LuaValue, Raised, numbers};
 
-/// An arena keeps so much for the next run.
+/// How much capacity an arena keeps for the next run.
 const SPARE_BYTES_MAX: usize = 256 << 10;
-/// Of numbers that become strings.
+/// The precision for converting numbers to strings.
 const DIGITS: usize = 14;
 
 pub trait LuaHost {
-    /// A function from [`Lua::host_function`] is called with [`Lua::arguments`]. Returns its result, if it has one.
+    /// Handles a call to a function from [`Lua::host_function`], with [`Lua::arguments`]. Returns its result, if it has one.
     fn call(&mut self, lua: &mut Lua, id: u16) -> LuaResult<Option<LuaValue>>;
 }
 
 #[derive(Debug)]
 pub enum LuaFailure {
-    /// Nothing caught this. `place` is the chunk's name and the line that Redis reports for it.
+    /// An uncaught error. `place` is the chunk name and line that Redis reports for it.
     Error {
         value: LuaValue,
         place: Option<(String, i32)>,
     },
     Steps,
     Memory,
-    /// By [`Lua::stop`].
+    /// Aborted by [`Lua::stop`].
     Stopped,
 }
 
@@ -39,17 +39,17 @@ pub struct Lua {
     pub(super) strings: StringArena,
     pub(super) tables: Vec<TableContents>,
     pub(super) functions: Vec<Callable>,
-    /// For each closure a row of places in `upvalues`.
+    /// For each closure, a sequence of indexes into `upvalues`.
     pub(super) captures: Vec<u32>,
     pub(super) upvalues: Vec<Upvalue>,
     pub(super) chunks: Vec<Rc<LoadedChunk>>,
-    /// The one that runs. Its place in `threads` is empty meanwhile.
+    /// The running coroutine. Its entry in `threads` is empty meanwhile.
     pub(super) thread: Coroutine,
     pub(super) threads: Vec<Coroutine>,
-    /// How many calls have gone through native code.
+    /// The nesting depth of calls through native code.
     pub(super) depth: usize,
     pub(super) raised: LuaValue,
-    /// The globals of all functions that `setfenv` has not given others.
+    /// The globals of all functions whose environment `setfenv` has not changed.
     pub(super) environment: LuaTable,
     pub(super) library: LibraryState,
     pub(super) sealed: SealedArenas,
@@ -57,7 +57,7 @@ pub struct Lua {
     pub(super) scratch: Vec<u8>,
 }
 
-/// How much of each arena outlives runs. No script can change any of it.
+/// The prefix of each arena that persists across runs. Scripts cannot modify it.
 #[derive(Default)]
 pub struct SealedArenas {
     strings: usize,
@@ -77,9 +77,9 @@ impl Default for Lua {
     }
 }
 
-/// Setting up.
+/// Setup.
 impl Lua {
-    /// With all libraries. No limits hold before the first [`begin`](Self::begin).
+    /// Creates an interpreter with all libraries. No limits apply before the first [`begin`](Self::begin).
     pub fn new() -> Self {
         let mut lua = Self {
             meter: StepMeter::default(),
@@ -112,7 +112,7 @@ impl Lua {
         self.tables[table.0 as usize].metatable = Some(self.library.guard);
     }
 
-    /// Ends the setup, in which no code may be loaded. All that was made stays for ever, and its tables are read-only.
+    /// Ends the setup, during which no code may be loaded. Everything created so far becomes permanent, and its tables become read-only.
     pub fn seal(&mut self) {
         assert!(self.chunks.is_empty(), "closures do not outlive a run");
         self.sealed = SealedArenas {
@@ -126,14 +126,14 @@ impl Lua {
 
 /// Running.
 impl Lua {
-    /// Starts a run. Nothing is left of the one before. `seed` is that of `math.random`.
+    /// Starts a run, discarding all state of the previous one. `seed` seeds `math.random`.
     pub fn begin(&mut self, limits: LuaLimits, seed: i32) {
         self.end();
         self.meter = StepMeter::new(limits);
         self.library.reset(seed);
     }
 
-    /// Drops all that the run has made.
+    /// Drops everything that the run has created.
     pub fn end(&mut self) {
         assert!(self.sealed.tables > 0, "`seal` comes before the first run");
         self.strings.truncate(self.sealed.strings);
@@ -153,18 +153,18 @@ impl Lua {
         LuaTable(0)
     }
 
-    /// Works though the globals are read-only. What is set during a run ends with it.
+    /// Sets a global, even though scripts cannot. A value set during a run lasts only for that run.
     pub fn set_global(&mut self, name: &str, value: LuaValue) -> LuaResult<()> {
         let key = self.string(name.as_bytes())?;
         self.put(self.globals(), key, value)
     }
 
-    /// For the rest of the run all functions, old and new, have this table as their globals.
+    /// Makes `table` the globals of all existing and new functions for the rest of the run.
     pub fn use_globals(&mut self, table: LuaTable) {
         self.environment = table;
     }
 
-    /// The chunk as a function.
+    /// Loads a chunk as a function.
     pub fn load(&mut self, code: &Arc<Bytecode>) -> LuaResult<LuaValue> {
         self.meter.allocate(code.constants.len() * size::VALUE)?;
         let offset = self.strings.append(&code.text, &mut self.meter)? as u32;
@@ -195,7 +195,7 @@ impl Lua {
         result.and_then(|value| self.meter.check().map(|()| value)).map_err(|raised| self.failure(raised))
     }
 
-    /// What has been raised outside of [`run`](Self::run).
+    /// Converts an error that was raised outside of [`run`](Self::run) into a failure.
     pub fn failure(&mut self, _: Raised) -> LuaFailure {
         let failure = match self.meter.end() {
             Some(RunEnd::Steps) => LuaFailure::Steps,
@@ -223,19 +223,19 @@ impl Lua {
         self.meter.memory_bytes()
     }
 
-    /// Ends the run. Nothing catches that.
+    /// Aborts the run. A script cannot catch this.
     pub fn stop(&mut self) -> Raised {
         self.meter.finish(RunEnd::Stopped)
     }
 }
 
-/// Strings and tables, without metamethods.
+/// Raw access to strings and tables, without metamethods.
 impl Lua {
     pub fn string(&mut self, bytes: &[u8]) -> LuaResult<LuaValue> {
         self.strings.add(bytes, &mut self.meter).map(LuaValue::String)
     }
 
-    /// Costs no steps: the caller charges for what it does with them.
+    /// Costs no steps. The caller charges for whatever it does with the bytes.
     #[inline]
     pub fn bytes(&self, string: LuaString) -> &[u8] {
         self.strings.get(string)
@@ -245,7 +245,7 @@ impl Lua {
         self.strings.part(string, part, &self.meter).into()
     }
 
-    /// A string as it is, and a number as a string.
+    /// Coerces a string or number to a string.
     #[inline]
     pub fn to_text(&mut self, value: LuaValue) -> LuaResult<Option<LuaString>> {
         match value {
@@ -283,7 +283,7 @@ impl Lua {
         self.strings.add(text.as_bytes(), &mut self.meter)
     }
 
-    /// A number as it is, and a string that spells one.
+    /// Coerces a number or numeric string to a number.
     #[inline]
     pub fn to_number(&self, value: LuaValue) -> Option<f64> {
         match value {
@@ -297,7 +297,7 @@ impl Lua {
         }
     }
 
-    /// An empty table with room for so many items and other fields.
+    /// An empty table with capacity for `array` items and `fields` other fields.
     pub fn table(&mut self, array: usize, fields: usize) -> LuaResult<LuaTable> {
         self.meter.allocate(size::TABLE)?;
         let table = LuaTable(self.tables.len() as u32);
@@ -319,7 +319,7 @@ impl Lua {
         *self.contents(table).get(&key, &self.strings, &self.meter)
     }
 
-    /// The first has the index 1.
+    /// The array item at `index`, counting from 1.
     pub fn item(&self, table: LuaTable, index: usize) -> LuaValue {
         self.get(table, LuaValue::Number(index as f64))
     }
@@ -365,7 +365,7 @@ impl Lua {
         self.contents(table).length(&self.strings, &self.meter)
     }
 
-    /// The key after `key`, and its value. The first comes after nil.
+    /// The key after `key`, and its value. Nil yields the first key.
     pub fn next(&mut self, table: LuaTable, key: LuaValue) -> LuaResult<Option<(LuaValue, LuaValue)>> {
         let after = || self.contents(table).position(&key, &self.strings, &self.meter).map(|position| position + 1);
         match if key.is_nil() { Some(0) } else { after() } {
@@ -374,7 +374,7 @@ impl Lua {
         }
     }
 
-    /// Walks through a table from position 0 on.
+    /// Returns the next entry of a table iteration, which starts at position 0.
     #[inline]
     pub(super) fn advance(&self, table: LuaTable, position: &mut usize) -> LuaResult<Option<(LuaValue, LuaValue)>> {
         if *position == 0 {

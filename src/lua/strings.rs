@@ -1,7 +1,7 @@
-//! The bytes of all strings of a run, in one arena. Bytes that belong to a string never change.
+//! The arena that holds the bytes of all strings in a run. Bytes that belong to a string never change.
 //!
-//! Strings are not interned, so that code and replies come in by one copy. A part of a string shares its bytes. A string that
-//! keeps growing, as by `s = s .. x`, gets room to grow into: without a collector its copies would soon fill the memory.
+//! Strings are not interned, so code and replies are loaded with a single copy. A substring shares its parent's bytes. A string that keeps
+//! growing, as in `s = s .. x`, gets spare capacity, because without a garbage collector its copies would soon exhaust memory.
 
 use std::cell::RefCell;
 use std::cmp::Ordering;
@@ -11,9 +11,9 @@ use std::ops::Range;
 use super::meter::{MemoryArea, StepMeter, price, size};
 use super::{LuaResult, LuaString, LuaValue};
 
-/// Short strings are hashed when they are made, and never grow in place.
+/// Short strings are hashed on creation, and never grow in place.
 const SHORT_BYTES_MAX: usize = 128;
-/// Strings up to this length are compared faster than an answer is looked up.
+/// Up to this length, comparing strings is faster than looking up a cached result.
 const COMPARED_BYTES_MAX: usize = 512;
 const ANSWERS_MAX: usize = 1 << 16;
 
@@ -22,37 +22,37 @@ pub struct StringArena {
     bytes: Vec<u8>,
     /// Invariant: in ascending order.
     regions: Vec<Region>,
-    /// C Lua interns strings, so programs expect that it is cheap to ask again.
+    /// Cached hashes and comparison results. C Lua interns strings, so programs expect repeated lookups to be cheap.
     answers: RefCell<BTreeMap<Question, u32>>,
 }
 
-/// About long strings.
+/// A cache key: a hash or equality query about a long string.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Question {
     start: u32,
     len: u32,
-    /// Whether the string that starts there is equal. None asks for the hash.
+    /// The start of the string to compare with, or `None` to ask for the hash.
     other: Option<u32>,
 }
 
-/// Where a long result of `..` lies. What is not `used` of `whole` belongs to no string yet.
+/// The buffer of a long result of `..`. The part of `whole` outside `used` is spare capacity.
 struct Region {
     whole: Range<usize>,
     used: Range<usize>,
 }
 
-/// The hash of Redis's Lua. The order of `pairs` follows from it.
+/// The string hash of Redis's Lua, which determines the order of `pairs`.
 pub fn hash_bytes(bytes: &[u8]) -> u32 {
     let mix = |hash: u32, byte: &u8| hash ^ (hash << 5).wrapping_add(hash >> 2).wrapping_add(u32::from(*byte));
     bytes.iter().rev().fold(bytes.len() as u32, mix)
 }
 
-/// As much as C sees of a string.
+/// Truncates at the first zero byte, like a C string.
 pub fn before_nul(bytes: &[u8]) -> &[u8] {
     &bytes[..memchr::memchr(0, bytes).unwrap_or(bytes.len())]
 }
 
-/// C's `isspace`, which has the vertical tab.
+/// C's `isspace`, which includes the vertical tab.
 pub fn is_space(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t'..=b'\r')
 }
@@ -78,7 +78,7 @@ impl StringArena {
         Ok(self.string_at(start..self.len(), meter))
     }
 
-    /// Returns where the bytes start.
+    /// Appends bytes to the arena, and returns their offset.
     pub fn append(&mut self, bytes: &[u8], meter: &mut StepMeter) -> LuaResult<usize> {
         meter.allocate(bytes.len())?;
         self.bytes.extend_from_slice(bytes);
@@ -105,7 +105,7 @@ impl StringArena {
         Ok(self.string_at(start..start + len, meter))
     }
 
-    /// Joins those of the values that are strings.
+    /// Concatenates the values that are strings.
     pub fn join(&mut self, values: &[LuaValue], meter: &mut StepMeter) -> LuaResult<LuaString> {
         let parts =
             values.iter().filter_map(|value| if let LuaValue::String(part) = value { Some(*part) } else { None });
@@ -137,7 +137,7 @@ impl StringArena {
         Ok(self.string_at(start..at, meter))
     }
 
-    /// The start of a place for `core` with so many bytes before and after it: around `core` itself if there is room.
+    /// Reserves space for `core` with `before` and `after` extra bytes, in place if its region has capacity. Returns the start offset.
     fn make_room(&mut self, core: LuaString, before: usize, after: usize, meter: &mut StepMeter) -> LuaResult<usize> {
         meter.spend(price::ALLOCATION);
         let (Range { start, end }, len) = (core.range(), before + core.len() + after);
@@ -151,7 +151,7 @@ impl StringArena {
                 *used = used.start.min(start - before)..used.end.max(end + after);
                 return Ok(start - before);
             }
-            // The side that does not grow this time keeps its room: the two may take turns.
+            // The side that is not growing now keeps its spare capacity, because appends and prepends may alternate.
             room_before = if before > 0 { len / 2 } else { (used.start - whole.start).min(len / 2) };
             room_after = if after > 0 { len / 2 } else { (whole.end - used.end).min(len / 2) };
         }
@@ -215,7 +215,7 @@ impl StringArena {
         meter.touch(MemoryArea::Text(a.start));
         meter.touch(MemoryArea::Text(b.start));
         let (mut a, mut b) = (self.get(a), self.get(b));
-        // In pieces, so that long strings that differ early are cheap.
+        // Compare in chunks, so that long strings that differ early are cheap.
         while a.len().min(b.len()) > PIECE_BYTES && a[..PIECE_BYTES] == b[..PIECE_BYTES] {
             meter.spend(PIECE_BYTES / price::BULK_BYTES_PER_STEP);
             (a, b) = (&a[PIECE_BYTES..], &b[PIECE_BYTES..]);

@@ -1,14 +1,14 @@
 //! Tables: an array for the keys 1 to n, and a chained scatter table with Brent's variation for the rest.
 //!
-//! Keys land in the same places as in Redis's Lua, and the parts grow at the same moments. Scripts depend on both without knowing:
-//! by the order of fields in the JSON that they store and compare, and by the length of arrays with holes.
-//! The hash is no secret, so every link of a chain costs a step.
+//! Keys land in the same positions as in Redis's Lua, and both parts grow at the same points. Scripts depend on this implicitly, through
+//! the field order of JSON that they store and compare, and through the length of arrays with holes. The hash function is public and
+//! collisions can be forced, so following each chain link costs a step.
 
 use super::meter::{MemoryArea, StepMeter, price, size};
 use super::strings::{StringArena, hash_bytes};
 use super::{LuaResult, LuaString, LuaTable, LuaValue};
 
-/// Greater keys than 2 to this power are never in the array.
+/// Keys above 2 to this power are never in the array.
 const ARRAY_BITS_MAX: usize = 26;
 const NO_NODE: u32 = u32::MAX;
 const FREE_NODE: Node = Node { key: LuaValue::Nil, value: LuaValue::Nil, next: NO_NODE };
@@ -17,23 +17,23 @@ const FREE_NODE: Node = Node { key: LuaValue::Nil, value: LuaValue::Nil, next: N
 pub struct TableContents {
     id: u32,
     pub array: Vec<LuaValue>,
-    /// Invariant: none, or a power of two.
+    /// Invariant: the length is zero or a power of two.
     nodes: Vec<Node>,
     /// No node from here on is free.
     free_end: u32,
     pub metatable: Option<LuaTable>,
 }
 
-/// A removed key stays, with the value nil, so that `next` can go on from it.
+/// A removed key stays, with a nil value, so that `next` can continue from it.
 #[derive(Clone, Copy)]
 struct Node {
-    /// Invariant: a string has its hash.
+    /// Invariant: the hash of a string key is already computed.
     key: LuaValue,
     value: LuaValue,
     next: u32,
 }
 
-/// Where a key would be in an array that is long enough; beyond any array if it is no positive integer.
+/// A key's index in a sufficiently long array. For anything but a positive integer, the result is out of range for every array.
 #[inline]
 fn array_index(key: &LuaValue) -> usize {
     match *key {
@@ -47,7 +47,7 @@ impl TableContents {
         Self { id: id.0, ..Self::default() }
     }
 
-    /// Becomes equal to an earlier copy of itself, without an allocation.
+    /// Resets the table to an earlier copy of itself, without allocating.
     pub fn restore(&mut self, copy: &Self) {
         self.array.clone_from(&copy.array);
         self.nodes.clone_from(&copy.nodes);
@@ -63,7 +63,7 @@ impl TableContents {
         }
     }
 
-    /// The value of a key that has a place already.
+    /// The value of a key that already has an array element or node.
     #[inline]
     pub fn get_mut(&mut self, key: &LuaValue, strings: &StringArena, meter: &StepMeter) -> Option<&mut LuaValue> {
         let (position, len) = (self.position(key, strings, meter)?, self.array.len());
@@ -123,7 +123,7 @@ impl TableContents {
         match *key {
             LuaValue::String(string) => self.masked(string.hash),
             LuaValue::Boolean(value) => self.masked(value.into()),
-            // The bits of NaN differ between processors.
+            // The bits of NaN differ between CPUs.
             LuaValue::Number(number) if number == 0.0 || number.is_nan() => 0,
             LuaValue::Number(number) => modulo((number.to_bits() as u32).wrapping_add((number.to_bits() >> 32) as u32)),
             _ => modulo(key.identity()),
@@ -151,7 +151,7 @@ impl TableContents {
         found
     }
 
-    /// `#`: an index that has a value while the next has none.
+    /// The `#` operator: an index that has a value while the next one has none.
     pub fn length(&self, strings: &StringArena, meter: &StepMeter) -> usize {
         meter.touch(MemoryArea::Table(self.id));
         let len = self.array.len();
@@ -174,7 +174,7 @@ impl TableContents {
         bisect(present, absent, has)
     }
 
-    /// Adds a key that has no place yet, and is neither nil nor NaN.
+    /// Adds a key that has no array element or node yet, and is neither nil nor NaN.
     pub fn insert(
         &mut self,
         key: LuaValue,
@@ -204,7 +204,7 @@ impl TableContents {
         }
     }
 
-    /// A node for a new key, in the chain that starts at `home`. None if all are taken.
+    /// Allocates a node for a new key, in the chain that starts at `home`. Returns `None` if all nodes are in use.
     fn claim_node(&mut self, home: usize, meter: &StepMeter) -> Option<usize> {
         let occupant = *self.nodes.get(home)?;
         meter.touch(MemoryArea::Nodes(self.id, home));
@@ -219,7 +219,7 @@ impl TableContents {
             self.nodes[home].next = free as u32;
             return Some(free);
         }
-        // The occupant belongs to another chain, and makes way.
+        // The occupant belongs to another chain, so move it to the free node.
         while self.nodes.get(previous)?.next as usize != home {
             meter.spend(1);
             meter.touch(MemoryArea::Nodes(self.id, previous));
@@ -231,7 +231,7 @@ impl TableContents {
         Some(home)
     }
 
-    /// Makes room for one more key. The array gets the greatest power of two that is more than half used.
+    /// Rehashes to fit one more key. The array's size becomes the largest power of two that is more than half used.
     fn rebuild_for(&mut self, key: &LuaValue, meter: &mut StepMeter) -> LuaResult<()> {
         meter.charge((self.array.len() + self.nodes.len()) / price::VALUES_PER_STEP)?;
         let in_array = self.array.iter().enumerate().filter(|(_, value)| !value.is_nil()).map(|(index, _)| index);

@@ -1,6 +1,6 @@
-//! Values. All are small and `Copy`: what has contents is a place in an arena, valid until the next run begins.
+//! Lua values. All are small and `Copy`: strings and objects are references into arenas, valid until the next run begins.
 
-/// An error is on its way up, or the run is over. The details are kept in the [`Lua`](super::Lua).
+/// Signals that an error is propagating, or that the run was aborted. The details are stored in the [`Lua`](super::Lua).
 #[derive(Debug)]
 pub struct Raised;
 
@@ -20,7 +20,7 @@ pub enum LuaValue {
     Null,
 }
 
-/// A range of the arena of strings. Equal strings may have different ranges.
+/// A range in the string arena. Equal strings may have different ranges.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LuaString {
     pub(super) start: u32,
@@ -69,12 +69,12 @@ impl LuaValue {
         }
     }
 
-    /// Whether it serves where a string is expected.
+    /// Whether it can be coerced to a string.
     pub(super) fn is_text(&self) -> bool {
         matches!(self, Self::String(_) | Self::Number(_))
     }
 
-    /// What stands for the address of a table, function or thread.
+    /// The deterministic substitute for the address of a table, function or thread.
     pub(super) fn identity(&self) -> u32 {
         match *self {
             Self::Table(LuaTable(id)) | Self::Function(LuaFunction(id)) | Self::Thread(LuaThread(id)) => id,

@@ -1,7 +1,7 @@
-//! Instructions, registers, constants and jumps.
+//! Code generation: instructions, register allocation, constants and jumps.
 //!
-//! The code for an expression is finished as late as possible: only its use tells whether it is wanted in a register, as an
-//! operand, or as a jump. Temporary registers are a stack above the locals.
+//! The code for an expression is completed as late as possible, because only its use determines whether it is needed in a register, as an
+//! operand, or as a jump. Temporary registers form a stack above the locals.
 
 use ExpressionKind as Kind;
 
@@ -14,14 +14,14 @@ use crate::lua::{LuaString, LuaValue};
 pub const FIXED_CONSTANTS: [LuaValue; 3] = [LuaValue::Nil, LuaValue::Boolean(false), LuaValue::Boolean(true)];
 const REGISTERS_MAX: usize = 249;
 
-/// Jumps whose target is not known yet: the first and the last. Meanwhile each has the next as its target.
+/// The first and last of a list of unpatched jumps. Until it is patched, each jump's target links to the next one.
 #[derive(Clone, Copy, Default)]
 pub struct JumpList(Option<(u32, u32)>);
 
 #[derive(Clone, Copy)]
 pub struct OpenExpression {
     pub kind: ExpressionKind,
-    /// The jumps that leave it early because it is false, and because it is true.
+    /// The jumps that short-circuit the expression when it is false, and when it is true.
     pub exits: [JumpList; 2],
 }
 
@@ -38,12 +38,12 @@ pub enum ExpressionKind {
         table: u8,
         key: u16,
     },
-    /// The instruction jumps if it is true.
+    /// The instruction jumps if the expression is true.
     Comparison(u32),
-    /// The instruction computes it, and still lacks its register.
+    /// The instruction computes the value, but has no destination register yet.
     Unplaced(u32),
     Register(u8),
-    /// The instruction can still be told how many values to give.
+    /// The instruction's result count can still be set.
     Call(u32),
     Vararg(u32),
 }
@@ -65,7 +65,7 @@ impl OpenExpression {
 }
 
 impl ExpressionKind {
-    /// Known for constants.
+    /// The truth value of a constant, or `None` for other expressions.
     fn truth(self) -> Option<bool> {
         match self {
             Self::Nil | Self::Boolean(false) => Some(false),
@@ -108,7 +108,7 @@ impl Compiler<'_> {
         pc
     }
 
-    /// Of the last instruction.
+    /// Sets the line number of the last instruction.
     pub fn set_line(&mut self, line: u32) {
         if let Some(last) = self.function.prototype.lines.last_mut() {
             *last = line;
@@ -142,7 +142,7 @@ impl Compiler<'_> {
         })
     }
 
-    /// Returns the first of them.
+    /// Reserves consecutive registers, and returns the first.
     pub fn reserve(&mut self, registers: usize) -> SyntaxResult<u8> {
         let end = usize::from(self.function.free_register) + registers;
         if end > REGISTERS_MAX {
@@ -195,7 +195,7 @@ impl Compiler<'_> {
         self.patch(list, self.here());
     }
 
-    /// Tells a call or `...` how many values to give. The register of the first is taken afterwards.
+    /// Sets the result count of a call or `...`. Afterwards, the register of the first result is reserved.
     pub fn set_count(&mut self, value: OpenExpression, count: u16) -> SyntaxResult<()> {
         if let Kind::Vararg(pc) = value.kind {
             self.at(pc).a = self.reserve(1)?;
@@ -206,7 +206,7 @@ impl Compiler<'_> {
         Ok(())
     }
 
-    /// Makes one value of a variable, a call or `...`.
+    /// Reduces a variable, a call or `...` to a single value.
     pub fn evaluate(&mut self, value: OpenExpression) -> OpenExpression {
         let kind = match value.kind {
             Kind::Local(register) => Kind::Register(register),
@@ -224,7 +224,7 @@ impl Compiler<'_> {
         OpenExpression { kind, ..value }
     }
 
-    /// Puts an evaluated expression into a register, on whichever way it ends.
+    /// Puts an evaluated expression into a register, on all of its exit paths.
     fn place(&mut self, mut value: OpenExpression, register: u8) {
         match value.kind {
             Kind::Unplaced(pc) => self.at(pc).a = register,
@@ -241,7 +241,7 @@ impl Compiler<'_> {
         }
     }
 
-    /// A test brings its value along. Other jumps go to where `false` or `true` is loaded.
+    /// A `TestSet` jump carries its own value. Other jumps go to code that loads `false` or `true`.
     fn place_exits(&mut self, value: OpenExpression, register: u8) {
         let mut needs_booleans = false;
         for list in value.exits {
@@ -264,7 +264,7 @@ impl Compiler<'_> {
         }
     }
 
-    /// Into the next free register.
+    /// Puts a value into the next free register.
     pub fn push(&mut self, value: OpenExpression) -> SyntaxResult<u8> {
         let value = self.evaluate(value);
         self.release_value(value);
@@ -310,7 +310,7 @@ impl Compiler<'_> {
         Ok(())
     }
 
-    /// Returns the jumps that are taken if the value's truth is `truth`. Otherwise the code goes on.
+    /// Returns the jumps that are taken if the value's truth is `truth`. Otherwise execution falls through.
     pub fn jump_if(&mut self, value: OpenExpression, truth: bool) -> SyntaxResult<JumpList> {
         let value = self.evaluate(value);
         let jump = match value.kind {

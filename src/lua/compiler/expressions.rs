@@ -1,4 +1,4 @@
-//! The grammar of expressions: operators by precedence, calls, constructors of tables, and functions.
+//! Parses expressions: operators by precedence, calls, table constructors and functions.
 
 use super::emit::{ExpressionKind as Kind, OpenExpression};
 use super::lexer::LuaToken::{self, Char};
@@ -6,7 +6,7 @@ use super::{Compiler, SyntaxResult};
 use crate::lua::bytecode::{ALL, Opcode, Varargs};
 
 const UNARY_PRECEDENCE: u8 = 8;
-/// So many items of a constructor wait in registers at most.
+/// The maximum number of constructor items that are held in registers at once.
 const ITEMS_PER_BATCH: u32 = 50;
 
 #[derive(Clone, Copy)]
@@ -18,11 +18,11 @@ enum Binary {
         swapped: bool,
     },
     Concat,
-    /// With the truth that makes the right side needless.
+    /// `and` or `or`, with the truth value that short-circuits it.
     Logical(bool),
 }
 
-/// The operator, and how strongly it binds to the left and to the right.
+/// The operator, and its left and right binding power.
 fn binary(token: LuaToken) -> Option<(Binary, u8, u8)> {
     let comparison = |op, holds, swapped| (Binary::Comparison { op, holds, swapped }, 3, 3);
     Some(match token {
@@ -50,7 +50,7 @@ impl Compiler<'_> {
         self.expression_above(0)
     }
 
-    /// Pushes all but the last. Returns that, and how many there are.
+    /// Parses an expression list, and pushes all but the last. Returns the last expression and the count.
     pub fn expressions(&mut self) -> SyntaxResult<(OpenExpression, usize)> {
         let mut count = 1;
         loop {
@@ -63,7 +63,7 @@ impl Compiler<'_> {
         }
     }
 
-    /// Pushes all values of the last of `count` expressions. Returns the count for an instruction.
+    /// Pushes all values of the last of `count` expressions. Returns the count operand for an instruction.
     pub fn push_last(&mut self, last: OpenExpression, count: usize) -> SyntaxResult<u16> {
         if last.is_multiple() { self.set_count(last, ALL).map(|()| ALL) } else { self.push(last).map(|_| count as u16) }
     }
@@ -119,7 +119,7 @@ impl Compiler<'_> {
         Ok(Kind::Unplaced(self.emit(op, 0, register, register)).into())
     }
 
-    /// Reads the right side.
+    /// Parses the right operand, and emits the operation.
     fn binary(&mut self, operator: Binary, left: OpenExpression, precedence: u8) -> SyntaxResult<OpenExpression> {
         match operator {
             Binary::Arithmetic(op) => {
@@ -167,7 +167,7 @@ impl Compiler<'_> {
         Ok(Kind::Unplaced(pc).into())
     }
 
-    /// A name or parentheses, and the fields and calls after that.
+    /// Parses a name or parenthesized expression, and the field accesses and calls that follow it.
     pub fn suffixed(&mut self) -> SyntaxResult<OpenExpression> {
         let mut value = self.prefix()?;
         loop {
@@ -194,7 +194,7 @@ impl Compiler<'_> {
         Ok(self.evaluate(value))
     }
 
-    /// At `.`, `:` or `[`.
+    /// Parses a field access. The current token is `.`, `:` or `[`.
     pub fn index(&mut self, table: OpenExpression) -> SyntaxResult<OpenExpression> {
         let table = self.register(table)?;
         let key = if self.token == Char(b'[') {
@@ -290,7 +290,7 @@ impl Compiler<'_> {
         Ok(Kind::Register(table).into())
     }
 
-    /// Reads `name = value` or `[key] = value`, if one comes next.
+    /// Parses `name = value` or `[key] = value`, if one comes next.
     fn constructor_field(&mut self, table: u8) -> SyntaxResult<bool> {
         let key = if self.token == Char(b'[') {
             self.bracketed_key()?
@@ -346,7 +346,7 @@ impl Compiler<'_> {
     }
 }
 
-/// C Lua rounds the size of a constructor's array up to four significant bits. `#` shows that if there are holes.
+/// C Lua rounds a constructor's array size up to four significant bits. That is observable through `#` if the array has holes.
 fn rounded_size(items: u32) -> u32 {
     items.next_multiple_of(1 << items.max(1).ilog2().saturating_sub(3))
 }

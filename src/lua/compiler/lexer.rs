@@ -1,4 +1,4 @@
-//! Source to tokens. Names and strings become symbols: equal ones have the same number.
+//! The lexer. Names and strings are interned as symbols, so equal ones have the same number.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -28,7 +28,7 @@ macro_rules! tokens {
                 }
             }
 
-            /// None for those that have many spellings.
+            /// The token's text, or `None` for tokens without a fixed spelling.
             pub fn spelling(self) -> Option<Vec<u8>> {
                 match self {
                     $(Self::$name => Some($text.to_vec()),)*
@@ -138,7 +138,7 @@ impl<'a> LuaLexer<'a> {
         self.take(self.rest.iter().take_while(|byte| is_wanted(**byte)).count())
     }
 
-    /// Skips the end of a line, if one comes next.
+    /// Skips a line break, if one comes next.
     fn newline(&mut self) -> bool {
         let ([b'\n', b'\r', rest @ ..] | [b'\r', b'\n', rest @ ..] | [b'\n' | b'\r', rest @ ..]) = self.rest else {
             return false;
@@ -167,7 +167,7 @@ impl<'a> LuaLexer<'a> {
         parse_number(&self.text).map(LuaToken::Number).ok_or_else(|| self.error_in_text("malformed number"))
     }
 
-    /// Takes a bracket and the `=` after it. Returns how many those are, if the same bracket follows.
+    /// Consumes a bracket and any `=` signs after it. Returns their count if the same bracket follows.
     fn bracket(&mut self) -> Option<usize> {
         let bracket = self.take(1);
         let level = self.take_while(|byte| byte == b'=').len();
@@ -180,7 +180,7 @@ impl<'a> LuaLexer<'a> {
         Ok(self.string_within(level + 2))
     }
 
-    /// Lua 5.1 refuses `[[` within `[[...]]`. Redis takes it since its fix of CVE-2025-46819.
+    /// Lua 5.1 rejects `[[` within `[[...]]`. Redis has accepted it since its fix for CVE-2025-46819.
     fn long_text(&mut self, level: usize, unfinished: &str) -> SyntaxResult<()> {
         self.take(1);
         self.newline();

@@ -1,7 +1,7 @@
-//! Source to bytecode, in one pass and in linear time.
+//! Compiles source to bytecode, in one pass and in linear time.
 //!
-//! There is no syntax tree: a long chain of operators would make a deep one, and recursion over it could overflow the stack.
-//! Registers are given out as C Lua does it, so the same programs are too complex, and errors name the same lines and variables.
+//! There is no syntax tree: a long chain of operators would produce a deep one, and recursing over it could overflow the stack.
+//! Registers are allocated as in C Lua, so the same programs are rejected as too complex, and errors name the same lines and variables.
 
 mod emit;
 mod expressions;
@@ -18,10 +18,10 @@ use super::bytecode::{Bytecode, Varargs};
 use lexer::{LuaLexer, LuaToken};
 use scopes::{OpenFunction, SymbolMeaning};
 
-/// Compiling is not interrupted, so its time needs a limit.
+/// Compilation cannot be interrupted, so this limit bounds its duration.
 pub const SOURCE_BYTES_MAX: usize = 2 << 20;
 
-/// C Lua's text, with the chunk's name and the line. It quotes the source, which need not be UTF-8.
+/// The message that C Lua would give, with the chunk name and line. It quotes the source, which need not be UTF-8.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SyntaxError(pub Vec<u8>);
 
@@ -35,12 +35,12 @@ impl fmt::Display for SyntaxError {
 
 impl std::error::Error for SyntaxError {}
 
-/// `name` is a chunk's name as Lua has them: `@user_script` is `user_script` in errors.
+/// Compiles a chunk. `name` follows Lua's convention: `@user_script` appears as `user_script` in errors.
 pub fn compile(source: &[u8], name: &str) -> Result<Arc<Bytecode>, SyntaxError> {
     compile_nested(source, name.as_bytes(), 0)
 }
 
-/// For a caller that has used `depth` levels of the native stack already.
+/// Like `compile`, for a caller that has already used `depth` levels of the native stack.
 pub(super) fn compile_nested(source: &[u8], name: &[u8], depth: usize) -> SyntaxResult<Arc<Bytecode>> {
     let mut compiler = Compiler {
         lexer: LuaLexer::new(source, name),
@@ -69,15 +69,15 @@ struct Compiler<'a> {
     lexer: LuaLexer<'a>,
     token: LuaToken,
     ahead: Option<LuaToken>,
-    /// Of the token before `token`. New instructions get it.
+    /// The line of the token before `token`. New instructions are attributed to it.
     last_line: u32,
     depth: usize,
     function: OpenFunction,
-    /// The outermost first.
+    /// Outermost first.
     enclosing: Vec<OpenFunction>,
-    /// By symbol.
+    /// Indexed by symbol.
     meanings: Vec<SymbolMeaning>,
-    /// The constants that are numbers, by their bits.
+    /// The indexes of numeric constants, keyed by their bits.
     numbers: HashMap<u64, u32>,
     output: Bytecode,
 }
@@ -117,13 +117,13 @@ impl Compiler<'_> {
         Err(self.lexer.error_near(message, self.token))
     }
 
-    /// `line` is where the function starts that has too many of `what`.
+    /// The error for a function, starting at `line`, that has too many of `what`.
     fn over_limit(&self, line: u32, limit: usize, what: &str) -> SyntaxError {
         let function = if line == 0 { "main function".to_owned() } else { format!("function at line {line}") };
         self.lexer.error(&format!("{function} has more than {limit} {what}"))
     }
 
-    /// Every recursion of the parser comes through here.
+    /// Enforces the nesting limit. Every recursion of the parser passes through here.
     fn descend(&mut self) -> SyntaxResult<()> {
         self.depth += 1;
         if self.depth > NESTING_MAX { Err(self.lexer.error("chunk has too many syntax levels")) } else { Ok(()) }

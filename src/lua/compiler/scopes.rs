@@ -1,4 +1,4 @@
-//! Which variable a name stands for. Each symbol knows that at all times, so no lookup searches.
+//! Name resolution. Each symbol always records its current binding, so a lookup never searches.
 
 use super::emit::{ExpressionKind, JumpList};
 use super::{Compiler, SyntaxResult};
@@ -7,17 +7,17 @@ use crate::lua::bytecode::{LocalVariable, Opcode, Prototype, VariableHome};
 const LOCALS_MAX: usize = 200;
 const UPVALUES_MAX: usize = 60;
 
-/// A function whose end has not been read yet.
+/// A function that is still being parsed.
 #[derive(Default)]
 pub struct OpenFunction {
     pub prototype: Prototype,
-    /// 0 for the chunk.
+    /// The line where it starts, or 0 for the chunk.
     pub line: u32,
     pub free_register: u8,
     pub loops: Vec<OpenLoop>,
-    /// Those in scope, by register.
+    /// The locals in scope, indexed by register.
     locals: Vec<Local>,
-    /// What the names of its upvalues meant before.
+    /// The previous bindings of its upvalues' names.
     captured: Vec<(u32, Binding)>,
 }
 
@@ -32,7 +32,7 @@ pub struct SymbolMeaning {
     binding: Option<Binding>,
 }
 
-/// The innermost function that has a variable, by how many enclose it, and where it has it.
+/// The nesting level of the innermost function that has a variable, and where that function stores it.
 #[derive(Clone, Copy)]
 struct Binding {
     level: usize,
@@ -42,7 +42,7 @@ struct Binding {
 struct Local {
     symbol: u32,
     shadowed: Option<Binding>,
-    /// Its place in the prototype's `locals`.
+    /// Its index in the prototype's `locals`.
     declaration: usize,
     is_captured: bool,
 }
@@ -108,7 +108,7 @@ impl Compiler<'_> {
         self.function.free_register = first;
     }
 
-    /// A local of an enclosing function becomes an upvalue of all functions from there to here.
+    /// Resolves a name. A local of an enclosing function becomes an upvalue of every function in between, and of this one.
     pub fn variable(&mut self, symbol: u32) -> SyntaxResult<ExpressionKind> {
         let Some(mut binding) = self.meaning(symbol).binding else {
             return Ok(ExpressionKind::Global(self.string_constant(symbol)));
@@ -137,7 +137,7 @@ impl Compiler<'_> {
         self.enclosing.push(std::mem::replace(&mut self.function, OpenFunction { line, ..OpenFunction::default() }));
     }
 
-    /// Returns the number of its prototype.
+    /// Finishes the current function, and returns the index of its prototype.
     pub fn close_function(&mut self) -> u32 {
         self.emit(Opcode::Return, 0, 0, 0);
         self.leave_scope(0);

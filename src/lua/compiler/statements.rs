@@ -1,4 +1,4 @@
-//! The grammar of statements. Between two of them no temporary register is in use.
+//! Parses statements. No temporary register is in use between two statements.
 
 use super::emit::{ExpressionKind as Kind, JumpList, OpenExpression};
 use super::lexer::LuaToken::{self, Char};
@@ -52,7 +52,7 @@ impl Compiler<'_> {
         Ok(())
     }
 
-    /// Returns the jumps that are taken if it does not hold.
+    /// Parses a condition, and returns the jumps that are taken if it is false.
     fn condition(&mut self) -> SyntaxResult<JumpList> {
         let value = self.expression()?;
         self.jump_if(value, false)
@@ -115,7 +115,7 @@ impl Compiler<'_> {
         self.statements()?;
         self.expect_closing(LuaToken::Until, LuaToken::Repeat, line)?;
         let mut again = self.condition()?;
-        // The condition sees the body's locals, so both ways out of it have to close them.
+        // The condition can see the body's locals, so both of its exits must close them.
         if self.is_captured_from(first) {
             self.leave_loop()?;
             self.patch_here(again);
@@ -165,7 +165,7 @@ impl Compiler<'_> {
         self.push(step).map(|_| ())
     }
 
-    /// Returns the line of its expressions.
+    /// Parses the rest of a `for ... in` header. Returns the line of its expressions.
     fn iterator(&mut self, names: &mut Vec<u32>) -> SyntaxResult<u32> {
         while self.accept(Char(b','))? {
             self.declare_next(names)?;
@@ -174,7 +174,7 @@ impl Compiler<'_> {
         let line = self.lexer.line;
         let (last, count) = self.expressions()?;
         self.adjust(last, count, 3)?;
-        // The call is made with copies of the three.
+        // The iterator call needs copies of the three control values.
         self.reserve(3).map(|_| line)
     }
 
@@ -289,7 +289,7 @@ impl Compiler<'_> {
         earlier.iter().rev().try_for_each(|target| self.store(*target, topmost(self)))
     }
 
-    /// In `t[i], i = ...` the local is assigned first. The targets before it get a copy of what it was.
+    /// In `t[i], i = ...` the local is assigned first. So earlier targets that use it get a copy of its old value.
     fn keep_old_value(&mut self, local: u8, targets: &mut [Kind]) -> SyntaxResult<()> {
         let (copy, mut is_needed) = (self.function.free_register, false);
         for target in targets {

@@ -1,21 +1,21 @@
-//! How functions of libraries take their arguments and give their results. Positions start at 1, as in the errors.
+//! Helpers with which library functions read their arguments and return results. Positions start at 1, as in error messages.
 
 use crate::lua::meter::{MemoryArea, price};
 use crate::lua::numbers::to_signed;
 use crate::lua::strings::before_nul;
 use crate::lua::{Lua, LuaResult, LuaString, LuaTable, LuaValue, Raised};
 
-/// C Lua lets a native function have so many arguments and results together.
+/// C Lua's limit on the total number of arguments and results of a native function.
 pub const NATIVE_VALUES_MAX: usize = 8000;
 
-/// A string in the making. It counts as memory of the run as far as it has been paid for.
+/// A string under construction. The part that has been charged for counts towards the run's memory.
 pub struct StringBuilder {
     pub bytes: Vec<u8>,
     paid: usize,
 }
 
 impl Lua {
-    /// Nil if there is none.
+    /// The argument at `position`, or nil if it is missing.
     #[inline]
     pub(super) fn argument(&self, position: usize) -> LuaValue {
         self.arguments().get(position - 1).copied().unwrap_or_default()
@@ -87,7 +87,7 @@ impl Lua {
         }
     }
 
-    /// Which of the words the argument is.
+    /// The index of the argument in `words`.
     pub(super) fn choice_at(&mut self, position: usize, words: &[&str]) -> LuaResult<usize> {
         let given = self.c_string_at(position)?;
         let found = words.iter().position(|word| word.as_bytes() == self.bytes(given));
@@ -103,7 +103,7 @@ impl Lua {
         if self.argument(position).is_nil() { Ok(None) } else { take(self, position).map(Some) }
     }
 
-    /// Whether so many more values may be pushed.
+    /// Whether this many more values may be pushed.
     pub(super) fn has_room(&self, values: usize) -> bool {
         self.thread.top - self.argument_slots().start + values <= NATIVE_VALUES_MAX
     }
@@ -131,7 +131,7 @@ impl Lua {
         StringBuilder { bytes: std::mem::take(&mut self.scratch), paid: 0 }
     }
 
-    /// Pays for what has been written, and for `more` bytes that are about to be.
+    /// Charges for the bytes written so far, and for `more` bytes that are about to be written.
     #[inline]
     pub(super) fn pay(&mut self, out: &mut StringBuilder, more: usize) -> LuaResult<()> {
         let unpaid = (out.bytes.len() + more).saturating_sub(out.paid);
@@ -156,7 +156,7 @@ impl Lua {
         Ok(())
     }
 
-    /// Between double quotes, with each byte as `escape` writes it.
+    /// Appends a string in double quotes, passing each byte through `escape`.
     pub(super) fn append_quoted(
         &mut self,
         out: &mut StringBuilder,

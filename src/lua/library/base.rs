@@ -1,4 +1,4 @@
-//! The global functions, with Redis's `pcall` and its guard against globals that do not exist; and `os.clock`.
+//! The global functions, with Redis's `pcall` and its guard against undefined globals, and `os.clock`.
 
 use super::Functions;
 use crate::lua::LuaValue::{self, Nil};
@@ -11,7 +11,7 @@ use crate::lua::numbers::{skip_spaces, to_signed};
 use crate::lua::strings::before_nul;
 use crate::lua::{Lua, LuaFunction, LuaHost, LuaResult, LuaString, NESTING_MAX, Raised};
 
-/// What `os.clock` makes of steps.
+/// The rate at which `os.clock` converts steps to seconds.
 const STEPS_PER_SECOND: f64 = 50e6;
 
 pub const OS_FUNCTIONS: Functions =
@@ -81,14 +81,14 @@ fn error(lua: &mut Lua) -> LuaResult<usize> {
     raise_at(lua, lua.argument(1), level)
 }
 
-/// Raises a value. A text gets the place of the call that is `level` up.
+/// Raises a value as an error. A string is prefixed with the source location of the call `level` frames up.
 pub fn raise_at(lua: &mut Lua, value: LuaValue, level: i64) -> LuaResult<usize> {
     let Some(text) = lua.to_text(value)?.filter(|_| level > 0) else { return Err(lua.raise(value)) };
     let text = lua.bytes(text).to_vec();
     Err(lua.error_at(level as usize, &text))
 }
 
-/// Runs `attempt`, which uses the stack from `slot` on. Returns the value of its error, unless the run is over.
+/// Runs `attempt`, which uses the stack from `slot` up. Catches its error and returns the value, unless the run has been aborted.
 fn catch<T>(
     lua: &mut Lua,
     slot: usize,
@@ -105,7 +105,7 @@ fn catch<T>(
     }
 }
 
-/// Calls the first of the arguments with the `count` next ones. Pushes `true` and the results, and says how many those are.
+/// Calls the first argument with the next `count` arguments. Pushes `true` and the results, and returns how many values it pushed.
 fn call_protected(lua: &mut Lua, host: &mut dyn LuaHost, count: usize) -> LuaResult<Result<usize, LuaValue>> {
     lua.push(true)?;
     let (first, slot) = (lua.argument_slots().start, lua.thread.top);
@@ -121,7 +121,7 @@ fn pcall(lua: &mut Lua, host: &mut dyn LuaHost) -> LuaResult<usize> {
         Err(error) => error,
     };
     if let LuaValue::Table(_) = error {
-        // Errors of commands are tables since Redis 7, and older scripts expect their text.
+        // Command errors have been tables since Redis 7, but older scripts expect a string.
         let key = lua.string(b"err")?;
         let text = lua.index(host, error, key, None)?;
         return if text.is_text() {
@@ -133,7 +133,7 @@ fn pcall(lua: &mut Lua, host: &mut dyn LuaHost) -> LuaResult<usize> {
     lua.give_all(&[false.into(), error])
 }
 
-/// The handler runs when the stack has been unwound: without `debug` it has no use for it.
+/// The handler runs after the stack has been unwound. Without the `debug` library, it could not inspect the stack anyway.
 fn xpcall(lua: &mut Lua, host: &mut dyn LuaHost) -> LuaResult<usize> {
     let handler = lua.any_at(2)?;
     let mut error = match call_protected(lua, host, 0)? {
@@ -142,7 +142,7 @@ fn xpcall(lua: &mut Lua, host: &mut dyn LuaHost) -> LuaResult<usize> {
     };
     lua.push(false)?;
     if let LuaValue::Function(_) = handler {
-        // It handles its own errors too.
+        // The handler is also called for its own errors.
         for _ in lua.depth..NESTING_MAX {
             match catch(lua, lua.thread.top, |lua| lua.call_value(host, handler, &[error]))? {
                 Ok(result) => return lua.push(result).map(|()| 2),
@@ -153,7 +153,7 @@ fn xpcall(lua: &mut Lua, host: &mut dyn LuaHost) -> LuaResult<usize> {
     lua.give_bytes(b"error in error handling").map(|_| 2)
 }
 
-/// There is no collector. The answers are those of one that has its defaults and nothing to do.
+/// There is no garbage collector. The results imitate an idle collector with default settings.
 fn collectgarbage(lua: &mut Lua) -> LuaResult<usize> {
     const OPTIONS: [&str; 7] = ["collect", "stop", "restart", "count", "step", "setpause", "setstepmul"];
     let option = lua.optional(1, |lua, position| lua.choice_at(position, &OPTIONS))?.unwrap_or(0);
@@ -166,7 +166,7 @@ fn collectgarbage(lua: &mut Lua) -> LuaResult<usize> {
     }
 }
 
-/// The first argument if it is a function, or else the function that is so many calls up.
+/// The first argument if it is a function. Otherwise it is a stack level, and the function at that level is returned.
 fn function_or_level(lua: &mut Lua, default: Option<i64>) -> LuaResult<LuaFunction> {
     let level = match (lua.argument(1), default) {
         (LuaValue::Function(function), _) => return Ok(function),
@@ -236,7 +236,7 @@ fn next(lua: &mut Lua) -> LuaResult<usize> {
     }
 }
 
-/// As `ipairs` counts.
+/// The next index, computed as `ipairs` does.
 #[inline]
 pub fn index_after(index: f64) -> LuaValue {
     LuaValue::Number((to_signed(index) as i32).wrapping_add(1).into())
@@ -328,7 +328,7 @@ fn tonumber(lua: &mut Lua) -> LuaResult<usize> {
     lua.give(number.map_or(Nil, LuaValue::Number))
 }
 
-/// `strtoul` of a whole text.
+/// Parses a whole string like `strtoul`.
 fn parse_unsigned(text: &[u8], radix: u32) -> Option<u64> {
     let text = skip_spaces(text);
     let digits = match &text[usize::from(matches!(text, [b'+' | b'-', ..]))..] {

@@ -1,11 +1,11 @@
-//! `bit`, as LuaBitOp has it: numbers are rounded and taken modulo 2^32, and results have a sign.
+//! `bit`, compatible with LuaBitOp: numbers are rounded and reduced modulo 2^32, and results are signed.
 
 use super::Functions;
 use crate::lua::machine::NativeCode::Leaf;
 use crate::lua::numbers::double_bits;
 use crate::lua::{Lua, LuaResult};
 
-/// A sum with this has the rounded integer in its lowest bits.
+/// Adding this to a number leaves the rounded integer in the low bits of the sum.
 const ROUNDER: f64 = (3u64 << 51) as f64;
 
 pub const FUNCTIONS: Functions = &[

@@ -1,4 +1,4 @@
-//! `coroutine`. As in Lua 5.1, none yields from within `pcall`, a metamethod or an iterator.
+//! `coroutine`. As in Lua 5.1, a coroutine cannot yield from within `pcall`, a metamethod or an iterator.
 
 use super::Functions;
 use super::base::raise_at;
@@ -32,7 +32,7 @@ fn create(lua: &mut Lua) -> LuaResult<LuaThread> {
     lua.meter.spend(price::ALLOCATION);
     lua.meter.allocate(size::THREAD)?;
     if lua.threads.is_empty() {
-        // The place in which the main one waits.
+        // Reserve the entry that holds the main coroutine while it is not running.
         lua.threads.push(Coroutine::default());
     }
     let id = LuaThread(lua.threads.len() as u32);
@@ -49,7 +49,7 @@ fn status(lua: &Lua, thread: LuaThread) -> &'static str {
     }
 }
 
-/// Passes all but the first `skipped` arguments on. Returns how many results it has pushed, or the value of an error.
+/// Resumes `thread` with all but the first `skipped` arguments. Returns the number of results pushed, or the error value.
 fn try_resume(
     lua: &mut Lua,
     host: &mut dyn LuaHost,

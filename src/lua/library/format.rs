@@ -7,7 +7,7 @@ use crate::lua::strings::before_nul;
 use crate::lua::{Lua, LuaResult, numbers};
 
 const CONVERSION_STEPS: usize = 4;
-/// C Lua copies a string of this length itself, zero bytes and all. Shorter ones go through `printf`.
+/// C Lua copies strings of at least this length verbatim, including zero bytes. Shorter ones go through `printf`.
 const VERBATIM_BYTES_MIN: usize = 100;
 
 #[derive(Default)]
@@ -15,7 +15,7 @@ struct Conversion {
     is_left_aligned: bool,
     pads_with_zeros: bool,
     is_alternate: bool,
-    /// What stands before a number that has no minus.
+    /// The prefix for a non-negative number.
     plus: &'static [u8],
     width: usize,
     precision: Option<usize>,
@@ -79,7 +79,7 @@ impl Conversion {
     fn write(&self, lua: &mut Lua, position: usize, out: &mut StringBuilder) -> LuaResult<()> {
         lua.meter.spend(CONVERSION_STEPS);
         let start = out.bytes.len();
-        // Where zeros go, if this conversion may be padded with them.
+        // Where to insert zero padding, if this conversion allows it.
         let mut zeros_at = None;
         match self.letter {
             b'd' | b'i' | b'o' | b'u' | b'x' | b'X' => {

@@ -1,4 +1,4 @@
-//! `cjson`: its settings, and `encode`. Settings end with the run; in Redis they stay, and change other scripts' results.
+//! `cjson` settings and `cjson.encode`. Settings last only for one run. In Redis they persist, and affect other scripts' results.
 
 use std::ops::RangeInclusive;
 
@@ -29,7 +29,7 @@ const FUNCTIONS: Functions = &[
     ("new", Leaf(|lua| instance(lua).and_then(|table| lua.give(table)))),
 ];
 
-/// A switch is the number of its word: 0 for off, 1 for on.
+/// A switch is stored as the index of its keyword: 0 for off, 1 for on.
 #[derive(Clone, Copy)]
 pub struct JsonSettings {
     sparse_as_object: usize,
@@ -38,7 +38,7 @@ pub struct JsonSettings {
     encode_depth: usize,
     pub decode_depth: usize,
     precision: usize,
-    /// Has no effect that a script could see.
+    /// Has no effect that a script can observe.
     keep_buffer: usize,
     encode_invalid: usize,
     pub decode_invalid: usize,
@@ -57,7 +57,7 @@ impl JsonSettings {
         decode_invalid: 1,
     };
 
-    /// Those of the `encode` or `decode` that is being called.
+    /// The settings for the current call of `encode` or `decode`.
     pub fn of_call(lua: &mut Lua) -> LuaResult<Self> {
         lua.require(lua.arguments().len() == 1, 1, "expected 1 argument")?;
         lua.meter.spend(price::ALLOCATION);
@@ -70,7 +70,7 @@ enum Setting {
     Switch(fn(&mut JsonSettings) -> &mut usize, &'static [&'static str]),
 }
 
-/// The library with settings of its own.
+/// Creates an instance of the library with its own settings.
 pub fn instance(lua: &mut Lua) -> LuaResult<LuaTable> {
     lua.meter.allocate(size::TABLE)?;
     let table = lua.table(0, 0)?;
@@ -86,7 +86,7 @@ fn encode_sparse_array(lua: &mut Lua) -> LuaResult<usize> {
     configure(lua, &[Switch(|all| &mut all.sparse_as_object, OFF_ON), ratio, safe])
 }
 
-/// Changes the settings for which there are arguments, and gives the values of all.
+/// Updates the settings that have an argument, and returns all their values.
 fn configure(lua: &mut Lua, settings: &[Setting]) -> LuaResult<usize> {
     lua.require(lua.arguments().len() <= settings.len(), settings.len() + 1, "found too many arguments")?;
     let instance = lua.native_state();
@@ -131,13 +131,13 @@ struct Encoder<'a> {
 
 struct OpenTable {
     table: LuaTable,
-    /// None for an object.
+    /// `None` for an object.
     array_len: Option<usize>,
     position: usize,
 }
 
 impl Encoder<'_> {
-    /// Of a table only the opening bracket.
+    /// Writes a value. For a table, writes only the opening bracket.
     fn value(&mut self, value: LuaValue) -> LuaResult<()> {
         self.lua.pay(&mut self.out, 0)?;
         let text: &[u8] = match value {
@@ -170,7 +170,7 @@ impl Encoder<'_> {
         Ok(())
     }
 
-    /// Writes all that comes before the next value: closing brackets, a comma, a key.
+    /// Writes everything that precedes the next value: closing brackets, a comma, a key.
     fn next_value(&mut self) -> LuaResult<Option<LuaValue>> {
         while let Some(OpenTable { table, array_len, position }) = self.open.last_mut() {
             let is_first = *position == 0;

@@ -1,4 +1,4 @@
-//! `cjson.decode`. It takes what Lua CJSON takes, which is more than JSON: any bytes in strings, and the numbers of `strtod`.
+//! `cjson.decode`. Like Lua CJSON, it accepts more than JSON: any bytes in strings, and any number that `strtod` parses.
 //!
 //! A string without escapes shares the bytes of the document.
 
@@ -20,9 +20,9 @@ struct Decoder<'a> {
     settings: JsonSettings,
     document: LuaString,
     at: usize,
-    /// Where the last token starts, or where it is wrong.
+    /// The offset of the last token, or of the error in it.
     token_at: usize,
-    /// The tables that are not closed yet, each with the key of its next value: a number in an array.
+    /// The tables that are still open, each with the key for its next value (a number, in an array).
     open: Vec<(LuaTable, LuaValue)>,
 }
 
@@ -60,7 +60,7 @@ impl Decoder<'_> {
         }
     }
 
-    /// Opens tables until it comes to a complete value.
+    /// Opens nested tables until it reaches a complete value.
     fn descend(&mut self) -> LuaResult<LuaValue> {
         let mut token = self.token()?;
         loop {
@@ -86,7 +86,7 @@ impl Decoder<'_> {
         }
     }
 
-    /// With the colon after it.
+    /// Parses an object key and the colon after it.
     fn key(&mut self, token: Token) -> LuaResult<LuaValue> {
         let Token::Scalar(key @ LuaValue::String(_)) = token else {
             return Err(self.unexpected("object key string", token));
@@ -135,7 +135,7 @@ impl Decoder<'_> {
         (Token::Scalar(number.into()), len)
     }
 
-    /// Passes over bytes of a string that stand for themselves.
+    /// Skips the literal (unescaped) bytes of a string, and returns their range.
     fn plain(&mut self) -> std::ops::Range<usize> {
         let start = self.at;
         self.at += self.rest().iter().take_while(|byte| !matches!(byte, b'"' | b'\\' | 0)).count();
@@ -199,7 +199,7 @@ impl Decoder<'_> {
     }
 }
 
-/// Of `\uXXXX`.
+/// Parses a `\uXXXX` escape.
 fn code_unit(escape: &[u8]) -> Option<u16> {
     escape
         .strip_prefix(b"\\u")?

@@ -1,4 +1,4 @@
-//! `math`. What IEEE 754 does not define to the last bit comes from the crate `libm`, never from the system.
+//! `math`. Functions that IEEE 754 does not specify exactly come from the `libm` crate, never from the system, to keep them deterministic.
 
 use super::Functions;
 use crate::lua::machine::NativeCode::Leaf;
@@ -47,7 +47,7 @@ impl Rand48 {
         Self(u64::from(seed as u32) << 16 | 0x330e)
     }
 
-    /// At least 0, and less than 1.
+    /// The next random number, at least 0 and less than 1.
     fn fraction(&mut self) -> f64 {
         self.0 = self.0.wrapping_mul(0x5_deec_e66d).wrapping_add(11) & ((1 << 48) - 1);
         f64::from((self.0 >> 17) as i32 % i32::MAX) / f64::from(i32::MAX)
@@ -64,7 +64,7 @@ fn transcendental(lua: &mut Lua, function: fn(f64) -> f64) -> LuaResult<usize> {
 }
 
 fn of_two(lua: &mut Lua, function: fn(f64, f64) -> f64) -> LuaResult<usize> {
-    // C leaves open which argument is checked first. Builds for x86-64 begin with the last.
+    // C leaves the order of the argument checks unspecified. Builds for x86-64 check the last argument first.
     let second = lua.number_at(2)?;
     lua.meter.spend(price::TRANSCENDENTAL);
     exact(lua, |first| function(first, second))

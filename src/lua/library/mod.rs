@@ -1,6 +1,6 @@
-//! The libraries that Redis gives scripts. They are made once and are read-only, so a run starts without copying them.
+//! The libraries that Redis provides to scripts. They are built once and are read-only, so a run starts without copying them.
 //!
-//! Every loop in them charges steps, and none recurses as deep as its input nests.
+//! Every loop in them charges steps, and no function's recursion depth grows with the nesting of its input.
 
 mod arguments;
 mod base;
@@ -34,9 +34,9 @@ pub struct LibraryState {
     /// The iterators of `pairs` and `ipairs`.
     pub next_pair: LuaFunction,
     pub next_item: LuaFunction,
-    // The rest belongs to a run.
+    // The remaining fields are per run.
     random: math::Rand48,
-    /// Of `cjson`, and of each result of `cjson.new`.
+    /// The settings of `cjson`, and of each instance from `cjson.new`.
     json: Vec<json::JsonSettings>,
     searches: Vec<search::OpenSearch>,
 }
@@ -104,7 +104,7 @@ impl Lua {
         self.function(Callable::Native { code, state: state as u32 }).map(|function| LuaFunction(function.identity()))
     }
 
-    /// What the function that is being called was made with.
+    /// The `state` that the running native function was created with.
     fn native_state(&self) -> usize {
         match self.functions[self.thread.frame.function.0 as usize] {
             Callable::Native { state, .. } => state as usize,

@@ -1,4 +1,4 @@
-//! `cmsgpack`: MessagePack without the kinds bin and ext, as Redis has it. Unpacked strings share the bytes of the input.
+//! `cmsgpack`: MessagePack without the bin and ext types, as in Redis. Unpacked strings share the bytes of the input.
 
 use std::ops::Range;
 
@@ -9,7 +9,7 @@ use crate::lua::meter::{MemoryArea, price};
 use crate::lua::numbers::{double_bits, single_bits, to_signed};
 use crate::lua::{Lua, LuaResult, LuaString, LuaTable, LuaValue};
 
-/// A table below so many others is packed as nil. That ends cycles.
+/// Tables nested deeper than this are packed as nil, which terminates cycles.
 const PACKED_DEPTH_MAX: usize = 16;
 
 pub const FUNCTIONS: Functions = &[
@@ -107,7 +107,7 @@ fn unpack_limit(lua: &mut Lua) -> LuaResult<usize> {
     unpack(lua, limit, offset)
 }
 
-/// With neither limit nor offset gives all values. Otherwise the offset of the rest comes first, -1 if there is none.
+/// Without a limit or offset, returns all values. Otherwise the first result is the offset of the remaining input, or -1 at the end.
 fn unpack(lua: &mut Lua, limit: i64, offset: Option<i64>) -> LuaResult<usize> {
     let (input, offset) = (lua.string_at(1)?, offset.unwrap_or(0));
     let (len, shown) = (input.len(), offset as i32);
@@ -144,7 +144,7 @@ struct OpenTable {
     is_map: bool,
     len: u64,
     filled: u64,
-    /// Of a map, while its value is being read.
+    /// The key of a map entry whose value is being read.
     key: Option<LuaValue>,
 }
 
@@ -167,7 +167,7 @@ impl Unpacker<'_> {
         }
     }
 
-    /// None if it has opened a table.
+    /// Reads one element. Returns `None` if it opens a table.
     fn element(&mut self) -> LuaResult<Option<LuaValue>> {
         self.lua.meter.charge(2)?;
         let tag = self.integer(1)? as u8;
@@ -183,7 +183,7 @@ impl Unpacker<'_> {
             0xc2 | 0xc3 => (tag == 0xc3).into(),
             0xca => f64::from(f32::from_bits(self.integer(4)? as u32)).into(),
             0xcb => f64::from_bits(self.integer(8)?).into(),
-            // From 2^63 on Redis takes an unsigned integer for a negative one.
+            // Redis reads unsigned integers from 2^63 up as negative.
             0xcc..=0xcf => (self.integer(1 << (tag - 0xcc))? as i64 as f64).into(),
             0xd0..=0xd3 => {
                 let bytes = 1 << (tag - 0xd0);

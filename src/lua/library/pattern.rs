@@ -1,6 +1,6 @@
-//! Lua's patterns, by backtracking. That can take exponential time, so every try costs a step.
+//! Lua pattern matching by backtracking. That can take exponential time, so every attempt costs a step.
 //!
-//! A pattern is read while it is matched: as in C Lua, a mistake in it shows only if the match gets there.
+//! A pattern is parsed during matching. As in C Lua, an error in it is reported only if the match reaches it.
 
 use std::ops::Range;
 
@@ -8,10 +8,10 @@ use crate::lua::meter::{StepMeter, price};
 use crate::lua::strings::is_space;
 
 const CAPTURES_MAX: usize = 32;
-/// Of captures and repetitions that can still be taken back. Lua 5.2 has the same limit; 5.1 overflows its stack.
+/// The maximum backtracking depth of captures and repetitions. Lua 5.2 has the same limit, and 5.1 overflows its stack.
 const DEPTH_MAX: usize = 200;
 
-/// Fails with the text of an error.
+/// The error is the message to raise.
 type Attempt<T> = Result<T, &'static str>;
 
 #[derive(Clone, Copy, Default)]
@@ -49,13 +49,13 @@ impl PatternMatcher<'_> {
         Ok(false)
     }
 
-    /// The text is never seen: the run is over.
+    /// Charges steps. The error message is never shown, because the run is aborted.
     #[inline]
     fn charge(&self, steps: usize) -> Attempt<()> {
         self.meter.charge(steps).map_err(|_| "no steps left")
     }
 
-    /// Where the match of all of `pattern` at `at` ends.
+    /// Matches all of `pattern` at `at`, and returns the end of the match.
     fn rest(&mut self, mut at: usize, mut pattern: &[u8], depth: usize) -> Attempt<Option<usize>> {
         if depth > DEPTH_MAX {
             return Err("pattern too complex");
@@ -135,7 +135,7 @@ impl PatternMatcher<'_> {
         Err("invalid pattern capture")
     }
 
-    /// `%b`, `%f` or a capture again. Returns where it ends in the subject, and the pattern after it.
+    /// Matches `%b`, `%f` or a back-reference. Returns the end of the match in the subject, and the rest of the pattern.
     fn special<'p>(&self, kind: u8, at: usize, pattern: &'p [u8]) -> Attempt<(Option<usize>, &'p [u8])> {
         match (kind, pattern) {
             (b'b', [open, close, after @ ..]) => Ok((self.balanced(at, *open, *close), after)),
@@ -168,7 +168,7 @@ impl PatternMatcher<'_> {
         len.map(|len| at + len + 2)
     }
 
-    /// Takes from a pattern what stands for one byte: `a`, `.`, `%d` or `[set]`.
+    /// Splits off the leading single-byte class of a pattern: `a`, `.`, `%d` or `[set]`.
     #[inline]
     fn split_class<'p>(&self, pattern: &'p [u8]) -> Attempt<(&'p [u8], &'p [u8])> {
         match pattern {
@@ -207,7 +207,7 @@ impl PatternMatcher<'_> {
     }
 }
 
-/// `set` ends with its bracket.
+/// `set` includes its closing bracket.
 fn is_in_set(mut set: &[u8], byte: u8) -> bool {
     loop {
         let (is_in, len) = match *set {

@@ -7,13 +7,13 @@ use crate::lua::machine::NativeCode;
 use crate::lua::meter::{price, size};
 use crate::lua::{Lua, LuaHost, LuaResult, LuaString, LuaValue};
 
-/// The matches of a pattern in a subject, one after the other.
+/// Iterates over the matches of a pattern in a subject.
 #[derive(Clone, Copy)]
 pub struct OpenSearch {
     subject: LuaString,
     pattern: LuaString,
     is_anchored: bool,
-    /// Beyond the subject's end if there can be no more.
+    /// Where the next search starts. Past the subject's end if no more matches are possible.
     from: usize,
 }
 
@@ -23,7 +23,7 @@ impl OpenSearch {
         Ok(Self { subject, pattern, is_anchored: lua.bytes(pattern).starts_with(b"^"), from: 0 })
     }
 
-    /// With the third argument as its start.
+    /// A search that starts at the position in the third argument.
     fn with_start(lua: &mut Lua) -> LuaResult<Self> {
         let search = Self::of_arguments(lua)?;
         Ok(Self { from: span(search.subject, lua.optional(3, Lua::long_at)?.unwrap_or(1), -1).start, ..search })
@@ -39,7 +39,7 @@ impl OpenSearch {
         Ok(is_found)
     }
 
-    /// A pattern without captures has the whole match as its first.
+    /// Returns a capture. For a pattern without captures, the first one is the whole match.
     fn capture(&self, lua: &mut Lua, found: &PatternMatch, index: usize) -> LuaResult<LuaValue> {
         lua.meter.charge(1)?;
         match found.captures[..found.count].get(index) {
@@ -86,7 +86,7 @@ impl OpenSearch {
         Ok(())
     }
 
-    /// Appends what a table or a function has for a match.
+    /// Appends the replacement that a table or function provides for a match.
     fn substitute(
         &self,
         lua: &mut Lua,
@@ -130,7 +130,7 @@ pub fn find(lua: &mut Lua) -> LuaResult<usize> {
     Ok(lua.give_all(&ends)? + search.give_captures(lua, &found, 0)?)
 }
 
-/// By the first byte, so that the price is known: the time of a cleverer search depends on the input in ways that cannot be seen.
+/// Searches by the first byte, so that the cost is known. A smarter algorithm's time depends on the input in ways that cannot be metered.
 fn find_plain(lua: &Lua, subject: &[u8], needle: &[u8]) -> LuaResult<Option<usize>> {
     let Some(first) = needle.first() else { return Ok(Some(0)) };
     let mut found = None;

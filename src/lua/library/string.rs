@@ -1,4 +1,4 @@
-//! `string`: the table, and the functions that need neither patterns nor formats. Letters are those of ASCII.
+//! The `string` table, and its functions that need neither patterns nor formats. Only ASCII letters count as letters.
 
 use std::ops::Range;
 
@@ -59,7 +59,7 @@ fn changed(lua: &mut Lua, change: fn(&mut [u8])) -> LuaResult<usize> {
     lua.give_built(out)
 }
 
-/// Only the signature of C Lua's bytecode. Redis loads no dump, so the rest would be of no use.
+/// Returns only the signature of C Lua's bytecode. Redis never loads a dump, so the rest would be useless.
 fn dump(lua: &mut Lua) -> LuaResult<usize> {
     match lua.function_at(1)? {
         LuaValue::Function(function) if lua.closure(function).is_some() => lua.give_bytes(b"\x1bLuaQ"),

@@ -1,4 +1,4 @@
-//! `struct`: values to and from C's binary layouts. What is "native" is x86-64's on every processor.
+//! `struct`: packs and unpacks C binary layouts. "Native" always means x86-64, whatever the CPU.
 
 use super::Functions;
 use crate::lua::machine::NativeCode::Leaf;
@@ -10,7 +10,7 @@ const INTEGER_BYTES_MAX: usize = 32;
 
 pub const FUNCTIONS: Functions = &[("pack", Leaf(pack)), ("unpack", Leaf(unpack)), ("size", Leaf(size))];
 
-/// A format that is being read.
+/// The parser state of a format string.
 struct Layout {
     format: LuaString,
     at: usize,
@@ -20,7 +20,7 @@ struct Layout {
 
 struct Field {
     letter: u8,
-    /// Bytes before it.
+    /// Padding bytes before the field.
     padding: usize,
     size: usize,
 }
@@ -68,7 +68,7 @@ impl Layout {
         Ok(number.unwrap_or(default))
     }
 
-    /// A letter that stands for no data.
+    /// Handles a format character that consumes no data.
     fn control(&mut self, lua: &mut Lua, letter: u8) -> LuaResult<()> {
         match letter {
             b' ' => {}
@@ -107,7 +107,7 @@ impl Layout {
     }
 }
 
-/// In Redis a nil follows the arguments of `pack`, and the error says so.
+/// In Redis, a nil follows the arguments of `pack`, so the error reports a missing argument as nil.
 fn missing(lua: &mut Lua, position: usize, expected: &str) -> Raised {
     lua.bad_argument(position, format!("{expected} expected, got {}", lua.argument(position).type_name()))
 }

@@ -19,7 +19,7 @@ pub const FUNCTIONS: Functions = &[
 ];
 
 impl Lua {
-    /// `table[index]`, for a step.
+    /// Reads `table[index]`, at the cost of one step.
     #[inline]
     pub(super) fn element(&self, table: LuaTable, index: i64) -> LuaResult<LuaValue> {
         self.meter.charge(1)?;
@@ -29,7 +29,7 @@ impl Lua {
         })
     }
 
-    /// How many keys a table has, and the greatest, if all are positive integers of C.
+    /// The number of keys in a table and the largest key, if all keys are positive C integers.
     pub(super) fn count_indexes(&self, table: LuaTable) -> LuaResult<Option<(usize, usize)>> {
         let (mut position, mut count, mut greatest) = (0, 0, 0);
         while let Some((key, _)) = self.advance(table, &mut position)? {
@@ -146,7 +146,7 @@ fn shift(lua: &mut Lua, table: LuaTable, mut indexes: std::ops::Range<i64>, by: 
     Ok(())
 }
 
-/// Quicksort with the median of three. It makes the comparisons of C Lua, so that equal elements end in the same order.
+/// Median-of-three quicksort. It makes the same comparisons as C Lua, so that equal elements end up in the same order.
 fn sort(lua: &mut Lua, host: &mut dyn LuaHost) -> LuaResult<usize> {
     let ((table, len), order) = (list(lua)?, lua.optional(2, Lua::function_at)?);
     lua.meter.spend(price::ALLOCATION);
@@ -187,12 +187,12 @@ impl Sorter<'_> {
         self.lua.set_element(self.table, j, a)
     }
 
-    /// Returns whether they had to be swapped.
+    /// Orders two elements. Returns whether they were swapped.
     fn order_two(&mut self, low: i64, high: i64) -> LuaResult<bool> {
         if self.is_before(self.at(high)?, self.at(low)?)? { self.swap(low, high).map(|()| true) } else { Ok(false) }
     }
 
-    /// Orders the ends and the middle of a range. Returns whether it has more than those.
+    /// Orders the first, middle and last elements of a range. Returns whether the range has further elements.
     fn order_three(&mut self, low: i64, high: i64) -> LuaResult<bool> {
         if high > low {
             self.order_two(low, high)?;
@@ -203,7 +203,7 @@ impl Sorter<'_> {
         Ok(high - low > 2)
     }
 
-    /// Returns where the middle element has gone.
+    /// Partitions around the middle element, and returns its new index.
     fn partition(&mut self, low: i64, high: i64) -> LuaResult<i64> {
         let pivot = self.at((low + high) / 2)?;
         self.swap((low + high) / 2, high - 1)?;

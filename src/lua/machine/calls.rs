@@ -1,4 +1,4 @@
-//! The stack: calls and returns, closures and their upvalues, and the change from one coroutine to another.
+//! The stack: calls and returns, closures and their upvalues, and switching between coroutines.
 
 use std::ops::Range;
 
@@ -7,13 +7,13 @@ use crate::lua::bytecode::{ALL, Prototype, Varargs, VariableHome};
 use crate::lua::meter::{MemoryArea, price, size};
 use crate::lua::{Lua, LuaFunction, LuaHost, LuaResult, LuaThread, LuaValue, NESTING_MAX};
 
-/// Of one coroutine, as in C Lua.
+/// The call depth limit per coroutine, as in C Lua.
 const FRAMES_MAX: usize = 20_000;
 const STACK_GROWTH_VALUES: usize = 16;
 const STACK_GROWTH_FRAMES: usize = 4;
 
 impl Lua {
-    /// Of the native function that is being called.
+    /// The arguments of the running native function.
     #[inline]
     pub fn arguments(&self) -> &[LuaValue] {
         &self.thread.stack[self.argument_slots()]
@@ -56,7 +56,7 @@ impl Lua {
         Ok(())
     }
 
-    /// Calls from native code, or for a metamethod. Returns the first result.
+    /// Calls a function from native code, or as a metamethod. Returns the first result.
     pub(in crate::lua) fn call_value(
         &mut self,
         host: &mut dyn LuaHost,
@@ -75,7 +75,7 @@ impl Lua {
         Ok(self.thread.stack[slot])
     }
 
-    /// Calls what is at `slot` with the values up to `end`. The results are from `slot` up to the top then.
+    /// Calls the function at `slot` with the values up to `end`. The results are left between `slot` and the top.
     pub(in crate::lua) fn call_nested(
         &mut self,
         host: &mut dyn LuaHost,
@@ -97,7 +97,7 @@ impl Lua {
         result
     }
 
-    /// Returns true if a closure has got a frame and is yet to run. Native code has returned already.
+    /// Returns `true` if a closure got a frame and has yet to run. A native function has already returned.
     #[inline]
     pub(super) fn start_call(
         &mut self,
@@ -127,7 +127,7 @@ impl Lua {
         Ok(false)
     }
 
-    /// As `start_call`, but a closure takes the frame of its caller.
+    /// Like `start_call`, but a closure reuses its caller's frame.
     pub(super) fn start_tail_call(&mut self, host: &mut dyn LuaHost, slot: usize, end: usize) -> LuaResult<bool> {
         let (function, end) = self.callee(slot, end)?;
         let Some(closure) = self.closure(function) else { return self.start_call(host, slot, end, ALL) };
@@ -171,7 +171,7 @@ impl Lua {
         Ok(function)
     }
 
-    /// Turns the arguments of the new frame into registers. Those that are no parameters hold whatever was there.
+    /// Turns the new frame's arguments into registers. Registers other than parameters keep their previous contents.
     #[inline]
     fn enter(&mut self, closure: LuaClosure) -> LuaResult<()> {
         let Prototype { parameters, registers, varargs, .. } =
@@ -210,7 +210,7 @@ impl Lua {
         self.thread.frame = self.thread.callers.pop().unwrap_or_default();
     }
 
-    /// Copies `wanted` values, with nil for those that are missing. The top is behind them then.
+    /// Copies `wanted` values, padding with nil, and sets the top just after them.
     #[inline]
     pub(in crate::lua) fn move_values(&mut self, from: Range<usize>, to: usize, wanted: u16) {
         let wanted = if wanted == ALL { from.len() } else { wanted.into() };
@@ -227,7 +227,7 @@ impl Lua {
         self.thread.top = to + wanted;
     }
 
-    /// After an error: leaves so many calls, and the stack below `slot`.
+    /// Unwinds after an error, keeping `calls` frames and the stack below `slot`.
     pub(in crate::lua) fn unwind(&mut self, calls: usize, slot: usize) {
         self.close_upvalues(slot);
         if let Some(frame) = self.thread.callers.drain(calls..).next() {
@@ -259,7 +259,7 @@ impl Lua {
 
     fn open_upvalue(&mut self, slot: u32) -> LuaResult<u32> {
         let open = &mut self.thread.open_upvalues;
-        // Those of the present call are the last, and it has fewer than 256 registers.
+        // The current call's upvalues come last, and it has fewer than 256 registers.
         let first = open.len().saturating_sub(256);
         match open[first..].binary_search_by_key(&slot, |(slot, _)| *slot) {
             Ok(at) => Ok(open[first + at].1),
@@ -279,7 +279,7 @@ impl Lua {
         }
     }
 
-    /// Runs a suspended coroutine with the values at `arguments`. Pushes what it yields or returns, and says how many those are.
+    /// Resumes a coroutine with the values at `arguments`. Pushes the values that it yields or returns, and returns their count.
     pub(in crate::lua) fn resume(
         &mut self,
         host: &mut dyn LuaHost,
@@ -296,7 +296,7 @@ impl Lua {
         (self.thread.status, self.thread.depth) = (CoroutineStatus::Active, self.depth);
         let ended = self.fetch_values(resumer, arguments).and_then(|count| self.proceed(host, count));
         self.depth -= 1;
-        // A yield comes up as an error does. No native code is in between that could catch it.
+        // A yield propagates like an error. There is no native code in between that could catch it.
         let results = if self.thread.status == CoroutineStatus::Suspended {
             Ok(self.argument_slots())
         } else {
@@ -318,7 +318,7 @@ impl Lua {
         self.execute(host, 0)
     }
 
-    /// Returns the one that ran before.
+    /// Makes `thread` the running coroutine, and returns the previous one.
     fn switch_to(&mut self, thread: LuaThread) -> LuaThread {
         let before = self.thread.id;
         std::mem::swap(&mut self.thread, &mut self.threads[before.0 as usize]);

@@ -1,4 +1,4 @@
-//! Errors, with the places and names that C Lua gives them. Applications match on these texts.
+//! Runtime errors, with the same source locations and variable names as in C Lua. Applications match on these messages.
 
 use std::ops::Range;
 
@@ -8,14 +8,14 @@ use crate::lua::meter::price;
 use crate::lua::strings::before_nul;
 use crate::lua::{Lua, LuaValue, Raised};
 
-/// What is so many calls up from the present one.
+/// What is at a given level of the call stack.
 pub enum CallLevel {
     Frame(CallFrame),
     /// A call that a tail call has replaced.
     Replaced,
 }
 
-/// An instruction that is being carried out.
+/// An instruction that is being executed.
 struct Site<'a> {
     code: &'a Bytecode,
     prototype: &'a Prototype,
@@ -23,20 +23,20 @@ struct Site<'a> {
 }
 
 impl Lua {
-    /// An error with any value. `pcall` catches it.
+    /// Raises any value as an error that `pcall` can catch.
     pub fn raise(&mut self, value: LuaValue) -> Raised {
         self.meter.spend(price::ERROR);
         self.raised = value;
         Raised
     }
 
-    /// An error of a native function: the text, after the place from which it was called.
+    /// Raises an error from a native function. The message is prefixed with the caller's source location.
     #[cold]
     pub fn error(&mut self, text: impl AsRef<[u8]>) -> Raised {
         self.error_at(1, text.as_ref())
     }
 
-    /// An error of an instruction.
+    /// Raises an error from the current instruction.
     #[cold]
     pub(in crate::lua) fn fault(&mut self, text: impl AsRef<[u8]>) -> Raised {
         self.error_at(0, text.as_ref())
@@ -67,7 +67,7 @@ impl Lua {
         self.fault(text)
     }
 
-    /// The first argument has the position 1.
+    /// Raises a "bad argument" error. Positions start at 1.
     #[cold]
     pub(in crate::lua) fn bad_argument(&mut self, position: usize, why: impl AsRef<[u8]>) -> Raised {
         let called = self.site(1).and_then(|site| {
@@ -96,7 +96,7 @@ impl Lua {
         None
     }
 
-    /// Redis names the function that failed, or its caller if it is native.
+    /// The location that Redis reports: that of the function that failed, or of its caller if it is native.
     pub(in crate::lua) fn place_of_error(&self) -> Option<(String, i32)> {
         match self.site(0).or_else(|| self.site(1)) {
             Some(site) => Some((String::from_utf8_lossy(&site.code.name).into_owned(), site.line() as i32)),
@@ -111,7 +111,7 @@ impl Lua {
         Some(Site { code, prototype: &code.prototypes[closure.prototype as usize], pc: frame.pc.saturating_sub(1) })
     }
 
-    /// The kind and name of the variable whose value a register has.
+    /// The kind and name of the variable whose value is in a register.
     fn describe<'a>(&self, site: &Site<'a>, mut register: u16) -> Option<(&'static str, &'a [u8])> {
         while register < FIRST_CONSTANT {
             self.meter.charge((site.pc + site.prototype.locals.len()) / price::VALUES_PER_STEP).ok()?;
@@ -150,7 +150,7 @@ impl<'a> Site<'a> {
         }
     }
 
-    /// The instruction that wrote a register last, on the way here that takes every jump forward.
+    /// The last instruction that wrote a register, on the path to this one that takes every forward jump.
     fn last_write(&self, register: u16) -> Option<Instruction> {
         use Opcode::*;
         let (mut pc, mut last) = (0, None);

@@ -1,4 +1,4 @@
-//! The outer loop: calls and returns, and the instructions that allocate, use metamethods or fail.
+//! The outer interpreter loop (slow path): calls, returns, and instructions that allocate, use metamethods or fail.
 
 use std::rc::Rc;
 
@@ -119,7 +119,7 @@ impl Lua {
         Ok(())
     }
 
-    /// A turn of `for ... in`. The iterators of `pairs` and `ipairs` need no call.
+    /// One iteration of `for ... in`. The iterators of `pairs` and `ipairs` are handled without a call.
     #[inline(never)]
     fn iterate(&mut self, host: &mut dyn LuaHost, instruction: &Instruction, slot: usize) -> LuaResult<()> {
         if instruction.c > 2 || !self.iterate_over_table(slot) {

@@ -1,7 +1,7 @@
-//! The register machine: what functions, calls and coroutines are made of, and the code that runs them.
+//! The register-based virtual machine: the data structures for functions, calls and coroutines, and the interpreter.
 //!
-//! A call from Lua to Lua takes no native stack. Native code that calls back does, and counts towards `NESTING_MAX`.
-//! An error leaves the frames as they are. Who catches it unwinds them.
+//! A call from Lua to Lua uses no native stack. Native code that calls back into Lua does, and counts towards `NESTING_MAX`.
+//! An error leaves the frames in place, and the code that catches it unwinds them.
 
 mod calls;
 mod errors;
@@ -16,7 +16,7 @@ use super::{Bytecode, Lua, LuaFunction, LuaHost, LuaResult, LuaTable, LuaThread,
 pub use errors::CallLevel;
 pub use operators::{METAMETHOD_NAMES, Metamethod};
 
-/// Code with its constants as values of this run.
+/// Bytecode, with its constants loaded as values of this run.
 pub struct LoadedChunk {
     pub code: Arc<Bytecode>,
     pub constants: Vec<LuaValue>,
@@ -25,7 +25,7 @@ pub struct LoadedChunk {
 #[derive(Clone, Copy)]
 pub enum Callable {
     Closure(LuaClosure),
-    /// The code knows what its `state` is the number of.
+    /// `state` is an index whose meaning depends on `code`.
     Native {
         code: NativeCode,
         state: u32,
@@ -36,12 +36,12 @@ pub enum Callable {
 pub struct LuaClosure {
     pub chunk: u32,
     pub prototype: u32,
-    /// Where its row of captures starts.
+    /// The index of its first entry in `captures`.
     pub captures: u32,
     pub environment: Option<LuaTable>,
 }
 
-/// A function of a library pushes its results and returns how many they are.
+/// A library function pushes its results, and returns their count.
 #[derive(Clone, Copy)]
 pub enum NativeCode {
     Leaf(fn(&mut Lua) -> LuaResult<usize>),
@@ -64,7 +64,7 @@ pub enum Upvalue {
 #[derive(Clone, Copy, Default)]
 pub struct CallFrame {
     pub function: LuaFunction,
-    /// Where on the stack the function was, and its results will be.
+    /// The stack slot of the function, where its results will go.
     slot: usize,
     /// The registers of a closure, or the arguments of native code. The values of `...` lie just below.
     base: usize,
@@ -72,35 +72,35 @@ pub struct CallFrame {
     /// The next instruction.
     pc: usize,
     results_wanted: u16,
-    /// How many calls this one has replaced.
+    /// How many frames this one has replaced through tail calls.
     tail_calls: u32,
 }
 
 #[derive(Default)]
 pub struct Coroutine {
-    /// The main one has 0.
+    /// 0 for the main coroutine.
     pub id: LuaThread,
     pub status: CoroutineStatus,
     /// Never shrinks during a run.
     pub stack: Vec<LuaValue>,
     /// The end of what native code has pushed, or of a list of values whose length the compiler did not know.
     pub top: usize,
-    /// The innermost call; a blank if there is none.
+    /// The innermost call, or a placeholder if there is none.
     pub frame: CallFrame,
-    /// The calls around it, beginning with the blank: so there are as many as calls.
+    /// The enclosing frames, starting with the placeholder. So the length equals the number of active calls.
     pub callers: Vec<CallFrame>,
     frames_paid: usize,
     /// Slots and their upvalues. Invariant: in ascending order.
     open_upvalues: Vec<(u32, u32)>,
     /// The native depth at which it was resumed. It can yield only from there.
     pub depth: usize,
-    /// For the chunks that it loads.
+    /// The environment for the chunks that it loads.
     pub environment: Option<LuaTable>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq)]
 pub enum CoroutineStatus {
-    /// Runs, or has resumed another.
+    /// It is running, or has resumed another coroutine.
     #[default]
     Active,
     Suspended,
@@ -112,7 +112,7 @@ impl Coroutine {
         Self { id, status: CoroutineStatus::Suspended, stack: vec![function], top: 1, environment, ..Self::default() }
     }
 
-    /// Makes it the main one of a new run.
+    /// Resets it to be the main coroutine of a new run.
     pub fn reset(&mut self) {
         let Self { mut stack, mut callers, mut open_upvalues, .. } = std::mem::take(self);
         cut_back(&mut stack, 0);

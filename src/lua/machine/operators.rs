@@ -1,10 +1,10 @@
-//! What operators mean for all kinds of values: coercions, metamethods and errors.
+//! Operator semantics for all value types: coercions, metamethods and errors.
 
 use crate::lua::bytecode::{Instruction, Opcode};
 use crate::lua::meter::{MemoryArea, StepMeter, price};
 use crate::lua::{Lua, LuaHost, LuaResult, LuaTable, LuaValue, Raised};
 
-/// So many tables may hand an access on by `__index` or `__newindex`.
+/// The maximum length of an `__index` or `__newindex` chain.
 const DELEGATIONS_MAX: usize = 100;
 
 #[derive(Clone, Copy)]
@@ -76,7 +76,7 @@ impl Lua {
         self.get(metatable, self.library.metamethod_names[which as usize])
     }
 
-    /// `object[key]`. `register` is where the object is from, for the text of an error.
+    /// `object[key]`. `register` is where the object came from, for error messages.
     pub(in crate::lua) fn index(
         &mut self,
         host: &mut dyn LuaHost,
@@ -114,7 +114,7 @@ impl Lua {
             if handler.is_nil() || !self.get(table, key).is_nil() {
                 return self.set(table, key, value);
             }
-            // C Lua makes a place for the key before it asks the metatable, with all the errors that this can have.
+            // C Lua allocates a node for the key before it consults the metatable, including any errors that this raises.
             self.set(table, key, LuaValue::Nil)?;
             if let LuaValue::Function(_) = handler {
                 return self.call_value(host, handler, &[object, key, value]).map(|_| ());
@@ -160,7 +160,7 @@ impl Lua {
         }
     }
 
-    /// `op` is one of the three comparisons. Of `Equal` only different tables come here.
+    /// `op` is one of the three comparisons. For `Equal`, only distinct tables reach this function.
     pub(in crate::lua) fn compare(
         &mut self,
         host: &mut dyn LuaHost,
@@ -194,12 +194,12 @@ impl Lua {
     }
 
     fn order_fault(&mut self, a: &str, b: &str) -> Raised {
-        // C Lua tells types apart by their third letters, and so takes a string and a thread for the same.
+        // C Lua compares type names by their third letter, so it treats a string and a thread as the same type.
         let what = if a[2..3] == b[2..3] { format!("two {a} values") } else { format!("{a} with {b}") };
         self.fault(format!("attempt to compare {what}"))
     }
 
-    /// Joins the slots `first` to `last`, from the right.
+    /// Concatenates the stack slots `first` to `last`, from right to left.
     pub(super) fn concatenate(&mut self, host: &mut dyn LuaHost, first: usize, mut last: usize) -> LuaResult<LuaValue> {
         while last > first {
             let texts = self.thread.stack[first..=last].iter().rev().take_while(|value| value.is_text()).count();

@@ -1,6 +1,6 @@
-//! The inner loop: instructions in the cases in which they neither call, allocate nor fail.
+//! The inner interpreter loop (fast path): instructions in the cases where they do not call, allocate or fail.
 //!
-//! Nothing moves meanwhile, so the registers stay borrowed. And the loop's large native frame is never part of a recursion.
+//! Nothing is reallocated meanwhile, so the registers can stay borrowed. Also, this loop's large native frame is never part of a recursion.
 
 use super::operators::arithmetic;
 use super::{LuaClosure, Upvalue};
@@ -18,7 +18,7 @@ pub fn operand<'a>(registers: &'a [LuaValue], constants: &'a [LuaValue], operand
 }
 
 impl Lua {
-    /// Runs the present call up to an instruction that needs more. Returns that, paid for and with the frame past it.
+    /// Runs the current call until an instruction needs the slow path. Returns that instruction, already charged and with `pc` past it.
     #[inline]
     pub(super) fn run_straight<'a>(
         &mut self,
