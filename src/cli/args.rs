@@ -1,4 +1,4 @@
-//! The command line as types: every flag, its default and its environment variable.
+//! The command-line definition: every flag, with its default and its environment variable.
 
 use std::ffi::OsString;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -38,10 +38,10 @@ const VERIFY_EXIT_CODES: &str =
 #[derive(Debug, Parser)]
 #[command(name = "pontoon", version, arg_required_else_help = true, after_help = EXIT_CODES)]
 pub struct CommandLine {
-    /// What to do.
+    /// The subcommand to run.
     #[command(subcommand)]
     pub command: Command,
-    /// How to log.
+    /// The logging flags.
     #[command(flatten)]
     pub logging: LoggingArgs,
     /// Whether the subcommand has a `--config` that neither the command line nor the environment sets.
@@ -50,11 +50,11 @@ pub struct CommandLine {
 }
 
 impl CommandLine {
-    /// Reads a command line, and variables for flags that it does not have. An empty variable counts as not set: templates of containers pass
-    /// unset ones in this way.
+    /// Parses a command line, using environment variables for absent flags. An empty variable counts as unset, because container templates
+    /// pass unset variables that way.
     ///
     /// # Errors
-    /// It is wrong, or only asks for help.
+    /// The command line is invalid, or only asks for help.
     pub fn read(line: impl IntoIterator<Item = OsString>) -> Result<Self, clap::Error> {
         let mut command = without_empty_variables(Self::command());
         let mut matches = command.try_get_matches_from_mut(line)?;
@@ -78,66 +78,66 @@ fn without_empty_variables(command: clap::Command) -> clap::Command {
 /// The subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Run a whole cluster in this process, to try it out
+    /// Run a complete cluster in one process, for development
     Dev(DevArgs),
     /// Run one node of a cluster
     Node(NodeArgs),
-    /// Create the cluster of a shards.toml, once
+    /// Create the cluster that a shards.toml describes (run once)
     Init(InitArgs),
-    /// Serve Redis clients: one stateless proxy
+    /// Run a stateless proxy that serves Redis clients
     Proxy(ProxyArgs),
     /// Show the nodes and shards of a cluster
     Status(StatusArgs),
-    /// Serve the dashboard: problems, slots, shards and load of the whole cluster
+    /// Serve the web dashboard: problems, slots, shards and load of the whole cluster
     Dashboard(DashboardArgs),
-    /// Another name for `dashboard`
+    /// Alias for `dashboard`
     #[command(hide = true)]
     Page(DashboardArgs),
-    /// Show the same in a terminal, anew each second
+    /// Show the dashboard in a terminal, refreshed every second
     Top(super::commands::top::TopArgs),
     /// Validate a shards.toml
     Check(CheckArgs),
-    /// Show where a key lives
+    /// Show the slot, shard and replicas of a key
     Where(WhereArgs),
     /// Compare the replicas of every shard
     Verify(VerifyArgs),
-    /// Write all data as an RDB file that Redis loads
+    /// Export all data as an RDB file that Redis can load
     Export(super::commands::export::ExportArgs),
-    /// Copy a cluster to a directory or an object store, keep the copy up to date, or check it
+    /// Back up a cluster to a directory or an object store, once or continuously, or check a backup
     Backup(BackupArgs),
-    /// Create the cluster of a shards.toml with the data of a backup
+    /// Create the cluster that a shards.toml describes from a backup
     Restore(RestoreArgs),
     /// Show what a shards.toml would change
     Plan(PlanArgs),
     /// Edit the shards.toml in place: add, remove and resize shards and nodes
     Reshard(ReshardArgs),
-    /// Make the secret by which the cluster's processes know each other, or replace it
+    /// Create or rotate the secret that the cluster's processes use to authenticate each other
     Secret(SecretArgs),
-    /// Edit the users in the shards.toml: add and remove them, rotate their passwords
+    /// Manage the users in the shards.toml: add them, remove them and rotate their passwords
     User(UserArgs),
-    /// Bring in the data of a running Redis, a file or a cache
+    /// Import data from a running Redis, a file or a cache
     Import(Box<ImportArgs>),
-    /// Let leaders leave a node, for maintenance
+    /// Transfer all leaders off a node, for maintenance
     EvictLeaders(EvictArgs),
-    /// End the locks that transactions of a lost shard hold in other shards
+    /// Release the locks that a lost shard's transactions hold in other shards
     ReleaseLocks(ReleaseLocksArgs),
     /// Spread leaders evenly over hosts, with the fewest transfers
     Balance(BalanceArgs),
-    /// Show which process runs which release, and what to do next to replace an older one
+    /// Show the release that each process runs, and the next step of a rolling upgrade
     Upgrade(UpgradeArgs),
-    /// Print the completions for a shell
+    /// Print a shell completion script
     Completions(super::commands::manual::CompletionsArgs),
     /// Write the man pages of all commands
     Man(super::commands::manual::ManArgs),
 }
 
 impl Command {
-    /// Whether it runs a process that serves until it is told to stop.
+    /// Whether the command runs a server until it is stopped.
     pub const fn serves(&self) -> bool {
         matches!(self, Self::Dev(_) | Self::Node(_) | Self::Proxy(_) | Self::Dashboard(_) | Self::Page(_))
     }
 
-    /// What is logged where nobody says: who tries Pontoon is to see what to type next, not how a cluster comes about.
+    /// The default log level. `dev` is quieter, so that bootstrap logs do not bury the instructions for a new user.
     pub const fn log_level(&self) -> &'static str {
         match self {
             Self::Dev(_) => "warn",
@@ -146,40 +146,40 @@ impl Command {
     }
 }
 
-/// How to log.
+/// The logging flags.
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Logging")]
 pub struct LoggingArgs {
-    /// The form of log lines on standard error
+    /// Format of the log lines on standard error
     #[arg(long, global = true, env = "PONTOON_LOG_FORMAT", value_enum, default_value_t = LogFormat::Text)]
     pub log_format: LogFormat,
-    /// error, warn, info, debug or trace; or filters, like `pontoon::proxy=debug,info` [default: info; dev: warn]
+    /// Log level (error, warn, info, debug or trace), or filters like `pontoon::proxy=debug,info` [default: info; dev: warn]
     #[arg(long, global = true, env = "PONTOON_LOG_LEVEL")]
     pub log_level: Option<String>,
 }
 
-/// The form of log lines.
+/// The format of log lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line
     Json,
 }
 
 /// `pontoon dev`: a whole cluster in one process.
 #[derive(Clone, Debug, Args)]
 pub struct DevArgs {
-    /// How many shards
+    /// Number of shards
     #[arg(long, env = "PONTOON_SHARDS", default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..=64))]
     pub shards: u16,
-    /// How many nodes, each with a replica of every shard
+    /// Number of nodes, each with a replica of every shard
     #[arg(long, env = "PONTOON_REPLICAS", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     pub replicas: u16,
-    /// Where Redis clients connect
+    /// Address to listen on for Redis clients
     #[arg(long, env = "PONTOON_LISTEN", default_value = "127.0.0.1:6379", value_parser = listen_address)]
     pub listen: SocketAddr,
-    /// Where metrics and health are served
+    /// Address to serve metrics and health checks on
     #[arg(long, env = "PONTOON_ADMIN_LISTEN", value_parser = listen_address)]
     pub admin_listen: Option<SocketAddr>,
     #[command(flatten)]
@@ -190,16 +190,16 @@ pub struct DevArgs {
     pub memcached: super::flags::memcached::MemcachedFlags,
     #[command(flatten)]
     pub beanstalk: super::flags::beanstalk::BeanstalkFlags,
-    /// Where everything is kept
+    /// Data directory of the whole cluster
     #[arg(long, env = "PONTOON_DATA", default_value = super::commands::serve::dev::DATA_DEFAULT)]
     pub data: PathBuf,
-    /// The level of reads, unless a connection asks for another: strong, session or any
+    /// Default read level, which a connection can override: strong, session or any
     #[arg(long, env = "PONTOON_READS", default_value = ReadLevel::default().name(), value_parser = read_level)]
     pub reads: ReadLevel,
-    /// Memory of each node's data, like 512mb or 4gb, above which keys are evicted or writes refused; 0: no limit
+    /// Memory limit for each node's data, like 512mb or 4gb, above which keys are evicted or writes refused (0: no limit)
     #[arg(long, env = "PONTOON_MAX_MEMORY", value_name = "BYTES", default_value = "0", value_parser = bytes)]
     pub max_memory: u64,
-    /// Which keys are evicted at that limit, like allkeys-lru: Redis's maxmemory-policy. It is written into the shards.toml of a new cluster
+    /// Eviction policy, as in Redis's maxmemory-policy, like allkeys-lru; written to the shards.toml of a new cluster
     #[arg(long, env = "PONTOON_MAX_MEMORY_POLICY", value_name = "POLICY")]
     pub max_memory_policy: Option<EvictionPolicy>,
     #[command(flatten)]
@@ -209,47 +209,47 @@ pub struct DevArgs {
 /// `pontoon node`: one node.
 #[derive(Clone, Debug, Args)]
 pub struct NodeArgs {
-    /// The cluster's file
+    /// Path to the cluster's shards.toml
     #[arg(long, env = "PONTOON_CONFIG", default_value = "shards.toml")]
     pub config: PathBuf,
-    /// Which node of the file this is
+    /// Name of this node in the shards.toml
     #[arg(long, env = "PONTOON_NAME", value_parser = node_name)]
     pub name: NodeName,
-    /// Where its logs and snapshots are kept
+    /// Directory for the node's logs and snapshots
     #[arg(long, env = "PONTOON_DATA")]
     pub data: PathBuf,
-    /// Where it listens, when that is not its address in the file
+    /// Address to listen on, if it differs from the node's address in the shards.toml
     #[arg(long, env = "PONTOON_LISTEN", value_parser = listen_address)]
     pub listen: Option<SocketAddr>,
-    /// Where metrics and health are served; with a port like +2000, so far above the node's own
+    /// Address to serve metrics and health checks on; a port like +2000 is an offset from the node's own port
     #[arg(long, env = "PONTOON_ADMIN_LISTEN", value_parser = AdminAddress::parse)]
     pub admin_listen: Option<AdminAddress>,
     #[command(flatten)]
     pub keys: KeyFlags,
-    /// The disk that this node had is lost for good: take its place with an empty data directory, even where a shard has no leader
-    /// without it. What only that disk had is given up
+    /// Replace this node's permanently lost disk with an empty data directory, even if a shard has no leader without it. Data that only
+    /// that disk held is lost
     #[arg(long, env = "PONTOON_DISK_LOST")]
     pub disk_lost: bool,
-    /// Entries after which a shard's state is written as a snapshot, however small they are
+    /// Take a snapshot of a shard after this many log entries, however small they are
     #[arg(long, env = "PONTOON_SNAPSHOT_ENTRIES", value_parser = clap::value_parser!(u64).range(1..))]
     pub snapshot_entries: Option<u64>,
-    /// Bytes of entries after which it is written, where the last snapshot was smaller
+    /// Take a snapshot after this many bytes of log entries, or after the size of the last snapshot if that is larger
     #[arg(long, env = "PONTOON_SNAPSHOT_BYTES", value_parser = bytes_within(1..=u64::MAX))]
     pub snapshot_bytes: Option<u64>,
-    /// Bytes of a shard's newest log entries that stay in memory for replicas that are behind
+    /// Bytes of each shard's newest log entries to keep in memory for lagging replicas
     #[arg(long, env = "PONTOON_LOG_WINDOW_BYTES", value_name = "BYTES", value_parser = bytes_within(1 << 16..=1 << 27))]
     pub log_window_bytes: Option<u64>,
-    /// Bytes of older entries that a shard keeps on disk for them, where a quarter of its data is less
+    /// Bytes of older entries that each shard keeps on disk for lagging replicas, or a quarter of its data if that is more
     #[arg(long, env = "PONTOON_SPOOL_BYTES", value_name = "BYTES", value_parser = bytes_within(1 << 20..=1 << 40))]
     pub spool_bytes: Option<u64>,
-    /// Bytes of one file of the log, rounded up to multiples of 4096; at least three of them are on disk once snapshots have freed the first
+    /// Size of a log segment file, rounded up to a multiple of 4096; at least three stay on disk once snapshots have freed the first
     #[arg(long, env = "PONTOON_LOG_SEGMENT_BYTES", value_parser = bytes_within(1 << 16..=1 << 32))]
     pub log_segment_bytes: Option<u64>,
-    /// Memory of the node's data, like 512mb or 4gb, above which keys are evicted or writes refused; 0: no limit
+    /// Memory limit for the node's data, like 512mb or 4gb, above which keys are evicted or writes refused (0: no limit)
     #[arg(long, env = "PONTOON_MAX_MEMORY", value_name = "BYTES", default_value = "0", value_parser = bytes)]
     pub max_memory: u64,
-    /// How far the node's clock may be off the median of the clocks of the nodes that it shares shards with, in milliseconds,
-    /// before it hands over what it leads: a leader's clock decides when keys expire. 0: however far
+    /// Transfer leadership away if the node's clock is more than this many milliseconds off the median of the nodes it shares shards with,
+    /// because the leader's clock decides when keys expire (0: no limit)
     #[arg(long, env = "PONTOON_CLOCK_OFF_MAX_MS", default_value_t = 5_000)]
     pub clock_off_max_ms: u64,
     #[command(flatten)]
@@ -258,21 +258,21 @@ pub struct NodeArgs {
     pub reads: NodeReadArgs,
 }
 
-/// How slots are moved to other shards.
+/// The flags for slot migration.
 #[derive(Clone, Copy, Debug, Args)]
 #[command(next_help_heading = "Moving slots")]
 pub struct MoveArgs {
-    /// Bytes per second, like 64mb, that the node's leaders send to other shards; 8 MiB unless told otherwise, which is 60,000 keys
-    /// of 100 bytes; less at first, while clients wait longer than before, and while the node, or who takes them, is late
+    /// Bytes per second, like 64mb, that the node's leaders send to other shards. The rate is lower at first, while client latency is
+    /// raised, and while this node or the target lags [default: 8 MiB, or 60,000 keys of 100 bytes]
     #[arg(long, env = "PONTOON_MOVE_BYTES_PER_SECOND", value_name = "BYTES", value_parser = rate)]
     pub move_bytes_per_second: Option<u64>,
-    /// Batches of slots (of up to 2 MiB, or one larger slot) that a shard moves away at one time; 2 unless told otherwise
+    /// Number of slot batches (up to 2 MiB each, or one larger slot) that a shard moves out concurrently [default: 2]
     #[arg(long, env = "PONTOON_MOVE_PARALLEL", value_parser = clap::value_parser!(u16).range(1..=64))]
     pub move_parallel: Option<u16>,
 }
 
 impl MoveArgs {
-    /// What was asked for, or the defaults.
+    /// The migration options, with defaults for absent flags.
     pub fn options(self) -> crate::node::migration::MoveOptions {
         let defaults = crate::node::migration::MoveOptions::default();
         crate::node::migration::MoveOptions {
@@ -282,23 +282,22 @@ impl MoveArgs {
     }
 }
 
-/// How a node's replicas are read.
+/// The flags for reads from a node's replicas.
 #[derive(Clone, Copy, Debug, Args)]
 #[command(next_help_heading = "Reads")]
 pub struct NodeReadArgs {
-    /// How far reads of level `any` may be behind, in milliseconds; a replica that cannot keep it refuses them. Small
-    /// values cost more: each replica asks its leader five times in it, at most once a second and 40 times a second
+    /// Maximum staleness of `any` reads, in milliseconds; a replica that cannot meet it refuses them. Small values cost more: each replica
+    /// polls its leader five times per period, but between 1 and 40 times a second
     #[arg(long, env = "PONTOON_MAX_STALENESS_MS", default_value_t = 5_000, value_parser = clap::value_parser!(u64).range(200..=600_000))]
     pub max_staleness_ms: u64,
-    /// Let leaders answer reads of level `strong` without asking a majority first, for 0.3 s after one confirmed them. To be
-    /// given to all nodes, and of effect in the shards all of whose nodes have it. It rests on the nodes' monotonic clocks:
-    /// they must run at rates that differ by less than a quarter, and must not stop while other nodes run on (a virtual
-    /// machine that is paused, suspended or moved may answer a stale read when it wakes). Who cannot promise that leaves it
-    /// out. It also makes the death of a leader cost up to a second, since nobody stands for election early
+    /// Let a leader serve `strong` reads without contacting a majority, for 0.3 s after one confirmed it. Set this on all nodes: a shard
+    /// uses leases only if all its nodes do. Use it only if the nodes' monotonic clocks differ in rate by less than 25% and never stop
+    /// while other nodes run (a paused, suspended or migrated virtual machine may serve a stale read when it wakes). Failover then takes up
+    /// to a second, because no replica starts an election early
     #[arg(long, env = "PONTOON_READ_LEASE")]
     pub read_lease: bool,
-    /// Where a shard has lost its majority, answer reads of level `any` all the same, however old the data: after two
-    /// seconds without a leader, once --max-staleness-ms cannot be kept any more
+    /// Keep serving `any` reads, however stale, from a shard that has lost its majority. This starts after two seconds without a leader,
+    /// once --max-staleness-ms can no longer be met
     #[arg(long, env = "PONTOON_ORPHAN_READS")]
     pub orphan_reads: bool,
 }
@@ -306,20 +305,19 @@ pub struct NodeReadArgs {
 /// `pontoon proxy`: one stateless proxy.
 #[derive(Clone, Debug, Args)]
 pub struct ProxyArgs {
-    /// The cluster's file
+    /// Path to the cluster's shards.toml
     #[arg(long, env = "PONTOON_CONFIG", default_value = "shards.toml")]
     pub config: PathBuf,
-    /// In front of Redis servers: where the file that was accepted last is kept for the next start. Beside --config, as FILE.accepted,
-    /// when not given
+    /// With Redis servers as shards: where to save the last accepted shards.toml for the next start [default: CONFIG.accepted]
     #[arg(long, env = "PONTOON_ACCEPTED", value_name = "FILE")]
     pub accepted: Option<PathBuf>,
-    /// Its name in logs and in the nodes' logs
+    /// Name of this proxy in its own logs and in those of the nodes
     #[arg(long, env = "PONTOON_NAME")]
     pub name: Option<String>,
-    /// Where Redis clients connect
+    /// Address to listen on for Redis clients
     #[arg(long, env = "PONTOON_LISTEN", default_value = "127.0.0.1:6379", value_parser = listen_address)]
     pub listen: SocketAddr,
-    /// Where metrics and health are served
+    /// Address to serve metrics and health checks on
     #[arg(long, env = "PONTOON_ADMIN_LISTEN", value_parser = listen_address)]
     pub admin_listen: Option<SocketAddr>,
     #[command(flatten)]
@@ -330,24 +328,23 @@ pub struct ProxyArgs {
     pub memcached: super::flags::memcached::MemcachedFlags,
     #[command(flatten)]
     pub beanstalk: super::flags::beanstalk::BeanstalkFlags,
-    /// The zone whose replicas are read first
+    /// Prefer replicas in this zone for reads
     #[arg(long, env = "PONTOON_ZONE")]
     pub zone: Option<String>,
-    /// How long a request may wait for its answer, in milliseconds: writes are asked for again until then. Large ones get a
-    /// second more for each 8 MiB. To be shorter than the time after which clients give up, since some then repeat what
-    /// may have been done
+    /// Request deadline in milliseconds, plus one second per 8 MiB; the proxy retries writes until then. Keep it below your clients'
+    /// timeout, because some clients resend a write that may already have been applied
     #[arg(long, env = "PONTOON_DEADLINE_MS", default_value_t = SHORT_MS, value_parser = clap::value_parser!(u64).range(1..=LONGEST_MS))]
     pub deadline_ms: u64,
-    /// A node that says nothing for so many milliseconds is given up
+    /// Treat a node as down after this many milliseconds of silence
     #[arg(long, env = "PONTOON_SILENCE_MS", default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub silence_ms: u64,
-    /// After SIGTERM, go on serving for so many milliseconds while /readyz answers 503: the time that a load balancer needs to notice
+    /// After SIGTERM, keep serving for this many milliseconds while /readyz returns 503, so that a load balancer can notice
     #[arg(long, env = "PONTOON_DRAIN_DELAY_MS", default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=3_600_000))]
     pub drain_delay_ms: u64,
-    /// How many threads serve clients; as many as there are processors when not given
+    /// Number of threads that serve clients [default: the number of CPUs]
     #[arg(long, env = "PONTOON_WORKERS", value_parser = clap::value_parser!(u16).range(1..=256))]
     pub workers: Option<u16>,
-    /// The level of reads, unless a connection asks for another: strong, session or any
+    /// Default read level, which a connection can override: strong, session or any
     #[arg(long, env = "PONTOON_READS", default_value = ReadLevel::default().name(), value_parser = read_level)]
     pub reads: ReadLevel,
 }
@@ -355,10 +352,10 @@ pub struct ProxyArgs {
 /// `pontoon init`.
 #[derive(Clone, Debug, Args)]
 pub struct InitArgs {
-    /// Wait until all nodes run, and end with code 0 also if the cluster is there already
+    /// Wait until all nodes are up, and exit with code 0 if the cluster already exists
     #[arg(long)]
     pub if_new: bool,
-    /// The cluster's file
+    /// Path to the cluster's shards.toml
     #[arg(long, env = "PONTOON_CONFIG", default_value = "shards.toml")]
     pub config: PathBuf,
     #[command(flatten)]
@@ -371,21 +368,21 @@ pub struct InitArgs {
 /// `pontoon status`.
 #[derive(Clone, Debug, Args)]
 pub struct StatusArgs {
-    /// The cluster's file
+    /// Path to the cluster's shards.toml
     #[arg(long, env = "PONTOON_CONFIG", default_value = "shards.toml")]
     pub config: PathBuf,
     #[command(flatten)]
     pub secret: SecretFlag,
-    /// Print the result as JSON; with --watch, a line each time
+    /// Print the result as JSON; with --watch, one line per update
     #[arg(long)]
     pub json: bool,
-    /// Show what moves, again and again, with a progress bar on a terminal
+    /// Show ongoing changes continuously, with a progress bar on a terminal
     #[arg(long)]
     pub watch: bool,
-    /// With --watch: end when no slot, replica, shard or node is on its way any more
+    /// With --watch: exit once no slot, replica, shard or node is in transition
     #[arg(long, requires = "watch")]
     pub until_settled: bool,
-    /// With --watch: milliseconds between two looks
+    /// With --watch: milliseconds between updates
     #[arg(long, env = "PONTOON_INTERVAL_MS", default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(50..))]
     pub interval_ms: u64,
 }
@@ -393,10 +390,10 @@ pub struct StatusArgs {
 /// `pontoon plan`.
 #[derive(Clone, Debug, Args)]
 pub struct PlanArgs {
-    /// The file
+    /// The shards.toml to preview
     #[arg(default_value = "shards.toml")]
     pub file: PathBuf,
-    /// The file whose nodes are asked, when those of FILE are not yet in the cluster
+    /// The shards.toml whose nodes to query, if the nodes in FILE are not in the cluster yet
     #[arg(long, env = "PONTOON_CONFIG")]
     pub config: Option<PathBuf>,
     #[command(flatten)]
@@ -409,13 +406,13 @@ pub struct PlanArgs {
 /// `pontoon upgrade`.
 #[derive(Clone, Debug, Args)]
 pub struct UpgradeArgs {
-    /// Use all that this release brought, once every process runs it. Earlier releases cannot take part from then on
+    /// Enable this release's features once every process runs it; earlier releases can no longer join afterwards
     #[arg(long, conflicts_with = "may_stop")]
     pub finish: bool,
-    /// Say by the exit code whether all shards can do without this node: 0 yes, 1 no
+    /// Check whether all shards can do without this node (exit code 0: yes, 1: no)
     #[arg(long, value_name = "NODE", value_parser = node_name)]
     pub may_stop: Option<NodeName>,
-    /// The cluster's file
+    /// Path to the cluster's shards.toml
     #[arg(long, env = "PONTOON_CONFIG", default_value = "shards.toml")]
     pub config: PathBuf,
     #[command(flatten)]
@@ -428,16 +425,16 @@ pub struct UpgradeArgs {
 /// `pontoon evict-leaders`.
 #[derive(Clone, Debug, Args)]
 pub struct EvictArgs {
-    /// The node
+    /// The node to transfer leaders away from
     #[arg(value_parser = node_name)]
     pub node: NodeName,
-    /// Leaders may come back
+    /// Allow the node to lead again
     #[arg(long)]
     pub undo: bool,
-    /// How long to wait until no leader is there, in milliseconds; they go on leaving after that
+    /// Milliseconds to wait until the node leads no shard; transfers continue after the timeout
     #[arg(long, env = "PONTOON_TIMEOUT_MS", default_value_t = 30_000)]
     pub timeout_ms: u64,
-    /// The cluster's file
+    /// Path to the cluster's shards.toml
     #[arg(long, env = "PONTOON_CONFIG", default_value = "shards.toml")]
     pub config: PathBuf,
     #[command(flatten)]
@@ -450,10 +447,10 @@ pub struct EvictArgs {
 /// `pontoon release-locks`.
 #[derive(Clone, Debug, Args)]
 pub struct ReleaseLocksArgs {
-    /// The shard that is lost for ever
+    /// The shard that is permanently lost
     #[arg(value_parser = shard_name)]
     pub shard: ShardName,
-    /// The cluster's file
+    /// Path to the cluster's shards.toml
     #[arg(long, env = "PONTOON_CONFIG", default_value = "shards.toml")]
     pub config: PathBuf,
     #[command(flatten)]
@@ -466,27 +463,27 @@ pub struct ReleaseLocksArgs {
 /// `pontoon balance`.
 #[derive(Clone, Debug, Args)]
 pub struct BalanceArgs {
-    /// The cluster's file
+    /// Path to the cluster's shards.toml
     #[arg(long, env = "PONTOON_CONFIG", default_value = "shards.toml")]
     pub config: PathBuf,
     #[command(flatten)]
     pub secret: SecretFlag,
-    /// Only show where leaders are and which transfers would even them out
+    /// Only show the current leaders and the transfers that would balance them
     #[arg(long)]
     pub dry_run: bool,
-    /// What counts, when that is not what the file says: leaders (how many) or writes (what is written to them)
+    /// What to balance, overriding the shards.toml: leaders (their number) or writes (their write load)
     #[arg(long, value_parser = weigh)]
     pub weigh: Option<Weigh>,
-    /// Spread the masters of a Redis Cluster instead: any of its instances
+    /// Balance the masters of a Redis Cluster instead; give the address of any of its instances
     #[arg(long, value_name = "HOST:PORT", value_parser = host_port, conflicts_with = "weigh")]
     pub redis_cluster: Option<HostPort>,
-    /// Who logs in at the instances of a Redis Cluster, when that is not its default user
+    /// User name for the Redis Cluster, if not its default user
     #[arg(long, env = "PONTOON_REDIS_USERNAME")]
     pub username: Option<String>,
-    /// The password for that
+    /// Password for the Redis Cluster
     #[arg(long, env = "PONTOON_REDIS_PASSWORD", hide_env_values = true)]
     pub password: Option<String>,
-    /// How long one transfer may take, in milliseconds
+    /// Timeout for each transfer, in milliseconds
     #[arg(long, env = "PONTOON_TIMEOUT_MS", default_value_t = 30_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub timeout_ms: u64,
     /// Print the result as JSON
@@ -497,7 +494,7 @@ pub struct BalanceArgs {
 /// `pontoon check`.
 #[derive(Clone, Debug, Args)]
 pub struct CheckArgs {
-    /// The file
+    /// The shards.toml to validate
     #[arg(default_value = "shards.toml")]
     pub file: PathBuf,
     /// Print the result as JSON
@@ -510,10 +507,10 @@ pub struct CheckArgs {
 pub struct WhereArgs {
     /// The key, taken byte for byte
     pub key: OsString,
-    /// The database of the key
+    /// Database number of the key
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u8).range(..i64::from(crate::topology::DATABASE_NUMBERS)))]
     pub db: u8,
-    /// The cluster's file
+    /// Path to the cluster's shards.toml
     #[arg(long, env = "PONTOON_CONFIG", default_value = "shards.toml")]
     pub config: PathBuf,
     #[command(flatten)]
@@ -527,7 +524,7 @@ pub struct WhereArgs {
 #[derive(Clone, Debug, Args)]
 #[command(after_help = VERIFY_EXIT_CODES)]
 pub struct VerifyArgs {
-    /// The cluster's file
+    /// Path to the cluster's shards.toml
     #[arg(long, env = "PONTOON_CONFIG", default_value = "shards.toml")]
     pub config: PathBuf,
     #[command(flatten)]
@@ -535,7 +532,7 @@ pub struct VerifyArgs {
     /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
-    /// How long replicas that lag are waited for, in milliseconds
+    /// Milliseconds to wait for lagging replicas
     #[arg(long, env = "PONTOON_TIMEOUT_MS", default_value_t = 30_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub timeout_ms: u64,
 }

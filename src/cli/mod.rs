@@ -1,4 +1,4 @@
-//! What an operator types. Each subcommand has a file; this one runs one of them and makes an exit code of its outcome.
+//! The command-line interface. Each subcommand has its own module; this one dispatches to it and maps the outcome to an exit code.
 //!
 //! | exit code | meaning |
 //! | --- | --- |
@@ -27,7 +27,7 @@ pub fn run(command_line: impl IntoIterator<Item = OsString>) -> ExitCode {
     let mut parsed = match CommandLine::read(command_line) {
         Ok(parsed) => parsed,
         Err(error) => {
-            // Help and version come this way too, with code 0.
+            // Help and version requests also arrive here, with code 0.
             let _ = error.print();
             return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(2));
         }
@@ -90,7 +90,7 @@ fn block_on<T>(command: impl Future<Output = anyhow::Result<T>>) -> anyhow::Resu
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(command)
 }
 
-/// Says that a process serves, and where. Nobody who serves waits for whoever reads that.
+/// Prints a server's startup message from a separate thread, so that a blocked standard output cannot stall the server.
 fn announce(text: String) {
     let said = std::thread::Builder::new().name("pontoon-hello".to_owned()).spawn(move || print(&text));
     if let Err(error) = said {
@@ -98,7 +98,7 @@ fn announce(text: String) {
     }
 }
 
-/// Writes a command's result. A reader that has seen enough, like `head`, is no error.
+/// Prints a command's result. A closed pipe, as with `head`, is not an error.
 fn print(text: &str) -> anyhow::Result<()> {
     match writeln!(std::io::stdout(), "{}", text.trim_end()) {
         Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => Err(error.into()),

@@ -1,4 +1,4 @@
-//! `pontoon check FILE`: the same judgement that a running process makes of its file.
+//! `pontoon check FILE`: validates a `shards.toml` exactly as a running process does.
 
 use serde::Serialize;
 
@@ -9,7 +9,7 @@ use crate::protocol::prose::count_of;
 use crate::status::redis;
 use crate::topology::{ConfigError, NodeName, ShardsConfig, ShardsFile};
 
-/// What `--json` prints of a valid file.
+/// The `--json` output for a valid file.
 #[derive(Serialize)]
 struct Valid<'a> {
     valid: bool,
@@ -21,7 +21,7 @@ struct Valid<'a> {
     catalog: Vec<NodeName>,
 }
 
-/// What `--json` prints of an invalid one.
+/// The `--json` output for an invalid file.
 #[derive(Serialize)]
 struct Invalid<'a> {
     valid: bool,

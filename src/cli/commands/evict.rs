@@ -1,4 +1,4 @@
-//! `pontoon evict-leaders NODE`: leaders leave a node that somebody is about to work on, and stay away until that is undone.
+//! `pontoon evict-leaders NODE`: transfers all leaders off a node before maintenance, and keeps them off until `--undo`.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::protocol::internal::control::{ControlReply, ControlRequest};
 use crate::status::gather::{Gathered, catalog_of, gather};
 use crate::topology::{Catalog, CatalogOutcome, NodeName, ShardName, ShardRecord};
 
-/// How often the nodes are asked who leads.
+/// The polling interval while waiting for the leaders to leave.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What `--json` prints.
@@ -22,11 +22,11 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 struct Evicted {
     node: NodeName,
     evicted: bool,
-    /// The shards that it leads still, or may lead for all that is known, and what hinders each.
+    /// The shards that the node still leads or might lead, each with the reason.
     left: Vec<Hindrance>,
 }
 
-/// Why a leader does not leave.
+/// Why a shard's leadership has not been transferred.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 struct Hindrance {
     shard: ShardName,
@@ -65,7 +65,7 @@ pub async fn run(args: &EvictArgs) -> anyhow::Result<()> {
     if args.json { Ok(()) } else { print(&format!("node {node} {done}")) }
 }
 
-/// Waits until others are known to lead all that the node could lead; returns what is left of that when the time is over.
+/// Waits until every shard of the node is known to have its leader elsewhere. On timeout, returns the remaining shards.
 async fn wait(args: &EvictArgs, operator: &Operator, mut catalog: Catalog, first: Gathered) -> Vec<Hindrance> {
     let clock = Clock::system();
     let began = clock.now();
@@ -79,7 +79,7 @@ async fn wait(args: &EvictArgs, operator: &Operator, mut catalog: Catalog, first
         tokio::time::sleep(LOOK_INTERVAL).await;
         let Ok(config) = config_file::load_cluster(&args.config) else { return left };
         gathered = gather(operator, &config).await;
-        // A look that reaches nobody does not make the shards go away.
+        // Keep the previous catalog if no node responded: the shards still exist.
         catalog = gathered.catalog.take().unwrap_or(catalog);
     }
 }

@@ -1,6 +1,6 @@
 //! `pontoon export FILE`: all data of a cluster as an RDB file that Redis and Valkey load.
 //!
-//! The file is written beside its place and renamed when it is whole, so an earlier one survives an export that fails.
+//! The export is written to a temporary file and renamed when complete, so a failed export leaves an earlier one intact.
 
 use std::fs::File;
 use std::io::{IsTerminal, Write};
@@ -24,12 +24,12 @@ use crate::storage::WholeFile;
 /// `pontoon export`.
 #[derive(Clone, Debug, Args)]
 pub struct ExportArgs {
-    /// Where to write it; `-` is standard output
+    /// Output file, or `-` for standard output
     file: PathBuf,
-    /// Which servers are to load it
+    /// Servers that must be able to load the file
     #[arg(long = "for", value_enum, default_value_t = Loaders::Any)]
     loaders: Loaders,
-    /// The cluster's file
+    /// Path to the cluster's shards.toml
     #[arg(long, env = "PONTOON_CONFIG", default_value = "shards.toml")]
     config: PathBuf,
     #[command(flatten)]
@@ -37,14 +37,14 @@ pub struct ExportArgs {
     /// Print the result as JSON
     #[arg(long)]
     json: bool,
-    /// How long shards without a leader are waited for, in milliseconds
+    /// Milliseconds to wait for shards without a leader
     #[arg(long, env = "PONTOON_TIMEOUT_MS", default_value_t = 30_000, value_parser = clap::value_parser!(u64).range(1..))]
     timeout_ms: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Loaders {
-    /// Redis 4.0 and later, and Valkey; with streams or functions, Redis 7.0 and later. Fields of hashes lose their expiry
+    /// Redis 4.0 and later (7.0 with streams or functions), and Valkey. Hash fields lose their expiry
     Any,
     /// Redis 7.4 and later
     #[value(name = "redis-7.4")]
@@ -98,7 +98,7 @@ pub async fn run(args: &ExportArgs) -> anyhow::Result<()> {
     }
 }
 
-/// Without a file it goes to standard output.
+/// Writes the export to the file, or to standard output if there is none.
 async fn write(frozen: &mut FrozenCluster, whole: Option<WholeFile>) -> Result<(u64, ExportCounts), ExportError> {
     let (mut bytes, mut file): (u64, Option<&File>) = (0, whole.as_ref().map(WholeFile::file));
     let output = async |piece: Vec<u8>| {

@@ -21,12 +21,12 @@ use crate::protocol::prose::duration;
 
 const SHOW_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Where lines stay, as in a log, one of so many is shown.
+/// When the output is not a terminal, only one in this many progress lines is printed.
 const LOGGED_ONE_IN: u64 = 10;
 
 const EXIT_LEFT_OUT: u8 = 3;
 
-/// The result of a run. Counts are those of this run, the account is that of the whole import.
+/// The result of a run. The counts cover this run, while `left_out` covers the whole import.
 #[derive(Serialize)]
 struct Outcome {
     result: Ending,
@@ -37,7 +37,7 @@ struct Outcome {
     libraries: u64,
     left_out: Vec<LeftOutGroup>,
     comparison: Option<ImportComparison>,
-    /// After a switch: how each server of the source is opened again.
+    /// After a cutover (`--switch`): how to make each source server accept writes again.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     way_back: Vec<String>,
 }
@@ -101,7 +101,7 @@ fn show(reading: &MeterReading, json: bool, is_logged: bool) -> Result<()> {
     if json {
         print_json(reading)?;
     } else if out.is_terminal() {
-        // Without wrapping, so that the line can be written over.
+        // Disable wrapping, so that the line can be overwritten.
         let _ = write!(out, "\x1b[?7l\r\x1b[K{}\x1b[?7h\r", reading.line());
     } else if is_logged {
         let _ = writeln!(out, "{}", reading.line());

@@ -1,8 +1,8 @@
-//! `pontoon init`: creates the cluster of a `shards.toml`, once.
+//! `pontoon init`: bootstraps the cluster that a `shards.toml` describes.
 //!
-//! All nodes are asked first, so that a node of another cluster or under another name is found before anything
-//! exists. Then one node makes the catalog durable: that is the act. All that follows is ordinary reconciliation, which
-//! this command only watches.
+//! The command first identifies all nodes, to detect one that belongs to another cluster or has another name before anything is created.
+//! Then one node makes the catalog durable, which is the commit point. The rest is ordinary reconciliation, which this command only
+//! watches.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,9 +26,9 @@ use crate::topology::{Catalog, ClusterId, Incarnation, Level, NodeName, ShardsCo
 /// How long the shards may take to elect their leaders, and the catalog to have all its replicas.
 const LEADERS_TIMEOUT: Duration = Duration::from_secs(30);
 const ASK_INTERVAL: Duration = Duration::from_millis(100);
-/// Between two looks for nodes that do not run yet.
+/// The polling interval for nodes that are not running yet.
 const NODES_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a whole cluster in one process may take without a word.
+/// How long `pontoon dev` waits before it reports what it is waiting for.
 const QUIET: Duration = Duration::from_secs(3);
 
 /// What `--json` prints.
@@ -38,7 +38,7 @@ struct Created {
     version: u64,
     nodes: usize,
     shards: usize,
-    /// Whether `--if-new` found it there.
+    /// Whether `--if-new` found an existing cluster.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     existed: bool,
 }
@@ -58,7 +58,8 @@ pub async fn run(args: &InitArgs, log: &Log) -> anyhow::Result<()> {
     })
 }
 
-/// Reads the files. With `--if-new` again and again, since they may be what is wrong, until it is known whether there is a cluster.
+/// Loads the configuration and the secret. With `--if-new`, retries until it is known whether a cluster exists, and reloads both files each
+/// time, since they may be the problem.
 async fn await_nodes(args: &InitArgs, log: &Log) -> anyhow::Result<(Operator, ShardsConfig, Option<ClusterId>)> {
     let mut told = String::new();
     loop {
@@ -76,7 +77,7 @@ async fn await_nodes(args: &InitArgs, log: &Log) -> anyhow::Result<(Operator, Sh
     }
 }
 
-/// The cluster that any of the nodes belongs to. That there is none takes the word of all: a silent one may have the data.
+/// The cluster that any of the nodes belongs to. `None` requires a response from every node, because a silent one may hold data.
 async fn existing(operator: &Operator, config: &ShardsConfig) -> Result<Option<ClusterId>, OperatorError> {
     let mut found = Ok(None);
     for answer in operator.ask_all(&Target::of_config(config), &ControlRequest::Identify).await {
@@ -89,7 +90,7 @@ async fn existing(operator: &Operator, config: &ShardsConfig) -> Result<Option<C
     found
 }
 
-/// Creates the cluster of these nodes, unless one of them belongs to one already; then only waits for its leaders.
+/// Creates the cluster and waits for its leaders. If a node already belongs to a cluster, only waits.
 pub async fn found_if_new(operator: &Operator, config: &ShardsConfig, log: &Log) -> anyhow::Result<()> {
     complete(operator, config, existing(operator, config).await?, QUIET, log).await.map(drop)
 }
@@ -116,7 +117,7 @@ async fn found(
 ) -> anyhow::Result<ClusterId> {
     let entropy = Entropy::system();
     let mut catalog = Catalog::found(ClusterId(entropy.next_u128()), entropy.next(), config, incarnations);
-    // From its first moment on: at a level that is about to be raised, proxies would turn the first clients away.
+    // Start at the newest feature level: while it was still waiting to be raised, proxies would reject the first clients.
     match crate::status::upgrade::lagging(&gather(operator, config).await, Level::NEWEST)
         .filter(|_| catalog.level < Level::NEWEST)
     {
@@ -128,7 +129,7 @@ async fn found(
     Ok(catalog.cluster)
 }
 
-/// The incarnations of all nodes, none of which belongs to a cluster.
+/// Returns the incarnations of all nodes, and fails if any already belongs to a cluster.
 pub async fn identify(operator: &Operator, config: &ShardsConfig) -> anyhow::Result<BTreeMap<NodeName, Incarnation>> {
     let targets = Target::of_config(config);
     let mut incarnations = BTreeMap::new();
@@ -152,7 +153,7 @@ pub async fn identify(operator: &Operator, config: &ShardsConfig) -> anyhow::Res
     Ok(incarnations)
 }
 
-/// The one act: the first node of the catalog forms it.
+/// The commit point: the catalog's first node bootstraps the catalog.
 pub async fn create(operator: &Operator, config: &ShardsConfig, catalog: &Catalog) -> anyhow::Result<()> {
     let first = &catalog.catalog_shard().birth[0].node;
     let targets = Target::of_config(config);
@@ -165,7 +166,7 @@ pub async fn create(operator: &Operator, config: &ShardsConfig, catalog: &Catalo
     }
 }
 
-/// Waits until all shards have a leader, for half a minute.
+/// Waits up to 30 seconds for all shards to have a leader.
 pub async fn await_leaders(
     operator: &Operator,
     config: &ShardsConfig,
@@ -185,7 +186,8 @@ pub async fn await_leaders(
     }
 }
 
-/// Waits until all shards have a leader, a new cluster's also all their voters. After a quiet while tells what is missing, whenever that changes.
+/// Waits until all shards have a leader and, in a new cluster, all their voters. After `quiet`, reports what is missing whenever it
+/// changes.
 async fn watch_leaders(
     operator: &Operator,
     config: &ShardsConfig,
@@ -194,7 +196,7 @@ async fn watch_leaders(
     quiet: Duration,
     log: &Log,
 ) {
-    // Without a cluster: some nodes have not heard of it yet.
+    // Some nodes may not know of the cluster yet.
     let clock = Clock::system();
     let (began, mut last) = (clock.now(), Vec::new());
     loop {
@@ -204,7 +206,7 @@ async fn watch_leaders(
         if report.cluster.is_none() {
             now.push("the catalog".to_owned());
         }
-        // It is born on one node: until the others vote too, all that the cluster knows is on one disk.
+        // The catalog starts on one node: until the others are voters too, all cluster metadata is on one disk.
         now.extend(report.changes.iter().filter(|_| and_voters).map(MemberInTransit::text));
         if now.is_empty() {
             return;

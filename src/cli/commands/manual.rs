@@ -1,6 +1,6 @@
-//! `pontoon completions` and `pontoon man`: what shells and `man` know of the command line, made from its definition.
+//! `pontoon completions` and `pontoon man`: generate shell completions and man pages from the command-line definition.
 //!
-//! Both name variables, never their values: what they make is shipped.
+//! Both name environment variables but never show their values, because the output is shipped in packages.
 
 use std::path::PathBuf;
 
@@ -14,19 +14,19 @@ use crate::cli::print;
 /// `pontoon completions`.
 #[derive(Clone, Debug, Args)]
 pub struct CompletionsArgs {
-    /// The shell
+    /// The shell to generate completions for
     shell: Shell,
 }
 
 /// `pontoon man`.
 #[derive(Clone, Debug, Args)]
 pub struct ManArgs {
-    /// Where the pages go, like ~/.local/share/man/man1
+    /// Output directory, like ~/.local/share/man/man1
     directory: PathBuf,
 }
 
 pub fn completions(args: &CompletionsArgs) -> anyhow::Result<()> {
-    // Not to standard output: the library panics when the reader is gone.
+    // Use a buffer: `clap_complete` panics if standard output is closed.
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut CommandLine::command(), "pontoon", &mut script);
     print(&String::from_utf8(script)?)
@@ -40,7 +40,7 @@ pub fn man(ManArgs { directory }: &ManArgs) -> anyhow::Result<()> {
         .with_context(|| format!("{} cannot be written", directory.display()))
 }
 
-/// The page of a command, and those of all below it.
+/// Writes the man pages of a command and all its subcommands.
 fn write_pages(command: &clap::Command, directory: &std::path::Path) -> std::io::Result<()> {
     let page = clap_mangen::Man::new(command.clone()).source(concat!("Pontoon ", env!("CARGO_PKG_VERSION")));
     // An empty date would shift the other fields of the title.

@@ -17,7 +17,7 @@ struct KeyPlace<'a> {
     servers: Vec<String>,
 }
 
-/// `pontoon status`. `refused` is why the operator's file is another one than `config`, which proxies follow.
+/// `pontoon status`. `config` is the file that proxies follow, and `refused` is why they rejected the operator's file.
 pub async fn status(config: &RedisConfig, refused: Option<String>, json: bool) -> anyhow::Result<()> {
     let status = RedisStatus { refused, ..look(config).await };
     let text = || format!("{}\n{}", status.table().trim_end(), status.logins.lines().join("\n"));
@@ -45,7 +45,7 @@ pub async fn locate(config: &RedisConfig, key: &str, bytes: &[u8], json: bool) -
     print(&format!("slot {slot}, shard {}, led by {leader}; servers: {}", shard.name, place.servers.join(", ")))
 }
 
-/// `pontoon plan`: what a proxy that follows `current` would make of this file.
+/// `pontoon plan`: how a proxy that follows `current` would handle this file.
 pub fn plan(file: &RedisConfig, current: Option<&RedisConfig>, json: bool) -> anyhow::Result<()> {
     let plan = RedisPlan::of(file, current);
     if json {

@@ -1,4 +1,4 @@
-//! Slots that transactions have locked: what `status` says of them, and `pontoon release-locks SHARD`, which ends those of a lost shard.
+//! `pontoon release-locks SHARD`: releases the slot locks of cross-shard transactions whose coordinator shard is permanently lost.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -14,11 +14,11 @@ use crate::protocol::prose::count_of;
 use crate::status::gather::{Gathered, catalog_of, gather};
 use crate::topology::{Catalog, ShardId, ShardName};
 
-/// How often, and how many times, the nodes are asked whether the locks have ended.
+/// The interval and the maximum number of polls while waiting for the locks to be released.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 const LOOKS_MAX: usize = 100;
 
-/// What `--json` prints of a shard in which locks were ended.
+/// The `--json` output for a shard in which locks were released.
 #[derive(Debug, Serialize)]
 struct ReleasedLocks {
     shard: ShardName,
@@ -66,7 +66,7 @@ fn all_were_asked(gathered: &Gathered, catalog: &Catalog, coordinator: ShardId) 
     Ok(())
 }
 
-/// Whether the leader of another shard says that the coordinator has locks there.
+/// Whether the leader of `shard` reports locks held by `coordinator`.
 fn has_locks(gathered: &Gathered, shard: ShardId, coordinator: ShardId) -> bool {
     let locks = gathered.leader(shard).into_iter().flat_map(|(_, replica)| &replica.activity.locks);
     locks.into_iter().any(|lock| lock.coordinator == coordinator)

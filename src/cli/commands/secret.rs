@@ -1,7 +1,7 @@
-//! `pontoon secret`: makes the cluster's secret, and replaces it in three steps. It prints fingerprints, never a secret.
+//! `pontoon secret`: creates the cluster secret, and rotates it in three steps. It prints fingerprints, never a secret.
 //!
-//! It edits one copy of the file, and the operator brings that to all machines. A step that would cut links asks the cluster first whether
-//! the step before has arrived everywhere.
+//! It edits one copy of the file, which the operator distributes to all machines. Before a step that could break connections, it checks
+//! that the previous step has reached every process.
 
 use std::path::{Path, PathBuf};
 
@@ -21,15 +21,15 @@ use crate::topology::config::LinkPolicy;
 /// `pontoon secret`.
 #[derive(Clone, Debug, Args)]
 pub struct SecretArgs {
-    /// Without one: make the file if there is none, and show its fingerprints
+    /// Without a step: create the secret file if it is missing, and show its fingerprints
     #[command(subcommand)]
     step: Option<Step>,
-    /// The cluster's file
+    /// Path to the cluster's shards.toml
     #[arg(long, global = true, env = "PONTOON_CONFIG", default_value = "shards.toml")]
     config: PathBuf,
     #[command(flatten)]
     secret: SecretFlag,
-    /// Take a step without asking the cluster whether all have taken the one before
+    /// Skip the check that every process has completed the previous step
     #[arg(long, global = true)]
     force: bool,
     /// Print the result as JSON
@@ -39,11 +39,11 @@ pub struct SecretArgs {
 
 #[derive(Clone, Copy, Debug, Subcommand)]
 enum Step {
-    /// First step to a new secret: add one, which is accepted and not used yet
+    /// Rotation step 1: add a new secret, which is accepted but not used yet
     Add,
-    /// Second step: use the added secret; the old one is still accepted
+    /// Rotation step 2: start using the new secret, while still accepting the old one
     Promote,
-    /// Last step: accept only the secret that is used
+    /// Rotation step 3: accept only the secret in use
     DropOld,
 }
 
@@ -71,7 +71,7 @@ pub async fn run(args: &SecretArgs) -> Result<()> {
     print(&format!("{file}: secret {} is used{others}\n{next}", secrets[0]))
 }
 
-/// Edits the file, and keeps its comments. Returns what follows once it is copied.
+/// Edits the file, preserving its comments. Returns the instruction to follow once it is distributed.
 async fn take(step: Step, args: &SecretArgs, path: &Path) -> Result<&'static str> {
     let found = look(path);
     let secrets = fingerprints(path, &found)?;

@@ -1,4 +1,4 @@
-//! `pontoon top`: what the page shows, in a terminal, anew each second. Elsewhere than on a terminal one picture follows the other.
+//! `pontoon top`: the dashboard in a terminal, refreshed every second. If the output is not a terminal, frames are printed in sequence.
 
 use std::io::{ErrorKind, IsTerminal, Write};
 use std::path::PathBuf;
@@ -21,18 +21,18 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// `pontoon top`.
 #[derive(Clone, Debug, Args)]
 pub struct TopArgs {
-    /// The cluster's file
+    /// Path to the cluster's shards.toml
     #[arg(long, env = "PONTOON_CONFIG", default_value = "shards.toml")]
     pub config: PathBuf,
     #[command(flatten)]
     pub secret: SecretFlag,
-    /// Show only the shards and processes with this in their names, and the shards on the node of this name
+    /// Show only shards and processes whose names contain this, and the shards on the node with this name
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     pub find: String,
-    /// Print one picture and end; with exit code 1 if a trouble in it is critical
+    /// Print one snapshot and exit, with code 1 if there is a critical problem
     #[arg(long)]
     pub once: bool,
-    /// Print each picture as a line of JSON
+    /// Print each snapshot as a line of JSON
     #[arg(long)]
     pub json: bool,
 }
@@ -78,7 +78,7 @@ fn picture(args: &TopArgs, snapshot: &ClusterSnapshot) -> anyhow::Result<String>
     Ok(TextSheet::new(width).overview(&snapshot.overview, &args.find).text())
 }
 
-/// Prints each look, until nobody reads.
+/// Prints each snapshot until the pipe is closed.
 async fn list(args: &TopArgs, mut snapshots: watch::Receiver<Option<Arc<ClusterSnapshot>>>) -> anyhow::Result<()> {
     loop {
         snapshots.changed().await?;
@@ -90,7 +90,7 @@ async fn list(args: &TopArgs, mut snapshots: watch::Receiver<Option<Arc<ClusterS
     }
 }
 
-/// Draws each look over the last, until somebody types `q`.
+/// Redraws the screen for each snapshot until the user types `q`.
 async fn draw(args: &TopArgs, mut snapshots: watch::Receiver<Option<Arc<ClusterSnapshot>>>) -> anyhow::Result<()> {
     let mut screen = FullScreen::enter()?;
     let has_colours = std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
@@ -125,7 +125,7 @@ async fn draw(args: &TopArgs, mut snapshots: watch::Receiver<Option<Arc<ClusterS
     }
 }
 
-/// As ECMA-48 numbers it.
+/// The ECMA-48 SGR parameters for an emphasis.
 const fn style(emphasis: Emphasis, has_colours: bool) -> &'static str {
     match emphasis {
         Emphasis::By(Severity::Fine) => "0",

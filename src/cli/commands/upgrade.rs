@@ -1,4 +1,4 @@
-//! `pontoon upgrade`: which process runs which release, what to do next, and the end of it, from which on there is no way back.
+//! `pontoon upgrade`: shows each process's release and the next step of a rolling upgrade. `--finish` raises the feature level for good.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -18,35 +18,35 @@ use crate::status::report::StatusReport;
 use crate::status::upgrade::{Needed, lagging, needed, next_step};
 use crate::topology::{Catalog, CatalogOutcome, Level, NodeName, Release, ShardsConfig};
 
-/// How long `--finish` waits until all processes use the new level, and how often it looks.
+/// The timeout and polling interval with which `--finish` waits for all processes to use the new feature level.
 const SPREAD_MAX: Duration = Duration::from_secs(30);
 const SPREAD_POLL: Duration = Duration::from_millis(50);
 
 /// What `--json` prints.
 #[derive(Debug, Serialize)]
 struct Upgrade {
-    /// What the cluster uses.
+    /// The cluster's feature level.
     level: Level,
-    /// What this release understands.
+    /// This release's feature level.
     newest: Level,
     nodes: Vec<Process>,
     proxies: Vec<Process>,
-    /// What to do next, for people.
+    /// The next step, in human-readable form.
     next: String,
     /// Whether there is nothing left to do.
     finished: bool,
 }
 
-/// Which process runs which release.
+/// A process and the release that it runs.
 #[derive(Debug, Serialize)]
 struct Process {
     name: String,
-    /// Unknown while it does not answer.
+    /// `None` if the process does not respond.
     #[serde(flatten)]
     release: Option<Release>,
-    /// Why it does not.
+    /// Why it does not respond.
     problem: Option<String>,
-    /// Why it should not be stopped now, if it is a node and there is a reason.
+    /// For a node: the reason, if any, not to stop it now.
     needed: Option<String>,
 }
 
@@ -74,10 +74,10 @@ pub async fn run(args: &UpgradeArgs) -> anyhow::Result<()> {
     if args.json { print_json(&upgrade) } else { print(&upgrade.text()) }
 }
 
-/// Has the cluster use all that this release understands.
+/// Raises the cluster's feature level to that of this release.
 ///
 /// # Errors
-/// A process does not understand it, or there is no leader to decide.
+/// A process does not support the level, or the catalog has no leader.
 async fn finish(operator: &Operator, targets: &[Target]) -> anyhow::Result<()> {
     match operator.ask_leader(targets, &ControlRequest::Raise { level: Level::NEWEST }).await? {
         ControlReply::Decided(CatalogOutcome::Accepted { .. } | CatalogOutcome::Same { .. }) => Ok(()),
@@ -88,7 +88,7 @@ async fn finish(operator: &Operator, targets: &[Target]) -> anyhow::Result<()> {
     }
 }
 
-/// Waits until every node and every connected proxy accepts the commands of the new level.
+/// Waits until every node and every connected proxy accepts the commands of the new feature level.
 async fn await_new_level(operator: &Operator, config: &ShardsConfig) -> anyhow::Result<Gathered> {
     let mut behind = Vec::new();
     let looking = async {
@@ -112,7 +112,7 @@ async fn await_new_level(operator: &Operator, config: &ShardsConfig) -> anyhow::
     Ok(gathered)
 }
 
-/// The processes that have not reported that they use a level.
+/// The processes that have not confirmed that they use this feature level.
 fn not_yet_using(gathered: &Gathered, level: Level) -> BTreeSet<String> {
     let raised = gathered.catalog.as_ref().filter(|catalog| catalog.level >= level).map(|catalog| catalog.raised);
     let mut behind = BTreeSet::new();

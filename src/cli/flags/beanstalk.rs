@@ -1,4 +1,4 @@
-//! The flags of a proxy for clients of beanstalkd, and the signal that it shares with that.
+//! A proxy's flags for beanstalkd clients, and beanstalkd's drain signal.
 
 use std::net::SocketAddr;
 
@@ -10,29 +10,29 @@ use crate::protocol::beanstalk::{JOB_BYTES_MAX, tube_name};
 use crate::proxy::{BeanstalkOptions, Proxy, ProxyOptions};
 use crate::topology::flag_values::bytes;
 
-/// Whether a proxy serves them, and how.
+/// The flags for the beanstalkd port.
 #[derive(Clone, Debug, Args)]
 pub struct BeanstalkFlags {
-    /// Where clients of beanstalkd connect; nowhere when not given
+    /// Address to listen on for beanstalkd clients [default: disabled]
     #[arg(long, env = "PONTOON_BEANSTALK_LISTEN", value_parser = listen_address)]
     pub beanstalk_listen: Option<SocketAddr>,
-    /// Their tube t is the queue {NAME}t; proxies with the same name are one beanstalkd
+    /// Namespace for tubes: tube t is the queue {NAME}t. Proxies with the same namespace act as one beanstalkd
     #[arg(long, env = "PONTOON_BEANSTALK_SPACE", value_name = "NAME", default_value = "beanstalk", value_parser = space)]
     pub beanstalk_space: String,
-    /// The longest job that they may put, like beanstalkd's -z: up to 64mb
+    /// Maximum job size, like beanstalkd's -z (up to 64mb)
     #[arg(long, env = "PONTOON_BEANSTALK_JOB_BYTES_MAX", value_name = "BYTES", default_value = "65535", value_parser = job_bytes)]
     pub beanstalk_job_bytes_max: usize,
 }
 
 impl BeanstalkFlags {
-    /// Puts them into a proxy's options.
+    /// Copies the flags into a proxy's options.
     pub fn apply(&self, options: &mut ProxyOptions) {
         let (space, job_bytes_max) = (self.beanstalk_space.clone(), self.beanstalk_job_bytes_max);
         options.ports.beanstalk = self.beanstalk_listen.map(|listen| BeanstalkOptions { listen, space, job_bytes_max });
     }
 }
 
-/// From `SIGUSR1` on a proxy with that port takes no jobs, as beanstalkd does.
+/// Makes a proxy with a beanstalkd port reject new jobs after `SIGUSR1`, like beanstalkd's drain mode.
 pub fn drain_on_signal(proxy: &Proxy) -> std::io::Result<()> {
     if proxy.beanstalk_address().is_some() {
         let (mut signals, drain) = (signal(SignalKind::user_defined1())?, proxy.job_drain());

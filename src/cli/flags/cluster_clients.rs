@@ -1,4 +1,4 @@
-//! The flags of a proxy for clients of Redis Cluster.
+//! A proxy's flags for Redis Cluster clients.
 
 use clap::Args;
 
@@ -7,22 +7,22 @@ use crate::proxy::ProxyOptions;
 use crate::topology::HostPort;
 use crate::topology::flag_values::host_port;
 
-/// How a proxy shows itself to them.
+/// How a proxy presents itself to Redis Cluster clients.
 #[derive(Clone, Debug, Args)]
 pub struct ClusterClientFlags {
-    /// Which proxies clients of Redis Cluster are told of: shared (all that say so), alone (only this one), or off (CLUSTER is an error)
+    /// Proxies to advertise to Redis Cluster clients: shared (all with this setting), alone (only this one) or off (CLUSTER is an error)
     #[arg(long, env = "PONTOON_CLUSTER_CLIENTS", default_value = "shared", value_name = "WHICH", value_parser = which)]
     pub cluster_clients: ClusterClients,
-    /// Where those clients reach this proxy, when that is not where it listens: behind a balancer, a mapped port, or a certificate's name
+    /// Address to advertise to Redis Cluster clients instead of --listen: for a load balancer, a mapped port or a certificate's name
     #[arg(long, env = "PONTOON_ANNOUNCE", value_name = "HOST:PORT", value_parser = host_port)]
     pub announce: Option<HostPort>,
-    /// Let INFO and HELLO say that this is a cluster, for clients that ask there. Some plain clients refuse such a server
+    /// Report cluster mode in INFO and HELLO, for clients that check there. Some non-cluster clients reject such a server
     #[arg(long, env = "PONTOON_CLUSTER_ENABLED")]
     pub cluster_enabled: bool,
 }
 
 impl ClusterClientFlags {
-    /// Puts them into a proxy's options.
+    /// Copies the flags into a proxy's options.
     pub fn apply(&self, options: &mut ProxyOptions) -> anyhow::Result<()> {
         if self.cluster_enabled && self.cluster_clients == ClusterClients::Off {
             anyhow::bail!("--cluster-enabled cannot go with --cluster-clients off");

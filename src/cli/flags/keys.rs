@@ -1,4 +1,4 @@
-//! The flags that say where a command has its secret and its certificate. They name files: a secret itself would show in `ps`.
+//! The flags for the cluster secret and the TLS certificate. They take paths, because a secret itself would be visible in `ps`.
 
 use std::path::{Path, PathBuf};
 
@@ -11,11 +11,11 @@ use crate::net::tls::Keyring;
 use crate::status::secret::SecretFlag;
 use crate::topology::ShardsFile;
 
-/// Of the commands that serve.
+/// The secret and certificate flags of the server commands.
 #[derive(Clone, Debug, Args)]
 pub struct KeyFlags {
-    /// Offer clients TLS, on the same port, with tls.crt and tls.key of this directory; its ca.crt checks clients' certificates. They are
-    /// read again when they change
+    /// Offer TLS to clients on the same port, using tls.crt and tls.key in this directory; ca.crt verifies client certificates. The files
+    /// are reloaded when they change
     #[arg(long, env = "PONTOON_TLS", value_name = "DIR")]
     pub tls: Option<PathBuf>,
     #[command(flatten)]
@@ -23,7 +23,7 @@ pub struct KeyFlags {
 }
 
 impl KeyFlags {
-    /// Reads the files, and has them watched. `file` is what `config` has.
+    /// Loads the files and watches them for changes. `file` is the parsed content of `config`.
     pub fn watch(&self, config: &Path, file: &ShardsFile) -> Result<Keyring> {
         let secret = Some(self.secret.path(config)?).filter(|_| matches!(file, ShardsFile::Cluster(_)));
         if let Some(path) = secret.as_ref().filter(|path| self.secret.is_set() && !path.exists()) {

@@ -1,4 +1,4 @@
-//! The flags of a proxy for clients of memcached.
+//! A proxy's flags for memcached clients.
 
 use std::net::SocketAddr;
 
@@ -9,22 +9,22 @@ use crate::protocol::memcached::DATA_BYTES_MAX;
 use crate::proxy::{MemcachedOptions, ProxyOptions};
 use crate::topology::flag_values::bytes;
 
-/// Whether a proxy serves them, and how.
+/// The flags for the memcached port.
 #[derive(Clone, Debug, Args)]
 pub struct MemcachedFlags {
-    /// Where clients of memcached connect; nowhere when not given
+    /// Address to listen on for memcached clients [default: disabled]
     #[arg(long, env = "PONTOON_MEMCACHED_LISTEN", value_parser = listen_address)]
     pub memcached_listen: Option<SocketAddr>,
-    /// Let their flush_all remove all keys of database 0, those of Redis clients too
+    /// Allow memcached's flush_all, which removes all keys of database 0, including those of Redis clients
     #[arg(long, env = "PONTOON_MEMCACHED_FLUSH")]
     pub memcached_flush: bool,
-    /// The longest value that they may store, like memcached's -I: from 1kb to 64mb
+    /// Maximum value size for memcached clients, like memcached's -I (1kb to 64mb)
     #[arg(long, env = "PONTOON_MEMCACHED_MAX_VALUE", value_name = "BYTES", default_value = "1mb", value_parser = value_bytes)]
     pub memcached_max_value: usize,
 }
 
 impl MemcachedFlags {
-    /// Puts them into a proxy's options.
+    /// Copies the flags into a proxy's options.
     pub fn apply(&self, options: &mut ProxyOptions) {
         let (may_flush, data_bytes_max) = (self.memcached_flush, self.memcached_max_value);
         options.ports.memcached =

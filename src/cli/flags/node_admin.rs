@@ -1,4 +1,4 @@
-//! `--admin-listen` of a node. Its port may be given as a distance from the node's own, so that one line serves all nodes of a machine.
+//! A node's `--admin-listen`. The port may be an offset from the node's own port, so that one setting suits all nodes of a machine.
 
 use std::net::SocketAddr;
 
@@ -21,7 +21,7 @@ impl AdminAddress {
         Ok(Self { address: listen_address(&plain)?, is_distance: plain != text })
     }
 
-    /// Of a node with this port.
+    /// Resolves the address for a node that listens on `port`.
     pub fn beside(self, port: u16) -> anyhow::Result<SocketAddr> {
         let (base, given) = (if self.is_distance { port } else { 0 }, self.address.port());
         let port = base.checked_add(given).with_context(|| format!("--admin-listen: {base} + {given} is no port"))?;

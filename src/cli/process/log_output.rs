@@ -1,9 +1,9 @@
-//! How log lines leave the process: through a bounded buffer, and one thread that writes them.
+//! Non-blocking log output: a bounded buffer and one writer thread.
 //!
-//! The reader of a log may be gone or hang, and a disk may be full. That must not stop the threads that log. So lines that do not fit into the
-//! buffer, or cannot be written, are dropped and counted, and the log says how many as soon as it can be written again.
+//! The log's reader may exit or hang, and a disk may fill up. That must not block the threads that log. So lines that do not fit in the
+//! buffer, or cannot be written, are dropped and counted, and the count is logged as soon as writing works again.
 //!
-//! Invariants: only this thread writes, so no other thread waits; lines keep their order; a note stands where lines are missing.
+//! Invariants: only the writer thread writes, so no other thread blocks; lines keep their order; a note marks each gap.
 
 use std::io::{self, ErrorKind, Write};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -11,21 +11,21 @@ use std::time::Duration;
 
 use crate::cluster_view::admin::LostLines;
 
-/// Lines that wait take so much at most.
+/// The capacity of the buffer.
 const WAITING_BYTES_MAX: usize = 1 << 20;
-/// How long after lines were lost it is tried again to say so, while nobody logs.
+/// The retry interval for the note about dropped lines, while nothing else is logged.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// How long after a stream would not take more without waiting it is tried again.
+/// The delay before retrying after `WouldBlock`.
 const BUSY_PAUSE: Duration = Duration::from_millis(50);
 
-/// Where lines are handed over.
+/// A handle for submitting log lines.
 #[derive(Clone, Debug)]
 pub struct LogOutput(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
     waiting: Mutex<Waiting>,
-    /// Lines wait, or all are written.
+    /// Notified when lines are buffered, and when they have been written.
     changed: Condvar,
     lost: LostLines,
 }
@@ -33,17 +33,17 @@ struct Shared {
 #[derive(Debug, Default)]
 struct Waiting {
     text: Vec<u8>,
-    /// Lines that found no place behind the text.
+    /// The number of lines dropped after `text`.
     dropped: u64,
     /// Whether the thread has lines that it has not written yet.
     is_writing: bool,
 }
 
 impl LogOutput {
-    /// Starts the thread that writes to `stream`. `note` is the line that says how many are missing.
+    /// Starts the thread that writes to `stream`. `note` formats the line that reports dropped lines.
     ///
     /// # Errors
-    /// When no thread can be started.
+    /// The thread cannot be spawned.
     pub fn start(
         stream: impl Write + Send + 'static,
         note: impl Fn(u64) -> Vec<u8> + Send + 'static,
@@ -59,10 +59,10 @@ impl LogOutput {
         self.0.lost.clone()
     }
 
-    /// Takes whole lines, or drops them.
+    /// Buffers complete lines, or drops them if they do not fit.
     pub fn take(&self, lines: &[u8]) {
         let mut waiting = self.0.lock();
-        // After a gap, the note about it comes first.
+        // After a gap, keep dropping until the writer has picked it up, so that its note comes first.
         if waiting.dropped > 0 || waiting.text.len() + lines.len() > WAITING_BYTES_MAX {
             let dropped = count(lines);
             waiting.dropped += dropped;
@@ -74,10 +74,10 @@ impl LogOutput {
         self.0.changed.notify_all();
     }
 
-    /// Waits until all is written, but not for longer than this.
+    /// Waits until all lines are written, or the timeout expires.
     pub fn finish(&self, patience: Duration) {
         let is_busy = |waiting: &mut Waiting| waiting.is_writing || !waiting.text.is_empty();
-        // Whether it was done in time makes no difference to who ends now.
+        // The process exits whether or not the wait timed out.
         drop(self.0.changed.wait_timeout_while(self.0.lock(), patience, is_busy));
     }
 }
@@ -88,13 +88,13 @@ impl Shared {
     }
 }
 
-/// The thread's side.
+/// The state of the writer thread.
 struct Writer<S> {
     shared: Arc<Shared>,
     stream: S,
-    /// Whether the last line ended in its middle.
+    /// Whether the last line was only partly written.
     is_torn: bool,
-    /// Lines that are missing, and that no note has mentioned yet.
+    /// The number of dropped lines that no note has reported yet.
     untold: u64,
 }
 
@@ -116,7 +116,7 @@ impl<S: Write> Writer<S> {
         }
     }
 
-    /// The lines that wait, and how many are missing behind them. Nothing, when it is time to say that lines are missing.
+    /// Waits for buffered lines, and returns them with the number dropped after them. Returns no lines when it is time to retry the note.
     fn next(&self) -> (Vec<u8>, u64) {
         let mut waiting = self.shared.lock();
         while waiting.text.is_empty() {
@@ -137,7 +137,7 @@ impl<S: Write> Writer<S> {
         }
     }
 
-    /// Writes a line; after a torn one on a line of its own.
+    /// Writes a line, first terminating a partly written one.
     fn write(&mut self, line: &[u8]) -> io::Result<()> {
         if self.is_torn {
             self.write_bytes(b"\n")?;
@@ -153,7 +153,7 @@ impl<S: Write> Writer<S> {
                 Ok(0) => return Err(ErrorKind::WriteZero.into()),
                 Ok(written) => left = &left[written..],
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                // Another process that has the same stream made it so.
+                // Another process that shares the stream has made it non-blocking.
                 Err(error) if error.kind() == ErrorKind::WouldBlock => std::thread::sleep(BUSY_PAUSE),
                 Err(error) => {
                     self.is_torn |= left.len() < bytes.len();
@@ -169,7 +169,7 @@ fn count(lines: &[u8]) -> u64 {
     lines.split_inclusive(|byte| *byte == b'\n').count() as u64
 }
 
-/// As the log's formatter sees it: writing always goes well.
+/// The formatter's view of the output, in which writes never fail.
 impl Write for LogOutput {
     fn write(&mut self, lines: &[u8]) -> io::Result<usize> {
         self.take(lines);

@@ -1,4 +1,4 @@
-//! Log lines on standard error: quiet when all is well, and never in the way of what is logged (`log_output`).
+//! Sets up logging to standard error. Logging never blocks the caller (`log_output`).
 
 use std::fs::File;
 use std::io::{IsTerminal, Write};
@@ -14,7 +14,7 @@ use super::log_output::LogOutput;
 use crate::cli::args::{LogFormat, LoggingArgs};
 use crate::cluster_view::admin::LostLines;
 
-/// How long a process that ends waits for whoever reads its last lines.
+/// How long an exiting process waits for its last lines to be written.
 const FAREWELL_MAX: Duration = Duration::from_secs(1);
 
 /// The log of this process.
@@ -26,7 +26,7 @@ impl Log {
     pub fn start(args: &LoggingArgs, default_level: &str) -> anyhow::Result<Self> {
         let filter = filter(args.log_level.as_deref().unwrap_or(default_level))?;
         let stderr = std::io::stderr();
-        // Past the lock of the standard library: nobody else waits while this stream hangs.
+        // Bypass the standard library's lock, so that no other thread blocks if this stream hangs.
         let stream: Box<dyn Write + Send> = match stderr.as_fd().try_clone_to_owned() {
             Ok(own) => Box::new(File::from(own)),
             Err(_) => Box::new(std::io::sink()),
@@ -37,7 +37,7 @@ impl Log {
         let builder = tracing_subscriber::fmt()
             .with_env_filter(filter)
             .with_writer(move || writer.clone())
-            // It would tell of them on standard error, and panic where that cannot be written.
+            // The subscriber would print them to standard error, and panic if that is not writable.
             .log_internal_errors(false);
         let started = match format {
             LogFormat::Text => builder.with_ansi(stderr.is_terminal()).try_init(),
@@ -54,12 +54,12 @@ impl Log {
         self.0.lost()
     }
 
-    /// Says something to whoever started the process, as it is.
+    /// Writes a plain message to standard error, without log formatting.
     pub fn say(&self, text: &str) {
         self.0.take(format!("{text}\n").as_bytes());
     }
 
-    /// Lets what was logged get out before the process ends.
+    /// Flushes the log before the process exits.
     pub fn finish(&self) {
         self.0.finish(FAREWELL_MAX);
     }
@@ -73,7 +73,7 @@ impl Log {
                 self.say(&trace.to_string());
             }
             if !crate::keyspace::is_panic_caught() {
-                // No thread may go on without another.
+                // The threads depend on each other, so a panic in one ends the process.
                 self.finish();
                 std::process::abort();
             }
@@ -81,10 +81,10 @@ impl Log {
     }
 }
 
-/// The line that stands where others are missing.
+/// Formats the line that reports dropped log lines.
 fn note(format: LogFormat, lines: u64) -> Vec<u8> {
     let mut time = String::new();
-    // Only a writer that fails makes an error, and a String does not.
+    // Writing to a `String` cannot fail.
     let _ = SystemTime.format_time(&mut Writer::new(&mut time));
     let (target, message) = (module_path!(), "log lines are missing here: they could not be written");
     let line = match format {
@@ -99,7 +99,7 @@ fn note(format: LogFormat, lines: u64) -> Vec<u8> {
     (line + "\n").into_bytes()
 }
 
-/// A bare level is Pontoon's own; libraries speak from `warn` on.
+/// Builds the filter. A bare log level applies only to Pontoon; libraries log at `warn` and above.
 fn filter(level: &str) -> anyhow::Result<EnvFilter> {
     let directives = match level.parse::<tracing::Level>() {
         Ok(level) => format!("warn,pontoon={level}"),

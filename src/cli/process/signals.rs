@@ -1,18 +1,18 @@
-//! Which signals end a process that serves: Ctrl-C, and SIGTERM as service managers send it.
+//! Signal handling for servers, which stop only on Ctrl-C or SIGTERM.
 
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Signals that would end or stop a process for a reason that does not concern its clients.
+/// Signals to ignore: by default they would kill or suspend a server for reasons that do not concern its clients.
 const HARMLESS: [libc::c_int; 3] = [
-    // The terminal was closed, or somebody wants the configuration read again: `shards.toml` is watched in any case.
+    // The terminal was closed, or a reload was requested. `shards.toml` is watched anyway.
     libc::SIGHUP,
-    // It writes to its terminal from the background.
+    // The process wrote to its terminal from the background.
     libc::SIGTTOU,
-    // A file is as long as the process may make it; then the write fails, and who wrote knows what that means.
+    // A file reached the size limit. The write then fails, and the caller handles the error.
     libc::SIGXFSZ,
 ];
 
-/// Lets the process live on through these signals.
+/// Ignores the signals in `HARMLESS`.
 pub fn live_on() {
     for number in HARMLESS {
         // SAFETY: no handler is installed, the signal is ignored.
@@ -20,7 +20,7 @@ pub fn live_on() {
     }
 }
 
-/// Waits for the first signal to stop.
+/// Waits for Ctrl-C or SIGTERM.
 pub async fn stop() {
     match signal(SignalKind::terminate()) {
         Ok(mut terminate) => {

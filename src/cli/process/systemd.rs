@@ -1,18 +1,18 @@
-//! What a process tells the systemd that started it (`Type=notify`). Started otherwise, it tells nobody.
+//! Status notifications to systemd (`Type=notify`). They do nothing if systemd did not start the process.
 
 use sd_notify::NotifyState;
 
-/// Its start is over: `systemctl start` returns.
+/// Reports readiness, which lets `systemctl start` return.
 pub fn ready() {
     tell(&[NotifyState::Ready, NotifyState::Status("")]);
 }
 
-/// What its start waits for, for `systemctl status`.
+/// Reports what startup is waiting for, as shown by `systemctl status`.
 pub fn starting(reason: &str) {
     tell(&[NotifyState::Status(reason)]);
 }
 
-/// It has begun to end.
+/// Reports that shutdown has begun.
 pub fn stopping() {
     tell(&[NotifyState::Stopping]);
 }

@@ -1,4 +1,4 @@
-//! The terminal: its size, and all of its screen for a while, with keys as they are typed.
+//! Terminal support: its size, and a full-screen mode with unbuffered key input.
 
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal, Read, Write};
@@ -6,10 +6,10 @@ use std::io::{self, IsTerminal, Read, Write};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
-/// To the other screen, without a cursor and without wrapping lines; and back.
+/// Switches to the alternate screen, hides the cursor and disables line wrapping. `LEAVE` undoes this.
 const ENTER: &str = "\x1b[?1049h\x1b[?25l\x1b[?7l";
 const LEAVE: &str = "\x1b[?7h\x1b[?25h\x1b[?1049l";
-/// What keys send. Arrows have two forms.
+/// The byte sequences of the supported keys. Arrow keys have two encodings.
 const KEYS: [(&[&str], Keypress); 7] = [
     (&["q", "Q"], Keypress::Quit),
     (&["k", "\x1b[A", "\x1bOA"], Keypress::Up),
@@ -20,7 +20,7 @@ const KEYS: [(&[&str], Keypress); 7] = [
     (&[" ", "\x1b[6~"], Keypress::PageDown),
 ];
 
-/// What somebody wants by a key.
+/// The action that a key requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keypress {
     Quit,
@@ -32,9 +32,9 @@ pub enum Keypress {
     PageDown,
 }
 
-/// Rows and columns, if the output goes to a terminal that tells.
+/// The rows and columns, if standard output is a terminal that reports its size.
 pub fn size() -> Option<(usize, usize)> {
-    // SAFETY: all zeroes is a window size, and the call writes nothing but one.
+    // SAFETY: all zeroes is a valid `winsize`, and the call writes only to that struct.
     let size = unsafe {
         let mut size: libc::winsize = std::mem::zeroed();
         (libc::ioctl(libc::STDOUT_FILENO, libc::TIOCGWINSZ, &raw mut size) == 0).then_some(size)
@@ -42,7 +42,7 @@ pub fn size() -> Option<(usize, usize)> {
     size.map(|size| (usize::from(size.ws_row), usize::from(size.ws_col))).filter(|(rows, columns)| rows * columns > 0)
 }
 
-/// The whole screen, until this is dropped: then the terminal is as it was.
+/// Full-screen mode. Dropping it restores the terminal.
 pub struct FullScreen {
     modes_before: Option<libc::termios>,
     keys: mpsc::Receiver<Keypress>,
@@ -50,7 +50,7 @@ pub struct FullScreen {
 }
 
 impl FullScreen {
-    /// Takes the screen.
+    /// Enters full-screen mode.
     pub fn enter() -> io::Result<Self> {
         let (sender, keys) = mpsc::channel(64);
         let resized = signal(SignalKind::window_change())?;
@@ -62,7 +62,7 @@ impl FullScreen {
         Ok(screen)
     }
 
-    /// Waits for a key; none: the screen has another size.
+    /// Waits for a key. Returns `None` if the terminal was resized.
     pub async fn next(&mut self) -> Option<Keypress> {
         tokio::select! {
             Some(key) = self.keys.recv() => Some(key),
@@ -70,11 +70,11 @@ impl FullScreen {
         }
     }
 
-    /// Draws lines, each in its style, and a last one below them. Nothing is cleared before, so nothing flickers.
+    /// Draws styled lines, and a status line below them. The screen is not cleared first, to avoid flicker.
     pub fn draw(&self, lines: impl Iterator<Item = (&'static str, String)>, last: &str) -> io::Result<()> {
         let mut out = "\x1b[H".to_owned();
         for (style, line) in lines {
-            // A line that fills the width would lose its end to a clearing that comes after it.
+            // Clear each line before writing it: clearing afterwards would erase the end of a full-width line.
             write!(out, "\x1b[2K\x1b[{style}m{line}\x1b[0m\r\n").expect("a String takes all text");
         }
         write(&format!("{out}\x1b[7m{last}\x1b[0m\x1b[J"))
@@ -86,7 +86,7 @@ impl Drop for FullScreen {
         // The terminal may be gone.
         let _ = write(LEAVE);
         if let Some(modes) = &self.modes_before {
-            // SAFETY: the call reads one set of modes.
+            // SAFETY: the call only reads the `termios` that it is given.
             unsafe { libc::tcsetattr(libc::STDIN_FILENO, libc::TCSANOW, modes) };
         }
     }
@@ -97,16 +97,16 @@ fn write(text: &str) -> io::Result<()> {
     stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush())
 }
 
-/// Has keys come one by one and unseen. Returns how it was before.
+/// Disables line buffering and echo. Returns the previous modes.
 fn take_keys() -> Option<libc::termios> {
-    // SAFETY: all zeroes is a set of modes, and the calls read and write nothing but one.
+    // SAFETY: all zeroes is a valid `termios`, and each call accesses only the one that it is given.
     unsafe {
         let mut before: libc::termios = std::mem::zeroed();
         (libc::tcgetattr(libc::STDIN_FILENO, &raw mut before) == 0).then_some(())?;
         let mut modes = before;
         modes.c_lflag &= !(libc::ICANON | libc::ECHO);
         (modes.c_cc[libc::VMIN], modes.c_cc[libc::VTIME]) = (1, 0);
-        // These two would leave the shell a terminal in this state.
+        // Disable the suspend and quit keys, which would return to the shell with the terminal in this mode.
         (modes.c_cc[libc::VSUSP], modes.c_cc[libc::VQUIT]) = (libc::_POSIX_VDISABLE, libc::_POSIX_VDISABLE);
         (libc::tcsetattr(libc::STDIN_FILENO, libc::TCSANOW, &raw const modes) == 0).then_some(before)
     }
@@ -127,7 +127,7 @@ fn keys_in(mut bytes: &[u8]) -> Vec<Keypress> {
         let mut forms = KEYS.iter().flat_map(|(forms, key)| forms.iter().map(move |form| (form.as_bytes(), *key)));
         let found = forms.find(|(form, _)| bytes.starts_with(form));
         keys.extend(found.map(|(_, key)| key));
-        // Other keys are passed over whole: F2 ends in a Q.
+        // Skip an unknown sequence entirely: F2 ends in a `Q`.
         let unknown = if bytes.starts_with(b"\x1bO") { bytes.len().min(3) } else { 1 };
         bytes = &bytes[found.map_or(unknown, |(form, _)| form.len())..];
     }

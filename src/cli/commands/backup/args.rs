@@ -12,31 +12,31 @@ use crate::topology::flag_values::rate;
 /// `pontoon backup`.
 #[derive(Clone, Debug, Args)]
 pub struct BackupArgs {
-    /// Where the backup lies: a directory, or s3://BUCKET/PREFIX
+    /// Backup destination: a directory, or s3://BUCKET/PREFIX
     #[arg(env = "PONTOON_BACKUP_URL")]
     pub url: String,
-    /// Keep the backup up to date until told to stop, so that any second can be restored
+    /// Back up continuously until stopped, for point-in-time restore to any second
     #[arg(long)]
     pub follow: bool,
-    /// Replay the whole backup, and say what can be restored; needs no cluster
+    /// Replay the whole backup and report what can be restored; needs no cluster
     #[arg(long, conflicts_with = "follow")]
     pub check: bool,
-    /// How far back moments can be restored, like 36h or 7d; what is older is removed after each full copy
+    /// Retention period, like 36h or 7d; older data is removed after each full copy
     #[arg(long, env = "PONTOON_BACKUP_KEEP", value_name = "TIME", default_value = "7d", value_parser = times::duration)]
     pub keep: Duration,
-    /// With --follow: how often new entries are stored
+    /// With --follow: how often to store new log entries
     #[arg(long, env = "PONTOON_BACKUP_EVERY", value_name = "TIME", default_value = "10s", value_parser = times::duration)]
     pub every: Duration,
-    /// With --follow: how often a full copy is taken
+    /// With --follow: how often to take a full copy
     #[arg(long, env = "PONTOON_BACKUP_FULL_EVERY", value_name = "TIME", default_value = "1d", value_parser = times::duration)]
     pub full_every: Duration,
-    /// How fast a full copy is read, like 64mb
+    /// Rate limit for reading a full copy, like 64mb
     #[arg(long, env = "PONTOON_BACKUP_BYTES_PER_SECOND", value_name = "BYTES", default_value = "64mb", value_parser = rate)]
     pub bytes_per_second: u64,
-    /// Without --follow: how long a shard that cannot be read is waited for, in milliseconds
+    /// Without --follow: milliseconds to wait for a shard that cannot be read
     #[arg(long, env = "PONTOON_TIMEOUT_MS", default_value_t = 30_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub timeout_ms: u64,
-    /// The cluster's file
+    /// Path to the cluster's shards.toml
     #[arg(long, env = "PONTOON_CONFIG", default_value = "shards.toml")]
     pub config: PathBuf,
     #[command(flatten)]
@@ -49,13 +49,13 @@ pub struct BackupArgs {
 /// `pontoon restore`.
 #[derive(Clone, Debug, Args)]
 pub struct RestoreArgs {
-    /// Where the backup lies: a directory, or s3://BUCKET/PREFIX
+    /// Backup location: a directory, or s3://BUCKET/PREFIX
     #[arg(env = "PONTOON_BACKUP_URL")]
     pub url: String,
-    /// The moment, like 2026-03-01T14:30:00Z, 2026-03-01T15:30:00+01:00 or @1772375400 [default: the last that the backup has]
+    /// Point in time to restore, like 2026-03-01T14:30:00Z, 2026-03-01T15:30:00+01:00 or @1772375400 [default: the latest]
     #[arg(long, value_name = "TIME", value_parser = times::moment)]
     pub at: Option<u64>,
-    /// The file of the new cluster, whose nodes run with empty directories
+    /// The shards.toml of the new cluster, whose nodes must be running with empty data directories
     #[arg(long, env = "PONTOON_CONFIG", default_value = "shards.toml")]
     pub config: PathBuf,
     #[command(flatten)]

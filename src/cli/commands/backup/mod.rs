@@ -1,4 +1,4 @@
-//! `pontoon backup`, and what `status` says of backups. The work is done in `backup/`.
+//! `pontoon backup`: takes or checks a backup and prints the result. The implementation is in `backup/`.
 
 pub mod args;
 pub mod restore;

@@ -1,5 +1,6 @@
-//! `pontoon restore`: `pontoon init` with data. The backup is replayed here, each node is sent the states of its shards, and then the cluster
-//! is created by the same one act. So there is no cluster before all its data is on all its disks, and a restore that failed is just run again.
+//! `pontoon restore`: `pontoon init` with data. The command replays the backup locally, sends each node the snapshots of its shards, and
+//! then creates the cluster in the same atomic step as `init`. No cluster exists until all data is on all disks, so a failed restore can
+//! simply be rerun.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +21,7 @@ use crate::protocol::prose::size;
 use crate::status::gather::{Gathered, gather};
 use crate::topology::{Catalog, ClusterId, Database, Level, ShardId, ShardsConfig, Spread};
 
-/// For each so many bytes of data the nodes get half a minute more to load them.
+/// The nodes get another 30 seconds of loading time for each multiple of this size.
 const LOADED_BYTES: u64 = 256 << 20;
 
 /// What `--json` prints.
@@ -71,11 +72,11 @@ pub async fn run(args: &RestoreArgs, log: &Log) -> anyhow::Result<()> {
     print(&format!("created cluster {cluster} with the data of {at}: {keys} keys, {}, {shards} shards", size(bytes)))
 }
 
-/// A number that changes sides means another database, and nobody would see the keys that it had.
+/// Rejects a database number that changes between spread and whole: it would select a different database, and its keys would be hidden.
 fn check_databases(slots: &[RestoredSlot], old: Spread, new: Spread) -> anyhow::Result<()> {
     let used: BTreeSet<Database> = slots.iter().flat_map(RestoredSlot::databases).collect();
     let is_seen = |it: &Database| *it == Database::HIDDEN || new.shows(*it);
-    // Keys that nobody saw in the old cluster, beside others of the same number, may stay so.
+    // Keys that were already hidden in the old cluster, behind other keys of the same number, may stay hidden.
     let is_replaced = |it: &Database| !old.shows(*it) && used.contains(&old.selection(it.number()).database);
     match used.iter().find(|it| !is_seen(it) && !is_replaced(it)) {
         Some(it) if it.is_whole() => {
@@ -86,7 +87,7 @@ fn check_databases(slots: &[RestoredSlot], old: Spread, new: Spread) -> anyhow::
     }
 }
 
-/// The state of each shard that is born with slots.
+/// Builds the initial keyspace of each shard that starts with slots.
 fn states(catalog: &Catalog, slots: Vec<RestoredSlot>) -> BTreeMap<ShardId, Keyspace> {
     let mut of_shards: BTreeMap<ShardId, Vec<_>> = BTreeMap::new();
     for restored in slots {
@@ -97,7 +98,7 @@ fn states(catalog: &Catalog, slots: Vec<RestoredSlot>) -> BTreeMap<ShardId, Keys
     of_shards.into_iter().map(|(shard, slots)| (shard, Keyspace::of_slots(catalog.seed, slots, wall))).collect()
 }
 
-/// A node over its limit would evict what was just restored, or refuse writes.
+/// Rejects a restore that exceeds a node's memory limit: the node would evict the restored keys, or refuse writes.
 fn check_memory(catalog: &Catalog, states: &BTreeMap<ShardId, Keyspace>, gathered: &Gathered) -> anyhow::Result<()> {
     for report in gathered.answers.iter().flat_map(|answer| &answer.report) {
         let own = catalog.replicas_on(&report.node).filter_map(|(shard, _)| states.get(&shard.id));
@@ -113,7 +114,7 @@ fn check_memory(catalog: &Catalog, states: &BTreeMap<ShardId, Keyspace>, gathere
     Ok(())
 }
 
-/// One shard after the other, to all its nodes at once.
+/// Sends the snapshots one shard at a time, to all of the shard's nodes concurrently.
 async fn send(
     operator: &Operator,
     config: &ShardsConfig,

@@ -1,7 +1,7 @@
 //! `pontoon balance`: spreads leaders evenly over hosts, with the fewest transfers (`topology::balance`).
 //!
-//! After each transfer the nodes are asked again, and a new plan is made for what is left. So changes by others are taken into account. The
-//! rest of an optimal plan is optimal, too, so this needs no more transfers.
+//! After each leadership transfer, the command polls the nodes and plans again, which takes concurrent changes into account. The remainder
+//! of an optimal plan is also optimal, so replanning adds no transfers.
 
 mod redis_cluster;
 
@@ -22,13 +22,13 @@ use crate::status::gather::{catalog_of, gather};
 use crate::topology::balance::{Placement, Transfer, Weigh};
 use crate::topology::{Catalog, NodeName};
 
-/// How often the nodes are asked whether a transfer took effect.
+/// The polling interval while waiting for a transfer to take effect.
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
-/// Before a look that may show more: a leader that has just been elected does not know yet who could take over.
+/// The delay before polling again: a newly elected leader does not yet know which followers could take over.
 const NEWS_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a node may take to answer.
+/// The timeout for a node's response.
 const NODE_PATIENCE: Duration = Duration::from_secs(1);
-/// Refusals in a row after which something is wrong that does not pass.
+/// After this many consecutive refusals, the failure is considered permanent.
 const REFUSALS_MAX: u32 = 5;
 
 pub async fn run(args: &BalanceArgs) -> anyhow::Result<()> {
@@ -56,7 +56,7 @@ pub async fn run(args: &BalanceArgs) -> anyhow::Result<()> {
     conclude(args, &view, failed, "leaders")
 }
 
-/// Says what came of it. `what` was spread, unless it stopped for a reason.
+/// Prints the result. `what` names the things that were balanced, and `stopped` is the reason for an early stop.
 fn conclude(args: &BalanceArgs, view: &BalanceView, stopped: Option<String>, what: &str) -> anyhow::Result<()> {
     if args.json {
         print_json(view)?;
@@ -68,7 +68,7 @@ fn conclude(args: &BalanceArgs, view: &BalanceView, stopped: Option<String>, wha
     }
 }
 
-/// What it takes to look and to act.
+/// Polls the nodes for their leaders, and executes leadership transfers.
 struct Transfers {
     operator: Operator,
     catalog: Catalog,
@@ -91,7 +91,7 @@ impl Transfers {
         (leaders, placement)
     }
 
-    /// The same, and where there is nothing to do although not all is known yet, again.
+    /// Like `look`, but polls again while the plan is empty and a newly elected leader's information is incomplete.
     async fn look_known(&self) -> (Leaders, Placement) {
         let began = self.clock.now();
         loop {
@@ -107,7 +107,7 @@ impl Transfers {
         self.clock.now().since(began) >= self.timeout
     }
 
-    /// One transfer after the other. Returns why it stopped before the end, if it did.
+    /// Executes the transfers one at a time. Returns the reason if it stopped early.
     async fn carry_out(
         &self,
         (mut leaders, mut placement): (Leaders, Placement),
@@ -121,7 +121,7 @@ impl Transfers {
             let failed = match self.ask(&leaders, *transfer, &placement).await {
                 Ok(()) => self.wait(transfer.shard, transfer.to).await.err(),
                 Err(refused) if refusals < REFUSALS_MAX => {
-                    // Something has changed since the look: another one shows what is left.
+                    // The cluster has changed since the last poll, so poll and plan again.
                     tracing::debug!("{}: {refused}", shown.text());
                     refusals += 1;
                     tokio::time::sleep(NEWS_INTERVAL).await;
@@ -145,7 +145,7 @@ impl Transfers {
         Ok(None)
     }
 
-    /// Asks the leader to give way.
+    /// Asks the leader to transfer leadership.
     async fn ask(&self, leaders: &Leaders, transfer: Transfer, placement: &Placement) -> Result<(), String> {
         let (from, shard) = (&leaders.nodes[transfer.from], leaders.shards[transfer.shard]);
         let (to, leader) =

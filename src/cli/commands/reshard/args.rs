@@ -1,4 +1,4 @@
-//! The edits of `pontoon reshard` as types.
+//! The flags of `pontoon reshard`.
 
 use std::path::PathBuf;
 
@@ -13,32 +13,32 @@ pub struct ReshardArgs {
     /// What to change
     #[command(subcommand)]
     pub action: ReshardAction,
-    /// How
+    /// The flags that all edits share
     #[command(flatten)]
     pub options: ReshardOptions,
 }
 
-/// How a file is edited.
+/// The flags that all edits share.
 #[derive(Clone, Debug, Args)]
 pub struct ReshardOptions {
-    /// The cluster's file: it is edited in place
+    /// Path to the cluster's shards.toml, which is edited in place
     #[arg(long, global = true, env = "PONTOON_CONFIG", default_value = "shards.toml")]
     pub config: PathBuf,
     #[command(flatten)]
     pub secret: SecretFlag,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short, global = true)]
     pub yes: bool,
     /// Only show what would change
     #[arg(long, global = true)]
     pub dry_run: bool,
-    /// Change nothing, and print the edited file: for one that has its source elsewhere
+    /// Print the edited file and change nothing, for a shards.toml that is managed elsewhere
     #[arg(long, global = true, conflicts_with_all = ["dry_run", "watch"])]
     pub print: bool,
-    /// Edit the file without asking the cluster, which follows when a process sees the file
+    /// Edit the file without contacting the cluster, which applies the edit once a process sees the file
     #[arg(long, global = true)]
     pub offline: bool,
-    /// Then show the progress until all has moved
+    /// After the edit, show progress until all moves are complete
     #[arg(long, global = true)]
     pub watch: bool,
     /// Print the result as JSON

@@ -1,4 +1,4 @@
-//! What is left to do by hand after `reshard add-node`: the file cannot start a process.
+//! The manual steps that remain after `reshard add-node`, since editing the file does not start any process.
 
 use crate::topology::NodeConfig;
 

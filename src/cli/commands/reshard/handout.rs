@@ -1,7 +1,7 @@
-//! An edit that is printed instead of made: for a file that has its source elsewhere, like a Secret of Kubernetes or a repository.
+//! Prints an edit instead of applying it, for a file that is managed elsewhere, such as in a Kubernetes Secret or a repository.
 //!
-//! The cluster is not told: the next copy from the source would be older than what it has accepted. Standard output gets the file and nothing
-//! else, with whole hashes, since it is to be used.
+//! The edit is not proposed to the cluster, because the next copy from that source would then be older than the accepted version. Standard
+//! output gets only the file, with unmasked password hashes, so that it is usable as it is.
 
 use std::path::Path;
 
@@ -14,17 +14,17 @@ use crate::cluster_view::replacement::Replacement;
 pub enum Handout {
     /// `--print`.
     Asked,
-    /// It cannot be written.
+    /// The file is not writable.
     ReadOnly,
 }
 
 impl Handout {
-    /// None: the file, which has this text, is edited in place.
+    /// Returns `None` if the file, whose current text is `known`, is to be edited in place.
     pub fn of(is_asked: bool, path: &Path, known: &str) -> Option<Self> {
         if is_asked { Some(Self::Asked) } else { Replacement::is_forbidden(path, known).then_some(Self::ReadOnly) }
     }
 
-    /// How the command ends. A script that wanted an edit must not go on as if it were made.
+    /// Fails for a read-only file, so that a script does not continue as if the edit had been applied.
     pub fn end(self, path: &Path) -> anyhow::Result<()> {
         if self == Self::ReadOnly {
             bail!(

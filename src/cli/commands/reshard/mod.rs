@@ -1,7 +1,7 @@
-//! `pontoon reshard`: an edit of `shards.toml`, shown before it is made.
+//! `pontoon reshard`: previews an edit of `shards.toml`, then applies it.
 //!
-//! First the command makes sure that it can write the file. Then it proposes the edited text to the catalog, and replaces the file only when the
-//! catalog has accepted that. So a refused file is never left behind, and processes that watch the file find what is accepted already.
+//! The command first checks that it can write the file. It then proposes the edited text to the catalog, and replaces the file only once
+//! the catalog has accepted it. So a rejected file is never left behind, and processes that watch the file see an already accepted version.
 
 pub mod args;
 mod cores;
@@ -37,11 +37,11 @@ struct Result<'a> {
     version: u64,
     /// Whether the file was changed.
     written: bool,
-    /// What the catalog said; none where it was not asked.
+    /// The catalog's decision, or `None` if it was not asked.
     outcome: Option<CatalogOutcome>,
-    /// What changes; none without a cluster.
+    /// The planned changes, or `None` without a cluster.
     plan: Option<&'a PlanEstimate>,
-    /// The edited file, where it is printed instead of written.
+    /// The edited file, if it is printed instead of written.
     #[serde(skip_serializing_if = "Option::is_none")]
     text: Option<&'a str>,
 }
@@ -68,7 +68,7 @@ fn show(catalog: &Catalog) -> anyhow::Result<()> {
     print(&shown)
 }
 
-/// Writes the accepted file whole, and not for everybody to read.
+/// Saves the accepted file atomically, and makes it not world-readable.
 fn save(text: &str, path: &Path) -> anyhow::Result<()> {
     let unwritable = || format!("{} cannot be written", path.display());
     if !path.exists() {
@@ -117,7 +117,7 @@ async fn make(
     let mut outcome = None;
     let go_on = !options.dry_run && handout.is_none() && agreed(options)?;
     if go_on {
-        // First, so that the cluster does not take what the file cannot.
+        // Prepare the write first, so that the cluster never accepts an edit that cannot be saved.
         let replacement = Replacement::prepare(&options.config, &file.text, &text).context("nothing is changed")?;
         outcome = commit(operator, gathered, replacement, &text, "reshard").await?;
     }
@@ -147,7 +147,7 @@ fn without_cluster(file: &ShardsConfig) -> String {
     warnings.iter().fold("there is no cluster to ask".to_owned(), |text, warning| text + "\nwarning: " + warning)
 }
 
-/// The version that the edit is made from. A file that is not what the cluster accepted is not the one to edit.
+/// Returns the base version of the edit. Fails if the file is not the one that the cluster has accepted.
 pub fn base(gathered: &Gathered, file: &ShardsConfig, offline: bool) -> anyhow::Result<u64> {
     if !offline && gathered.is_silent() {
         let problem = gathered.first_problem().unwrap_or("the file has no node");
@@ -170,7 +170,7 @@ pub fn base(gathered: &Gathered, file: &ShardsConfig, offline: bool) -> anyhow::
     }
 }
 
-/// Proposes a text where there is a cluster, then puts it into the file.
+/// Proposes the text to the cluster, if there is one, and then replaces the file.
 pub async fn commit(
     operator: &Operator,
     gathered: &Gathered,
@@ -207,7 +207,7 @@ async fn propose(
     }
 }
 
-/// Asks, unless told not to.
+/// Asks for confirmation, unless `--yes` was given.
 fn agreed(options: &ReshardOptions) -> anyhow::Result<bool> {
     if options.yes {
         return Ok(true);

@@ -20,33 +20,33 @@ use crate::net::Entropy;
 use crate::net::http::{self, HttpLimits};
 use crate::status::secret::SecretFlag;
 
-/// A plan waits for nodes that do not answer.
+/// The exchange timeout is long because a plan preview waits for unresponsive nodes.
 const LIMITS: HttpLimits = HttpLimits { connections_max: 256, exchange_max: Duration::from_secs(60) };
 
 /// `pontoon dashboard`.
 #[derive(Clone, Debug, Args)]
 pub struct DashboardArgs {
-    /// The cluster's file
+    /// Path to the cluster's shards.toml
     #[arg(long, env = "PONTOON_CONFIG", default_value = "shards.toml")]
     pub config: PathBuf,
     #[command(flatten)]
     pub secret: SecretFlag,
-    /// Where browsers connect
+    /// Address to listen on for browsers
     #[arg(long, env = "PONTOON_LISTEN", default_value = "127.0.0.1:7379", value_parser = listen_address)]
     pub listen: SocketAddr,
-    /// The file of the key that lets browsers in; it is made if it is not there [default: a new key at each start]
+    /// File with the dashboard's access key, created if missing [default: a new key at each start]
     #[arg(long, env = "PONTOON_KEY", hide_env_values = true, value_name = "FILE")]
     pub key: Option<PathBuf>,
 }
 
-/// `name`: the subcommand as it was typed, which scripts find in the first line of output.
+/// `name` is the subcommand as typed, which scripts look for in the first line of output.
 pub async fn run(name: &str, args: &DashboardArgs) -> anyhow::Result<()> {
     let poller = ClusterPoller::new(name, args.config.clone(), args.secret.clone())?;
     let listening = TcpListener::bind(args.listen).await;
     let listener = listening.map_err(|error| anyhow!("cannot listen on {}: {}", args.listen, os_reason(&error)))?;
     let address = listener.local_addr()?;
     let (key, shown) = match &args.key {
-        // What is printed may end in a log that more people read.
+        // Do not print a persistent key: the output may end up in a widely readable log.
         Some(path) => (crate::dashboard::web::gate::key_of(path)?, format!("KEY, with the key in {}", path.display())),
         None => {
             let key = crate::dashboard::web::gate::new_key(&Entropy::system());

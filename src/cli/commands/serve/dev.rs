@@ -1,8 +1,7 @@
-//! `pontoon dev`: a whole cluster in one process. Real nodes on threads of their own, real Raft over loopback, one proxy;
-//! everything is kept in one directory, with the `shards.toml` it uses, which is watched.
+//! `pontoon dev`: a whole cluster in one process, with real nodes on their own threads, real Raft over loopback, and one proxy. One
+//! directory holds all data and the `shards.toml`, which is watched for changes.
 //!
-//! The directory decides: started again, it is the same cluster. What the command line says of shards and replicas counts
-//! only for a new one.
+//! Restarting with the same directory resumes the same cluster. `--shards` and `--replicas` apply only to a new one.
 
 use std::fmt::Write as _;
 use std::future::{Future, poll_fn};
@@ -27,16 +26,16 @@ use crate::proxy::{self, ProxyOptions};
 use crate::storage::{Disk, DiskLock, LogOptions, StorageError};
 use crate::topology::ShardsConfig;
 
-/// The file that a running process holds.
+/// The file that a running process locks.
 const LOCK_FILE: &str = "LOCK";
 pub const CONFIG_FILE: &str = "shards.toml";
 /// The data directory, unless `--data` names another.
 pub const DATA_DEFAULT: &str = "./pontoon-data";
-/// Where free ports for the nodes are looked for: below those that the system gives to outgoing connections.
+/// The range of ports for the nodes, below the system's ephemeral ports.
 const PORTS: std::ops::Range<u16> = 17_000..32_000;
 
 pub async fn run(args: &DevArgs, log: &Log) -> Result<()> {
-    // Before anything is made: the one thing that most often stands in the way.
+    // Check for the most common failure, a port in use, before creating anything.
     for address in
         std::iter::once(args.listen).chain(args.memcached.memcached_listen).chain(args.beanstalk.beanstalk_listen)
     {
@@ -64,8 +63,8 @@ pub async fn run(args: &DevArgs, log: &Log) -> Result<()> {
     ended
 }
 
-/// Waits for a signal to stop, or for the end of the last node. A node that ends by itself leaves the others serve what
-/// they can; why it did is what the command ends with.
+/// Waits for a stop signal, or for the last node to exit. If a node fails, the others keep serving what they can, and its error becomes the
+/// command's result.
 async fn stop_or_end(nodes: &mut [NodeHandle]) -> Result<()> {
     let mut ends: Vec<_> = nodes.iter_mut().map(|node| Box::pin(node.ended())).collect();
     let mut stop = Box::pin(signals::stop());
@@ -86,7 +85,7 @@ async fn stop_or_end(nodes: &mut [NodeHandle]) -> Result<()> {
     .await
 }
 
-/// Takes the directory, or makes it. Returns the lock and the path of its `shards.toml`.
+/// Locks the data directory, creating it if needed. Returns the lock and the path of its `shards.toml`.
 fn open(args: &DevArgs) -> Result<(DiskLock, PathBuf)> {
     let (dir, disk) = (&args.data, Disk::system());
     let config = dir.join(CONFIG_FILE);
@@ -110,7 +109,7 @@ fn open(args: &DevArgs) -> Result<(DiskLock, PathBuf)> {
     Ok((lock, config))
 }
 
-/// A `shards.toml` of nodes on free ports; each shard's list starts at another node, so that leaders are spread.
+/// Generates a `shards.toml` with nodes on free ports. Each shard's list starts at a different node, to spread the leaders.
 fn new_config(args: &DevArgs) -> Result<String> {
     let mut text = String::from(
         "# Written by `pontoon dev`, and watched: an edit takes effect when it is saved. Raise the version with every edit.\n\
@@ -140,7 +139,7 @@ fn shard_name(number: usize) -> String {
     }
 }
 
-/// Free ports from a random place on, so that clusters that never met do not meet later.
+/// Finds free ports from a random offset, so that clusters created at different times are unlikely to collide later.
 fn free_ports(count: usize) -> Result<Vec<u16>> {
     let start = (Entropy::system().next() % PORTS.len() as u64) as usize;
     let order = PORTS.cycle().skip(start).take(PORTS.len());
@@ -204,7 +203,7 @@ fn start_proxy(
     Ok(proxy::start(options)?)
 }
 
-/// What a new user needs.
+/// The startup message for a new user.
 fn summary(config: &ShardsConfig, path: &Path, proxy: &proxy::Proxy, args: &DevArgs) -> Result<String> {
     let (mut text, address) = (String::new(), proxy.address());
     writeln!(

@@ -1,4 +1,4 @@
-//! `pontoon node`: one node, until it is told to stop or cannot keep its promises.
+//! `pontoon node`: runs one node until it is stopped or hits a fatal error.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,12 +17,12 @@ use crate::node::{self, NodeOptions};
 use crate::storage::LogOptions;
 use crate::storage::disk::BLOCK_BYTES;
 
-/// Between two looks whether the node has caught up.
+/// The polling interval while waiting for the node to catch up.
 const START_LOOK: Duration = Duration::from_millis(50);
 
 pub async fn run(args: &NodeArgs, log: &Log) -> Result<()> {
     let config = config_file::load_cluster(&args.config)?;
-    // A node that the file lacks does not start.
+    // The fallback does not matter: a node that is not in the file fails to start.
     let port = args.listen.map(|it| it.port()).or_else(|| Some(config.node(&args.name)?.addr.port())).unwrap_or(0);
     let defaults = EngineOptions::default();
     let engine = EngineOptions {
@@ -53,7 +53,7 @@ pub async fn run(args: &NodeArgs, log: &Log) -> Result<()> {
         engine,
         lost_lines: log.lost(),
         log: LogOptions {
-            // Whole blocks, or it could not be written past the cache.
+            // Direct I/O requires whole blocks.
             segment_bytes: args
                 .log_segment_bytes
                 .unwrap_or(LogOptions::default().segment_bytes)
@@ -71,7 +71,7 @@ pub async fn run(args: &NodeArgs, log: &Log) -> Result<()> {
         () = signals::stop() => {
             start.abort();
             systemd::stopping();
-            // Who asks again does not want to wait.
+            // A second signal skips the leadership transfer.
             tokio::select! {
                 () = handle.hand_over_and_stop() => {}
                 () = signals::stop() => {}
@@ -82,7 +82,7 @@ pub async fn run(args: &NodeArgs, log: &Log) -> Result<()> {
     Ok(())
 }
 
-/// Lets `systemctl restart` return when the next node may be restarted.
+/// Notifies systemd of readiness, so that `systemctl restart` returns only when it is safe to restart the next node.
 async fn await_start(metrics: Arc<NodeMetrics>) {
     let mut told = None;
     loop {

@@ -1,4 +1,4 @@
-//! `pontoon proxy`: options from the command line, then one proxy until a signal ends it.
+//! `pontoon proxy`: builds the options from the command line, and runs one proxy until a signal stops it.
 
 use std::time::Duration;
 
@@ -57,7 +57,7 @@ pub async fn run(args: ProxyArgs, log: &Log) -> anyhow::Result<()> {
     proxy.announce_end();
     if ended.is_ok() && args.drain_delay_ms > 0 {
         tracing::info!("stopping in {} ms: /readyz answers 503", args.drain_delay_ms);
-        // Who asks again does not want to wait.
+        // A second signal skips the delay.
         let _ = tokio::time::timeout(Duration::from_millis(args.drain_delay_ms), signals::stop()).await;
     }
     tracing::info!("stopping: no new connections, open requests are answered");

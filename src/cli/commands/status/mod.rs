@@ -1,4 +1,4 @@
-//! `pontoon status`: what the cluster looks like now.
+//! `pontoon status`: prints the current state of the cluster.
 
 pub mod watch;
 
@@ -35,7 +35,7 @@ pub async fn run(args: &StatusArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Prints a status of either kind. The troubles come last, where the eye is when it has scrolled by.
+/// Prints the status of a Raft cluster or of Redis groups. Problems come last, so that they stay on screen.
 pub fn show(
     status: &impl serde::Serialize,
     text: impl Fn() -> String,

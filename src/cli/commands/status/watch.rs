@@ -1,5 +1,5 @@
-//! `pontoon status --watch`: what is on its way, again and again. On a terminal one picture that is drawn anew, elsewhere a line
-//! whenever something has changed; with `--json` the whole status, a line each time.
+//! `pontoon status --watch`: shows ongoing changes continuously. It redraws in place on a terminal, and otherwise prints a line for each
+//! change. With `--json`, it prints the whole status as one line per poll.
 
 use std::fmt::Write as _;
 use std::io::{IsTerminal, Write};
@@ -16,23 +16,23 @@ use crate::topology::ShardsConfig;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const BAR_CELLS: usize = 40;
-/// The width of a terminal that does not tell.
+/// The width to assume if the terminal does not report one.
 const COLUMNS_DEFAULT: usize = 80;
 
 pub async fn run(args: &StatusArgs) -> anyhow::Result<()> {
     let config = config_file::load_cluster(&args.config)?;
     let operator = args.secret.operator("status", &args.config)?;
     let interval = Duration::from_millis(args.interval_ms);
-    // Whether the file that the operator has will ever be accepted is not what is waited for.
+    // Wait for any version: the operator's file may never be accepted.
     watch(&operator, &config, interval, args.json, args.until_settled.then_some(0)).await
 }
 
-/// Shows the progress until the file is accepted and nothing is on its way any more.
+/// Shows progress until the file is accepted and all changes are complete.
 pub async fn until_settled(operator: &Operator, config: &ShardsConfig, json: bool) -> anyhow::Result<()> {
     watch(operator, config, INTERVAL, json, Some(config.version)).await
 }
 
-/// `settled_at`: the version to wait for, until nothing is on its way; none: it never ends.
+/// Returns once version `settled_at` is accepted and all changes are complete. With `None`, runs forever.
 async fn watch(
     operator: &Operator,
     config: &ShardsConfig,
@@ -56,7 +56,7 @@ async fn watch(
     }
 }
 
-/// The lines of one look.
+/// The lines to show for one poll.
 fn picture(gathered: &Gathered, report: &StatusReport, with_bar: bool) -> Vec<String> {
     let mut lines = Vec::new();
     if gathered.is_silent() {
@@ -81,13 +81,13 @@ fn picture(gathered: &Gathered, report: &StatusReport, with_bar: bool) -> Vec<St
 fn bar(progress: &ClusterProgress) -> String {
     let part = progress.part_done();
     let full = ((part * BAR_CELLS as f64) as usize).min(BAR_CELLS);
-    // Rounded down: it is not all done before it is.
+    // Round down, so that 100% means complete.
     format!("[{}{}] {}%", "#".repeat(full), ".".repeat(BAR_CELLS - full), (part * 100.0) as u32)
 }
 
 struct Screen {
     is_terminal: bool,
-    /// How many lines the last picture has on the terminal.
+    /// The number of lines in the previous frame.
     drawn_lines: usize,
     last: String,
 }
@@ -105,11 +105,11 @@ impl Screen {
         let columns = crate::cli::process::terminal::size().map_or(COLUMNS_DEFAULT, |(_, columns)| columns).max(20);
         let mut out = String::new();
         if self.drawn_lines > 0 {
-            // To the start of the first line of the last picture, and nothing below it.
+            // Move the cursor to the start of the previous frame, and clear everything below.
             write!(out, "\x1b[{}F\x1b[J", self.drawn_lines)?;
         }
         for line in lines {
-            // A line that wraps would be two when the cursor goes back.
+            // Truncate: a wrapped line would break the line count.
             let shown: String = line.chars().take(columns - 1).collect();
             writeln!(out, "{shown}")?;
         }

@@ -1,4 +1,4 @@
-//! The command line of `pontoon user`. No argument takes a password: others could read it in the list of processes.
+//! The flags of `pontoon user`. No argument takes a password, because it would be visible in the process list.
 
 use std::path::PathBuf;
 
@@ -13,18 +13,18 @@ pub struct UserArgs {
     /// What to do
     #[command(subcommand)]
     pub action: UserAction,
-    /// The shards.toml: it is edited in place
+    /// Path to the shards.toml, which is edited in place
     #[arg(long, global = true, env = "PONTOON_CONFIG", default_value = "shards.toml")]
     pub config: PathBuf,
     #[command(flatten)]
     pub secret: SecretFlag,
-    /// Only show what would change, and who would be shut out
+    /// Only show what would change, and who would be locked out
     #[arg(long, global = true)]
     pub dry_run: bool,
-    /// Change nothing, and print the edited file, for one that has its source elsewhere; a password goes to standard error then
+    /// Print the edited file and change nothing, for a shards.toml that is managed elsewhere; a new password goes to standard error
     #[arg(long, global = true, conflicts_with = "dry_run")]
     pub print: bool,
-    /// Do not ask the cluster, which follows when a process sees the file
+    /// Edit the file without contacting the cluster, which applies the edit once a process sees the file
     #[arg(long, global = true)]
     pub offline: bool,
     /// Print the result as JSON
@@ -32,55 +32,55 @@ pub struct UserArgs {
     pub json: bool,
 }
 
-/// What to do.
+/// The subcommands of `pontoon user`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum UserAction {
     /// Add a user for an application, and print its password once
     Add(UserSettings),
-    /// Apply more rules to a user, or change its limits; with neither, give a password to one that has none
+    /// Add rules to a user or change its limits; with neither, generate a password for a user that has none
     Set(UserSettings),
-    /// Add a new password and print it once; the old ones count until `drop-old`
+    /// Add a new password and print it once; the old ones stay valid until `drop-old`
     Rotate(Account),
-    /// Remove all passwords but the newest, and close the connections that came by them
+    /// Remove all but the newest password, and close the connections that used the old ones
     DropOld {
-        /// The user
+        /// User name
         name: String,
     },
     /// Remove a user, and close its connections
     Remove {
-        /// The user
+        /// User name
         name: String,
     },
     /// Show the users and their connections
     List,
 }
 
-/// A user, and where its password comes from.
+/// A user name and the source of its password.
 #[derive(Clone, Debug, Args)]
 pub struct Account {
-    /// The user
+    /// User name
     #[arg(value_parser = |text: &str| name(text).map(str::to_owned))]
     pub name: String,
-    /// Take the password from the first line of this file, instead of making one
+    /// Read the password from the first line of this file instead of generating one
     #[arg(long, value_name = "FILE")]
     pub password_file: Option<PathBuf>,
 }
 
-/// What a user is to be.
+/// A user's rules and limits.
 #[derive(Clone, Debug, Args)]
 pub struct UserSettings {
-    /// Who
+    /// The user and its password
     #[command(flatten)]
     pub account: Account,
-    /// Rules as for ACL SETUSER, like "~shop:* -@write"; an argument that begins with `-` goes behind `--`
+    /// Rules as for ACL SETUSER, like "~shop:* -@write"; put `--` before an argument that starts with `-`
     pub rules: Vec<String>,
-    /// The most connections at each proxy; 0: no limit
+    /// Maximum connections per proxy (0: no limit)
     #[arg(long)]
     pub connections: Option<u64>,
-    /// The most requests a second at each proxy; 0: no limit
+    /// Maximum requests per second per proxy (0: no limit)
     #[arg(long)]
     pub requests_per_second: Option<u64>,
-    /// Whether the user may run scripts on Redis servers, where its rules do not hold for what they call
+    /// Whether the user may run scripts on Redis servers, where its rules do not apply to the commands that they call
     #[arg(long)]
     pub unchecked_scripts: Option<bool>,
 }

@@ -1,4 +1,4 @@
-//! What each action of `pontoon user` makes of a file's users.
+//! Applies a `pontoon user` action to the list of users.
 
 use anyhow::{Context, bail, ensure};
 
@@ -9,22 +9,22 @@ use crate::topology::config::{DEFAULT_USER, UserConfig, UserList};
 use crate::topology::password::PasswordHash;
 use crate::topology::rules::UserRules;
 
-/// What client libraries can live with: pools send `PING` and `CLIENT SETNAME`, pipelines `MULTI`, and ioredis waits for `INFO`.
+/// Default rules that client libraries work with: pools send `PING` and `CLIENT SETNAME`, pipelines `MULTI`, and ioredis waits for `INFO`.
 const APPLICATION: &str = "on +@all -@admin -@dangerous +info";
-/// Hashes are fast and have no salt, so a password has to be beyond guessing.
+/// Password hashes are fast and unsalted, so a generated password must be too long to brute-force.
 const PASSWORD_BITS: usize = 256;
 
 /// The users after an action.
 pub struct ChangedUsers {
-    /// All of them.
+    /// The complete new list.
     pub users: Vec<UserConfig>,
-    /// The password that was made.
+    /// The generated password, if any.
     pub password: Option<String>,
 }
 
 impl ChangedUsers {
     pub fn of(before: &UserList, action: &UserAction) -> anyhow::Result<Self> {
-        // The first user shuts nobody out.
+        // Keep the implicit open `default` user, so that adding the first user locks no client out.
         let implied = before.is_empty().then(UserConfig::open_default);
         let (mut users, mut password): (Vec<_>, _) =
             (implied.into_iter().chain(before.iter().cloned()).collect(), None);
@@ -68,7 +68,7 @@ fn find<'a>(users: &'a mut [UserConfig], name: &str) -> anyhow::Result<&'a mut U
     users.iter_mut().find(|user| user.name == name).with_context(|| format!("there is no user `{name}` in the file"))
 }
 
-/// Without a word about keys a user has all, and without one about channels those that are called like the keys that it may read and write.
+/// Without key rules, a new user gets all keys. Without channel rules, it gets the channels that match its read-write key patterns.
 fn add(user: &mut UserConfig, settings: &UserSettings) -> anyhow::Result<Option<String>> {
     apply(user, settings)?;
     let words = settings.rules.join(" ").to_ascii_lowercase();
@@ -109,7 +109,7 @@ fn apply(user: &mut UserConfig, settings: &UserSettings) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Adds a password as the newest; returns it if it was made here.
+/// Adds a password as the newest one, and returns it if it was generated.
 fn give_password(rules: &mut UserRules, account: &Account) -> anyhow::Result<Option<String>> {
     let Some(path) = &account.password_file else {
         let password = Entropy::system().hex(PASSWORD_BITS);

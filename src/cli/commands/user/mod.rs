@@ -1,6 +1,6 @@
-//! `pontoon user`: edits of the users in `shards.toml`, made as those of `pontoon reshard` are: first the cluster, then the file.
+//! `pontoon user`: edits the users in `shards.toml`. Like `pontoon reshard`, it updates the cluster first and then the file.
 //!
-//! A password that was made is all that goes to standard output, so that a script can take it. It is kept nowhere.
+//! Standard output gets only the generated password, so that a script can capture it. The password is not stored anywhere.
 
 pub mod args;
 mod change;
@@ -25,7 +25,7 @@ use change::ChangedUsers;
 
 const EDITED: &str = "the edited file";
 
-/// What `--json` prints of an edit.
+/// The `--json` output for an edit.
 #[derive(Serialize)]
 struct Edited {
     version: u64,
@@ -33,7 +33,7 @@ struct Edited {
     written: bool,
     password: Option<String>,
     plan: UsersPlan,
-    /// The edited file, where it is printed instead of written.
+    /// The edited file, if it is printed instead of written.
     #[serde(skip_serializing_if = "Option::is_none")]
     text: Option<String>,
 }
@@ -84,7 +84,7 @@ pub async fn run(args: &UserArgs, log: &Log) -> anyhow::Result<()> {
     password.map_or(Ok(()), |password| print(&password))
 }
 
-/// The version that the edit is made from. It must be the one in use, or a user that seems removed would live on.
+/// Returns the base version of the edit. It must be the version in use, or a user that appears removed would stay active.
 fn base(args: &UserArgs, file: &ShardsFile, gathered: &Gathered) -> anyhow::Result<u64> {
     match file {
         ShardsFile::Cluster(config) => reshard::base(gathered, config, args.offline),
@@ -95,7 +95,7 @@ fn base(args: &UserArgs, file: &ShardsFile, gathered: &Gathered) -> anyhow::Resu
     }
 }
 
-/// Before the file gets a hash.
+/// Makes the file not world-readable, before a password hash is written to it.
 fn hide(args: &UserArgs, log: &Log) {
     let file = args.config.display();
     match config_file::hide(&args.config) {

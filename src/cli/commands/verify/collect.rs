@@ -1,8 +1,8 @@
-//! Brings the replicas of one shard to one position of their log and asks each what it has there.
+//! Collects the digests of one shard's replicas at the same log position.
 //!
-//! The shard's leader logs a mark; the replicas freeze their states when they come to it, so writes go on meanwhile. A
-//! replica that passed a mark without stopping (a received state, a restart) needs another one: then all begin anew.
-//! Everything ends by the deadline; what could not be asked by then is reported with the reason.
+//! The leader logs a mark, and each replica retains a snapshot of its state when it applies that entry, so writes continue meanwhile. If a
+//! replica skips the mark (by installing a snapshot or restarting), the comparison starts over with a new mark. At the deadline, replicas
+//! that have not responded are reported with the reason.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,38 +18,38 @@ use crate::protocol::internal::control::{ControlReply, ControlRequest};
 use crate::protocol::reports::verification::{MarkDigests, MarkId, MarkPlace, SlotKeys, StateDigest, Verdict};
 use crate::topology::{NodeName, ShardId, ShardName, Slot};
 
-/// Between two questions for the same.
+/// The polling and retry interval.
 pub const ASK_INTERVAL: Duration = Duration::from_millis(25);
-/// How long a node that does not answer is asked again.
+/// How long to retry an unreachable node.
 pub const UNREACHABLE_PATIENCE: Duration = Duration::from_secs(3);
-/// Differing slots whose keys are looked at.
+/// The maximum number of differing slots that are compared key by key.
 const SLOTS_EXAMINED_MAX: usize = 32;
 
-/// One shard and where its replicas are.
+/// A shard to verify.
 #[derive(Clone, Debug)]
 pub struct Subject {
-    /// Its id.
+    /// The shard's ID.
     pub shard: ShardId,
-    /// Its label.
+    /// The shard's name.
     pub name: ShardName,
     /// Its replicas' nodes.
     pub targets: Vec<Target>,
 }
 
-/// Who asks, and until when.
+/// The context for querying replicas.
 #[derive(Clone)]
 pub struct Asker {
-    /// Asks.
+    /// Sends the control requests.
     pub operator: Operator,
-    /// Tells the time.
+    /// The clock for `deadline`.
     pub clock: Clock,
-    /// Draws the ids of marks.
+    /// Generates mark IDs.
     pub entropy: Entropy,
-    /// When it is too late.
+    /// When to give up.
     pub deadline: Moment,
 }
 
-/// What a replica said of a mark in the end.
+/// A replica's final response for a mark.
 enum Said {
     Ready(Box<StateDigest>),
     Passed,
@@ -81,11 +81,11 @@ impl Asker {
         self.deadline.since(self.clock.now())
     }
 
-    /// Has the leader log a mark, whoever that is by now.
+    /// Asks the current leader to log a mark.
     async fn log_mark(&self, subject: &Subject) -> Result<(MarkId, MarkPlace), String> {
         let mut last = "it took too long".to_owned();
         while !self.left().is_zero() {
-            // One whose outcome is unknown may be in the log: no id is used twice.
+            // Never reuse an ID: an attempt with an unknown outcome may be in the log.
             let id = MarkId(self.entropy.next());
             let request = ControlRequest::Mark { shard: subject.shard, id };
             match timeout(self.left(), self.operator.ask_leader(&subject.targets, &request)).await {
@@ -115,7 +115,7 @@ impl Asker {
         targets.map(|(i, target)| (target, said.remove(&i).unwrap_or_else(missing))).collect()
     }
 
-    /// Asks one replica until it has come to the mark.
+    /// Polls one replica until it reaches the mark.
     async fn ask_replica(&self, target: &Target, shard: ShardId, id: MarkId, place: MarkPlace) -> Said {
         let request = ControlRequest::Digests { shard, id, index: place.index };
         let mut heard = self.clock.now();
@@ -203,7 +203,7 @@ impl Asker {
         }
     }
 
-    /// All keys of a slot, as every replica that could be asked has them.
+    /// Lists the keys of a slot on every replica that reported a digest.
     async fn keys_of(
         &self,
         subject: &Subject,
@@ -243,7 +243,7 @@ impl Asker {
         Ok(Some(whole))
     }
 
-    /// Lets the replicas go on without what they kept. A node that does not hear it lets go by itself.
+    /// Tells the replicas to release their retained state. A node that misses this request releases it by itself.
     async fn end(&self, subject: &Subject, id: MarkId, verdict: Verdict) {
         let request = ControlRequest::EndVerification { shard: subject.shard, id, verdict };
         let _ = timeout(UNREACHABLE_PATIENCE, self.operator.ask_all(&subject.targets, &request)).await;

@@ -1,6 +1,6 @@
-//! Where the replicas of one shard differ: pure, from their reports about one position of the log.
+//! Finds the differences between one shard's replicas, from their reports at the same log position. No I/O.
 //!
-//! No replica counts as the right one: a difference shows what each of them has.
+//! No replica is treated as authoritative: a difference shows each replica's value.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,15 +9,15 @@ use serde::Serialize;
 use crate::protocol::reports::verification::{KeyDigest, SlotKeys, StateDigest};
 use crate::topology::{NodeName, Slot};
 
-/// Keys of one slot that are named at most.
+/// The maximum number of differing keys reported per slot.
 const KEYS_NAMED_MAX: usize = 100;
 
 /// One thing that the replicas of a shard do not agree on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Difference {
-    /// The slot; none: it is about the shard as a whole.
+    /// `None` if the difference concerns the whole shard.
     pub slot: Option<Slot>,
-    /// The key, escaped; none: it is about more than one key.
+    /// The escaped key, or `None` if the difference is not specific to one key.
     pub key: Option<String>,
     /// What differs.
     pub what: Vec<&'static str>,
@@ -25,19 +25,19 @@ pub struct Difference {
     pub replicas: Vec<ReplicaValue>,
 }
 
-/// What one replica has.
+/// One replica's side of a difference.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct ReplicaValue {
     /// Its node.
     pub node: NodeName,
-    /// What it has.
+    /// Its value, formatted for display.
     pub has: String,
 }
 
-/// What a node told of its replica.
+/// A node's report about its replica.
 pub type FromNode<T> = (NodeName, T);
 
-/// A field of a state, how it is called, and how it is shown.
+/// The name and formatter of a `StateDigest` field.
 type Field = (&'static str, fn(&StateDigest) -> String);
 
 const FIELDS: [Field; 10] = [
@@ -62,7 +62,7 @@ pub fn differences_of_states(reports: &[FromNode<StateDigest>]) -> Vec<Differenc
     FIELDS.iter().filter_map(difference).collect()
 }
 
-/// The slots that not all replicas have, or have alike; in order.
+/// The slots that are missing or different on some replica, in order.
 pub fn differing_slots(reports: &[FromNode<StateDigest>]) -> Vec<Slot> {
     let mut digests: BTreeMap<Slot, Vec<u64>> = BTreeMap::new();
     for slot in reports.iter().flat_map(|(_, state)| &state.slots) {
@@ -72,7 +72,7 @@ pub fn differing_slots(reports: &[FromNode<StateDigest>]) -> Vec<Slot> {
     digests.into_iter().filter(|(_, found)| !alike(found)).map(|(slot, _)| slot).collect()
 }
 
-/// A slot that differs, and whose keys were not looked at.
+/// Describes a differing slot whose keys were not compared.
 pub fn difference_of_digests(slot: Slot, reports: &[FromNode<StateDigest>]) -> Difference {
     let replicas = seen(reports, |state| match state.slots.binary_search_by_key(&slot, |found| found.slot) {
         Ok(position) => format!("{:016x}", state.slots[position].digest),
@@ -81,7 +81,7 @@ pub fn difference_of_digests(slot: Slot, reports: &[FromNode<StateDigest>]) -> D
     Difference { slot: Some(slot), key: None, what: vec!["digest"], replicas }
 }
 
-/// What differs in a slot. `reports`: all its keys; none, where a replica does not own it.
+/// Compares a slot key by key. Each report lists all keys of the slot, or is `None` if the replica does not own it.
 pub fn differences_of_slot(slot: Slot, reports: &[FromNode<Option<SlotKeys>>]) -> Vec<Difference> {
     let counters = seen(reports, |keys| match keys {
         Some(keys) => format!("version {}, last removal {}", keys.version, keys.last_removal_version),
@@ -114,7 +114,7 @@ pub fn differences_of_slot(slot: Slot, reports: &[FromNode<Option<SlotKeys>>]) -
     };
     found.extend(names.into_iter().filter_map(of_key).take(KEYS_NAMED_MAX));
     if found.is_empty() {
-        // The digests differ and nothing that was listed does: the order of the keys, or a key twice.
+        // The digests differ but the listed keys match, so the key order differs or a key is duplicated.
         let counts = seen(reports, |keys| format!("{} keys", keys.as_ref().map_or(0, |k| k.keys.len())));
         found.push(Difference { slot: Some(slot), key: None, what: vec!["order"], replicas: counts });
     }

@@ -1,11 +1,11 @@
-//! `pontoon verify`: whether all replicas of every shard hold the same, by digests of their states at equal positions of
-//! their logs. The cluster serves meanwhile.
+//! `pontoon verify`: checks that all replicas of every shard are identical, by comparing digests of their states at the same log position.
+//! The cluster keeps serving meanwhile.
 //!
 //! | exit code | meaning |
 //! | --- | --- |
 //! | 0 | all replicas of all shards are identical |
 //! | 1 | there are differences: slots and keys are named |
-//! | 2 | no difference was found, and not all could be compared: the reasons are told |
+//! | 2 | no difference was found, but not all replicas could be compared: the reasons are reported |
 
 mod collect;
 mod compare;
@@ -29,10 +29,10 @@ use crate::topology::{NodeName, ShardRecord};
 use collect::{ASK_INTERVAL, Asker, Subject, UNREACHABLE_PATIENCE};
 use report::{Report, ShardOutcome};
 
-/// Shards that are compared at the same time: each makes its replicas read all they hold.
+/// The number of shards compared concurrently. Each comparison makes the shard's replicas read all their data.
 const SHARDS_AT_ONCE: usize = 4;
 
-/// The exit code says what came of it; see the module.
+/// Runs the comparison, and returns the verdict as an exit code.
 pub async fn run(args: &VerifyArgs) -> ExitCode {
     match verify(args).await {
         Ok(Verdict::Identical) => ExitCode::SUCCESS,
@@ -75,7 +75,7 @@ async fn verify(args: &VerifyArgs) -> anyhow::Result<Verdict> {
     Ok(report.verdict)
 }
 
-/// A shard of the catalog. A replica on a node without an address cannot be there: the catalog names both in one entry.
+/// Resolves a shard's replicas to addresses. Every replica has one, because the catalog records both in one entry.
 fn subject(gathered: &Gathered, record: &ShardRecord) -> Subject {
     let all = gathered.targets();
     let of = |node: &NodeName| all.iter().find(|target| target.node == *node).cloned();

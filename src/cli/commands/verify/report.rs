@@ -11,7 +11,7 @@ use crate::topology::{LogIndex, NodeName, ShardName, Term};
 /// `pontoon verify --json`.
 #[derive(Debug, Serialize)]
 pub struct Report {
-    /// Of all shards: the worst.
+    /// The worst verdict of any shard.
     pub verdict: Verdict,
     /// How long it took.
     pub elapsed_ms: u64,
@@ -19,10 +19,10 @@ pub struct Report {
     pub shards: Vec<ShardOutcome>,
 }
 
-/// What the comparison of one shard's replicas came to.
+/// The result of comparing one shard's replicas.
 #[derive(Clone, Debug, Serialize)]
 pub struct ShardOutcome {
-    /// Its label.
+    /// The shard's name.
     pub name: ShardName,
     /// The outcome.
     pub verdict: Verdict,
@@ -36,13 +36,13 @@ pub struct ShardOutcome {
     pub keys: u64,
     /// The replicas.
     pub replicas: Vec<ReplicaOutcome>,
-    /// Slots that are not the same everywhere; only some of them are looked into if there are many.
+    /// The number of differing slots. If there are many, only some are compared key by key.
     pub differing_slots: usize,
     /// What differs.
     pub differences: Vec<Difference>,
 }
 
-/// A replica.
+/// Whether a replica could be compared.
 #[derive(Clone, Debug, Serialize)]
 pub struct ReplicaOutcome {
     /// Its node.
@@ -52,7 +52,7 @@ pub struct ReplicaOutcome {
 }
 
 impl Report {
-    /// Puts the shards together.
+    /// Combines the shards' outcomes.
     pub fn of(shards: Vec<ShardOutcome>, elapsed_ms: u64) -> Self {
         let any = |verdict| shards.iter().any(|shard| shard.verdict == verdict);
         let verdict = if any(Verdict::Different) {
@@ -65,7 +65,7 @@ impl Report {
         Self { verdict, elapsed_ms, shards }
     }
 
-    /// For people.
+    /// The human-readable report.
     pub fn text(&self) -> String {
         let mut out = String::new();
         self.shards.iter().for_each(|shard| shard.write(&mut out));

@@ -1,4 +1,4 @@
-//! A connection to one instance of a Redis Cluster, for a few questions.
+//! A minimal client connection to one instance of a Redis Cluster.
 
 use std::time::Duration;
 
@@ -9,33 +9,33 @@ use tokio::time::timeout;
 use crate::cluster_view::os_reason;
 use crate::protocol::resp::reply_scan::reply_end;
 
-/// How long an instance may take to accept a connection.
+/// The timeout for connecting.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long it may take to answer.
+/// The timeout for a reply.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// The longest answer: what `CLUSTER NODES` says of a thousand instances fits many times.
+/// The maximum reply size, many times that of `CLUSTER NODES` for a thousand instances.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 
-/// Who logs in.
+/// The arguments of `AUTH`.
 #[derive(Clone, Debug, Default)]
 pub struct Credentials {
-    /// The user; none: the default one.
+    /// `None` for the default user.
     pub username: Option<String>,
-    /// The password; none: nobody logs in.
+    /// `None` skips authentication.
     pub password: Option<String>,
 }
 
-/// One connection.
+/// A connection to one instance.
 pub struct InstanceConnection {
     stream: TcpStream,
     unread: Vec<u8>,
 }
 
 impl InstanceConnection {
-    /// Connects and logs in.
+    /// Connects and authenticates.
     ///
     /// # Errors
-    /// Why not, for people.
+    /// A human-readable reason for the failure.
     pub async fn open(addr: &str, login: &Credentials) -> Result<Self, String> {
         let stream = match timeout(CONNECT_TIMEOUT, TcpStream::connect(addr)).await {
             Ok(Ok(stream)) => stream,
@@ -51,18 +51,18 @@ impl InstanceConnection {
         Ok(line)
     }
 
-    /// Asks one question; the answer is a text.
+    /// Sends a command and returns its reply as text.
     ///
     /// # Errors
-    /// What the instance says instead, or why nothing was heard.
+    /// The instance's error reply, or the reason why no reply arrived.
     pub async fn ask(&mut self, words: &[&str]) -> Result<String, String> {
         text(&self.reply(words).await?)
     }
 
-    /// Asks one question, and returns the reply as it came, an error too.
+    /// Sends a command and returns the raw reply, even an error reply.
     ///
     /// # Errors
-    /// Why nothing was heard.
+    /// The reason why no reply arrived.
     pub async fn reply(&mut self, words: &[&str]) -> Result<Vec<u8>, String> {
         let mut out = format!("*{}\r\n", words.len());
         for word in words {
@@ -92,7 +92,7 @@ impl InstanceConnection {
     }
 }
 
-/// What a whole reply says.
+/// Decodes a complete reply as text.
 fn text(reply: &[u8]) -> Result<String, String> {
     let line = |reply: &[u8]| String::from_utf8_lossy(&reply[1..]).trim_end_matches("\r\n").to_owned();
     match reply.first() {

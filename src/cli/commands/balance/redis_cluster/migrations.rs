@@ -1,17 +1,18 @@
-//! Slots that a cluster moves by itself: `CLUSTER MIGRATESLOTS` of Valkey 9, `CLUSTER MIGRATION` of Redis 8. `CLUSTER NODES` does not show them.
-//! Pure.
+//! Detects server-driven slot migrations (`CLUSTER MIGRATESLOTS` in Valkey 9, `CLUSTER MIGRATION` in Redis 8), which `CLUSTER NODES` does
+//! not show. No I/O.
 //!
-//! An older instance does not know the questions, and has no such moves. One that may not tell is taken to have some.
+//! An older instance has neither these commands nor such migrations. An instance that denies permission to list them is assumed to have
+//! some.
 
 use crate::protocol::resp::reply_scan::array_elements;
 use crate::protocol::resp::request::Span;
 
-/// How moves end. All else that a move may be is on its way.
+/// The terminal states of a migration. Any other state means that it is in progress.
 const ENDS: [&str; 5] = ["success", "completed", "failed", "cancelled", "canceled"];
-/// What Redis says of them in `CLUSTER INFO`, those included that failed and are tried again.
+/// The `CLUSTER INFO` field in which Redis counts migrations, including failed ones that it retries.
 const TASKS: &str = "cluster_slot_migration_active_tasks:";
 
-/// Why masters are to stay where they are, from what an instance says to `CLUSTER INFO` and to both questions for such moves.
+/// Returns the reason not to fail over masters, if any, given an instance's replies to `CLUSTER INFO` and to both listing commands.
 pub fn moving(info: &[u8], lists: &[&[u8]]) -> Option<String> {
     let info = String::from_utf8_lossy(info);
     let tasks = info.lines().find_map(|line| line.trim_end().strip_prefix(TASKS));
@@ -23,7 +24,7 @@ pub fn moving(info: &[u8], lists: &[&[u8]]) -> Option<String> {
     Some(format!("whether slots are moving cannot be told: {}", reason.trim_end()))
 }
 
-/// Whether one of the moves of a list has not ended.
+/// Whether any migration in the list is in progress.
 fn is_any_on_its_way(list: &[u8]) -> bool {
     let moves = elements(list).unwrap_or_default();
     moves.into_iter().filter_map(elements).any(|fields| {
@@ -38,7 +39,7 @@ fn elements(reply: &[u8]) -> Option<Vec<&[u8]>> {
     Some(spans.iter().map(|span: &Span| &reply[span.start as usize..span.end as usize]).collect())
 }
 
-/// The text of a string, which has no line's end in it.
+/// Decodes a RESP string that contains no line break.
 fn text(reply: &[u8]) -> Option<&str> {
     let text = std::str::from_utf8(reply).ok()?;
     match text.as_bytes().first()? {

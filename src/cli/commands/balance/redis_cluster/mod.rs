@@ -1,10 +1,10 @@
-//! `pontoon balance --redis-cluster HOST:PORT`: the masters of a real Redis Cluster are spread over its hosts.
+//! `pontoon balance --redis-cluster HOST:PORT`: spreads the masters of a real Redis Cluster over its hosts.
 //!
-//! A master can only swap with one of its replicas, by `CLUSTER FAILOVER` at the replica: the master stops its clients, the replica
-//! catches up and is elected, and the master follows it. There is one failover at a time. The next one begins when all instances know of the
-//! last one, by a new plan. If a failover does not succeed, the command ends.
+//! A master can only swap roles with one of its replicas, through `CLUSTER FAILOVER` on the replica: the master pauses its clients, the
+//! replica catches up and is elected, and the old master becomes its replica. Failovers run one at a time. The next one is planned once
+//! all instances know of the previous one. The command stops at the first failover that fails.
 //!
-//! While slots are on their way, masters stay where they are: a failover would end a move.
+//! No master is moved while slots are migrating, because a failover would abort the migration.
 
 mod connection;
 mod migrations;
@@ -24,10 +24,10 @@ use crate::topology::balance::{Placement, Situation, Transfer, Weigh};
 use connection::{Credentials, InstanceConnection};
 use view::{ClusterView, InstanceReport, parse_nodes, parse_replication};
 
-/// Between two looks at how a failover goes on.
+/// The polling interval during a failover.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// After that a replica has given a failover up that did not come about.
+/// By this time a replica has abandoned an unsuccessful failover, so the command is retried.
 const ASK_AGAIN: Duration = Duration::from_secs(6);
 
 /// Spreads masters.
@@ -49,7 +49,7 @@ pub async fn run(args: &BalanceArgs, seed: &HostPort) -> anyhow::Result<()> {
     conclude(args, &shown, stopped, "masters")
 }
 
-/// A look, and what follows from it.
+/// The observed cluster state and the transfers planned from it.
 struct Plan {
     situation: Situation,
     ids: Vec<String>,
@@ -71,7 +71,7 @@ impl Failovers {
         Ok(Plan { situation, ids, placement })
     }
 
-    /// Asks the instance that the operator named for all others, and then all of them.
+    /// Discovers all instances through the seed, then queries each of them.
     async fn view(&self) -> Result<ClusterView, String> {
         let first = ask(&self.seed, &self.login).await.map_err(|error| format!("{}: {error}", self.seed))?;
         let mut tasks = JoinSet::new();
@@ -87,7 +87,7 @@ impl Failovers {
         Ok(ClusterView::of(reports))
     }
 
-    /// One failover after the other. Returns why it stopped before the end, if it did.
+    /// Executes the failovers one at a time. Returns the reason if it stopped early.
     async fn carry_out(
         &self,
         mut plan: Plan,
@@ -96,7 +96,7 @@ impl Failovers {
     ) -> anyhow::Result<Option<String>> {
         let planned = plan.placement.transfers.len();
         while let Some(transfer) = plan.placement.transfers.first().copied() {
-            // If it takes more transfers than were planned, something else undoes them.
+            // Needing more transfers than planned means that something else is undoing them.
             if done.len() >= planned {
                 return Ok(Some("masters change hands that nobody asked for: is somebody else at it?".to_owned()));
             }
@@ -117,7 +117,7 @@ impl Failovers {
         Ok(None)
     }
 
-    /// Swaps a master with its replica, and waits until that is over for everybody.
+    /// Swaps a master with its replica, and waits until all instances agree.
     async fn fail_over(&self, plan: &Plan, transfer: Transfer) -> Result<(), String> {
         let (old, new) = (&plan.ids[transfer.from], &plan.ids[transfer.to]);
         let mut line = InstanceConnection::open(&plan.situation.candidates[transfer.to].name, &self.login).await?;
@@ -127,7 +127,7 @@ impl Failovers {
         loop {
             tokio::time::sleep(LOOK_INTERVAL).await;
             if self.clock.now().since(asked) >= ASK_AGAIN {
-                // Voters that had a vote to give just now refuse the next one, and the replica gives up. One that is master says so.
+                // Voters that voted recently refuse to vote again, and the replica gives up. If it is the master by now, the retry fails.
                 asked = self.clock.now();
                 let again = InstanceConnection::open(&plan.situation.candidates[transfer.to].name, &self.login).await;
                 if let Ok(mut line) = again {
@@ -149,7 +149,7 @@ impl Failovers {
     }
 }
 
-/// What one instance has to say.
+/// Queries one instance.
 async fn ask(addr: &str, login: &Credentials) -> Result<InstanceReport, String> {
     let mut line = InstanceConnection::open(addr, login).await?;
     let nodes = parse_nodes(&line.ask(&["CLUSTER", "NODES"]).await?, addr)?;

@@ -1,19 +1,19 @@
-//! What the instances of a Redis Cluster say of it: `CLUSTER NODES` and `INFO replication`, as plain data. Pure.
+//! Parses `CLUSTER NODES` and `INFO replication` from all instances of a Redis Cluster into one view. No I/O.
 //!
-//! What an instance says about itself counts, since others hear of its changes later. If it does not answer, what the others say about it
-//! counts.
+//! An instance's report about itself takes precedence, since the others learn of its changes later. If it does not respond, the others'
+//! reports about it are used.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::topology::balance::{Candidate, LedShard, Situation, Unfit};
 
-/// A replica that lacks more bytes than that is not in step.
+/// A replica that lags by more than this is not caught up.
 const LAG_BYTES_MAX: u64 = 1 << 20;
 
 /// One line of `CLUSTER NODES`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Instance {
-    /// Its id.
+    /// The node ID.
     pub id: String,
     /// Its address without the port.
     pub host: String,
@@ -21,16 +21,16 @@ pub struct Instance {
     pub port: u16,
     /// `myself`, `master`, `slave`, `fail` and the like.
     pub flags: BTreeSet<String>,
-    /// Whom it follows.
+    /// The ID of its master, if it is a replica.
     pub master: Option<String>,
-    /// Its slots, as they are written.
+    /// Its slots and slot ranges, unparsed.
     pub slots: Vec<String>,
-    /// Whether slots are on their way from it or to it.
+    /// Whether it is migrating or importing slots.
     pub moves_slots: bool,
 }
 
 impl Instance {
-    /// `host:port`, as it is connected to.
+    /// The `host:port` to connect to.
     pub fn addr(&self) -> String {
         if self.host.contains(':') {
             format!("[{}]:{}", self.host, self.port)
@@ -43,22 +43,22 @@ impl Instance {
         self.flags.contains(flag)
     }
 
-    /// Whether it leads.
+    /// Whether it is a master.
     pub fn leads(&self) -> bool {
         self.is("master")
     }
 }
 
-/// The lines of `CLUSTER NODES` as an instance at this address gives them.
+/// Parses the `CLUSTER NODES` reply of the instance at `asked`.
 ///
 /// # Errors
-/// A line that is not one.
+/// A line is malformed.
 pub fn parse_nodes(text: &str, asked: &str) -> Result<Vec<Instance>, String> {
     let lines = text.lines().filter(|line| !line.trim().is_empty());
     let instances =
         lines.map(|line| parse_line(line, asked).ok_or_else(|| format!("not a line of CLUSTER NODES: {line}")));
     let mut instances = instances.collect::<Result<Vec<_>, _>>()?;
-    // Who is only being met, or whose address is lost, cannot be talked to.
+    // An instance that is still in its handshake, or has no address, cannot be contacted.
     instances.retain(|instance| !instance.is("handshake") && !instance.is("noaddr"));
     Ok(instances)
 }
@@ -72,7 +72,7 @@ fn parse_line(line: &str, asked: &str) -> Option<Instance> {
     let addr = addr.split(['@', ',']).next()?;
     let (host, port) = addr.rsplit_once(':')?;
     let (asked, _) = asked.rsplit_once(':')?;
-    // One that has not been met yet does not know its own address.
+    // An instance that has not met another one does not know its own address.
     let host = if host.is_empty() { asked.trim_matches(['[', ']']) } else { host };
     Some(Instance {
         id: id.to_owned(),
@@ -85,12 +85,12 @@ fn parse_line(line: &str, asked: &str) -> Option<Instance> {
     })
 }
 
-/// What an instance says of its own replication.
+/// An instance's replication state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Replication {
-    /// Whether it follows its master now: connected, and nothing is being sent as a whole.
+    /// Whether it is connected to its master, with no full sync in progress.
     pub follows: bool,
-    /// How many bytes it has of what its master wrote, or, as master, what it wrote.
+    /// The replication offset: the bytes received as a replica, or written as a master.
     pub offset: u64,
 }
 
@@ -104,14 +104,14 @@ pub fn parse_replication(text: &str) -> Replication {
     }
 }
 
-/// What one instance told.
+/// One instance's replies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InstanceReport {
-    /// Everybody, as it knows them.
+    /// All instances, as this one knows them.
     pub nodes: Vec<Instance>,
-    /// Its replication.
+    /// Its replication state.
     pub replication: Replication,
-    /// Why no master of the cluster may be swapped now, if it knows of slots that move.
+    /// The reason not to fail over any master now, if it knows of a slot migration.
     pub moves: Option<String>,
 }
 
@@ -121,17 +121,17 @@ impl InstanceReport {
     }
 }
 
-/// The cluster at one moment.
+/// The cluster's state at one point in time.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterView {
-    /// The instances by id, each as it sees itself, or as others do.
+    /// The instances by ID, each from its own report or, failing that, from another's.
     pub instances: BTreeMap<String, Instance>,
-    /// What those told that answered, by id.
+    /// The reports of the instances that responded, by ID.
     pub reports: BTreeMap<String, InstanceReport>,
 }
 
 impl ClusterView {
-    /// Puts together what the instances told.
+    /// Merges the instances' reports.
     pub fn of(reports: Vec<InstanceReport>) -> Self {
         let mut view = Self::default();
         for nodes in reports.iter().flat_map(|report| &report.nodes) {
@@ -146,7 +146,7 @@ impl ClusterView {
         view
     }
 
-    /// What plans are made of. The ids of its candidates come beside it.
+    /// Returns the planner's input, and the node IDs of its candidates.
     pub fn situation(&self) -> (Situation, Vec<String>) {
         let ids: Vec<String> = self.instances.keys().cloned().collect();
         let number = |id: &str| ids.binary_search_by(|other| other.as_str().cmp(id)).ok();
@@ -173,7 +173,7 @@ impl ClusterView {
             let members = replicas.iter().map(|replica| replica.id.as_str()).chain([master.id.as_str()]);
             situation.shards.push(LedShard {
                 name: master.slots.join(","),
-                // A dead one is replaced by the cluster, not by an operator.
+                // The cluster replaces a dead master by itself.
                 leader: number(&master.id).filter(|_| is_alive),
                 members: members.filter_map(number).collect(),
                 heirs: in_step.filter_map(|replica| number(&replica.id)).collect(),
@@ -184,14 +184,14 @@ impl ClusterView {
         (situation, ids)
     }
 
-    /// Whether a replica follows this master and has nearly all that it wrote.
+    /// Whether a replica is connected to this master and nearly caught up.
     fn is_in_step(&self, replica: &str, master: &str) -> bool {
         let (Some(replica), Some(master)) = (self.reports.get(replica), self.reports.get(master)) else { return false };
         let lacks = master.replication.offset.saturating_sub(replica.replication.offset);
         replica.replication.follows && lacks <= LAG_BYTES_MAX
     }
 
-    /// What is still missing until `new` has taken over from `old`, and that follows it; nothing: it is done.
+    /// Describes what is still missing before `new` is the master and `old` its replica. `None` means that the failover is complete.
     pub fn missing(&self, old: &str, new: &str) -> Option<String> {
         let name = |id: &str| self.instances.get(id).map_or_else(|| id.to_owned(), Instance::addr);
         let Some(leader) = self.reports.get(new).and_then(InstanceReport::myself) else {
