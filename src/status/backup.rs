@@ -5,7 +5,7 @@ use serde::Serialize;
 use super::gather::Gathered;
 use crate::net::Clock;
 
-/// The last moment that a backup has told the nodes it can restore.
+/// The latest point in time that a backup has reported to the nodes as restorable.
 #[derive(Debug, Serialize)]
 pub struct BackupStatus {
     until_ms: u64,
@@ -13,7 +13,7 @@ pub struct BackupStatus {
 }
 
 impl BackupStatus {
-    /// None: no node has heard of a backup since its start.
+    /// Returns `None` if no backup has reported to any node since that node started.
     pub fn of(gathered: &Gathered) -> Option<Self> {
         let replicas = gathered.answers.iter().flat_map(|answer| &answer.report).flat_map(|report| &report.replicas);
         let until_ms = replicas.filter_map(|replica| replica.activity.backup_until_ms).max()?;

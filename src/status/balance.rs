@@ -1,4 +1,4 @@
-//! What `pontoon balance` prints: islands with their hosts, and each transfer with what became of it.
+//! The output of `pontoon balance`: the islands (sets of hosts that share shards), and each leadership transfer with its outcome.
 
 use serde::Serialize;
 
@@ -11,44 +11,44 @@ use crate::topology::balance::{Candidate, HostShare, Island, Placement, Situatio
 /// What `--json` prints.
 #[derive(Debug, Serialize)]
 pub struct BalanceView {
-    /// What counts.
+    /// What is balanced: the number of leaders or their write load.
     pub weigh: Weigh,
-    /// Where leaders were, and where the transfers leave them.
+    /// The leader distribution before and after the transfers.
     pub islands: Vec<Island>,
     /// The transfers.
     pub transfers: Vec<TransferView>,
-    /// The shards whose leaders have to stay, and why.
+    /// The shards whose leaders cannot be moved, with the reasons.
     pub held: Vec<HeldView>,
 }
 
-/// A leader that has to stay.
+/// A shard whose leader cannot be moved.
 #[derive(Debug, Serialize)]
 pub struct HeldView {
     shard: String,
     reason: String,
 }
 
-/// A transfer.
+/// A leadership transfer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct TransferView {
     /// The shard.
     pub shard: String,
-    /// Who leads it.
+    /// The current leader.
     pub from: String,
-    /// Its host.
+    /// The current leader's host.
     pub from_host: String,
-    /// Who is to lead it.
+    /// The new leader.
     pub to: String,
-    /// Its host.
+    /// The new leader's host.
     pub to_host: String,
-    /// What became of it.
+    /// The outcome so far.
     pub outcome: TransferOutcome,
-    /// How long that took.
+    /// The duration of the transfer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub took_ms: Option<u64>,
 }
 
-/// What became of a transfer.
+/// The outcome of a transfer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TransferOutcome {
@@ -56,7 +56,7 @@ pub enum TransferOutcome {
     Planned,
     /// It took effect.
     Done,
-    /// It did not, and why.
+    /// It failed for this reason.
     Failed(String),
 }
 
@@ -72,7 +72,7 @@ impl TransferView {
         Self { shard, from, from_host, to, to_host, outcome: TransferOutcome::Planned, took_ms: None }
     }
 
-    /// For people.
+    /// A human-readable line.
     pub fn text(&self) -> String {
         let Self { shard, from, from_host, to, to_host, outcome, took_ms } = self;
         let place = |name: &str, host: &str| if name == host { name.to_owned() } else { format!("{name} on {host}") };
@@ -86,7 +86,7 @@ impl TransferView {
 }
 
 impl BalanceView {
-    /// A plan.
+    /// The view of a plan, before any transfer has begun.
     pub fn of(situation: &Situation, placement: &Placement, weigh: Weigh) -> Self {
         let held = situation.shards.iter().filter_map(|shard| {
             let reason = shard.held.clone().filter(|_| shard.leader.is_some())?;
@@ -100,7 +100,7 @@ impl BalanceView {
         }
     }
 
-    /// For people.
+    /// The human-readable plan.
     pub fn text(&self) -> String {
         let mut lines = islands(&self.islands);
         for held in &self.held {
@@ -117,21 +117,21 @@ impl BalanceView {
     }
 }
 
-/// Who leads how much, for `status`.
+/// The distribution of leaders over hosts, for `status`.
 #[derive(Debug, Default, Serialize)]
 pub struct HostLeaders {
     /// The islands with their hosts.
     pub islands: Vec<Island>,
-    /// How many leaders hosts have beyond their shares.
+    /// The total number of leaders that hosts have in excess of their shares.
     pub imbalance: u64,
-    /// How many transfers would end that.
+    /// The number of transfers needed to remove the imbalance.
     pub transfers: usize,
-    /// Whether the cluster sees to that by itself.
+    /// Whether automatic balancing is enabled.
     pub auto: bool,
 }
 
 impl HostLeaders {
-    /// What the nodes told.
+    /// Computes the distribution from the nodes' reports.
     pub fn of(catalog: &Catalog, gathered: &Gathered) -> Self {
         let reports = gathered.answers.iter().filter_map(|answer| {
             let report = answer.report.as_ref().ok()?;
@@ -143,7 +143,7 @@ impl HostLeaders {
         Self { islands: placement.islands, imbalance, transfers, auto: catalog.balance.auto }
     }
 
-    /// A table, where there is more than one host.
+    /// The table of hosts, or nothing for a single host.
     pub fn lines(&self) -> Vec<String> {
         let hosts =
             || self.islands.iter().enumerate().flat_map(|(n, island)| island.hosts.iter().map(move |h| (n + 1, h)));

@@ -1,4 +1,4 @@
-//! What `status` and `plan` say of databases: pure, made of the reports of the shards' leaders.
+//! Per-database status for `status` and `plan`, derived from the reports of the shards' leaders. No I/O.
 
 use std::collections::BTreeMap;
 
@@ -8,28 +8,28 @@ use super::gather::Gathered;
 use crate::protocol::prose::size;
 use crate::topology::{Database, ShardName};
 
-/// From so many keys on a whole database is too large: its slot stands still for a noticeable time when it moves.
+/// A whole (single-slot) database with this many keys gets a warning: migrating its slot causes a noticeable pause.
 const WHOLE_KEYS_MAX: u64 = 10_000_000;
-/// Or from this part of its leader's memory limit on.
+/// It also gets one if it uses 1/N of its leader's memory limit.
 const WHOLE_MEMORY_PART: u64 = 4;
 
 /// A database that has keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct DatabaseStatus {
     number: u8,
-    /// The shard that has all of it; none: it is spread.
+    /// The shard that holds the whole database, or `None` if it is spread.
     shard: Option<ShardName>,
     keys: u64,
-    /// Of one that is whole.
+    /// Known only for a whole database.
     bytes: Option<u64>,
-    /// Whether an import holds its expiry.
+    /// Whether an import has suspended expiry in it.
     expiry_held: bool,
-    /// What is wrong with it.
+    /// A warning for the operator.
     pub warning: Option<String>,
 }
 
 impl DatabaseStatus {
-    /// All that have keys in shards with a leader, by their numbers.
+    /// All databases that have keys in a shard with a leader, ordered by number.
     pub fn all(gathered: &Gathered) -> Vec<Self> {
         let Some(catalog) = &gathered.catalog else { return Vec::new() };
         let mut all: BTreeMap<(u8, Database), Self> = BTreeMap::new();
@@ -50,7 +50,7 @@ impl DatabaseStatus {
         all.into_values().collect()
     }
 
-    /// A line for each; none where clients use only number 0, as the table of shards shows it.
+    /// One line per database, or nothing if only a spread database 0 is used, which the shard table already covers.
     pub fn lines(all: &[Self]) -> Vec<String> {
         let line = |Self { number, shard, keys, bytes, .. }: &Self| match shard {
             Some(shard) => {

@@ -1,4 +1,4 @@
-//! Asks every node of a cluster at once for its report, for the commands of operators.
+//! Queries all nodes of a cluster concurrently for their status reports, for the operator commands.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::protocol::reports::measures::MeasuresReport;
 use crate::protocol::reports::vitals::VitalsReport;
 use crate::topology::{Catalog, ClusterId, NodeName, Revision, ShardId, ShardRecord, ShardsConfig};
 
-/// A node that takes longer to accept a connection, or to report its status, counts as not alive.
+/// A node that takes longer to accept a connection, or to report its status, counts as down.
 const NODE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The report of one node, or why there is none.
@@ -34,7 +34,7 @@ pub struct NodeAnswer {
 pub struct Gathered {
     /// The newest catalog that any of them has.
     pub catalog: Option<Catalog>,
-    /// One answer of each node of that catalog; of the file, where there is none.
+    /// One answer for each node in that catalog or, without a catalog, in the file.
     pub answers: Vec<NodeAnswer>,
 }
 
@@ -44,12 +44,12 @@ impl Gathered {
         self.answers.iter().all(|answer| answer.report.is_err())
     }
 
-    /// The nodes, where they are to be found.
+    /// The nodes and their addresses.
     pub fn targets(&self) -> Vec<Target> {
         self.answers.iter().map(|answer| answer.target.clone()).collect()
     }
 
-    /// What was told of the replicas of a shard, with their nodes.
+    /// The reports of a shard's replicas, with their nodes.
     pub fn replicas(&self, shard: ShardId) -> impl Iterator<Item = (&NodeName, &ReplicaReport)> {
         let reports =
             self.answers.iter().filter_map(|answer| Some((&answer.target.node, answer.report.as_ref().ok()?)));
@@ -57,18 +57,18 @@ impl Gathered {
         all.filter(move |(_, replica)| replica.shard == shard)
     }
 
-    /// The leader of a shard, by the reports, with its node. If several say that they lead, the one with the highest term.
+    /// The reported leader of a shard, with its node. If several replicas claim to lead, the highest term wins.
     pub fn leader(&self, shard: ShardId) -> Option<(&NodeName, &ReplicaReport)> {
         self.replicas(shard).filter(|(_, replica)| replica.role == Role::Leader).max_by_key(|(_, replica)| replica.term)
     }
 
-    /// Whether the shard's replica on this node may lead it: there is one, and no other node is known to lead.
+    /// Whether this node might lead the shard: it has a replica, and no other node is known to lead.
     pub fn may_lead(&self, shard: &ShardRecord, node: &NodeName) -> bool {
         let leads_elsewhere = self.leader(shard.id).is_some_and(|(leader, _)| leader != node);
         shard.all_replicas().any(|replica| replica.node == *node) && !leads_elsewhere
     }
 
-    /// Asks the leaders of these shards what each of their slots holds. Who does not answer is left out.
+    /// Queries the leaders of these shards for per-slot usage. Shards whose leader does not respond are omitted.
     pub async fn usage(&self, operator: &Operator, shards: impl Iterator<Item = ShardId>) -> SlotUsages {
         let mut usage = SlotUsages::new();
         for shard in shards {
@@ -83,7 +83,7 @@ impl Gathered {
         usage
     }
 
-    /// What was told of secrets, certificates and links.
+    /// Summarizes the reported secrets, certificates and links.
     pub fn tls_survey(&self) -> TlsSurvey {
         let access = self.catalog.as_ref().map(|catalog| catalog.access).unwrap_or_default();
         TlsSurvey::of(
@@ -92,43 +92,43 @@ impl Gathered {
         )
     }
 
-    /// The reason of the first node that did not answer.
+    /// The error of the first node that did not respond.
     pub fn first_problem(&self) -> Option<&str> {
         self.answers.iter().find_map(|answer| answer.report.as_ref().err()).map(String::as_str)
     }
 }
 
-/// What a node knows beyond its report: its past, and the load.
+/// A node's history and load, which its status report does not include.
 #[derive(Clone, Debug, Default)]
 pub struct Insight {
-    /// When it told, by the clock here, in milliseconds since 1970.
+    /// When the node responded, in Unix milliseconds on the local clock.
     pub at_ms: u64,
-    /// How long that took, which is how far `at_ms` may be off.
+    /// The round-trip time, which bounds the error of `at_ms`.
     pub took_ms: u64,
-    /// Its past.
+    /// The node's history.
     pub vitals: VitalsReport,
-    /// The load.
+    /// The node's load.
     pub measures: MeasuresReport,
 }
 
 impl Insight {
-    /// How far the node's clock is ahead of the one here.
+    /// How far the node's clock is ahead of the local one.
     pub const fn clock_ahead_ms(&self) -> i64 {
         self.vitals.date_ms.wrapping_sub(self.at_ms) as i64
     }
 }
 
-/// Of the nodes that told: older releases do not.
+/// The insights by node. Nodes of older releases provide none.
 pub type Insights = BTreeMap<NodeName, Insight>;
 
-/// One round of questions.
+/// The parameters of one poll of the cluster.
 #[derive(Clone, Copy)]
 pub struct Inquiry<'a> {
-    /// Who asks.
+    /// The client that sends the requests.
     pub operator: &'a Operator,
-    /// The catalog of an earlier round. Only a newer one is fetched, and it stays while no node answers.
+    /// The catalog from an earlier poll. It is fetched again only if it has changed, and is kept while no node responds.
     pub known: Option<&'a Catalog>,
-    /// How many events each node is to tell; none: no [`Insight`] is wanted.
+    /// The number of events to request from each node, or `None` if no [`Insight`] is wanted.
     pub events: Option<usize>,
 }
 
@@ -142,7 +142,7 @@ impl Inquiry<'_> {
     pub async fn gather(self, config: &ShardsConfig) -> (Gathered, Insights) {
         let mut insights = Insights::new();
         let (reports, catalog) = self.ask(Target::of_config(config), &mut insights).await;
-        // A cluster that was created anew has another past.
+        // Discard the earlier catalog if the cluster has been recreated.
         let clusters: Vec<ClusterId> =
             reports.iter().filter_map(|answer| answer.report.as_ref().ok()?.cluster).collect();
         let earlier = self.known.filter(|known| clusters.is_empty() || clusters.contains(&known.cluster));
@@ -183,7 +183,7 @@ impl Inquiry<'_> {
                 Err(_) => {}
             }
         }
-        // Only now, so that they can say whether they have heard those meanwhile who were silent here.
+        // Fetch insights last, so that nodes can report whether they have meanwhile heard from the nodes that did not respond here.
         let mut tasks = JoinSet::new();
         for (node, mut connection, events) in connections {
             tasks.spawn(async move {
@@ -195,7 +195,7 @@ impl Inquiry<'_> {
     }
 }
 
-/// Whether what came of asking at the file's address says how the node is. Elsewhere than the cluster has it, only the node itself does.
+/// Whether the result from the file's address is conclusive. If the catalog has another address, only a report from that very node is.
 fn settles(answer: &NodeAnswer, target: &Target, catalog: &Catalog) -> bool {
     let is_it = |report: &NodeReport| {
         report.cluster == Some(catalog.cluster)
@@ -204,7 +204,7 @@ fn settles(answer: &NodeAnswer, target: &Target, catalog: &Catalog) -> bool {
     target.elsewhere.is_none() || answer.report.as_ref().is_ok_and(is_it)
 }
 
-/// The report of a node, and its catalog unless that is known.
+/// Fetches a node's report, and its catalog unless that is already known.
 async fn ask_node(
     operator: &Operator,
     target: &Target,
@@ -245,7 +245,7 @@ fn newest(one: Option<Catalog>, other: Option<Catalog>) -> Option<Catalog> {
 /// The newest catalog.
 ///
 /// # Errors
-/// There is none: nobody answered, or there is no cluster.
+/// No node responded, or the cluster has not been created.
 pub fn catalog_of(gathered: &Gathered) -> anyhow::Result<&Catalog> {
     match (&gathered.catalog, gathered.first_problem()) {
         (Some(catalog), _) => Ok(catalog),

@@ -7,7 +7,7 @@ use crate::protocol::internal::control::LockReport;
 use crate::protocol::prose::count_of;
 use crate::topology::{Catalog, ShardName, Slot};
 
-/// A lock lasts a millisecond or two, and a second through a failover.
+/// Locks of this age are reported. A lock normally lasts a millisecond or two, or a second during a failover.
 const REMARKABLE_MS: u64 = 1000;
 
 /// The locks that one coordinator has in a shard.
@@ -30,7 +30,7 @@ impl LockStatus {
         }
     }
 
-    /// What there is to say, if they are old.
+    /// A warning if the locks are old.
     pub fn remark(&self, shard: &ShardName) -> Option<String> {
         let Self { coordinator, slots, oldest_ms, .. } = self;
         let why = if self.coordinator_has_leader { "whose leader has not ended them" } else { "which has no leader" };

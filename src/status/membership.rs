@@ -1,5 +1,5 @@
-//! Replicas that come and go, for `status`: those in the catalog that do not vote yet, those that vote and are not in the catalog any
-//! more, and shards that have lost every replica with their data.
+//! Membership changes for `status`: replicas in the catalog that are not voters yet, voters that are no longer in the catalog, and shards
+//! that have lost every replica with their data.
 
 use serde::Serialize;
 
@@ -7,35 +7,35 @@ use crate::protocol::internal::control::{NodeReport, ReplicaReport};
 use crate::protocol::internal::frame::Role;
 use crate::topology::{Catalog, NodeName, ReplicaId, ReplicaRecord, ShardName, ShardRecord};
 
-/// What a replica is about to do.
+/// Whether a replica is joining or leaving.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Direction {
-    /// Become a voter.
+    /// It is becoming a voter.
     Joins,
-    /// Be a voter no more.
+    /// It is being removed as a voter.
     Leaves,
 }
 
-/// A replica that is between the members that a shard has and those that it should have.
+/// A replica that is part of a pending membership change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct MemberInTransit {
     shard: ShardName,
     replica: ReplicaId,
     direction: Direction,
-    /// Its node; unknown of one that leaves because its disk is gone.
+    /// `None` for a replica that is leaving because its disk is lost.
     node: Option<NodeName>,
-    /// The last position that it has, of one that joins and has told.
+    /// The applied index of a joining replica, if it has reported one.
     applied: Option<u64>,
-    /// The last position that the leader has.
+    /// The leader's commit index.
     committed: u64,
-    /// What the leader says of the change as a whole.
+    /// The leader's description of the whole change.
     #[serde(skip_serializing_if = "Option::is_none")]
     leader_says: Option<String>,
 }
 
 impl MemberInTransit {
-    /// All of a shard, as far as its leader told. `reports`: those of its replicas, with their nodes.
+    /// A shard's pending changes, according to its leader. `reports` are the reports of its replicas, with their nodes.
     pub fn of(record: &ShardRecord, reports: &[(&NodeName, &ReplicaReport)]) -> Vec<Self> {
         let leader = reports.iter().filter(|(_, r)| r.role == Role::Leader).max_by_key(|(_, r)| r.term);
         let Some((_, leader)) = leader else { return Vec::new() };
@@ -62,11 +62,11 @@ impl MemberInTransit {
         if !all.is_empty() || leader.change.is_none() {
             return all;
         }
-        // They vote, but not all who would be needed after a restart know it yet.
+        // They are voters, but not every replica that would be needed after a restart knows that yet.
         record.replicas.iter().filter(|r| r.id != leader.replica).map(joining).collect()
     }
 
-    /// For people.
+    /// A human-readable line.
     pub fn text(&self) -> String {
         let Self { shard, replica, node, committed, .. } = self;
         let node = node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
@@ -81,7 +81,7 @@ impl MemberInTransit {
     }
 }
 
-/// A replica that stopped for good, while its node goes on.
+/// A replica that has stopped permanently, while its node keeps running.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct StoppedReplica {
     pub shard: ShardName,
@@ -90,7 +90,7 @@ pub struct StoppedReplica {
 }
 
 impl StoppedReplica {
-    /// All of a shard that told.
+    /// The replicas of a shard that reported a failure.
     pub fn of(record: &ShardRecord, reports: &[(&NodeName, &ReplicaReport)]) -> Vec<Self> {
         let stopped = reports.iter().filter_map(|(node, replica)| Some((*node, replica.failed.as_ref()?)));
         stopped
@@ -98,13 +98,13 @@ impl StoppedReplica {
             .collect()
     }
 
-    /// For people.
+    /// A human-readable line.
     pub fn text(&self) -> String {
         format!("shard {}: the replica on {} stopped: {}", self.shard, self.node, self.reason)
     }
 }
 
-/// Whether no replica is left that could have the shard's data: each one joined after the shard was formed, has answered, and is empty.
+/// Whether no replica can still have the shard's data: each one joined after the shard was bootstrapped, and has reported that it is empty.
 pub fn is_lost(record: &ShardRecord, reports: &[(&NodeName, &ReplicaReport)]) -> bool {
     record.all_replicas().all(|replica| {
         let formed = record.birth.iter().any(|first| first.id == replica.id);
@@ -114,7 +114,7 @@ pub fn is_lost(record: &ShardRecord, reports: &[(&NodeName, &ReplicaReport)]) ->
     })
 }
 
-/// Whether a node answers from another data directory than the cluster knows under its name.
+/// Whether a node's incarnation (its data directory) differs from the one that the catalog has under its name.
 pub fn is_stranger(catalog: &Catalog, report: &NodeReport) -> bool {
     let known = catalog.nodes.get(&report.node).and_then(|node| node.incarnation);
     known.zip(report.incarnation).is_some_and(|(known, its)| known != its)

@@ -1,4 +1,4 @@
-//! What `status` says of the cluster's memory limit and of eviction.
+//! The memory limit and eviction section of `status`.
 
 use serde::Serialize;
 
@@ -10,9 +10,9 @@ use crate::topology::config::MemoryConfig;
 pub struct MemoryStatus {
     #[serde(flatten)]
     config: MemoryConfig,
-    /// Whether `CONFIG SET` made that differ from the accepted file.
+    /// Whether `CONFIG SET` has overridden the accepted file's setting.
     set_by_client: bool,
-    /// By the nodes that answer, since each started.
+    /// The total over the responding nodes, since each one started.
     evicted_keys: u64,
     /// Whether any node has a limit.
     #[serde(skip)]
@@ -31,7 +31,7 @@ impl MemoryStatus {
         }
     }
 
-    /// For people; none while all is as by default.
+    /// A human-readable line, or `None` if all settings are at their defaults.
     pub fn line(&self) -> Option<String> {
         let origin = if self.set_by_client { " (by CONFIG SET, not as in shards.toml)" } else { "" };
         let idle = if self.config.policy.evicts() && !self.is_limited { "; no node has a limit" } else { "" };

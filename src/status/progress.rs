@@ -1,7 +1,7 @@
-//! What is on its way in a cluster, for `status` and `status --watch`: slots that move, shards that close, nodes that leave, nodes that leaders
-//! stay away from. Pure, made from the catalog and the reports of leaders.
+//! Ongoing changes in a cluster, for `status` and `status --watch`: slot migrations, shards and nodes being removed, and leader evictions.
+//! Derived from the catalog and the leaders' reports, without I/O.
 //!
-//! The catalog says what is left to do. The leaders of the sources say how fast it goes, and why something does not go on.
+//! The catalog determines the remaining work. The leaders of the source shards report the rate, and the reason for a stall.
 
 use std::collections::BTreeMap;
 
@@ -13,30 +13,30 @@ use crate::protocol::internal::frame::Role;
 use crate::protocol::prose::{duration, size};
 use crate::topology::{Catalog, NodeName, ShardId, ShardName};
 
-/// All that is on its way, but for replicas.
+/// All ongoing changes except membership changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct ClusterProgress {
     /// Slots that are still to move.
     pub slots_left: u32,
-    /// Slots that have moved since the rebalancing began that is under way.
+    /// Slots moved since the current rebalancing began.
     pub slots_done: u32,
-    /// Keys a second.
+    /// The migration rate in keys.
     pub keys_per_second: u64,
-    /// Their bytes.
+    /// The migration rate in bytes.
     pub bytes_per_second: u64,
-    /// How long the rest takes at this speed, as long as every source can say so.
+    /// The estimated remaining time at this rate, if every source provides an estimate.
     pub eta_ms: Option<u64>,
-    /// By source and target.
+    /// The migrations by source and target.
     pub moves: Vec<MoveStatus>,
-    /// Shards that are removed, and what they wait for.
+    /// Shards being removed, and what they are waiting for.
     pub closing: Vec<ClosingShard>,
-    /// Nodes that the file does not have any more.
+    /// Nodes that are no longer in the file.
     pub leaving: Vec<LeavingNode>,
-    /// Nodes that leaders are to leave.
+    /// Nodes from which leaders are evicted.
     pub evicted: Vec<EvictedNode>,
 }
 
-/// Slots on their way from one shard to another.
+/// The migration of slots from one shard to another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct MoveStatus {
     pub from: ShardName,
@@ -48,40 +48,40 @@ pub struct MoveStatus {
     keys_per_second: u64,
     bytes_per_second: u64,
     pub eta_ms: Option<u64>,
-    /// Batches that are copied, and those whose requests wait for the last piece.
+    /// Batches being copied. `frozen` counts those whose requests are waiting for the last piece.
     copying: u32,
     frozen: u32,
     pub stall: Option<StallReport>,
 }
 
-/// A shard that is removed.
+/// A shard being removed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct ClosingShard {
     name: ShardName,
     id: ShardId,
     slots_left: u32,
-    /// Slots that it is still to get, since they were on their way to it when it was removed.
+    /// Slots that it will still receive, because they were migrating to it when it was removed.
     slots_coming: u32,
 }
 
-/// A node that the file does not have any more.
+/// A node that is no longer in the file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct LeavingNode {
     name: NodeName,
-    /// The shards that have a replica there still.
+    /// The shards that still have a replica on it.
     shards: Vec<ShardName>,
 }
 
-/// A node that leaders are to leave.
+/// A node from which leaders are evicted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct EvictedNode {
     name: NodeName,
-    /// The shards that it leads still.
+    /// The shards that it still leads.
     leads: Vec<ShardName>,
 }
 
 impl ClusterProgress {
-    /// Puts it together.
+    /// Combines the catalog with the leaders' reports.
     pub fn of(catalog: &Catalog, gathered: &Gathered) -> Self {
         let moves = moves(catalog, gathered);
         let sum = |of: fn(&MoveStatus) -> u64| moves.iter().map(of).sum::<u64>();
@@ -100,18 +100,18 @@ impl ClusterProgress {
         }
     }
 
-    /// Whether no slots, shards or nodes are on their way.
+    /// Whether no slots are migrating, and no shards or nodes are being removed.
     pub const fn is_settled(&self) -> bool {
         self.slots_left == 0 && self.closing.is_empty() && self.leaving.is_empty()
     }
 
-    /// The part of the slots that have moved, from 0 to 1.
+    /// The fraction of the slots that have moved, from 0 to 1.
     pub fn part_done(&self) -> f64 {
         let all = self.slots_left + self.slots_done;
         if all == 0 { 1.0 } else { f64::from(self.slots_done) / f64::from(all) }
     }
 
-    /// The sums in one line; nothing when no slots move.
+    /// The totals in one line, or `None` if no slots are migrating.
     pub fn summary(&self) -> Option<String> {
         if self.slots_left == 0 {
             return None;
@@ -126,7 +126,7 @@ impl ClusterProgress {
         ))
     }
 
-    /// A line for each thing that is on its way.
+    /// One line per ongoing change.
     pub fn lines(&self) -> Vec<String> {
         let moves = self.moves.iter().filter(|status| status.slots_left > 0 || status.stall.is_some());
         let closing = self.closing.iter().map(ClosingShard::text);
@@ -194,7 +194,7 @@ fn moves(catalog: &Catalog, gathered: &Gathered) -> Vec<MoveStatus> {
         for target in reports.keys().copied().chain(untold).collect::<std::collections::BTreeSet<ShardId>>() {
             let report = reports.get(&target);
             let slots_left = left.get(&target).copied().unwrap_or(0);
-            // The catalog hears of a slot a moment after the leader; what is left by its word has not moved yet.
+            // The catalog learns of a moved slot shortly after the leader does. Until then, count the slot as not moved.
             let all = report.map_or(0, |report| report.slots_done + report.slots_left).max(slots_left);
             found.push(MoveStatus {
                 from: source.name.clone(),
@@ -218,7 +218,7 @@ fn moves(catalog: &Catalog, gathered: &Gathered) -> Vec<MoveStatus> {
     found
 }
 
-/// A source whose leader nobody knows moves nothing.
+/// Reports a stall for a source without a known leader.
 fn unled(gathered: &Gathered, shard: ShardId) -> Option<StallReport> {
     let reason = || StallReport { reason: "the shard has no leader that answers".to_owned(), for_ms: 0 };
     gathered.leader(shard).is_none().then(reason)

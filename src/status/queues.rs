@@ -1,13 +1,13 @@
-//! Queues of tasks in `pontoon status`.
+//! The task queue section of `pontoon status`.
 
 use super::gather::Gathered;
 use crate::protocol::prose::rows_aligned;
 use crate::protocol::reports::queues::{QueueCounts, QueueReport, summed};
 
-/// Rows of the table; `--json` has all that nodes tell.
+/// The maximum number of table rows. `--json` includes every queue that the nodes report.
 const SHOWN_MAX: usize = 20;
 
-/// What the leaders say, the queue with most tasks that wait first.
+/// The queues that the leaders report, those with the most waiting tasks first.
 pub fn all(gathered: &Gathered) -> Vec<QueueReport> {
     let shards = gathered.catalog.iter().flat_map(|catalog| catalog.data_shards());
     let mut all = summed(shards.filter_map(|shard| gathered.leader(shard.id)).flat_map(|(_, it)| &it.activity.queues));
@@ -15,7 +15,7 @@ pub fn all(gathered: &Gathered) -> Vec<QueueReport> {
     all
 }
 
-/// The table; nothing where there is no queue.
+/// The table, or nothing if there are no queues.
 pub fn lines(queues: &[QueueReport]) -> Vec<String> {
     let head = ["QUEUE", "DB", "WAITING", "OVERDUE", "LATER", "TAKEN", "FAILED", "OLDEST"].map(str::to_owned).to_vec();
     let row = |queue: &QueueReport| {

@@ -1,4 +1,4 @@
-//! What commands say of a file whose shards are groups of Redis servers: there is no catalog to ask, only the file and the servers.
+//! Status, validation and plans for a file whose shards are groups of Redis servers. There is no catalog, only the file and the servers.
 
 use std::str::FromStr;
 use std::sync::Arc;
@@ -20,15 +20,15 @@ use crate::proxy::redis::refusal::refuses_connection;
 use crate::topology::config::{Login, listed};
 use crate::topology::{HostPort, RedisConfig, RedisShard, ShardName};
 
-/// How long a server may take to say what it is.
+/// The timeout for querying a server.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
-/// More is no answer to what is asked here.
+/// A longer reply to these commands is invalid.
 const ANSWER_BYTES_MAX: usize = 64 * 1024;
 pub const PROMISE: &str = "Redis servers replicate asynchronously: a write that was acknowledged can be lost when its leader fails, \
     and a replica may be read that is behind. A write whose connection breaks is answered as of unknown outcome, and \
     never sent again";
 
-/// What a file says: `pontoon check`.
+/// `pontoon check --json`.
 #[derive(Serialize)]
 pub struct Valid<'a> {
     valid: bool,
@@ -55,7 +55,7 @@ pub struct GroupShare {
 pub struct RedisStatus {
     pub kind: &'static str,
     pub version: u64,
-    /// Why the file itself is not what proxies follow.
+    /// Why proxies rejected the current file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub refused: Option<String>,
     pub promise: &'static str,
@@ -98,7 +98,7 @@ pub struct ServerStatus {
 /// `pontoon plan --json`.
 #[derive(Serialize)]
 pub struct RedisPlan {
-    /// For people, if it is not refused.
+    /// The human-readable plan, if the file is not rejected.
     #[serde(skip)]
     pub text: String,
     kind: &'static str,
@@ -118,13 +118,13 @@ struct Move {
     slots: u32,
 }
 
-/// What a valid file says, for `pontoon check`.
+/// Describes a valid file, for `pontoon check`.
 pub fn valid<'a>(file: &'a str, config: &RedisConfig) -> Valid<'a> {
     let (version, base, remap) = (config.version, config.base, config.remap);
     Valid { valid: true, kind: "redis", file, version, base, remap, shards: shares(config) }
 }
 
-/// The same for people.
+/// The human-readable form of `valid`.
 pub fn summary(file: &str, config: &RedisConfig) -> String {
     let shares: Vec<String> = shares(config).iter().map(|share| format!("{} {}", share.name, share.slots())).collect();
     let servers: usize = config.shards.iter().map(|shard| shard.servers.len()).sum();
@@ -141,7 +141,7 @@ pub fn summary(file: &str, config: &RedisConfig) -> String {
 }
 
 impl RedisPlan {
-    /// What a proxy that follows `current` would make of this file.
+    /// How a proxy that follows `current` would handle this file.
     pub fn of(file: &RedisConfig, current: Option<&RedisConfig>) -> Self {
         let judged = current.map_or(Ok(Vec::new()), |current| file.may_follow(current));
         let users = current.map(|current| UsersPlan::of(&current.users, &file.users, None)).unwrap_or_default();
@@ -228,7 +228,7 @@ impl RedisStatus {
     }
 }
 
-/// Asks everybody at once: one that hangs delays no other.
+/// Queries all servers and sentinels concurrently, so that one that hangs delays no other.
 pub async fn look(config: &RedisConfig) -> RedisStatus {
     let shards = shares(config).into_iter().zip(config.shards.iter().cloned());
     let looks: Vec<_> = shards.map(|(share, shard)| tokio::spawn(look_at(share, Arc::new(shard)))).collect();
@@ -256,13 +256,13 @@ async fn look_at(share: GroupShare, shard: Arc<RedisShard>) -> GroupStatus {
     }
     let named: Vec<&NamedServer> = sentinels.iter().filter_map(|sentinel| sentinel.named.as_ref()).collect();
     let is_meant = |named: &NamedServer, it: &ServerStatus| named.means(&it.addr, it.run.as_deref());
-    // Proxies use what sentinels name, whether the file has it or not.
+    // Proxies use the server that the sentinels name, even if it is not in the file.
     let unknown = named.iter().filter(|named| !servers_seen.iter().any(|it| is_meant(named, it)));
     let mut unknown: Vec<HostPort> = unknown.filter_map(|named| HostPort::from_str(&named.addr).ok()).collect();
     unknown.dedup();
     let unknown = ask_all(&shard, unknown).await;
     servers_seen.extend(unknown);
-    // One that is there under two addresses counts once.
+    // A server that is reachable at two addresses counts once.
     let is_same = |one: &ServerStatus, other: &ServerStatus| one.run.is_some() && one.run == other.run;
     let first_of = |it: &ServerStatus| servers_seen.iter().position(|other| is_same(other, it));
     let seen = servers_seen.iter().enumerate().filter(|(at, it)| first_of(it).is_none_or(|first| first == *at));
@@ -331,7 +331,7 @@ async fn ask_sentinel(shard: Arc<RedisShard>, addr: HostPort) -> SentinelStatus 
     SentinelStatus { addr: addr_text, names: named.as_ref().map(|named| named.addr.clone()), problem, named }
 }
 
-/// Logs in and asks two questions. An error that refuses the login or the connection is the reason of failure.
+/// Authenticates and sends two commands. Fails with the server's error if it rejects the login or the connection.
 async fn exchange(addr: &HostPort, login: Option<&Login>, questions: [&[&str]; 2]) -> Result<[Vec<u8>; 2], String> {
     let talk = async {
         let mut stream = TcpStream::connect((addr.host(), addr.port())).await.map_err(|error| os_reason(&error))?;
@@ -340,7 +340,7 @@ async fn exchange(addr: &HostPort, login: Option<&Login>, questions: [&[&str]; 2
         for words in login.iter().map(Vec::as_slice).chain(questions) {
             write_array(&mut bytes, words.iter().map(|word| word.as_bytes()).collect::<Vec<_>>().into_iter());
         }
-        // Who refuses the connection says so before it is asked, and may have closed it by now.
+        // A server that rejects the connection sends its error unprompted and may have closed it, so read before checking the write.
         let written = stream.write_all(&bytes).await;
         let mut input = Vec::new();
         if login.is_some() {

@@ -1,4 +1,4 @@
-//! Where an operator command finds the cluster secret, and the client that it makes with it.
+//! Locates the cluster secret for an operator command, and builds the client that uses it.
 
 use std::path::{Path, PathBuf};
 
@@ -13,10 +13,10 @@ use crate::topology::ShardsFile;
 
 const SECRET_FILE: &str = "shards.secret";
 
-/// Of every command that talks to nodes.
+/// The `--secret` flag of every command that connects to nodes.
 #[derive(Clone, Debug, Args)]
 pub struct SecretFlag {
-    /// The file of the cluster's secret [default: shards.secret beside the cluster's file]
+    /// File with the cluster secret [default: shards.secret next to the shards.toml]
     #[arg(long, global = true, env = "PONTOON_SECRET", hide_env_values = true, value_name = "FILE")]
     secret: Option<PathBuf>,
 }
@@ -27,7 +27,7 @@ impl SecretFlag {
         self.secret.is_some()
     }
 
-    /// The file of secrets that goes with a cluster's file.
+    /// The path of the secret file that belongs to this `shards.toml`.
     pub fn path(&self, config: &Path) -> Result<PathBuf> {
         let is_secret = |path: &Path| {
             let text = path.to_string_lossy();
@@ -42,7 +42,7 @@ impl SecretFlag {
         }
     }
 
-    /// Somebody who asks nodes. With a secret he demands of them what the cluster's file does. Without one, the nodes decide.
+    /// Builds a client for the nodes. With a secret, it enforces the file's `[access]` policy on them. Without one, the nodes decide.
     pub fn operator(&self, name: &str, config: &Path) -> Result<Operator> {
         let (operator, path) = (Operator::new(name), self.path(config)?);
         let found = look(&path);

@@ -1,4 +1,4 @@
-//! What `status` says of subscribers, and of clients that track keys.
+//! The section of `status` on pub/sub subscribers and key-tracking clients.
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ use super::report::proxies;
 use crate::protocol::internal::control::ProxyReport;
 use crate::topology::NodeName;
 
-/// A proxy with listeners that is not connected to a node which answers.
+/// A proxy that has subscribers but is not connected to a live node.
 #[derive(Debug, Serialize)]
 pub struct Unheard {
     proxy: String,
@@ -22,7 +22,7 @@ impl fmt::Display for Unheard {
     }
 }
 
-/// All such pairs.
+/// Finds all pairs of such a proxy and node.
 pub fn unheard(gathered: &Gathered) -> Vec<Unheard> {
     let mut pairs = Vec::new();
     for proxy in proxies(gathered).iter().filter(|proxy| proxy.listeners.is_some()) {
@@ -34,7 +34,7 @@ pub fn unheard(gathered: &Gathered) -> Vec<Unheard> {
     pairs
 }
 
-/// How many listen, if anybody does.
+/// A line with the number of subscriptions and tracking clients, if there are any.
 pub fn line(proxies: &[ProxyReport]) -> Option<String> {
     let counts = proxies.iter().filter_map(|proxy| proxy.listeners);
     let (sum, some, all) = (counts.clone().sum::<u64>(), counts.count(), proxies.len());

@@ -5,20 +5,20 @@ use crate::cluster_view::upgrade::hindrances;
 use crate::topology::config::CATALOG_NAME;
 use crate::topology::{Catalog, Level, NodeName, Release, ShardRecord};
 
-/// A replica is in step if it lacks no more entries than this: nodes report at slightly different moments.
+/// A replica within this many entries counts as caught up, since nodes report at slightly different times.
 const LAG_MAX: u64 = 1_000;
 
-/// How long after the last start of a node somebody is reminded to finish an upgrade.
+/// How long after the last node start `status` reminds the operator to finish an upgrade.
 const OPEN_LONG_MS: u64 = 3 * 24 * 60 * 60 * 1_000;
 
-/// The processes that do not understand a level, or do not answer; none: the cluster may use it.
+/// Describes the processes that do not support a feature level or do not respond. `None` means that the cluster may use it.
 pub fn lagging(gathered: &Gathered, level: Level) -> Option<String> {
     let reports = gathered.answers.iter().map(|a| (&a.target.node, a.report.as_ref().map_err(String::as_str)));
     let found = hindrances(level, reports);
     (!found.is_empty()).then(|| found.join("; "))
 }
 
-/// What `status` says of an upgrade that is under way: at once where releases differ, after a while where only its end is missing.
+/// The note in `status` about an upgrade: shown at once if releases differ, and after a delay if only `--finish` is missing.
 pub fn remark(gathered: &Gathered, catalog: &Catalog) -> Option<String> {
     let reports = || gathered.answers.iter().filter_map(|answer| answer.report.as_ref().ok());
     let (oldest, newest) = (reports().map(|r| r.release.level).min()?, reports().map(|r| r.release.level).max()?);
@@ -31,9 +31,9 @@ pub fn remark(gathered: &Gathered, catalog: &Catalog) -> Option<String> {
 
 /// Why a node should not be stopped.
 pub enum Needed {
-    /// For now.
+    /// Temporary: a shard has no leader, or too few other replicas are caught up.
     Lagging(String),
-    /// It never can without a pause.
+    /// Permanent: a shard has too few replicas to stay available without it.
     Alone(String),
 }
 
@@ -47,7 +47,7 @@ impl Needed {
 
 pub fn needed(gathered: &Gathered, catalog: &Catalog, node: &NodeName) -> Option<Needed> {
     let mut reasons = catalog.shards.iter().filter_map(|shard| needed_by(gathered, shard, node));
-    // Of what passes and what does not, the first is said.
+    // Prefer a temporary reason to a permanent one.
     reasons.next().map(|first| match first {
         Needed::Alone(_) => reasons.find(|reason| matches!(reason, Needed::Lagging(_))).unwrap_or(first),
         lagging @ Needed::Lagging(_) => lagging,
@@ -66,7 +66,7 @@ fn needed_by(gathered: &Gathered, shard: &ShardRecord, node: &NodeName) -> Optio
         return None;
     }
     let is_in_step = |applied: u64| applied + LAG_MAX >= leader.committed.0;
-    // A replica on a full disk takes no writes that add, however near it is now.
+    // A replica on a full disk accepts no writes that add data, even if it is caught up now.
     let reports =
         gathered.answers.iter().filter_map(|answer| answer.report.as_ref().ok()).filter(|it| !it.disk.is_full);
     let reports = reports.flat_map(|report| &report.replicas).filter(|replica| replica.shard == shard.id);
@@ -81,7 +81,7 @@ fn needed_by(gathered: &Gathered, shard: &ShardRecord, node: &NodeName) -> Optio
     }
 }
 
-/// What to do next; none: all is done.
+/// The next step, or `None` if the upgrade is complete.
 pub fn next_step(gathered: &Gathered, catalog: &Catalog) -> Option<String> {
     let (own, newest) = (Release::own().version, Level::NEWEST);
     if catalog.level >= newest {
@@ -111,7 +111,7 @@ pub fn next_step(gathered: &Gathered, catalog: &Catalog) -> Option<String> {
     })
 }
 
-/// The first release does not hand its leaderships over when it is stopped.
+/// The instructions for upgrading a node. The first release does not transfer leadership when it is stopped.
 fn replace(node: &NodeName, runs: &Release, own: &str) -> String {
     if runs.level.is_first() {
         format!(

@@ -1,6 +1,6 @@
-//! Users as operators see them: who there is and who is connected (`status`, `user list`), and whom a file would shut out (`plan`).
+//! The operator's view of users: their rules and connections (`status`, `user list`), and the clients that a file would lock out (`plan`).
 //!
-//! Invariant: no value here holds a whole hash.
+//! Invariant: no value here holds a complete password hash.
 
 use serde::Serialize;
 
@@ -12,13 +12,13 @@ use crate::topology::Catalog;
 use crate::topology::config::{UserConfig, UserList};
 use crate::topology::password::masked;
 
-/// The users, and who uses them.
+/// The users and their connections.
 #[derive(Debug, Default, Serialize)]
 pub struct UsersOverview {
-    /// Whether clients get in without a login.
+    /// Whether clients can connect without authenticating.
     open: bool,
     users: Vec<UserRow>,
-    /// Who did in the last hour.
+    /// The clients that connected without authenticating in the last hour.
     without_login: LastSeen,
 }
 
@@ -28,12 +28,12 @@ struct UserRow {
     rules: String,
     connections_max: Option<u64>,
     requests_per_second_max: Option<u64>,
-    /// Of all processes together; none where they cannot be asked.
+    /// The total over all processes, or `None` if they cannot be queried.
     #[serde(flatten)]
     usage: Option<UserUsage>,
 }
 
-/// What all proxies and nodes tell together; none without a cluster.
+/// Sums the usage that all proxies and nodes report. Returns `None` without a cluster.
 pub fn usage(gathered: &Gathered) -> Option<UsersReport> {
     let catalog = gathered.catalog.as_ref()?;
     let (users, mut sum) = (catalog.users().unwrap_or_default(), UsersReport::default());
@@ -48,7 +48,8 @@ pub fn usage(gathered: &Gathered) -> Option<UsersReport> {
     Some(sum)
 }
 
-/// A report from before the last edit may not know the newest password. An operator who read 0 would drop one that is in use.
+/// Counts all connections as using an old password, for a report that predates the last edit and may not know the newest one. An operator
+/// who saw 0 would drop a password that is in use.
 fn assume_old_passwords(report: &mut UsersReport, users: &UserList) {
     for (name, usage) in &mut report.usage {
         if users.get(name).is_some_and(|user| user.rules.passwords.len() > 1) {
@@ -58,7 +59,7 @@ fn assume_old_passwords(report: &mut UsersReport, users: &UserList) {
 }
 
 impl UsersOverview {
-    /// Of a file's users.
+    /// The overview of a file's users.
     pub fn of(users: &UserList, report: Option<UsersReport>) -> Self {
         let row = |user: &UserConfig| UserRow {
             name: user.name.clone(),
@@ -74,12 +75,12 @@ impl UsersOverview {
         }
     }
 
-    /// Of the users that a cluster accepted.
+    /// The overview of the users that the cluster has accepted.
     pub fn accepted(gathered: &Gathered) -> Option<Self> {
         gathered.catalog.as_ref().and_then(Catalog::users).map(|users| Self::of(&users, usage(gathered)))
     }
 
-    /// For people.
+    /// The human-readable table.
     pub fn lines(&self) -> Vec<String> {
         let head = ["USER", "CONNECTIONS", "OLD PASSWORD", "REJECTED", "THROTTLED", "DENIED", "RULES"];
         let rows = self.users.iter().map(|user| {
@@ -94,7 +95,7 @@ impl UsersOverview {
         lines
     }
 
-    /// That clients get in without a login, and the next step.
+    /// A notice, with the next step, if clients can connect without authenticating.
     pub fn notice(&self) -> Option<String> {
         let next = match (self.users.is_empty(), self.without_login.is_empty()) {
             (true, _) => "; `pontoon user add` makes the first user".to_owned(),
@@ -109,11 +110,11 @@ impl UsersOverview {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct UsersPlan {
     changes: Vec<UserChange>,
-    /// Whether clients would need a login that need none now.
+    /// Whether authentication would become required.
     closes: bool,
-    /// The other way round.
+    /// Whether authentication would no longer be required.
     opens: bool,
-    /// Who came without a login in the last hour, if it closes; none where the processes cannot be asked.
+    /// If `closes`: the unauthenticated clients of the last hour. `None` if the processes cannot be queried.
     shut_out: Option<LastSeen>,
 }
 
@@ -121,7 +122,7 @@ pub struct UsersPlan {
 struct UserChange {
     name: String,
     change: &'static str,
-    /// What the user would be.
+    /// The user's new rules and limits.
     becomes: Option<String>,
     /// How many connections would be closed at most.
     closed: u64,
@@ -159,7 +160,7 @@ impl UsersPlan {
         self.changes.is_empty()
     }
 
-    /// For people.
+    /// The human-readable changes and warnings.
     pub fn lines(&self) -> Vec<String> {
         let mut lines = Vec::new();
         for UserChange { name, change, becomes, closed } in &self.changes {

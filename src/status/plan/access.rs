@@ -1,4 +1,4 @@
-//! What a file would change about `[access]`, and whom that would shut out.
+//! The changes that a file would make to `[access]`, and the clients that they would lock out.
 
 use serde::Serialize;
 
@@ -11,17 +11,17 @@ use crate::topology::config::{AccessConfig, ClientPolicy};
 pub struct AccessPlan {
     before: AccessConfig,
     after: AccessConfig,
-    /// Who came to a proxy without TLS in the last hour; none where the proxies cannot be asked.
+    /// The clients that connected without TLS in the last hour, or `None` if the proxies cannot be queried.
     without_tls: Option<LastSeen>,
 }
 
 impl AccessPlan {
-    /// None where nothing changes.
+    /// Returns `None` if nothing changes.
     pub fn of(before: AccessConfig, after: AccessConfig, without_tls: Option<LastSeen>) -> Option<Self> {
         (before != after).then_some(Self { before, after, without_tls })
     }
 
-    /// For people.
+    /// The human-readable changes and warnings.
     pub fn lines(&self) -> Vec<String> {
         let Self { before, after, without_tls } = self;
         let keys = [

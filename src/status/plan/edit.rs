@@ -9,99 +9,99 @@ use crate::topology::config::edit::Edit;
 use crate::topology::flag_values::{host_port, node_name, shard_name};
 use crate::topology::{Catalog, HostPort, NodeConfig, NodeName, ShardConfig, ShardName, ShardSettings, ShardsConfig};
 
-/// What to change.
+/// The subcommands of `pontoon reshard`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum ReshardAction {
     /// Add a shard, which takes its share of the slots
     AddShard {
-        /// Its name
+        /// Name of the new shard
         #[arg(value_parser = shard_name)]
         name: ShardName,
-        /// The nodes of its replicas, like n1,n2,n3; else those that have the fewest, on different hosts
+        /// Nodes for its replicas, like n1,n2,n3 [default: the nodes with the fewest replicas, on different hosts]
         #[arg(long, value_delimiter = ',', value_parser = node_name)]
         nodes: Vec<NodeName>,
-        /// Its share of the slots
+        /// Weight that determines its share of the slots
         #[arg(long, default_value_t = 1)]
         weight: u32,
     },
-    /// Remove a shard; its slots go to the others
+    /// Remove a shard, moving its slots to the others
     RemoveShard {
-        /// Its name
+        /// Shard name
         #[arg(value_parser = shard_name)]
         name: ShardName,
     },
     /// Change a shard's share of the slots; 0 drains it
     SetWeight {
-        /// Its name
+        /// Shard name
         #[arg(value_parser = shard_name)]
         name: ShardName,
-        /// Its share
+        /// New weight
         weight: u32,
     },
-    /// Change the nodes of a shard's replicas, or those of the catalog
+    /// Change which nodes hold the replicas of a shard or of the catalog
     SetNodes {
-        /// Its name; `catalog` for the catalog
+        /// Shard name, or `catalog`
         #[arg(value_parser = shard_name)]
         name: ShardName,
-        /// The nodes, like n1,n2,n3
+        /// Node names, like n1,n2,n3
         #[arg(required = true, value_delimiter = ',', value_parser = node_name)]
         nodes: Vec<NodeName>,
     },
-    /// Add a node; shards use it when they name it
+    /// Add a node; it gets replicas once shards list it
     AddNode {
-        /// Its name
+        /// Name of the new node
         #[arg(value_parser = node_name)]
         name: NodeName,
-        /// Where it is reached: host:port
+        /// Address of the node, as host:port
         #[arg(value_parser = host_port)]
         addr: HostPort,
-        /// Add so many nodes on that host, one for each core: NAME-1, NAME-2 and so on, at consecutive ports
+        /// Add this many nodes on the host, one per CPU core: NAME-1, NAME-2 and so on, on consecutive ports
         #[arg(long, value_parser = clap::value_parser!(u16).range(1..=NODES_MAX as i64))]
         cores: Option<u16>,
-        /// Where it stands
+        /// Zone of the node
         #[arg(long)]
         zone: Option<String>,
-        /// The machine that it runs on, when that is not what the address says: leaders are spread over machines
+        /// Machine that the node runs on, if not the host in its address; leaders are balanced across machines
         #[arg(long)]
         host: Option<String>,
-        /// Its share of the leaders; 0: it is to lead nothing
+        /// Weight that determines its share of the leaders (0: none)
         #[arg(long, default_value_t = 1)]
         weight: u32,
     },
-    /// Remove a node; its replicas go to the nodes that have the fewest
+    /// Remove a node, moving its replicas to the nodes that have the fewest
     RemoveNode {
-        /// Its name
+        /// Node name
         #[arg(value_parser = node_name)]
         name: NodeName,
-        /// Let shards have one replica less where no other node is free
+        /// Let a shard shrink by one replica if no other node is available
         #[arg(long)]
         shrink: bool,
     },
-    /// Put one node in the place of another; a shard that has both gets a third one
+    /// Replace one node with another; a shard that already uses both gets a third node
     ReplaceNode {
-        /// The node that goes
+        /// The node to remove
         #[arg(value_parser = node_name)]
         old: NodeName,
-        /// The node that comes
+        /// The node that replaces it
         #[arg(value_parser = node_name)]
         new: NodeName,
-        /// Where it is reached, when the file does not have it yet: host:port
+        /// Address of the new node, as host:port, if it is not in the file yet
         #[arg(long, value_parser = host_port)]
         addr: Option<HostPort>,
-        /// Where it stands, when the file does not have it yet and that is another zone than the old one's
+        /// Zone of the new node, if it is not in the file yet and its zone differs from the old node's
         #[arg(long, requires = "addr")]
         zone: Option<String>,
     },
-    /// Print the accepted file, with hashes of passwords cut short
+    /// Print the accepted shards.toml, with password hashes truncated
     Show {
-        /// Write it whole to this file instead
+        /// Write it to this file instead, with complete hashes
         #[arg(long, value_name = "FILE")]
         output: Option<PathBuf>,
     },
 }
 
 impl ReshardAction {
-    /// The edit that it means, if it means one.
+    /// The corresponding edit, or `None` for `show`.
     pub fn edit(&self) -> anyhow::Result<Option<Edit>> {
         Ok(Some(match self.clone() {
             Self::AddShard { name, nodes, weight } => {
@@ -124,8 +124,8 @@ impl ReshardAction {
     }
 }
 
-/// The file as if it named the catalog's nodes, where hosts matter. So an edit that takes one of them away chooses the next: the catalog
-/// itself would take the first of the file, on whatever host.
+/// Returns the file with the catalog's nodes listed explicitly, if hosts matter. An edit that removes one of them then picks the
+/// replacement, whereas the catalog itself would take the file's first node regardless of its host.
 pub fn with_catalog(file: &ShardsConfig, catalog: Option<&Catalog>) -> ShardsConfig {
     let present = || catalog.map_or_else(|| file.first_catalog_members(), |it| it.catalog_nodes(file));
     let catalog_nodes = file.catalog_nodes.clone().or_else(|| file.has_hosts_with_cores().then(present));
@@ -135,7 +135,7 @@ pub fn with_catalog(file: &ShardsConfig, catalog: Option<&Catalog>) -> ShardsCon
 /// The lines that differ, as `diff` would show them.
 pub fn changed_lines(old: &str, new: &str) -> String {
     let (old, new): (Vec<&str>, Vec<&str>) = (old.lines().collect(), new.lines().collect());
-    // An edit is in few places, so what both have in common is found by going on from one of them to the next.
+    // An edit touches few places, so a greedy scan from one change to the next is enough.
     let (mut i, mut j, mut out) = (0, 0, String::new());
     let mut push = |sign: char, line: &str| out.extend([String::from(sign).as_str(), " ", line, "\n"]);
     while i < old.len() || j < new.len() {
@@ -151,7 +151,7 @@ pub fn changed_lines(old: &str, new: &str) -> String {
     out
 }
 
-/// The nearest place where both have the same line again, or their ends. What all tables have is no sign of that.
+/// The nearest offsets at which both texts match again, or their ends. Blank lines and table headers are too common to count as a match.
 fn meeting(old: &[&str], new: &[&str]) -> (usize, usize) {
     let back_from = |i: usize, j: usize| {
         let same = old[..i].iter().rev().zip(new[..j].iter().rev()).take_while(|(a, b)| a == b).count();

@@ -1,7 +1,7 @@
-//! A plan with what it costs, as `plan` and `reshard` show it: pure, made of the plan and of the nodes' reports.
+//! A plan with its estimated cost, as `plan` and `reshard` show it, derived from the plan and the nodes' reports.
 //!
-//! Keys and bytes are exact if the leader of the source has said what each of its slots holds. Otherwise they are estimated from what the whole
-//! shard holds, and marked with `about`.
+//! Key and byte counts are exact if the source's leader has reported per-slot usage. Otherwise they are estimated from the shard's totals,
+//! and marked with `about`.
 
 pub mod access;
 pub mod edit;
@@ -22,7 +22,7 @@ use crate::topology::plan::{Fate, Plan, PlannedMove, PlannedNode, PlannedShard};
 use crate::topology::{Catalog, CatalogOutcome, NodeName, ShardId, ShardName, ShardsConfig};
 use access::AccessPlan;
 
-/// What each slot of some shards holds.
+/// Per-slot usage, by shard.
 pub type SlotUsages = BTreeMap<ShardId, Vec<SlotUsage>>;
 
 /// `pontoon plan --json`.
@@ -34,7 +34,7 @@ pub struct PlanEstimate {
     /// What would change about users.
     #[serde(skip_serializing_if = "UsersPlan::is_empty")]
     pub users: UsersPlan,
-    /// And about `[access]`.
+    /// What would change in `[access]`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub access: Option<AccessPlan>,
     /// Hosts that would have several replicas of a shard.
@@ -48,19 +48,19 @@ pub struct PlanEstimate {
     estimated: bool,
     /// Bytes that new replicas of shards with data have to copy.
     replica_bytes: u64,
-    /// How long the slots take at the speed that the nodes are limited to; none: they are not.
+    /// The minimum duration of the migration at the nodes' rate limits, or `None` without limits.
     seconds_min: Option<u64>,
-    /// Leaders that would have to move, since their replicas go.
+    /// Leaders that would have to move because their replicas are removed.
     leaders: Vec<MovingLeader>,
-    /// What the whole file would wait for, as the nodes are now; none: nobody could say.
+    /// What would block the whole file, given the nodes' current state. `None` if this could not be determined.
     waits: Option<Vec<Hindrance>>,
-    /// Why nobody could.
+    /// Why `waits` could not be determined.
     unforeseen: Option<String>,
-    /// Shards whose slots would stand still until they have a leader.
+    /// Shards whose slot migrations would stall until they have a leader.
     stalls: Vec<Hindrance>,
-    /// What is wrong with databases.
+    /// Warnings about databases.
     databases: Vec<String>,
-    /// Whether the cluster's level has no requests over several shards.
+    /// Whether the cluster's feature level lacks cross-shard transactions.
     #[serde(skip)]
     parting_breaks: bool,
 }
@@ -72,7 +72,7 @@ pub struct Load {
     bytes: u64,
 }
 
-/// A leader whose replica goes.
+/// A leader whose replica is removed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 struct MovingLeader {
     shard: ShardName,
@@ -80,7 +80,7 @@ struct MovingLeader {
 }
 
 impl PlanEstimate {
-    /// Adds the costs, and what the catalog's leader says of nodes that are missing.
+    /// Adds cost estimates to a plan. `foreseen` is what the catalog's leader reports about unavailable nodes.
     pub fn of(plan: Plan, gathered: &Gathered, usage: &SlotUsages, foreseen: Result<Vec<Hindrance>, String>) -> Self {
         let load: Vec<Load> = plan.moves.iter().map(|planned| load(planned, gathered, usage)).collect();
         let total = load.iter().fold(Load::default(), |sum, load| sum.plus(*load));
@@ -113,7 +113,7 @@ impl PlanEstimate {
         }
     }
 
-    /// Whether the catalog would say no, and why.
+    /// The reason why the catalog would reject the file, if any.
     pub fn refusal(&self) -> Option<String> {
         let Plan { version, accepted, outcome, .. } = &self.plan;
         match outcome {
@@ -127,12 +127,12 @@ impl PlanEstimate {
         }
     }
 
-    /// What the file would wait for, as the nodes are now.
+    /// What would block the file, given the nodes' current state.
     pub fn waits(&self) -> &[Hindrance] {
         self.waits.as_deref().unwrap_or_default()
     }
 
-    /// For people.
+    /// The human-readable plan.
     pub fn text(&self) -> String {
         let mut out = String::new();
         let plan = &self.plan;
@@ -249,7 +249,7 @@ fn load(planned: &PlannedMove, gathered: &Gathered, usage: &SlotUsages) -> Load 
     Load { keys: share(source.keys), bytes: share(source.bytes) }
 }
 
-/// The shards that slots would leave or come to, and that nobody leads as far as the nodes told.
+/// The source and target shards that have no known leader.
 fn stalls(plan: &Plan, gathered: &Gathered) -> Vec<Hindrance> {
     let is_new = |id| plan.shards.iter().any(|shard| shard.id == id && shard.fate == Fate::Comes);
     let ends = plan.moves.iter().flat_map(|m| [(m.from_id, &m.from), (m.to_id, &m.to)]);
@@ -259,7 +259,7 @@ fn stalls(plan: &Plan, gathered: &Gathered) -> Vec<Hindrance> {
     stuck.into_values().map(|shard| Hindrance { shard: shard.clone(), node: None, reason: reason.to_owned() }).collect()
 }
 
-/// How long the moves take if every node sends at its limit: as long as the node that has most to send.
+/// The duration of the migration if every node sends at its rate limit, which is the time that the slowest node needs.
 fn seconds(plan: &Plan, load: &[Load], gathered: &Gathered) -> Option<u64> {
     let mut sent: BTreeMap<&NodeName, (u64, u64)> = BTreeMap::new();
     for (planned, load) in plan.moves.iter().zip(load) {
@@ -273,7 +273,7 @@ fn seconds(plan: &Plan, load: &[Load], gathered: &Gathered) -> Option<u64> {
     needed.max()
 }
 
-/// What the file would change, what that costs, and what it would wait for.
+/// Computes what the file would change, what that would cost, and what would block it.
 pub async fn look_ahead(
     operator: &Operator,
     gathered: &Gathered,

@@ -1,7 +1,7 @@
-//! The status of a cluster, made from the reports of its nodes: pure, and printed as a table or as JSON.
+//! The status of a cluster, derived from its nodes' reports without I/O, and printed as a table or as JSON.
 //!
-//! The reports are from slightly different moments. If several replicas say that they lead, the one with the highest term counts. Lag is
-//! counted from the highest committed position in any report.
+//! The reports are from slightly different times. If several replicas claim to lead, the highest term wins. Lag is measured from the
+//! highest commit index in any report.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -30,13 +30,13 @@ use crate::topology::{
 /// `pontoon status --json`.
 #[derive(Debug, Serialize)]
 pub struct StatusReport {
-    /// The cluster; none before `pontoon init`.
+    /// The cluster ID, or `None` before `pontoon init`.
     pub cluster: Option<ClusterId>,
     /// The accepted version of `shards.toml`.
     pub version: u64,
     /// The revision of the catalog.
     pub revision: Revision,
-    /// What the cluster uses of what its releases understand.
+    /// The cluster's feature level.
     pub level: Level,
     /// The nodes by name.
     pub nodes: Vec<NodeSummary>,
@@ -46,50 +46,50 @@ pub struct StatusReport {
     pub catalog: Option<ShardStatus>,
     #[serde(flatten)]
     contents: Contents,
-    /// Replicas that become voters, and voters that leave.
+    /// Pending membership changes.
     pub changes: Vec<MemberInTransit>,
-    /// Replicas that stopped for good.
+    /// Replicas that have stopped permanently.
     pub stopped: Vec<StoppedReplica>,
-    /// Slots, shards, nodes and leaders that are on their way.
+    /// Slot migrations, removals of shards and nodes, and leader evictions.
     pub progress: ClusterProgress,
     /// The proxies that are connected to any node.
     pub proxies: Vec<ProxyReport>,
-    /// Proxies whose listeners miss the messages of a node.
+    /// Proxies whose subscribers miss a node's messages.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unheard: Vec<super::subscribers::Unheard>,
-    /// Files that are not what is accepted, and why that is.
+    /// Files that differ from the accepted one, with the reasons.
     files: Vec<FileTrouble>,
     /// Secrets, certificates and links.
     pub tls: TlsSurvey,
-    /// Who may log in, and who did.
+    /// The users and their connections.
     pub logins: Option<UsersOverview>,
-    /// The limit of memory, and eviction.
+    /// The memory limit and eviction.
     memory: MemoryStatus,
-    /// The last moment that a backup has said it can restore.
+    /// The latest point in time that a backup has reported as restorable.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupStatus>,
-    /// How the leaders lie on the hosts.
+    /// The distribution of leaders over hosts.
     balance: HostLeaders,
-    /// What there is to say of an upgrade that is under way.
+    /// A note about an unfinished upgrade.
     upgrade: Option<String>,
 }
 
-/// What clients keep in the cluster.
+/// The data that clients store in the cluster.
 #[derive(Debug, Serialize)]
 struct Contents {
     /// The databases that have keys.
     databases: Vec<DatabaseStatus>,
-    /// The queues of tasks.
+    /// The task queues.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     queues: Vec<crate::protocol::reports::queues::QueueReport>,
 }
 
-/// A file that is not what is accepted.
+/// A file that differs from the accepted one.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 struct FileTrouble {
     /// The node that watches it.
     node: Option<NodeName>,
-    /// The proxy that watches it; if neither: the file that the command was given.
+    /// The proxy that watches it. If both are `None`, this is the file given to the command.
     proxy: Option<String>,
     reason: String,
 }
@@ -101,36 +101,36 @@ pub struct NodeSummary {
     addr: String,
     zone: Option<String>,
     alive: bool,
-    /// Why it is not alive, or takes no part.
+    /// Why it is down or not participating.
     pub problem: Option<String>,
-    /// Bytes of memory that count against its limit; unknown while it is not alive.
+    /// The memory that counts against its limit, or `None` while it is down.
     memory_bytes: Option<u64>,
-    /// The limit; none: there is none.
+    /// `None` if there is no limit.
     memory_limit_bytes: Option<u64>,
-    /// The release that it runs; unknown while it is not alive.
+    /// The release that it runs, or `None` while it is down.
     release: Option<String>,
 }
 
 /// A shard.
 #[derive(Debug, Serialize)]
 pub struct ShardStatus {
-    /// Its label.
+    /// The shard's name.
     pub name: ShardName,
     /// Its Raft group.
     pub id: ShardId,
     /// Whether it is being removed.
     pub closing: bool,
-    /// The node of its leader, where one is known.
+    /// The node of its leader, if known.
     pub leader: Option<NodeName>,
     term: Term,
     pub slots: u32,
-    /// The slots that it is to own.
+    /// Its target number of slots.
     slots_wanted: u32,
     pub keys: u64,
     pub bytes: u64,
     /// Keys and bytes by type; types without keys are left out.
     types: BTreeMap<String, TypeReport>,
-    /// Clients that wait for its keys.
+    /// Clients blocked on its keys.
     clients_blocked: u64,
     /// Blocked clients whose requests no live proxy holds.
     clients_detached: u64,
@@ -140,33 +140,33 @@ pub struct ShardStatus {
     /// Its locked slots, by coordinator.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     locks: Vec<LockStatus>,
-    /// Its leader's spool, while a replica or a backup is far behind.
+    /// Its leader's spool, while a replica or a backup lags far behind.
     #[serde(skip_serializing_if = "Option::is_none")]
     catch_up: Option<crate::protocol::reports::catch_up::CatchUpReport>,
     /// Whether all disks that had its data are gone.
     pub lost: bool,
-    /// How many replicas vote, as its leader knows; unknown without one.
+    /// The number of voters according to its leader, or `None` without a leader.
     voters: Option<usize>,
-    /// How many it is to have.
+    /// Its target number of replicas.
     replicas_wanted: usize,
-    /// Its replicas: those that are wanted, then those that are to leave and are still there.
+    /// The desired replicas, followed by those that are still leaving.
     pub replicas: Vec<ReplicaView>,
 }
 
-/// A replica. Role, applied and lag are unknown while it is not alive.
+/// A replica. `role`, `applied` and `lag` are `None` while it is down.
 #[derive(Clone, Debug, Serialize)]
 pub struct ReplicaView {
     /// Its node.
     pub node: NodeName,
-    /// What it does.
+    /// Its Raft role.
     pub role: Option<Role>,
     applied: Option<u64>,
     pub lag: Option<u64>,
-    /// Whether its node told about it.
+    /// Whether its node reported it.
     pub alive: bool,
-    /// Whether it has no leader and answers reads of level `any` all the same, however old its state.
+    /// Whether it has no leader but still serves `any` reads, however stale.
     pub orphan: bool,
-    /// Whether it is wanted no more.
+    /// Whether it is being removed.
     pub leaving: bool,
 }
 
@@ -183,7 +183,7 @@ pub struct KeyLocation {
 }
 
 impl StatusReport {
-    /// Puts the answers together.
+    /// Combines the nodes' reports.
     pub fn of(gathered: &Gathered) -> Self {
         let catalog = gathered.catalog.as_ref();
         Self {
@@ -214,21 +214,21 @@ impl StatusReport {
         }
     }
 
-    /// The same, and what there is to say of the file that the operator has.
+    /// Adds a note if the operator's file differs from the accepted one.
     pub fn beside(mut self, gathered: &Gathered, file: &ShardsConfig) -> Self {
         let reason = gathered.catalog.as_ref().and_then(|catalog| trouble(&standing(catalog, file), file.version));
         self.files.extend(reason.map(|reason| FileTrouble { node: None, proxy: None, reason }));
         self
     }
 
-    /// Whether there is a cluster that accepted this version or a newer one, and nothing in it is on its way. Only a leader can
-    /// say that of its shard's replicas, so nothing is settled while a shard has none.
+    /// Whether the cluster has accepted this version or a newer one, and has no ongoing changes. Only a leader can confirm a shard's
+    /// membership, so this is false while any shard has no leader.
     pub fn is_settled(&self, version: u64) -> bool {
         let is_quiet = self.progress.is_settled() && self.changes.is_empty();
         self.cluster.is_some() && self.version >= version && is_quiet && self.leaderless().is_empty()
     }
 
-    /// What there is to say beside the tables, a line each.
+    /// The notes that follow the tables, one per line.
     pub fn remarks(&self) -> Vec<String> {
         let lost = self.catalog.iter().chain(&self.shards).filter(|shard| shard.lost);
         let lost = lost.map(|shard| format!("shard {} is lost: no disk is left that had its data", shard.name));
@@ -265,7 +265,7 @@ impl StatusReport {
         groups.filter(|shard| shard.leader.is_none()).map(|shard| &shard.name).collect()
     }
 
-    /// For people.
+    /// The human-readable status.
     pub fn table(&self) -> String {
         let mut out = String::new();
         let mut line = |text: String| writeln!(out, "{text}").expect("a String takes all text");
@@ -383,7 +383,7 @@ impl ReplicaView {
 }
 
 impl KeyLocation {
-    /// Where a key lives.
+    /// Finds a key's slot, shard and replicas.
     pub fn of(gathered: &Gathered, catalog: &Catalog, database: u8, key: &[u8]) -> Self {
         let slot = catalog.spread.selection(database).database.slot(key);
         let status = shard(gathered, catalog, catalog.owner(slot));
@@ -398,7 +398,7 @@ impl KeyLocation {
         }
     }
 
-    /// For people.
+    /// The human-readable location.
     pub fn text(&self) -> String {
         let leader = match (&self.leader, &self.addr) {
             (Some(leader), Some(addr)) => format!("{leader} at {addr}"),
@@ -433,7 +433,7 @@ fn nodes(gathered: &Gathered) -> Vec<NodeSummary> {
     gathered.answers.iter().map(status).collect()
 }
 
-/// The proxies that nodes told of, each once.
+/// The proxies that the nodes reported, deduplicated.
 pub fn proxies(gathered: &Gathered) -> Vec<ProxyReport> {
     let reports = gathered.answers.iter().filter_map(|answer| answer.report.as_ref().ok());
     let all = reports.flat_map(|report| report.proxies.iter().map(|proxy| (proxy.run_id.clone(), proxy.clone())));
@@ -442,7 +442,7 @@ pub fn proxies(gathered: &Gathered) -> Vec<ProxyReport> {
     found
 }
 
-/// A line for each protocol beside Redis's that a proxy speaks.
+/// One line for each non-Redis protocol that a proxy serves.
 fn other_ports(proxies: &[ProxyReport]) -> Vec<String> {
     let mut places: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for proxy in proxies {
@@ -456,7 +456,7 @@ fn other_ports(proxies: &[ProxyReport]) -> Vec<String> {
         .collect()
 }
 
-/// What there is to say of the files that the nodes and proxies watch.
+/// The problems with the files that nodes and proxies watch.
 fn files(gathered: &Gathered) -> Vec<FileTrouble> {
     let reports = gathered.answers.iter().filter_map(|answer| answer.report.as_ref().ok());
     let trouble = reports.filter_map(|report| {
@@ -472,7 +472,7 @@ fn files(gathered: &Gathered) -> Vec<FileTrouble> {
     trouble.chain(proxies(gathered).into_iter().filter_map(of_proxy)).collect()
 }
 
-/// What there is to say of a file of this version.
+/// Describes why a file of this version is not the accepted one.
 fn trouble(standing: &FileStanding, version: u64) -> Option<String> {
     match standing {
         FileStanding::Propose => Some(format!("version {version} is not accepted, or not yet")),
@@ -486,20 +486,20 @@ fn trouble(standing: &FileStanding, version: u64) -> Option<String> {
     }
 }
 
-/// What there is to say of a node whose data directory is not the one that the cluster knows under its name.
+/// A warning for a node whose data directory is not the one that the catalog has under its name.
 fn stranger(gathered: &Gathered, report: &NodeReport) -> Option<String> {
     let is_other = is_stranger(gathered.catalog.as_ref()?, report);
     is_other.then(|| "its data directory is another one than the cluster knows: it asks for its place".to_owned())
 }
 
-/// What there is to say of a node whose disk is nearly full.
+/// A warning for a node whose disk is nearly full.
 fn full_disk(report: &NodeReport) -> Option<String> {
     let (free, wanted) =
         (report.disk.free_bytes.filter(|_| report.disk.is_full)? >> 20, report.disk.wanted_bytes >> 20);
     Some(format!("its disk is nearly full ({free} MiB are free, {wanted} are needed): it takes no writes that add"))
 }
 
-/// What there is to say of a node whose clock is wrong.
+/// A warning for a node with clock skew.
 fn wrong_clock(report: &NodeReport) -> Option<String> {
     let (off, way) = (report.clock.off_ms.unsigned_abs(), if report.clock.off_ms > 0 { "ahead of" } else { "behind" });
     report.clock.is_far.then(|| format!("its clock is {off} ms {way} the others: it leads no shard"))
@@ -548,7 +548,7 @@ fn shard(gathered: &Gathered, catalog: &Catalog, record: &ShardRecord) -> ShardS
     }
 }
 
-/// The replicas of a shard that told about themselves, with their nodes.
+/// The reports of a shard's replicas, with their nodes.
 fn reports<'a>(gathered: &'a Gathered, record: &'a ShardRecord) -> Vec<(&'a NodeName, &'a ReplicaReport)> {
     let report_of = |replica: &'a ReplicaRecord| {
         let answer = gathered.answers.iter().find(|answer| answer.target.node == replica.node)?;
