@@ -1,4 +1,4 @@
-//! Sends the state that a shard of a restored cluster is born with to one of its nodes.
+//! Sends the initial snapshot of a restored cluster's shard to one of its nodes.
 
 use super::BackupError;
 use super::link::{BackupLink, UNEXPECTED};
@@ -7,10 +7,10 @@ use crate::keyspace::Frozen;
 use crate::protocol::internal::backup::{BackupAnswer, BackupRequest, SENT_BYTES_MAX};
 use crate::topology::{ClusterId, ShardId};
 
-/// Returns when it is on the node's disk.
+/// Sends a snapshot, and returns once it is on the node's disk.
 ///
 /// # Errors
-/// The node cannot be reached, belongs to a cluster, or cannot write it.
+/// The node is unreachable, already belongs to a cluster, or cannot write the snapshot.
 pub async fn send_state(
     operator: Operator,
     target: Target,

@@ -1,4 +1,4 @@
-//! `pontoon backup --check`: does what restores would do, with every full copy and every segment, and says which moments can be restored.
+//! `pontoon backup --check`: replays every full copy and every segment as a restore would, and reports which times can be restored.
 
 use std::collections::BTreeMap;
 
@@ -11,28 +11,28 @@ use super::{BackupError, Store};
 use crate::keyspace::RestoredSlot;
 use crate::topology::ClusterId;
 
-/// What a check has found.
+/// The result of a check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct BackupCheck {
     /// The cluster.
     pub cluster: ClusterId,
-    /// The moments that can be restored, in order. Between two spans is a gap.
+    /// The restorable time ranges, in order, with a gap between each two.
     pub spans: Vec<TimeSpan>,
-    /// The keys at the last moment of the backup, if that can be restored.
+    /// The number of keys at the backup's latest point in time, if that is restorable.
     pub keys: Option<u64>,
-    /// What is wrong, by the names of the objects.
+    /// A description of the damage, by object name.
     pub damaged: BTreeMap<String, String>,
 }
 
 /// Checks a backup.
 ///
 /// # Errors
-/// The store cannot be read, or has no manifest that can.
+/// The store cannot be read, or has no readable manifest.
 pub fn check(store: &Store) -> Result<BackupCheck, BackupError> {
     loop {
         let manifest = Manifest::read(store)?;
         let found = check_by(store, &manifest)?;
-        // A backup that follows may have removed old objects meanwhile.
+        // A continuous backup may have removed old objects meanwhile. If so, check again.
         let first = |manifest: &Manifest| manifest.times().first().map(|span| span.from_ms);
         if found.damaged.is_empty() || first(&Manifest::read(store)?) == first(&manifest) {
             return Ok(found);
@@ -45,7 +45,7 @@ fn check_by(store: &Store, manifest: &Manifest) -> Result<BackupCheck, BackupErr
     let mut unread = manifest.objects();
     let last_ms = manifest.spans.last().map(|span| span.until_ms);
     for span in manifest.spans.iter().rev() {
-        // Each full copy is replayed up to the next one that is good.
+        // Replay each full copy up to the next intact one.
         let mut until_ms = span.until_ms;
         for copy in span.copies.iter().rev() {
             let mut replay = Replay::new(store, manifest, span, copy);
@@ -64,7 +64,7 @@ fn check_by(store: &Store, manifest: &Manifest) -> Result<BackupCheck, BackupErr
             }
         }
     }
-    // A replay ends at the first damage, and needs no segment after its last checkpoint.
+    // Verify the remaining objects too: a replay stops at the first damage, and reads no segment after its last checkpoint.
     for name in unread.into_iter().chain(MANIFESTS.map(str::to_owned)) {
         store.read(&name).map(drop).or_else(|error| found.note(error))?;
     }
@@ -72,14 +72,14 @@ fn check_by(store: &Store, manifest: &Manifest) -> Result<BackupCheck, BackupErr
 }
 
 impl BackupCheck {
-    /// Notes damage. Other errors end the check.
+    /// Records damage. Any other error aborts the check.
     fn note(&mut self, error: BackupError) -> Result<(), BackupError> {
         let BackupError::Damaged { object, what } = error else { return Err(error) };
         self.damaged.entry(object).or_insert(what);
         Ok(())
     }
 
-    /// Adds a span that is earlier than all so far.
+    /// Prepends a span that is earlier than all those added so far.
     fn add(&mut self, span: TimeSpan) {
         match self.spans.first_mut() {
             Some(next) if next.from_ms <= span.until_ms => next.from_ms = span.from_ms,

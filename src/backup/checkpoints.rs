@@ -1,7 +1,7 @@
-//! Positions in all logs that can be restored, found without trusting any node's clock: pure.
+//! Finds restorable cuts across all shards' logs, without trusting any node's clock. No I/O.
 //!
-//! The backup notes how far it has read each log. What those entries depend on in other shards was committed before that moment. So once every
-//! log is known to be complete up to that moment, the backup has all of it, and the checkpoint is *sealed*.
+//! The backup notes how far it has read each log. Whatever those entries depend on in other shards was committed before that time. So once
+//! every log is known to be complete up to that time, the backup has all the dependencies, and the checkpoint is *sealed*.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,54 +10,54 @@ use crate::net::Moment;
 use crate::protocol::internal::backup::LogPositions;
 use crate::topology::{LogIndex, LogTime, ShardId};
 
-/// A position in each log. Its times are milliseconds since 1970, by the clock of the backup.
+/// A position in each log. Its times are Unix milliseconds on the backup process's clock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Checkpoint {
-    /// It has all that was acknowledged before.
+    /// The checkpoint includes every write acknowledged before this time.
     pub complete_ms: u64,
-    /// It has nothing that was asked for later.
+    /// The checkpoint includes no write requested after this time.
     pub noted_ms: u64,
     pub positions: LogPositions,
-    /// Shards from this id on had no slots yet. Others without a position were drained.
+    /// Shards with this ID or a higher one had no slots yet. Other shards without a position were drained.
     pub next_shard: ShardId,
 }
 
 impl Checkpoint {
-    /// The last entry of a shard that belongs to it.
+    /// The index of a shard's last entry in the checkpoint.
     pub fn position(&self, shard: ShardId) -> LogIndex {
         let otherwise = LogIndex(if shard < self.next_shard { u64::MAX } else { 0 });
         self.positions.get(&shard).copied().unwrap_or(otherwise)
     }
 }
 
-/// A checkpoint, and up to which moment it is complete.
+/// A checkpoint, and the monotonic time up to which it is complete.
 #[derive(Clone, Debug)]
 pub struct SealedCheckpoint {
     pub checkpoint: Checkpoint,
     pub complete: Moment,
 }
 
-/// Makes one checkpoint after the other. Each has all that the one before depends on.
+/// Produces a sequence of checkpoints. Each includes everything that the previous one depends on.
 #[derive(Debug)]
 pub struct Checkpoints {
-    /// With the moment at which it was noted.
+    /// The pending checkpoint, with the time at which it was noted.
     unsealed: Option<(SealedCheckpoint, Moment)>,
     last_ms: u64,
 }
 
 impl Checkpoints {
-    /// All will be later than this.
+    /// Starts a sequence whose timestamps are all later than `last_ms`.
     pub const fn after(last_ms: u64) -> Self {
         Self { unsealed: None, last_ms }
     }
 
-    /// The wall clock, kept from standing still or going back.
+    /// The wall-clock time, made strictly increasing.
     pub fn date_ms(&mut self, wall: LogTime) -> u64 {
         self.last_ms = wall.get().max(self.last_ms + 1);
         self.last_ms
     }
 
-    /// The logs are read so far, and all are complete up to a moment. Returns the checkpoint that is sealed by that.
+    /// Records that the logs have been read up to `ends` and are complete up to `complete`. Returns the checkpoint that this seals, if any.
     pub fn advance(
         &mut self,
         ends: &LogEnds,

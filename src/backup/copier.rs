@@ -1,4 +1,4 @@
-//! Takes the states of a full copy: one shard after the other, so that one replica at a time has a frozen state, and no faster than asked.
+//! Takes the snapshots of a full copy at a limited rate. It copies one shard at a time, so that only one replica has to retain a snapshot.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,12 +13,12 @@ use crate::net::Entropy;
 use crate::protocol::internal::backup::{BackupAnswer, BackupRequest, LogPositions};
 use crate::topology::{LogIndex, ShardId};
 
-/// A part of a state is stored when it has so many bytes.
+/// A part of a snapshot is stored once it reaches this size.
 const PART_BYTES: usize = 8 << 20;
-/// How often the replicas of a shard are tried.
+/// The maximum number of passes over a shard's replicas.
 const TRIES_MAX: u32 = 50;
 
-/// The taker of one full copy.
+/// The task that takes one full copy.
 pub struct Copier {
     pub cluster: ReadCluster,
     pub store: Store,
@@ -26,17 +26,17 @@ pub struct Copier {
     pub bytes_per_second: u64,
 }
 
-/// What it took.
+/// The snapshots that were stored.
 #[derive(Debug, Default)]
 pub struct CopiedStates {
     pub states: BTreeMap<ShardId, StoredState>,
-    /// The highest id that they name as the target of a move.
+    /// The highest shard ID that they name as a migration target.
     pub newest_target: ShardId,
 }
 
-/// Why a state was not taken.
+/// Why a snapshot was not taken.
 enum NotTaken {
-    /// Another replica may do.
+    /// This replica failed, but another may succeed.
     Replica(String),
     Store(BackupError),
 }
@@ -48,7 +48,7 @@ impl From<String> for NotTaken {
 }
 
 impl Copier {
-    /// Takes the states of these shards, each with this entry at least.
+    /// Takes a snapshot of each of these shards, at or after the given log index.
     pub async fn run(self, positions: LogPositions) -> Result<CopiedStates, BackupError> {
         let mut copied = CopiedStates::default();
         for (shard, at_least) in positions {
@@ -60,7 +60,7 @@ impl Copier {
         Ok(copied)
     }
 
-    /// None: the shard was removed, so others have its slots.
+    /// Returns `None` if the shard was removed, in which case other shards have its slots.
     async fn take(&self, shard: ShardId, at_least: LogIndex) -> Result<Option<(StoredState, ShardId)>, BackupError> {
         let mut trouble = String::new();
         for _ in 0..TRIES_MAX {

@@ -1,7 +1,7 @@
-//! What the entries that are replayed in one shard presuppose in others: pure (docs/internals/backup.md, B1).
+//! Tracks the cross-shard dependencies of replayed entries, so that a restore is consistent (docs/internals/backup.md, B1). No I/O.
 //!
-//! Logs are cut by time, and clocks differ. So one shard may have done what another has not caused yet. That one's log is then read on. Each
-//! dependency was committed before what depends on it, so reading on comes to an end.
+//! Logs are cut by time, and clocks differ, so one shard may show an effect whose cause is past another shard's cut. That shard's log is
+//! then replayed further. This terminates, because each dependency was committed before the entry that depends on it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,36 +12,36 @@ use crate::protocol::internal::txn::{LockDecision, TxnStep};
 use crate::protocol::wire::Wire;
 use crate::topology::{MoveId, ShardId, SlotEpoch};
 
-/// A lock of a participant.
+/// A two-phase commit lock: the participant shard and the lock number.
 type LockAt = (ShardId, u64);
 
 /// What a shard must have done.
 #[derive(Clone, Copy, Debug)]
 enum Dependency {
-    /// Frozen an export, which its target has taken. Else the slot is there twice, and the newer one has half of what was done with others.
+    /// Frozen an export that its target has taken. Otherwise the slot exists twice, and the newer copy has only half of a transaction.
     Frozen(u64),
-    /// Taken a slot that its source has let go of. Else it is lost.
+    /// Taken a slot that its source has released. Otherwise the slot is lost.
     Taken(MoveId, SlotEpoch),
-    /// Taken a lock whose work is decided. Else the work is lost.
+    /// Taken the lock of a transaction that is decided. Otherwise its write set is lost.
     Locked(u64),
 }
 
 #[derive(Debug, Default)]
 pub struct Dependencies {
     open: Vec<(ShardId, Dependency)>,
-    /// Work that is decided, and may not be done.
+    /// Write sets that the coordinator has decided, but that the participant may not have applied yet.
     decided: BTreeMap<LockAt, Arc<[u8]>>,
-    /// Work that is done, and the coordinator that has not decided it yet.
+    /// Write sets that the participant has applied, with the coordinator whose decision has not been replayed yet.
     undecided: BTreeMap<LockAt, ShardId>,
 }
 
 impl Dependencies {
-    /// Takes the decisions of a state that a replay begins with.
+    /// Loads the commit decisions from a snapshot that the replay starts with.
     pub fn begin_with(&mut self, keyspace: &Keyspace) {
         self.decided.extend(keyspace.ledger().decisions().clone());
     }
 
-    /// Looks at an entry that is about to be applied. `is_settled`: it is so early that a state may have forgotten its decision.
+    /// Inspects an entry before it is applied. `is_settled` means that it is early enough for a snapshot to have forgotten its decision.
     pub fn before(&mut self, shard: ShardId, keyspace: &Keyspace, entry: &[u8], is_settled: bool) {
         if let Some(TxnStep::Finish { lock, work }) = Entry::cross_shard_step(entry).and_then(TxnStep::decoded)
             && let Some(held) = keyspace.ledger().locks().get(&lock)
@@ -61,12 +61,12 @@ impl Dependencies {
         }
     }
 
-    /// Looks at an entry that was just applied.
+    /// Inspects an entry after it was applied.
     pub fn after(&mut self, keyspace: &Keyspace, entry: &[u8]) {
         let step = Entry::cross_shard_step(entry).and_then(TxnStep::decoded);
         let Some(TxnStep::Decide { decisions, .. }) = step else { return };
         for decision in LockDecision::all_in(decisions) {
-            // One that came twice is not kept.
+            // The ledger does not keep a duplicate decision.
             if let LockDecision::There { shard, lock, .. } = decision
                 && let Some(work) = keyspace.ledger().decisions().get(&(shard, lock))
                 && self.undecided.remove(&(shard, lock)).is_none()
@@ -77,7 +77,8 @@ impl Dependencies {
         }
     }
 
-    /// Lets go of what is met, and returns a shard that has to be read on, if there is one. A shard without a state is drained, and has done all.
+    /// Drops the dependencies that are met, and returns a shard that must be replayed further, if any. A shard without a state is drained,
+    /// and meets all its dependencies.
     pub fn unmet<'a>(&mut self, state: impl Fn(ShardId) -> Option<ShardProgress<'a>>) -> Option<ShardId> {
         let is_open = |shard, is_met: &dyn Fn(&Keyspace) -> bool| match state(shard) {
             Some(ShardProgress::At(keyspace)) => !is_met(keyspace),
@@ -92,7 +93,7 @@ impl Dependencies {
         self.open.first().map(|(shard, _)| *shard).or_else(|| self.undecided.values().next().copied())
     }
 
-    /// Ends the locks of a shard: after their work if that is decided, and else without.
+    /// Releases a shard's locks: commits the transactions that are decided, and aborts the others.
     pub fn end_locks(&self, shard: ShardId, keyspace: &mut Keyspace) {
         for lock in Vec::from_iter(keyspace.ledger().locks().keys().copied()) {
             keyspace.end_lock(lock, self.decided.get(&(shard, lock)).map_or(&[], |work| work));
@@ -102,7 +103,7 @@ impl Dependencies {
 
 /// How far a shard is replayed.
 pub enum ShardProgress<'a> {
-    /// None of its entries has come yet.
+    /// None of its entries has been read yet.
     Unborn,
     At(&'a Keyspace),
 }

@@ -1,4 +1,4 @@
-//! The way to the replicas of a shard: which to ask first, and one question after the other.
+//! The backup's access to a shard's replicas: the order in which to try them, and a request-response connection.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,18 +13,18 @@ use crate::protocol::internal::frame::{Kind, Role};
 use crate::protocol::wire::Wire;
 use crate::topology::{Catalog, NodeName, ShardId, ShardsConfig};
 
-/// How long a node may take to say how it is.
+/// The timeout for a node's status report.
 pub const PATIENCE: Duration = Duration::from_secs(1);
-/// Before the replicas of a shard are tried again.
+/// The delay before retrying a shard's replicas.
 pub const RETRY: Duration = Duration::from_millis(200);
 pub const UNEXPECTED: &str = "an answer to another question";
 
-/// The cluster, as the tasks of a backup share it.
+/// The view of the cluster that a backup's tasks share.
 #[derive(Clone)]
 pub struct ReadCluster {
     pub operator: Operator,
     pub file: Arc<ShardsConfig>,
-    /// The newest that was heard of.
+    /// The newest known catalog.
     pub catalog: watch::Receiver<Arc<Catalog>>,
     pub clock: Clock,
 }
@@ -38,18 +38,18 @@ impl ReadCluster {
         Target::of_catalog(&self.catalog(), &self.file)
     }
 
-    /// Whether the shard was there, and is no more.
+    /// Whether the shard existed and has been removed.
     pub fn has_removed(&self, shard: ShardId) -> bool {
         let catalog = self.catalog();
         shard < catalog.next_shard && catalog.shard(shard).is_none()
     }
 
-    /// A shard, for people.
+    /// A shard's name, for messages.
     pub fn name(&self, shard: ShardId) -> String {
         self.catalog().shard(shard).map_or_else(|| format!("shard {shard}"), |it| format!("shard `{}`", it.name))
     }
 
-    /// How far the clock here is from the median of the nodes' clocks, if any answers.
+    /// The local clock's distance from the median of the nodes' clocks, if any node responds.
     pub async fn clock_distance(&self) -> Option<Duration> {
         let answers = self.operator.ask_all_within(&self.nodes(), &ControlRequest::Status, PATIENCE).await;
         let date_ms = |answer| if let Ok(ControlReply::Status(report)) = answer { report.clock.date_ms } else { None };
@@ -58,7 +58,7 @@ impl ReadCluster {
         dates.get(dates.len() / 2).map(|median| Duration::from_millis(median.abs_diff(self.clock.wall().get())))
     }
 
-    /// The nodes that have a replica of the shard and answer. The leader, whom clients wait for, comes after the followers.
+    /// The responding nodes with a readable replica of the shard. Followers come first, to keep load off the leader.
     ///
     /// # Errors
     /// There is none.
@@ -96,7 +96,7 @@ impl BackupLink {
         Ok(Self { node: target.node.clone(), connection, answer: Vec::new() })
     }
 
-    /// A refusal is an error.
+    /// Sends a request and returns the response. A refusal becomes an error.
     pub async fn ask(&mut self, question: BackupRequest<'_>) -> Result<BackupAnswer<'_>, String> {
         let answer = self.connection.exchange(Kind::Backup, &question.encoded()).await;
         self.answer = answer.map_err(|error| error.to_string())?;

@@ -1,4 +1,4 @@
-//! The one object that says what a backup has. It is replaced whole, after all that it names is stored.
+//! The manifest: the object that lists a backup's contents. It is replaced atomically, after everything that it names has been stored.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,55 +10,56 @@ use super::{BackupError, Store};
 use crate::protocol::internal::backup::EntryId;
 use crate::topology::{ClusterId, LogIndex, ShardId, Spread};
 
-/// What a backup has.
+/// The contents of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
-    /// What nodes know the backup by.
+    /// The ID by which nodes know this backup.
     pub(super) backup: u64,
-    /// The cluster that it is of.
+    /// The cluster that was backed up.
     pub cluster: ClusterId,
     /// The seed of its key hashes.
     pub seed: u64,
     /// Which of its databases were spread, when this was written.
     pub spread: Spread,
-    /// The processes that wrote segments, each with the number of its first one. The last may write.
+    /// The first segment number and the random ID of each process that wrote segments. Only the last may write, so its ID is a fencing
+    /// token.
     pub(super) writers: Vec<(u64, u32)>,
     pub(super) next_segment: u64,
-    /// In the order of time.
+    /// In chronological order.
     pub(super) spans: Vec<BackupSpan>,
-    /// Where the last span goes on; none: it has ended.
+    /// Where the last span continues, or `None` if it has ended.
     pub(super) ends: Option<LogEnds>,
 }
 
-/// A time for which no entry is missing.
+/// A time range in which no log entry is missing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupSpan {
-    /// In the order of time.
+    /// In chronological order.
     pub copies: Vec<FullCopy>,
-    /// The last moment that can be restored.
+    /// The latest restorable point in time.
     pub until_ms: u64,
     /// The segment after its last one.
     pub end_segment: u64,
 }
 
-/// A state of each shard. They are of different moments.
+/// A snapshot of each shard. The snapshots are from different times.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FullCopy {
-    /// All entries after the states are in this segment and later ones.
+    /// All entries after the snapshots are in this segment and later ones.
     pub first_segment: u64,
-    /// Shards from this id on came later, and were born empty. Others without a state were drained.
+    /// Shards with this ID or a higher one were created later, and started empty. Other shards without a snapshot were drained.
     pub next_shard: ShardId,
     pub states: BTreeMap<ShardId, StoredState>,
-    /// It has all that any of the states depends on.
+    /// Includes everything that any of the snapshots depends on.
     pub settled: Checkpoint,
-    /// It has all that `settled` depends on. No restore goes less far.
+    /// Includes everything that `settled` depends on. Every restore replays at least this far.
     pub floor: Checkpoint,
 }
 
-/// The state of a shard, in parts.
+/// A shard's snapshot, stored in parts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredState {
-    /// Its last entry.
+    /// The last log index that it includes.
     pub index: LogIndex,
     pub parts: u32,
     pub bytes: u64,
@@ -66,28 +67,28 @@ pub struct StoredState {
     pub taken: u32,
 }
 
-/// How far the logs are read.
+/// How far the logs have been read.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogEnds {
     /// The last entry of each shard that is not drained.
     pub last: BTreeMap<ShardId, EntryId>,
-    /// Shards from this id on are not known yet.
+    /// Shards with this ID or a higher one are not known yet.
     pub next_shard: ShardId,
-    /// The highest id that a log or a state names as the target of a move.
+    /// The highest shard ID that a log or a snapshot names as a migration target.
     pub newest_target: ShardId,
 }
 
-/// Moments that can be restored, in milliseconds since 1970.
+/// A restorable time range, in Unix milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct TimeSpan {
-    /// The first.
+    /// The earliest restorable time.
     pub from_ms: u64,
-    /// The last.
+    /// The latest restorable time.
     pub until_ms: u64,
 }
 
 impl FullCopy {
-    /// The first moment that can be restored from it.
+    /// The earliest point in time that can be restored from this copy.
     pub const fn first_ms(&self) -> u64 {
         self.floor.noted_ms
     }
@@ -104,15 +105,15 @@ impl FullCopy {
 }
 
 impl Manifest {
-    /// The manifest of a backup that must be there.
+    /// Reads the manifest of an existing backup.
     ///
     /// # Errors
-    /// There is none, or none that can be read.
+    /// The manifest is missing or unreadable.
     pub fn read(store: &Store) -> Result<Self, BackupError> {
         Self::find(store)?.ok_or_else(|| BackupError::Refused("there is no backup".to_owned()))
     }
 
-    /// None: the store has nothing of a backup.
+    /// Returns `None` if the store holds no backup objects at all.
     pub(super) fn find(store: &Store) -> Result<Option<Self>, BackupError> {
         let damage = match Self::named(store, MANIFESTS[0]) {
             Ok(Some(manifest)) => return Ok(Some(manifest)),
@@ -135,13 +136,13 @@ impl Manifest {
         store.find(name)?.map(parse).transpose()
     }
 
-    /// The one that is read first is written last: a crash in between leaves the backup as it was.
+    /// Writes both copies. The one that is read first is written last, so a crash in between leaves the backup unchanged.
     pub(super) fn write(&self, store: &Store) -> Result<(), BackupError> {
         let json = serde_json::to_vec(self).expect("numbers are JSON");
         MANIFESTS.iter().rev().try_for_each(|name| store.write(name, &json))
     }
 
-    /// The moments that it can restore, if no object is damaged.
+    /// The restorable time ranges, assuming that no object is damaged.
     pub fn times(&self) -> Vec<TimeSpan> {
         let of =
             |span: &BackupSpan| Some(TimeSpan { from_ms: span.copies.first()?.first_ms(), until_ms: span.until_ms });
@@ -168,7 +169,7 @@ impl Manifest {
         names
     }
 
-    /// Lets go of what is needed for no moment from this one on. The newest full copy stays, however old it is.
+    /// Drops everything that is not needed to restore `from_ms` or later. The newest full copy is always kept.
     pub(super) fn keep_from(&mut self, from_ms: u64) {
         let over = self.spans.iter().take_while(|span| span.until_ms < from_ms).count();
         self.spans.drain(..over.min(self.spans.len().saturating_sub(1)));
@@ -178,7 +179,7 @@ impl Manifest {
         self.writers.drain(..self.writers.iter().rposition(|(from, _)| *from <= first).unwrap_or(0));
     }
 
-    /// Removes what it does not name: what is old, and what a crash has left.
+    /// Deletes the objects that the manifest does not name: expired ones, and those left by a crash.
     pub(super) fn remove_others(&self, store: &Store, found: &[String]) -> Result<(), BackupError> {
         let named = self.objects();
         found

@@ -1,17 +1,17 @@
-//! Backups: the states and logs of all shards in a directory or an object store, and new shards from them (docs/internals/backup.md).
+//! Backup and point-in-time restore: the snapshots and logs of all shards, in a directory or an object store (docs/internals/backup.md).
 //!
 //! ```text
 //!   followers --entries--> tail -----> recorder --segments, manifest--> store --> replay --slots--> births --> new nodes
 //!             --states---> copier ------------------------------------>
 //! ```
 //!
-//! A *full copy* is a state of each shard. A *segment* has the entries of all shards that came in some seconds. A *span* is a time for which
-//! no entry is missing. A *checkpoint* is a position in each log. The *manifest* names what belongs to the backup.
+//! A *full copy* is a snapshot of each shard. A *segment* holds a few seconds of log entries from all shards. A *span* is a time range in
+//! which no entry is missing. A *checkpoint* is a position in each log. The *manifest* lists the objects that belong to the backup.
 //!
-//! Invariants: no object but the manifest is ever written twice; the manifest names only what is stored, and nothing is removed that it names.
-//! So a crash at any moment leaves a backup that can be restored.
+//! Invariants: only the manifest is ever overwritten; it names only objects that are stored; no object that it names is removed. So a crash
+//! at any point leaves a restorable backup.
 //!
-//! Deliberately absent: compression and encryption, which stores and file systems do; any knowledge of types or commands.
+//! Deliberately absent: compression and encryption, which stores and file systems provide, and any knowledge of data types or commands.
 
 mod births;
 pub mod check;
@@ -40,10 +40,10 @@ pub use store::Store;
 /// Why a backup cannot be made or read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BackupError {
-    /// The store or the cluster does not answer as it should: try again later.
+    /// The store or the cluster is unavailable. Retry later.
     #[error("{0}")]
     Unavailable(String),
-    /// An object is missing, or is not what was written: what needs it cannot be restored.
+    /// An object is missing or corrupt, so whatever depends on it cannot be restored.
     #[error("{object}: {what}")]
     Damaged {
         /// Its name.
@@ -51,7 +51,7 @@ pub enum BackupError {
         /// What is wrong with it.
         what: String,
     },
-    /// It cannot be done as it was asked for.
+    /// The operation is not possible as requested.
     #[error("{0}")]
     Refused(String),
 }

@@ -1,7 +1,7 @@
-//! What every object of a backup is like: a line with the format, the content, and a line with a checksum.
+//! The names and the framing of backup objects: a line with the format version, the content, and a line with a checksum.
 //!
-//! The checksum covers the name too, and each name has the random number of the process that wrote it. So an object of another place or
-//! another backup is found out like a flipped bit.
+//! The checksum also covers the name, and each name contains a random number chosen by its writer. So a misplaced object, or one from
+//! another backup, is detected like a flipped bit.
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -10,25 +10,25 @@ use crate::topology::ShardId;
 
 const FORMAT: u32 = 1;
 const MAGIC: &str = "pontoon backup ";
-/// Of the last line, with the end of the line before it.
+/// The length of the checksum line, including the newline before it.
 const TRAILER_BYTES: usize = "\nxxh3 0123456789abcdef\n".len();
 
-/// The manifest is there twice: without it nothing can be restored.
+/// The manifest is stored twice, because nothing can be restored without it.
 pub const MANIFESTS: [&str; 2] = ["manifest", "manifest-2"];
 
-/// How the names of all others begin.
+/// The name prefixes of all other objects.
 pub const DATA_PREFIXES: [&str; 2] = ["log-", "state-"];
 
 pub fn segment_name(number: u64, writer: u32) -> String {
     format!("log-{number:010}-{writer:08x}")
 }
 
-/// `copy` is the number of the first segment of a full copy; `taken` tells the tries at one state apart.
+/// `copy` is the first segment number of the full copy. `taken` distinguishes attempts at the same snapshot.
 pub fn part_name(copy: u64, shard: ShardId, part: u32, taken: u32) -> String {
     format!("state-{copy:010}-{shard}-{part:06}-{taken:08x}")
 }
 
-/// Whether a name is that of a segment or a part, finished or not. Nothing else is ever removed.
+/// Whether this is the name of a segment or a snapshot part, complete or temporary. No other object is ever removed.
 pub fn is_data(name: &str) -> bool {
     let mut fields = name.strip_suffix(".tmp").unwrap_or(name).split('-');
     let (kind, fields) = (fields.next(), fields.collect::<Vec<_>>());

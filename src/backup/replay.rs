@@ -1,7 +1,7 @@
-//! From a backup to the slots of one moment: the states of a full copy, then entries, applied as replicas apply them.
+//! Point-in-time restore: loads the snapshots of a full copy, then applies log entries as a replica would.
 //!
-//! Entries that the backup had read before the moment belong to it. Of those that it read in the seconds after, the ones belong to it that
-//! their leaders dated no later. Then logs are read on as far as others [depend](super::dependencies) on them.
+//! Entries that the backup read before the target time are always included. Those that it read in the following seconds are included if
+//! their leader's timestamp is no later than the target. Then each log is replayed as far as others [depend](super::dependencies) on it.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,19 +17,19 @@ use crate::keyspace::{Entry, EntryError, Keyspace, Loader, RestoredSlot, level_o
 use crate::protocol::wire::Wire;
 use crate::topology::{Epoch, LogIndex, SLOT_COUNT, ShardId, Slot};
 
-/// The data of a cluster at one moment.
+/// The data of a cluster at one point in time.
 #[derive(Debug)]
 pub struct RestoredCluster {
-    /// The moment, in milliseconds since 1970.
+    /// The point in time, in Unix milliseconds.
     pub at_ms: u64,
     /// Each slot once, in order.
     pub slots: Vec<RestoredSlot>,
 }
 
-/// The data at a moment; without one, at the last that the backup has. Where a full copy is damaged, the one before it is tried.
+/// Restores the data at `at_ms`, or by default at the backup's latest time. If a full copy is damaged, falls back to the previous one.
 ///
 /// # Errors
-/// The backup does not have that moment, or an object that it needs is damaged.
+/// The backup does not cover that time, or a required object is damaged.
 pub fn restore(store: &Store, manifest: &Manifest, at_ms: Option<u64>) -> Result<RestoredCluster, BackupError> {
     let mut failed = None;
     for span in manifest.spans.iter().rev().take(if at_ms.is_some() { usize::MAX } else { 1 }) {
@@ -45,11 +45,11 @@ pub fn restore(store: &Store, manifest: &Manifest, at_ms: Option<u64>) -> Result
     Err(failed.unwrap_or_else(|| BackupError::Refused("the backup does not have that moment".to_owned())))
 }
 
-/// One shard while it is replayed.
+/// A shard being replayed.
 struct Replayed {
     keyspace: Keyspace,
     applied: LogIndex,
-    /// The entries after that one, as far as they are read.
+    /// The entries after `applied` that have been read.
     waiting: VecDeque<Bytes>,
 }
 
@@ -60,9 +60,9 @@ pub struct Replay<'a> {
     copy: &'a FullCopy,
     shards: BTreeMap<ShardId, Replayed>,
     dependencies: Dependencies,
-    /// The objects that were asked for, in order.
+    /// The names of the objects requested so far, in order.
     pub read: Vec<String>,
-    /// The last moment for which all was there, so far.
+    /// The latest time up to which the backup has been found complete.
     pub reached_ms: u64,
     reply: Vec<u8>,
 }
@@ -76,7 +76,7 @@ impl<'a> Replay<'a> {
     pub fn run(&mut self, at_ms: u64) -> Result<RestoredCluster, BackupError> {
         self.load_states()?;
         let (ceiling, floor) = (self.read_segments(at_ms)?, &self.copy.floor);
-        // The last moment has all that the backup has, whatever the clocks of the leaders said.
+        // Restoring the latest time includes everything in the backup, whatever the leaders' timestamps.
         let dated_ms = if at_ms == self.span.until_ms { u64::MAX } else { at_ms };
         self.apply_while(|shard, it| {
             it.applied < floor.position(shard) || it.applied < ceiling.position(shard) && it.next_date_ms() <= dated_ms
@@ -102,7 +102,7 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
-    /// Reads up to the first sealed checkpoint that has the moment, and returns that.
+    /// Reads segments up to the first sealed checkpoint that covers `at_ms`, and returns that checkpoint.
     fn read_segments(&mut self, at_ms: u64) -> Result<Checkpoint, BackupError> {
         for number in self.copy.first_segment..self.span.end_segment {
             let bytes = Bytes::from(self.read(self.manifest.segment_name(number))?);
@@ -142,7 +142,7 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
-    /// `false`: no entry waits.
+    /// Applies a shard's next entry. Returns `false` if there is none.
     fn apply_next(&mut self, shard: ShardId) -> Result<bool, BackupError> {
         let Some(it) = self.shards.get_mut(&shard) else { return Ok(false) };
         let Some(entry) = it.waiting.pop_front() else { return Ok(false) };
@@ -165,7 +165,7 @@ impl<'a> Replay<'a> {
         })
     }
 
-    /// Of a slot that is frozen in one shard and owned by another, the later epoch counts.
+    /// Collects the slots of all shards. If a slot is frozen in one shard and owned by another, the higher epoch wins.
     fn take_slots(&mut self) -> Result<Vec<RestoredSlot>, BackupError> {
         let (mut slots, mut gone) = (vec![None::<RestoredSlot>; SLOT_COUNT], vec![Epoch(0); SLOT_COUNT]);
         for (shard, Replayed { mut keyspace, .. }) in std::mem::take(&mut self.shards) {
@@ -193,7 +193,7 @@ impl<'a> Replay<'a> {
         bytes
     }
 
-    /// Something is wrong that shows with the object that was read last.
+    /// An error that blames the most recently read object.
     fn damaged(&self, what: impl ToString) -> BackupError {
         BackupError::damaged(self.read.last().map_or("", String::as_str), what)
     }
@@ -205,13 +205,13 @@ impl Replayed {
         keyspace.rise(level_of(bytes[0])?);
         reply.clear();
         keyspace.apply(&entry, reply)?;
-        // Nobody waits for any of this.
+        // Discard the side effects: there are no clients.
         drop((keyspace.take_garbage(), keyspace.take_served(), keyspace.take_parted()));
         keyspace.take_notices(|_| ());
         Ok(())
     }
 
-    /// What the clock of its leader showed at the next entry; zero where that says nothing.
+    /// The leader's wall-clock time at the next entry, or zero if unknown.
     fn next_date_ms(&self) -> u64 {
         let first = self.waiting.front().and_then(|entry| unpack(entry).next()?.and_then(Entry::decode).ok());
         let (time, distance_ms) = match first {

@@ -1,4 +1,4 @@
-//! The entries of all shards that a backup has read in some seconds: its head as JSON in a byte string, then [runs](EntryRun) to the end.
+//! The segment format: a few seconds of log entries from all shards. A JSON header in a byte string is followed by [runs](EntryRun).
 
 use serde::{Deserialize, Serialize};
 
@@ -6,23 +6,23 @@ use super::checkpoints::Checkpoint;
 use crate::protocol::wire::{Wire, wire_struct};
 use crate::topology::{LogIndex, ShardId};
 
-/// What a segment says of itself.
+/// The header of a segment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SegmentHead {
-    /// All its entries were read before.
+    /// All its entries were read before this time.
     pub written_ms: u64,
-    /// The newest checkpoint that is sealed by it and the segments before it.
+    /// The newest checkpoint that this and the earlier segments seal.
     pub sealed: Option<Checkpoint>,
 }
 
 wire_struct! {
-    /// Entries that follow each other in one log.
+    /// Consecutive entries of one log.
     pub struct EntryRun<'a> {
-        /// Whose.
+        /// The shard whose log they belong to.
         pub shard: ShardId,
-        /// The entry before the first.
+        /// The index before the first entry.
         pub after: LogIndex,
-        /// Each a byte string.
+        /// The entries, each encoded as a byte string.
         pub entries: &'a [u8],
     }
 }

@@ -1,4 +1,4 @@
-//! Reads the log of one shard as it grows, from whichever replica has it.
+//! Tails the log of one shard, from whichever replica has the entries.
 
 use std::time::Duration;
 
@@ -11,21 +11,21 @@ use crate::net::Moment;
 use crate::protocol::internal::backup::{ANSWERED_BYTES, BackupAnswer, BackupRequest, EntryId};
 use crate::topology::ShardId;
 
-/// Between two questions, when there was little to read.
+/// The delay before the next request, when there was little to read.
 const PAUSE: Duration = Duration::from_millis(50);
-/// A replica that hears nothing of its leader for so long is left for another.
+/// The tail switches to another replica if this one has not heard from its leader for this long.
 const STALE: Duration = Duration::from_secs(2);
-/// How often replicas that may have the entries are tried, when others have forgotten them.
+/// When some replicas have discarded the entries, the number of times to retry the others.
 const TRIES_MAX: u32 = 5;
 
-/// What became of reading a log.
+/// An event from a log's tail.
 #[derive(Debug)]
 pub enum TailNews {
-    /// Entries up to `last`; with them the log is complete up to a moment, if that is known.
+    /// Entries up to `last`. With them, the log is complete up to the time `complete`, if known.
     Entries { bytes: Vec<u8>, last: EntryId, complete: Option<Moment>, is_drained: bool },
-    /// It cannot be read now, and why.
+    /// The log is temporarily unreadable, for this reason.
     Trouble(String),
-    /// Entries are missing for good, and why. Nothing follows.
+    /// Entries are permanently missing, for this reason. No event follows.
     Gap(&'static str),
 }
 
@@ -34,12 +34,12 @@ pub struct LogTail {
     pub cluster: ReadCluster,
     pub backup: u64,
     pub shard: ShardId,
-    /// The last entry that was read; none: it begins where a replica is.
+    /// The last entry read. With `None`, the tail starts at a replica's current position.
     pub last: Option<EntryId>,
     pub news: mpsc::Sender<(ShardId, TailNews)>,
 }
 
-/// Why a replica is read no more.
+/// Why the tail stopped reading from a replica.
 enum Left {
     Drained,
     Forgotten,
@@ -91,7 +91,7 @@ impl LogTail {
                 BackupAnswer::Entries { last, age, is_drained, bytes } => {
                     read.extend_from_slice(bytes);
                     let is_little = read.len() < ANSWERED_BYTES / 4;
-                    // A moment before this process began cannot be said.
+                    // A `Moment` cannot represent a time before this process started.
                     let complete = age.filter(|age| *age < asked.since(Moment::default())).map(|age| asked - age);
                     heard = if read.is_empty() { heard.max(complete.unwrap_or(heard)) } else { asked };
                     self.last = Some(last);
@@ -110,7 +110,7 @@ impl LogTail {
     }
 
     async fn tell(&self, news: TailNews) {
-        // Who takes no more news ends this task, too.
+        // A recorder that drops the receiver also aborts this task.
         drop(self.news.send((self.shard, news)).await);
     }
 }

@@ -1,4 +1,4 @@
-//! Moments and durations, as operators type and read them. A moment is milliseconds since 1970.
+//! Parses and formats the timestamps and durations that operators use. A timestamp is in Unix milliseconds.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use x509_cert::der::DateTime;
 
 use crate::backup::TimeSpan;
 
-/// Like `500ms`, `10s`, `5m`, `36h`, `7d`.
+/// Parses a duration like `500ms`, `10s`, `5m`, `36h` or `7d`.
 pub fn duration(text: &str) -> Result<Duration, String> {
     let (count, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
     let units = [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
@@ -16,13 +16,13 @@ pub fn duration(text: &str) -> Result<Duration, String> {
     Ok(Duration::from_millis(ms))
 }
 
-/// As in RFC 3339, or `@` and seconds since 1970. One without a zone is refused: a guess would restore another hour.
+/// Parses RFC 3339, or `@` followed by Unix seconds. A time zone is required, because a wrong guess would restore the wrong hour.
 pub fn moment(text: &str) -> Result<u64, String> {
     let ms = text.strip_prefix('@').map_or_else(|| dated(text), seconds);
     ms.ok_or_else(|| "a moment is like 2026-03-01T14:30:00Z, 2026-03-01T15:30:00+01:00 or @1772375400".to_owned())
 }
 
-/// In UTC, as [`moment`] reads it.
+/// Formats a timestamp in UTC, in a form that [`moment`] parses.
 pub fn date(ms: u64) -> String {
     match DateTime::from_unix_duration(Duration::from_secs(ms / 1000)) {
         Ok(date) => format!("{}.{:03}Z", date.to_string().trim_end_matches('Z'), ms % 1000),
@@ -30,7 +30,7 @@ pub fn date(ms: u64) -> String {
     }
 }
 
-/// What can be restored, a line for each span and each gap.
+/// Formats the restorable times, with one line for each span and each gap.
 pub fn span_lines(spans: &[TimeSpan]) -> String {
     let line = |span: &TimeSpan| format!("can be restored: {} to {}", date(span.from_ms), date(span.until_ms));
     let lines: Vec<String> = spans.iter().map(line).collect();

@@ -1,6 +1,6 @@
-//! `pontoon backup`: takes the store over, follows the catalog, and records one span after the other.
+//! The recorder behind `pontoon backup`: takes over the store, follows the catalog, and records one span after another.
 //!
-//! After any trouble it begins again with what the manifest says, as a process does that was killed. So there is one way to go on.
+//! After any failure it restarts from the manifest, just as a killed process would, so there is only one recovery path.
 
 mod recording;
 
@@ -22,35 +22,36 @@ use crate::protocol::internal::backup::{BACKUPS_FROM, BackupProgress};
 use crate::protocol::internal::control::{ControlReply, ControlRequest};
 use crate::topology::{Catalog, ClusterId, ShardId, ShardsConfig};
 
-/// Between two questions for the catalog.
+/// The polling interval for the catalog.
 const CATALOG_PAUSE: Duration = Duration::from_millis(500);
-/// Nodes hear of the backup at least so often.
+/// The maximum interval between progress reports to the nodes.
 const TELL_PAUSE: Duration = Duration::from_secs(1);
-/// Before a backup that follows begins again after trouble.
+/// The delay before a continuous backup restarts after a failure.
 const TROUBLE_PAUSE: Duration = Duration::from_secs(2);
-/// A backup's dates are those of the clock here. A wrong one would remove what `--keep` is to keep, and date all that follows wrongly.
+/// The maximum clock skew. Backups are timestamped by the local clock, so a wrong one would remove what `--keep` should retain, and
+/// misdate everything that follows.
 const CLOCK_DISTANCE_MAX: Duration = Duration::from_secs(60);
-/// How often one that does not follow may fall behind.
+/// How many times a one-off backup may fall behind and start over.
 const GAPS_MAX: u32 = 3;
 
 /// How a backup is made.
 #[derive(Clone, Copy, Debug)]
 pub struct BackupOptions {
-    /// Whether it goes on after its first full copy.
+    /// Whether the backup continues after its first full copy.
     pub follows: bool,
-    /// Between two segments, at most.
+    /// The maximum interval between segments.
     pub every: Duration,
-    /// Between two full copies, at most.
+    /// The maximum interval between full copies.
     pub full_every: Duration,
-    /// How far back moments can be restored, at least.
+    /// The minimum retention period.
     pub keep: Duration,
-    /// How fast states are read.
+    /// The rate limit for reading snapshots.
     pub bytes_per_second: u64,
-    /// How long a log may be out of reach before a backup that does not follow gives up.
+    /// How long a log may be unreachable before a one-off backup fails.
     pub patience: Duration,
 }
 
-/// What a backup has when its process ends.
+/// The contents of a backup when its process exits.
 #[derive(Clone, Debug, serde::Serialize)]
 pub struct Recorded {
     /// The cluster.
@@ -61,24 +62,25 @@ pub struct Recorded {
     pub spans: Vec<TimeSpan>,
 }
 
-/// What one process has for all its spans.
+/// The state that one process keeps across all its spans.
 struct Recorder {
     store: Store,
     cluster: ReadCluster,
     options: BackupOptions,
-    /// Whose the manifest may be unless another process has come: a try to take it over may fail, and have done it all the same.
+    /// The writer IDs that the manifest may have unless another process took over. A takeover that reported failure may still have
+    /// succeeded.
     writers: Vec<u32>,
-    /// The objects that were there when it took over. What a crash has left of them goes when it is sure that nobody else writes.
+    /// The objects that existed at takeover. Those left by a crash are removed once it is certain that no other process is writing.
     found: Vec<String>,
-    /// What nodes are to hear.
+    /// The progress to report to the nodes.
     progress: watch::Sender<Option<BackupProgress>>,
     stop: CancellationToken,
 }
 
-/// Makes a backup of the cluster of this catalog, or goes on with the one that is there, until it is done or told to stop.
+/// Starts or resumes a backup of this catalog's cluster, and runs until it is complete or stopped.
 ///
 /// # Errors
-/// It cannot begin; or it cannot go on, and does not follow; or another process has taken the store over.
+/// The backup cannot start, a one-off backup cannot continue, or another process has taken over the store.
 pub async fn record(
     store: Store,
     operator: Operator,
@@ -104,7 +106,7 @@ pub async fn record(
     let recorded = recorder.record_spans(&mut manifest).await;
     tasks.shutdown().await;
     let mut last = recorder.progress.borrow().clone();
-    // One that follows may be started again, and its entries are kept for that.
+    // Only a one-off backup lets the nodes discard its entries. A continuous one may be restarted, and needs them then.
     if let Some(last) = last.as_mut().filter(|_| !options.follows) {
         (last.stored, last.next_shard) = (Vec::new(), ShardId(u64::MAX));
     }
@@ -134,7 +136,7 @@ impl Recorder {
         }
     }
 
-    /// Waits until the store can be written again.
+    /// Retries the takeover until the store is writable again.
     async fn outlast(&mut self, mut trouble: String) -> Result<Manifest, BackupError> {
         while !self.stop.is_cancelled() {
             tracing::error!("the backup stands still, and tries again: {trouble}");
@@ -184,7 +186,7 @@ impl Recorder {
                 ahead_ms / 1000
             )));
         }
-        // A segment that was given up may still arrive: so its name is never used again.
+        // Use a new writer ID: an abandoned segment upload may still complete, so its name must never be reused.
         let writer = entropy.next() as u32;
         self.writers = manifest.writer().into_iter().chain([writer]).collect();
         manifest.writers.retain(|(first, _)| *first < manifest.next_segment);
@@ -200,7 +202,7 @@ impl Recorder {
     }
 }
 
-/// An object store has no locks: a process that finds another's manifest leaves the backup to that one.
+/// The fencing check. An object store has no locks, so a process that finds another writer's manifest yields to that writer.
 fn check_writer(found: Option<&Manifest>, own: &[u32]) -> Result<(), BackupError> {
     match found {
         Some(found) if found.writer().is_some_and(|writer| own.contains(&writer)) => Ok(()),
@@ -209,7 +211,7 @@ fn check_writer(found: Option<&Manifest>, own: &[u32]) -> Result<(), BackupError
     }
 }
 
-/// Asks one node after the other for the catalog.
+/// Polls the nodes in turn for a newer catalog.
 async fn follow_catalog(cluster: ReadCluster, heard: watch::Sender<Arc<Catalog>>) {
     loop {
         for node in cluster.nodes() {
@@ -232,7 +234,7 @@ async fn keep_telling(cluster: ReadCluster, mut progress: watch::Receiver<Option
     }
 }
 
-/// A node that misses it keeps more entries than it must, or hears it the next time.
+/// Reports progress to all nodes. A node that misses a report only retains more entries than necessary, until the next one.
 async fn tell(cluster: &ReadCluster, progress: Option<BackupProgress>) {
     if let Some(progress) = progress {
         cluster.operator.ask_all_within(&cluster.nodes(), &ControlRequest::Backup(progress), PATIENCE).await;

@@ -1,6 +1,6 @@
-//! One span while it is recorded: entries of all shards are gathered into segments, and full copies are taken beside them.
+//! Records one span: batches the log entries of all shards into segments, and takes full copies concurrently.
 //!
-//! Invariant: `ends` says how far the stored segments and `runs` go together, without a gap.
+//! Invariant: the stored segments and `runs` together cover the logs up to `ends`, without a gap.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,52 +22,52 @@ use crate::protocol::internal::backup::{BackupProgress, EntryId};
 use crate::protocol::wire::Wire;
 use crate::topology::ShardId;
 
-/// A segment is stored when it has so many bytes. Nodes keep in memory what is not stored.
+/// A segment is stored once it reaches this size. Nodes keep unstored entries in memory.
 const SEGMENT_BYTES: usize = 4 << 20;
-/// Answers of replicas that wait while a segment is stored.
+/// The number of replica responses that can queue up while a segment is being stored.
 const NEWS_MAX: usize = 64;
-/// A full copy is taken when the segments since the last one have four times its bytes, and this many: they would take long to replay.
+/// To bound replay time, a full copy is taken once the segments since the last one exceed both this size and four times that copy's size.
 const REPLAYED_BYTES_MIN: u64 = 1 << 30;
-/// How long a backup that is told to stop waits for the last writes.
+/// How long a stopping backup waits for the last writes.
 const LAST_WRITES: Duration = Duration::from_secs(3);
-/// Between two warnings of a log that cannot be read.
+/// The interval between warnings about an unreadable log.
 const WARN_PAUSE: Duration = Duration::from_secs(10);
 const LOOK_PAUSE: Duration = Duration::from_millis(100);
 
 /// How a recording ends, unless it fails.
 pub enum SpanEnd {
-    /// All is stored that was asked for.
+    /// Everything requested has been stored.
     Done,
-    /// The span is over, and why.
+    /// The span ended at a gap, for this reason.
     Gap(String),
 }
 
-/// What is known of a log that is read.
+/// The status of a log being tailed.
 #[derive(Default)]
 struct ReadLog {
     complete: Option<Moment>,
     trouble: Option<String>,
 }
 
-/// A full copy that is under way.
+/// A full copy in progress.
 struct Copying {
     first_segment: u64,
     next_shard: ShardId,
-    /// With the moment at which the last was stored.
+    /// The snapshots, with the time at which the last one was stored.
     states: Option<(CopiedStates, Moment)>,
-    /// Those that were sealed since, and are complete up to that moment: its `settled`, its `floor`, and one that can be restored.
+    /// The checkpoints sealed since then that are complete up to that time: the copy's `settled`, its `floor`, and a restorable one.
     checkpoints: Vec<Checkpoint>,
 }
 
 pub struct SpanRecording<'a> {
     recorder: &'a Recorder,
     manifest: &'a mut Manifest,
-    /// Objects from before this process, which go with its first segment unless the manifest names them.
+    /// Objects that predate this process. Unless the manifest names them, they are removed after its first segment.
     found: Vec<String>,
     ends: LogEnds,
     logs: BTreeMap<ShardId, ReadLog>,
     tails: JoinSet<()>,
-    /// For the tails that are to come.
+    /// Cloned for each new tail.
     sender: mpsc::Sender<(ShardId, TailNews)>,
     news: mpsc::Receiver<(ShardId, TailNews)>,
     /// The entries of the next segment.
@@ -84,7 +84,7 @@ pub struct SpanRecording<'a> {
 }
 
 impl<'a> SpanRecording<'a> {
-    /// Goes on with the last span, if that has not ended.
+    /// Resumes the last span, unless it has ended.
     pub fn new(recorder: &'a Recorder, manifest: &'a mut Manifest, found: Vec<String>) -> Self {
         let (now, (sender, news)) = (recorder.cluster.clock.now(), mpsc::channel(NEWS_MAX));
         Self {
@@ -168,7 +168,7 @@ impl<'a> SpanRecording<'a> {
         self.ends.last.extend(last.map(|last| (shard, last)));
     }
 
-    /// Shards that were added are read from their birth on, at which they had nothing.
+    /// Starts tailing newly added shards from the beginning of their logs, where they were empty.
     fn look_at_catalog(&mut self) {
         while self.ends.next_shard < self.recorder.cluster.catalog().next_shard {
             self.follow(self.ends.next_shard, Some(EntryId { index: BIRTH_INDEX, term: BIRTH_TERM }));
@@ -176,7 +176,7 @@ impl<'a> SpanRecording<'a> {
         }
     }
 
-    /// Takes what happens next. Returns why there is a gap, if there is one.
+    /// Handles the next event. Returns the reason for a gap, if there is one.
     async fn wait(&mut self) -> Result<Option<String>, BackupError> {
         tokio::select! {
             Some((shard, news)) = self.news.recv() => return Ok(self.take(shard, news).or_else(|| self.take_waiting())),
@@ -192,7 +192,7 @@ impl<'a> SpanRecording<'a> {
         Ok(None)
     }
 
-    /// What came while a segment was stored goes into the next one: the slower the store, the longer the segments.
+    /// Adds everything that arrived while a segment was being stored to the next one, so a slower store gets larger segments.
     fn take_waiting(&mut self) -> Option<String> {
         (0..self.news.len()).find_map(|_| self.news.try_recv().ok().and_then(|(shard, news)| self.take(shard, news)))
     }
@@ -229,7 +229,7 @@ impl<'a> SpanRecording<'a> {
         self.sealed = Some(sealed);
     }
 
-    /// One log that cannot be read holds up the whole backup.
+    /// Warns or fails if a log is unreadable, since one such log stalls the whole backup.
     fn look_for_trouble(&mut self, now: Moment) -> Result<(), BackupError> {
         let options = self.recorder.options;
         let waited = now.since(self.sealed.as_ref().map_or(self.began, |sealed| sealed.complete));
@@ -249,13 +249,13 @@ impl<'a> SpanRecording<'a> {
         Ok(())
     }
 
-    /// The span that is recorded, once it has a full copy.
+    /// The span being recorded, once it has a full copy.
     fn span(&self) -> Option<&BackupSpan> {
         self.manifest.spans.last().filter(|_| self.manifest.ends.is_some())
     }
 
     fn is_segment_due(&self, now: Moment) -> bool {
-        // A shard that is drained waits for this before it goes.
+        // A drained shard is not removed until the end of its log is stored.
         let is_awaited = |stored: &LogEnds| stored.last.keys().any(|shard| !self.ends.last.contains_key(shard));
         self.runs.len() >= SEGMENT_BYTES
             || now.since(self.stored) >= self.recorder.options.every
@@ -288,7 +288,7 @@ impl<'a> SpanRecording<'a> {
         Some(FullCopy { first_segment, next_shard, states, settled: checkpoints.next()?, floor: checkpoints.next()? })
     }
 
-    /// Stores a segment, and then the manifest that names it, and a full copy that is finished by it.
+    /// Stores a segment, and then a manifest that names it and the full copy that it completes, if any.
     async fn store(&mut self, copy: Option<FullCopy>) -> Result<(), BackupError> {
         let written_ms = self.checkpoints.date_ms(self.recorder.cluster.clock.wall());
         let sealed = self.sealed.as_ref().map(|sealed| sealed.checkpoint.clone());
@@ -320,11 +320,11 @@ impl<'a> SpanRecording<'a> {
         Ok(())
     }
 
-    /// Replaces the manifest. `tidies`: no copy is under way, so all that it does not name can go.
+    /// Replaces the manifest. `tidies` means that no copy is in progress, so every object that the manifest does not name can be removed.
     async fn commit(&mut self, next: Manifest, tidies: bool) -> Result<(), BackupError> {
         let found = std::mem::take(&mut self.found);
         let commit = move |store: &Store| {
-            // Listed first: what another process writes that takes over meanwhile is not among it.
+            // List before the fencing check, so that the list has no objects from a process that takes over meanwhile.
             let found = if tidies { store.list()? } else { found };
             check_writer(Manifest::find(store)?.as_ref(), next.writer().as_slice())?;
             next.write(store).map(|()| (next, found))
@@ -333,7 +333,7 @@ impl<'a> SpanRecording<'a> {
         *self.manifest = next;
         self.tell();
         if !found.is_empty() {
-            // Beside the recording: a day's segments take minutes to remove. What is left goes with the next full copy.
+            // Remove in the background: a day's segments take minutes. Anything left over is removed after the next full copy.
             let (manifest, store) = (self.manifest.clone(), self.recorder.store.clone());
             let removal = async move {
                 if let Err(error) = store.run(move |store| manifest.remove_others(store, &found)).await {
@@ -345,7 +345,7 @@ impl<'a> SpanRecording<'a> {
         Ok(())
     }
 
-    /// Says what is stored. To be called when nothing is gathered.
+    /// Publishes how far the logs are stored. Call this only when `runs` is empty.
     fn tell(&self) {
         self.recorder.progress.send_replace(Some(BackupProgress {
             backup: self.manifest.backup,
@@ -371,7 +371,7 @@ impl<'a> SpanRecording<'a> {
     }
 }
 
-/// The shards that these entries begin to give slots to.
+/// The targets of the slot migrations that these entries start.
 fn targets(entries: &[u8]) -> impl Iterator<Item = ShardId> {
     let moves = <&[u8]>::all_in(entries).flat_map(unpack).flatten().filter(|part| Entry::is_move(part));
     moves.filter_map(|part| match Entry::decode(part) {

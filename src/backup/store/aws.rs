@@ -1,6 +1,6 @@
-//! What the usual `AWS_*` variables and files say: credentials, region, endpoint. Variables come first.
+//! Reads credentials, region and endpoint from the standard `AWS_*` variables and files. Variables take precedence.
 //!
-//! Deliberately absent: every source that has to be asked, such as the metadata address of a machine, a token service or another program.
+//! Deliberately absent: every source that must be queried, such as instance metadata, a token service or a credential process.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ pub struct AwsSettings {
 }
 
 impl AwsSettings {
-    /// By the variables of this process. An empty one counts as not set.
+    /// Reads this process's environment. An empty variable counts as unset.
     pub fn of_process() -> Self {
         let text = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
             name.into_string().ok().zip(value.into_string().ok())
@@ -19,7 +19,7 @@ impl AwsSettings {
         Self { variables: std::env::vars_os().filter_map(text).filter(|(_, value)| !value.is_empty()).collect() }
     }
 
-    /// Key, secret and token are all of one source.
+    /// Returns the key, secret and token, all from the same source.
     pub fn credentials(&self) -> Result<Credentials, String> {
         const NAMES: [&str; 3] = ["aws_access_key_id", "aws_secret_access_key", "aws_session_token"];
         let of = |found: [Option<String>; 3]| match found {
@@ -41,12 +41,12 @@ impl AwsSettings {
         self.find(&["AWS_REGION", "AWS_DEFAULT_REGION"], "region").unwrap_or_else(|| "us-east-1".to_owned())
     }
 
-    /// None: Amazon's.
+    /// `None` means Amazon S3.
     pub fn endpoint(&self) -> Option<String> {
         self.find(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"], "endpoint_url")
     }
 
-    /// The file with the authorities that are trusted instead of the public ones.
+    /// The path of a CA bundle to trust instead of the public CAs.
     pub fn ca_bundle(&self) -> Option<String> {
         self.find(&["AWS_CA_BUNDLE"], "ca_bundle")
     }
@@ -63,7 +63,7 @@ impl AwsSettings {
         self.variables.get("AWS_PROFILE").map_or("default", String::as_str)
     }
 
-    /// One that cannot be read says nothing.
+    /// Reads an AWS file. An unreadable one counts as empty.
     fn file(&self, variable: &str, name: &str) -> String {
         let usual = || self.variables.get("HOME").map(|home| format!("{home}/.aws/{name}"));
         let path = self.variables.get(variable).cloned().or_else(usual);

@@ -1,6 +1,6 @@
-//! A backup under a prefix in a bucket of S3, or of a store that speaks its protocol. It needs four calls: get, put, delete and list.
+//! Stores a backup under a prefix in an S3 or S3-compatible bucket, using four operations: get, put, delete and list.
 //!
-//! Requests go to the one endpoint and nowhere else: no redirect is followed. Their URLs are signed, and so are never told.
+//! Requests go only to the configured endpoint: redirects are not followed. Their URLs are presigned, so they are never logged or shown.
 
 use std::time::Duration;
 
@@ -15,20 +15,20 @@ use crate::backup::BackupError;
 use crate::backup::objects::DATA_PREFIXES;
 use crate::net::tls::provider;
 
-/// How long a signature holds: the store's clock may be ahead.
+/// How long a signature is valid. This allows for the store's clock being ahead.
 const SIGNED_FOR: Duration = Duration::from_secs(15 * 60);
 const CONNECT_MAX: Duration = Duration::from_secs(10);
 const ANSWER_MAX: Duration = Duration::from_secs(30);
-/// For the bytes of one object.
+/// The timeout for transferring one object.
 const BODY_MAX: Duration = Duration::from_secs(300);
-/// No object is longer: a segment with the longest entry.
+/// The maximum object size, which fits a segment with the largest possible entry.
 const OBJECT_BYTES_MAX: u64 = 2 << 30;
-/// Before each further try of a request that may succeed later.
+/// The backoff before each retry of a transient failure.
 const PAUSES: [Duration; 3] = [Duration::from_millis(100), Duration::from_millis(500), Duration::from_secs(2)];
 
 pub struct S3Bucket {
     bucket: rusty_s3::Bucket,
-    /// Empty, or with a slash at its end.
+    /// Empty, or ends with a slash.
     prefix: String,
     settings: AwsSettings,
     agent: Agent,
@@ -47,7 +47,7 @@ impl S3Bucket {
         }
         settings.credentials()?;
         let (region, own_endpoint) = (settings.region(), settings.endpoint());
-        // Amazon's certificates do not fit a name with a dot in it.
+        // Amazon's wildcard certificates do not match a bucket name that contains a dot.
         let style = if own_endpoint.is_some() || name.contains('.') { UrlStyle::Path } else { UrlStyle::VirtualHost };
         let endpoint = own_endpoint.unwrap_or_else(|| format!("https://s3.{region}.amazonaws.com"));
         let bad = |error: &dyn std::fmt::Display| format!("the endpoint is not like https://HOST:PORT: {error}");
@@ -57,7 +57,7 @@ impl S3Bucket {
         Ok(Self { bucket, prefix, agent: agent(&settings)?, settings })
     }
 
-    /// The body of the answer; none: there is no such object. Without a name it is about the bucket.
+    /// Sends a request with retries. Returns the response body, or `None` if there is no such object. An empty `name` addresses the bucket.
     fn ask(
         &self,
         method: &Method,
@@ -94,7 +94,7 @@ impl S3Bucket {
         query: &[(&str, &str)],
         body: &[u8],
     ) -> Result<(StatusCode, Vec<u8>), String> {
-        // Read each time: temporary ones are replaced while a backup follows.
+        // Reload for each request, because temporary credentials are rotated during a continuous backup.
         let credentials = self.settings.credentials()?;
         let key = if name.is_empty() { String::new() } else { format!("{}{name}", self.prefix) };
         let url = match *method {
@@ -179,7 +179,7 @@ fn agent(settings: &AwsSettings) -> Result<Agent, String> {
     Ok(config.timeout_send_body(Some(BODY_MAX)).timeout_recv_body(Some(BODY_MAX)).build().into())
 }
 
-/// The texts of the elements of this name. That is all the XML that is needed: no name of a backup has a character that is escaped.
+/// The text of each element with this name. No more XML parsing is needed, because no object name contains a character that is escaped.
 fn elements<'a>(xml: &'a str, name: &str) -> impl Iterator<Item = &'a str> {
     xml.split('<').filter_map(move |piece| piece.strip_prefix(name)?.strip_prefix('>'))
 }

@@ -1,4 +1,4 @@
-//! A backup in a directory: a file for each object, which gets its name when it is synced.
+//! Stores a backup in a directory, one file per object. Each is written under a temporary name, synced and renamed.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Where a backup lies: objects with flat names, each written whole or not at all. All calls block.
+//! The backup destination: a flat namespace of objects, each written atomically. All calls block.
 
 mod aws;
 mod bucket;
@@ -15,26 +15,26 @@ use crate::storage::Disk;
 
 /// A directory or a prefix in a bucket.
 trait Place: Send + Sync {
-    /// The bytes of an object; none: there is no such object.
+    /// Reads an object, or returns `None` if it does not exist.
     fn get(&self, name: &str) -> Result<Option<Vec<u8>>, BackupError>;
-    /// Makes or replaces an object. It is durable when this returns.
+    /// Creates or replaces an object. It is durable when this returns.
     fn put(&self, name: &str, bytes: &[u8]) -> Result<(), BackupError>;
     fn remove(&self, name: &str) -> Result<(), BackupError>;
     /// The names of all segments and parts, and perhaps others.
     fn list(&self) -> Result<Vec<String>, BackupError>;
-    /// Makes it ready to be written by this process, and keeps others out if it can.
+    /// Prepares the destination for writing, and locks out other processes if possible.
     fn claim(&self) -> Result<(), BackupError>;
 }
 
-/// A handle to the place of a backup.
+/// A handle to a backup destination.
 #[derive(Clone)]
 pub struct Store(Arc<dyn Place>);
 
 impl Store {
-    /// The place that a path or a URL names.
+    /// Opens the destination at a path or URL.
     ///
     /// # Errors
-    /// It is of an unknown kind, or something is missing that is needed to reach it.
+    /// The scheme is unknown, or a setting needed to reach the destination is missing.
     pub fn open(url: &str) -> Result<Self, BackupError> {
         match url.split_once("://").unwrap_or(("file", url)) {
             ("file", path) if !path.is_empty() => Ok(Self::directory(Disk::system(), Path::new(path))),
@@ -46,17 +46,17 @@ impl Store {
         }
     }
 
-    /// A directory on a disk.
+    /// A destination in a directory.
     pub fn directory(disk: Disk, path: &Path) -> Self {
         Self(Arc::new(Directory::new(disk, path)))
     }
 
-    /// The content of an object, checked; none: there is no such object.
+    /// Reads an object and verifies its checksum. Returns `None` if it does not exist.
     pub(super) fn find(&self, name: &str) -> Result<Option<Vec<u8>>, BackupError> {
         self.0.get(name)?.map(|bytes| super::objects::unseal(name, bytes)).transpose()
     }
 
-    /// The same of one that must be there.
+    /// Like `find`, but a missing object counts as damage.
     pub(super) fn read(&self, name: &str) -> Result<Vec<u8>, BackupError> {
         self.find(name)?.ok_or_else(|| BackupError::damaged(name, "it is missing"))
     }
@@ -77,7 +77,7 @@ impl Store {
         self.0.claim()
     }
 
-    /// Does something with the store on a thread that may block.
+    /// Runs a store operation on a blocking thread.
     pub(super) async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Self) -> Result<T, BackupError> + Send + 'static,
