@@ -1,4 +1,4 @@
-//! The account of what could not be taken, and why. All of it is in a file, so that it outlives a run; a result shows some of it.
+//! Records what the import had to leave out, and why. The full list is kept in a file across runs, and the result shows a sample.
 
 use std::collections::{BTreeMap, HashSet};
 use std::fs::OpenOptions;
@@ -11,15 +11,15 @@ use xxhash_rust::xxh3::{xxh3_128, xxh3_128_with_seed};
 
 /// The file in the import's directory.
 pub const ACCOUNT_FILE: &str = "left-out.jsonl";
-/// Keys that are named for each reason.
+/// The number of example keys shown for each reason.
 pub const EXAMPLES_MAX: usize = 5;
 
-/// See the module.
+/// The deduplicated list of everything that was left out.
 #[derive(Default)]
 pub struct LeftOutAccount {
-    /// None: it is not kept.
+    /// `None` if the list is not persisted.
     path: Option<PathBuf>,
-    /// Hashes of the lines: what is met again counts once.
+    /// Hashes of the lines, so that an item that is seen again counts once.
     seen: HashSet<u128>,
     /// Hashes of the keys.
     keys: HashSet<u128>,
@@ -42,7 +42,7 @@ struct Line {
 }
 
 impl LeftOutAccount {
-    /// Goes on with what a file has. A line that a crash has cut is passed over: its key is met again.
+    /// Loads an existing file. A line truncated by a crash is skipped, since its key will be seen again.
     pub fn open(path: PathBuf) -> Self {
         let mut account = Self::default();
         for text in String::from_utf8_lossy(&std::fs::read(&path).unwrap_or_default()).lines() {
@@ -103,7 +103,7 @@ fn hash_of(database: u32, name: &str) -> u128 {
     xxh3_128_with_seed(name.as_bytes(), u64::from(database))
 }
 
-/// A key for people. Its name is escaped already.
+/// Formats an already escaped key name for display.
 pub fn key_text(database: u32, name: &str) -> String {
     let name =
         if name.len() > 100 { format!("{}...", name.chars().take(100).collect::<String>()) } else { name.to_owned() };

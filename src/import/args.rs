@@ -19,72 +19,72 @@ pub struct ImportArgs {
     /// redis://HOST:PORT (rediss:// with TLS), memcached://HOST:PORT, gobeansdb://HOST:PORT, an RDB or AOF file (- is standard input), or an appendonlydir
     #[arg(value_parser = source, required_unless_present = "release")]
     pub source: Option<SourceAddress>,
-    /// A proxy of the cluster
+    /// Address of a proxy of the target cluster
     #[arg(long, env = "PONTOON_TO", value_name = "HOST:PORT", value_parser = proxy)]
     pub to: HostPort,
-    /// Only keys that match this pattern
+    /// Import only keys that match this pattern
     #[arg(long = "match", value_name = "GLOB")]
     pub pattern: Option<OsString>,
-    /// Of a memcached or a GoBeansDB only the keys in this file, one a line. Needed where the source cannot list its keys
+    /// For memcached or GoBeansDB: import only the keys in this file, one per line. Required if the source cannot list its keys
     #[arg(long, value_name = "FILE", conflicts_with = "release")]
     pub keys: Option<PathBuf>,
-    /// Only this database
+    /// Import only this database
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(..i64::from(DATABASE_NUMBERS)))]
     pub db: Option<u32>,
-    /// Into databases that are in use: only the keys that they lack, as the source has them now
+    /// Import into databases that are in use: add only the missing keys, with their current values in the source
     #[arg(long, conflicts_with = "switch")]
     pub merge: bool,
-    /// Read a Redis by SCAN and DUMP, not as its replica. Writes that come meanwhile may be missed
+    /// Read Redis with SCAN and DUMP instead of replicating it. Concurrent writes may be missed
     #[arg(long, conflicts_with = "switch")]
     pub scan: bool,
-    /// Write nothing: compare the source with the cluster, all keys or N of them. With --switch: how many it compares [default there: 1000]
+    /// Compare all keys, or N of them, with the source and write nothing. With --switch: how many keys to compare (default: 1000)
     #[arg(long, value_name = "N", num_args = 0..=1, value_parser = clap::value_parser!(u64).range(1..))]
     pub compare: Option<Option<u64>>,
-    /// Once the cluster has caught up: let the Redis refuse writes, take the last ones, compare, and end the import
+    /// Cut over once the cluster has caught up: make Redis refuse writes, apply the last ones, compare, and finish the import
     #[arg(long)]
     pub switch: bool,
-    /// Switch although something was left out
+    /// Cut over even if some data was left out
     #[arg(long, requires = "switch")]
     pub allow_left_out: bool,
-    /// Give an import up: let keys expire again in all databases, or in that of --db
+    /// Abandon an import: let keys expire again in all databases, or only in the one given by --db
     #[arg(long, conflicts_with_all = ["source", "merge", "scan", "compare", "switch", "pattern"])]
     pub release: bool,
-    /// Bytes per second, like 16mb, that are written into the cluster at most
+    /// Rate limit for writes to the cluster, like 16mb
     #[arg(long, env = "PONTOON_BYTES_PER_SECOND", value_name = "BYTES", value_parser = rate)]
     pub bytes_per_second: Option<u64>,
-    /// Where the import keeps how far it is, what it has received, and what it left out
+    /// Directory for the import's progress, the data it has received, and the list of what it left out
     #[arg(long, env = "PONTOON_STATE", value_name = "DIR", default_value = "./pontoon-import")]
     pub state: PathBuf,
-    /// How long writes may still be on their way after a crash or a lost connection, in milliseconds. More than the proxy's --deadline-ms
+    /// Milliseconds that writes may remain in flight after a crash or a lost connection. Must exceed the proxy's --deadline-ms
     #[arg(long, env = "PONTOON_SETTLE_MS", default_value_t = deadlines::LONGEST.as_millis() as u64)]
     pub settle_ms: u64,
-    /// Print progress and the result as JSON, a line each
+    /// Print progress and the result as JSON lines
     #[arg(long)]
     pub json: bool,
     #[command(flatten)]
     pub logins: LoginFlags,
 }
 
-/// How to get in on both sides.
+/// The authentication and TLS flags for the source and the proxy.
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Users and TLS")]
 pub struct LoginFlags {
-    /// Who logs in at the proxy, when that is not the default user
+    /// User name for the proxy, if not the default user
     #[arg(long, env = "PONTOON_TO_USER", value_name = "NAME", requires = "to_password_file")]
     pub to_user: Option<String>,
-    /// The file with the password for the proxy
+    /// File with the password for the proxy
     #[arg(long, env = "PONTOON_TO_PASSWORD_FILE", value_name = "FILE")]
     pub to_password_file: Option<PathBuf>,
-    /// Use TLS with the proxy: ca.crt of this directory checks it, and tls.crt and tls.key are shown if they are there
+    /// Connect to the proxy with TLS: ca.crt in this directory verifies it, and tls.crt and tls.key, if present, identify the client
     #[arg(long, env = "PONTOON_TO_TLS", value_name = "DIR")]
     pub to_tls: Option<PathBuf>,
-    /// Who logs in at a Redis, when that is not the default user
+    /// User name for the source Redis, if not the default user
     #[arg(long, env = "PONTOON_SOURCE_USER", value_name = "NAME", requires = "source_password_file")]
     pub source_user: Option<String>,
-    /// The file with the password for the Redis
+    /// File with the password for the source Redis
     #[arg(long, env = "PONTOON_SOURCE_PASSWORD_FILE", value_name = "FILE")]
     pub source_password_file: Option<PathBuf>,
-    /// Use TLS with the Redis, by the same files. Without it rediss:// trusts the system's authorities
+    /// Connect to the source Redis with TLS, with files as for --to-tls. Without this, rediss:// trusts the system's CAs
     #[arg(long, env = "PONTOON_SOURCE_TLS", value_name = "DIR")]
     pub source_tls: Option<PathBuf>,
 }

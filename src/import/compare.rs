@@ -1,7 +1,7 @@
-//! `--compare`: the keys of a source against those of the cluster, by decoded content and expiry.
+//! `--compare`: compares the keys of a source with those of the cluster, by decoded content and expiry.
 //!
-//! The source may be in use, and the cluster a little behind it. So what differs is looked at again. A key that the source has changed
-//! each time is counted as *changing*, not as different. A key whose time has passed counts as absent on both sides.
+//! The source may be live, with the cluster slightly behind it, so keys that differ are rechecked. A key that keeps changing in the source
+//! is counted as *changing*, not as different. An expired key counts as absent on both sides.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::atomic::Ordering::Relaxed;
@@ -24,21 +24,21 @@ use crate::keyspace::rdb::file::translate;
 
 const BATCH_KEYS: usize = 256;
 const BATCH_BYTES: usize = 8 << 20;
-/// Expiries that are less apart are the same: some sources tell durations, or seconds.
+/// The tolerance for expiry times, since some sources report only a TTL or whole seconds.
 const EXPIRY_SLACK_MS: u64 = 2000;
-/// Before each further look, so that the cluster catches up.
+/// The delay before each recheck, so that the cluster can catch up.
 const LOOK_PAUSE: Duration = Duration::from_secs(1);
 const FURTHER_LOOKS: usize = 2;
-/// More keys than these are not looked at again: something else is wrong then.
+/// The maximum number of keys to recheck. More differences than this are not caused by lag.
 const SUSPECTS_MAX: usize = 100_000;
 const NAMED_MAX: usize = 20;
 
-/// What a comparison has found.
+/// The result of a comparison.
 #[derive(Debug, Default, Serialize)]
 pub struct ImportComparison {
-    /// Whether all keys were compared, and the cluster searched for others.
+    /// Whether all keys were compared, and the cluster was scanned for extra keys.
     is_whole: bool,
-    /// By type, the keys that were compared: in the source, and in the cluster.
+    /// The number of compared keys by type, in the source and in the cluster.
     types: BTreeMap<&'static str, [u64; 2]>,
     pub different: u64,
     changing: u64,
@@ -46,7 +46,7 @@ pub struct ImportComparison {
     examples: Vec<String>,
 }
 
-/// What counts of a key.
+/// The properties of a key that are compared.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Summary {
     type_name: &'static str,
@@ -55,7 +55,7 @@ struct Summary {
     expire_at_ms: Option<u64>,
 }
 
-/// A key that has differed, and what the source had.
+/// A key that differed, with the source's version of it.
 struct Suspect {
     database: u32,
     name: Vec<u8>,
@@ -72,14 +72,14 @@ struct Comparer<'a> {
     keys_max: Option<u64>,
     /// Hashes of the source's keys.
     seen: HashSet<u64>,
-    /// Keys of one database.
+    /// The pending keys, all from one database.
     batch: Vec<SourceKey>,
     batch_bytes: usize,
     suspects: Vec<Suspect>,
     found: ImportComparison,
 }
 
-/// Compares all keys, or the first so many.
+/// Compares all keys, or the first `keys_max`.
 pub fn run(job: &ImportJob, source: &mut dyn KeySource, keys_max: Option<u64>) -> Result<ImportComparison> {
     job.meter.enter(0, ImportPhase::Comparing);
     let (seen, batch, suspects, found) = Default::default();
@@ -270,7 +270,7 @@ fn summarize(key: &SourceKey) -> Summary {
     Summary { type_name, digest, flags: key.flags.unwrap_or(0), expire_at_ms: key.expire_at_ms }
 }
 
-/// What is wrong with a key of the cluster, if anything is.
+/// Describes how the cluster's key differs from the source's, if it does.
 fn difference(theirs: Option<Summary>, ours: Option<Summary>, now_ms: u64) -> Option<&'static str> {
     let is_ending = |key: Summary| key.expire_at_ms.is_some_and(|at| at <= now_ms + EXPIRY_SLACK_MS);
     match (theirs, ours) {
@@ -292,7 +292,7 @@ fn hash_of(database: u32, name: &[u8]) -> u64 {
     xxh3_64_with_seed(name, u64::from(database))
 }
 
-/// What says among the hashes of keys that a database has any.
+/// The sentinel in `seen` that marks a database as having keys in the source.
 fn hash_of_database(database: u32) -> u64 {
     u64::from(database)
 }

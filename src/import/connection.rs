@@ -1,4 +1,4 @@
-//! A blocking connection to a server that speaks RESP2: the proxy, or a Redis. With a login and TLS where they are asked for.
+//! A blocking RESP2 client for the proxy or a Redis server, with optional authentication and TLS.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
@@ -16,16 +16,16 @@ use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::write_array;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// A server that says nothing for so long is given up. Longer than a proxy's longest deadline.
+/// The read and write timeout, which exceeds a proxy's longest deadline.
 pub const SILENCE_MAX: Duration = Duration::from_secs(60);
 const BUFFER_BYTES: usize = 256 << 10;
 const LINE_BYTES_MAX: u64 = 64 << 10;
 const DEPTH_MAX: usize = 16;
-/// Where systems keep their authorities.
+/// The usual locations of the system's CA bundle.
 const SYSTEM_AUTHORITIES: [&str; 3] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
-/// A server, and how to get in.
+/// A server's address, credentials and TLS settings.
 #[derive(Clone)]
 pub struct Endpoint {
     /// `host:port`.
@@ -35,7 +35,7 @@ pub struct Endpoint {
     tls: Option<Arc<ClientConfig>>,
 }
 
-/// What a server answers.
+/// A RESP2 reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RespValue {
     Text(Vec<u8>),
@@ -50,13 +50,13 @@ pub enum RespValue {
 #[error("{0}")]
 pub struct ServerSays(pub String);
 
-/// One connection.
+/// A connection that supports pipelining.
 pub struct RespConnection {
-    /// What comes, for who reads something other than replies.
+    /// The raw input, for callers that read something other than RESP replies.
     pub input: BufReader<Box<dyn Duplex>>,
     socket: TcpStream,
     unsent: Vec<u8>,
-    /// The database that is selected behind all requests so far.
+    /// The database that is selected after all requests queued so far.
     pub database: u32,
 }
 
@@ -66,7 +66,7 @@ pub trait Duplex: Read + Write + Send {}
 impl<T: Read + Write + Send> Duplex for T {}
 
 impl Endpoint {
-    /// Reads the files. `is_tls` without a directory trusts the system's authorities.
+    /// Loads the password and TLS files. With `is_tls` but no directory, the system's CAs are trusted.
     pub fn new(
         address: String,
         user: Option<&str>,
@@ -84,12 +84,12 @@ impl Endpoint {
         Ok(Self { address, login, tls })
     }
 
-    /// Another server that lets the same people in.
+    /// Another server with the same credentials and TLS settings.
     pub fn at(&self, address: &str) -> Self {
         Self { address: address.to_owned(), ..self.clone() }
     }
 
-    /// Connects and logs in.
+    /// Connects and authenticates.
     pub fn connect(&self) -> Result<RespConnection> {
         let mut connection = self.open().with_context(|| format!("no connection to {}", self.address))?;
         if !self.login.is_empty() {
@@ -124,17 +124,17 @@ impl Endpoint {
 }
 
 impl RespConnection {
-    /// Adds a request to those that are sent before the next reply is waited for.
+    /// Queues a request. Queued requests are sent before the next reply is read.
     pub fn push(&mut self, words: &[impl AsRef<[u8]>]) {
         write_array(&mut self.unsent, words.iter().map(AsRef::as_ref));
     }
 
-    /// The same, of a request in RESP.
+    /// Queues an already encoded request.
     pub fn push_encoded(&mut self, request: &[u8]) {
         self.unsent.extend_from_slice(request);
     }
 
-    /// Adds a `SELECT` unless that database is selected; whether it did.
+    /// Queues a `SELECT` unless that database is already selected. Returns whether it queued one.
     pub fn push_select(&mut self, database: u32) -> bool {
         let is_other = std::mem::replace(&mut self.database, database) != database;
         if is_other {
@@ -152,7 +152,7 @@ impl RespConnection {
         Ok(())
     }
 
-    /// The next reply, an error too.
+    /// Reads the next reply, even an error reply.
     pub fn reply(&mut self) -> io::Result<RespValue> {
         self.flush()?;
         read_value(&mut self.input, 0).map_err(|error| match error.kind() {
@@ -166,7 +166,7 @@ impl RespConnection {
         self.reply()?.or_error()
     }
 
-    /// Asks one question.
+    /// Sends a request and reads its reply.
     pub fn ask(&mut self, words: &[impl AsRef<[u8]>]) -> Result<RespValue> {
         self.push(words);
         self.success()
@@ -179,7 +179,7 @@ impl RespConnection {
         Ok(())
     }
 
-    /// How long a read waits from now on.
+    /// Sets the read timeout.
     pub fn set_patience(&self, patience: Duration) -> io::Result<()> {
         self.socket.set_read_timeout(Some(patience))
     }
@@ -207,7 +207,7 @@ impl RespValue {
     }
 }
 
-/// Whether asking again later may end differently.
+/// Whether an error reply is transient, so that a retry may succeed.
 pub fn is_passing(error: &str) -> bool {
     const CODES: [&str; 10] = [
         "TIMEOUT",
@@ -224,12 +224,12 @@ pub fn is_passing(error: &str) -> bool {
     CODES.contains(&error.split(' ').next().unwrap_or_default()) || error.starts_with("ERR max number of clients")
 }
 
-/// Whether a server has said no, and will again.
+/// Whether this is a permanent error reply from a server.
 pub fn is_refusal(error: &anyhow::Error) -> bool {
     error.downcast_ref::<ServerSays>().is_some_and(|said| !is_passing(&said.0))
 }
 
-/// A line without its end.
+/// Reads a line, without its terminator.
 pub fn read_line(input: &mut impl BufRead) -> io::Result<Vec<u8>> {
     let mut line = Vec::new();
     input.take(LINE_BYTES_MAX).read_until(b'\n', &mut line)?;
@@ -248,7 +248,7 @@ fn not_resp() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "its answer is not RESP")
 }
 
-/// Memory follows the bytes that come, not the lengths that are claimed.
+/// Reads one value. Memory grows with the bytes received, not with the lengths that the server claims.
 fn read_value(input: &mut impl BufRead, depth: usize) -> io::Result<RespValue> {
     let mut line = read_line(input)?;
     let (&kind, rest) = line.split_first().ok_or_else(not_resp)?;

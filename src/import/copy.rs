@@ -1,6 +1,7 @@
-//! Copies a source that has an end into the cluster, and keeps how far it is.
+//! Copies a finite source into the cluster, with checkpoints.
 //!
-//! Keys may be written twice, so a run goes on from the last checkpoint. If the source has changed, it empties its databases and begins anew.
+//! Writing a key is idempotent, so a rerun resumes from the last checkpoint. If the source has changed, the import empties its databases
+//! and starts over.
 
 use std::time::Duration;
 
@@ -15,17 +16,17 @@ use crate::net::Moment;
 use crate::protocol::command::CommandId;
 
 const CHECKPOINT_FILE: &str = "copy.json";
-/// The identity of the source. It stays when the import is complete.
+/// Holds the source's identity, and is kept after the import completes.
 const IDENTITY_FILE: &str = "identity.json";
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Default, Serialize, Deserialize)]
 struct Checkpoint {
     identity: Option<String>,
-    /// So many things of the source have arrived.
+    /// The number of source items that have been written to the cluster.
     items: u64,
     mark: Option<String>,
-    /// Whether nothing was sent behind this checkpoint.
+    /// Whether nothing was sent after this checkpoint.
     is_final: bool,
 }
 
@@ -34,7 +35,7 @@ struct Copier<'a> {
     writer: ClusterWriter<'a>,
     checkpoint: Checkpoint,
     saved_at: Moment,
-    /// What the source has handed over in this run.
+    /// The number of items that the source has delivered in this run.
     items: u64,
 }
 
@@ -65,14 +66,14 @@ pub fn run(job: &ImportJob, source: &mut dyn KeySource) -> Result<()> {
     copier.save()
 }
 
-/// Of an import that is complete: whether this was the source. Another file may have taken its name.
+/// For a completed import: whether this is still the same source. Another file may have replaced it.
 pub fn is_unchanged(job: &ImportJob, source: &dyn KeySource) -> Result<bool> {
     let identity = source.identity();
     Ok(identity.is_none() || job.state().load(IDENTITY_FILE)? == Some(identity))
 }
 
 impl Copier<'_> {
-    /// Counts the next thing of the source; whether it is still to be written.
+    /// Counts the source's next item, and returns whether it still has to be written.
     fn is_next(&mut self) -> Result<bool> {
         if self.job.check().is_err() {
             self.checkpoint.is_final = true;
@@ -116,7 +117,7 @@ impl KeySink for Copier<'_> {
     }
 }
 
-/// The database that `MOVE` or `COPY` writes to, if it names one that there is.
+/// The destination database of `MOVE` or `COPY`, if the command names a valid one.
 pub fn other_database(command: CommandId, words: &[&[u8]]) -> Option<u32> {
     let number = match command {
         CommandId::Move => words.get(2)?,

@@ -1,8 +1,8 @@
-//! A GoBeansDB as a source. It speaks memcached's protocol, and has a tree of the hashes of its keys.
+//! GoBeansDB as a source. It speaks memcached's protocol, and keeps a tree of its keys' hashes.
 //!
-//! `get @` and `get @3a` answer a directory of that tree: 16 lines `digit/ sum count`, or a line `hash sum version` for each key, whose version
-//! is negative once it is deleted. `get @@hash` answers the record as it is on disk, with the key. A proxy sends such requests to any one
-//! server, so through it there are only the keys of `--keys`. Nothing expires there.
+//! `get @` and `get @3a` return a directory of that tree: either 16 lines `digit/ sum count`, or one line `hash sum version` per key, where
+//! a negative version means deleted. `get @@hash` returns the on-disk record, including the key. A proxy forwards such requests to an
+//! arbitrary server, so only the keys in `--keys` can be imported through one. GoBeansDB has no expiry.
 
 use anyhow::{Context, Result, bail, ensure};
 
@@ -14,21 +14,21 @@ use crate::topology::HostPort;
 
 const HASH_DIGITS: usize = 16;
 
-/// See the module.
+/// Reads keys from a GoBeansDB server or proxy.
 pub struct GoBeansDbSource<'a> {
     job: &'a ImportJob,
     server: TextServer<'a>,
-    /// None: its tree is walked.
+    /// The keys from `--keys`. With `None`, the hash tree is walked instead.
     list: Option<KeyList>,
     size: BatchSize,
 }
 
-/// What a directory of the tree has.
+/// The contents of a directory in the hash tree.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Listing {
-    /// The directories in it that have keys, each with how many.
+    /// The non-empty subdirectories, each with its number of keys.
     children: Vec<(char, u64)>,
-    /// Of keys that are not deleted.
+    /// The hashes of the keys that are not deleted.
     hashes: Vec<u64>,
 }
 
@@ -46,14 +46,14 @@ impl<'a> GoBeansDbSource<'a> {
             let root = source.directory("")?;
             let root =
                 root.with_context(|| format!("{address} does not list its keys. If it is a proxy, {instead}"))?;
-            // What a proxy lists is of one of its servers; it counts no keys of its own.
+            // Detect a proxy: it returns the listing of one of its servers, but reports no items of its own.
             let counts_none = source.server.stats()?.get("curr_items").is_some_and(|count| count == "0");
             ensure!(root.count() == 0 || !counts_none, "{address} is a proxy, which cannot list all keys: {instead}");
         }
         Ok(source)
     }
 
-    /// None: the server does not have this part of the tree.
+    /// Lists a directory. Returns `None` if the server does not have this part of the tree.
     fn directory(&mut self, path: &str) -> Result<Option<Listing>> {
         match self.server.get(&[format!("@{path}").as_bytes()])?.pop() {
             Some(Fetched::Hit { data, .. }) => {
@@ -64,7 +64,7 @@ impl<'a> GoBeansDbSource<'a> {
         }
     }
 
-    /// Goes through the tree in the order of its paths. A mark is the last path that is done.
+    /// Walks the tree in path order. A mark is the last completed path.
     fn walk(&mut self, mark: Option<&str>, to: &mut dyn KeySink) -> Result<()> {
         let (mut waiting, mut done, mut total) = (vec![(String::new(), 0)], 0, 0);
         while let Some((path, count)) = waiting.pop() {
@@ -103,7 +103,7 @@ impl<'a> GoBeansDbSource<'a> {
             };
             match record {
                 Ok(key) => key.into_iter().try_for_each(|key| to.key(key))?,
-                // Its name is not known, so --match cannot judge it.
+                // The key's name is unknown, so `--match` cannot be applied to it.
                 Err(reason) if self.job.args.pattern.is_some() => to.left_out(0, None, &format!("{name}: {reason}"))?,
                 Err(reason) => to.left_out(0, Some(name.as_bytes()), &reason)?,
             }
@@ -115,7 +115,7 @@ impl<'a> GoBeansDbSource<'a> {
 impl KeySource for GoBeansDbSource<'_> {
     fn read(&mut self, mark: Option<&str>, to: &mut dyn KeySink) -> Result<()> {
         let Some(list) = &self.list else { return self.walk(mark.and_then(|mark| mark.strip_prefix('@')), to) };
-        // Here a mark says how many keys of which list are done.
+        // With a key list, a mark is the list's hash and the number of keys done.
         let prefix = format!("{:x}:", list.hash);
         let skipped = mark.and_then(|mark| mark.strip_prefix(&prefix)?.parse().ok());
         list.in_batches(skipped.unwrap_or(0), |batch, done| {
@@ -165,19 +165,19 @@ impl Listing {
         Some(listing)
     }
 
-    /// Of the keys in and below it.
+    /// The number of keys in and below this directory.
     fn count(&self) -> u64 {
         self.children.iter().fold(self.hashes.len() as u64, |sum, (_, count)| sum.saturating_add(*count))
     }
 }
 
-/// Whether a `get` of this name is one of GoBeansDB's own requests.
+/// Whether GoBeansDB treats a `get` of this name as a special request.
 fn is_request(name: &[u8]) -> bool {
     matches!(name.first(), Some(b'@' | b'?'))
 }
 
-/// A record is six words of 32 bits, little endian: CRC-32 of the rest, time, flags, version, the lengths of key and value; then these.
-/// None: the key is deleted.
+/// Parses a record: six little-endian 32-bit words (CRC-32 of the rest, time, flags, version, key length, value length), then the key and
+/// the value. Returns `None` if the key is deleted.
 fn key_of_record(record: &[u8]) -> Result<Option<SourceKey>, &'static str> {
     const DAMAGED: &str = "its record is damaged";
     let (head, rest) = record.split_first_chunk::<24>().ok_or(DAMAGED)?;

@@ -1,7 +1,8 @@
-//! What all threads of one import share: the flags, the cluster, the databases that it has claimed, the meter and the account.
+//! The state that all threads of one import share: flags, target cluster, claimed databases, progress meter, and the list of left-out
+//! items.
 //!
-//! A database is *claimed* before the first write to it: it was empty, and its expiry is held until the import ends (docs/guides/import.md). So all
-//! that it has is the import's, which may empty it and begin anew. `--merge` claims nothing.
+//! A database is *claimed* before the first write to it: it must be empty, and its expiry is held (suspended) until the import ends
+//! (docs/guides/import.md). So everything in it belongs to the import, which may empty it and start over. `--merge` claims nothing.
 
 use std::collections::BTreeSet;
 use std::os::unix::ffi::OsStrExt;
@@ -23,63 +24,63 @@ use crate::protocol::glob;
 use crate::topology::DATABASE_NUMBERS;
 
 const RECORD_FILE: &str = "import.json";
-/// How the names of all other files of an import begin.
+/// The name prefixes of an import's other files.
 const FILES: [&str; 4] = [ACCOUNT_FILE, "copy.", "source-", "switch."];
-/// Between two attempts at something that failed.
+/// The delay before a retry.
 pub const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// A thread that waits looks so often whether it is to stop.
+/// How often a waiting thread checks whether it should stop.
 pub const LOOK_INTERVAL: Duration = Duration::from_millis(10);
-/// So far a rate limit lets writers fall behind and make up for it.
+/// The burst that the rate limit allows.
 const BURST: Duration = Duration::from_millis(50);
 
-/// The error by which a thread ends that was told to.
+/// The error with which a thread exits when it is asked to stop.
 #[derive(Debug, thiserror::Error)]
 #[error("stopped")]
 pub struct StopAsked;
 
-/// See the module.
+/// The shared state of one import.
 pub struct ImportJob {
     pub args: ImportArgs,
     pub target: Endpoint,
     pub clock: Clock,
     pub meter: ImportMeter,
     pub account: Mutex<LeftOutAccount>,
-    /// None: nothing is written.
+    /// `None` for a run that writes nothing.
     state: Option<StateDirectory>,
     record: Mutex<JobRecord>,
-    /// A bit for each database in the record, to be read without its lock.
+    /// A bitmap of the record's claimed databases, readable without its lock.
     claimed: AtomicU32,
-    /// By a signal, for good.
+    /// Set permanently by a signal.
     is_stopping: AtomicBool,
-    /// By the import itself, which may go on in another way.
+    /// Set by the import itself, which may then continue with another method.
     is_halted: AtomicBool,
     /// Whether an earlier run may have written keys.
     is_resumed: AtomicBool,
-    /// When the bytes that were sent so far are paid for.
+    /// The time at which the rate limit will have covered all bytes sent so far.
     paid_at: Mutex<Moment>,
 }
 
-/// How far the import of a directory is when a run begins.
+/// The stage of a state directory's import at the start of a run.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum ImportStage {
-    /// Something is to be read.
+    /// There is still data to read.
     Open,
-    /// All has arrived, and the holds are still to be ended.
+    /// All data has been written, but the holds have not been released yet.
     Ending,
     Ended,
 }
 
-/// What says which import a directory belongs to, and how far it is as a whole.
+/// Identifies the import that a state directory belongs to, and records its overall progress.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct JobRecord {
-    /// The source and the flags that choose keys.
+    /// The source, and the flags that select keys.
     what: String,
-    /// What the cluster knows the directory's imports by. Not zero.
+    /// The nonzero ID by which the cluster knows this directory's imports.
     number: u32,
     claimed: BTreeSet<u32>,
-    /// All has arrived, and the holds are ended or about to be.
+    /// All data has been written, and the holds are released or about to be.
     is_complete: bool,
-    /// Whether it has ended by `--switch`.
+    /// Whether it ended with `--switch`.
     is_switched: bool,
 }
 
@@ -110,7 +111,7 @@ impl ImportJob {
         self.state.as_ref().expect("who writes has a directory")
     }
 
-    /// Goes on with the import of the directory, or begins a new one.
+    /// Resumes the state directory's import, or starts a new one.
     pub fn begin(&self, what: String) -> Result<ImportStage> {
         let (state, place) = (self.state(), self.args.state.display());
         let before: JobRecord = state.load(RECORD_FILE)?.unwrap_or_default();
@@ -152,7 +153,7 @@ impl ImportJob {
         Ok(stage)
     }
 
-    /// The number of the import that holds a database; zero: none.
+    /// The ID of the import that holds a database, or zero if none does.
     fn holder(&self, database: u32) -> Result<u32> {
         let holder = self.persist(&self.target, &mut None, |connection| {
             connection.select(database)?;
@@ -162,7 +163,7 @@ impl ImportJob {
         Ok(u32::try_from(holder)?)
     }
 
-    /// Makes sure that nobody has ended a hold. Clients may use such a database, and a flush would remove their keys.
+    /// Fails if a hold has been released. Clients may be using such a database, and a flush would remove their keys.
     pub fn check_holds(&self) -> Result<()> {
         let JobRecord { number, claimed, .. } = lock(&self.record).clone();
         for database in claimed {
@@ -175,7 +176,7 @@ impl ImportJob {
         Ok(())
     }
 
-    /// The source of the directory's import has another address now.
+    /// Records a new address for the import's source.
     pub fn rename_source(&self, address: &str) -> Result<()> {
         let Some(mut record) = self.state().load::<JobRecord>(RECORD_FILE)? else { return Ok(()) };
         record.what.replace_range(..record.what.find(' ').unwrap_or(record.what.len()), address);
@@ -186,7 +187,7 @@ impl ImportJob {
         self.is_resumed.load(Relaxed)
     }
 
-    /// Makes sure that a database may be written to.
+    /// Claims a database before writing to it, unless it is already claimed.
     pub fn claim(&self, database: u32) -> Result<()> {
         if self.args.merge || self.claimed.load(Relaxed) & 1 << database != 0 {
             return Ok(());
@@ -221,7 +222,7 @@ impl ImportJob {
         lock(&self.record).claimed.iter().copied().collect()
     }
 
-    /// All has arrived: from here on nothing is written again, and keys expire.
+    /// Marks the import as complete and releases its holds. After this, nothing is written again and keys expire.
     pub fn complete(&self) -> Result<()> {
         if !lock(&self.record).is_complete {
             self.check_holds()?;
@@ -231,16 +232,16 @@ impl ImportJob {
         record.is_complete = true;
         self.state().save(RECORD_FILE, &*record)?;
         for &database in &record.claimed {
-            // After a crash some slots may be held still, and another import may have come.
+            // After a crash, some slots may still be held, or another import may have taken the hold.
             if [0, record.number].contains(&self.holder(database)?) {
                 self.ask(database, &["IMPORT.RELEASE"])?;
             }
         }
-        // The account stays, and the source's settings from before a switch.
+        // Keep the list of left-out items, and the source's settings from before a cutover.
         self.state().remove(&FILES[1..3])
     }
 
-    /// The databases that the flags choose.
+    /// The databases that the flags select.
     pub fn databases(&self) -> impl Iterator<Item = u32> {
         (0..u32::from(DATABASE_NUMBERS)).filter(|database| self.wants_database(*database))
     }
@@ -254,7 +255,7 @@ impl ImportJob {
         self.wants_database(database) && pattern.is_none_or(|pattern| glob::matches(pattern.as_bytes(), name))
     }
 
-    /// Libraries belong to no database and have no keys: they come with the whole.
+    /// Function libraries belong to no database and have no keys, so only an unfiltered import includes them.
     pub const fn wants_libraries(&self) -> bool {
         self.args.db.is_none() && self.args.pattern.is_none()
     }
@@ -264,7 +265,7 @@ impl ImportJob {
         if is_wanted { lock(&self.account).add(database, name, reason) } else { Ok(()) }
     }
 
-    /// Asks the cluster something that may be asked twice, until it answers.
+    /// Sends an idempotent command to the cluster, retrying until it responds.
     pub fn ask(&self, database: u32, words: &[impl AsRef<[u8]>]) -> Result<RespValue> {
         self.persist(&self.target, &mut None, |connection| {
             connection.select(database)?;
@@ -272,7 +273,7 @@ impl ImportJob {
         })
     }
 
-    /// Tries something with a server until it works or is refused, on a new connection each time but the first.
+    /// Retries an operation until it succeeds or fails permanently, with a new connection for each retry.
     pub fn persist<T>(
         &self,
         server: &Endpoint,
@@ -302,17 +303,17 @@ impl ImportJob {
         }
     }
 
-    /// Tells all threads to end.
+    /// Asks all threads to stop.
     pub fn stop(&self) {
         self.is_stopping.store(true, Relaxed);
     }
 
-    /// The same, until it is taken back.
+    /// Like `stop`, but reversible.
     pub fn set_halted(&self, is_halted: bool) {
         self.is_halted.store(is_halted, Relaxed);
     }
 
-    /// [`StopAsked`], if so.
+    /// Fails with [`StopAsked`] if the threads should stop.
     pub fn check(&self) -> Result<()> {
         if self.is_stopping.load(Relaxed) || self.is_halted.load(Relaxed) { Err(StopAsked.into()) } else { Ok(()) }
     }
@@ -331,7 +332,7 @@ impl ImportJob {
         self.pause(Duration::from_millis(self.args.settle_ms))
     }
 
-    /// Counts bytes that go to the cluster. Returns how long to wait for the rate limit.
+    /// Counts bytes sent to the cluster. Returns how long to wait to stay within the rate limit.
     pub fn spend(&self, bytes: usize) -> Duration {
         self.meter.bytes.fetch_add(bytes as u64, Relaxed);
         let Some(rate) = self.args.bytes_per_second else { return Duration::ZERO };

@@ -1,4 +1,4 @@
-//! Keys of memcached's protocol in a file, one a line: that of `--keys`, or what `lru_crawler metadump` has answered.
+//! A file of memcached keys, one per line: the `--keys` file, or the output of `lru_crawler metadump`.
 
 use std::path::Path;
 
@@ -11,14 +11,14 @@ use super::meter::ImportPhase;
 use super::text_protocol::{BatchSize, is_plain_key};
 use crate::protocol::numbers::parse_i64;
 
-/// Of memcached, and of GoBeansDB.
+/// The maximum key length in both memcached and GoBeansDB.
 pub const KEY_BYTES_MAX: usize = 250;
 
-/// One line.
+/// A key from one line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListedKey {
     pub name: Vec<u8>,
-    /// When it expires, if a line of `metadump` says so.
+    /// The expiry time, if a `metadump` line provides one.
     pub expire_at_ms: Option<u64>,
 }
 
@@ -26,19 +26,19 @@ pub struct ListedKey {
 pub struct KeyList {
     file: StoredFile,
     pub count: u64,
-    /// Of the file.
+    /// The hash of the file.
     pub hash: u128,
 }
 
 impl KeyList {
-    /// That of `--keys`. `check` may refuse a key.
+    /// Opens the `--keys` file. `check` may reject a key.
     pub fn open(job: &ImportJob, path: &Path, check: impl Fn(&[u8]) -> Result<()>) -> Result<Self> {
         let list = Self::of(job, StoredFile::open(job, path)?, check)?;
         ensure!(list.count > 0, "{} has no keys", list.file.name);
         Ok(list)
     }
 
-    /// Reads all lines, so that a wrong one is found before anything is written.
+    /// Validates all lines, so that an invalid one is found before anything is written.
     pub fn of(job: &ImportJob, file: StoredFile, check: impl Fn(&[u8]) -> Result<()>) -> Result<Self> {
         let (tally, mut count) = (StoredTally::default(), 0);
         job.meter.enter(0, ImportPhase::Checking);
@@ -50,7 +50,8 @@ impl KeyList {
         Ok(Self { count, hash: tally.hash(), file })
     }
 
-    /// Hands over the keys behind the first `skipped`, with how many there are up to the last of them. `each` says how many bytes they had.
+    /// Calls `each` with batches of the keys after the first `skipped`, and with the number of keys so far. `each` returns the batch's size
+    /// in bytes.
     pub fn in_batches(&self, skipped: u64, mut each: impl FnMut(&[ListedKey], u64) -> Result<usize>) -> Result<()> {
         let tally = StoredTally::default();
         let mut lines = TextLines::new(self.file.read(&tally)?.content);
@@ -72,7 +73,7 @@ impl KeyList {
     }
 }
 
-/// None: the line is the end of a `metadump`.
+/// Parses a line. Returns `None` for the end marker of a `metadump`.
 fn parse(line: &[u8]) -> Result<Option<ListedKey>> {
     let mut words = line.split(|byte| *byte == b' ');
     let dumped = words.next().and_then(|word| word.strip_prefix(b"key="));

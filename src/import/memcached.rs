@@ -1,7 +1,7 @@
-//! A memcached as a source: `lru_crawler metadump` names its keys, and `mg` has the data, flags and expiry of each.
+//! memcached as a source: `lru_crawler metadump` lists its keys, and `mg` fetches each key's data, flags and expiry.
 //!
-//! The names are spooled first, since the crawler stands still while its client does not read. Before 1.6 there is no `mg`: then `get` has
-//! data and flags, and the expiry is that of the list. Before 1.4.31, and through a proxy, there is no list but that of `--keys`.
+//! The key list is spooled first, because the crawler stalls while its client is not reading. Servers before 1.6 have no `mg`, so `get`
+//! fetches data and flags, and the expiry comes from the list. Servers before 1.4.31, and proxies, cannot list keys and need `--keys`.
 
 use std::io::Write;
 use std::time::Duration;
@@ -17,12 +17,12 @@ use super::source::{KeySink, KeySource, SecondLook};
 use super::text_protocol::{Fetched, TextServer, is_plain_key, number, read_data, refusal, send, source_key};
 use crate::topology::HostPort;
 
-/// Until a crawler that is busy is asked again.
+/// The delay before retrying a busy crawler.
 const BUSY_PAUSE: Duration = Duration::from_millis(500);
-/// In base64 a longer name is longer than a key may be.
+/// A longer name would exceed the key length limit once encoded in base64.
 const BINARY_KEY_BYTES_MAX: usize = 186;
 
-/// See the module.
+/// Reads keys from a memcached server or proxy.
 pub struct MemcachedSource<'a> {
     job: &'a ImportJob,
     server: TextServer<'a>,
@@ -32,7 +32,7 @@ pub struct MemcachedSource<'a> {
 }
 
 impl<'a> MemcachedSource<'a> {
-    /// Gets the names of its keys.
+    /// Connects, and obtains the list of keys.
     pub fn open(job: &'a ImportJob, address: &HostPort) -> Result<Self> {
         let server = TextServer::connect(job, address)?;
         // A proxy may close the connection for a command that it does not know.
@@ -73,14 +73,14 @@ impl KeySource for MemcachedSource<'_> {
             to.progress(done, self.list.count);
             Ok(fetched.iter().map(Fetched::bytes).sum())
         })?;
-        // Of its own list, keys have expired or were evicted meanwhile, as they do in a cache.
+        // Misses from the server's own list need no warning: in a cache, keys expire or are evicted all the time.
         if missed > 0 && job.args.keys.is_some() {
             tracing::warn!("the source does not have {missed} of the {} keys of --keys", self.list.count);
         }
         Ok(())
     }
 
-    /// No run goes on from another: what that has written may be out of date by now.
+    /// Unique to each run, so that no run resumes another: what an earlier run wrote may be stale.
     fn identity(&self) -> Option<String> {
         Some(format!("a cache at {}", self.opened_ms))
     }
@@ -105,11 +105,11 @@ fn first_line(connection: &mut RespConnection, request: &str) -> std::io::Result
     read_line(&mut connection.input)
 }
 
-/// Writes the lines of a `metadump`.
+/// Writes the output of `metadump` to `out`.
 fn list_keys(job: &ImportJob, server: &TextServer<'_>, out: &mut dyn Write) -> Result<()> {
     let (mut connection, address) = (server.endpoint.connect()?, &server.endpoint.address);
     let unlisted = |why: String| anyhow!("{address} does not list its keys ({why}): name them with --keys FILE");
-    // A walk of the hash table meets each key. One of the LRUs, which is all that older servers have, may miss those that are in use.
+    // Walking the hash table visits every key. Walking the LRUs, the only option on older servers, may miss keys that are in use.
     let mut walk = "hash";
     let mut line = loop {
         let line = first_line(&mut connection, &format!("lru_crawler metadump {walk}"));
@@ -157,7 +157,7 @@ fn fetch(job: &ImportJob, server: &mut TextServer<'_>, has_meta: bool, keys: &[&
     })
 }
 
-/// Asks for data, flags and the seconds that are left. `u`: it does not count as a use.
+/// Builds an `mg` request for data, flags and TTL. The `u` flag keeps it from counting as an access.
 fn meta_get(name: &[u8]) -> Option<Vec<u8>> {
     if is_plain_key(name) {
         return Some([b"mg ", name, b" v f t u\r\n"].concat());
@@ -178,7 +178,7 @@ fn read_meta(connection: &mut RespConnection, now_ms: u64) -> Result<Fetched> {
     let ((length, flags), seconds) = told.with_context(|| format!("it answers \"{}\"", line.escape_ascii()))?;
     let data = read_data(connection, length)?;
     let expire_at_ms = u64::try_from(seconds).ok().map(|seconds| now_ms.saturating_add(seconds.saturating_mul(1000)));
-    // What was invalidated would look fresh here.
+    // Skip an invalidated (stale) item, which would look fresh after the import.
     Ok(if mark(b"X").is_some() { Fetched::Miss } else { Fetched::Hit { flags, data, expire_at_ms } })
 }
 

@@ -1,4 +1,4 @@
-//! How far an import is: what its threads count, and the lines that are made of it.
+//! Import progress: the counters that the threads update, and the progress lines made from them.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -11,36 +11,36 @@ use serde::Serialize;
 use super::lock;
 use crate::protocol::prose::{duration, size};
 
-/// What a source's reader is doing. Of several, the earliest is shown.
+/// The phase of a source's reader. With several readers, the earliest phase is shown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ImportPhase {
     #[default]
     Connecting,
-    /// A file is read to its end before anything is written.
+    /// Validating a file before anything is written.
     Checking,
-    /// Until no write of an earlier run is on its way.
+    /// Waiting until no write of an earlier run is in flight.
     Settling,
-    /// A snapshot goes into the spool.
+    /// Writing a snapshot to the spool.
     Receiving,
     Copying,
     Following,
     Comparing,
 }
 
-/// How far one source is: a file, a server, or a master of a Redis Cluster.
+/// The progress of one source: a file, a server, or a master of a Redis Cluster.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PartProgress {
     pub phase: ImportPhase,
-    /// Of this phase, in any unit; a total of 0 is not known.
+    /// The progress of this phase, in any unit. A `total` of 0 means unknown.
     pub done: u64,
     pub total: u64,
-    /// What was received and is not in the cluster yet, and the age of its oldest byte.
+    /// The bytes received but not yet written to the cluster. `lag` is the age of the oldest one.
     pub lag_bytes: u64,
     pub lag: Duration,
 }
 
-/// What all threads count.
+/// The counters that all threads share.
 #[derive(Default)]
 pub struct ImportMeter {
     /// Keys that were written or compared.
@@ -51,11 +51,11 @@ pub struct ImportMeter {
     pub libraries: AtomicU64,
     pub bytes: AtomicU64,
     parts: Mutex<BTreeMap<usize, PartProgress>>,
-    /// By whom it waits for, why.
+    /// The reason for waiting, by server.
     troubles: Mutex<BTreeMap<String, String>>,
 }
 
-/// One look at the meter.
+/// A snapshot of the meter.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct MeterReading {
     pub phase: ImportPhase,
@@ -67,14 +67,14 @@ pub struct MeterReading {
     keys_per_second: u64,
     commands_per_second: u64,
     bytes_per_second: u64,
-    /// Of this phase, from 0 to 1.
+    /// The completed fraction of this phase, from 0 to 1.
     part_done: Option<f64>,
     lag_bytes: u64,
     lag_ms: u64,
-    /// Until this phase ends, or the lag is gone.
+    /// The estimated time until this phase ends, or until the lag is gone.
     left_ms: Option<u64>,
     waits_for: Vec<String>,
-    /// What is left of this phase, and how much of that goes in a millisecond, smoothed.
+    /// The work remaining in this phase. `pace` is the smoothed amount of it done per millisecond.
     #[serde(skip)]
     rest: f64,
     #[serde(skip)]
@@ -86,12 +86,12 @@ impl ImportMeter {
         change(lock(&self.parts).entry(part).or_default());
     }
 
-    /// A part begins a phase.
+    /// Records that a source has entered a phase.
     pub fn enter(&self, part: usize, phase: ImportPhase) {
         self.update(part, |progress| (progress.phase, progress.done, progress.total) = (phase, 0, 0));
     }
 
-    /// Says why a server is waited for; none: it is not any more.
+    /// Sets the reason for waiting on a server, or clears it with `None`.
     pub fn set_trouble(&self, server: &str, trouble: Option<String>) {
         match trouble {
             Some(trouble) => lock(&self.troubles).insert(server.to_owned(), trouble),

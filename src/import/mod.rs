@@ -1,14 +1,14 @@
-//! `pontoon import`: brings the data of a Redis, a file or a cache into the cluster, through a proxy (docs/guides/import.md).
+//! `pontoon import`: imports data from Redis, a file or a cache into the cluster, through a proxy (docs/guides/import.md).
 //!
-//! | file | job |
+//! | file | purpose |
 //! | --- | --- |
-//! | `source` | what a source is: it hands keys to a sink |
-//! | `copy`, `compare` | the two sinks, for sources that have an end |
-//! | `redis/` | a running Redis: as its replica, or by `SCAN` |
+//! | `source` | the source and sink traits |
+//! | `copy`, `compare` | the two sinks, for finite sources |
+//! | `redis/` | a running Redis, read by replication or by `SCAN` |
 //! | `files/` | an RDB or an AOF |
 //! | `memcached`, `gobeansdb` | servers that speak memcached's protocol, with `text_protocol` and `key_list` |
-//! | `writer`, `window`, `connection` | the pipeline into the cluster |
-//! | `job`, `state`, `account`, `meter` | what all threads share, and what outlives a run |
+//! | `writer`, `window`, `connection` | pipelined writes to the cluster, with backpressure |
+//! | `job`, `state`, `account`, `meter` | the state that threads share, and the state that persists across runs |
 //!
 //! Blocking threads do the work. `cli/commands/import.rs` shows their progress and handles signals.
 
@@ -44,7 +44,7 @@ use redis::scan::RedisScan;
 use redis::server::RedisMaster;
 use source::KeySource;
 
-/// How a run has ended.
+/// How a run ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Ending {
@@ -106,7 +106,7 @@ pub fn work(job: &ImportJob) -> Result<(Ending, Option<ImportComparison>)> {
         }
     }
     job.complete()?;
-    // A server may have taken writes since. Only one that is still fenced surely has not.
+    // A server may have accepted writes since the import completed, unless it is still fenced.
     let is_current = match stage {
         ImportStage::Open => true,
         _ if args.switch => redis::are_fenced(&masters)?,
@@ -120,7 +120,7 @@ pub fn work(job: &ImportJob) -> Result<(Ending, Option<ImportComparison>)> {
     Ok((if args.switch { Ending::Switched } else { Ending::Imported }, comparison))
 }
 
-/// The reader of a source. `masters` are those of a Redis.
+/// Opens the reader for a source. `masters` is empty unless the source is Redis.
 fn open<'a>(
     job: &'a ImportJob,
     address: &SourceAddress,
@@ -136,7 +136,7 @@ fn open<'a>(
     })
 }
 
-/// A panic ends the process, so no lock is ever found poisoned.
+/// Locks a mutex. A panic aborts the process, so a lock is never poisoned.
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

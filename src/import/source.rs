@@ -1,29 +1,29 @@
-//! What a source of keys is to the importer. It reads its keys and hands them to a [`KeySink`], which writes them into the cluster or
-//! compares them with it. Filters, databases, the hold on expiry, retries, the rate and resuming are the sink's work.
+//! The importer's interface to a source. A source reads its keys and passes them to a [`KeySink`], which writes them to the cluster or
+//! compares them with it. The sink handles filters, databases, the expiry hold, retries, rate limiting and resuming.
 //!
-//! A new kind of source implements [`KeySource`], and gets an arm in `open` (`mod.rs`).
+//! To add a kind of source, implement [`KeySource`] and add an arm to `open` (`mod.rs`).
 
 use anyhow::Result;
 
-/// A key with all that it holds.
+/// A key with its value and metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SourceKey {
     pub database: u32,
     pub name: Vec<u8>,
     /// When it expires, in unix milliseconds.
     pub expire_at_ms: Option<u64>,
-    /// As `DUMP` returns it and our `RESTORE` takes it, of any size.
+    /// The value in `DUMP` format, as our `RESTORE` accepts it, of any size.
     pub payload: Vec<u8>,
-    /// Of a string that comes by memcached's protocol. Such a key replaces no other.
+    /// The flags of a string read through memcached's protocol. Such a key never replaces an existing one.
     pub flags: Option<u32>,
 }
 
-/// What a source says of one key when it is asked again.
+/// The result of rereading one key from a source.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SecondLook {
-    /// It cannot be asked: what it has handed over counts.
+    /// The source cannot reread keys, so the value that it delivered stands.
     Unchanged,
-    /// It has no such key now.
+    /// The key no longer exists.
     Absent,
     /// The key as it is now.
     Found(SourceKey),
@@ -31,38 +31,39 @@ pub enum SecondLook {
 
 /// A file or a server whose keys can be read from the first to the last.
 pub trait KeySource: Send {
-    /// Hands over all that it has, in order. `mark` is the last one that it gave to [`KeySink::mark`] in an earlier run.
+    /// Delivers all items in order. `mark` is the last one that an earlier run passed to [`KeySink::mark`].
     ///
     /// # Errors
-    /// It cannot be read. An error of the sink is passed on as it is: that is also how a run is stopped.
+    /// The source cannot be read. The sink's errors are propagated unchanged, which is also how a run is stopped.
     fn read(&mut self, mark: Option<&str>, to: &mut dyn KeySink) -> Result<()>;
 
-    /// Of a source that hands over the same things in the same order each time, like a file: a text that changes if its content does. The
-    /// sink then skips what an earlier run has written. Other sources go on from their mark, or begin anew.
+    /// For a source that always delivers the same items in the same order, like a file: a fingerprint of its content. The sink then skips
+    /// what an earlier run has written. Other sources resume from their mark, or start over.
     fn identity(&self) -> Option<String> {
         None
     }
 
-    /// Of a source that is in use: what a key holds now. `--compare` asks for keys that differ.
+    /// For a live source: rereads a key. `--compare` calls this for keys that differ.
     fn look_again(&mut self, _database: u32, _name: &[u8]) -> Result<SecondLook> {
         Ok(SecondLook::Unchanged)
     }
 }
 
-/// Who takes what a source has.
+/// The consumer of a source's items.
 pub trait KeySink {
-    /// A key. It replaces one of its name, except with `--merge`.
+    /// Accepts a key. It replaces an existing key of that name, except with `--merge`.
     fn key(&mut self, key: SourceKey) -> Result<()>;
 
-    /// The source of a library of functions.
+    /// Accepts the source code of a function library.
     fn library(&mut self, code: &[u8]) -> Result<()>;
 
-    /// Something that cannot be taken: a key, or without a name anything else. The account groups by `reason`, so that names no key.
+    /// Records a key that cannot be imported or, without a name, any other item. Items are grouped by `reason`, so it must not name the
+    /// key.
     fn left_out(&mut self, database: u32, name: Option<&[u8]>, reason: &str) -> Result<()>;
 
-    /// How far the source is, in any unit: the time left follows from it. It is cheap.
+    /// Reports progress in any unit, for estimating the remaining time. This call is cheap.
     fn progress(&mut self, done: u64, total: u64);
 
-    /// A later run may go on from here, once all that was handed over so far has arrived.
+    /// Sets the position from which a later run may resume, once everything delivered so far has been written.
     fn mark(&mut self, _mark: &str) {}
 }

@@ -1,4 +1,4 @@
-//! The directory of an import: small JSON files that are replaced whole, and a lock that keeps a second importer out.
+//! An import's state directory: small JSON files that are replaced atomically, and a lock that excludes a second importer.
 
 #![allow(clippy::disallowed_methods, reason = "an operator's command on the operator's own disk")]
 
@@ -20,7 +20,7 @@ pub struct StateDirectory {
 }
 
 impl StateDirectory {
-    /// Makes it if it is not there. It will hold the source's data, so nobody else may read it.
+    /// Locks the directory, creating it if needed. It will hold the source's data, so only its owner may read it.
     pub fn open(path: &Path) -> Result<Self> {
         let failed = || format!("{} cannot be used", path.display());
         fs::DirBuilder::new().recursive(true).mode(0o700).create(path).with_context(failed)?;
@@ -39,7 +39,7 @@ impl StateDirectory {
         }
     }
 
-    /// Removes the files whose names begin in one of these ways.
+    /// Removes the files whose names start with one of these prefixes.
     pub fn remove(&self, beginnings: &[&str]) -> Result<()> {
         for entry in fs::read_dir(&self.path)? {
             let entry = entry?;
@@ -51,7 +51,7 @@ impl StateDirectory {
         Ok(())
     }
 
-    /// What a file says; none: it is not there.
+    /// Reads a file, or returns `None` if it does not exist.
     pub fn load<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>> {
         let path = self.path.join(name);
         match fs::read(&path) {
@@ -61,7 +61,7 @@ impl StateDirectory {
         }
     }
 
-    /// Replaces a file. It is on disk when this returns.
+    /// Replaces a file atomically. It is durable when this returns.
     pub fn save(&self, name: &str, value: &impl Serialize) -> Result<()> {
         let (path, new) = (self.path.join(name), self.path.join(format!("{name}.new")));
         let write = || {

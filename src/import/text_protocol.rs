@@ -1,4 +1,4 @@
-//! A client of memcached's text protocol, as far as reading needs it: for memcached itself and for GoBeansDB.
+//! A read-only client for memcached's text protocol, used for memcached and GoBeansDB.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
@@ -11,20 +11,20 @@ use super::source::SourceKey;
 use crate::keyspace::rdb::dump_string;
 use crate::topology::HostPort;
 
-/// Requests that are sent before their replies are read. They fit a socket's buffer, so neither side waits for the other to read.
+/// The maximum number of pipelined requests. They fit in a socket buffer, so the two sides cannot deadlock on writes.
 const BATCH_KEYS_MAX: usize = 128;
 const BATCH_BYTES: usize = 4 << 20;
-/// The most that memcached can be told to take.
+/// The largest value size that memcached can be configured for.
 const DATA_BYTES_MAX: u64 = 1 << 30;
 
-/// A server. A connection that breaks is made again.
+/// A connection to a server, which reconnects after a failure.
 pub struct TextServer<'a> {
     job: &'a ImportJob,
     pub endpoint: Endpoint,
     connection: Option<RespConnection>,
 }
 
-/// What a server says of one key.
+/// A server's response for one key.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Fetched {
     Hit {
@@ -33,11 +33,11 @@ pub enum Fetched {
         expire_at_ms: Option<u64>,
     },
     Miss,
-    /// With the reason.
+    /// The key cannot be read, for this reason.
     Refused(String),
 }
 
-/// How many keys are asked for at once: fewer where values are large, since all of a batch is in memory.
+/// The number of keys requested at once. It shrinks for large values, since a whole batch is held in memory.
 pub struct BatchSize(usize);
 
 impl Default for BatchSize {
@@ -51,7 +51,7 @@ impl BatchSize {
         self.0
     }
 
-    /// So many keys have had so many bytes.
+    /// Adjusts the size, given that the last batch of `keys` keys had `bytes` bytes.
     pub fn adapt(&mut self, keys: usize, bytes: usize) {
         self.0 = (keys * BATCH_BYTES / bytes.max(1)).clamp(1, BATCH_KEYS_MAX.min(2 * self.0));
     }
@@ -64,7 +64,7 @@ impl Fetched {
 }
 
 impl<'a> TextServer<'a> {
-    /// Fails if it cannot be reached now.
+    /// Connects, and fails without retrying if the server is unreachable.
     pub fn connect(job: &'a ImportJob, address: &HostPort) -> Result<Self> {
         let logins = &job.args.logins;
         ensure!(logins.source_password_file.is_none(), "--source-password-file is for a Redis");
@@ -72,13 +72,13 @@ impl<'a> TextServer<'a> {
         Ok(Self { job, connection: Some(endpoint.connect()?), endpoint })
     }
 
-    /// Does something that may be done again, until the connection holds.
+    /// Runs an idempotent operation, retrying after connection failures.
     pub fn ask<T>(&mut self, attempt: impl FnMut(&mut RespConnection) -> Result<T>) -> Result<T> {
         self.job.check()?;
         self.job.persist(&self.endpoint, &mut self.connection, attempt).with_context(|| self.endpoint.address.clone())
     }
 
-    /// What `stats` says; nothing if the server, or a proxy before it, will not.
+    /// The output of `stats`. Empty if the server, or a proxy in front of it, refuses the command.
     pub fn stats(&self) -> Result<BTreeMap<String, String>> {
         let (mut connection, mut stats) = (self.endpoint.connect()?, BTreeMap::new());
         send(&mut connection, b"stats\r\n")?;
@@ -90,7 +90,7 @@ impl<'a> TextServer<'a> {
         Ok(stats)
     }
 
-    /// Asks for each key by a `get` of its own: of several in one, GoBeansDB leaves out those that it cannot read, without a word.
+    /// Fetches each key with its own `get`, because in a multi-key `get`, GoBeansDB silently omits keys that it cannot read.
     pub fn get(&mut self, names: &[&[u8]]) -> Result<Vec<Fetched>> {
         let asked = || names.iter().filter(|name| is_plain_key(name));
         let requests: Vec<u8> = asked().flat_map(|name| [b"get ", *name, b"\r\n"].concat()).collect();
@@ -102,12 +102,12 @@ impl<'a> TextServer<'a> {
     }
 }
 
-/// Whether a line of the protocol can name it.
+/// Whether a key name can be written literally in the text protocol.
 pub fn is_plain_key(name: &[u8]) -> bool {
     !name.iter().any(|byte| *byte == b' ' || byte.is_ascii_control())
 }
 
-/// A string of the first database.
+/// Builds a string key in database 0.
 pub fn source_key(name: &[u8], flags: u32, data: &[u8], expire_at_ms: Option<u64>) -> SourceKey {
     SourceKey { database: 0, name: name.to_vec(), expire_at_ms, payload: dump_string(data), flags: Some(flags) }
 }
@@ -117,7 +117,7 @@ pub fn send(connection: &mut RespConnection, requests: &[u8]) -> io::Result<()> 
     connection.flush()
 }
 
-/// The data behind a line that has announced its length.
+/// Reads the data block that follows a line announcing its length.
 pub fn read_data(connection: &mut RespConnection, length: u64) -> Result<Vec<u8>> {
     ensure!(length <= DATA_BYTES_MAX, "it announces a value of {length} bytes");
     let mut data = Vec::with_capacity((length as usize).min(BATCH_BYTES));
@@ -128,7 +128,7 @@ pub fn read_data(connection: &mut RespConnection, length: u64) -> Result<Vec<u8>
     Ok(data)
 }
 
-/// What a line says that is neither a hit nor a miss.
+/// Interprets a response line that is neither a hit nor a miss.
 pub fn refusal(line: &[u8]) -> Result<Fetched> {
     let shown = line[..line.len().min(100)].escape_ascii();
     if line.starts_with(b"RECV_TIMEOUT") || line.starts_with(b"SERVER_ERROR out of memory") {

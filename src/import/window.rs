@@ -1,29 +1,29 @@
-//! How many requests may be on their way to the cluster. Pure.
+//! Backpressure: an adaptive limit on the number of requests in flight to the cluster. No I/O.
 //!
-//! A proxy's deadline runs from the moment that it takes a request. If more are sent than a slow cluster gets through in that time, all time
-//! out, are sent again, and none ever arrives. So the window grows while answers are quick, and shrinks when they are not. That also keeps the
-//! wait of the cluster's other clients short.
+//! A proxy's deadline starts when it accepts a request. If more are sent than a slow cluster can process in that time, they all time out
+//! and are retried, and none ever succeeds. So the window grows while replies are fast, and shrinks when they are slow. This also keeps
+//! latency low for the cluster's other clients.
 
 use std::time::Duration;
 
 const REQUESTS_MIN: usize = 16;
-/// Twice what a proxy takes of one client, so that it never waits for more.
+/// Twice the number that a proxy accepts from one client, so that it never runs out of work.
 const REQUESTS_MAX: usize = 2048;
 const SLOW: Duration = Duration::from_millis(250);
 
-/// See the module.
+/// The current limit on requests in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestWindow(usize);
 
 impl RequestWindow {
-    /// At first, and after a request has failed.
+    /// The initial window, also used after a request fails.
     pub const SMALLEST: Self = Self(REQUESTS_MIN);
 
     pub const fn requests(self) -> usize {
         self.0
     }
 
-    /// A request was answered after this time.
+    /// Adjusts the window for a reply with this latency.
     pub fn answered(&mut self, after: Duration) {
         self.0 = if after < SLOW { self.0 + 1 } else { self.0 - 1 }.clamp(REQUESTS_MIN, REQUESTS_MAX);
     }

@@ -1,11 +1,11 @@
-//! Writes into the cluster, pipelined on one connection to a proxy.
+//! Writes to the cluster, pipelined on one connection to a proxy.
 //!
-//! What may be repeated (a whole key, a deletion) is sent until it has arrived. A command is sent once: if it fails, or its outcome is
-//! unknown, the caller is told and decides.
+//! An idempotent write (a whole key, a deletion) is retried until it succeeds. A command is sent only once: if it fails, or its outcome is
+//! unknown, the caller is told and decides what to do.
 //!
-//! Invariants: a command is sent only when all before it that may be repeated has arrived, so no repetition overtakes it. After a lost
-//! connection nothing is sent until what was on its way has settled. A write that the proxy has answered with `TIMEOUT` needs no such wait:
-//! it is in the log before the next one, or never (docs/internals/consistency.md: named writes, R9).
+//! Invariants: a command is sent only after all earlier idempotent writes have succeeded, so that no retry overtakes it. After a lost
+//! connection, nothing is sent until the writes in flight have settled. A write that the proxy answered with `TIMEOUT` needs no such wait:
+//! it enters the log before the next write, or never (docs/internals/consistency.md: named writes, R9).
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -25,33 +25,33 @@ use crate::net::Moment;
 use crate::protocol::resp::request::{request_of, second_argument};
 use crate::topology::{DATABASE_NUMBERS, Slot};
 
-/// A cluster that has no memory for so long is full. A memcached or a GoBeansDB may have far more than fits, so that is not waited out.
+/// The import fails if the cluster is out of memory for this long. memcached or GoBeansDB may hold far more than will ever fit.
 const FULL_AFTER: Duration = Duration::from_secs(3);
 const SENT_BYTES_MAX: usize = 16 << 20;
-/// When the window is full, one reply in so many is read before more is sent: a write to the socket for many requests.
+/// When the window is full, 1/N of the pending replies are read before more is sent, so that one socket write carries many requests.
 const READ_ONE_IN: usize = 8;
-/// A collection with a longer payload goes in pieces: one request would keep its shard busy for long, or be too large.
+/// A collection with a larger payload is sent in pieces. A single request would keep its shard busy for too long, or exceed its limit.
 const PAYLOAD_BYTES_MAX: usize = 2 << 20;
 const PIECE_BYTES: usize = 256 << 10;
-/// How the names begin under which large values are built.
+/// The prefix of the temporary keys in which large values are built.
 pub const DRAFT_PREFIX: &str = "pontoon-import:";
 pub const NO_SUCH_DATABASE: &str = "there are only the databases 0 to 15";
 
-/// See the module.
+/// A pipelined writer with retries.
 pub struct ClusterWriter<'a> {
     job: &'a ImportJob,
     connection: Option<RespConnection>,
-    /// With the moment of each.
+    /// The requests in flight, each with the time at which it was sent.
     sent: VecDeque<(Sent, Moment)>,
     sent_bytes: usize,
     window: RequestWindow,
-    /// What is to be sent again.
+    /// The requests to retry.
     again: Vec<Sent>,
-    /// Whether anything in `sent` or `again` may be repeated.
+    /// Whether `sent` or `again` contains an idempotent write, which may be retried.
     may_repeat: bool,
-    /// Whether a lost connection had writes on their way.
+    /// Whether a connection was lost with writes in flight.
     must_settle: bool,
-    /// Since when items are refused for want of memory.
+    /// When the cluster began to reject items with `OOM`.
     full_since: Option<Moment>,
     failed: Vec<FailedCommand>,
 }
@@ -59,10 +59,10 @@ pub struct ClusterWriter<'a> {
 /// A command that did not succeed.
 #[derive(Debug)]
 pub struct FailedCommand {
-    /// What the caller has called it.
+    /// The number that the caller gave it.
     pub number: usize,
     pub error: String,
-    /// Whether it would fail again. If not, it may even have been executed.
+    /// Whether the failure is permanent. If not, the command may even have been executed.
     pub is_refused: bool,
 }
 
@@ -76,7 +76,7 @@ struct Sent {
 enum Purpose {
     Select,
     Key,
-    /// A key with flags.
+    /// A key with memcached flags.
     Item,
     Deletion,
     Command(usize),
@@ -102,7 +102,7 @@ impl<'a> ClusterWriter<'a> {
         }
     }
 
-    /// Writes a key, if the flags choose it.
+    /// Writes a key, if the import's filters select it.
     pub fn key(&mut self, key: &SourceKey) -> Result<()> {
         if !self.job.wants(key.database, &key.name) || !self.opens(key.database, Some(&key.name))? {
             return Ok(());
@@ -140,7 +140,7 @@ impl<'a> ClusterWriter<'a> {
         }
     }
 
-    /// Sends a request once. `number` names it if it [fails](Self::take_failed).
+    /// Sends a request without retrying. `number` identifies it if it [fails](Self::take_failed).
     pub fn command(&mut self, number: usize, database: u32, request: Vec<u8>) -> Result<()> {
         if !self.opens(database, second_argument(&request))? {
             return Ok(());
@@ -151,14 +151,14 @@ impl<'a> ClusterWriter<'a> {
         self.send(Purpose::Command(number), database, request)
     }
 
-    /// Loads a library, if the flags choose libraries.
+    /// Loads a function library, if the import includes libraries.
     pub fn library(&mut self, code: &[u8]) -> Result<()> {
         let replace = (!self.job.args.merge).then_some(&b"REPLACE"[..]);
         let words: Vec<&[u8]> = [&b"FUNCTION"[..], b"LOAD"].into_iter().chain(replace).chain([code]).collect();
         self.function(&words)
     }
 
-    /// Executes a `FUNCTION` command that may be repeated, if the flags choose libraries.
+    /// Executes an idempotent `FUNCTION` command, if the import includes libraries.
     pub fn function(&mut self, words: &[&[u8]]) -> Result<()> {
         if !self.job.wants_libraries() {
             return Ok(());
@@ -175,7 +175,7 @@ impl<'a> ClusterWriter<'a> {
         }
     }
 
-    /// Empties a database, or all, as far as the import has claimed them.
+    /// Empties one database or all of them, but only those that the import has claimed.
     pub fn flush(&mut self, only: Option<u32>) -> Result<()> {
         self.drain()?;
         self.job.check_holds()?;
@@ -185,7 +185,7 @@ impl<'a> ClusterWriter<'a> {
         Ok(())
     }
 
-    /// Waits until all has arrived or failed, and nothing is on its way.
+    /// Waits until every request has succeeded or failed, and none is in flight.
     pub fn drain(&mut self) -> Result<()> {
         let mut has_waited = false;
         loop {
@@ -213,7 +213,7 @@ impl<'a> ClusterWriter<'a> {
         std::mem::take(&mut self.failed)
     }
 
-    /// Claims a database. False: there is no such one, which the account now says.
+    /// Claims a database. If it does not exist, records the key as left out and returns `false`.
     fn opens(&self, database: u32, name: Option<&[u8]>) -> Result<bool> {
         let exists = database < u32::from(DATABASE_NUMBERS);
         if exists {
@@ -236,7 +236,7 @@ impl<'a> ClusterWriter<'a> {
         self.send(Purpose::Key, key.database, request_of(&words[..if self.job.args.merge { 5 } else { 6 }]))
     }
 
-    /// Builds a large collection under another name in its slot, and renames it: nobody sees half of it.
+    /// Builds a large collection under a temporary name in the same slot and then renames it, so that no client sees it half built.
     fn build(&mut self, key: &SourceKey, contents: &ValueContents) -> Result<()> {
         self.drain()?;
         let (others, draft) = (self.take_failed(), draft_name(&key.name));
@@ -265,7 +265,7 @@ impl<'a> ClusterWriter<'a> {
         }
     }
 
-    /// Gives a whole draft the expiry and the name of its key.
+    /// Sets the expiry of a complete temporary key, and renames it.
     fn adopt(&mut self, key: &SourceKey, draft: &[u8]) -> Result<()> {
         if let Some(at) = key.expire_at_ms {
             self.send(
@@ -275,7 +275,7 @@ impl<'a> ClusterWriter<'a> {
             )?;
             self.drain()?;
         }
-        // Without a hold it may have expired just now.
+        // Without an expiry hold, the key may have just expired.
         if self.failed.is_empty() && self.job.ask(key.database, &[b"EXISTS", draft])?.into_integer()? == 1 {
             let rename: &[u8] = if self.job.args.merge { b"RENAMENX" } else { b"RENAME" };
             self.send(Purpose::Piece, key.database, request_of(&[rename, draft, &key.name]))?;
@@ -292,7 +292,7 @@ impl<'a> ClusterWriter<'a> {
         self.push(Sent { purpose, database, request })?;
         if wait > Duration::ZERO {
             self.receive(self.sent.len())?;
-            // Who is told to stop goes on to a place where he can.
+            // Ignore a stop request here: the caller stops at its next safe point.
             let _ = self.job.pause(wait);
         }
         Ok(())
@@ -316,7 +316,7 @@ impl<'a> ClusterWriter<'a> {
         Ok(())
     }
 
-    /// Takes up to so many replies.
+    /// Reads up to `count` replies.
     fn receive(&mut self, count: usize) -> Result<()> {
         for _ in 0..count {
             let (Some(connection), Some((sent, sent_at))) = (&mut self.connection, self.sent.pop_front()) else {
@@ -326,7 +326,7 @@ impl<'a> ClusterWriter<'a> {
             let reply = connection.reply();
             self.window.answered(self.job.clock.now().since(sent_at));
             match reply {
-                // What follows it would go to the wrong database, so the proxy has closed the connection.
+                // The proxy has closed the connection, because later requests would go to the wrong database.
                 Ok(RespValue::Error(error)) if sent.purpose == Purpose::Select && is_passing(&error) => {
                     self.lose(sent, &error)
                 }
@@ -349,7 +349,7 @@ impl<'a> ClusterWriter<'a> {
         Ok(())
     }
 
-    /// Gives the connection up, with this request and all behind it.
+    /// Drops the connection, and treats the outcome of this request and all later ones as unknown.
     fn lose(&mut self, first: Sent, error: &str) {
         (self.connection, self.must_settle, self.sent_bytes) = (None, true, 0);
         let others = std::mem::take(&mut self.sent).into_iter().map(|(sent, _)| sent);
@@ -399,7 +399,7 @@ impl<'a> ClusterWriter<'a> {
     }
 }
 
-/// A name in the slot of a key. It is the same in each run, so that what a crash has left is removed.
+/// A temporary name in the same slot as the key. It is deterministic, so that a rerun removes what a crash left behind.
 fn draft_name(name: &[u8]) -> Vec<u8> {
     let (slot, hash) = (Slot::of_key(name), xxhash_rust::xxh3::xxh3_64(name));
     let mut names = (0_u64..).map(|number| format!("{DRAFT_PREFIX}{hash:x}:{number}").into_bytes());

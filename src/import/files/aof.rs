@@ -1,7 +1,7 @@
-//! The commands of an AOF, each with its database. Those of a transaction come only once its `EXEC` is read.
+//! Reads the commands of an AOF, each with its database. A transaction's commands are delivered only once its `EXEC` has been read.
 //!
-//! A server that dies leaves a *torn* end: half a command, a `MULTI` without its `EXEC`, or zeros where the file system had no time to write.
-//! That is left out. Whatever else is no command is damage.
+//! A crashed server leaves a *torn* end: a partial command, a `MULTI` without its `EXEC`, or zeros that the file system never overwrote. A
+//! torn end is left out. Anything else that is not a command is corruption.
 
 use std::io::{self, BufRead, Read};
 
@@ -10,15 +10,15 @@ use anyhow::{Result, anyhow, bail};
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::{Args, Span, parse_first};
 
-/// No server takes a longer one.
+/// No server accepts a longer command.
 const COMMAND_BYTES_MAX: u64 = 1 << 30;
 const LINE_BYTES_MAX: u64 = 1024;
 const SHOWN_BYTES: usize = 24;
 
-/// What is left out at the end.
+/// The incomplete data at the end of a file.
 #[derive(Debug, PartialEq, Eq)]
 pub struct TornEnd {
-    /// Its first byte.
+    /// The offset of its first byte.
     pub at: u64,
     pub bytes: u64,
     pub is_transaction: bool,
@@ -27,22 +27,22 @@ pub struct TornEnd {
 /// Why reading ends.
 enum Halt {
     End,
-    /// What was expected, and where in `read` something else begins.
+    /// What was expected, and the offset in `read` of what was found instead.
     Wrong(&'static str, usize),
     Io(io::Error),
 }
 
 struct Commands<R> {
     input: R,
-    /// The place in the file of the first byte of `read`.
+    /// The file offset of the first byte of `read`.
     at: u64,
-    /// The commands of an open transaction, and what is read of the next.
+    /// The commands of an open transaction, followed by the partly read next command.
     read: Vec<u8>,
-    /// In `read`, the commands that are whole.
+    /// The offsets in `read` of the complete commands.
     starts: Vec<usize>,
 }
 
-/// Hands over all commands from byte `at` of a file on, but `SELECT`, `MULTI` and `EXEC`.
+/// Calls `each` for every command from file offset `at` on, except `SELECT`, `MULTI` and `EXEC`.
 pub fn read_commands(
     input: impl BufRead,
     at: u64,
@@ -93,7 +93,7 @@ fn parse<'a>(read: &'a [u8], start: usize, at: u64, spans: &'a mut Vec<Span>) ->
 }
 
 impl<R: BufRead> Commands<R> {
-    /// Reads a command, or a line like `#TS:1700000000`. Returns where it begins.
+    /// Reads a command, or an annotation like `#TS:1700000000`. Returns its offset in `read`.
     fn next(&mut self) -> Result<usize, Halt> {
         let start = self.read.len();
         if self.input.fill_buf().map_err(Halt::Io)?.first() == Some(&b'#') {
@@ -133,7 +133,7 @@ impl<R: BufRead> Commands<R> {
         Ok(())
     }
 
-    /// A line with a count or a length.
+    /// Reads a line with a count or a length.
     fn number(&mut self, kind: u8, what: &'static str) -> Result<u64, Halt> {
         self.expect(&[kind], what)?;
         let mut number = 0;

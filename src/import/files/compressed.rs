@@ -1,4 +1,4 @@
-//! Compressed files, known by their first bytes. One that is cut short or damaged is an error, never an early end.
+//! Decompresses files, detecting the format by its magic bytes. A truncated or corrupt file is an error, never an early end of file.
 
 use std::io::{self, BufRead, BufReader, Cursor, ErrorKind, Read};
 
@@ -6,12 +6,12 @@ use anyhow::{Result, bail};
 use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
 
 const BUFFER_BYTES: usize = 256 << 10;
-/// Enough to know an archive of tar.
+/// Enough bytes to recognize a tar archive.
 const HEAD_BYTES: u64 = 262;
 const TAR_MAGIC_AT: usize = 257;
 /// What `zstd --long=31` needs.
 const WINDOW_BYTES_MAX: u64 = 1 << 31;
-/// What is known, and not read.
+/// Formats that are recognized but not supported.
 const OTHERS: [(&[u8], &str); 8] = [
     (b"PK\x03\x04", "an archive of zip"),
     (b"7z\xbc\xaf", "an archive of 7-Zip"),
@@ -25,13 +25,13 @@ const OTHERS: [(&[u8], &str); 8] = [
 
 type Buffered<'a> = BufReader<Box<dyn Read + 'a>>;
 
-/// What a file has, whether it is compressed or not.
+/// A file's content, decompressed if necessary.
 pub struct FileContent<'a> {
     /// The program that compressed it.
     pub packer: Option<&'static str>,
     /// The first bytes of the content.
     pub head: Vec<u8>,
-    /// All of it, those too.
+    /// The whole content, including `head`.
     pub content: Buffered<'a>,
 }
 
@@ -39,7 +39,7 @@ pub fn unpack<'a>(stored: impl Read + 'a) -> Result<FileContent<'a>> {
     let (head, stored) = peek(Box::new(stored))?;
     let (packer, content): (_, Box<dyn Read>) = match head[..] {
         [0x1f, 0x8b, ..] => ("gzip", Box::new(flate2::bufread::MultiGzDecoder::new(stored))),
-        // pzstd begins with a frame that is to be skipped.
+        // pzstd starts with a skippable frame.
         [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => ("zstd", Box::new(Zstd::new(stored))),
         [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => ("xz", Box::new(lzma_rust2::XzReader::new(stored, true))),
         [b'B', b'Z', b'h', b'1'..=b'9', b'1', b'A', ..] => {
@@ -60,7 +60,7 @@ fn peek<'a>(mut read: Box<dyn Read + 'a>) -> io::Result<(Vec<u8>, Buffered<'a>)>
 
 fn checked(unpacked: FileContent<'_>) -> Result<FileContent<'_>> {
     let head = &unpacked.head;
-    // The name in the head of an archive is filled with zeros.
+    // The preceding field of a tar header is padded with zeros.
     if head.get(TAR_MAGIC_AT - 1..) == Some(b"\0ustar") {
         bail!("it is an archive of tar: unpack it first");
     }
@@ -70,7 +70,7 @@ fn checked(unpacked: FileContent<'_>) -> Result<FileContent<'_>> {
     Ok(unpacked)
 }
 
-/// Says whose errors these are.
+/// A reader that adds the compression format to error messages.
 struct Explained<R> {
     packer: &'static str,
     content: R,
@@ -85,7 +85,7 @@ impl<R: Read> Read for Explained<R> {
     }
 }
 
-/// Bytes whose end is an error. The decoder of lz4 takes an end between two blocks for that of its frame.
+/// A reader that turns end of file into an error. The lz4 decoder would mistake an end between two blocks for the end of the frame.
 struct Endless<R>(R);
 
 impl<R: Read> Read for Endless<R> {
@@ -97,7 +97,7 @@ impl<R: Read> Read for Endless<R> {
     }
 }
 
-/// One frame after the other.
+/// Decodes concatenated lz4 frames.
 struct Lz4<R: Read> {
     frames: lz4_flex::frame::FrameDecoder<Endless<R>>,
     has_ended: bool,
@@ -121,7 +121,7 @@ impl<R: BufRead> Read for Lz4<R> {
     }
 }
 
-/// One frame after the other, each held against its checksum.
+/// Decodes concatenated zstd frames, and verifies their checksums.
 struct Zstd<R> {
     stored: R,
     frame: FrameDecoder,

@@ -1,4 +1,4 @@
-//! The manifest of an `appendonlydir`: which of its files count, and in which order.
+//! The manifest of an `appendonlydir`, which lists the current AOF files in order.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -10,13 +10,13 @@ use super::text::each_line;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::split_words;
 
-/// The manifest in a directory.
+/// Finds the manifest in a directory.
 pub fn find(directory: &Path) -> Result<PathBuf> {
     let place = directory.display();
     let entries = std::fs::read_dir(directory).with_context(|| format!("{place} cannot be read"))?;
     let mut names: Vec<String> = entries.flatten().map(|it| it.file_name().to_string_lossy().into_owned()).collect();
     names.sort();
-    // A server writes a new one under another name first, and macOS adds hidden twins to what it copies.
+    // A server writes a new manifest under a temporary name first, and macOS adds hidden `._` files to what it copies.
     let is_manifest =
         |name: &&String| name.ends_with(".manifest") && !name.starts_with("temp-") && !name.starts_with("._");
     match names.iter().filter(is_manifest).collect::<Vec<_>>()[..] {
@@ -32,7 +32,7 @@ pub fn find(directory: &Path) -> Result<PathBuf> {
     }
 }
 
-/// The names of the base and of the files that follow it.
+/// Returns the names of the base file and of the incremental files that follow it.
 pub fn parse(text: impl std::io::BufRead) -> Result<Vec<OsString>> {
     let (mut base, mut rest, mut last_sequence) = (None, Vec::new(), 0);
     each_line(text, |line| {

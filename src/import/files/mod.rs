@@ -1,7 +1,7 @@
-//! Files of a Redis as a source: an RDB, an AOF with or without an RDB before its commands, or a directory of them with a manifest.
+//! Redis files as a source: an RDB, an AOF with or without an RDB preamble, or a directory of them with a manifest.
 //!
-//! They are read twice. The first time only checks them, so a damaged file changes nothing. The second time hands over keys, never commands:
-//! those are [executed here](AofReplay), on the keys that they name. All other keys of an RDB pass through without being held.
+//! The files are read twice. The first pass only validates them, so a corrupt file changes nothing. The second delivers keys, never
+//! commands: those are [executed locally](AofReplay) on the keys that they name. All other keys of an RDB are streamed, not held in memory.
 
 mod aof;
 mod compressed;
@@ -26,31 +26,31 @@ use aof::{TornEnd, read_commands};
 use compressed::FileContent;
 use stored::{StoredFile, StoredTally};
 
-/// What `redis-cli --rdb -` leaves behind an RDB: the mark by which a master ends it.
+/// The length of the EOF marker that a master sends after an RDB, and that `redis-cli --rdb -` leaves in its output.
 const END_MARK_BYTES: usize = 40;
-/// Progress is told once in so many things.
+/// Progress is reported once per this many items.
 const PROGRESS_EVERY: u64 = 256;
 
-/// Files that were found to be sound.
+/// Files that have been validated.
 pub struct RedisFiles<'a> {
     job: &'a ImportJob,
     files: Vec<StoredFile>,
     hash: u128,
-    /// Hashes of the names that commands have; none: they may use any key.
+    /// Hashes of the key names that commands use, or `None` if they may use any key.
     named: Option<HashSet<u64>>,
     has_commands: bool,
 }
 
-/// One thing in a file.
+/// One item in a file.
 enum Found<'a> {
     Item(RdbItem),
     Command(u32, Args<'a>),
-    /// With a sentence about it.
+    /// A torn end, with its description.
     TornEnd(String),
 }
 
 impl<'a> RedisFiles<'a> {
-    /// Opens the files, and reads them to their ends.
+    /// Opens the files, and validates them by reading them to the end.
     pub fn check(job: &'a ImportJob, path: &Path) -> Result<Self> {
         let files = open(job, path)?;
         let (mut named, mut has_commands) = (Some(HashSet::new()), false);
@@ -75,7 +75,7 @@ impl<'a> RedisFiles<'a> {
         Ok(Self { job, files, hash: tally.hash(), named, has_commands })
     }
 
-    /// Whether a key has to wait for the commands.
+    /// Whether a command may use this key, so that it must be held until the commands have run.
     fn is_named(&self, name: &[u8]) -> bool {
         self.named.as_ref().is_none_or(|named| !named.is_empty() && named.contains(&xxh3_64(name)))
     }
@@ -90,7 +90,7 @@ impl KeySource for RedisFiles<'_> {
             to.key(SourceKey { database, name, expire_at_ms, payload, flags: None })
         };
         let bytes: u64 = self.files.iter().map(|file| file.bytes).sum();
-        // A key that waits is taken to be as much work as a hundred bytes that are read.
+        // For progress, a held key counts as much work as reading 100 bytes.
         let work = |keys: u64| keys * 100;
         walk(self.job, &self.files, &tally, &mut |found| {
             count += 1;
@@ -137,7 +137,7 @@ impl KeySource for RedisFiles<'_> {
     }
 }
 
-/// The files that a path means, in their order.
+/// Opens the files that a path refers to, in order.
 fn open(job: &ImportJob, path: &Path) -> Result<Vec<StoredFile>> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     if !path.is_dir() && !name.ends_with(".manifest") {
@@ -154,7 +154,7 @@ fn open(job: &ImportJob, path: &Path) -> Result<Vec<StoredFile>> {
     names.iter().map(|name| StoredFile::open(job, &path.with_file_name(name))).collect()
 }
 
-/// Hands over all that the files have.
+/// Calls `each` for every item in the files.
 fn walk(
     job: &ImportJob,
     files: &[StoredFile],
@@ -164,7 +164,7 @@ fn walk(
     for (at, file) in files.iter().enumerate() {
         let unpacked = file.read(tally)?;
         let name = unpacked.packer.map_or(file.name.clone(), |packer| format!("{}, unpacked from {packer}", file.name));
-        // The errors of who takes the things are not the file's.
+        // Do not attribute the callback's errors to the file.
         let mut is_theirs = false;
         let torn = walk_one(unpacked, at == 0, &mut |found| {
             job.check().and_then(|()| each(found)).inspect_err(|_| is_theirs = true)
@@ -198,7 +198,7 @@ fn walk_one(
     match next.first() {
         _ if is_mark && content.fill_buf().map_err(failed)?.is_empty() => Ok(None),
         Some(b'*' | b'#') | None => commands(&next, content, at, each),
-        // Zeros are a torn end, but a file of nothing else is no use.
+        // Zeros are a torn end, but a first file that starts with them is useless.
         Some(0) if at > 0 || !is_first => commands(&next, content, at, each),
         Some(_) if at > 0 => bail!("what follows the RDB, at byte {at}, is no command: \"{}\"", next.escape_ascii()),
         Some(_) => bail!("it is neither an RDB nor an AOF: it begins with \"{}\"", next.escape_ascii()),

@@ -1,6 +1,6 @@
-//! A file that can be read twice: first to check it, then to take it. What comes from a pipe is kept on disk for that.
+//! An input file that can be read twice: first to validate it, then to import it. Input from a pipe is spooled to disk for that.
 //!
-//! It stays what it was when it was opened: a Redis may append to it, or put another in its place.
+//! Both passes see the file as it was when opened, even if Redis appends to it or replaces it.
 
 #![allow(clippy::disallowed_methods, reason = "an operator's command on the operator's own disk")]
 
@@ -18,11 +18,11 @@ use super::super::meter::ImportPhase;
 use super::compressed::{FileContent, unpack};
 use crate::cluster_view::os_reason;
 
-/// See the module.
+/// An open file, with its length fixed at the time of opening.
 pub struct StoredFile {
-    /// For people.
+    /// The name for messages.
     pub name: String,
-    /// As it is stored.
+    /// The size on disk, before decompression.
     pub bytes: u64,
     file: File,
 }
@@ -54,7 +54,7 @@ impl StoredFile {
         if metadata.is_file() { Ok(Self { name, bytes: metadata.len(), file }) } else { Self::of_pipe(job, name, file) }
     }
 
-    /// A file with what `fill` writes. It has no name on the disk, so nothing is left of it whatever happens.
+    /// Creates a temporary file with what `fill` writes. The file is unlinked at once, so even a crash leaves nothing behind.
     pub fn spooled(job: &ImportJob, name: String, fill: impl FnOnce(&mut dyn Write) -> Result<()>) -> Result<Self> {
         let directory = if job.args.state.is_dir() { job.args.state.clone() } else { std::env::temp_dir() };
         let path = directory.join(format!("pontoon-spool-{}-{}", std::process::id(), job.clock.wall().get()));
@@ -78,7 +78,7 @@ impl StoredFile {
         })
     }
 
-    /// Its content from the beginning.
+    /// Reads the content from the beginning.
     pub fn read<'a>(&'a self, tally: &'a StoredTally) -> Result<FileContent<'a>> {
         unpack(Reading { stored: self, at: 0, tally }).with_context(|| self.name.clone())
     }

@@ -1,4 +1,4 @@
-//! Lines of a text file as editors save it.
+//! Reads the lines of a text file, tolerating a byte order mark and CR LF line endings.
 
 use std::io::{BufRead, Read};
 
@@ -7,11 +7,11 @@ use anyhow::{Context, Result, ensure};
 const LINE_BYTES_MAX: u64 = 64 << 10;
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
-/// The lines that are not blank, without the space around them.
+/// The non-blank lines, trimmed.
 pub struct TextLines<R> {
     text: R,
     line: Vec<u8>,
-    /// Of the last line, from 1.
+    /// The 1-based number of the last line read.
     number: u64,
 }
 
@@ -46,7 +46,7 @@ impl<R: BufRead> TextLines<R> {
     }
 }
 
-/// Calls `each` with every line. Its errors get the line's number.
+/// Calls `each` for every line, and adds the line number to its errors.
 pub fn each_line(text: impl BufRead, mut each: impl FnMut(&[u8]) -> Result<()>) -> Result<()> {
     let mut lines = TextLines::new(text);
     while let Some(line) = lines.next_line()? {

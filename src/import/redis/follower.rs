@@ -1,10 +1,10 @@
-//! Brings what is in a master's spool into the cluster: the snapshot, then the stream, batch by batch.
+//! Applies a master's spool to the cluster: first the snapshot, then the replication stream in batches.
 //!
-//! No command is ever sent twice. Where it is not known whether one has arrived, or it cannot be executed here, its keys are *taken anew*
-//! from the master, together with the offset that they are of ([`KeyLedger`] has the rules).
+//! No command is ever sent twice. If a command's outcome is unknown, or it cannot be executed here, its keys are *refetched* ("retaken")
+//! from the master, together with the replication offset that they reflect ([`KeyLedger`] has the rules).
 //!
-//! Invariants of the checkpoint: all up to `offset` has arrived, and nothing that lies behind `until` was sent, be it a command or a key that
-//! was taken anew. So after a crash the keys that the stream names between the two are taken anew, and all others are right.
+//! Checkpoint invariants: everything up to `offset` has been applied, and nothing past `until` has been sent, whether a command or a
+//! refetched key. So after a crash, the keys that the stream names between the two are refetched, and all others are correct.
 
 #![allow(clippy::disallowed_methods, reason = "an operator's command on the operator's own disk")]
 
@@ -32,21 +32,21 @@ use crate::protocol::resp::request::{Args, parse_array, request_of};
 const CHECKPOINT_FILE: &str = "applied.json";
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 const BATCH_BYTES: usize = 256 << 10;
-/// So far `until` is set ahead of what is sent: a synced write for so much of the stream.
+/// How far `until` is advanced beyond what is sent, so that one synced write covers this much of the stream.
 const RESERVED_BYTES: u64 = 1 << 20;
-/// Keys that are taken anew at one go. The master's clients wait meanwhile.
+/// The maximum number of keys refetched at once. The master's clients wait meanwhile.
 const RETAKEN_KEYS_MAX: usize = 128;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Checkpoint {
     generation: u64,
-    /// While the snapshot is copied: so many of its items have arrived.
+    /// While the snapshot is being copied: the number of its items that have been written.
     items: Option<u64>,
     offset: u64,
     until: u64,
-    /// What the stream has selected at `offset`.
+    /// The database that the stream has selected at `offset`.
     database: u32,
-    /// Whether nothing is on its way.
+    /// Whether no write is in flight.
     is_final: bool,
 }
 
@@ -54,22 +54,22 @@ struct Follower<'a> {
     job: &'a ImportJob,
     spool: &'a MasterSpool<'a>,
     writer: ClusterWriter<'a>,
-    /// To the master, for keys that are taken anew.
+    /// The connection to the master, for refetching keys.
     connection: Option<RespConnection>,
-    /// As of the end of the last batch.
+    /// The position at the end of the last batch.
     at: Checkpoint,
     saved: (Checkpoint, Moment),
     ledger: KeyLedger,
 }
 
-/// Keys as a master had them at an offset of a history.
+/// Keys as a master had them at one offset of a replication history.
 struct Retaken {
     history: String,
     offset: u64,
     keys: Vec<Option<SourceKey>>,
 }
 
-/// Follows until it is told to stop.
+/// Applies the spool until the import is stopped.
 pub fn run<'a>(spool: &'a MasterSpool<'a>) -> Result<()> {
     let job = spool.job;
     let before: Option<Checkpoint> = job.state().load(&spool.name(CHECKPOINT_FILE))?;
@@ -123,7 +123,7 @@ impl Follower<'_> {
         }
     }
 
-    /// Between two items or batches: stops if it is to, and keeps how far it is when that is due.
+    /// Runs between items or batches: saves a checkpoint if one is due, and stops if asked to.
     fn rest(&mut self) -> Result<()> {
         let is_stopping = self.job.check().is_err();
         if !is_stopping && self.job.clock.now().since(self.saved.1) < CHECKPOINT_INTERVAL {
@@ -137,7 +137,7 @@ impl Follower<'_> {
         }
         self.save()?;
         ensure!(!is_stopping, StopAsked);
-        // Told to stop meanwhile, it does so at its next rest, with a final checkpoint.
+        // Ignore a stop request that arrived meanwhile: the next call handles it, with a final checkpoint.
         self.job.check_holds().or_else(|error| if error.is::<StopAsked>() { Ok(()) } else { Err(error) })?;
         if self.at.items.is_none() { self.spool.forget(self.at.generation, self.at.offset) } else { Ok(()) }
     }
@@ -150,7 +150,7 @@ impl Follower<'_> {
         Ok(())
     }
 
-    /// Lets what is up to an offset be sent.
+    /// Durably advances `until`, so that everything up to `offset` may be sent.
     fn reserve(&mut self, offset: u64) -> Result<()> {
         if offset <= self.at.until {
             return Ok(());
@@ -159,7 +159,7 @@ impl Follower<'_> {
         self.save()
     }
 
-    /// What is in the spool cannot be read. The next run asks for a snapshot.
+    /// Fails because the spool is unreadable, and discards it so that the next run requests a snapshot.
     fn damaged<T>(&self, what: &str) -> Result<T> {
         self.spool.void()?;
         bail!("{what} of {} cannot be read. Said again, the import begins anew", self.spool.master.endpoint().address)
@@ -183,7 +183,7 @@ impl Follower<'_> {
                     self.job.leave_out(database, Some(&name), &reason.to_string())?
                 }
                 RdbItem::Library(code) => self.writer.library(&code)?,
-                // A replica passes its master's stream on, which does not select again for us.
+                // A replica forwards its master's stream, which does not repeat the `SELECT` for a new consumer.
                 RdbItem::Aux { name, value } if name == b"repl-stream-db" => {
                     self.at.database = String::from_utf8_lossy(&value).parse().unwrap_or(0);
                 }
@@ -199,11 +199,11 @@ impl Follower<'_> {
         self.save()
     }
 
-    /// Applies whole commands that follow the checkpoint's offset.
+    /// Applies complete commands that follow the checkpoint's offset.
     fn apply(&mut self, commands: &[&[u8]], is_late: bool) -> Result<()> {
         let (mut offset, mut database) = (self.at.offset, self.at.database);
         self.reserve(offset + commands.iter().map(|command| command.len() as u64).sum::<u64>())?;
-        // The keys that each command that was sent writes.
+        // For each command sent, the keys that it writes.
         let (mut sent, mut spans): (Vec<Vec<NamedKey>>, _) = (Vec::new(), Vec::new());
         for request in commands {
             offset += request.len() as u64;
@@ -254,7 +254,7 @@ impl Follower<'_> {
         Ok(())
     }
 
-    /// What was sent behind a command that failed may have built on it.
+    /// Waits for the sent commands. If one failed, marks its keys for refetching, and those of all later commands, which may depend on it.
     fn await_commands(&mut self, sent: &mut Vec<Vec<NamedKey>>) -> Result<()> {
         self.writer.drain()?;
         if let Some(first) = self.writer.take_failed().first() {
@@ -265,7 +265,7 @@ impl Follower<'_> {
         Ok(())
     }
 
-    /// A command of a module or of a later release: the master knows its keys.
+    /// Handles a command of a module or a newer release, by asking the master for its keys.
     fn take_unknown(&mut self, command: &StreamCommand<'_>) -> Result<()> {
         let words: Vec<&[u8]> = [&b"COMMAND"[..], b"GETKEYS"].into_iter().chain(command.args.from(0)).collect();
         match self.ask_master(|connection| connection.ask(&words)?.into_list()) {
@@ -307,10 +307,10 @@ impl Follower<'_> {
         self.writer.drain()
     }
 
-    /// Takes all keys anew that are spoiled.
+    /// Refetches all spoiled keys.
     fn retake(&mut self) -> Result<()> {
         let mut spoiled = self.ledger.take_spoiled();
-        // A transaction of a Redis Cluster has one slot.
+        // A Redis Cluster transaction is limited to one slot.
         let is_cluster = !self.spool.master.slots.is_empty();
         let group = |key: &NamedKey| (key.0, if is_cluster { cluster_slot(&key.1) } else { 0 });
         spoiled.sort_by_cached_key(group);
@@ -331,7 +331,8 @@ impl Follower<'_> {
         self.writer.drain()
     }
 
-    /// Groups of keys, each at one offset. The spool has the stream up to there, so no failover can take that history back unnoticed.
+    /// Fetches each group of keys atomically, at one offset. Waits until the spool reaches that offset, so that a failover cannot roll that
+    /// history back unnoticed.
     fn fetch(&mut self, groups: &[&[NamedKey]]) -> Result<Vec<Retaken>> {
         let (master, reader) = (self.spool.master, self.spool.master.reader(self.job));
         loop {
@@ -365,7 +366,7 @@ impl Follower<'_> {
         }
     }
 
-    /// Asks the master until it answers or refuses, wherever it is by then.
+    /// Retries a request to the master until it succeeds or fails permanently, following a failover if there is one.
     fn ask_master<T>(&mut self, mut attempt: impl FnMut(&mut RespConnection) -> Result<T>) -> Result<T> {
         loop {
             let endpoint = self.spool.master.endpoint();

@@ -1,8 +1,8 @@
-//! Decides what becomes of each command in a master's stream. Pure.
+//! Decides how to handle each command in a master's replication stream. No I/O.
 //!
-//! A key in the cluster is *in step* (it has all commands so far, and no later one), *ahead* (it was taken anew, and has all up to a later
-//! offset), or *spoiled* (it is to be taken anew). A command is executed if all its keys are in step and in one slot. It is skipped if all
-//! that it writes are ahead of it. Else those are spoiled.
+//! A key in the cluster is *in step* (it reflects exactly the commands so far), *ahead* (it was refetched, and reflects a later offset), or
+//! *spoiled* (it must be refetched). A command is executed if all its keys are in step and in one slot. It is skipped if all the keys that
+//! it writes are ahead of it. Otherwise those keys become spoiled.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -11,49 +11,49 @@ use crate::protocol::command::{CommandId, CommandSpec, KeyFlag, Route, resolve};
 use crate::protocol::resp::request::Args;
 use crate::topology::Slot;
 
-/// Longer requests keep a shard busy, or are too large for it.
+/// A longer request would keep a shard busy, or exceed its limit.
 const REQUEST_BYTES_MAX: usize = 8 << 20;
-/// They read keys that they do not name, or compute distances whose last bit is the machine's.
+/// Commands that read undeclared keys, or compute distances whose last bit depends on the platform.
 const NOT_REPEATABLE: [&str; 4] = ["sort", "georadius", "georadiusbymember", "geosearchstore"];
 
-/// A database, and a name in it.
+/// A database number and a key name.
 pub type NamedKey = (u32, Vec<u8>);
 
 /// One command of the stream.
 pub struct StreamCommand<'a> {
     pub args: Args<'a>,
     pub database: u32,
-    /// Of its end.
+    /// The replication offset of its end.
     pub offset: u64,
-    /// Whether it was executed at the master so long ago that it matters to a duration.
+    /// Whether the master executed it so long ago that a relative expiry would be noticeably off.
     pub is_late: bool,
 }
 
-/// What is to be done about a command.
+/// How to handle a command.
 #[derive(Debug, PartialEq, Eq)]
 pub enum StreamStep<'a> {
     Nothing,
     Select(u32),
     /// Send it. It writes these keys.
     Send(Vec<NamedKey>),
-    /// Send these in its place, each for one key.
+    /// Send these single-key commands instead.
     SendParts(Vec<(NamedKey, Vec<&'a [u8]>)>),
     /// Remove the master's keys of one database, or of all.
     Flush(Option<u32>),
-    /// It changes the libraries.
+    /// It changes the function libraries.
     Function,
     /// It is a script, whose declared keys are spoiled now.
     Script,
     /// Ask the master for its keys.
     Unknown,
-    /// Only a new snapshot tells what it has done.
+    /// Its effect can only be obtained from a new snapshot.
     Snapshot,
 }
 
-/// See the module.
+/// Tracks which keys are ahead or spoiled.
 #[derive(Default)]
 pub struct KeyLedger {
-    /// Of commands up to here it is not known whether they have arrived.
+    /// Commands up to this offset may or may not have been applied.
     unsure_until: u64,
     ahead: HashMap<NamedKey, u64>,
     spoiled: BTreeSet<NamedKey>,
@@ -64,7 +64,7 @@ impl KeyLedger {
         Self { unsure_until: offset, ..Self::default() }
     }
 
-    /// `wants` is asked of each key whether it is imported.
+    /// Decides how to handle a command. `wants` returns whether a key is part of the import.
     pub fn step<'a>(
         &mut self,
         command: &StreamCommand<'a>,
@@ -101,7 +101,7 @@ impl KeyLedger {
         let (mut written, read) = keys_of(spec, args, database);
         let mut all = written.iter().chain(&read);
         let first = all.next();
-        // Only database 0 is spread, unless the cluster's file says otherwise: then the cluster takes locks.
+        // Assume that only database 0 is spread. If the cluster's file spreads others, the cluster uses a cross-shard transaction.
         let is_near = |one: &NamedKey, other: &NamedKey| {
             one.0 == other.0 && (one.0 != 0 || Slot::of_key(&one.1) == Slot::of_key(&other.1))
         };
@@ -118,7 +118,7 @@ impl KeyLedger {
         }
     }
 
-    /// Whether a command is sent. If not, what it writes is ahead of it or spoiled.
+    /// Whether to send a command. If not, the keys that it writes are ahead of it or become spoiled.
     fn judge(&mut self, written: &[NamedKey], read: &[NamedKey], offset: u64, may_send: bool) -> bool {
         if written.iter().all(|key| self.is_ahead(key, offset)) {
             return false;
@@ -144,7 +144,7 @@ impl KeyLedger {
         self.judge(&[key], &[], offset, false);
     }
 
-    /// A flush that ends at this offset was executed, and has removed keys that were newer than it.
+    /// Records a flush that ends at this offset. Keys that were ahead of it were removed too, and must be refetched.
     pub fn flushed(&mut self, offset: u64) {
         self.spoiled.extend(self.ahead.drain().filter(|(_, until)| *until >= offset).map(|(key, _)| key));
     }
@@ -158,7 +158,7 @@ impl KeyLedger {
         self.ahead.insert(key, offset);
     }
 
-    /// The stream is applied up to this offset. Returns from where on all keys are in step.
+    /// Records that the stream is applied up to this offset. Returns the offset from which all keys are in step.
     pub fn forget_before(&mut self, offset: u64) -> u64 {
         self.ahead.retain(|_, until| *until > offset);
         self.ahead.values().copied().fold(offset.max(self.unsure_until), u64::max)
@@ -184,7 +184,7 @@ fn keys_of(spec: &CommandSpec, args: Args<'_>, database: u32) -> (Vec<NamedKey>,
     (written, read)
 }
 
-/// Whether it counts an expiry from the moment of its execution. Redis 7 turns such commands into others, with dates.
+/// Whether a command sets an expiry relative to its execution time. Redis 7 rewrites such commands to use absolute times.
 fn has_duration(spec: &CommandSpec, args: Args<'_>) -> bool {
     let has_option = |from: usize, word: &str| (from..args.len()).any(|at| args.is(at, word));
     match spec.name {

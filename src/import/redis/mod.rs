@@ -1,7 +1,7 @@
-//! A running Redis or Valkey as the source: the importer is a replica of each master.
+//! A running Redis or Valkey as the source: the importer acts as a replica of each master.
 //!
-//! For each there are two threads with a `spool` between them: the `receiver` fills it, and the `follower` empties it into the cluster, by the
-//! rules of the `ledger`. The `switch` ends it. Where a server takes no replica, there is `scan`.
+//! Each master has two threads with a `spool` between them: the `receiver` fills it, and the `follower` applies it to the cluster by the
+//! rules of the `ledger`. `switch` performs the cutover. `scan` is the fallback for a server that does not accept replicas.
 
 mod follower;
 mod ledger;
@@ -20,26 +20,26 @@ use server::{RedisMaster, ServerInfo};
 use spool::MasterSpool;
 pub use switch::way_back;
 
-/// Whether these servers go on with the history that the import has followed, as a promoted replica does.
+/// Whether these servers continue the replication history that the import has followed, as a promoted replica does.
 pub fn has_history(job: &ImportJob, masters: &[RedisMaster]) -> Result<bool> {
     let (Some(master), Some(head)) = (masters.first(), MasterSpool::stored_head(job, 0)?) else { return Ok(false) };
     let info = ServerInfo::ask(&mut master.endpoint().connect()?, "replication")?;
     Ok([info.history(), info.text("master_replid2")].contains(&head.history.as_str()))
 }
 
-/// Whether all masters refuse writes, as a switch has left them.
+/// Whether all masters are still fenced by a cutover.
 pub fn are_fenced(masters: &[RedisMaster]) -> Result<bool> {
     masters.iter().try_fold(true, |all, master| Ok(all && switch::is_fenced(&master.endpoint())?))
 }
 
-/// Follows all masters: until it is told to stop, or with `--switch` until that is done.
+/// Replicates all masters until the import is stopped or, with `--switch`, until the cutover is complete.
 pub fn follow(job: &ImportJob, masters: &[RedisMaster]) -> Result<ImportComparison> {
     let spools = masters.iter().enumerate().map(|(part, master)| MasterSpool::open(job, master, part));
     let spools = spools.collect::<Result<Vec<_>>>()?;
     if !job.args.switch && job.state().path.join(switch::SWITCH_FILE).exists() {
         tracing::warn!("a switch was begun, so the source may refuse writes: --switch finishes it");
     }
-    // The first to end ends all.
+    // The first thread to exit stops all the others.
     let ending = |result: Result<()>| {
         job.set_halted(true);
         result.err()

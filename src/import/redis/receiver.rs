@@ -1,6 +1,6 @@
-//! Is a replica to a master: asks for its stream by `PSYNC`, from where the spool ends, and puts all that comes into the spool.
+//! Acts as a replica of one master: requests its stream with `PSYNC` from the end of the spool, and writes everything to the spool.
 //!
-//! It announces no port, so neither Sentinel nor anybody else can make it a master.
+//! It announces no listening port, so neither Sentinel nor anything else can promote it.
 
 #![allow(clippy::disallowed_methods, reason = "an operator's command on the operator's own disk")]
 
@@ -16,20 +16,20 @@ use super::super::meter::ImportPhase;
 use super::spool::{MasterSpool, Superseded};
 use crate::net::Moment;
 
-/// How often the master is told what has come. After a snapshot without a disk it sends nothing until it is.
+/// The interval between `REPLCONF ACK`s. After a diskless sync, the master sends nothing until the first one.
 const ACKNOWLEDGE_INTERVAL: Duration = Duration::from_millis(100);
-/// So long at the beginning of a stream, what comes is taken for what the master has kept meanwhile.
+/// Data that arrives within this time of connecting is assumed to come from the master's backlog.
 const BACKLOG_TIME: Duration = Duration::from_secs(2);
 const LINE_BYTES_MAX: usize = 1024;
-/// What ends a snapshot whose length is not known beforehand.
+/// The length of the EOF marker that ends a snapshot of unknown size.
 const MARK_BYTES: usize = 40;
 
-/// A server that takes no replica, in its words.
+/// The error of a server that does not accept replicas.
 #[derive(Debug, thiserror::Error)]
 #[error("the source takes no replica: {0}")]
 pub struct ReplicaRefused(String);
 
-/// Trouble with the master or the way to it, as opposed to our disk.
+/// A failure of the master or the network, as opposed to the local disk.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 struct LinkLost(String);
@@ -40,7 +40,7 @@ struct Receiver<'a> {
     heard_at: Moment,
 }
 
-/// Receives until it is told to stop. A lost connection is made again.
+/// Receives until the import is stopped, reconnecting as needed.
 pub fn run(spool: &MasterSpool<'_>) -> Result<()> {
     let job = spool.job;
     loop {
@@ -70,7 +70,7 @@ impl Receiver<'_> {
     fn receive(&mut self, address: &str) -> Result<std::convert::Infallible> {
         let (spool, job) = (self.spool, self.spool.job);
         self.connection.push(&["REPLCONF", "capa", "eof", "capa", "psync2"]);
-        // Who does not know these words sends its snapshot in the old way.
+        // Ignore an error reply: a server without these capabilities sends its snapshot the old way.
         self.connection.reply().map_err(lost)?;
         self.connection.set_patience(ACKNOWLEDGE_INTERVAL).map_err(lost)?;
         let position = spool.position();
@@ -122,7 +122,7 @@ impl Receiver<'_> {
         let mark = head.strip_prefix("$EOF:").filter(|mark| mark.len() == MARK_BYTES);
         let length: Option<u64> = head.strip_prefix('$').and_then(|length| length.parse().ok());
         ensure!(mark.is_some() || length.is_some(), LinkLost(format!("it says {head:?} in the place of a snapshot")));
-        // Nothing follows the mark before we have acknowledged it, so it is the end of what has come.
+        // The master sends nothing after the marker until it is acknowledged, so only the last bytes received need checking.
         let (mut done, mut tail) = (0, Vec::new());
         while mark.map_or(Some(done) != length, |mark| tail != mark.as_bytes()) {
             self.take(length.map_or(usize::MAX, |length| (length - done) as usize), |bytes| {
@@ -137,7 +137,7 @@ impl Receiver<'_> {
         spool.begin(generation, history.to_owned(), start)
     }
 
-    /// The next line that is not empty: a master sends empty ones while it makes its snapshot.
+    /// Reads the next non-empty line. A master sends empty lines as keepalives while it creates its snapshot.
     fn line(&mut self) -> Result<String> {
         let mut line = Vec::new();
         while line.last() != Some(&b'\n') {
@@ -148,7 +148,7 @@ impl Receiver<'_> {
         Ok(String::from_utf8_lossy(line.trim_ascii_end()).into_owned())
     }
 
-    /// Hands over the bytes that have come, up to so many; none if a short wait brings none.
+    /// Passes up to `bytes_max` received bytes to `handle`, or none if nothing arrives within a short wait.
     fn take<T>(&mut self, bytes_max: usize, handle: impl FnOnce(&[u8]) -> Result<T>) -> Result<T> {
         let job = self.spool.job;
         job.check()?;

@@ -1,4 +1,4 @@
-//! A Redis as a source that is read by `SCAN` and `DUMP`: where it takes no replica, for `--merge`, and for `--compare`.
+//! Reads Redis with `SCAN` and `DUMP`: for servers that do not accept replicas, for `--merge`, and for `--compare`.
 
 use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
@@ -9,10 +9,10 @@ use super::super::source::{KeySink, KeySource, SecondLook, SourceKey};
 use super::server::{RedisMaster, ServerInfo};
 use crate::net::Clock;
 
-/// What one `SCAN` is asked for. The source's clients wait for a page's `DUMP`s.
+/// The `COUNT` of each `SCAN`. The source's clients wait while a page's `DUMP`s run.
 const PAGE_KEYS: &str = "256";
 
-/// The masters of a source, one after the other.
+/// Scans the masters of a source, one at a time.
 pub struct RedisScan<'a> {
     job: &'a ImportJob,
     masters: &'a [RedisMaster],
@@ -22,16 +22,16 @@ pub struct RedisScan<'a> {
 /// Reads keys with their expiries.
 #[derive(Clone, Copy)]
 pub struct DumpReader<'a> {
-    /// Whether the server has `PEXPIRETIME`. Else its durations are counted from our clock.
+    /// Whether the server supports `PEXPIRETIME`. Otherwise its TTLs are added to the local clock.
     pub knows_dates: bool,
     pub clock: &'a Clock,
 }
 
-/// Where a scan goes on.
+/// The position from which a scan resumes.
 #[derive(Serialize, Deserialize)]
 struct Mark {
     master: usize,
-    /// A cursor means nothing to another process.
+    /// Identifies the server process, since a cursor is not valid in another one.
     run_id: String,
     database: u32,
     cursor: String,
@@ -47,7 +47,7 @@ impl<'a> RedisScan<'a> {
         self.job.persist(&self.masters[master].endpoint(), &mut self.connections[master], attempt)
     }
 
-    /// Hands over the keys of one database from a mark on.
+    /// Delivers the keys of one database, starting at a mark.
     fn read_database(&mut self, at: &mut Mark, total: u64, to: &mut dyn KeySink) -> Result<()> {
         let (job, reader) = (self.job, self.masters[at.master].reader(self.job));
         loop {
@@ -79,7 +79,7 @@ impl<'a> RedisScan<'a> {
     fn read_libraries(&mut self, to: &mut dyn KeySink) -> Result<()> {
         let libraries = match self.ask(0, |connection| connection.ask(&["FUNCTION", "LIST", "WITHCODE"])) {
             Ok(libraries) => libraries.into_list()?,
-            // Before Redis 7 there are none.
+            // Servers before Redis 7 have no functions.
             Err(error) if is_refusal(&error) && error.root_cause().to_string().contains("unknown") => return Ok(()),
             Err(error) if is_refusal(&error) => {
                 return to.left_out(0, None, &format!("libraries of functions, if there are any: {error:#}"));
@@ -129,7 +129,7 @@ impl KeySource for RedisScan<'_> {
 }
 
 impl DumpReader<'_> {
-    /// The keys of these names, as far as they are there.
+    /// Reads these keys, with `None` for each that does not exist.
     pub fn read(
         self,
         connection: &mut RespConnection,
@@ -141,13 +141,13 @@ impl DumpReader<'_> {
         names.iter().map(|name| self.key(database, name, connection.success()?, connection.success()?)).collect()
     }
 
-    /// Asks for a key by two requests.
+    /// Queues the two requests for a key: its value and its expiry.
     pub fn push(self, connection: &mut RespConnection, name: &[u8]) {
         connection.push(&[b"DUMP", name]);
         connection.push(&[if self.knows_dates { &b"PEXPIRETIME"[..] } else { b"PTTL" }, name]);
     }
 
-    /// The key of their replies.
+    /// Builds a key from the two replies.
     pub fn key(self, database: u32, name: &[u8], dump: RespValue, time: RespValue) -> Result<Option<SourceKey>> {
         let origin_ms = if self.knows_dates { 0 } else { self.clock.wall().get() };
         let expire_at_ms = match time.into_integer()? {
@@ -160,7 +160,7 @@ impl DumpReader<'_> {
     }
 }
 
-/// The next cursor, unless that was the last page, and the names.
+/// Runs one `SCAN`. Returns the next cursor, or `None` after the last page, and the key names.
 pub fn scan_page(
     connection: &mut RespConnection,
     database: u32,

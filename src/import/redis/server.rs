@@ -1,4 +1,4 @@
-//! The servers behind `redis://`: one, or the masters of a Redis Cluster.
+//! The servers behind a `redis://` address: a single server, or the masters of a Redis Cluster.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -14,16 +14,16 @@ use crate::topology::slot::hash_tag;
 
 const CLUSTER_SLOTS: u16 = 16384;
 
-/// A server that has a part of the keys, or all.
+/// A source server that holds some or all of the keys.
 pub struct RedisMaster {
     /// Changes when a Redis Cluster fails over.
     endpoint: Mutex<Endpoint>,
-    /// Its slots in a Redis Cluster; none: it is in no cluster.
+    /// Its slots in a Redis Cluster. Empty for a standalone server.
     pub slots: Vec<RangeInclusive<u16>>,
     /// All instances of its cluster.
     pub peers: Vec<String>,
     knows_dates: bool,
-    /// Whether `INFO replication` names the history.
+    /// Whether `INFO replication` reports a replication ID.
     names_history: bool,
 }
 
@@ -34,7 +34,7 @@ pub struct ServerInfo(BTreeMap<String, String>);
 type Layout = (BTreeMap<String, Vec<RangeInclusive<u16>>>, Vec<String>);
 
 impl RedisMaster {
-    /// The server at an address, or the masters of its cluster in the order of their slots.
+    /// Returns the server at an address or, for a Redis Cluster, all masters in slot order.
     pub fn discover(endpoint: &Endpoint) -> Result<Vec<Self>> {
         let mut connection = endpoint.connect()?;
         let failed = || format!("{} does not serve", endpoint.address);
@@ -61,7 +61,7 @@ impl RedisMaster {
         lock(&self.endpoint).clone()
     }
 
-    /// Whether a key is one of its part.
+    /// Whether a key belongs to this server.
     pub fn has(&self, name: &[u8]) -> bool {
         let slot = cluster_slot(name);
         self.slots.is_empty() || self.slots.iter().any(|range| range.contains(&slot))
@@ -71,15 +71,15 @@ impl RedisMaster {
         DumpReader { knows_dates: self.knows_dates, clock: &job.clock }
     }
 
-    /// The shortest question whose answer has its history and offset.
+    /// The cheapest command that returns its replication ID and offset.
     pub const fn position_request(&self) -> &'static [&'static str] {
         if self.names_history { &["INFO", "replication"] } else { &["INFO"] }
     }
 
-    /// Asks its cluster who has its slots now.
+    /// Asks the Redis Cluster which master owns these slots now, and updates the endpoint.
     ///
     /// # Errors
-    /// They are not those of one master any more.
+    /// The slots no longer belong to a single master.
     pub fn find_again(&self) -> Result<()> {
         let endpoint = self.endpoint();
         let ask = |peer: &String| layout(&mut endpoint.at(peer).connect().ok()?, peer).ok();
@@ -94,7 +94,7 @@ impl RedisMaster {
     }
 }
 
-/// Why an import cannot go on.
+/// The error for a Redis Cluster that was resharded during the import.
 pub const SLOTS_MOVED: &str = "slots of the Redis Cluster have moved, and its masters' streams do not say in which order. \
     When they rest: end the hold with --release, empty the database, and import again";
 
@@ -109,12 +109,12 @@ impl ServerInfo {
         Ok(Self(fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()))
     }
 
-    /// A field; empty if there is none.
+    /// A field's value, or an empty string if it is missing.
     pub fn text(&self, name: &str) -> &str {
         self.0.get(name).map_or("", String::as_str)
     }
 
-    /// The databases that have keys, in order, and how many.
+    /// The non-empty databases in order, each with its number of keys.
     pub fn databases(&self) -> impl Iterator<Item = (u32, u64)> + use<> {
         let read = |(name, value): (&String, &String)| {
             Some((name.strip_prefix("db")?.parse().ok()?, part(value, "keys")?.parse().ok()?))
@@ -122,25 +122,25 @@ impl ServerInfo {
         self.0.iter().filter_map(read).collect::<BTreeMap<_, _>>().into_iter()
     }
 
-    /// The keys of a database that have no expiry.
+    /// The number of keys without an expiry in a database.
     pub fn lasting_keys(&self, database: u32) -> u64 {
         let count = |name| part(self.text(&format!("db{database}")), name)?.parse::<u64>().ok();
         count("keys").unwrap_or(0).saturating_sub(count("expires").unwrap_or(0))
     }
 
-    /// Its name for the history that its offset is of.
+    /// The replication ID, which identifies the history that the offset refers to.
     pub fn history(&self) -> &str {
-        // Before Redis 4 each process had its own.
+        // Before Redis 4, each process had its own history.
         if self.text("master_replid").is_empty() { self.text("run_id") } else { self.text("master_replid") }
     }
 
-    /// Where it is in the stream that its replicas get.
+    /// The replication offset.
     pub fn offset(&self) -> Result<u64> {
         let name = if self.text("role") == "master" { "master_repl_offset" } else { "slave_repl_offset" };
         self.text(name).parse().ok().context("INFO tells no offset of replication")
     }
 
-    /// The addresses of its replicas that listen.
+    /// The addresses of its replicas that announce a port.
     pub fn replicas(&self) -> Vec<String> {
         let address = |value: &String| {
             Some(join(part(value, "ip")?, part(value, "port")?.parse().ok().filter(|port| *port != 0)?))
@@ -176,7 +176,7 @@ fn layout(connection: &mut RespConnection, asked: &str) -> Result<Layout> {
                 [RespValue::Text(host), RespValue::Integer(port), ..] if !host.is_empty() => {
                     join(&String::from_utf8_lossy(host), *port)
                 }
-                // It does not know its own host.
+                // The instance does not know its own host.
                 [_, RespValue::Integer(port), ..] => format!("{}:{port}", asked.rsplit_once(':').unwrap_or_default().0),
                 _ => bail!("the answer to CLUSTER SLOTS has no addresses"),
             };

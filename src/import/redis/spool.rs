@@ -1,8 +1,8 @@
-//! What a master has sent, on disk: a snapshot, and the stream of commands behind it. A receiver writes it at once, since a master cuts a
-//! slow replica off. A follower reads it at the cluster's pace.
+//! An on-disk buffer for a master's snapshot and the replication stream after it. The receiver writes to it immediately, because a master
+//! disconnects a slow replica. The follower reads from it at the cluster's pace.
 //!
-//! Each snapshot begins a *generation*. The stream lies in segments that are named by the offset of their first byte, and go when they are
-//! applied. They are not synced: what a power loss takes is asked for again.
+//! Each snapshot starts a *generation*. The stream is stored in segments, which are named by their first offset and deleted once applied.
+//! They are not synced: whatever a power failure loses is requested again.
 
 #![allow(clippy::disallowed_methods, reason = "an operator's command on the operator's own disk")]
 
@@ -24,17 +24,17 @@ use crate::net::Moment;
 
 const SEGMENT_BYTES: u64 = 64 << 20;
 const HEAD_FILE: &str = "head.json";
-/// How exactly the age of the stream's bytes is known.
+/// The granularity of the recorded arrival times.
 const ARRIVAL_STEP: Duration = Duration::from_millis(20);
 const LATE: Duration = Duration::from_millis(500);
 const WAIT_MAX: Duration = Duration::from_millis(100);
 
-/// The generation that was worked on is not the present one any more.
+/// The generation being processed has been replaced.
 #[derive(Debug, thiserror::Error)]
 #[error("a new snapshot comes")]
 pub struct Superseded;
 
-/// See the module.
+/// The spool of one master, shared by its receiver and its follower.
 pub struct MasterSpool<'a> {
     pub job: &'a ImportJob,
     pub master: &'a RedisMaster,
@@ -44,12 +44,12 @@ pub struct MasterSpool<'a> {
     changed: Condvar,
 }
 
-/// A snapshot that is whole.
+/// The metadata of a completely received snapshot.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct SpoolHead {
-    /// From 1 on.
+    /// Starts at 1.
     pub generation: u64,
-    /// The master's name for the history that the stream is of.
+    /// The replication ID of the stream.
     pub history: String,
     /// The offset of the snapshot.
     pub start: u64,
@@ -59,23 +59,23 @@ pub struct SpoolHead {
 #[derive(Default)]
 struct Shared {
     head: SpoolHead,
-    /// Whether the stream goes on from this snapshot. If not, a new one is needed.
+    /// Whether the stream continues from this snapshot. If not, a new snapshot is needed.
     is_valid: bool,
-    /// Where the segments begin.
+    /// The start offsets of the segments.
     segments: Vec<u64>,
     /// The last segment, once it is open.
     file: Option<File>,
     end: u64,
-    /// Up to where the cluster has all; none: not even the snapshot.
+    /// The offset up to which the cluster has everything, or `None` until the snapshot is applied.
     applied: Option<u64>,
-    /// Up to here the stream may be older than its arrival says.
+    /// Up to this offset, the stream may be older than its arrival time suggests.
     backlog_end: u64,
-    /// When the bytes from an offset on came.
+    /// The arrival time of the bytes from each offset on.
     arrivals: VecDeque<(u64, Moment)>,
 }
 
 impl<'a> MasterSpool<'a> {
-    /// Goes on with what earlier runs have received.
+    /// Opens the spool, resuming from what earlier runs received.
     pub fn open(job: &'a ImportJob, master: &'a RedisMaster, part: usize) -> Result<Self> {
         let spool = Self { job, master, part, shared: Mutex::default(), changed: Condvar::new() };
         let Some(head) = Self::stored_head(job, part)? else { return Ok(spool) };
@@ -88,7 +88,7 @@ impl<'a> MasterSpool<'a> {
                 found.push((start, entry.metadata()?.len()));
             }
         }
-        // A snapshot that never became the head may have left one.
+        // Ignore segments left by a snapshot that never became the head.
         found.retain(|(start, _)| *start >= head.start);
         found.sort_unstable();
         let mut shared = Shared { end: found.first().map_or(0, |(start, _)| *start), head, ..Shared::default() };
@@ -107,7 +107,7 @@ impl<'a> MasterSpool<'a> {
         Ok(spool)
     }
 
-    /// The last snapshot that earlier runs have received of a master.
+    /// The last snapshot that earlier runs received from a master.
     pub fn stored_head(job: &ImportJob, part: usize) -> Result<Option<SpoolHead>> {
         job.state().load(&file_name(part, HEAD_FILE))
     }
@@ -121,18 +121,18 @@ impl<'a> MasterSpool<'a> {
         self.job.state().path.join(self.name(&format!("{generation}.rdb")))
     }
 
-    /// Whether a snapshot has ever come.
+    /// Whether a snapshot has ever been received.
     pub fn has_begun(&self) -> bool {
         lock(&self.shared).head.generation > 0
     }
 
-    /// The history and the offset from which the stream is to go on; none: a snapshot is needed.
+    /// The replication ID and offset to resume from, or `None` if a snapshot is needed.
     pub fn position(&self) -> Option<(String, u64)> {
         let shared = lock(&self.shared);
         shared.is_valid.then(|| (shared.head.history.clone(), shared.end))
     }
 
-    /// Gives this generation up, also for later runs. Returns the number of the next.
+    /// Discards this generation, also for later runs. Returns the number of the next one.
     pub fn void(&self) -> Result<u64> {
         let mut shared = lock(&self.shared);
         (shared.is_valid, shared.applied, shared.file) = (false, None, None);
@@ -141,7 +141,7 @@ impl<'a> MasterSpool<'a> {
         Ok(shared.head.generation + 1)
     }
 
-    /// The snapshot of this generation is whole and on disk.
+    /// Starts a generation whose snapshot is complete and on disk.
     pub fn begin(&self, generation: u64, history: String, start: u64) -> Result<()> {
         let head = SpoolHead { generation, history, start, slots: self.master.slots.clone() };
         let file = Some(File::create(self.segment(generation, start))?);
@@ -152,7 +152,7 @@ impl<'a> MasterSpool<'a> {
         Ok(())
     }
 
-    /// The stream goes on under another name, as after a failover.
+    /// Records that the stream continues under a new replication ID, as after a failover.
     pub fn rename_history(&self, history: &str) -> Result<()> {
         let mut shared = lock(&self.shared);
         if shared.head.history == history {
@@ -162,7 +162,8 @@ impl<'a> MasterSpool<'a> {
         self.job.state().save(&self.name(HEAD_FILE), &shared.head)
     }
 
-    /// Adds to the stream; returns its end. No bytes only bring the meter up to date. `is_backlog`: they may have waited at the master.
+    /// Appends to the stream and returns its end offset. Empty `bytes` only update the meter. `is_backlog` means that they may have waited
+    /// in the master's backlog.
     pub fn append(&self, bytes: &[u8], is_backlog: bool) -> Result<u64> {
         let (mut shared, now) = (lock(&self.shared), self.job.clock.now());
         ensure!(shared.is_valid, Superseded);
@@ -193,7 +194,7 @@ impl<'a> MasterSpool<'a> {
         Ok(shared.end)
     }
 
-    /// Waits for a snapshot that the stream goes on from.
+    /// Waits for a snapshot from which the stream continues.
     pub fn await_head(&self) -> Result<SpoolHead> {
         let mut shared = lock(&self.shared);
         while !shared.is_valid {
@@ -203,12 +204,12 @@ impl<'a> MasterSpool<'a> {
         Ok(shared.head.clone())
     }
 
-    /// [`Superseded`], if so.
+    /// Fails with [`Superseded`] if this generation is no longer current.
     pub fn check(&self, generation: u64) -> Result<()> {
         self.current(generation).map(drop)
     }
 
-    /// Appends up to so many bytes from an offset on. If there are none, it waits a little for them.
+    /// Appends up to `bytes_max` bytes from `offset` to `out`. If there are none, waits briefly instead.
     pub fn read(&self, generation: u64, offset: u64, bytes_max: usize, out: &mut Vec<u8>) -> Result<()> {
         let shared = self.current(generation)?;
         if shared.end <= offset {
@@ -229,7 +230,7 @@ impl<'a> MasterSpool<'a> {
         read.with_context(|| format!("{} cannot be read", path.display()))
     }
 
-    /// Waits until the stream of a history has come up to an offset. False: the stream is of another history.
+    /// Waits until the stream reaches an offset. Returns `false` if the stream has a different replication ID.
     pub fn await_offset(&self, generation: u64, history: &str, offset: u64) -> Result<bool> {
         loop {
             let shared = self.current(generation)?;
@@ -241,7 +242,7 @@ impl<'a> MasterSpool<'a> {
         }
     }
 
-    /// The cluster has all up to here.
+    /// Records that the cluster has everything up to this offset.
     pub fn set_applied(&self, generation: u64, offset: u64) -> Result<()> {
         let mut shared = self.current(generation)?;
         shared.applied = Some(offset);
@@ -256,25 +257,25 @@ impl<'a> MasterSpool<'a> {
         Ok(())
     }
 
-    /// Whether the next bytes for the cluster are so old that a duration in them would end too late.
+    /// Whether the next bytes to apply are so old that a relative expiry in them would end too late.
     pub fn is_late(&self) -> bool {
         let shared = lock(&self.shared);
         shared.applied < Some(shared.backlog_end) || self.show_lag(&shared) >= LATE
     }
 
-    /// Whether the cluster has all of a history up to an offset.
+    /// Whether the cluster has everything up to this offset of this replication history.
     pub fn has_applied(&self, history: &str, offset: u64) -> bool {
         let shared = lock(&self.shared);
         shared.head.history == history && shared.applied.is_some_and(|applied| applied >= offset)
     }
 
-    /// No run will read the snapshot again, or what is before an offset.
+    /// Deletes the snapshot and the segments before `offset`, which no run will read again.
     pub fn forget(&self, generation: u64, offset: u64) -> Result<()> {
         let mut shared = self.current(generation)?;
         let count = shared.segments.iter().skip(1).take_while(|next| **next <= offset).count();
         let gone: Vec<PathBuf> = shared.segments.drain(..count).map(|start| self.segment(generation, start)).collect();
         drop(shared);
-        // What stays by mistake goes with its generation.
+        // A file that cannot be removed now is removed with its generation.
         gone.into_iter().chain([self.snapshot(generation)]).for_each(|path| drop(fs::remove_file(path)));
         Ok(())
     }

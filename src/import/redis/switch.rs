@@ -1,10 +1,10 @@
-//! `--switch`: ends an import without a lost write.
+//! `--switch`: the cutover, which ends an import without losing a write.
 //!
-//! When the cluster is near its source, the source is *fenced*: it demands more replicas than there can be, so it refuses writes for good,
-//! and so do its replicas if one is promoted. Then the last writes arrive, and both sides are compared.
+//! Once the cluster has nearly caught up, the source is *fenced*: it is configured to require more replicas than it can have, so it refuses
+//! all writes, as does any of its replicas that is promoted. Then the last writes are applied, and both sides are compared.
 //!
-//! The settings from before are on disk before the first is changed. Whatever fails puts them back. After a crash the source stays fenced,
-//! and the same command goes on.
+//! The original settings are saved to disk before any is changed, and any failure restores them. After a crash the source stays fenced, and
+//! rerunning the command resumes the cutover.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,18 +19,18 @@ use super::scan::RedisScan;
 use super::server::{RedisMaster, SLOTS_MOVED, ServerInfo};
 use super::spool::MasterSpool;
 
-/// Its file in the import's directory.
+/// The file with the original settings, in the import's directory.
 pub const SWITCH_FILE: &str = "switch.json";
-/// The settings by the names that all releases know, in the order in which they are set. A lag of 0 would switch the second off.
+/// The fencing settings in the order of setting, under the names that all releases accept. A lag of 0 would disable the second one.
 const FENCE: [(&str, &str); 2] = [("min-slaves-max-lag", "10"), ("min-slaves-to-write", "65535")];
-/// The source is fenced when the cluster has caught up within this time.
+/// The source is fenced once the cluster can catch up within this time.
 const NEAR: Duration = Duration::from_secs(1);
-/// The fence is taken away if the last writes have not arrived after so long.
+/// The fence is lifted if the last writes have not been applied within this time.
 const ARRIVAL_MAX: Duration = Duration::from_secs(30);
 const COMPARED_KEYS: u64 = 1000;
 const COUNTS_MAX: usize = 5;
 
-/// By address, what the servers had in the place of [`FENCE`].
+/// Each server's original values of the [`FENCE`] settings, by address.
 type Settings = BTreeMap<String, Vec<String>>;
 
 struct Switch<'a> {
@@ -40,7 +40,7 @@ struct Switch<'a> {
     before: Settings,
 }
 
-/// Fences the source, and makes sure that the cluster has all that it has.
+/// Fences the source, and verifies that the cluster has all its data.
 pub fn run<'a>(
     job: &'a ImportJob,
     masters: &'a [RedisMaster],
@@ -78,7 +78,7 @@ impl Switch<'_> {
         Ok(comparison)
     }
 
-    /// Whether all that the source has now arrives within this time.
+    /// Whether the cluster reaches the source's current offsets within this time.
     fn catch_up(&self, time: Duration) -> Result<bool> {
         let began = self.job.clock.now();
         for spool in self.spools {
@@ -86,7 +86,7 @@ impl Switch<'_> {
                 let info = ServerInfo::of(spool.master.endpoint().connect()?.ask(spool.master.position_request())?)?;
                 anyhow::Ok((info.history().to_owned(), info.offset()?))
             };
-            // The receiver tells what is wrong with a master that does not answer.
+            // The receiver already reports an unresponsive master.
             let Ok((history, offset)) = position() else { return self.job.pause(RETRY_PAUSE).map(|()| false) };
             while !spool.has_applied(&history, offset) {
                 if self.job.clock.now().since(began) > time {
@@ -126,7 +126,7 @@ impl Switch<'_> {
         }
         self.job.state().save(SWITCH_FILE, &before)?;
         self.before = before;
-        // So that writes end on all masters at one moment. Redis before 6.2 cannot, and is fenced all the same.
+        // Pause so that writes stop on all masters at once. Redis before 6.2 cannot pause only writes, but is still fenced.
         let masters = self.masters.len();
         open[..masters].iter_mut().for_each(|(_, it)| drop(it.ask(&["CLIENT", "PAUSE", "10000", "WRITE"])));
         let fenced = open.iter_mut().try_for_each(|(address, connection)| {
@@ -168,7 +168,8 @@ impl Switch<'_> {
         Ok(())
     }
 
-    /// Both sides have as many keys that never expire, which finds what a sample would not. The others come and go.
+    /// Checks that both sides have the same number of keys without an expiry, which catches what a sample would miss. Other keys may
+    /// expire.
     fn check_counts(&self) -> Result<()> {
         let job = self.job;
         if job.args.pattern.is_some() || lock(&job.account).total() > 0 {
@@ -191,12 +192,12 @@ impl Switch<'_> {
     }
 }
 
-/// Whether a server refuses writes as a switch has told it to.
+/// Whether a server has the fencing settings.
 pub fn is_fenced(server: &Endpoint) -> Result<bool> {
     Ok(settings(&mut server.connect()?)?.iter().eq(FENCE.iter().map(|(_, value)| value)))
 }
 
-/// After a switch: what makes each server take writes again.
+/// After a cutover: the instructions for making each server accept writes again.
 pub fn way_back(job: &ImportJob) -> Result<Vec<String>> {
     let before: Settings = job.state().load(SWITCH_FILE)?.unwrap_or_default();
     Ok(before
@@ -205,13 +206,13 @@ pub fn way_back(job: &ImportJob) -> Result<Vec<String>> {
         .collect())
 }
 
-/// What puts these values in the place of [`FENCE`].
+/// The commands that set the [`FENCE`] settings to these values.
 fn commands(values: &[String]) -> String {
     let lines = FENCE.iter().zip(values).map(|((name, _), value)| format!("`CONFIG SET {name} {value}`"));
     lines.collect::<Vec<_>>().join(" and ")
 }
 
-/// What a server has in the place of [`FENCE`].
+/// A server's current values of the [`FENCE`] settings.
 fn settings(connection: &mut RespConnection) -> Result<Vec<String>> {
     let value = |(name, _): &(&str, &str)| {
         let found = connection.ask(&["CONFIG", "GET", name])?.into_list()?.pop();
