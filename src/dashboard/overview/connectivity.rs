@@ -1,4 +1,4 @@
-//! Who hears whom. A node that is silent here may be well, and one that answers here may be cut off from the others.
+//! Detects network partitions. A node that is unreachable from here may be healthy, and a reachable one may be cut off from the others.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,23 +9,23 @@ use crate::status::gather::{Gathered, Insights};
 use crate::status::membership::is_stranger;
 use crate::topology::{NodeName, ShardId};
 
-/// A link that has been down for less is being made anew.
+/// A link that has been down for less time than this is assumed to be reconnecting.
 const LINK_DOWN_MS: u64 = 1500;
-/// So are all links of a node that has not run for so long.
+/// The links of a node with less uptime than this are assumed to be still connecting.
 const STARTING_MS: u64 = 3000;
 
-/// See the module.
+/// Which nodes and proxies can reach each other.
 #[derive(Default)]
 pub struct Connectivity<'a> {
-    /// The nodes that answered, from the data directories that the cluster knows.
+    /// The nodes that responded, with the data directories that the catalog expects.
     pub members: BTreeMap<&'a NodeName, &'a NodeReport>,
-    /// The nodes that did not, each with those that hear it all the same.
+    /// The nodes that did not respond but that other nodes can reach, each with those other nodes.
     pub unseen: BTreeMap<&'a NodeName, Vec<&'a NodeName>>,
-    /// Members, each with those that it has no link to. As few as explain all links that are down.
+    /// Partitioned members, each with the peers that it cannot reach. Chosen greedily, so that few members explain all broken links.
     pub cut_off: BTreeMap<&'a NodeName, Vec<&'a NodeName>>,
-    /// The proxies that no node hears, and that told none of their end; each with when it was last heard.
+    /// The proxies that no node hears from and that announced no shutdown, each with the time of last contact.
     pub missed_proxies: Vec<(&'a ProxySign, u64)>,
-    /// The names of those that only some nodes hear, each with the others.
+    /// The proxies that only some nodes hear from, by name, each with the nodes that do not.
     pub cut_proxies: BTreeMap<&'a str, Vec<&'a NodeName>>,
 }
 
@@ -90,7 +90,7 @@ impl<'a> Connectivity<'a> {
         }
     }
 
-    /// Whether nobody hears the proxy of this run.
+    /// Whether no node hears from the proxy with this run ID.
     pub fn misses(&self, run_id: &str) -> bool {
         self.missed_proxies.iter().any(|(sign, _)| sign.run_id == run_id)
     }

@@ -1,4 +1,4 @@
-//! The events of all nodes, as one story.
+//! Merges the events of all nodes into one timeline.
 
 use std::collections::BTreeMap;
 
@@ -8,29 +8,29 @@ use crate::protocol::reports::vitals::EventReport;
 use crate::status::gather::Insights;
 use crate::topology::NodeName;
 
-/// What two nodes say in the same words within this time is one event.
+/// Identical events from different nodes within this interval are merged.
 const SAME_WITHIN_MS: u64 = 3000;
 
-/// Something that happened.
+/// An event in the timeline.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct ClusterEvent {
-    /// When, by the clock of who asks, in milliseconds since 1970.
+    /// The time in Unix milliseconds, on the local clock.
     pub at_ms: u64,
     /// The node that saw it first.
     pub node: NodeName,
-    /// What.
+    /// The description.
     pub says: String,
 }
 
-/// The newest first.
+/// Merges the nodes' events, newest first.
 pub fn merged(insights: &Insights) -> Vec<ClusterEvent> {
     let of_nodes = insights.iter().flat_map(|(node, insight)| {
-        // Oldest first, which stays so among those of one moment.
+        // Oldest first. The stable sort keeps that order for events with the same timestamp.
         insight.vitals.events.iter().rev().map(move |it| (insight.at_ms.saturating_sub(it.ago_ms), node, it))
     });
     let mut told: Vec<(u64, &NodeName, &EventReport)> = of_nodes.collect();
     told.sort_by_key(|(at_ms, ..)| *at_ms);
-    // Each event with all who saw it, and where the last one in these words is.
+    // `all` has each event with the nodes that saw it. `last` has the index of the latest event with each text.
     let mut all: Vec<(u64, &EventReport, Vec<&NodeName>)> = Vec::new();
     let mut last: BTreeMap<&str, usize> = BTreeMap::new();
     for (at_ms, node, event) in told {
@@ -45,7 +45,7 @@ pub fn merged(insights: &Insights) -> Vec<ClusterEvent> {
         }
     }
     let event = |(at_ms, event, nodes): (u64, &EventReport, Vec<&NodeName>)| {
-        // To a node that is cut off, all others are gone.
+        // Attribute an unconfirmed report about another node: to a partitioned node, all others appear to be down.
         let is_doubtful = event.is_of_others && nodes.len() == 1 && insights.len() > 1;
         let says = if is_doubtful { format!("{}, as {} sees it", event.says, nodes[0]) } else { event.says.clone() };
         ClusterEvent { at_ms, node: nodes[0].clone(), says }

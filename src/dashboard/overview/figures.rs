@@ -1,4 +1,4 @@
-//! Numbers and times as somebody reads them at a glance.
+//! Formats numbers and times for reading at a glance.
 
 use jiff::Timestamp;
 
@@ -22,7 +22,7 @@ pub fn latency(us: u64) -> String {
     }
 }
 
-/// A time that has passed or is to come, in one unit: `41 s`, `3 min`.
+/// Formats a duration in a single unit, like `41 s` or `3 min`.
 pub fn age(ms: u64) -> String {
     match ms / 1000 {
         seconds @ 0..120 => format!("{seconds} s"),
@@ -32,7 +32,7 @@ pub fn age(ms: u64) -> String {
     }
 }
 
-/// Like `31%`. What is there is never nothing, and a part is never all.
+/// Formats a percentage, like `31%`. Rounding never turns a nonzero part into 0%, or an incomplete one into 100%.
 pub fn share(part: u64, whole: u64) -> String {
     match (part as f64 * 100.0 / whole.max(1) as f64).round() as u64 {
         _ if part >= whole && part > 0 => "100%".to_owned(),
@@ -41,7 +41,7 @@ pub fn share(part: u64, whole: u64) -> String {
     }
 }
 
-/// The time of day in UTC, as the logs have it; with the date unless it is of the last 24 hours.
+/// Formats a time of day in UTC, as in the logs. Includes the date unless the time is within 24 hours of now.
 pub fn time(ms: u64, now_ms: u64) -> String {
     let form = if now_ms.abs_diff(ms) < DAY_MS { "%H:%M:%S" } else { "%Y-%m-%d %H:%M:%S" };
     let moment = i64::try_from(ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());

@@ -1,4 +1,4 @@
-//! The answers to the first two questions: can clients work, and is data in danger?
+//! The overview's two headline findings: whether clients are being served, and whether data is at risk.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ impl Finding {
     }
 }
 
-/// What the first trouble of a kind says.
+/// A finding made from the first problem of this kind.
 fn by_trouble(troubles: &[Trouble], kind: TroubleKind, word: &'static str) -> Option<Finding> {
     troubles
         .iter()
@@ -24,7 +24,7 @@ fn by_trouble(troubles: &[Trouble], kind: TroubleKind, word: &'static str) -> Op
         .map(|trouble| Finding::new(trouble.severity, word, &trouble.says))
 }
 
-/// None if there are none.
+/// The data shards that match a predicate, or `None` if there are none.
 fn data_shards<'a, 'b>(
     facts: &'a ClusterFacts<'b>,
     is: impl Fn(&ShardHealth<'b>) -> bool,
@@ -33,7 +33,7 @@ fn data_shards<'a, 'b>(
     (!shards.is_empty()).then_some(shards)
 }
 
-/// The worst that clients meet.
+/// The most severe condition that affects clients.
 pub fn clients(facts: &ClusterFacts<'_>, troubles: &[Trouble]) -> Finding {
     if facts.gathered.is_silent() {
         return Finding::new(Severity::Critical, "UNKNOWN", "no node answers here");
@@ -110,7 +110,7 @@ fn served(facts: &ClusterFacts<'_>) -> String {
     format!("{clients}, {} {requests} a second{}", grouped(all.requests_per_second), times.unwrap_or_default())
 }
 
-/// The worst that there is to say of the data.
+/// The most severe risk to the data.
 pub fn data(facts: &ClusterFacts<'_>, troubles: &[Trouble]) -> Finding {
     if facts.gathered.is_silent() {
         return Finding::new(Severity::Warning, "UNKNOWN", "nodes that only stop lose nothing");
@@ -147,7 +147,7 @@ fn kept(facts: &ClusterFacts<'_>) -> Finding {
             format!("only one replica keeps {}{backup}", subject(&shards)),
         );
     }
-    // In the moment of an election nobody hears a leader.
+    // During an election no replica has a leader, so count the live voters instead.
     let disks =
         |shard: &ShardHealth<'_>| if shard.leader.is_some() { shard.working } else { shard.living - shard.full.len() };
     let fewest = facts.shards.iter().filter(|shard| !shard.is_catalog()).map(disks).min().unwrap_or(0);

@@ -1,4 +1,4 @@
-//! How near each shard is to losing its majority, by what its replicas told.
+//! How close each shard is to losing its quorum, according to its replicas' reports.
 
 use std::collections::BTreeMap;
 
@@ -9,29 +9,29 @@ use crate::status::gather::Gathered;
 use crate::status::report::{ShardStatus, StatusReport};
 use crate::topology::{NodeName, ReplicaId, ReplicaRecord, ShardId, ShardRecord};
 
-/// One Raft group.
+/// The health of one Raft group.
 pub struct ShardHealth<'a> {
     pub record: &'a ShardRecord,
     pub status: &'a ShardStatus,
-    /// The node that says it leads; or one that does not answer here, and that the others follow.
+    /// The node that reports itself as leader, or one that is unreachable from here but that the other replicas follow.
     pub leader: Option<&'a NodeName>,
     pub voters: usize,
-    /// The voters that could vote: they answered, or other nodes hear them.
+    /// The number of voters that could vote: they responded, or other nodes can reach them.
     pub living: usize,
-    /// Those of them that have the leader's state, hear it, and have room for what it sends.
+    /// The number of living voters that have the shard's state, know a leader, and have free disk space.
     pub working: usize,
-    /// The nodes of the voters that nobody hears, or that have come back without their disks.
+    /// The nodes of the voters that no node can reach, or that came back without their disks.
     pub away: Vec<&'a NodeName>,
     /// The nodes of the voters whose disks are nearly full.
     pub full: Vec<&'a NodeName>,
-    /// The nodes of the other replicas that count for nothing: they stopped, hear no leader, or are not made yet.
+    /// The nodes of the remaining replicas that do not count as working: they stopped, have no leader, or are not initialized yet.
     pub idle: Vec<&'a NodeName>,
-    /// Whether so many of its voters' disks were given up that the rest is no majority.
+    /// Whether so many voters' disks were declared lost that the rest cannot form a majority.
     pub is_beyond_cure: bool,
 }
 
 impl<'a> ShardHealth<'a> {
-    /// Of all groups, the catalog's first.
+    /// The health of all Raft groups, the catalog's first.
     pub fn all(gathered: &'a Gathered, status: &'a StatusReport, connectivity: &Connectivity<'a>) -> Vec<Self> {
         let Some(catalog) = &gathered.catalog else { return Vec::new() };
         let replicas: BTreeMap<ReplicaId, &ReplicaReport> = connectivity
@@ -65,7 +65,7 @@ impl<'a> ShardHealth<'a> {
                 && told().filter(|it| it.leader == Some(replica.id)).count() >= needed
         };
         let leader = status.leader.as_ref().or(record.all_replicas().find(leads_unseen).map(|replica| &replica.node));
-        // One that has not answered may know of newer voters.
+        // A replica that has not responded may know of a newer membership.
         let all_told = record.all_replicas().all(|replica| replicas.contains_key(&replica.id));
         let left = record.all_replicas().filter(|replica| voters.contains(&replica.id)).count();
         let is_beyond_cure = status.lost || leader.is_none() && all_told && left <= voters.len() / 2;
@@ -89,7 +89,7 @@ impl<'a> ShardHealth<'a> {
         if member.is_none() && !connectivity.unseen.contains_key(node) {
             return self.away.extend(votes.then_some(node));
         }
-        // One that its node has not formed yet will vote in a moment.
+        // A replica that its node has not created yet will be able to vote shortly.
         let lives = votes && report.is_none_or(|it| it.failed.is_none());
         self.living += usize::from(lives);
         if lives && member.is_some_and(|member| member.disk.is_full) {
@@ -114,12 +114,12 @@ impl<'a> ShardHealth<'a> {
         self.majority().saturating_sub(self.living)
     }
 
-    /// Whether it could elect one, and no majority has room for writes.
+    /// Whether it could elect a leader, but no majority has disk space for writes.
     pub const fn is_full(&self) -> bool {
         self.lacking() == 0 && self.living - self.full.len() < self.majority()
     }
 
-    /// Whether it serves, and has used up the failures that it was made for.
+    /// Whether it is serving, but has lost as many voters as it can tolerate.
     pub const fn has_no_spare(&self) -> bool {
         self.leader.is_some() && !self.is_full() && self.working < self.voters && self.working <= self.majority()
     }

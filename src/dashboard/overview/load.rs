@@ -1,4 +1,4 @@
-//! The load of a whole cluster: the sum of what its proxies and nodes have counted.
+//! The load of a whole cluster, aggregated from the counters of its proxies and nodes.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -9,43 +9,43 @@ use crate::protocol::reports::measures::{BUCKETS_US, BigKey, HotKey, LoadReport,
 use crate::status::gather::Insights;
 use crate::topology::{Catalog, ShardName};
 
-/// Answers are slow when one in a hundred takes longer.
+/// A p99 latency above this counts as slow.
 const SLOW_US: u64 = 100_000;
-/// So many keys, and slow requests, are kept of all that were told.
+/// The maximum length of each list of hot keys, big keys and slow requests.
 const LISTED_MAX: usize = 64;
 
-/// Requests in a second.
+/// Request rates and latencies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Rates {
-    /// All.
+    /// All requests, including failed ones.
     pub requests_per_second: u64,
-    /// Those that failed by the cluster's fault.
+    /// The requests that failed through the cluster's fault.
     pub errors_per_second: u64,
-    /// The median of their times; none without requests.
+    /// The median latency, or `None` without requests.
     pub p50_us: Option<u64>,
-    /// What one in a hundred exceeds.
+    /// The 99th percentile latency.
     pub p99_us: Option<u64>,
 }
 
 /// `load` of `/api/cluster`.
 #[derive(Debug, Default, Serialize)]
 pub struct ClusterLoad {
-    /// Of all requests.
+    /// The rates of all requests.
     #[serde(flatten)]
     pub all: Rates,
-    /// Connections of clients.
+    /// The number of client connections.
     pub clients: u64,
-    /// Requests that wait for a leader.
+    /// The number of requests waiting for a leader.
     pub waiting: u64,
-    /// By shard, of those that have any.
+    /// The rates by shard, for shards with requests.
     pub shards: BTreeMap<ShardName, Rates>,
-    /// By command.
+    /// The rates by command.
     pub commands: BTreeMap<String, Rates>,
-    /// Requests a second by user.
+    /// Requests per second, by user.
     pub users: BTreeMap<String, u64>,
-    /// Errors a second by code.
+    /// Errors per second, by error code.
     pub errors: BTreeMap<String, u64>,
-    /// Clients and requests by the run of their process.
+    /// The number of clients and the rates of each process, by run ID.
     #[serde(skip)]
     pub processes: BTreeMap<String, (u64, Rates)>,
     /// The hottest first.
@@ -62,7 +62,7 @@ pub struct ClusterLoad {
 /// A hot key of `/api/keys`.
 #[derive(Debug, Serialize)]
 pub struct PlacedHotKey {
-    /// Of all proxies together.
+    /// The key, with its rates summed over all proxies.
     #[serde(flatten)]
     pub key: HotKey,
     /// The owner of its slot.
@@ -72,11 +72,11 @@ pub struct PlacedHotKey {
 /// A big key of `/api/keys`.
 #[derive(Debug, Serialize)]
 pub struct PlacedBigKey {
-    /// Its text.
+    /// The key's name.
     pub key: String,
     /// The number of its database.
     pub database: u8,
-    /// Where it is.
+    /// The shard that holds it.
     pub shard: Option<ShardName>,
     /// Its type.
     #[serde(rename = "type")]
@@ -88,14 +88,14 @@ pub struct PlacedBigKey {
 /// A request of `/api/slow`.
 #[derive(Debug, Serialize)]
 pub struct ProxiedSlow {
-    /// What its proxy tells of it.
+    /// The proxy's report of the request.
     #[serde(flatten)]
     pub request: SlowReport,
-    /// The label of that.
+    /// The proxy's name.
     pub proxy: String,
 }
 
-/// Tallies that were counted in different spans of time, each brought to a second.
+/// A sum of tallies from intervals of different lengths, each normalized to one second.
 #[derive(Debug, Default)]
 struct Sum {
     requests: f64,
@@ -120,7 +120,7 @@ impl Sum {
         }
     }
 
-    /// As Prometheus does it: requests lie evenly in their bucket.
+    /// Estimates a quantile by linear interpolation within a histogram bucket, as Prometheus does.
     fn quantile(&self, part: f64) -> Option<u64> {
         let mut left = self.latencies.iter().sum::<f64>() * part;
         let mut lower = 0;
@@ -134,25 +134,25 @@ impl Sum {
     }
 }
 
-/// What is there is never nothing.
+/// Rounds a rate, but never a positive one to zero.
 fn whole(rate: f64) -> u64 {
     (rate.round() as u64).max(u64::from(rate > 0.0))
 }
 
 impl Rates {
-    /// Whether one request in a hundred takes long.
+    /// Whether the p99 latency is too high.
     pub fn is_slow(&self) -> bool {
         self.p99_us.is_some_and(|us| us > SLOW_US)
     }
 
-    /// Whether more than one in a hundred fails.
+    /// Whether more than 1% of the requests fail.
     pub const fn is_failing(&self) -> bool {
         self.errors_per_second.saturating_mul(100) > self.requests_per_second
     }
 }
 
 impl ClusterLoad {
-    /// Of what the nodes told. Several of them tell of one proxy.
+    /// Aggregates the nodes' reports. Several nodes relay each proxy's report, so only the newest copy counts.
     pub fn of(insights: &Insights, catalog: Option<&Catalog>) -> Self {
         let mut newest: BTreeMap<&str, &LoadReport> = BTreeMap::new();
         for report in insights.values().flat_map(|insight| &insight.measures.loads) {
@@ -182,7 +182,7 @@ impl ClusterLoad {
         }
     }
 
-    /// That of a shard; none where proxies had no room to tell of it.
+    /// A shard's rates, or `None` if the proxies' reports may have been truncated before this shard.
     pub fn of_shard(&self, name: &ShardName) -> Option<Rates> {
         self.shards
             .get(name)
@@ -217,7 +217,7 @@ fn counts_by(reports: &[&LoadReport], part: fn(&LoadReport) -> &BTreeMap<String,
 }
 
 fn hot_keys(reports: &[&LoadReport], catalog: Option<&Catalog>) -> Vec<PlacedHotKey> {
-    // Long keys are cut, so only with its slot is a text a key.
+    // Long keys are truncated, so the slot is needed to tell them apart.
     let mut sums: BTreeMap<_, HotKey> = BTreeMap::new();
     for key in reports.iter().flat_map(|report| &report.hot_keys) {
         let none = || HotKey { reads_per_second: 0, writes_per_second: 0, ..key.clone() };
@@ -233,7 +233,7 @@ fn hot_keys(reports: &[&LoadReport], catalog: Option<&Catalog>) -> Vec<PlacedHot
 
 fn big_keys(insights: &Insights, catalog: Option<&Catalog>) -> Vec<PlacedBigKey> {
     let mut keys: Vec<&BigKey> = insights.values().flat_map(|insight| &insight.measures.big_keys).collect();
-    // Where a shard has no leader, each of its replicas tells.
+    // Deduplicate: when a shard has no leader, all its replicas report.
     keys.sort_by_key(|key| (Reverse(key.bytes), key.shard, key.database, &key.key));
     keys.dedup();
     let placed = |key: &BigKey| PlacedBigKey {

@@ -1,7 +1,7 @@
-//! A cluster at one moment, as `pontoon dashboard` and `pontoon top` show it. It answers five questions: can clients work, is data in danger,
-//! what is to be done, since when, and who makes the load.
+//! A snapshot of a cluster, as `pontoon dashboard` and `pontoon top` show it. It answers five questions: are clients being served, is data
+//! at risk, what should the operator do, when did it start, and what causes the load.
 //!
-//! `poller` asks; all else here is pure. The page and the terminal draw the same `tables`, so that they cannot differ.
+//! `poller` does the I/O, and the other modules are pure. The web page and the terminal render the same `tables`, so they cannot disagree.
 
 mod connectivity;
 pub mod events;
@@ -37,63 +37,63 @@ use onsets::Onsets;
 use slots::SlotMap;
 use troubles::Trouble;
 
-/// So many entries a replica may lack before its shard is among those that are worse off.
+/// A shard with a replica that lags by more entries than this is sorted toward the top.
 const LAG_NOTABLE: u64 = 1000;
 
-/// See the module.
+/// Everything that the dashboard shows for one poll.
 #[derive(Debug)]
 pub struct Overview {
-    /// What the cluster is, in a line.
+    /// A one-line summary of the cluster.
     pub heading: String,
-    /// When it was like this, in milliseconds since 1970.
+    /// The time of the poll, in Unix milliseconds.
     pub at_ms: u64,
-    /// Whether clients can work.
+    /// Whether clients are being served.
     pub clients: Finding,
-    /// Whether data is in danger.
+    /// Whether data is at risk.
     pub data: Finding,
-    /// The worst first.
+    /// The problems, most severe first.
     pub troubles: Vec<Trouble>,
-    /// The newest first.
+    /// The events, newest first.
     pub events: Vec<ClusterEvent>,
-    /// Who has which slots.
+    /// The owner of each slot.
     pub slots: SlotMap,
-    /// Those that are worst off first.
+    /// The shards, least healthy first.
     pub shards: Vec<ShardLine>,
-    /// Nodes and proxies; those that are worst off first.
+    /// The nodes and proxies, least healthy first.
     pub processes: Vec<ProcessLine>,
-    /// None in front of Redis servers, where proxies tell nobody.
+    /// `None` for groups of Redis servers, whose proxies have no nodes to report to.
     pub load: Option<ClusterLoad>,
-    /// What else `status` has to say.
+    /// The remaining notes of `status`.
     pub remarks: Vec<String>,
     /// What `status --json` prints.
     pub status: Box<RawValue>,
 }
 
-/// How bad something is.
+/// The severity of a problem or a finding.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
-    /// Not at all.
+    /// Nothing is wrong.
     #[default]
     Fine,
-    /// It can wait for the morning.
+    /// It can wait until working hours.
     Warning,
-    /// It cannot.
+    /// It needs attention now.
     Critical,
 }
 
-/// The answer to one of the first two questions.
+/// A headline finding, about clients or about data.
 #[derive(Clone, Debug, Serialize)]
 pub struct Finding {
     /// How bad it is.
     pub severity: Severity,
-    /// The answer in a word.
+    /// A one-word summary.
     pub word: &'static str,
-    /// And in a sentence.
+    /// A one-sentence explanation.
     pub says: String,
 }
 
-/// A shard.
+/// A row of the shard table.
 #[derive(Debug, Default)]
 pub struct ShardLine {
     name: String,
@@ -108,7 +108,7 @@ pub struct ShardLine {
     holds: Option<(u64, u64)>,
 }
 
-/// A node, a proxy or a Redis server.
+/// A row of the process table: a node, a proxy or a Redis server.
 #[derive(Debug, Default)]
 pub struct ProcessLine {
     name: String,
@@ -122,7 +122,7 @@ pub struct ProcessLine {
     release: String,
 }
 
-/// What was gathered, and what follows from it for all who judge.
+/// The gathered reports, and the derived facts that all checks share.
 pub struct ClusterFacts<'a> {
     gathered: &'a Gathered,
     insights: &'a Insights,
@@ -131,7 +131,7 @@ pub struct ClusterFacts<'a> {
     /// The catalog's group first.
     shards: Vec<ShardHealth<'a>>,
     load: ClusterLoad,
-    /// Since when nodes know of a trouble, by its kind and what it is about.
+    /// The start time of each problem as the nodes know it, by kind and subject.
     onsets: BTreeMap<(&'a str, &'a str), u64>,
     now_ms: u64,
 }
@@ -139,15 +139,15 @@ pub struct ClusterFacts<'a> {
 /// `pontoon status --json`.
 #[derive(Serialize)]
 pub struct StatusWithTroubles<'a, S> {
-    /// All else.
+    /// The rest of the status.
     #[serde(flatten)]
     pub status: &'a S,
-    /// The worst first.
+    /// The problems, most severe first.
     pub troubles: &'a [Trouble],
 }
 
 impl<'a> ClusterFacts<'a> {
-    /// Puts them together.
+    /// Derives the facts from the gathered reports.
     pub fn of(gathered: &'a Gathered, insights: &'a Insights, status: &'a StatusReport, now_ms: u64) -> Self {
         let connectivity = Connectivity::of(gathered, insights);
         let (shards, load) =
@@ -166,7 +166,7 @@ impl<'a> ClusterFacts<'a> {
 }
 
 impl Overview {
-    /// Of a cluster of nodes. `troubles`: those of the facts, and what the caller knows besides.
+    /// The overview of a Raft cluster. `troubles` holds the problems found in `facts`, and any others that the caller knows of.
     fn of(facts: ClusterFacts<'_>, mut troubles: Vec<Trouble>, onsets: &mut Onsets) -> Self {
         onsets.carry(&mut troubles, facts.now_ms);
         let status = facts.status;
@@ -196,12 +196,12 @@ impl Overview {
         }
     }
 
-    /// The worst of its troubles.
+    /// The highest severity among its problems.
     pub fn severity(&self) -> Severity {
         self.troubles.iter().map(|trouble| trouble.severity).max().unwrap_or_default()
     }
 
-    /// What `/api/cluster` answers, and `top --json` prints.
+    /// The body of `/api/cluster`, and the output of `top --json`.
     pub fn json(&self) -> impl Serialize {
         #[derive(Serialize)]
         struct Json<'a> {
@@ -257,7 +257,7 @@ fn shard_lines(facts: &ClusterFacts<'_>) -> Vec<ShardLine> {
         }
     };
     let mut lines: Vec<ShardLine> = facts.shards.iter().map(line).collect();
-    // Rates differ from look to look. Only where not all are shown is it worth that rows change places for them.
+    // Rates change with every poll, so sort by them only if the table is truncated. Otherwise rows would jump around needlessly.
     let are_many = lines.len() > tables::SHARDS_SHOWN;
     lines.sort_by_key(|line| {
         let is_slow = line.rates.is_some_and(|rates| rates.is_slow());

@@ -1,4 +1,4 @@
-//! Since when there is a trouble: as the nodes know it, and else as who looks again and again does.
+//! Determines when each problem began: from the nodes' reports if possible, and otherwise from successive polls.
 
 use std::collections::BTreeMap;
 
@@ -7,15 +7,15 @@ use super::troubles::Trouble;
 use crate::protocol::reports::vitals::TroubleKind;
 use crate::status::gather::Insights;
 
-/// What a node has found so soon after its start was there before.
+/// A problem that a node detects this soon after starting is assumed to predate the start.
 const FOUND_AT_START_MS: u64 = 1000;
-/// Requests that wait fail together, every few seconds. So a trouble of the load stays for so long.
+/// Waiting requests fail in waves, every few seconds, so a load problem stays visible for this long.
 const WAVE_MS: u64 = 3000;
-/// After so long without a look, nothing is known of the time between.
+/// After a gap this long between polls, start times cannot be inferred from the previous poll.
 const GAP_MS: u64 = 10_000;
 
-/// By the kind of a trouble and what it is about. The last who saw it begin counts, since a node that is cut off misses all others, and
-/// all leaders, from then on.
+/// The start times that the nodes report, by kind and subject. The latest observed start wins, because a partitioned node misses all other
+/// nodes and all leaders from the start of its own partition.
 pub fn of_nodes<'a>(insights: &'a Insights, connectivity: &Connectivity<'_>) -> BTreeMap<(&'a str, &'a str), u64> {
     let (mut found, mut seen) = (BTreeMap::new(), BTreeMap::new());
     for (node, insight) in insights {
@@ -33,7 +33,7 @@ pub fn of_nodes<'a>(insights: &'a Insights, connectivity: &Connectivity<'_>) -> 
     found
 }
 
-/// The troubles of the last look, each with when it was last seen.
+/// The problems of the previous poll, each with the time at which it was last seen.
 #[derive(Debug, Default)]
 pub struct Onsets {
     seen: Vec<(Trouble, u64)>,
@@ -41,7 +41,7 @@ pub struct Onsets {
 }
 
 impl Onsets {
-    /// Completes the troubles of this look by those before, and puts the worst first.
+    /// Completes this poll's problems with what earlier polls saw, and sorts them by severity.
     pub fn carry(&mut self, troubles: &mut Vec<Trouble>, now_ms: u64) {
         let was_watching = now_ms.abs_diff(std::mem::replace(&mut self.looked_ms, now_ms)) <= GAP_MS;
         let mut before = std::mem::take(&mut self.seen);

@@ -1,6 +1,6 @@
-//! Who asks the cluster for the page and for `top`: only when somebody looks, and once for all who do.
+//! Polls the cluster for the dashboard and for `top`. It polls only on demand, and all viewers share the result.
 //!
-//! It follows the operator's file and secret, so it may run for months. What it knew of the cluster stays while no node answers.
+//! It reloads the operator's `shards.toml` and secret, so it can run for months. It keeps the last known catalog while no node responds.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -21,46 +21,46 @@ use crate::status::report::StatusReport;
 use crate::status::secret::SecretFlag;
 use crate::topology::{RedisConfig, ShardsFile};
 
-/// What was seen is shown for so long: a little less than those wait who look each second.
+/// How long a snapshot is cached: slightly less than the viewers' one-second refresh interval.
 const FRESH: Duration = Duration::from_millis(900);
-/// Above so many shards that costs the nodes something, and they are asked half as often.
+/// With more shards than this, polling puts a noticeable load on the nodes, so it happens half as often.
 const SHARDS_FEW: usize = 100;
-/// Each node tells so many events at a look.
+/// The number of events requested from each node per poll.
 const EVENTS_NEWEST: usize = 20;
 
-/// See the module.
+/// Polls the cluster, and caches the latest snapshot.
 pub struct ClusterPoller {
     config: PathBuf,
     secret: SecretFlag,
     clock: Clock,
-    /// What the two files held when they were last read.
+    /// The contents of the configuration file and the secret file when they were last read.
     sights: [Sight; 2],
     file: ShardsFile,
-    /// Why the file on disk is another one than `file`.
+    /// Why the file on disk is not the one in `file`.
     refused: Option<String>,
     operator: Operator,
     onsets: Onsets,
     last: Option<(Moment, Arc<ClusterSnapshot>)>,
 }
 
-/// One look.
+/// The result of one poll.
 pub struct ClusterSnapshot {
-    /// What is shown of it.
+    /// What is displayed.
     pub overview: Overview,
-    /// What an edit is compared with.
+    /// The baseline for previewing an edit.
     pub ground: SeenCluster,
 }
 
-/// The cluster as it was seen.
+/// The observed cluster.
 pub enum SeenCluster {
-    /// One of nodes, and who may ask them more.
+    /// A Raft cluster, with a client for further requests.
     Nodes(Box<Gathered>, Operator),
     /// Groups of Redis servers.
     Redis(Box<RedisConfig>),
 }
 
 impl ClusterPoller {
-    /// Reads the files; asks nobody yet.
+    /// Reads the files, without contacting the cluster yet.
     ///
     /// # Errors
     /// The file or the secret cannot be used.
@@ -71,7 +71,7 @@ impl ClusterPoller {
         Ok(Self { config, secret, clock, sights, file, refused, operator, onsets: Onsets::default(), last: None })
     }
 
-    /// The cluster now, or a moment ago.
+    /// Returns the cached snapshot if it is fresh, and otherwise polls the cluster.
     pub async fn look(&mut self) -> Arc<ClusterSnapshot> {
         let began = self.clock.now();
         if let Some((at, last)) = &self.last {
@@ -82,7 +82,7 @@ impl ClusterPoller {
         }
         self.follow_files();
         let snapshot = Arc::new(self.ask().await);
-        // A node that hangs makes a look last longer than it is fresh. Those who have waited for it take it all the same.
+        // A hung node makes a poll outlast the cache lifetime. Callers that queued behind this poll should still reuse its result.
         self.last = Some((began.max(self.clock.now() - FRESH / 2), Arc::clone(&snapshot)));
         snapshot
     }
@@ -108,7 +108,7 @@ impl ClusterPoller {
                 let status = StatusReport::of(&gathered).beside(&gathered, config);
                 let facts = ClusterFacts::of(&gathered, &insights, &status, self.clock.wall().get());
                 let mut troubles = facts.troubles();
-                // Where processes watch the same file, they have said it.
+                // If cluster processes watch the same file, they have already reported it.
                 if troubles.iter().all(|trouble| trouble.kind != TroubleKind::FileRefused) {
                     troubles.extend(self.refused.as_deref().map(Trouble::of_own_file));
                 }
@@ -123,7 +123,7 @@ impl ClusterPoller {
         }
     }
 
-    /// Takes the files anew if they have changed. One that cannot be used leaves what was read of it before.
+    /// Reloads the files if they have changed. If one is invalid, its previous content stays in use.
     fn follow_files(&mut self) {
         let sights = [look(&self.config), self.secret.path(&self.config).map_or(Sight::Missing, |path| look(&path))];
         // A pipe can be read only once.
@@ -137,7 +137,7 @@ impl ClusterPoller {
         }
         match self.secret.operator(&self.operator.name, &self.config) {
             Ok(operator) => {
-                // A file that is broken does not lower what is demanded of the nodes.
+                // A broken file must not weaken the access policy enforced on the nodes.
                 if !operator.keyring.load().keys.is_empty() {
                     operator.keyring.update(|credentials| credentials.access = self.file.access());
                 }

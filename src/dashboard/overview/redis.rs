@@ -1,4 +1,4 @@
-//! The overview of groups of Redis servers. Only the servers can be asked: their proxies tell nobody of themselves or of the load.
+//! The overview for groups of Redis servers. Only the servers can be queried, since their proxies report no state or load.
 
 use super::figures::{grouped, share};
 use super::onsets::Onsets;
@@ -12,7 +12,7 @@ use crate::status::redis::{GroupStatus, PROMISE, RedisStatus, ServerStatus};
 use crate::topology::{RedisConfig, SLOT_COUNT};
 
 impl RedisStatus {
-    /// All troubles, the worst first.
+    /// All problems, most severe first.
     pub fn troubles(&self) -> Vec<Trouble> {
         let mut all: Vec<Trouble> = self.shards.iter().flat_map(troubles_of).collect();
         all.extend(self.refused.iter().map(|reason| {
@@ -50,7 +50,7 @@ fn troubles_of(group: &GroupStatus) -> Vec<Trouble> {
     gone.chain(leaderless).chain(alone).collect()
 }
 
-/// Whether it was given replicas, and has none.
+/// Whether a group has a leader and configured replicas, but none that is connected.
 fn is_alone(group: &GroupStatus) -> bool {
     let follows = |server: &ServerStatus| server.seen == Some(ServerRole::Replica { connected: true });
     group.leader.is_some() && group.servers_seen.len() > 1 && !group.servers_seen.iter().any(follows)

@@ -1,4 +1,4 @@
-//! The map of slots: who owns which, where they go, and whose requests wait.
+//! The slot map: each slot's owner, its migration target, and whether its requests are waiting for a leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,20 +6,20 @@ use serde::Serialize;
 
 use crate::topology::{Catalog, RedisConfig, SLOT_COUNT, ShardId, ShardName};
 
-/// All slots, in order; none where there is no cluster.
+/// All slots in order. Empty if there is no cluster.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct SlotMap(Vec<SlotSpan>);
 
-/// Slots in a row that are alike.
+/// Consecutive slots in the same state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct SlotSpan {
-    /// The first.
+    /// The first slot.
     pub first: u16,
-    /// The last, included.
+    /// The last slot, inclusive.
     pub last: u16,
     /// Their owner.
     pub shard: MappedShard,
-    /// Who is to own them, if that is another.
+    /// The migration target, if they are to move.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<MappedShard>,
     /// Whether their owner has no leader.
@@ -33,20 +33,20 @@ pub struct SlotSpan {
 pub struct MappedShard {
     /// Its name.
     pub name: ShardName,
-    /// A number that stays, to choose a colour by.
+    /// A stable number that selects the colour.
     #[serde(skip)]
     pub number: usize,
 }
 
 impl SlotSpan {
-    /// Whether they differ only in where they are.
+    /// Whether the two spans differ only in their slot range.
     pub fn is_like(&self, other: &Self) -> bool {
         (&self.shard, &self.to, self.waits) == (&other.shard, &other.to, other.waits)
     }
 }
 
 impl SlotMap {
-    /// Of a catalog in which these shards have no leader.
+    /// The map of a catalog. `waiting` holds the shards without a leader.
     pub fn of(catalog: &Catalog, waiting: &BTreeSet<ShardId>) -> Self {
         let mapped = |shard: &crate::topology::ShardRecord| {
             (shard.id, MappedShard { name: shard.name.clone(), number: shard.id.0.saturating_sub(1) as usize })
@@ -60,7 +60,7 @@ impl SlotMap {
         map
     }
 
-    /// Of groups of Redis servers; `waits` is asked with a shard's place in the file.
+    /// The map of groups of Redis servers. `waits` is called with a shard's index in the file.
     pub fn of_redis(config: &RedisConfig, waits: impl Fn(usize) -> bool) -> Self {
         let span = |run: crate::topology::config::SlotRun| {
             let shard = MappedShard { name: config.shards[run.shard].name.clone(), number: run.shard };
@@ -76,7 +76,7 @@ impl SlotMap {
         }
     }
 
-    /// The map when all that moves has arrived.
+    /// The map after all migrations have completed.
     pub fn arrived(&self) -> Self {
         let mut map = Self::default();
         for span in &self.0 {
@@ -86,12 +86,12 @@ impl SlotMap {
         map
     }
 
-    /// The runs.
+    /// The spans in slot order.
     pub fn spans(&self) -> &[SlotSpan] {
         &self.0
     }
 
-    /// The map in so many cells of one width. Each shows the worst that is in it, however little of it there is.
+    /// Scales the map to `count` cells of equal width. Each cell shows the worst state of any slot in it.
     pub fn cells(&self, count: usize) -> Vec<&SlotSpan> {
         let cell = |number: usize| {
             let (first, end) = (number * SLOT_COUNT / count, (number + 1) * SLOT_COUNT / count);

@@ -1,4 +1,4 @@
-//! The tables of an overview, as text in cells. The page and the terminal draw them.
+//! The tables of an overview as text cells, rendered by both the web page and the terminal.
 
 use std::cmp::Reverse;
 
@@ -8,25 +8,25 @@ use super::load::{ClusterLoad, PlacedHotKey, ProxiedSlow, Rates};
 use super::{Overview, ProcessLine, Severity, ShardLine};
 use crate::protocol::prose::{count_of, size};
 
-/// So many shards or processes are shown; the others are found by name.
+/// The maximum number of shards or processes shown. Others can be found by searching for their names.
 pub const SHARDS_SHOWN: usize = 50;
-/// So many rows have the other tables.
+/// The maximum number of rows in the other tables.
 const ROWS_SHOWN: usize = 10;
-/// Before the title of a column of numbers.
+/// The title prefix that marks a numeric column.
 const NUMBERS: char = '#';
 
 /// A table.
 #[derive(Debug)]
 pub struct TextTable {
-    /// A word to find it by.
+    /// The table's identifier, used as its HTML `id`.
     pub id: &'static str,
-    /// What it shows.
+    /// The heading.
     pub title: &'static str,
-    /// Their titles, and whether they have numbers. Those in which no row has anything are left out.
+    /// Each column's title, and whether it is numeric. Columns that are empty in all rows are omitted.
     pub columns: Vec<(&'static str, bool)>,
-    /// The cells of each row, and how bad it is.
+    /// Each row's severity and cells.
     pub rows: Vec<(Severity, Vec<String>)>,
-    /// What is not shown, or why nothing is.
+    /// A note on omitted rows, or on why the table is empty.
     pub note: Option<String>,
 }
 
@@ -55,7 +55,7 @@ impl TextTable {
         Self { note: self.rows.is_empty().then(|| note.to_owned()), ..self }
     }
 
-    /// With a word on those that are not shown, of so many that were found.
+    /// Adds a note if not all of the `found` rows are shown, or if there are none.
     fn of_all(self, found: usize, find: &str) -> Self {
         let note = match (found, find) {
             (0, "") => "none".to_owned(),
@@ -74,7 +74,7 @@ impl TextTable {
 }
 
 impl Overview {
-    /// All tables. Of shards and processes those that have `find` in their names, or in those of their nodes.
+    /// All tables. Shards and processes are limited to those whose name contains `find`, plus the shards on the node of that name.
     pub fn tables(&self, find: &str) -> Vec<TextTable> {
         let mut tables = vec![shards(&self.shards, find), processes(&self.processes, find)];
         if let Some(load) = &self.load {
@@ -88,7 +88,7 @@ impl Overview {
         tables
     }
 
-    /// Who makes the load, in a few words each.
+    /// Short descriptions of the top sources of load.
     pub fn load_makers(&self) -> Vec<String> {
         let Some(load) = &self.load else {
             return vec!["proxies in front of Redis servers tell it in their metrics and in INFO".to_owned()];
@@ -124,12 +124,12 @@ fn busiest<'a, K>(all: impl Iterator<Item = (K, &'a Rates)>) -> Vec<(K, &'a Rate
     all
 }
 
-/// The empty key is one, too.
+/// Formats a key, so that the empty key is visible too.
 fn key_name(text: &str) -> String {
     if text.is_empty() { "\"\"" } else { text }.to_owned()
 }
 
-/// As clients write it.
+/// Formats a command name as clients write it.
 fn command_name(name: &str) -> String {
     name.replace('|', " ").to_uppercase()
 }
@@ -195,7 +195,7 @@ fn processes(lines: &[ProcessLine], find: &str) -> TextTable {
         .of_all(found.len(), find)
 }
 
-/// The first rows of a table in which none is bad.
+/// The first rows of a table whose rows have no severity.
 fn first<const N: usize>(rows: impl Iterator<Item = [String; N]>) -> impl Iterator<Item = (Severity, [String; N])> {
     rows.take(ROWS_SHOWN).map(|cells| (Severity::Fine, cells))
 }
@@ -204,7 +204,7 @@ fn or_empty(value: Option<impl ToString>) -> String {
     value.map(|value| value.to_string()).unwrap_or_default()
 }
 
-/// Nothing for the one that most use alone.
+/// Formats a database number. It is empty for database 0, the only one that most clusters use.
 fn database(number: u8) -> String {
     or_empty(Some(number).filter(|number| *number > 0))
 }
@@ -248,7 +248,7 @@ fn users(load: &ClusterLoad) -> TextTable {
 }
 
 fn slow(load: &ClusterLoad, now_ms: u64) -> TextTable {
-    // One pipeline that was held up would fill the table.
+    // Collapse similar requests, or one stalled pipeline would fill the table.
     let are_alike = |one: &ProxiedSlow, other: &ProxiedSlow| {
         let [one, other] = [one, other]
             .map(|ProxiedSlow { request: it, .. }| (it.at_ms / 1000, &it.command, &it.shard, &it.waited_for));
@@ -266,7 +266,7 @@ fn slow(load: &ClusterLoad, now_ms: u64) -> TextTable {
     TextTable::new(("slow", "Slow requests"), columns, first(load.slow.chunk_by(are_alike).map(row))).or_else("none")
 }
 
-/// These events.
+/// The table of these events.
 pub fn history(events: &[ClusterEvent], now_ms: u64) -> TextTable {
     let row = |event: &ClusterEvent| {
         let ago = age(now_ms.saturating_sub(event.at_ms));
@@ -276,7 +276,7 @@ pub fn history(events: &[ClusterEvent], now_ms: u64) -> TextTable {
         .or_else("no node tells of any")
 }
 
-/// What is said when there are more troubles than are shown.
+/// The note for problems that are not shown.
 pub fn more_troubles(count: usize) -> String {
     format!("and {}", count_of(count, "more trouble"))
 }

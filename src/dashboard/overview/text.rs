@@ -1,6 +1,6 @@
-//! An overview as lines for a terminal: `pontoon top`, and the page for `curl`.
+//! Renders an overview as plain text, for `pontoon top` and for fetching the dashboard with `curl`.
 //!
-//! Invariant: no line has a control character, whatever clients and proxies have called things.
+//! Invariant: no line contains a control character, whatever names clients and proxies have chosen.
 
 use super::figures::{age, time};
 use super::slots::SlotSpan;
@@ -8,42 +8,42 @@ use super::tables::{TextTable, more_troubles};
 use super::troubles::Trouble;
 use super::{Finding, Overview, Severity};
 
-/// So many troubles are shown.
+/// The maximum number of problems shown.
 pub const TROUBLES_SHOWN: usize = 12;
-/// So many events stand among the first lines.
+/// The number of events shown in the summary at the top.
 pub const EVENTS_FIRST: usize = 4;
-/// The width of the words at the left.
+/// The width of the label column.
 const LABEL_CHARS: usize = 9;
-/// What is longer is cut in a table, so that one key does not push the other columns out.
+/// Longer table cells are truncated, so that one key cannot push the other columns off the screen.
 const CELL_CHARS_MAX: usize = 56;
-/// Of these shards each has a letter on the map; the others share them.
+/// The letters that represent shards on the slot map. They are reused if there are more shards.
 const LETTERS: &[u8] = b"abcdefghijklmnopqrstuvwxyz";
 
-/// How a line stands out.
+/// How a line is highlighted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Emphasis {
-    /// It is the head of a table.
+    /// As a table heading.
     Head,
-    /// By how bad it is.
+    /// According to its severity.
     By(Severity),
 }
 
 const PLAIN: Emphasis = Emphasis::By(Severity::Fine);
 
-/// Lines of a width. Sentences are wrapped; rows of tables may be longer.
+/// Builds lines for a given width. Sentences are wrapped, but table rows may be longer.
 pub struct TextSheet {
     width: usize,
-    /// What there is so far.
+    /// The lines so far.
     pub lines: Vec<(Emphasis, String)>,
 }
 
 impl TextSheet {
-    /// An empty one.
+    /// Creates an empty sheet.
     pub fn new(width: usize) -> Self {
         Self { width: width.max(4 * LABEL_CHARS), lines: Vec::new() }
     }
 
-    /// All of an overview; of shards and processes those that are found by this.
+    /// Adds a complete overview, with shards and processes filtered by `find`.
     pub fn overview(mut self, overview: &Overview, find: &str) -> Self {
         let now_ms = overview.at_ms;
         let clock = format!("{} UTC", time(now_ms, now_ms));
@@ -70,7 +70,7 @@ impl TextSheet {
         self
     }
 
-    /// Each with what to do.
+    /// Adds the problems, each with its advice.
     pub fn troubles(mut self, troubles: &[Trouble], now_ms: u64) -> Self {
         for trouble in troubles.iter().take(TROUBLES_SHOWN) {
             let label = if trouble.severity == Severity::Critical { "TROUBLE" } else { "WARNING" };
@@ -84,7 +84,7 @@ impl TextSheet {
         self
     }
 
-    /// A table, below an empty line.
+    /// Adds a blank line and a table.
     pub fn table(mut self, table: &TextTable) -> Self {
         self.line(PLAIN, "");
         let head: Vec<String> = table.columns.iter().map(|(title, _)| (*title).to_owned()).collect();
@@ -161,7 +161,7 @@ impl TextSheet {
         self.flow(label, PLAIN, pieces, "    ");
     }
 
-    /// Puts as many pieces into each line as fit. Without pieces there is no line.
+    /// Fills each line with as many pieces as fit. Adds no line if there are no pieces.
     fn flow(&mut self, mut label: &str, emphasis: Emphasis, pieces: impl Iterator<Item = String>, gap: &str) {
         let mut lines: Vec<String> = Vec::new();
         for piece in pieces {
@@ -185,5 +185,5 @@ fn cut(cell: &str) -> String {
     }
 }
 
-/// The width of what does not go to a terminal.
+/// The width of output that does not go to a terminal.
 pub const WIDTH_DEFAULT: usize = 120;

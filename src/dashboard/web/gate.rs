@@ -1,7 +1,7 @@
-//! Who gets in: who has the key. Being local counts for nothing, so neither another user of the machine gets in, nor a web page that
-//! rebinds a name, nor a stranger whom a sidecar makes look local.
+//! Dashboard authentication: every request needs the access key. Local connections get no exemption, which keeps out other users of the
+//! machine, DNS rebinding attacks, and remote clients that a sidecar makes look local.
 //!
-//! The key comes once in the address, and becomes a cookie. Programs send it as a bearer token.
+//! A browser sends the key once in the URL, and receives a cookie. Programs send it as a bearer token.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -16,33 +16,33 @@ use crate::net::Entropy;
 use crate::topology::password::PasswordHash;
 
 const KEY_BITS: usize = 128;
-/// Nothing slows down who guesses, so a key is long.
+/// The allowed key lengths. Guesses are not rate-limited, so a key must be long.
 const KEY_CHARS: std::ops::RangeInclusive<usize> = 20..=512;
 
-/// See the module. Hashes are compared in constant time.
+/// Checks access keys and cookies. Hashes are compared in constant time.
 pub struct PageGate {
     key: PasswordHash,
-    /// Browsers keep cookies by host, so each port has a name of its own.
+    /// Includes the port, because browsers scope cookies by host only.
     cookie_name: String,
-    /// It is made of the key, and is not the key.
+    /// Derived from the key, without revealing it.
     cookie: PasswordHash,
 }
 
 impl PageGate {
-    /// For the page on this port.
+    /// Creates the gate for a dashboard on this port.
     pub fn new(key: &str, port: u16) -> Self {
         let cookie = PasswordHash::of(format!("cookie {key}").as_bytes());
         Self { key: PasswordHash::of(key.as_bytes()), cookie_name: format!("pontoon-{port}"), cookie }
     }
 
-    /// Whether this is the key. A plus that was pasted into an address arrives as a blank.
+    /// Whether this is the key. A `+` that was pasted into a URL arrives as a space.
     pub fn is_key(&self, text: &str) -> bool {
         PasswordHash::of(text.replace(' ', "+").as_bytes()) == self.key
     }
 
-    /// Whether a request has the cookie, or the key as its token.
+    /// Whether a request has the cookie, or the key as its bearer token.
     pub fn admits(&self, headers: &HeaderMap) -> bool {
-        // Cookies of others may be anything.
+        // Other applications' cookies may contain arbitrary bytes.
         let texts =
             |name| headers.get_all(name).iter().map(|value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()));
         let is_ours = |pair: &str| {
@@ -56,7 +56,7 @@ impl PageGate {
         texts(COOKIE).any(|cookies| cookies.split(';').any(is_ours)) || texts(AUTHORIZATION).any(|text| is_token(&text))
     }
 
-    /// What gives a browser the cookie. Behind a proxy with TLS it is sent by TLS only.
+    /// The `Set-Cookie` value. It is marked `Secure` behind a TLS-terminating reverse proxy.
     pub fn cookie_for(&self, headers: &HeaderMap) -> HeaderValue {
         let secure = if headers.get("x-forwarded-proto").is_some_and(|it| it == "https") { "; Secure" } else { "" };
         let text = format!("{}={}; Path=/; HttpOnly; SameSite=Strict{secure}", self.cookie_name, self.cookie.reveal());
@@ -64,12 +64,12 @@ impl PageGate {
     }
 }
 
-/// A key that nobody can guess.
+/// Generates a random key.
 pub fn new_key(entropy: &Entropy) -> String {
     entropy.hex(KEY_BITS)
 }
 
-/// The key in a file, which is made if there is none. No error quotes it.
+/// Reads the key from a file, creating the file if it is missing. No error message contains the key.
 pub fn key_of(path: &Path) -> anyhow::Result<String> {
     let file = path.display();
     if look(path) == Sight::Missing

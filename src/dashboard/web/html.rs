@@ -1,6 +1,6 @@
-//! The pages as HTML. All is there without scripts; maud escapes whatever is put in.
+//! Renders the dashboard's pages as HTML. Everything works without JavaScript, and maud escapes all interpolated values.
 //!
-//! Links are relative, so a reverse proxy may serve the page below a path.
+//! Links are relative, so that a reverse proxy can serve the dashboard under a path prefix.
 
 use maud::{DOCTYPE, Markup, html};
 
@@ -15,7 +15,7 @@ use crate::dashboard::overview::troubles::Trouble;
 use crate::dashboard::overview::{Finding, Overview, Severity};
 use crate::protocol::prose::count_of;
 
-/// Without scripts the page is loaded anew after so many seconds.
+/// The reload interval when JavaScript is disabled.
 const RELOAD_SECONDS: u32 = 2;
 /// A table with more columns takes the whole width, and on a phone each of its rows is a card.
 const NARROW_COLUMNS_MAX: usize = 6;
@@ -28,7 +28,7 @@ const fn class(severity: Severity) -> &'static str {
     }
 }
 
-/// What all pages have. `top` leads to the first of them.
+/// The layout that all pages share. `top` is the relative path to the dashboard's root.
 fn frame(title: &str, top: &str, head: &Markup, main: &Markup) -> Markup {
     html! {
         (DOCTYPE)
@@ -56,7 +56,7 @@ fn frame(title: &str, top: &str, head: &Markup, main: &Markup) -> Markup {
     }
 }
 
-/// The cluster now. `is_still`: it is not renewed, so that it can be read and copied from.
+/// The live overview. `is_still` disables refreshing, so that text can be read and copied.
 pub fn now(overview: &Overview, find: &str, is_still: bool) -> Markup {
     let address = format!("./?{}", form_urlencoded::Serializer::new(String::new()).append_pair("find", find).finish());
     let head = html! {
@@ -92,7 +92,7 @@ pub fn now(overview: &Overview, find: &str, is_still: bool) -> Markup {
     frame(&title, "./", &head, &main)
 }
 
-/// To the five questions.
+/// Renders the answers to the overview's five questions.
 fn answers(overview: &Overview) -> Markup {
     let now_ms = overview.at_ms;
     let finding = |id: &str, Finding { severity, word, says }: &Finding| {
@@ -138,7 +138,7 @@ fn trouble(trouble: &Trouble, now_ms: u64) -> Markup {
     }
 }
 
-/// What stands between backticks is to be typed.
+/// Renders text between backticks as code.
 fn with_code(text: &str) -> Markup {
     html! { @for (number, piece) in text.split('`').enumerate() { @if number % 2 == 1 { code { (piece) } } @else { (piece) } } }
 }
@@ -168,17 +168,17 @@ fn table(table: &TextTable) -> Markup {
     }
 }
 
-/// All events.
+/// The page with all events.
 pub fn history(events: &TextTable) -> Markup {
     frame("History", "./", &html! {}, &html! { main { (table(events)) } })
 }
 
-/// A page of the manual.
+/// A runbook or another page of the manual.
 pub fn manual(page: &ManualPage) -> Markup {
     frame(page.title(), page.top(), &html! {}, &html! { main.manual { (page.markup()) } })
 }
 
-/// The accepted file, and what would come of an edit.
+/// The page with the accepted file, and the preview of an edit.
 pub fn edit(ground: &SeenCluster, edit: Option<&TriedEdit>, tried: Option<&anyhow::Result<EditTrial>>) -> Markup {
     let (command, text) = match edit {
         Some(TriedEdit::Text(text)) => ("", Ok(text.clone())),
@@ -207,7 +207,7 @@ pub fn edit(ground: &SeenCluster, edit: Option<&TriedEdit>, tried: Option<&anyho
                     details open[!matches!(ground, SeenCluster::Nodes(..)) || matches!(edit, Some(TriedEdit::Text(_)))] {
                         summary { "Edit the whole file" }
                         form.file action="edit" method="post" {
-                            // A browser drops the first end of a line in it.
+                            // Browsers drop a leading newline in a `textarea`.
                             textarea name="file" rows="20" aria-label="shards.toml" autocapitalize="off" spellcheck="false" { "\n" (text) }
                             button { "Try" }
                         }

@@ -1,4 +1,4 @@
-//! The map of slots as a picture. Below slots that move is the colour of where they go; those that wait are hatched.
+//! Renders the slot map as SVG. Migrating slots have a band in their target's colour, and slots without a leader are hatched.
 
 use std::collections::BTreeMap;
 
@@ -8,13 +8,13 @@ use crate::dashboard::overview::figures::grouped;
 use crate::dashboard::overview::slots::{MappedShard, SlotMap, SlotSpan};
 use crate::topology::{SLOT_COUNT, ShardName};
 
-/// No screen shows more.
+/// The map's resolution, which is enough for any screen.
 const CELLS: usize = 1024;
-/// As many as `page.css` has.
+/// The number of shard colours in `page.css`.
 const COLOURS: usize = 8;
-/// Of more shards the legend names none.
+/// With more shards than this, the legend lists none.
 const NAMED_MAX: usize = 24;
-/// A label takes so many cells for each of its letters: on a wide screen, and on a phone.
+/// The number of cells that each letter of a label needs, on a wide screen and on a phone.
 const CELLS_PER_LETTER: (usize, usize) = (12, 32);
 
 fn colour(shard: &MappedShard) -> String {
@@ -25,7 +25,7 @@ fn percent(cells: usize) -> String {
     format!("{:.2}%", cells as f64 * 100.0 / CELLS as f64)
 }
 
-/// Of cells that are alike.
+/// The tooltip for a run of cells in the same state.
 fn words(run: &[&SlotSpan]) -> String {
     let (span, last) = (run[0], run[run.len() - 1].last);
     let to = span.to.as_ref().map_or_else(String::new, |to| format!(", moving to {}", to.name));
@@ -33,7 +33,7 @@ fn words(run: &[&SlotSpan]) -> String {
     format!("slots {} to {last}: shard {}{to}{waits}", span.first, span.shard.name)
 }
 
-/// The picture and its legend. `id` is of no other on the page.
+/// The map and its legend. `id` must be unique on the page.
 pub fn picture(id: &str, map: &SlotMap) -> Markup {
     let cells = map.cells(CELLS);
     let runs = cells.chunk_by(|one, other| one.is_like(other)).scan(0, |next, run| {

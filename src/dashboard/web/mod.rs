@@ -1,7 +1,7 @@
-//! `pontoon dashboard`: one live page for the whole cluster, served where the operator is and by the operator's right, the secret. So nodes
-//! and proxies have no door more.
+//! `pontoon dashboard`: a live web page for the whole cluster. It runs on the operator's machine and authenticates with the cluster secret,
+//! so nodes and proxies need no additional endpoint.
 //!
-//! Invariants: nothing is answered without the key; nothing can be changed from here; nothing is loaded from elsewhere.
+//! Invariants: every request needs the access key; the dashboard is read-only; it loads nothing from other origins.
 
 pub mod gate;
 mod html;

@@ -1,6 +1,6 @@
-//! The accepted file as the page shows it, and an edit of it, tried out: `pontoon plan`, with the maps before and after.
+//! Shows the accepted file and previews an edit of it, like `pontoon plan` with slot maps for before and after.
 //!
-//! Invariant: no password and no whole hash comes near what is shown. Both files are compared with stand-ins in their places.
+//! Invariant: no password or complete hash reaches the output. Both files have placeholders in their place when they are compared.
 
 use std::collections::BTreeSet;
 
@@ -21,17 +21,17 @@ use crate::topology::password::{with_stand_ins, without_hashes};
 use crate::topology::plan::accepting;
 use crate::topology::{Catalog, RedisConfig, ShardsConfig, ShardsFile};
 
-/// What errors call it.
+/// The name of the edited file in error messages.
 pub const TRIED_FILE: &str = "the edit";
-/// The keys of a file of Redis servers whose values are passwords, and what is shown of those.
+/// The keys that hold passwords in a file for Redis servers, and the placeholder shown for their values.
 const PASSWORD_KEYS: [&str; 2] = ["password", "sentinel_password"];
 const HIDDEN: &str = "(hidden)";
 
-/// What somebody wants to try.
+/// An edit to preview.
 pub enum TriedEdit {
     /// A whole file.
     Text(String),
-    /// What follows `pontoon reshard`.
+    /// The arguments of a `pontoon reshard` command.
     Command(String),
 }
 
@@ -42,17 +42,17 @@ struct TypedAction {
     action: ReshardAction,
 }
 
-/// What would come of it; what `/api/plan` answers.
+/// The preview of an edit, and the body of `/api/plan`.
 #[derive(Serialize)]
 pub struct EditTrial {
     /// What `pontoon plan --json` prints.
     #[serde(flatten)]
     plan: serde_json::Value,
-    /// The owners now, and where their slots would go.
+    /// The current owners, with their migration targets.
     pub before: SlotMap,
-    /// The owners then.
+    /// The owners after the edit.
     pub after: SlotMap,
-    /// The plan for people, or why the file would be refused.
+    /// The human-readable plan, or why the file would be rejected.
     #[serde(skip)]
     pub says: Result<String, String>,
     /// The command that makes the edit, and the lines that it changes.
@@ -60,7 +60,7 @@ pub struct EditTrial {
     pub command: Option<(String, String)>,
 }
 
-/// The accepted file, without what is secret in it.
+/// The accepted file, with its secrets redacted.
 pub fn shown_file(ground: &SeenCluster) -> anyhow::Result<String> {
     match ground {
         SeenCluster::Nodes(gathered, _) => Ok(without_hashes(&catalog_of(gathered)?.config_text)),
@@ -68,13 +68,13 @@ pub fn shown_file(ground: &SeenCluster) -> anyhow::Result<String> {
     }
 }
 
-/// The same with the next version, to be edited.
+/// The redacted file with its version incremented, as a starting point for an edit.
 pub fn draft(ground: &SeenCluster) -> anyhow::Result<String> {
     let file = ShardsFile::parse(&with_stand_ins(&shown_file(ground)?), "the accepted file")?;
     Ok(without_hashes(&raised(&file)?))
 }
 
-/// Comments go too, since that is where old passwords are kept.
+/// Redacts passwords. Also drops comments, since those often contain old passwords.
 fn without_passwords(text: &str) -> anyhow::Result<String> {
     let mut file: toml::Table =
         text.trim_start_matches('\u{feff}').parse().map_err(|_| anyhow!("the file is not TOML"))?;
@@ -87,10 +87,10 @@ fn without_passwords(text: &str) -> anyhow::Result<String> {
     Ok(toml::to_string(&file)?)
 }
 
-/// Changes nothing.
+/// Previews an edit without changing anything.
 ///
 /// # Errors
-/// It is no edit of this cluster. One that the cluster would refuse is one.
+/// The input is not a valid edit for this cluster. An edit that the cluster would reject is not an error.
 pub async fn try_out(ground: &SeenCluster, edit: &TriedEdit) -> anyhow::Result<EditTrial> {
     let accepted = with_stand_ins(&shown_file(ground)?);
     let (text, command) = match edit {
@@ -119,9 +119,9 @@ pub async fn try_out(ground: &SeenCluster, edit: &TriedEdit) -> anyhow::Result<E
     Ok(EditTrial { command, ..trial })
 }
 
-/// The file after a command of `pontoon reshard`, and that command whole.
+/// Applies a `pontoon reshard` command to the file. Returns the new text and the complete command.
 fn carried_out(line: &str, accepted: &str, catalog: Option<&Catalog>) -> anyhow::Result<(String, String)> {
-    // No name or address has a blank or a quote in it. Flags that say how to make the edit do not change it.
+    // Names and addresses contain no spaces or quotes. Flags that only control how the edit is applied are ignored.
     let words = line
         .split_whitespace()
         .map(|word| word.trim_matches(['"', '\'']))

@@ -1,4 +1,4 @@
-//! What is answered at which path.
+//! The dashboard's HTTP routes.
 
 use std::sync::Arc;
 
@@ -22,10 +22,10 @@ use crate::net::Clock;
 use crate::net::http::{HttpAnswer, TEXT, answer};
 use crate::topology::config::{FILE_BYTES_MAX, text_of};
 
-/// In a form a byte may take six: a line's end is sent as two, and each is escaped.
+/// Form encoding can turn one byte into six: a newline is sent as CR LF, and both are percent-encoded.
 const FORM_BYTES_MAX: usize = 6 * FILE_BYTES_MAX;
 
-/// Of every answer. Should something that a client wrote ever pass for markup, it could still run and load nothing.
+/// The security headers of every response. Even if client data were ever parsed as markup, it could not run or load anything.
 const HEADERS: [(HeaderName, &str); 5] = [
     (
         header::CONTENT_SECURITY_POLICY,
@@ -34,22 +34,22 @@ const HEADERS: [(HeaderName, &str); 5] = [
     ),
     (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
     (HeaderName::from_static("cross-origin-resource-policy"), "same-origin"),
-    // The first address has the key in it.
+    // The first URL contains the key.
     (header::REFERRER_POLICY, "no-referrer"),
     (header::CACHE_CONTROL, "no-store"),
 ];
 
-/// What does not change: path, type and content.
+/// The static assets: path, content type and content.
 const ASSETS: [(&str, &str, &str); 3] = [
     ("/page.css", "text/css; charset=utf-8", include_str!("page.css")),
     ("/page.js", "text/javascript; charset=utf-8", include_str!("page.js")),
     ("/icon.svg", "image/svg+xml", include_str!("icon.svg")),
 ];
 
-/// All that is served.
+/// The state that all requests share.
 pub struct Site {
     gate: PageGate,
-    /// Who comes during a look waits for that one.
+    /// A request that arrives during a poll waits for that poll's result.
     poller: Mutex<ClusterPoller>,
 }
 
@@ -58,7 +58,7 @@ impl Site {
         Self { gate, poller: Mutex::new(poller) }
     }
 
-    /// Answers anybody.
+    /// Authenticates a request and routes it.
     pub async fn answer(self: Arc<Self>, request: Request<Incoming>) -> HttpAnswer {
         let (head, body) = request.into_parts();
         let query = head.uri.query().unwrap_or_default().as_bytes();
@@ -136,7 +136,7 @@ impl Site {
             Err((status, reason)) => return data(status, &json!({ "error": reason })),
         };
         if is_form {
-            // Browsers send all ends of lines in this way.
+            // Browsers send all line endings as CR LF.
             return self
                 .edit(Some(TriedEdit::Text(field(&body, "file").unwrap_or_default().replace("\r\n", "\n"))))
                 .await;
@@ -161,7 +161,7 @@ impl Site {
     }
 }
 
-/// A whole body. One that says that it is too long is not waited for.
+/// Reads a whole request body. One whose declared length is too large is rejected without being read.
 async fn read(body: Incoming, bytes_max: usize) -> Result<Bytes, (StatusCode, &'static str)> {
     const TOO_LARGE: (StatusCode, &str) = (StatusCode::PAYLOAD_TOO_LARGE, "a shards.toml has 1 MiB at most");
     if body.size_hint().lower() > bytes_max as u64 {
@@ -174,7 +174,7 @@ async fn read(body: Incoming, bytes_max: usize) -> Result<Bytes, (StatusCode, &'
     }
 }
 
-/// Of a query or a form.
+/// A field of a query string or a form.
 fn field(encoded: &[u8], name: &str) -> Option<String> {
     form_urlencoded::parse(encoded).find(|(found, _)| found == name).map(|(_, value)| value.into_owned())
 }

@@ -1,11 +1,11 @@
-//! The pages of the alerts, and those of the manual that they link to. They are in the binary: the cluster may be far from the internet.
+//! The runbooks for the alerts, and the manual pages that they link to. They are embedded, since the cluster may have no internet access.
 
 use maud::{Markup, PreEscaped};
 use pulldown_cmark::{CowStr, Event, Options, Parser, Tag, TagEnd};
 
 /// A page of `docs/`.
 pub struct ManualPage {
-    /// Its path there, without `.md`.
+    /// Its path under `docs/`, without `.md`.
     pub name: &'static str,
     /// Its Markdown.
     pub text: &'static str,
@@ -38,17 +38,17 @@ pub fn find(path: &str) -> Option<&'static ManualPage> {
 }
 
 impl ManualPage {
-    /// The way from here to the top.
+    /// The relative path from this page to the dashboard's root.
     pub fn top(&self) -> &'static str {
         if self.name.contains('/') { "../" } else { "./" }
     }
 
-    /// Its first line.
+    /// The title, taken from the first line.
     pub fn title(&self) -> &'static str {
         self.text.lines().next().unwrap_or_default().trim_start_matches("# ")
     }
 
-    /// As HTML. Links to what is not here are text.
+    /// Renders the page as HTML. Links to pages that are not embedded become plain text.
     pub fn markup(&self) -> Markup {
         let mut events: Vec<Event<'_>> = Parser::new_ext(self.text, Options::ENABLE_TABLES).collect();
         for at in 0..events.len() {
@@ -82,7 +82,7 @@ impl ManualPage {
     }
 }
 
-/// What links call the heading whose content comes first in these events: as GitHub makes it.
+/// The anchor of the heading whose content starts these events, generated as GitHub does.
 fn anchor(events: &[Event<'_>]) -> CowStr<'static> {
     let heading = events.iter().take_while(|event| !matches!(event, Event::End(TagEnd::Heading(_))));
     let texts = heading

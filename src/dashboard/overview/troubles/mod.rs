@@ -1,7 +1,7 @@
-//! What is wrong with a cluster, and what to do about it: a pure function of what was gathered. A trouble has the name of its alert and
-//! of its page in `docs/alerts/`.
+//! Diagnoses a cluster's problems ("troubles") and suggests remedies, as a pure function of the gathered reports. Each problem has the same
+//! name as its alert and as its runbook in `docs/alerts/`.
 //!
-//! Troubles show at once; it is the alerts that wait. What has one cause is one trouble, however many shards it hits.
+//! Problems appear immediately, whereas alerts fire after a delay. One cause yields one problem, however many shards it affects.
 
 mod processes;
 mod requests;
@@ -15,38 +15,38 @@ use serde::Serialize;
 use super::{ClusterFacts, Severity};
 use crate::protocol::reports::vitals::TroubleKind;
 
-/// Something that is wrong.
+/// A problem in the cluster.
 #[derive(Clone, Debug, Serialize)]
 pub struct Trouble {
-    /// What.
+    /// The kind, which names its alert and runbook.
     pub kind: TroubleKind,
-    /// How bad that is.
+    /// How urgent it is.
     pub severity: Severity,
-    /// The name of a node or a proxy, those of shards, or `cluster`.
+    /// The subject: the name of a node or a proxy, the names of shards, or `cluster`.
     pub about: String,
-    /// When it began, in milliseconds since 1970; none where nobody knows.
+    /// When it began, in Unix milliseconds, if known.
     pub since_ms: Option<u64>,
-    /// What is wrong, for people.
+    /// A human-readable description.
     pub says: String,
-    /// What they should do.
+    /// What the operator should do.
     #[serde(rename = "do")]
     pub advice: String,
-    /// Where that is told at length.
+    /// The path of its runbook.
     pub page: String,
 }
 
-/// What a trouble is about that concerns no single process or shard.
+/// The subject of a problem that concerns no single process or shard.
 const CLUSTER: &str = "cluster";
 
 impl Trouble {
-    /// One that began nobody knows when.
+    /// Creates a problem with an unknown start time.
     pub fn new(kind: TroubleKind, about: impl ToString, says: String, advice: impl ToString) -> Self {
         let severity = if kind.is_critical() { Severity::Critical } else { Severity::Warning };
         let (about, advice, page) = (about.to_string(), advice.to_string(), format!("alerts/{}", kind.name()));
         Self { kind, severity, about, since_ms: None, says, advice, page }
     }
 
-    /// The worst has the lowest.
+    /// A sort key that puts the most severe problem first.
     pub fn rank(&self) -> impl Ord + use<> {
         (std::cmp::Reverse(self.severity), self.kind)
     }
@@ -57,7 +57,7 @@ impl Trouble {
 }
 
 impl ClusterFacts<'_> {
-    /// All troubles, the worst first.
+    /// All problems, most severe first.
     pub fn troubles(&self) -> Vec<Trouble> {
         let mut all = shards::all(self);
         all.extend(processes::all(self));
@@ -70,7 +70,7 @@ impl ClusterFacts<'_> {
         all
     }
 
-    /// Since when nodes know of this.
+    /// When this problem began, according to the nodes.
     fn onset(&self, kind: TroubleKind, about: &str) -> Option<u64> {
         self.onsets.get(&(kind.name(), about)).copied()
     }

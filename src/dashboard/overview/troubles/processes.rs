@@ -1,4 +1,4 @@
-//! Troubles of nodes and proxies, and of their machines: gone, full, slow, with a wrong clock.
+//! Problems of nodes, proxies and their machines: down or partitioned, out of disk or memory, slow disks, and clock skew.
 
 use super::Trouble;
 use crate::dashboard::overview::figures::{age, latency};
@@ -128,7 +128,7 @@ fn slow_disk(node: &NodeName, insight: &Insight) -> Option<Trouble> {
     Some(Trouble::new(TroubleKind::SlowDisk, node, says, advice))
 }
 
-/// How far the clock in the middle is ahead of the one here, which decides between two.
+/// How far the median node clock is ahead of the local one. With an even number of nodes, the local clock breaks the tie.
 fn median_clock(facts: &ClusterFacts<'_>) -> Option<i64> {
     let mut ahead: Vec<i64> = facts.insights.values().map(Insight::clock_ahead_ms).collect();
     ahead.sort_unstable();
@@ -136,7 +136,7 @@ fn median_clock(facts: &ClusterFacts<'_>) -> Option<i64> {
     Some(0.clamp(*low, high))
 }
 
-/// Nodes take seconds to agree that a clock has jumped. Who asks them all sees it at once.
+/// Detects clock skew. Nodes take seconds to agree that a clock has jumped, but comparing all their clocks here shows it at once.
 fn clock(report: &NodeReport, seen: Option<(&Insight, i64)>) -> Option<Trouble> {
     let seen_ms = seen.and_then(|(insight, median_ms)| {
         let off_ms = insight.clock_ahead_ms().saturating_sub(median_ms);

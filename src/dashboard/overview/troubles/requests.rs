@@ -1,4 +1,4 @@
-//! Troubles that clients feel: requests that fail, and answers that are slow.
+//! Problems that clients notice: failed requests and high latency.
 
 use super::{CLUSTER, Trouble};
 use crate::dashboard::overview::ClusterFacts;

@@ -1,4 +1,4 @@
-//! Troubles of how a cluster is set up: files that are not used, certificates, an upgrade that is not finished, open doors.
+//! Configuration problems: rejected files, expiring certificates, an unfinished upgrade, and unauthenticated access.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use crate::protocol::reports::tls::TlsReport;
 use crate::protocol::reports::vitals::TroubleKind;
 use crate::topology::config::LinkPolicy;
 
-/// Of a `shards.toml` that is not the accepted one.
+/// The advice for a `shards.toml` that differs from the accepted one.
 const FILE_ADVICE: &str = "clients notice nothing. Correct the file, or put back the accepted one: \
     `pontoon reshard show --config ANY-VALID-COPY --output FILE`";
 
@@ -31,7 +31,7 @@ fn reports<'a>(facts: &'a ClusterFacts<'_>) -> impl Iterator<Item = &'a NodeRepo
     facts.gathered.answers.iter().filter_map(|answer| answer.report.as_ref().ok())
 }
 
-/// Processes that say the same, together: their names, the first of them, and what they say.
+/// Groups processes that report the same text. Yields each group's names, its first name, and the text.
 fn alike<'a>(told: impl Iterator<Item = (&'a str, String)>) -> impl Iterator<Item = (String, &'a str, String)> {
     let mut groups: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     told.for_each(|(name, text)| groups.entry(text).or_default().push(name));
@@ -39,7 +39,7 @@ fn alike<'a>(told: impl Iterator<Item = (&'a str, String)>) -> impl Iterator<Ite
 }
 
 impl Trouble {
-    /// The file that the command was given cannot be used.
+    /// The problem that the file given to this command cannot be used.
     pub fn of_own_file(reason: &str) -> Self {
         Self::new(
             TroubleKind::FileRefused,

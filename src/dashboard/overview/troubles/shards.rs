@@ -1,4 +1,4 @@
-//! Troubles of shards: lost, without a leader, nearly so, with replicas that differ, with slots that do not move.
+//! Problems of shards: lost, leaderless, one failure away from losing quorum, diverged replicas, and stalled migrations.
 
 use std::collections::BTreeMap;
 
@@ -9,9 +9,9 @@ use crate::protocol::prose::named;
 use crate::protocol::reports::vitals::TroubleKind;
 use crate::topology::NodeName;
 
-/// An election among voters that are all there is no trouble before it has taken so long.
+/// An election among available voters is not a problem until it has taken this long.
 const ELECTION_MS: u64 = 1000;
-/// Nor are slots before they have stood for so long: a move waits for something all the time.
+/// A stalled migration is not a problem until this long, since brief waits are normal.
 const STALL_MS: u64 = 1500;
 
 pub fn all(facts: &ClusterFacts<'_>) -> Vec<Trouble> {
@@ -20,16 +20,16 @@ pub fn all(facts: &ClusterFacts<'_>) -> Vec<Trouble> {
 }
 
 impl ClusterFacts<'_> {
-    /// Whether a shard's requests wait. While no node answers, nothing is known of that.
+    /// Whether a shard's requests are waiting for a leader. False while no node responds, since nothing is known then.
     pub(in crate::dashboard::overview) fn is_leaderless(&self, shard: &ShardHealth<'_>) -> bool {
         let since = self.onset(TroubleKind::ShardWithoutLeader, shard.record.name.as_str());
         let is_late = since.is_some_and(|since| self.now_ms.saturating_sub(since) >= ELECTION_MS);
-        // Nodes of an older release do not tell since when.
+        // Nodes of older releases do not report when the leader was lost.
         let lasts = shard.lacking() > 0 || is_late || shard.is_beyond_cure || self.insights.is_empty();
         shard.leader.is_none() && lasts && !self.gathered.is_silent()
     }
 
-    /// Since when the first of them has had no leader.
+    /// The earliest time at which one of these shards lost its leader.
     pub(in crate::dashboard::overview) fn leaderless_since(&self, shards: &[&ShardHealth<'_>]) -> Option<u64> {
         let onset = |shard: &&ShardHealth<'_>| self.onset(TroubleKind::ShardWithoutLeader, shard.record.name.as_str());
         shards.iter().filter_map(onset).min().or_else(|| last_gone(self, shards))
@@ -52,12 +52,12 @@ fn about(shards: &[&ShardHealth<'_>]) -> String {
     named(data.into_iter().chain(catalog).map(|shard| &shard.record.name)).unwrap_or_default()
 }
 
-/// The word that fits so many shards.
+/// Chooses the singular or plural word for these shards.
 const fn by_count<'a>(shards: &[&ShardHealth<'_>], one: &'a str, more: &'a str) -> &'a str {
     if shards.len() == 1 { one } else { more }
 }
 
-/// So many of these nodes, like `n2 or n3`.
+/// Describes any `count` of these nodes, like `n2 or n3`.
 fn some_of(count: usize, nodes: &[&NodeName]) -> String {
     let names: Vec<&str> = nodes.iter().map(|node| node.as_str()).collect();
     match count {
@@ -67,7 +67,7 @@ fn some_of(count: usize, nodes: &[&NodeName]) -> String {
     }
 }
 
-/// The shards for which there is advice, together where it is the same.
+/// Groups the shards that have advice by that advice.
 fn by_advice<'a, 'b>(
     facts: &'a ClusterFacts<'b>,
     advice: impl Fn(&ShardHealth<'b>) -> Option<String>,
@@ -98,7 +98,7 @@ fn lost(facts: &ClusterFacts<'_>) -> Option<Trouble> {
     Some(Trouble::new(TroubleKind::ShardLost, about(&shards), says, advice).since(facts.leaderless_since(&shards)))
 }
 
-/// What else than a node that is away keeps a shard's replicas from working, as something to do.
+/// The remedy for whatever keeps a shard's replicas from working, other than a node being down.
 fn hindrance(facts: &ClusterFacts<'_>, shard: &ShardHealth<'_>) -> Option<String> {
     let mut cuts = facts.connectivity.cut_off.iter();
     let cut = cuts.find(|(node, peers)| shard.idle.iter().any(|idle| idle == *node || peers.contains(idle)));
@@ -133,7 +133,7 @@ fn leaderless(facts: &ClusterFacts<'_>) -> impl Iterator<Item = Trouble> {
     })
 }
 
-/// When the last of the nodes went that they miss.
+/// When the last of the first shard's missing nodes went down.
 fn last_gone(facts: &ClusterFacts<'_>, shards: &[&ShardHealth<'_>]) -> Option<u64> {
     shards.first()?.away.iter().filter_map(|node| facts.onset(TroubleKind::ProcessGone, node.as_str())).max()
 }
