@@ -18,8 +18,6 @@ pub const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
 pub const NOT_AN_INT32: &str = "ERR value is out of range, value must between -2147483648 and 2147483647";
 /// An integer that is too small or too large for its purpose.
 pub const OUT_OF_RANGE: &str = "ERR value is out of range";
-/// An integer that must fit 32 bits.
-pub const NOT_32_BITS: &str = "ERR value is out of range, value must between -2147483648 and 2147483647";
 /// An integer that must not be negative.
 pub const NOT_POSITIVE: &str = "ERR value is out of range, must be positive";
 /// A count whose absolute value does not fit an `i64`.

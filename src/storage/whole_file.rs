@@ -44,7 +44,7 @@ impl WholeFile {
     /// Syncs the file and renames it to its destination.
     ///
     /// # Errors
-    /// Any operating system error. The previous file at the destination is still there.
+    /// Any operating system error. The destination then holds the previous file or the new one, whole.
     pub fn finish(mut self) -> Result<()> {
         let Some((beside, place)) = self.paths.clone() else { return Ok(()) };
         self.file.sync_all()?;

@@ -43,7 +43,7 @@ impl<'a> Call<'a, '_> {
                 self.reply.ok();
             }
             Ok(_) => self.reply.error(errors::DB_INDEX),
-            Err(_) => self.reply.error(errors::NOT_32_BITS),
+            Err(_) => self.reply.error(errors::NOT_AN_INT32),
         }
     }
 

@@ -48,13 +48,13 @@ impl GeoPoint {
 
     /// The great-circle distance in metres, by the haversine formula.
     pub fn distance_m(self, to: Self) -> f64 {
-        let txn = libm::sin((to.longitude * DEGREE - self.longitude * DEGREE) / 2.0);
-        if txn == 0.0 {
+        let east = libm::sin((to.longitude * DEGREE - self.longitude * DEGREE) / 2.0);
+        if east == 0.0 {
             return self.meridian_distance_m(to);
         }
         let (from, to) = (self.latitude * DEGREE, to.latitude * DEGREE);
         let up = libm::sin((to - from) / 2.0);
-        let haversine = up * up + libm::cos(from) * libm::cos(to) * txn * txn;
+        let haversine = up * up + libm::cos(from) * libm::cos(to) * east * east;
         // For antipodes, rounding can exceed 1. That would give NaN, which is not a valid score.
         2.0 * EARTH_RADIUS_M * libm::asin(haversine.sqrt().min(1.0))
     }

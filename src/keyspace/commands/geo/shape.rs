@@ -100,10 +100,10 @@ impl Shape {
         };
         let up = self.unit_m * half_height / EARTH_RADIUS_M / DEGREE;
         let poleward = if centre.latitude < 0.0 { centre.latitude - up } else { centre.latitude + up };
-        let txn = self.unit_m * half_width / EARTH_RADIUS_M / libm::cos(poleward * DEGREE) / DEGREE;
+        let east = self.unit_m * half_width / EARTH_RADIUS_M / libm::cos(poleward * DEGREE) / DEGREE;
         Corners {
-            low: GeoPoint { longitude: centre.longitude - txn, latitude: centre.latitude - up },
-            high: GeoPoint { longitude: centre.longitude + txn, latitude: centre.latitude + up },
+            low: GeoPoint { longitude: centre.longitude - east, latitude: centre.latitude - up },
+            high: GeoPoint { longitude: centre.longitude + east, latitude: centre.latitude + up },
         }
     }
 
