@@ -1,8 +1,9 @@
-//! A client's requests: in from sockets, to the shards that own their keys, and back in order.
+//! The proxy: reads requests from client sockets, routes them to the shards that own their keys, and returns the replies in order.
 //!
-//! What faces clients is in [`frontend`](crate::frontend). Here are two backends for it, free of IO: [`raft`], and [`redis`] where shards are
-//! groups of Redis servers. `worker` is a thread that gives either of them sockets (`links` is what it needs of them for that). [`start()`]
-//! runs as many as asked for, and what they share: the file's watcher, metrics, the end. `docs/internals/proxy.md` has the reasons.
+//! The client-facing code is in [`frontend`](crate::frontend). This module has its two backends, which do no I/O: [`raft`] for Pontoon's
+//! nodes, and [`redis`] for groups of Redis servers. A `worker` is a thread that owns the sockets of one backend, and drives it through the
+//! interface in `links`. [`start()`] runs the workers and what they share: the file watcher, metrics and shutdown.
+//! `docs/internals/proxy.md` explains the design.
 
 mod links;
 mod load_reports;

@@ -1,4 +1,4 @@
-//! Answers of nodes: what a request's queue learns from them, and what its client reads.
+//! Replies from nodes: updates the request's queue, and builds the reply for the client.
 
 use std::borrow::Cow;
 
@@ -20,7 +20,7 @@ use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::reply_scan::is_error;
 
 impl Frontend<RaftShards> {
-    /// A node answered a request.
+    /// Handles a node's reply to a request.
     pub(super) fn take_reply(&mut self, node: NodeIndex, head: ReplyHead, body: &[u8], large: Option<Bytes>) {
         let Some(key) = self.requests.find(head.id).filter(|k| self.is_handed_to(*k, node)) else { return };
         if self.requests[key].backend.kind == PendingKind::Block
@@ -80,7 +80,7 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// Gives an answer to whom it is for. The request is in no queue any more.
+    /// Delivers the reply to a request that has already left its queue.
     pub(super) fn finish(&mut self, key: RequestKey, body: &[u8], large: Option<Bytes>) {
         let request = &self.requests[key];
         let (client, is_wait) = (request.client, matches!(request.backend.kind, PendingKind::Block));
@@ -99,15 +99,15 @@ impl Frontend<RaftShards> {
         self.answer(key, body, large);
     }
 
-    /// A client has written to shards that have not told it their indexes, or has got an element that tells it of what others wrote. Its
-    /// next read of each shard has to see that.
+    /// Makes a client's next read of each shard `strong`. The client has written to shards whose log indexes it does not know, or has
+    /// popped an element that reveals other clients' writes, and its reads must see those writes.
     pub(super) fn doubt_floors(&mut self, client_key: u32) {
         let client = &mut self.clients[client_key as usize].backend;
         client.doubts_floors = !planted::is(Bug::FirstReadsWeak);
         client.queues.iter_mut().for_each(|queue| queue.doubts_floor = client.doubts_floors);
     }
 
-    /// Counts an answer, by its shard and by the node that a read went to.
+    /// Counts a reply in the metrics of its shard and, for a read, of the node that served it.
     pub(super) fn count_answer(&mut self, key: RequestKey, outcome: Outcome) {
         let request = &self.requests[key];
         let shard = &self.backend.shard_stats[request.shard.at()];
@@ -130,7 +130,7 @@ impl Frontend<RaftShards> {
     }
 }
 
-/// A request as its client sent it.
+/// Reconstructs a request as its client sent it.
 pub fn as_it_came(request: &Request) -> Cow<'_, [u8]> {
     match request.backend.kind {
         PendingKind::Split(_) => {
@@ -149,13 +149,13 @@ fn unexpected_reply() -> Vec<u8> {
     reply
 }
 
-/// The reply behind the slots that it is about.
+/// Strips the covered slots from the front of a reply.
 fn without_slots(body: &[u8], large: Option<Bytes>) -> (&[u8], Option<Bytes>) {
     let start = coverage::split(body).map_or(0, |(_, reply)| body.len() - reply.len());
     (&body[start..], large.map(|large| large.slice(start..)))
 }
 
-/// The reply to a split command, put together from those to its parts.
+/// Merges the replies to the parts of a split command.
 fn merge_split(replies: &[u8], merge: Merge) -> Vec<u8> {
     let mut merged = Vec::new();
     if split::merge(replies, merge, &mut merged).is_err() {
@@ -164,13 +164,13 @@ fn merge_split(replies: &[u8], merge: Merge) -> Vec<u8> {
     merged
 }
 
-/// What a client reads whose request was given up.
+/// The error text for a request that has failed.
 pub fn failure_text(outcome: Outcome, request: &Request, has_leader: bool, cause: Cause) -> Cow<'static, str> {
     let is_logged = request.backend.read.logging == Logging::Yes;
     let text = match outcome {
         Outcome::Error if request.is_transaction() => return errors::exec_abort(errors::DISK_FULL).into(),
         Outcome::Error => errors::DISK_FULL,
-        // One over several shards goes into the log.
+        // A cross-shard read goes through the log, so it is flagged as a write.
         _ if request.write && request.class == CommandClass::Read && !is_logged => {
             return cause.read_timed_out().into();
         }

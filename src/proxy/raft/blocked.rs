@@ -1,13 +1,13 @@
-//! Clients whose blocking command has no answer yet.
+//! Clients that wait for the reply to a blocking command.
 //!
-//! Such a request has a name of its own, so it may be sent again whatever becomes of nodes and connections: its shard
-//! executes it once and says the same every time. It ends when the shard answers it. The client's own time-out and
-//! `CLIENT UNBLOCK` are requests to the shard as well, right behind it in its queue; what the client reads is what the
-//! shard then says of the first: the nil, or what was popped before (docs/internals/consistency.md: honest deadlines, R11).
+//! A blocking request has its own write ID, so it can be retried after any node or connection failure: its shard executes it once, and
+//! always returns the same reply. Only that reply ends the wait. The client's timeout and `CLIENT UNBLOCK` are sent to the shard as cancel
+//! requests, directly behind the blocking request. The client then gets the shard's reply to the blocking request: nil, or the element
+//! that was popped before the cancel (docs/internals/consistency.md: honest deadlines, R11).
 //!
-//! The end of a wait whose client is gone is told to the shard on behalf of [nobody](NOBODY).
+//! If the client has disconnected, the cancel request is sent on behalf of [nobody](NOBODY).
 //!
-//! Invariant: a client is blocked as long as its blocking request is unanswered, and has at most one.
+//! Invariant: a client has at most one blocking request, and is blocked until that is answered.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -30,34 +30,34 @@ use crate::protocol::internal::txn::is_nothing;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::topology::{LogTime, Selection, SessionId, Slot, WriteId};
 
-/// A deadline that no blocked client lives to see.
+/// A deadline that is never reached in practice.
 const FOREVER: Duration = Duration::from_secs(u32::MAX as u64);
-/// How long a shard is told of somebody who is gone: as long as it might take the name for a new one.
+/// How long to retry the cancel for a disconnected client: as long as the shard might accept the write ID as new.
 const GONE_PATIENCE: Duration = Duration::from_secs(120);
 
-/// The ends of waits that are still to be seen to.
+/// Pending timeouts and cancellations of waits.
 #[derive(Debug, Default)]
 pub struct WaitEnds {
-    /// When waits end: the moment, the client's place and id.
+    /// The timeouts, as (time, client key, client ID).
     pub timeouts: BTreeSet<(Moment, u32, u64)>,
-    /// Waits whose clients are going away, until their shards are told.
+    /// Waits of closing clients whose cancel requests have not been queued yet.
     pub abandoned: Vec<Abandoned>,
 }
 
-/// What a blocked client waits for.
+/// A blocked client's wait.
 #[derive(Clone, Copy, Debug)]
 pub struct Wait {
-    /// Its request.
+    /// The blocking request.
     pub request: RequestKey,
-    /// The request that ends it, once there is one.
+    /// The cancel request, once there is one.
     pub cancel: Option<RequestKey>,
-    /// How it is to end, once that is so.
+    /// Why the wait is being cancelled, if it is.
     pub ending: Option<CancelHow>,
-    /// When its time is over.
+    /// When it times out.
     pub until: Option<Moment>,
 }
 
-/// A wait whose client is gone: where it is, its name, and how it is to end.
+/// The wait of a disconnected client: its shard, slot and write ID, and how to cancel it.
 pub type Abandoned = (ShardIndex, Slot, Identity, CancelHow);
 
 /// The client that a node is told a request of [`NOBODY`] comes from. Nodes keep each client's requests in order, and the cancel of one
@@ -71,13 +71,13 @@ pub fn sender_of_abandoned(request: &Request, nobody: u64) -> u64 {
 }
 
 impl Frontend<RaftShards> {
-    /// Lets a client wait for its request for as long as it says. It is not handed over yet.
+    /// Blocks a client on a request that has not been dispatched yet.
     pub(super) fn wait_for(&mut self, key: u32, request_key: RequestKey, timeout: Option<Duration>) {
         self.block(request_key);
         let until = timeout.map(|timeout| self.now + timeout);
         let id = self.next_name(key);
         let request = &mut self.requests[request_key];
-        // Also an XREAD waits in the log.
+        // Even `XREAD` waits through the log.
         (request.write, request.backend.kind) = (true, PendingKind::Block);
         request.backend.identity = Some(Identity { id, low: id.sequence, born: LogTime(0) });
         request.deadline = self.now + FOREVER;
@@ -88,8 +88,8 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// The name of a client's next blocking command. Each client is a session of its own, so that one that waits for long
-    /// keeps no shard from forgetting the answers of the others.
+    /// The write ID for a client's next blocking command. Each client is its own session, so that a long wait does not stop shards from
+    /// dropping the cached replies of other clients.
     fn next_name(&mut self, key: u32) -> WriteId {
         let client = &mut self.clients[key as usize];
         client.backend.sequence += 1;
@@ -97,7 +97,7 @@ impl Frontend<RaftShards> {
         WriteId { session, sequence: client.backend.sequence }
     }
 
-    /// A shard refused a request that has a name, and it is in its queue again. Returns whether it has to be given up.
+    /// Handles the refusal of a blocking request, which is back in its queue. Returns whether the request must fail.
     pub(super) fn take_refused_name(&mut self, request_key: RequestKey, reason: RefusalReason) -> bool {
         let request = &self.requests[request_key];
         if request.backend.kind != PendingKind::Block {
@@ -108,7 +108,7 @@ impl Frontend<RaftShards> {
         let at = client.queue_at(request.shard);
         client.queues[at].not_before = client.queues[at].not_before.max(self.now + REFUSAL_PAUSE_MIN);
         match reason {
-            // What was never sent before was never executed.
+            // Only a request that was sent before may have been executed.
             RefusalReason::Forgotten if request.backend.hands > 1 => return true,
             RefusalReason::Forgotten | RefusalReason::Cancelled => {}
             _ => return false,
@@ -124,7 +124,7 @@ impl Frontend<RaftShards> {
         {
             self.requests[cancel].backend.identity = identity;
         }
-        // The end of its old name came back before this did: it does not wait anew.
+        // The cancel for its old write ID came back first, so cancel it again under the new one.
         if let Some(wait) = self.clients[key as usize].backend.wait.as_ref().filter(|wait| wait.cancel.is_none())
             && let Some(how) = wait.ending
         {
@@ -133,7 +133,7 @@ impl Frontend<RaftShards> {
         false
     }
 
-    /// A wait has ended without an answer. It goes on as this request, under another name.
+    /// Handles a wait that ended without a reply. It continues as `request`, under a new write ID.
     #[cold]
     pub(super) fn ask_again(&mut self, request_key: RequestKey, node: NodeIndex, request: &[u8]) {
         self.requests[request_key].fill_with(request.to_vec());
@@ -141,7 +141,7 @@ impl Frontend<RaftShards> {
         self.take_refusal(node, Refusal { id, reason: RefusalReason::Cancelled, leader: None, moved: None });
     }
 
-    /// Ends the waits whose time is over.
+    /// Cancels the waits that have timed out.
     pub(super) fn expire_waits(&mut self) {
         while let Some((_, key, id)) =
             self.backend.wait_ends.timeouts.first().copied().filter(|(at, ..)| *at <= self.now)
@@ -153,12 +153,12 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// How soon a wait ends by itself.
+    /// The time until the next wait times out.
     pub(super) fn next_timeout(&self) -> Option<Duration> {
         self.backend.wait_ends.timeouts.first().map(|(at, ..)| at.since(self.now))
     }
 
-    /// Asks the shard to end a client's wait; what it says then is the client's answer.
+    /// Asks the shard to cancel a client's wait. The shard's reply to the blocking request then goes to the client.
     pub(super) fn cancel_wait(&mut self, key: u32, how: CancelHow) {
         let Some(wait) = self.clients[key as usize].backend.wait.as_deref().copied() else {
             return self.cancel_wait_cross_shard(key, how);
@@ -169,7 +169,7 @@ impl Frontend<RaftShards> {
         let waiting = &self.requests[wait.request];
         let (shard, slot, identity) = (waiting.shard, waiting.slot, waiting.backend.identity);
         if waiting.backend.hands == 0 {
-            // No shard knows of it.
+            // It was never sent to a shard.
             let mut reply = Vec::new();
             let mut writer = ReplyWriter::new(&mut reply, waiting.resp3);
             if how == CancelHow::Unblocked {
@@ -183,7 +183,7 @@ impl Frontend<RaftShards> {
         }
         let deadline = self.now + self.settings.limits.request_deadline;
         self.requests[wait.request].deadline = deadline;
-        // Who waits has a key, and had a name before it was handed over.
+        // A blocking request always has a key, and gets its write ID before dispatch.
         let (Some(slot), Some(identity)) = (slot, identity) else { return };
         let cancel = self.claim_cancel(key, how, slot, identity);
         self.requests[cancel].resp3 = self.requests[wait.request].resp3;
@@ -194,8 +194,8 @@ impl Frontend<RaftShards> {
         let client = &mut self.clients[key as usize].backend;
         let at = client.queue_at(shard);
         if self.backend.routing.owner(slot) != Some(shard) || client.queues[at].has_misplaced {
-            // Nothing is handed over behind it. The old owner would tell it, unless it is in trouble or has got the slot back; the new one
-            // knows of the wait what the old one knew.
+            // The cancel is stuck behind the misplaced request, so recall that. The old owner would refuse it, unless it is unhealthy or has
+            // regained the slot. The new owner has all of the old owner's state for the wait.
             self.recall_those(
                 |f| f.backend.kind == PendingKind::Block && f.backend.identity == Some(identity),
                 |_| true,
@@ -215,9 +215,9 @@ impl Frontend<RaftShards> {
         request_key
     }
 
-    /// A request that ends a wait came back. If the wait has another name by now, it is asked for again.
+    /// Handles the reply to a cancel request. If the wait has a new write ID by now, cancels it again.
     pub(super) fn finish_cancel(&mut self, cancel: RequestKey) {
-        // Not when it was born: that is the request's own.
+        // Compare only the ID, because each request has its own first-sent time.
         let name = |identity: Option<Identity>| identity.map(|identity| identity.id);
         let (key, asked) = (self.requests[cancel].client, name(self.requests[cancel].backend.identity));
         let how = match self.requests[cancel].backend.kind {
@@ -234,7 +234,7 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// A blocking request has its answer, or its client goes away: nothing is to end the wait any more.
+    /// Drops a wait's timeout and unsent cancel request, once the blocking request is answered or its client closes.
     pub(super) fn forget_wait(&mut self, key: u32) {
         let client = &mut self.clients[key as usize];
         let Some(wait) = client.backend.wait.take() else { return };
@@ -252,7 +252,7 @@ impl Frontend<RaftShards> {
         self.requests.free(cancel);
     }
 
-    /// The client goes away, and its requests that end a wait with it. Its shard is told.
+    /// Drops a closing client's wait and cancel requests, and notifies the shard.
     pub(super) fn abandon_wait(&mut self, key: u32) {
         self.forget_wait(key);
         if self.clients[key as usize].backend.cancels > 0 {
@@ -267,7 +267,7 @@ impl Frontend<RaftShards> {
         abandoned.into_iter().for_each(|gone| self.tell_gone(gone));
     }
 
-    /// Tells a shard that nobody waits for this any more.
+    /// Tells a shard that no client waits for this request any more.
     pub(super) fn tell_gone(&mut self, (shard, slot, identity, how): Abandoned) {
         let shard = self.backend.routing.owner(slot).unwrap_or(shard);
         let cancel = self.claim_cancel(NOBODY, how, slot, identity);
@@ -286,8 +286,7 @@ impl Frontend<RaftShards> {
         client.backend.last_take = take.map(|take| Box::new((client.output.position() + reply.len() as u64, take)));
     }
 
-    /// What the shard is to be told of a request that is given up: whoever waits under its name would get elements for
-    /// nobody.
+    /// The cancel to send when a request is abandoned. Without it, the shard would pop elements that no client receives.
     pub(super) fn given_up_wait(&self, key: RequestKey) -> Option<Abandoned> {
         let request = &self.requests[key];
         let takes = match request.command.id() {

@@ -1,4 +1,4 @@
-//! What is kept of a client: its requests by shard, and what it has seen.
+//! Per-client state: the client's request queue for each shard, and what it has seen.
 
 use super::blocked::{Abandoned, Wait};
 use super::cross_shard_waits::CrossShardWait;
@@ -8,41 +8,41 @@ use super::read_order::Intake;
 use crate::cluster_view::routing::ShardIndex;
 use crate::topology::Slot;
 
-/// A client as its shards see it.
+/// The Raft backend's state for one client.
 #[derive(Debug)]
 pub struct RaftClient {
-    /// Its requests by shard, in the order of shards.
+    /// Its request queues, sorted by shard.
     pub queues: Vec<RequestQueue>,
     /// Whether more of its requests are being parsed.
     pub intake: Intake,
-    /// The highest generation that one of its queues had.
+    /// The highest generation of any of its queues so far.
     pub generation: u32,
-    /// How many changes of the routing table there were when it came: what it saw, it saw later.
+    /// The routing table's change count when it connected. Everything that it has seen is newer.
     pub born_at: u64,
-    /// How many there were when its queues were last searched for misplaced requests.
+    /// The change count when its queues were last searched for misplaced requests.
     pub settled_at: u64,
-    /// Slots that have moved while requests for them were unanswered, and the shard in whose queue those are; by slot.
+    /// Slots that moved while they had unanswered requests, each with the shard whose queue holds those requests. Sorted by slot.
     pub misplaced: Vec<(Slot, ShardIndex)>,
-    /// Requests that must be answered before anything else is handed over.
+    /// The number of requests that must be answered before anything else is dispatched.
     pub held: u32,
-    /// What it waits for, while it is blocked.
+    /// Its wait, while it is blocked on one shard.
     pub wait: Option<Box<Wait>>,
-    /// The same, where its keys are of several shards.
+    /// Its wait, while it is blocked on keys of several shards.
     pub wait_cross_shard: Option<Box<CrossShardWait>>,
-    /// Whether it may know of something at a shard that it has never asked.
+    /// Whether it may know of writes on a shard to which it has never sent a request.
     pub doubts_floors: bool,
-    /// Requests on their way that end a wait; one may outlive the wait.
+    /// The number of outstanding cancel requests. One may outlive its wait.
     pub cancels: u32,
-    /// The sequence of its last blocking command.
+    /// The sequence number of its last blocking command.
     pub sequence: u64,
-    /// Where the tasks that it waited for last end in its output, and what gives them back.
+    /// The output position at which its last grant of tasks ends, and the cancel request that would return them.
     pub last_take: Option<Box<(u64, Abandoned)>>,
-    /// What nodes were asked for its next request.
+    /// The memory poll that its next request waits for.
     pub memory_question: Option<Box<MemoryPoll>>,
 }
 
 impl RaftClient {
-    /// A client that just came.
+    /// A newly connected client.
     pub const fn new(born_at: u64) -> Self {
         Self {
             queues: Vec::new(),
@@ -62,7 +62,7 @@ impl RaftClient {
         }
     }
 
-    /// The place of its queue for a shard, which is made if need be.
+    /// Returns the index of its queue for a shard, and creates the queue if needed.
     pub fn queue_at(&mut self, shard: ShardIndex) -> usize {
         match self.queues.binary_search_by_key(&shard, |l| l.shard) {
             Ok(at) => at,

@@ -1,16 +1,16 @@
-//! Commands over all keys: DBSIZE, KEYS, RANDOMKEY, FLUSHALL, FLUSHDB, and the count that INFO tells
+//! Commands over all keys: `DBSIZE`, `KEYS`, `RANDOMKEY`, `FLUSHALL`, `FLUSHDB`, and the key count in `INFO`
 //! (docs/internals/consistency.md: each slot once, R15).
 //!
-//! Each shard gets the slots that it is believed to own and says which of them it covered. What it did not is frozen there or
-//! has moved: a `strong` read of each such slot is sent after it, which waits where the slot is decided about and follows
-//! it to its owner as any request does; then the owners are asked for what is left, until every slot was covered once. RANDOMKEY is
-//! done when anybody has a key. What is not covered in time is an error, which says that it is not all.
+//! Each shard is sent the slots that it is believed to own, and reports which of them it covered. The others are frozen or have moved.
+//! The proxy probes each of those with a `strong` read, which waits for the move's outcome and follows the slot like any request. It then
+//! sends the remaining slots to their owners, until every slot is covered exactly once. `RANDOMKEY` finishes as soon as any shard returns a
+//! key. If slots remain at the deadline, the client gets an error that says that the result is incomplete.
 //!
-//! The part of a flush goes where the first of its slots is, as any write does, and its record moves with that slot: whatever becomes of
-//! the shard that has it, it is known once.
+//! Each part of a flush is routed by its first slot, like any write, and its record moves with that slot. So a retry is deduplicated,
+//! whatever happens to the shard.
 //!
-//! Invariant: nothing of its client is taken before such a command is answered, and one that changes data is taken when all
-//! before it is answered: it is about every slot, and reaches some of them late.
+//! Invariant: no later request of the client is accepted until such a command is answered, and one that writes starts only after all earlier
+//! requests are answered. The command touches every slot, and reaches some of them late.
 
 use std::time::Duration;
 
@@ -32,26 +32,26 @@ use crate::protocol::resp::reply_scan::{is_error, is_null};
 use crate::protocol::resp::request::{Args, write_array};
 use crate::topology::{SLOT_COUNT, Selection, Slot};
 
-/// Slots of which it is asked at one time where they are.
+/// The maximum number of slots that are probed at once.
 const PROBES_MAX: usize = 256;
 /// How long `INFO` waits for the shards to count their keys, plus three round trips.
 const COUNT_DEADLINE: Duration = Duration::from_millis(300);
 
-/// What is left of a command over all keys.
+/// The progress of a command over all keys.
 #[derive(Debug)]
 pub struct Cover {
     spec: &'static CommandSpec,
     request: Vec<u8>,
     deadline: Moment,
-    /// Whether each slot has to be covered yet.
+    /// Whether each slot remains to be covered.
     left: Box<[bool]>,
     left_count: usize,
-    /// Whether the parts on their way are there to find out where slots are.
+    /// Whether the in-flight parts are probes that locate slots.
     probes: bool,
 }
 
 impl Cover {
-    /// A command that nobody was asked for yet.
+    /// A command that has covered no slot yet.
     pub fn new(spec: &'static CommandSpec, request: &[u8], deadline: Moment) -> Self {
         let left = vec![true; SLOT_COUNT].into_boxed_slice();
         Self { spec, request: request.to_vec(), deadline, left, left_count: SLOT_COUNT, probes: false }
@@ -65,7 +65,7 @@ impl Cover {
 }
 
 impl Frontend<RaftShards> {
-    /// Takes a command over all keys.
+    /// Accepts a command over all keys.
     pub(super) fn take_covering(
         &mut self,
         key: u32,
@@ -92,7 +92,7 @@ impl Frontend<RaftShards> {
         Taken::Yes
     }
 
-    /// Asks the owners of all slots that are left.
+    /// Sends the command to the owners of all remaining slots.
     pub(super) fn ask_owners(&mut self, whole: RequestKey) {
         let Some(cover) = self.cover_of(whole) else { return };
         cover.probes = false;
@@ -117,7 +117,7 @@ impl Frontend<RaftShards> {
         self.launch_parts(whole, spec, deadline, parts, true);
     }
 
-    /// Asks where the slots are that nobody covered.
+    /// Probes the remaining slots to find their owners.
     fn ask_where(&mut self, whole: RequestKey) {
         let Some(cover) = self.cover_of(whole) else { return };
         cover.probes = true;
@@ -151,7 +151,7 @@ impl Frontend<RaftShards> {
             if covers {
                 request.backend.kind = PendingKind::Cover;
             } else {
-                // Only in a spread database does a cursor name a slot.
+                // A cursor selects a slot only in a spread database.
                 (request.level, request.selection) = (ReadLevel::Strong, Selection::DEFAULT);
             }
             launched.push((part, Place { shard, slot, many: false }));
@@ -163,7 +163,7 @@ impl Frontend<RaftShards> {
         self.requests[whole].backend.cover.as_deref_mut()
     }
 
-    /// A shard answered a part: notes what it covered. None: it makes no sense.
+    /// Records the slots that a shard's reply covers. Returns `None` if the reply is malformed.
     pub(super) fn note_covered(&mut self, part: RequestKey, answer: &[u8]) -> Option<()> {
         let (covered, _) = coverage::split(answer).ok()?;
         if let Answer::Part(whole) = self.requests[part].answer
@@ -174,7 +174,7 @@ impl Frontend<RaftShards> {
         Some(())
     }
 
-    /// All parts of a command over all keys are answered. Returns whether there is more to be asked.
+    /// Starts the next round, if needed, once all parts are answered. Returns whether more parts are outstanding.
     pub(super) fn asks_on(&mut self, whole: RequestKey) -> bool {
         let now = self.now;
         let Some(cover) = self.cover_of(whole) else { return false };
@@ -195,15 +195,14 @@ impl Frontend<RaftShards> {
         self.requests[whole].scatter_mut().missing > 0
     }
 
-    /// Has the shards answer a command about their keys, which is a part of another one, within a moment.
+    /// Runs a key-counting command on all shards as a part of another request, with a short deadline.
     pub(super) fn count_keys(&mut self, whole: RequestKey, spec: &'static CommandSpec, command: &[u8]) {
         let cover = Cover::new(spec, command, self.now + COUNT_DEADLINE + self.backend.round_trip() * 3);
         self.requests[whole].backend.cover = Some(Box::new(cover));
         self.ask_owners(whole);
     }
 
-    /// Gives the client the reply to all of its request. Of a command over all keys that was not carried out for all slots it says for
-    /// how many.
+    /// Merges the parts' replies and answers the client. If a command over all keys is incomplete, the error says how many slots remain.
     pub(super) fn finish_parts(&mut self, whole: RequestKey) {
         let left = self.requests[whole].backend.cover.as_ref().map_or(0, |cover| cover.left_count);
         let Merged { scatter, mut bytes, replies, is_failed } =

@@ -1,11 +1,12 @@
-//! Clients that wait for keys of several shards (docs/internals/transactions.md).
+//! Blocking commands whose keys span several shards (docs/internals/transactions.md).
 //!
-//! No shard keeps such a client. It *looks* at all of its keys, *takes* from one that has something by an ordinary named write, and while
-//! there is nothing it *listens* to all of them. Looking and listening change nothing, so they may be lost, and given up at any time.
+//! No shard holds such a wait. The proxy *looks* at all the keys, and *takes* from a non-empty one with an ordinary write that has a write
+//! ID. While all are empty, it *listens* to them with long polls. Looking and listening change nothing, so those requests may be lost or
+//! abandoned at any time.
 //!
 //! Invariants:
-//! - A time-out ends looking and listening, never a take that was sent. Else the client reads nil, and its element is gone.
-//! - A wait has the requests of one stage at a time.
+//! - A timeout ends looking and listening, but never a take that was sent. Otherwise the client would get nil and the element would be lost.
+//! - A wait has requests of only one stage at a time.
 
 use std::time::Duration;
 
@@ -27,22 +28,22 @@ use crate::protocol::resp::reply_scan::integer;
 use crate::protocol::resp::request::{Args, Span, parse_array, request_of};
 use crate::protocol::{deadlines, errors};
 
-/// After so many leases without news a client looks again: nobody tells it of a group that was destroyed.
+/// After this many empty long polls the client looks again, because it is not notified when a group is destroyed.
 const LEASES_MAX: usize = 5;
 
-/// What a client waits for, and how far it is.
+/// The state of a client's cross-shard wait.
 #[derive(Debug)]
 pub struct CrossShardWait {
-    /// The request that its client is answered by. Its bytes are the command, in time with what each `$` stands for.
+    /// The client's original request. Its body is the command, with each `$` replaced once its ID is known.
     whole: RequestKey,
     until: Option<Moment>,
     ending: Option<CancelHow>,
     stage: WaitStage,
-    /// The requests of the stage that are not answered, each with the number of its key.
+    /// The current stage's unanswered requests, each with the index of its key.
     parts: Vec<(RequestKey, usize)>,
-    /// What was seen of each key: whether it is there; the last id of a stream.
+    /// The result of looking at each key: whether it exists and, for a stream, its last ID.
     seen: Vec<Option<Vec<u8>>>,
-    /// Whether it has come to listening once. Until then a time-out waits: what is there from the start is found, however short that is.
+    /// Whether it has reached the listening stage. Timeouts are deferred until then, so even the shortest one finds existing elements.
     has_listened: bool,
     leases: usize,
 }
@@ -50,7 +51,7 @@ pub struct CrossShardWait {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum WaitStage {
     Looking,
-    /// From one key, or by a transaction over all.
+    /// Taking from one key, or from all with a cross-shard transaction.
     Taking {
         is_of_one: bool,
     },
@@ -58,7 +59,7 @@ enum WaitStage {
 }
 
 impl CrossShardWait {
-    /// Whether this is its request, and no take is on its way.
+    /// Whether `request` is this wait's request, and no take is in flight.
     pub fn may_be_answered(&self, request: RequestKey) -> bool {
         self.whole == request && !matches!(self.stage, WaitStage::Taking { .. })
     }
@@ -70,7 +71,7 @@ struct Command {
     spans: Vec<Span>,
     spec: &'static CommandSpec,
     taking: Option<Taking>,
-    /// Where the keys are that it waits for.
+    /// The argument positions of the keys that it waits for.
     positions: Vec<usize>,
 }
 
@@ -93,7 +94,7 @@ impl Command {
         self.args().get(self.positions[number])
     }
 
-    /// The read that says whether a key has something, unless it is a stream.
+    /// The read that checks whether a key is non-empty. Not for streams.
     fn look_at(&self, number: usize) -> Vec<u8> {
         request_of(&[if self.is_of_tasks() { b"TASK.READY" } else { b"EXISTS" }, self.key(number)])
     }
@@ -108,7 +109,7 @@ impl Command {
 }
 
 impl Frontend<RaftShards> {
-    /// Lets a blocked client wait for its request, which is in no queue.
+    /// Starts a cross-shard wait for a request that is in no queue.
     pub(super) fn wait_cross_shard(&mut self, whole: RequestKey, until: Option<Moment>, ending: Option<CancelHow>) {
         let request = &mut self.requests[whole];
         request.state = State::Scattered;
@@ -118,7 +119,7 @@ impl Frontend<RaftShards> {
         client.backend.wait_cross_shard = Some(Box::new(wait));
         self.backend.wait_ends.timeouts.extend(until.map(|until| (until, key, client.id)));
         let command = self.command_of(key);
-        // A busy queue has something in any part, so looking at all of them would be in vain.
+        // A busy task queue has tasks in every part, so looking at all of them first would be wasted work.
         let is_likely =
             command.is_of_tasks() && PartedName::of(command.key(0)).is_some() && self.has_leader(key, &command, 0);
         if !(is_likely && self.take_from(key, &command, 0)) {
@@ -133,11 +134,11 @@ impl Frontend<RaftShards> {
         routing.owner(slot).and_then(|shard| routing.leader_node(shard)).is_some()
     }
 
-    /// Takes from one key; `false`: the request cannot be made for that alone.
+    /// Takes from one key. Returns `false` if the command has no single-key form.
     fn take_from(&mut self, key: u32, command: &Command, number: usize) -> bool {
         let Some(request) = for_one_key(command.spec, command.args(), command.positions[number]) else { return false };
         self.wait_of(key).stage = WaitStage::Taking { is_of_one: true };
-        // In a transaction it does not wait.
+        // Inside a transaction the command does not block.
         let mut body = Vec::new();
         transaction::put(&mut body, std::iter::empty(), &request);
         self.launch_stage(key, command, number, PendingKind::Transaction, body);
@@ -160,7 +161,7 @@ impl Frontend<RaftShards> {
             return self.end_unserved(key, how);
         }
         (wait.stage, wait.seen) = (WaitStage::Looking, vec![None; command.positions.len()]);
-        // Workers go on with the queues that can answer.
+        // Task workers continue with the queues whose shards have a leader.
         let mut numbers = Vec::from_iter(0..command.positions.len());
         numbers.retain(|number| !command.is_of_tasks() || self.has_leader(key, &command, *number));
         for number in if numbers.is_empty() { vec![0] } else { numbers } {
@@ -173,7 +174,7 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// All keys were looked at.
+    /// Chooses the next stage once all keys have been looked at.
     fn choose(&mut self, key: u32) {
         let mut command = self.command_of(key);
         if command.is_of_streams() {
@@ -181,7 +182,7 @@ impl Frontend<RaftShards> {
         }
         let wait = self.wait_of(key);
         let found = wait.seen.iter().position(Option::is_some);
-        // Only a shard knows what is wrong with the options of these.
+        // Only a shard can validate the options of these commands.
         let has_options = command.spec.keys.iter().any(|keys| matches!(keys.place, KeyPlace::Counted { .. }));
         let has_listened = wait.has_listened;
         if found.is_some_and(|number| command.taking == Some(Taking::First) && self.take_from(key, &command, number)) {
@@ -201,7 +202,7 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// Puts the last id of its stream in the place of each `$`, or what comes while it is not listening would be missed.
+    /// Replaces each `$` with its stream's last ID, so that entries added between two long polls are not missed.
     fn fix_ids(&mut self, key: u32, command: &Command) -> Command {
         let wait = self.wait_of(key);
         let mut words: Vec<&[u8]> = command.args().from(0).collect();
@@ -241,7 +242,7 @@ impl Frontend<RaftShards> {
     /// Sends one request of a stage to the shard of a key.
     fn launch_stage(&mut self, key: u32, command: &Command, number: usize, kind: PendingKind, body: Vec<u8>) {
         let whole = self.wait_of(key).whole;
-        // A pop outlasts a failover: an unknown outcome would be a lost element.
+        // A pop must outlast a failover, because an unknown outcome would lose the element.
         let is_take = !matches!(kind, PendingKind::Command | PendingKind::Listen);
         let is_pop = is_take && command.spec.is_write();
         let patience =
@@ -262,7 +263,7 @@ impl Frontend<RaftShards> {
         self.enter_queue(part);
     }
 
-    /// A request of a stage has its answer.
+    /// Handles the reply to a request of the current stage.
     pub(super) fn stage_answered(&mut self, part: RequestKey, answer: &[u8]) {
         let key = self.requests[part].client;
         self.requests.free(part);
@@ -286,7 +287,7 @@ impl Frontend<RaftShards> {
             }
             WaitStage::Taking { is_of_one } => {
                 let reply = answer.strip_prefix(b"*1\r\n").filter(|_| is_of_one).unwrap_or(answer);
-                // A blocked client waits through an outage.
+                // A blocked client keeps waiting during an outage.
                 let is_unsent = reply.strip_prefix(b"-").is_some_and(errors::is_not_executed);
                 if is_unsent || is_of_one && is_nothing(reply) {
                     wait.has_listened |= is_unsent;
@@ -300,7 +301,7 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// A client's time is over, or it is unblocked.
+    /// Cancels a wait after a timeout or `CLIENT UNBLOCK`.
     pub(super) fn cancel_wait_cross_shard(&mut self, key: u32, how: CancelHow) {
         let Some(wait) = self.clients[key as usize].backend.wait_cross_shard.as_mut() else { return };
         wait.ending = Some(how);
@@ -328,7 +329,7 @@ impl Frontend<RaftShards> {
         self.answer(whole, reply, None);
     }
 
-    /// Nothing is left of a client's wait, if it has one.
+    /// Drops a client's cross-shard wait, if it has one.
     pub(super) fn forget_wait_cross_shard(&mut self, key: u32) {
         let Some(until) = self.clients[key as usize].backend.wait_cross_shard.as_ref().map(|wait| wait.until) else {
             return;
@@ -345,7 +346,7 @@ impl Frontend<RaftShards> {
             let request = &self.requests[part];
             if !shards.contains(&request.shard) {
                 shards.push(request.shard);
-                // It would be told in the place of one who listens.
+                // Otherwise the node could wake this stale listener instead of a live one.
                 if request.backend.kind == PendingKind::Listen && request.state == State::Handed {
                     self.stop_listening_at(part);
                 }
@@ -356,7 +357,7 @@ impl Frontend<RaftShards> {
     }
 }
 
-/// What a look says: nothing of a list or a sorted set that is there; the last id of a stream. None: it is not there, or nobody said.
+/// Parses the reply to a look: empty for an existing list or sorted set, the last ID for a stream. `None` for a missing key or an error.
 fn seen_in(answer: &[u8]) -> Option<Vec<u8>> {
     match answer {
         b"*0\r\n" => Some(b"0-0".into()),

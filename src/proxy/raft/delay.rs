@@ -1,6 +1,6 @@
-//! What held up the requests of a queue, so that errors and the slow log can tell what each waited for.
+//! Tracks what delayed a queue's requests, so that errors and the slow log can report what each one waited for.
 //!
-//! It is noted only where something does not go its usual way: a refusal, no node to send to, a lost connection.
+//! Delays are recorded only off the fast path: on a refusal, a lost connection, or when no node is available.
 
 use std::time::Duration;
 
@@ -14,19 +14,19 @@ use crate::net::Moment;
 use crate::protocol::errors::Cause;
 use crate::protocol::internal::frame::RefusalReason;
 
-/// The last time that a queue was held up, by one thing after another.
+/// A queue's most recent period of delay, which may have had several causes in a row.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Delay {
-    /// When it was last seen to be.
+    /// When the delay was last observed.
     until: Moment,
-    /// By what it was then, and for how long.
+    /// The latest cause and its duration.
     latest: (WaitedFor, Duration),
-    /// The same of what lasted longest.
+    /// The longest-lasting cause and its duration.
     longest: (WaitedFor, Duration),
 }
 
 impl Delay {
-    /// A request that came at `born` has waited for something, since then or since the last note.
+    /// Records that a request has waited for something since it arrived at `born`, or since the previous call.
     pub fn note(&mut self, waited_for: WaitedFor, born: Moment, now: Moment) {
         if self.until <= born {
             *self = Self { until: born, ..Self::default() };
@@ -39,13 +39,13 @@ impl Delay {
         }
     }
 
-    /// What held up a request that came at `born`, if that was for half of its time at least.
+    /// The main cause of delay for a request that arrived at `born`, if it was delayed for at least half of its time.
     fn of(&self, born: Moment, now: Moment) -> Option<WaitedFor> {
         (self.until > born && self.until.since(born) >= now.since(self.until)).then_some(self.longest.0)
     }
 }
 
-/// What a refusal makes a request wait for; none where it says nothing of that.
+/// The cause of delay that a refusal implies, if any.
 pub const fn of_refusal(reason: RefusalReason) -> Option<WaitedFor> {
     use RefusalReason as R;
     match reason {
@@ -59,7 +59,7 @@ pub const fn of_refusal(reason: RefusalReason) -> Option<WaitedFor> {
 }
 
 impl Frontend<RaftShards> {
-    /// Why a request is given up.
+    /// Why a request fails.
     pub(super) fn cause_of_failure(&self, request: &Request) -> Cause {
         let named = request.backend.refused.filter(|reason| reason.is_timeout()).and_then(Cause::of_refusal);
         let has_leader = self.backend.routing.leader_node(request.shard).is_some();
@@ -80,7 +80,7 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// What a request waited for that is answered now, or given up.
+    /// What a request waited for. Called when it is answered or fails.
     pub(super) fn cause_of_slowness(&self, request: &Request, reply_bytes: usize) -> WaitedFor {
         let queues = &self.clients[request.client as usize].backend.queues;
         let delay = queues.iter().find(|queue| queue.shard == request.shard).and_then(|queue| queue.delay.as_ref());
@@ -88,7 +88,7 @@ impl Frontend<RaftShards> {
         match delay.and_then(|delay| delay.of(request.born, self.now)) {
             Some(waited_for) => waited_for,
             None if is_overdue && self.backend.routing.leader_node(request.shard).is_none() => WaitedFor::Leader,
-            // No reply is empty: it is given up, and its node has not even refused it.
+            // Replies are never empty, so the request is failing without even a refusal from its node.
             None if reply_bytes == 0 && request.state == State::Handed => WaitedFor::SilentNode,
             None if request.backend.refused == Some(RefusalReason::Locked) => WaitedFor::Locks,
             None if request.backend.has_moved || request.backend.refused == Some(RefusalReason::SlotMoving) => {

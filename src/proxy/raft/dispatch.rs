@@ -1,4 +1,4 @@
-//! From a queue to a node: which replica a request is handed to, when it waits, when it is given up.
+//! Dispatch and retry: which replica gets a queued request, when the request waits, and when it fails.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -23,17 +23,17 @@ use crate::protocol::internal::request_kind::Named;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::topology::{Epoch, LogTime};
 
-/// A node answers by the deadline itself; past this much more, and a round trip, the proxy answers in its place.
+/// Nodes enforce deadlines themselves. The proxy times a request out only after this grace period plus a round trip.
 const ANSWER_GRACE: Duration = Duration::from_millis(250);
-/// So many nodes may be lost with a read that takes long.
+/// A slow read fails once this many nodes have stopped responding while they had it.
 pub const NODES_LOST_MAX: u8 = 2;
-/// The first pause after a refusal that a new target does not cure; doubled by each further one.
+/// The initial backoff after a refusal that another replica cannot fix. It doubles with each further refusal.
 pub const REFUSAL_PAUSE_MIN: Duration = Duration::from_millis(1);
-/// The longest pause between two tries.
+/// The maximum backoff between two attempts.
 const REFUSAL_PAUSE_MAX: Duration = Duration::from_millis(32);
 
 impl Frontend<RaftShards> {
-    /// Hands over what can be handed over of a client's queue.
+    /// Dispatches as many requests from a client's queue as possible.
     pub(super) fn dispatch(&mut self, client_key: u32, at: usize) {
         let client = &self.clients[client_key as usize];
         if client.backend.settled_at == self.backend.routing.changes() && !client.backend.queues[at].has_misplaced {
@@ -77,7 +77,7 @@ impl Frontend<RaftShards> {
             let has_room =
                 |n: &NodeIndex| self.backend.links[n.at()].outbox.waiting_bytes() < self.settings.limits.link_bytes_max;
             let Some(node) = target.filter(has_room) else {
-                // A pause belongs to the refusal before it.
+                // A backoff is attributed to the refusal that caused it.
                 if queue.not_before <= self.now {
                     let waited_for = if target.is_some() { WaitedFor::FullLink } else { WaitedFor::Leader };
                     queue.note_delay(waited_for, request.born, self.now);
@@ -126,7 +126,7 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// Whether the next request of a queue waits for its client's replies to drain. Its deadline does not run meanwhile.
+    /// Backpressure: whether the queue's next request must wait for its client's replies to drain. Its deadline is paused meanwhile.
     #[cold]
     fn waits_for_window(&mut self, client_key: u32, at: usize, key: RequestKey) -> bool {
         let request = &self.requests[key];
@@ -146,7 +146,7 @@ impl Frontend<RaftShards> {
         true
     }
 
-    /// Tells the node that has a listener that none of its client listens there any more. Nobody waits for the answer.
+    /// Tells the node that has this `Listen` request to drop all of that client's `Listen` requests. The response is ignored.
     pub(super) fn stop_listening_at(&mut self, listener: RequestKey) {
         let request = &self.requests[listener];
         let (node, client) = (request.backend.node, &mut self.clients[request.client as usize]);
@@ -156,7 +156,7 @@ impl Frontend<RaftShards> {
         self.mark_node(node);
     }
 
-    /// Looks at every queue that waits for a node or a moment.
+    /// Retries every queue that waits for a node or for a backoff to end.
     pub(super) fn go_on_with_queues(&mut self) {
         for (client_key, id, shard) in std::mem::take(&mut self.backend.listed) {
             let Some(client) = self.clients.get_mut(client_key as usize).filter(|c| c.id == id) else { continue };
@@ -166,7 +166,7 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// A node did not execute a request.
+    /// Handles a node's refusal: schedules a retry, or fails the request.
     pub(super) fn take_refusal(&mut self, node: NodeIndex, refusal: Refusal) {
         let Some(key) = self.requests.find(refusal.id).filter(|k| self.is_handed_to(*k, node)) else { return };
         self.came_back(key);
@@ -179,7 +179,7 @@ impl Frontend<RaftShards> {
         match refusal.reason {
             RefusalReason::NotOwner => {
                 goes_on = self.learn_locations(key, &refusal);
-                // One that has not heard of it yet: the leader has.
+                // This replica may not know about the move yet, but the leader does.
                 self.requests[key].backend.leader_only |= !goes_on;
             }
             RefusalReason::NoSource => {
@@ -209,7 +209,7 @@ impl Frontend<RaftShards> {
             let pause = pause_after(refusal.reason, queue.pace.refusals, write);
             queue.not_before = queue.not_before.max(self.now + pause);
         }
-        // A leader that is still in office has only been too slow to commit.
+        // If the node is still the leader, it was only too slow to commit.
         let is_slow = refusal.reason == RefusalReason::Unknown && self.backend.routing.leader_node(shard) == Some(node);
         if let Some(waited_for) = if is_slow { Some(WaitedFor::BusyShard) } else { delay::of_refusal(refusal.reason) } {
             queue.note_delay(waited_for, self.requests[key].born, queue.not_before.max(self.now));
@@ -224,13 +224,13 @@ impl Frontend<RaftShards> {
                 Some(Outcome::Unknown)
             }
             _ if is_late => Some(Outcome::TimedOut),
-            // Reads go on while disks are full.
+            // Reads keep working while disks are full.
             RefusalReason::DiskFull if is_full && request.backend.read.logging == Logging::Yes => {
                 self.unlog(key);
                 None
             }
             RefusalReason::DiskFull if is_full => Some(Outcome::Error),
-            // Another name will do, or none: that is seen when all that was handed over with it is back.
+            // Whether it can get a new write ID is decided once all requests dispatched with it have come back.
             _ => None,
         };
         if let Some(outcome) = outcome {
@@ -239,14 +239,14 @@ impl Frontend<RaftShards> {
         self.reopen_queue(client_key, shard);
     }
 
-    /// Whether a request that timed out at its node has a later deadline by now.
+    /// Whether a request that timed out on its node has had its deadline extended since.
     fn has_time_left(&mut self, key: RequestKey) -> bool {
         self.extend_deadline(key);
         let request = &mut self.requests[key];
         std::mem::take(&mut request.backend.is_extended) && self.now < request.deadline
     }
 
-    /// A node fell silent. A read may keep it busy: one that two nodes fell silent over is not asked of a third.
+    /// Handles a node that stopped responding. A slow read may be the cause, so a read that has stalled two nodes is not sent to a third.
     pub(super) fn give_up_deadly_reads(&mut self, node: NodeIndex) {
         let sent = self.backend.links[node.at()].outbox.sent_position();
         let suspects = self.requests.select(|f| {
@@ -267,15 +267,15 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// The connection to a node is gone: what it had waits again, in order. Writes are asked for again by name.
+    /// Requeues a node's requests, in order, after its connection was lost. Writes are retried under the same write ID.
     pub(super) fn recall(&mut self, node: NodeIndex) {
         let sent = self.backend.links[node.at()].outbox.sent_position();
         self.recall_those(|f| f.backend.node == node, |f| f.backend.position <= sent);
         self.backend.routing.node_mut(node).in_flight = 0;
     }
 
-    /// Recalls what only a leader can answer from nodes that lead no more. They may know nothing about it for long: a leader
-    /// that is cut off from its shard is not cut off from us.
+    /// Recalls leader-only requests from nodes that lost leadership. A deposed leader may not notice for a long time: it can be partitioned
+    /// from its shard and still reach this proxy.
     pub(super) fn follow_leaders(&mut self) {
         let mut deposed = Vec::new();
         for (at, shard) in self.backend.routing.shards().iter().enumerate() {
@@ -291,20 +291,20 @@ impl Frontend<RaftShards> {
             deposed.extend(before.map(|before| (ShardIndex(at as u32), before)));
         }
         while let Some((shard, node)) = deposed.pop() {
-            // What has not left yet will leave.
+            // Requests that are still in the output buffer will be sent too.
             self.recall_those(|f| f.shard == shard && f.backend.node == node && f.needs_leader(), |_| true);
         }
     }
 
-    /// Takes back requests that were handed over, of which some may have been taken, and with them those behind them in their
-    /// queues: answered before them, a later read would show its client less than an earlier one (docs/internals/consistency.md: in order, R1).
+    /// Recalls the dispatched requests that match `which`; `taken` tells which may have been executed. Those behind them in their queues are
+    /// recalled too, or a later read could return older data than an earlier one (docs/internals/consistency.md: in order, R1).
     pub(super) fn recall_those(&mut self, which: impl Fn(&Request) -> bool, taken: impl Fn(&Request) -> bool) {
         let mut queues: Vec<(u32, ShardIndex)> = Vec::new();
         let (mut recalled, mut known) = (Vec::new(), HashSet::new());
         for first in self.requests.select(|f| f.state == State::Handed && which(f)) {
             let mut next = Some(first);
             while let Some(key) = next.filter(|key| self.requests[*key].state != State::Waiting) {
-                // All behind one that is known are known.
+                // Everything behind a visited request has been visited too.
                 if !known.insert(key.0) {
                     break;
                 }
@@ -313,7 +313,7 @@ impl Frontend<RaftShards> {
             }
         }
         for key in recalled {
-            // Back already.
+            // It has already come back.
             if self.requests[key].state != State::Handed {
                 continue;
             }
@@ -336,10 +336,10 @@ impl Frontend<RaftShards> {
         queues.into_iter().for_each(|(client_key, shard)| self.reopen_queue(client_key, shard));
     }
 
-    /// If every request of a closed queue came back, what is left of it is handed over again.
+    /// Reopens a closed queue once all its dispatched requests have come back, and dispatches the unanswered ones again.
     pub(super) fn reopen_queue(&mut self, client_key: u32, shard: ShardIndex) {
         self.rename_forgotten(client_key, shard);
-        // A client that was closed by one of its answers is gone.
+        // One of the replies may have closed the client.
         let Some(client) = self.clients.get_mut(client_key as usize) else { return };
         let at = client.backend.queue_at(shard);
         let queue = &mut client.backend.queues[at];
@@ -362,9 +362,9 @@ impl Frontend<RaftShards> {
         self.dispatch(client_key, at);
     }
 
-    /// What was never taken, and of whose name the shard is sure that it was long ago, gets another name. Not if a later write
-    /// of the client may have been taken, which it would then follow (docs/internals/consistency.md: in order, R1): that nothing was
-    /// changed is all that can be said.
+    /// Gives a new write ID to writes that were never executed, but whose ID the shard refused as too old. If a later write of the client
+    /// may have been executed, a retry would reorder the two (docs/internals/consistency.md: in order, R1), so the write fails as not
+    /// executed instead.
     fn rename_forgotten(&mut self, client_key: u32, shard: ShardIndex) {
         let Some(client) = self.clients.get_mut(client_key as usize) else { return };
         let at = client.backend.queue_at(shard);
@@ -385,14 +385,14 @@ impl Frontend<RaftShards> {
         forgotten.into_iter().for_each(|key| self.give_back_name(key));
         let given_up: Vec<u64> = given_up.into_iter().map(|key| self.requests.id(key)).collect();
         for id in given_up {
-            // One answer may close the client.
+            // Any reply may close the client.
             if let Some(key) = self.requests.find(id) {
                 self.give_up(key, Outcome::TimedOut);
             }
         }
     }
 
-    /// Takes a request out of its queue and answers it with an error.
+    /// Removes a request from its queue and answers it with an error.
     pub(super) fn give_up(&mut self, key: RequestKey, outcome: Outcome) {
         let request = &self.requests[key];
         let has_leader = self.backend.routing.leader_node(request.shard).is_some();
@@ -407,7 +407,7 @@ impl Frontend<RaftShards> {
         self.finish(key, &reply, None);
     }
 
-    /// Nobody asks for a write under its name again.
+    /// Releases the write ID of a write that will not be retried under it.
     pub(super) fn give_back_name(&mut self, key: RequestKey) {
         let request = &mut self.requests[key];
         let kind = request.backend.kind;
@@ -420,7 +420,7 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// Takes a request out of its queue, whatever its state.
+    /// Removes a request from its queue, in any state.
     pub(super) fn leave_queue(&mut self, key: RequestKey) {
         let request = &self.requests[key];
         let (client_key, shard, state, cost) = (request.client, request.shard, request.state, request.cost_bytes);
@@ -434,7 +434,7 @@ impl Frontend<RaftShards> {
         client.backend.queues[at].remove(&mut self.requests, key);
     }
 
-    /// Answers what is overdue.
+    /// Fails the requests whose deadline has passed.
     pub(super) fn expire_requests(&mut self) {
         let (now, grace) = (self.now, ANSWER_GRACE + self.backend.round_trip());
         let overdue = self.requests.select(|f| match f.state {
@@ -444,12 +444,12 @@ impl Frontend<RaftShards> {
         });
         let overdue: Vec<u64> = overdue.into_iter().map(|key| self.requests.id(key)).collect();
         for id in overdue {
-            // The request that ends a wait goes with the wait, and both are overdue at once.
+            // A cancel request is freed together with its wait, and both expire at the same time.
             let Some(key) = self.requests.find(id).filter(|key| !self.is_coming(*key)) else { continue };
             let request = &self.requests[key];
             let (client_key, shard) = (request.client, request.shard);
             let handed = request.state == State::Handed;
-            // What was handed over and has not left yet will leave.
+            // A dispatched request that is still in the output buffer will be sent too.
             let taken = handed
                 || request.backend.maybe_taken
                 || request.backend.kind.is_blocking() && request.backend.hands > 0;
@@ -481,7 +481,7 @@ impl Frontend<RaftShards> {
         request.state == State::Handed && request.backend.node == node
     }
 
-    /// A handed request is at its node no more.
+    /// Updates the node's in-flight count when a dispatched request comes back.
     pub(super) fn came_back(&mut self, key: RequestKey) {
         let request = &self.requests[key];
         let node = self.backend.routing.node_mut(request.backend.node);
@@ -489,7 +489,7 @@ impl Frontend<RaftShards> {
     }
 }
 
-/// The node that the next request of a queue goes to, if there is one now.
+/// Chooses the node for a queue's next request, if one is available.
 fn target(
     routing: &RoutingTable,
     queue: &RequestQueue,
@@ -498,7 +498,7 @@ fn target(
     rng: &mut Random,
 ) -> Option<NodeIndex> {
     if request.write && routing.shard(queue.shard).log_time == LogTime(0) {
-        // Nobody could say when it was born, and the shard would take it for a very late one.
+        // Without a log time the write has no first-sent time, and the shard would treat it as a very late retry.
         return None;
     }
     if request.write || queue.handed_writes > 0 {
@@ -506,7 +506,7 @@ fn target(
     }
     if request.backend.leader_only {
         let leader = routing.leader_node(queue.shard);
-        // Without a leader another one may be fresh again, or be read all the same.
+        // Without a leader, another replica may have caught up, or may be acceptable anyway.
         if leader.is_some() || level != ReadLevel::Any {
             return leader;
         }
@@ -514,12 +514,12 @@ fn target(
     if queue.handed == 0 {
         return routing.reader(queue.shard, level, queue.floor, rng.next());
     }
-    // The node that has the queue's requests answers them in order, so it never takes the client back in time.
+    // Stay on the node that has the queue's requests. It answers them in order, which keeps reads monotonic.
     Some(queue.node).filter(|n| routing.node(*n).up)
 }
 
-/// The level that a read needs. The floor says nothing of a slot that came to the shard later: the client may have seen it
-/// elsewhere, under an ownership that this shard's slower replicas have not heard of.
+/// The read level that a read needs. The minimum read index does not cover a slot that moved to the shard later: the client may have
+/// seen the slot on another shard, in an ownership change that this shard's lagging replicas have not applied.
 fn level_of(routing: &RoutingTable, queue: &RequestQueue, request: &Request) -> ReadLevel {
     let came_since = |slot| routing.changed_at(slot) > queue.confirmed_at;
     let is_sure = queue.confirmed_at >= routing.shard(queue.shard).gained_at
@@ -556,7 +556,7 @@ fn head(
     }
 }
 
-/// How long to wait before the queue goes on: not at all where another replica is asked.
+/// The backoff before the queue is retried. It is zero if the retry goes to another replica.
 fn pause_after(reason: RefusalReason, refusals: u32, write: bool) -> Duration {
     let cured_elsewhere = matches!(
         reason,

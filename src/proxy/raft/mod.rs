@@ -1,11 +1,11 @@
-//! Shards on Pontoon's own nodes, behind the side that faces clients: what each node is sent, and what becomes of its answers.
+//! The backend for shards on Pontoon's own nodes: decides what to send to each node, and handles the responses.
 //!
-//! The life of a request: it comes with its shard, and joins the queue of its client's requests to that shard (`queue`). It is
-//! handed to a node's output or waits (`dispatch`), and goes to another queue when its slot has moved (`reroute`). Its answer goes
-//! to the client (`answer`). Connections to nodes and what those tell are in `nodes`.
+//! A request arrives with its shard already chosen, and joins its client's queue for that shard (`queue`). It is dispatched to a node's
+//! output buffer or waits (`dispatch`), and changes queues if its slot moves (`reroute`). Its reply goes to the client (`answer`).
+//! `nodes` manages the node connections and the status that nodes report.
 //!
-//! Invariant: a write has one name (`write_ids`) under which it is handed over until it is answered or its deadline passes, and its shard
-//! executes it once.
+//! Invariant: a write is retried under the same write ID (`write_ids`) until it is answered or its deadline passes, so its shard executes
+//! it only once.
 
 mod answer;
 mod blocked;
@@ -58,44 +58,44 @@ use nodes::link::Link;
 use request::{PendingKind, RaftRequest, SplitParts};
 use write_ids::WriteIds;
 
-/// How long after the last request nodes are asked less often how they are.
+/// The time without requests after which the worker is idle and sends heartbeats less often.
 const AT_REST_AFTER: Duration = Duration::from_secs(5);
-/// What is due within this is worth a tick of its own.
+/// A timeout that is due within this time gets an extra tick.
 const SOON: Duration = Duration::from_millis(20);
 
-/// One worker's clients before Pontoon's own nodes.
+/// One worker's frontend, with Pontoon's own nodes as its backend.
 pub type RaftFrontend = Frontend<RaftShards>;
 type Request = crate::frontend::routing::request::Request<RaftShards>;
 type Requests = crate::frontend::routing::request::Requests<RaftShards>;
 
-/// What one worker knows of shards and nodes, and its connections to them.
+/// One worker's view of the shards and nodes, and its node connections.
 #[derive(Debug)]
 pub struct RaftShards {
     rng: Random,
     routing: RoutingTable,
     catalog: Option<(Arc<Catalog>, Vec<u8>)>,
-    /// The level whose commands clients may use.
+    /// The feature level whose commands clients may use.
     offered: Level,
     catalog_sync: nodes::catalog_sync::CatalogSync,
     told: nodes::report::LastReport,
     links: Vec<Link>,
-    /// Where the proxy's own file has the nodes.
+    /// The node addresses in the proxy's local file.
     filed: nodes::addresses::Filed,
     node_stats: Vec<Arc<NodeStats>>,
     shard_stats: Vec<Arc<ShardStats>>,
-    /// Whether a shard is in the metrics: only if more than its id is known.
+    /// Whether each shard appears in the metrics. It does once more than its ID is known.
     shown: Vec<bool>,
     read_stats: Vec<Vec<(NodeIndex, Arc<ReadStats>)>>,
     names: WriteIds,
     messages: Box<pubsub::Messages>,
-    /// The node of each shard's leader as last seen.
+    /// The last known leader node of each shard.
     leaders: Vec<Option<NodeIndex>>,
     dirty_nodes: Vec<NodeIndex>,
-    /// Queues that wait for a node or a moment: the client's place and id, the shard.
+    /// Queues that wait for a node or for a backoff to end, as (client key, client ID, shard).
     listed: Vec<(u32, u64, ShardIndex)>,
     wait_ends: blocked::WaitEnds,
     orphan_questions: orphans::OrphanRequests,
-    /// How many requests there had been when that was looked at, and when there was one last.
+    /// The request count at the last tick, and the time of the last activity.
     asked: (u64, Moment),
 }
 
@@ -145,7 +145,7 @@ impl Backend for RaftShards {
         self.routing.owners()
     }
 
-    /// A shard counts before it has slots.
+    /// A shard counts even before it owns slots.
     fn forwards_calls(&self) -> bool {
         self.catalog.as_ref().is_none_or(|(catalog, _)| catalog.data_shards().len() > 1)
     }
@@ -186,7 +186,7 @@ impl Backend for RaftShards {
         side.end_intake(client);
     }
 
-    /// A command that the cluster may have waits until that is known.
+    /// A command that the cluster might support waits until the feature level is known.
     fn take_unresolved(
         side: &mut RaftFrontend,
         client: u32,
@@ -218,7 +218,7 @@ impl Backend for RaftShards {
     ) -> Option<Taken> {
         match spec.id {
             CommandId::Publish | CommandId::SPublish => Some(side.take_publish(client, spec, args)),
-            // A client that is told no gives up.
+            // Wait until the feature level is known, because a client that is refused does not retry.
             CommandId::Client if args.is(1, "tracking") && args.is(2, "on") => {
                 side.backend.offers(MESSAGES_FROM).is_none().then(|| side.refuse_without_owner(client))
             }
@@ -226,13 +226,13 @@ impl Backend for RaftShards {
             CommandId::Sync => side.take_sync(client, spec),
             CommandId::Cluster => side.await_roster(client),
             CommandId::Config | CommandId::Info => side.await_memory(client, spec, args),
-            // `FUNCTION FLUSH` is answered here only when it is known that the cluster has no functions.
+            // The proxy answers `FUNCTION FLUSH` itself only once it knows that the cluster has no functions.
             CommandId::Function if side.backend.offers(Level(1)).is_none() => Some(side.refuse_without_owner(client)),
             _ => side.await_earlier_messages(client, spec),
         }
     }
 
-    /// Beside a limit stands what counts against it.
+    /// If there is a memory limit, also reports the bytes that count against it.
     fn complete(&self, stats: ServerStats) -> ServerStats {
         let memory = self.memory();
         ServerStats { memory, accounted_bytes: (memory.limit_bytes() > 0).then_some(memory.used_bytes), ..stats }
@@ -246,7 +246,7 @@ impl Backend for RaftShards {
         side.has_misplaced_of(client, slots)
     }
 
-    /// A write is cut by slot, so that each slot's write has its own name (docs/internals/consistency.md: a number per slot, R10).
+    /// A write is split by slot, so that each slot's part has its own write ID (docs/internals/consistency.md: a number per slot, R10).
     fn fill_part(request: &mut Request, args: Args<'_>, cut: &Cut, part: usize, merge: Merge) {
         let mut bytes = std::mem::take(&mut request.bytes);
         if request.write {
@@ -359,7 +359,7 @@ impl Backend for RaftShards {
         }
     }
 
-    /// Heartbeats, reconnects, waits that are over.
+    /// Sends heartbeats, reconnects, and ends waits that have timed out.
     fn tick(side: &mut RaftFrontend) {
         let requests = side.stats.requests.get();
         if side.requests.used() > 0 || requests != side.backend.asked.0 {
@@ -412,29 +412,29 @@ impl Backend for RaftShards {
 }
 
 impl Frontend<RaftShards> {
-    /// What is known of the cluster.
+    /// The worker's routing table.
     pub const fn routing(&self) -> &RoutingTable {
         &self.backend.routing
     }
 
-    /// The newest catalog that was learned.
+    /// The newest known catalog.
     pub fn catalog(&self) -> Option<&Arc<Catalog>> {
         self.backend.catalog.as_ref().map(|(catalog, _)| catalog)
     }
 
-    /// Whether a node has bytes to be sent.
+    /// Whether any node connection has output to send.
     pub fn has_dirty_nodes(&self) -> bool {
         !self.backend.dirty_nodes.is_empty()
     }
 
-    /// Nodes with bytes to be sent, each once.
+    /// Takes the list of nodes with output to send. Each node appears once.
     pub fn dirty_nodes(&mut self) -> Vec<NodeIndex> {
         let list = std::mem::take(&mut self.backend.dirty_nodes);
         list.iter().for_each(|node| self.backend.links[node.at()].dirty = false);
         list
     }
 
-    /// Gives the list back, for its memory.
+    /// Takes that list back to reuse its allocation.
     pub fn reuse_dirty_nodes(&mut self, mut list: Vec<NodeIndex>) {
         if self.backend.dirty_nodes.is_empty() {
             list.clear();

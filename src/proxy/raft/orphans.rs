@@ -1,6 +1,6 @@
-//! Requests about queues that wait for a leader: a replica is asked beside, in case their queue may go on without a majority.
+//! Task queue requests whose shard has no leader. The proxy also sends them to a replica, in case the task queue may run without a quorum.
 //!
-//! The request stays where it waits. Only if a replica answers while it still does, is that its answer.
+//! The request keeps waiting for a leader meanwhile. The replica's reply is used only if the request is still waiting when it arrives.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,17 +18,17 @@ use crate::protocol::internal::orphan::OrphanRequest;
 use crate::protocol::resp::request::{Args, parse_array};
 use crate::protocol::wire::Wire;
 
-/// After an answer that says nothing, and after none.
+/// The retry intervals after an empty reply, and after no reply.
 const ASK_AGAIN: Duration = Duration::from_millis(50);
 const ASK_ANEW: Duration = Duration::from_secs(1);
-/// Longer requests wait for a leader.
+/// Larger requests only wait for a leader.
 const REQUEST_BYTES_MAX: usize = 192 << 10;
 
-/// When each request that was asked about may be again, by its id.
+/// The earliest retry time of each request that was sent to a replica, by request ID.
 pub type OrphanRequests = BTreeMap<u64, Moment>;
 
 impl Frontend<RaftShards> {
-    /// Asks about all that wait.
+    /// Sends all task queue requests that wait for a leader to a replica.
     pub(super) fn ask_orphans(&mut self) {
         self.backend.orphan_questions.retain(|_, again| *again > self.now);
         let routing = &self.backend.routing;
@@ -39,7 +39,7 @@ impl Frontend<RaftShards> {
         self.requests.select(|it| is_of_queues(it.command.id())).into_iter().for_each(|key| self.ask_orphan(key));
     }
 
-    /// Asks about one, if it waits for a leader.
+    /// Sends one request to a replica, if it waits for a leader.
     fn ask_orphan(&mut self, key: RequestKey) {
         let id = self.requests.id(key);
         let Some(node) = self.orphan_for(key).filter(|_| !self.backend.orphan_questions.contains_key(&id)) else {
@@ -54,7 +54,8 @@ impl Frontend<RaftShards> {
         self.mark_node(node);
     }
 
-    /// The first replica that can be reached, so that all proxies on one side of a cut ask the same. Of several shards any that has no leader.
+    /// Chooses the reachable replica with the lowest ID, so that all proxies on one side of a partition use the same one. If several of the
+    /// request's shards have no leader, picks one at random.
     fn orphan_for(&mut self, key: RequestKey) -> Option<NodeIndex> {
         let (is_waiting, request, mut spans) = (self.waits_for_leader(key), &self.requests[key], Vec::new());
         parse_array(request.body(), &mut spans)
@@ -76,7 +77,7 @@ impl Frontend<RaftShards> {
         match &self.clients[request.client as usize].backend.wait_cross_shard {
             Some(wait) => wait.may_be_answered(key),
             None => {
-                // A leader that has lost its majority keeps what it has proposed until it learns what became of it.
+                // A leader that has lost its quorum keeps its proposals until it learns their outcome.
                 let is_stuck =
                     request.state == State::Handed && self.backend.routing.leader_node(request.shard).is_none();
                 (request.state == State::Waiting || is_stuck)
@@ -85,7 +86,7 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// Takes a replica's answer.
+    /// Handles a replica's reply.
     pub(super) fn take_orphan_answer(&mut self, payload: &[u8]) -> Result<(), FrameError> {
         let (id, reply) = split_numbered(payload)?;
         self.backend.orphan_questions.insert(id, self.now + ASK_AGAIN);

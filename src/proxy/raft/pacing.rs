@@ -1,4 +1,4 @@
-//! Long pipelines and large values: which requests are held back, and whose deadlines are extended because they only wait in line.
+//! Backpressure for long pipelines and large values: which requests are held back, and which get more time because they are only queued.
 //!
 //! A deadline limits how long a request waits for its shard. It restarts whenever the request's queue makes progress, so a long pipeline
 //! takes as long as it needs, while all requests for a shard that is down still fail together.
@@ -16,7 +16,7 @@ use crate::protocol::deadlines;
 /// A connection that has moved no bulk data for this long is not the reason for a delay.
 const STALLED_AFTER: Duration = Duration::from_secs(1);
 
-/// The pace of one queue.
+/// The progress of one queue.
 #[derive(Debug, Default)]
 pub struct QueuePace {
     /// When it last got a reply, or was seen to wait for something other than its shard.
@@ -28,7 +28,7 @@ pub struct QueuePace {
 }
 
 impl QueuePace {
-    /// Its first request, which came at `born`, waits for the data of other clients. That is no excuse for ever.
+    /// Counts a wait behind other clients' data as progress, for a limited time after the first request arrived at `born`.
     pub fn note_congestion(&mut self, born: Moment, now: Moment) {
         if now < born + deadlines::LONGEST {
             self.progress = now;
@@ -39,9 +39,9 @@ impl QueuePace {
 /// Whether a connection to a node is busy with bulk data, and how far its answers lag.
 #[derive(Debug, Default)]
 pub struct Flow {
-    /// When a write last left bytes behind.
+    /// When a socket write was last partial.
     sent: Option<Moment>,
-    /// When a read last ended within a message.
+    /// When a socket read last ended in the middle of a message.
     received: Option<Moment>,
     /// The heartbeat that is being timed: its sequence number, and when it was sent.
     probe: Option<(u64, Moment)>,
@@ -50,34 +50,34 @@ pub struct Flow {
 }
 
 impl Flow {
-    /// Some bytes were sent, and more are waiting.
+    /// Records a partial write.
     pub const fn note_sent(&mut self, now: Moment) {
         self.sent = Some(now);
     }
 
-    /// A part of a message has arrived.
+    /// Records that part of a message has arrived.
     pub const fn note_received(&mut self, now: Moment) {
         self.received = Some(now);
     }
 
-    /// A heartbeat is sent.
+    /// Records that a heartbeat was sent.
     pub fn note_heartbeat(&mut self, sequence: u64, now: Moment) {
         self.probe.get_or_insert((sequence, now));
     }
 
-    /// A heartbeat is answered. The answer has queued behind all earlier replies.
+    /// Records the response to a heartbeat, which was queued behind all earlier replies.
     pub fn note_status(&mut self, sequence: u64) {
         if let Some((_, sent)) = self.probe.take_if(|(probe, _)| *probe <= sequence) {
             self.caught_up = sent;
         }
     }
 
-    /// Whether requests are queuing on the connection, and moving.
+    /// Whether the connection has a backlog of requests and is still making progress.
     pub fn is_sending(&self, now: Moment) -> bool {
         self.sent.is_some_and(|sent| now.since(sent) < STALLED_AFTER)
     }
 
-    /// Whether an answer that the node gave by `due` may still be behind data that is arriving.
+    /// Whether a reply that the node sent by `due` may still be queued behind incoming data.
     pub fn may_bring(&self, due: Moment, now: Moment) -> bool {
         self.caught_up < due
             && now < due + deadlines::LONGEST
@@ -86,8 +86,8 @@ impl Flow {
 }
 
 impl Frontend<RaftShards> {
-    /// Whether the next request for a shard has to wait, of a client whose window is overfull. Replies leave in order, so only the oldest
-    /// requests are worth sending, and only while the client reads.
+    /// For a client whose window is overfull, whether its next request for a shard must wait. Replies are sent in order, so only the oldest
+    /// requests are worth dispatching, and only while the client is reading.
     #[cold]
     pub(super) fn is_beyond_window(&self, client_key: u32, shard: ShardIndex) -> bool {
         let client = &self.clients[client_key as usize];
@@ -96,7 +96,7 @@ impl Frontend<RaftShards> {
         !self.has_output_room(client) || !window.any(|key| waits_for(&self.requests, key, shard))
     }
 
-    /// Extends the deadlines of all requests that wait in line.
+    /// Extends the deadlines of all queued requests.
     pub(super) fn extend_deadlines(&mut self) {
         let soon = self.now + self.settings.limits.request_deadline;
         let is_queued = |request: &Request| matches!(request.state, State::Waiting | State::Refused | State::Handed);
@@ -105,7 +105,7 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// Lets a request's deadline count from the last progress of its queue.
+    /// Restarts a request's deadline from the last progress of its queue.
     pub(super) fn extend_deadline(&mut self, key: RequestKey) {
         let request = &mut self.requests[key];
         let queues = &mut self.clients[request.client as usize].backend.queues;

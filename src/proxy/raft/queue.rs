@@ -1,26 +1,25 @@
-//! The requests of one client to one shard, in order (docs/internals/consistency.md: in order, R1).
+//! One client's requests to one shard, in order (docs/internals/consistency.md: in order, R1).
 //!
-//! The queue is a list of unanswered requests: first those that one node has (handed over or refused by it), then those
-//! that wait. These rules keep a client's order:
-//! - while a node has requests of a queue, later ones go to the same node or wait;
-//! - a refusal closes the queue: nothing more is handed over until every handed request came back, answered or refused;
-//!   then what is left is handed over again in order, under the next generation;
-//! - a read behind unanswered writes goes to the leader and says so, and so do the reads behind it; reads behind an
-//!   unanswered `strong` one are as strong;
-//! - a write waits for the answers to reads that follow no write: it would be seen by them, if they had to be asked again. So it waits once, not
-//!   for each read of a pipeline: those that follow it have their place in the leader's log;
-//! - a write also waits for the other reads that touch its keys, unless they are [logged](super::read_order).
+//! The queue is a linked list of unanswered requests: first those that were sent to one node (in flight or refused), then those that
+//! wait. These rules preserve the client's order:
+//! - While a node has requests from a queue, later ones go to the same node or wait.
+//! - A refusal closes the queue. Nothing more is dispatched until every in-flight request has been answered or refused. The remaining
+//!   ones are then dispatched again in order, under the next generation.
+//! - A read behind unanswered writes goes to the leader and is flagged as such, and so are the reads behind it. Reads behind an
+//!   unanswered `strong` read are `strong` too.
+//! - A write waits for the replies to reads that follow no write, because they would see it if they were retried. In a pipeline it waits
+//!   only once, not for each read: the reads that follow it have a position in the leader's log.
+//! - A write also waits for the other reads that touch its keys, unless they are [logged](super::read_order).
 //!
-//! They hold for a `strong` read at a follower as they do at the leader. It never misses its client's own writes:
-//! unanswered ones keep it at the leader, answered ones are committed before its index is asked for. It never sees a
-//! later write of its client: that one is not sent before the read is answered. And of several `strong` reads at one
-//! follower none shows less than the one before: a later question has no earlier index, and the refusal of one takes
-//! along those behind it.
+//! The rules also hold for a `strong` read on a follower. It never misses its client's writes: unanswered ones keep it on the leader, and
+//! answered ones are committed before its ReadIndex request. It never sees a later write of its client, which is not sent until the read
+//! is answered. Several `strong` reads on one follower are monotonic: a later ReadIndex request never returns a lower index, and when one
+//! read is refused, so are those behind it.
 //!
-//! The floor outlives the requests: it is what the client has seen of the shard. Of a slot that came to the shard later it
-//! says nothing: the slot may have come, gone and come again, and the client have seen it elsewhere in between. So the
-//! first read of a slot after the news that it is here is `strong`, at level `session` too, and raises the floor past
-//! whatever was known to anybody when it was sent.
+//! The minimum read index (`floor`) outlives the requests, and records how much of the shard's log the client has seen. It does not cover a
+//! slot that moved to the shard later: the slot may have arrived, left and returned, and the client may have seen it elsewhere in between.
+//! So once the proxy learns that a slot has arrived, the first read of it is `strong`, even at read level `session`. That read raises the
+//! index past everything that anyone had seen when it was sent.
 
 use super::delay::Delay;
 use super::pacing::QueuePace;
@@ -34,41 +33,41 @@ use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::ReadLevel;
 use crate::topology::{Level, LogIndex};
 
-/// The requests of one client to one shard.
+/// One client's unanswered requests to one shard.
 #[derive(Debug)]
 pub struct RequestQueue {
-    /// The shard.
+    /// The destination shard.
     pub shard: ShardIndex,
-    /// What the client has seen of the shard.
+    /// The minimum read index: the highest log index of the shard whose effects the client has seen.
     pub floor: LogIndex,
-    /// Up to which change of the routing table the floor shows what became of the shard's slots: a slot that came here since may
-    /// have gone on, been written to, and a replica that is behind does not know.
+    /// The routing table change up to which `floor` covers the shard's slots. A slot that arrived since may have moved on and been written
+    /// to, without a lagging replica knowing.
     pub confirmed_at: u64,
-    /// Whether the client has heard elsewhere of what happened here, so that its next read has to be `strong`.
+    /// Whether the client may have learned of this shard's writes through another shard, so that its next read must be `strong`.
     pub doubts_floor: bool,
-    /// Named by frames; raised after a refusal.
+    /// Sent in each request frame, and incremented after a refusal.
     pub generation: u32,
-    /// The node that has the handed requests.
+    /// The node that has the in-flight requests.
     pub node: NodeIndex,
-    /// Requests handed over and not come back.
+    /// The number of in-flight requests.
     pub handed: u32,
-    /// Writes among them.
+    /// The number of in-flight writes.
     pub handed_writes: u32,
-    /// Reads among them that follow writes.
+    /// The number of in-flight reads that follow writes.
     pub handed_after_writes: u32,
-    /// Reads among them that are `strong`.
+    /// The number of in-flight `strong` reads.
     pub handed_strong: u32,
     /// Whether a refusal closed it.
     pub closed: bool,
-    /// Whether a slot of its requests has moved: nothing is handed over before the handed ones are back, then they are sorted.
+    /// Whether a slot of its requests has moved. Dispatch then pauses until the in-flight requests are back and can be rerouted.
     pub has_misplaced: bool,
-    /// Whether it is on the engine's list of queues that wait for a change.
+    /// Whether it is on the engine's list of queues to retry.
     pub listed: bool,
-    /// Nothing is handed over before.
+    /// The end of the current backoff.
     pub not_before: Moment,
-    /// What held it up last, if anything ever has.
+    /// The most recent delay, if there has been one.
     pub delay: Option<Box<Delay>>,
-    /// How it progresses.
+    /// Progress, for deadlines and backoff.
     pub pace: QueuePace,
     sent_reads: Option<Box<SentReads>>,
     first: RequestKey,
@@ -103,7 +102,7 @@ impl RequestQueue {
         }
     }
 
-    /// One of its requests, which came at `born`, is held up.
+    /// Records that a request that arrived at `born` is delayed.
     #[cold]
     pub fn note_delay(&mut self, waited_for: WaitedFor, born: Moment, now: Moment) {
         self.delay.get_or_insert_default().note(waited_for, born, now);
@@ -125,7 +124,7 @@ impl RequestQueue {
         }
     }
 
-    /// Adds a waiting request: at the end, or before all that wait if all else of its client waits for it.
+    /// Adds a waiting request at the end, or ahead of all waiting ones if its client's other requests wait for it.
     pub fn put(&mut self, requests: &mut Requests, key: RequestKey) {
         match self.first_waiting.some() {
             Some(next) if requests[key].backend.holds => self.insert_before(requests, key, next),
@@ -133,8 +132,8 @@ impl RequestQueue {
         }
     }
 
-    /// Puts the waiting requests before all others for which all else of their client waits. Those before them were refused
-    /// since, and are about other slots.
+    /// Moves the requests that hold up their client ahead of all other waiting ones. The requests that they overtake were refused since,
+    /// and are for other slots.
     pub fn bring_forward(&mut self, requests: &mut Requests) {
         let (mut next, mut found) = (self.first_waiting.some(), Vec::new());
         while let Some(key) = next {
@@ -163,17 +162,17 @@ impl RequestQueue {
         }
     }
 
-    /// The next request to hand over.
+    /// The next request to dispatch.
     pub const fn waiting(&self) -> Option<RequestKey> {
         self.first_waiting.some()
     }
 
-    /// The first request, of whatever state.
+    /// The first request, in any state.
     pub const fn first(&self) -> Option<RequestKey> {
         self.first.some()
     }
 
-    /// Notes that the next request was handed to `node`, a read at this level.
+    /// Records that the next request was dispatched to `node`. `level` applies if it is a read.
     pub fn hand(&mut self, requests: &mut Requests, key: RequestKey, node: NodeIndex, level: ReadLevel) {
         debug_assert_eq!(self.first_waiting, key);
         let request = &mut requests[key];
@@ -189,8 +188,8 @@ impl RequestQueue {
         self.handed_strong += u32::from(request.backend.read.strong);
     }
 
-    /// Whether the node has reads before which a write must not take effect. `level`: the node's; one of the first release gives no
-    /// `strong` read a place in its log.
+    /// Whether the node has reads that a write must not overtake. `level` is the node's feature level: at the first one, `strong` reads
+    /// get no position in the log.
     pub fn delays_writes(&self, level: Level) -> bool {
         self.handed > self.handed_writes + self.handed_after_writes || level == Level::FIRST && self.handed_strong > 0
     }
@@ -201,17 +200,17 @@ impl RequestQueue {
         self.handed_after_writes > 0 && self.sent_reads.get_or_insert_default().block(requests, self.first_waiting)
     }
 
-    /// Whether a read that is sent now has its place behind unanswered writes.
+    /// Whether a read sent now would be ordered behind unanswered writes.
     pub const fn follows_writes(&self) -> bool {
         self.handed_writes + self.handed_after_writes > 0
     }
 
-    /// Decides which of the waiting reads are logged, and returns how many are. `depth`: that of the client's window.
+    /// Decides which of the waiting reads are logged, and returns how many are. `depth` is the depth of the client's window.
     pub fn decide_logging(&self, requests: &mut Requests, depth: u32) -> u64 {
         decide_logging(requests, (self.first_waiting, self.last), depth)
     }
 
-    /// Takes a request out, whatever its state.
+    /// Removes a request, in any state.
     pub fn remove(&mut self, requests: &mut Requests, key: RequestKey) {
         let request = &requests[key];
         let (previous, next) = (request.backend.previous_in_queue, request.backend.next_in_queue);
@@ -231,7 +230,7 @@ impl RequestQueue {
         }
     }
 
-    /// Notes that a handed request was refused; it stays in its place and the queue is closed.
+    /// Records that an in-flight request was refused. It keeps its position, and the queue closes.
     pub fn refuse(&mut self, requests: &mut Requests, key: RequestKey) {
         let request = &mut requests[key];
         debug_assert_eq!(request.state, State::Handed);
@@ -252,8 +251,7 @@ impl RequestQueue {
         self.handed_strong -= u32::from(request.backend.read.strong);
     }
 
-    /// Opens a closed queue of which every handed request came back: what is left waits again. Returns how many of
-    /// them were not waiting before.
+    /// Reopens a closed queue that has nothing in flight. The refused requests wait again; returns how many there were.
     pub fn reopen(&mut self, requests: &mut Requests, generation: u32) -> usize {
         debug_assert!(self.closed && self.handed == 0);
         self.closed = false;

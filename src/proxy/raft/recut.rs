@@ -1,9 +1,8 @@
-//! Requests over several slots are cut again when their slots part.
+//! Splits a multi-slot request again when a move puts its slots on different shards.
 //!
-//! A write keeps the names that its slots have had since it was first handed over: the piece for a slot that was applied at
-//! the old owner is answered there, or at the new one, from its record, whatever other pieces it came with
-//! (docs/internals/consistency.md: a number per slot, R10). A read is cut like a new one, and its replies are put together in the order of
-//! its keys.
+//! A write keeps the per-slot write IDs from its first dispatch. If the old owner applied a slot's part, the old or the new owner answers
+//! the retry from the reply cache, however the parts are regrouped (docs/internals/consistency.md: a number per slot, R10). A read is split
+//! like a new one, and its replies are merged in key order.
 
 use super::request::{PendingKind, SplitParts};
 use super::{RaftShards, Request};
@@ -17,22 +16,22 @@ use crate::protocol::internal::split::{next_part, put_ordinal};
 use crate::protocol::resp::request::{Args, parse_array};
 use crate::topology::Slot;
 
-/// What one shard gets of a request.
+/// One shard's share of a request.
 #[derive(Debug)]
 struct Piece {
     shard: ShardIndex,
     /// The slot of its first key.
     slot: Option<Slot>,
-    /// Whether it has keys of more slots.
+    /// Whether its keys span more than one slot.
     many: bool,
-    /// How many names it has.
+    /// How many write IDs it has.
     parts: u32,
     body: Vec<u8>,
 }
 
 impl Frontend<RaftShards> {
-    /// Cuts a waiting request by the shards of its keys. What is for its queue's shard takes its place there, the rest goes
-    /// to the ends of other queues, which are added to `queues`.
+    /// Splits a waiting request by the shards of its keys. The piece for the current shard keeps the request's position. The others are
+    /// appended to other queues, which are added to `queues`.
     pub(super) fn cut_again(&mut self, key: RequestKey, queues: &mut Vec<ShardIndex>) {
         let Some((merge, mut pieces, part_of_key)) = self.pieces_of(key) else { return };
         if let Answer::Part(whole) = self.requests[key].answer {
@@ -57,7 +56,7 @@ impl Frontend<RaftShards> {
             (State::Scattered, None, PendingKind::Command, false);
     }
 
-    /// A part of `key` becomes one of its own.
+    /// Makes a piece of `key` a request of its own, as a part of `whole`.
     fn add_piece(
         &mut self,
         key: RequestKey,
@@ -100,7 +99,7 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// Of a part nothing but this piece is left.
+    /// Reduces an existing part to this piece.
     fn shrink(&mut self, key: RequestKey, piece: Piece, merge: Merge, queues: &mut Vec<ShardIndex>) {
         let (shard, cost_bytes) = (piece.shard, piece.body.len());
         self.waiting_bytes = self.waiting_bytes + cost_bytes - self.requests[key].cost_bytes;
@@ -109,7 +108,7 @@ impl Frontend<RaftShards> {
         self.move_to(key, shard, queues);
     }
 
-    /// What each shard gets of a request, and for reads to which of these each key goes.
+    /// Splits a request into one piece per shard. For reads, also returns the piece of each key.
     fn pieces_of(&self, key: RequestKey) -> Option<(Merge, Vec<Piece>, Vec<u16>)> {
         let request = &self.requests[key];
         let mut spans = Vec::new();
@@ -146,7 +145,7 @@ impl Frontend<RaftShards> {
             });
             let piece = &mut pieces[at];
             piece.many |= piece.slot != slot;
-            // Under a name that it has already its number stays; otherwise it gets one of the new name's.
+            // A part that already has a write ID keeps its number. Otherwise it is numbered within its new piece.
             put_ordinal(&mut piece.body, if is_named { part.ordinal } else { piece.parts });
             piece.body.extend_from_slice(part.request);
             piece.parts += 1;
@@ -159,7 +158,7 @@ impl Frontend<RaftShards> {
     }
 }
 
-/// Makes a request this piece.
+/// Replaces a request's contents with this piece.
 fn fill(request: &mut Request, piece: Piece, merge: Merge) {
     let is_named = request.backend.identity.is_some();
     (request.slot, request.backend.many) = (piece.slot, piece.many);
@@ -171,8 +170,7 @@ fn fill(request: &mut Request, piece: Piece, merge: Merge) {
     request.fill_with(piece.body);
 }
 
-/// The keys of part `part` go to the parts that it was cut into: the first of them keeps its number, the others come after
-/// the `known` ones.
+/// Assigns the keys of `part` to the parts that it was split into. The first keeps its number, and the others are numbered from `known`.
 fn renumber(part_of_key: &mut [u16], part: usize, known: usize, cut: &[u16]) {
     let keys = part_of_key.iter_mut().filter(|of| usize::from(**of) == part);
     for (of, piece) in keys.zip(cut) {

@@ -1,4 +1,4 @@
-//! What is kept of a request on its way to a shard: what it is, its place in its queue, its name, what became of it so far.
+//! The state of a request on its way to a shard: its kind, its position in its queue, its write ID and its retry history.
 
 use bytes::Bytes;
 
@@ -17,35 +17,35 @@ use crate::protocol::internal::split::{next_part, put_ordinal};
 use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::topology::{LogTime, SessionId, Slot, WriteId};
 
-/// A longer read of many keys takes its time, though each of them is found at once.
+/// A multi-key read larger than this counts as slow, even if each lookup is fast.
 const LIGHT_BYTES_MAX: usize = 64 * 1024;
 
-/// What a request is, apart from its name. A write may get that only when it is handed over; then its node is sent a [`RequestKind`].
+/// The kind of a request, without a write ID. A write may get its ID only at dispatch, when this becomes a [`RequestKind`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum PendingKind {
-    /// One command that reads or writes.
+    /// A single read or write command.
     #[default]
     Command,
-    /// A command over all keys: its bytes begin with the slots that they are about.
+    /// A command over all keys. Its body starts with the slots to cover.
     Cover,
     /// A [split command](crate::protocol::internal::split).
     Split(SplitParts),
     /// A [transaction](crate::protocol::internal::transaction).
     Transaction,
-    /// A command or a transaction over keys of any shards. It follows the slot of its record alone.
+    /// A cross-shard command or transaction. It is routed only by the slot that holds its record.
     CrossShard {
-        /// Which of the two.
+        /// Whether it is a transaction rather than a single command.
         is_transaction: bool,
     },
-    /// A read that waits for a while as long as it finds nothing.
+    /// A long poll: a read that waits for a limited time while it finds nothing.
     Listen,
     /// A blocking command.
     Block,
-    /// The end of the wait that has the same name.
+    /// Cancels the blocking command that has the same write ID.
     Cancel {
-        /// The slot of the request that waits.
+        /// The slot of the blocking command.
         slot: Slot,
-        /// Why it waits no longer.
+        /// Why the wait ends.
         how: CancelHow,
     },
 }
@@ -53,21 +53,21 @@ pub enum PendingKind {
 /// The parts of a split command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SplitParts {
-    /// How the replies to them become one.
+    /// How their replies are merged.
     pub merge: Merge,
-    /// How many there are.
+    /// The number of parts.
     pub count: u32,
-    /// Whether those are not all that the name was taken for, so that there are gaps between their numbers.
+    /// Whether the request was split again after it got its write IDs, so that the part numbers have gaps.
     pub recut: bool,
 }
 
 impl PendingKind {
-    /// Whether it begins or ends the wait of a blocked client, and has the name of that.
+    /// Whether it starts or cancels a blocked client's wait, and so uses the write ID of that wait.
     pub const fn is_blocking(self) -> bool {
         matches!(self, Self::Block | Self::Cancel { .. })
     }
 
-    /// How many of the worker's names it takes, if it writes.
+    /// How many of the worker's write IDs it needs if it writes.
     pub const fn names(self) -> usize {
         match self {
             Self::Command | Self::Cover | Self::Transaction | Self::CrossShard { .. } => 1,
@@ -77,59 +77,59 @@ impl PendingKind {
     }
 }
 
-/// How a read is sent, and what has become of it.
+/// How a read was sent, and its retry history.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ReadState {
-    /// Whether it was handed over as one that follows unanswered writes.
+    /// Whether it was dispatched behind unanswered writes.
     pub after_writes: bool,
-    /// Whether it was handed over as a `strong` one.
+    /// Whether it was dispatched as a `strong` read.
     pub strong: bool,
     /// Whether it goes through the log.
     pub logging: Logging,
-    /// How many nodes fell silent that had it, if it may have been the reason.
+    /// How many nodes stopped responding while they had this read. Counted only for reads that may have been the cause.
     pub nodes_lost: u8,
 }
 
-/// A request as nodes see it.
+/// The Raft backend's state for one request.
 #[derive(Debug)]
 pub struct RaftRequest {
-    /// The next in its queue.
+    /// The next request in its queue.
     pub next_in_queue: RequestKey,
-    /// The one before it in its queue.
+    /// The previous request in its queue.
     pub previous_in_queue: RequestKey,
-    /// Whether it has keys of more than one slot.
+    /// Whether its keys span more than one slot.
     pub many: bool,
-    /// The node that it was handed to.
+    /// The node that it was dispatched to.
     pub node: NodeIndex,
-    /// How many changes of the routing table there were then.
+    /// The routing table's change count at dispatch.
     pub handed_at: u64,
-    /// Where its frame begins in that node's output.
+    /// The position of its frame in that node's output stream.
     pub position: u64,
-    /// What it is.
+    /// The kind of request.
     pub kind: PendingKind,
-    /// Whether nobody wants its reply: it finds out where its slot is.
+    /// Whether it only serves to locate its slot, so that its reply is discarded.
     pub probe: bool,
-    /// What is known of it as a read.
+    /// State that applies only to reads.
     pub read: ReadState,
     /// Whether its deadline was extended since a node last reported it as passed.
     pub is_extended: bool,
-    /// Whether all else of its client waits for its answer.
+    /// Whether all other requests of its client wait for its reply.
     pub holds: bool,
-    /// Whether a follower refused it, so that only the leader is asked from now on.
+    /// Whether it must go to the leader, for example because a follower refused it.
     pub leader_only: bool,
-    /// Whether its client is to hear when the keys change that it reads.
+    /// Whether its client gets invalidations for the keys that it reads.
     pub is_tracked: bool,
-    /// Its name for ever, where it has one: it may be sent again.
+    /// Its write ID, once assigned. Retries reuse it.
     pub identity: Option<Identity>,
-    /// How often it was handed over under its name.
+    /// How many times it was dispatched under this write ID.
     pub hands: u8,
-    /// Whether it was sent and nobody said what became of it: it may have taken effect.
+    /// Whether an earlier attempt has an unknown outcome, so that it may have taken effect.
     pub maybe_taken: bool,
-    /// The last refusal.
+    /// The reason for the last refusal.
     pub refused: Option<RefusalReason>,
     /// Whether it has followed its slot to another shard.
     pub has_moved: bool,
-    /// Which slots are left, of a command over all keys.
+    /// For a command over all keys, the slots that remain to be covered.
     pub cover: Option<Box<Cover>>,
 }
 
@@ -160,7 +160,7 @@ impl Default for RaftRequest {
 }
 
 impl Request {
-    /// The name of a write that is handed over. If it has none it gets one; when it was born, in log time, is known only then.
+    /// Returns the write ID for a dispatch, and assigns one if needed. The first dispatch also sets the first-sent time, in log time.
     #[inline]
     pub fn name(&mut self, session: SessionId, names: &mut WriteIds, log_time: LogTime) -> Option<Named> {
         if !self.write {
@@ -185,7 +185,7 @@ impl Request {
         Some(Named { identity: *identity, retried: it.maybe_taken })
     }
 
-    /// What its node sees it as, under the name that it is handed over with: each write has one.
+    /// The kind that is sent to the node. `named` is the write ID, which every write has.
     #[inline]
     pub const fn kind(&self, named: Option<Named>) -> RequestKind {
         let it = &self.backend;
@@ -209,7 +209,7 @@ impl Request {
         })
     }
 
-    /// Numbers the parts from zero on, for another name; their numbers of before.
+    /// Renumbers the parts from zero, for a new write ID. Returns their old numbers.
     pub fn renumber(&mut self) -> Vec<u32> {
         let (mut rest, mut spans, mut ordinals, mut body) = (self.body(), Vec::new(), Vec::new(), Vec::new());
         while let Some(part) = next_part(&mut rest, &mut spans) {
@@ -228,9 +228,9 @@ impl Request {
         ordinals
     }
 
-    /// Replaces `slots` by those that it is about, first the one that its record belongs to. One may be there several times.
+    /// Fills `slots` with the request's slots, starting with the one that holds its record. There may be duplicates.
     ///
-    /// Where there is one, as nearly always, it is known. The others are read again when slots move, and only then.
+    /// Nearly all requests have a single slot, which is cached. The others are parsed again, which happens only when slots move.
     pub fn find_slots(&self, spans: &mut Vec<Span>, slots: &mut Vec<Slot>) {
         slots.clear();
         if !self.backend.many {
@@ -239,7 +239,7 @@ impl Request {
         self.parsed_body().put_slots(self.selection, spans, slots);
     }
 
-    /// Its bytes as what they are.
+    /// The body, tagged with its format.
     pub fn parsed_body(&self) -> RequestBody<'_> {
         match self.backend.kind {
             PendingKind::Cover => RequestBody::Cover(self.body()),
@@ -249,23 +249,23 @@ impl Request {
         }
     }
 
-    /// Whether its bytes are a transaction.
+    /// Whether the body is a transaction.
     pub const fn is_transaction(&self) -> bool {
         matches!(self.backend.kind, PendingKind::Transaction | PendingKind::CrossShard { is_transaction: true })
     }
 
-    /// Makes it one that its shard coordinates. It has no name.
+    /// Turns it into a cross-shard request that its shard coordinates. It must not have a write ID.
     pub const fn make_cross_shard(&mut self) {
         let is_transaction = matches!(self.answer, Answer::Exec(_));
         (self.write, self.backend.many, self.backend.kind) = (true, false, PendingKind::CrossShard { is_transaction });
     }
 
-    /// Whether its node has no work with it: a blocked client may wait there for days, and is asked for again.
+    /// Whether it causes no work on its node. A blocked client may wait there for days, and its request can be sent again.
     pub const fn is_idle(&self) -> bool {
         matches!(self.backend.kind, PendingKind::Block | PendingKind::Listen)
     }
 
-    /// Whether it is a read that can keep a node busy for so long that it is taken for dead.
+    /// Whether it is a read that could keep a node busy long enough to look dead.
     pub fn may_take_long(&self) -> bool {
         if self.write || self.is_idle() {
             return false;
@@ -278,7 +278,7 @@ impl Request {
         parse_array(self.body(), &mut spans).is_ok() && !is_fast(Args::new(self.body(), &spans))
     }
 
-    /// Whether it was handed over as one that only a leader answers.
+    /// Whether it was dispatched as a request that only a leader can answer.
     pub const fn needs_leader(&self) -> bool {
         self.write || self.backend.read.after_writes || self.backend.leader_only
     }

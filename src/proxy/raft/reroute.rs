@@ -1,16 +1,16 @@
-//! Requests follow their slots, in their order (docs/internals/consistency.md: one owner, P4; quiet edits, P5; in order, R1).
+//! Reroutes requests when their slots move, in order (docs/internals/consistency.md: one owner, P4; quiet edits, P5; in order, R1).
 //!
-//! Invariant: all unanswered requests of a client for one slot are in one queue, even when the slot moves. So a new request joins
-//! the queue that has the earlier ones for its slot, though the slot has moved on: they are *misplaced* there. Nothing more of a
-//! queue with misplaced requests is handed over until every handed request is back, answered or refused. Then the misplaced ones
-//! go, in order, to the ends of the queues of the shards that have their slots now.
+//! Invariant: all of a client's unanswered requests for one slot are in one queue, even when the slot moves. A new request therefore joins
+//! the queue that holds the earlier ones for its slot, even if the slot has left that shard. Such requests are *misplaced*. A queue with
+//! misplaced requests dispatches nothing until every in-flight request has been answered or refused. The misplaced requests are then
+//! appended, in order, to the queues of their slots' current owners.
 //!
-//! Waiting for those that are handed over closes these interleavings: of two writes to a slot that moves the first is still on
-//! its way to the old owner and may be executed there, or be refused, when the second would be at the new one; a slot
-//! goes and comes back, and the first is refused by an old leader whose successor has taken the second.
+//! Waiting for the in-flight requests prevents two interleavings of two writes to a moving slot. In one, the second write reaches the new
+//! owner while the first is still on its way to the old owner, which may execute or refuse it. In the other, the slot leaves and returns,
+//! and an old leader refuses the first write after its successor has accepted the second.
 //!
-//! None of this costs the requests of slots that stay anything but the comparison of two numbers: how many changes the
-//! table has seen, and how many when the client's queues were last looked through.
+//! Requests for slots that do not move pay only for one comparison: the routing table's change count against its value when the client's
+//! queues were last searched.
 
 use super::read_order::Logging;
 use super::request::{PendingKind, RaftRequest};
@@ -27,22 +27,22 @@ use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, parse_array};
 use crate::topology::{Slot, SlotLocation};
 
-/// Where a request belongs that waits.
+/// Where a waiting request must go.
 enum Place {
-    /// To this shard, as it is.
+    /// To this shard, unchanged.
     Shard(ShardIndex),
-    /// Its keys are of several shards by now, and it can be cut.
+    /// Its keys now span several shards, and it can be split.
     Pieces,
-    /// They are, and it cannot. Since it may have been executed before, the shard that has its record is asked for that.
+    /// It spans shards and cannot be split. It may already have been executed, so it first goes to the shard that holds its record.
     Record(ShardIndex),
-    /// They are, and it cannot. This shard coordinates them.
+    /// It spans shards and cannot be split. This shard coordinates it as a cross-shard transaction.
     CrossShard(ShardIndex),
-    /// They are, and nobody does.
+    /// It spans shards, and no shard can coordinate it.
     Parted,
 }
 
 impl Frontend<RaftShards> {
-    /// A refusal came that says where a slot is. Returns whether the request can be handed over elsewhere at once.
+    /// Learns a slot's location from a refusal. Returns whether the request can be retried elsewhere immediately.
     pub(super) fn learn_locations(&mut self, key: RequestKey, refusal: &Refusal) -> bool {
         let moved = refusal.moved;
         let learned = moved.is_some_and(|moved| self.merge_locations(moved));
@@ -78,7 +78,7 @@ impl Frontend<RaftShards> {
         true
     }
 
-    /// Whether one of these slots has requests of the client in a queue that is not its owner's.
+    /// Whether the client has misplaced requests for any of these slots.
     pub(super) fn has_misplaced_of(&mut self, client_key: u32, mut slots: impl Iterator<Item = Slot>) -> bool {
         if !self.may_be_misplaced(client_key) {
             return false;
@@ -88,13 +88,13 @@ impl Frontend<RaftShards> {
         slots.any(|slot| misplaced.binary_search_by_key(&slot, |(slot, _)| *slot).is_ok())
     }
 
-    /// Whether requests of a client may be in other queues than those of their owners.
+    /// Whether the client may have misplaced requests.
     pub(super) fn may_be_misplaced(&self, client_key: u32) -> bool {
         let client = &self.clients[client_key as usize];
         client.backend.settled_at != self.backend.routing.changes() || !client.backend.misplaced.is_empty()
     }
 
-    /// The queue that a request for one slot joins: that with the earlier ones, or its owner's.
+    /// The queue for a single-slot request: the one that holds earlier requests for the slot, or else the owner's.
     pub(super) fn queue_of_slot(&mut self, client_key: u32, slot: Slot) -> Option<ShardIndex> {
         self.look_through(client_key);
         let misplaced = &self.clients[client_key as usize].backend.misplaced;
@@ -104,7 +104,7 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// Finds the misplaced ones among a client's requests, if anything has changed since it was last done.
+    /// Finds a client's misplaced requests, if the routing table has changed since the last search.
     fn look_through(&mut self, client_key: u32) {
         let changes = self.backend.routing.changes();
         let client = &mut self.clients[client_key as usize];
@@ -140,8 +140,7 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// Brings misplaced requests of a client's queue to the right queues, if none of the queue is handed over. Returns the place of
-    /// the queue if something of it can be handed over now.
+    /// Reroutes a queue's misplaced requests, if it has nothing in flight. Returns the queue's index if it can dispatch now.
     pub(super) fn sort_out(&mut self, client_key: u32, at: usize) -> Option<usize> {
         self.look_through(client_key);
         let client = &mut self.clients[client_key as usize];
@@ -165,7 +164,7 @@ impl Frontend<RaftShards> {
         Some(client.backend.queue_at(shard))
     }
 
-    /// Empties a queue of its misplaced requests while none is handed over. Returns the queues that got something.
+    /// Moves the misplaced requests out of a queue that has nothing in flight. Returns the queues that received any.
     fn sort_queue(&mut self, client_key: u32, shard: ShardIndex) -> Vec<ShardIndex> {
         self.hold_if_unsure(client_key, shard);
         let client = &mut self.clients[client_key as usize];
@@ -197,7 +196,7 @@ impl Frontend<RaftShards> {
             }
         }
         for id in parted {
-            // One answer may close the client.
+            // Any reply may close the client.
             if let Some(key) = self.requests.find(id) {
                 self.answer_parted(key);
             }
@@ -211,9 +210,9 @@ impl Frontend<RaftShards> {
         queues
     }
 
-    /// If one of a queue's requests is for several shards by now, or it has to be asked whether it was executed, they go one after the other
-    /// from the first on, and nothing else of their client is handed over, moved or taken: what comes later may be about any of their
-    /// slots, and those go different ways.
+    /// Serializes a queue if one of its requests now spans shards, or must first be checked for an earlier execution. The requests then run one
+    /// at a time from the first, and nothing else of the client is dispatched, rerouted or accepted. Later requests may touch any of their
+    /// slots, and those slots now have different owners.
     fn hold_if_unsure(&mut self, client_key: u32, shard: ShardIndex) {
         let client = &mut self.clients[client_key as usize];
         let at = client.backend.queue_at(shard);
@@ -229,7 +228,7 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// All else of its client waits until this request is answered.
+    /// Makes all other requests of the client wait until this one is answered.
     pub(super) fn hold(&mut self, key: RequestKey) {
         self.requests[key].backend.holds = true;
         let client = &mut self.clients[self.requests[key].client as usize];
@@ -238,7 +237,7 @@ impl Frontend<RaftShards> {
         client.backend.settled_at = u64::MAX;
     }
 
-    /// Such a request has its answer, or is many by now.
+    /// Ends the hold of a request that was answered or split.
     pub(super) fn release(&mut self, key: RequestKey) {
         self.requests[key].backend.holds = false;
         let client_key = self.requests[key].client;
@@ -275,7 +274,7 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// A request without slots stays where it is as long as there is anybody.
+    /// A request without slots stays on its shard, unless that shard is retired.
     fn any_place(&self, request: &Request) -> ShardIndex {
         let is_there = self.backend.routing.shard(request.shard).standing != Standing::Retired;
         if is_there { request.shard } else { self.backend.routing.owners().next().unwrap_or(request.shard) }
@@ -303,7 +302,7 @@ impl Frontend<RaftShards> {
         self.stats.reroutes.add(1);
     }
 
-    /// No shard keeps a blocked client any more whose keys are of several by now.
+    /// Converts a blocked client's wait into a cross-shard wait, because its keys now span several shards.
     fn go_on_waiting_across(&mut self, key: RequestKey) {
         let (gone, client_key) = (self.given_up_wait(key), self.requests[key].client);
         let wait = self.clients[client_key as usize].backend.wait.as_deref().copied();
@@ -317,10 +316,10 @@ impl Frontend<RaftShards> {
         self.wait_cross_shard(key, wait.and_then(|wait| wait.until), wait.and_then(|wait| wait.ending));
     }
 
-    /// Answers a request whose keys are of several shards by now.
+    /// Fails a request whose keys now span several shards.
     fn answer_parted(&mut self, key: RequestKey) {
         self.stats.cross_slot.add(1);
-        // Should it wait at one of them, it would be served for nobody.
+        // If it still waited on one of them, it would pop an element that no client receives.
         let gone = self.given_up_wait(key);
         let request = &self.requests[key];
         let is_transaction = request.is_transaction();
@@ -340,7 +339,7 @@ impl Frontend<RaftShards> {
     }
 }
 
-/// Whether a request is one of those that are cut by the shards of their keys.
+/// Whether a request can be split by the shards of its keys.
 fn is_cut(request: &Request) -> bool {
     match request.backend.kind {
         PendingKind::Split(_) => return true,

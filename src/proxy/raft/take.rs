@@ -1,4 +1,4 @@
-//! Requests on their way into the queues of their shards: those that are simply for a shard, and those that are taken in their own way.
+//! Puts new requests into their shards' queues, including the special cases: blocking commands and cursors.
 
 use super::RaftShards;
 use crate::frontend::routing::cross_shard::Destination;
@@ -12,7 +12,7 @@ use crate::protocol::resp::request::Args;
 use crate::topology::Slot;
 
 impl Frontend<RaftShards> {
-    /// Takes a command for which its client may have to wait.
+    /// Accepts a blocking command.
     pub(super) fn take_blocking(&mut self, key: u32, spec: &CommandSpec, args: Args<'_>) -> Taken {
         let timeout = match blocking_timeout(spec, args) {
             Ok(timeout) => timeout,
@@ -37,7 +37,7 @@ impl Frontend<RaftShards> {
             Err(taken) => return taken,
         };
         let request = self.prepare(key, spec, args.bytes(), None);
-        // Without keys there is an error to be had, and nothing to wait for.
+        // Without keys the command can only fail, so there is nothing to wait for.
         if place.slot.is_some() {
             self.wait_for(key, request, timeout);
         }
@@ -45,7 +45,7 @@ impl Frontend<RaftShards> {
         Taken::Yes
     }
 
-    /// A cursor's upper bits are the slot at which the scan goes on.
+    /// Accepts a scan. The cursor's upper bits are the slot at which it continues.
     pub(super) fn take_cursor(&mut self, key: u32, spec: &CommandSpec, args: Args<'_>) -> Taken {
         let cursor = std::str::from_utf8(args.get(1)).ok().and_then(|text| text.parse::<u64>().ok());
         let Some(slot) = cursor.and_then(Slot::of_cursor) else {
@@ -58,7 +58,7 @@ impl Frontend<RaftShards> {
         Taken::Yes
     }
 
-    /// Puts a request into its queue and hands it over if it can be.
+    /// Appends a request to its queue, and dispatches it if possible.
     #[inline]
     pub(super) fn enter_queue(&mut self, request_key: RequestKey) {
         let client_key = self.requests[request_key].client;
@@ -82,7 +82,7 @@ impl Frontend<RaftShards> {
         self.dispatch(client_key, at);
     }
 
-    /// Takes a request out of its queue that nobody waits for any more.
+    /// Removes an abandoned request from its queue.
     pub(super) fn forget_place(&mut self, key: RequestKey) {
         let abandoned = self.given_up_wait(key);
         self.backend.wait_ends.abandoned.extend(abandoned);
@@ -94,7 +94,7 @@ impl Frontend<RaftShards> {
             State::Waiting | State::Refused => self.leave_queue(key),
             State::Scattered | State::Ready | State::Free => {}
         }
-        // Whatever becomes of it now, nobody waits for it.
+        // It will not be retried, whatever its outcome.
         self.give_back_name(key);
     }
 }

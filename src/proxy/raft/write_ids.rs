@@ -1,35 +1,35 @@
-//! The names of this worker's writes: the worker is a session, each write has the next number of it.
+//! Write IDs for exactly-once writes. Each worker is a session, and each write gets the session's next sequence number.
 //!
-//! A write keeps its name however often it is handed over, so that its shard executes it once. What is answered, or given
-//! up for good, needs its name no more: [`WriteIds::low`] is the lowest that is still needed, and goes out with every write,
-//! so that shards forget what is below (docs/internals/consistency.md: named writes, R9).
+//! A write keeps its ID across retries, so its shard executes it only once. The ID is released when the write is answered or has finally
+//! failed. [`WriteIds::low`] is the lowest ID still in use. It is sent with every write, so that shards can drop the cached replies below it
+//! (docs/internals/consistency.md: named writes, R9).
 //!
-//! Invariant: `open` starts with a name that is needed, or is empty.
+//! Invariant: `open` is empty or starts with an ID that is in use.
 
 use std::collections::VecDeque;
 
-/// Numbers given out, and which of them are needed.
+/// Allocates sequence numbers, and tracks which are still in use.
 #[derive(Debug)]
 pub struct WriteIds {
     low: u64,
-    /// Whether each number from `low` on is needed.
+    /// Whether each number from `low` on is in use.
     open: VecDeque<bool>,
 }
 
 impl WriteIds {
-    /// Of a session that has not begun.
+    /// The state of a new session.
     pub const fn new() -> Self {
         Self { low: 1, open: VecDeque::new() }
     }
 
-    /// As many numbers in a row; returns the first.
+    /// Allocates `count` consecutive numbers, and returns the first.
     pub fn take(&mut self, count: usize) -> u64 {
         let first = self.low + self.open.len() as u64;
         self.open.extend(std::iter::repeat_n(true, count));
         first
     }
 
-    /// These numbers are needed no more.
+    /// Releases `count` numbers, starting at `first`.
     pub fn give_back(&mut self, first: u64, count: usize) {
         for number in first..first + count as u64 {
             if let Some(open) = number.checked_sub(self.low).and_then(|at| self.open.get_mut(at as usize)) {
@@ -42,12 +42,12 @@ impl WriteIds {
         }
     }
 
-    /// The lowest number that is needed, or the next one.
+    /// The lowest number in use, or the next one to be allocated.
     pub const fn low(&self) -> u64 {
         self.low
     }
 
-    /// How many numbers lie between that and the newest.
+    /// The size of the range from `low` to the newest number.
     pub fn span(&self) -> usize {
         self.open.len()
     }

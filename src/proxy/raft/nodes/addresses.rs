@@ -1,7 +1,7 @@
-//! Where nodes are: at the addresses that the cluster has accepted, and else where the proxy's own file has them.
+//! Node addresses: the one that the cluster has accepted, with the one in the proxy's local file as a fallback.
 //!
-//! Invariants: the two are tried by turns until the right node answers; who it is says its data directory. A connection that works stays
-//! until the node has answered at its new address, which somebody else finds out ([`Action::SoundOut`]).
+//! Invariants: the two are tried alternately until the right node answers, which is identified by its data directory. A working connection
+//! is kept until a separate probe ([`Action::SoundOut`]) has reached the node at its new address.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -15,34 +15,34 @@ use crate::protocol::internal::control::Welcome;
 use crate::proxy::raft::{LinkError, RaftShards};
 use crate::topology::{Incarnation, NodeName, Revision};
 
-/// Before a node that is connected elsewhere is asked at its accepted address again.
+/// The interval between probes of the accepted address, while a node is connected at another one.
 const SOUND_AGAIN: Duration = Duration::from_secs(2);
 
-/// What the proxy's own file says of addresses.
+/// The node addresses in the proxy's local file.
 pub type Filed = HashMap<NodeName, String>;
 
-/// Where a connection leads.
+/// The address state of a node connection.
 #[derive(Debug, Default)]
 pub struct LinkAddress {
-    /// The address.
+    /// The address in use.
     addr: String,
-    /// How often it was tried to connect since the node was there last.
+    /// Connection attempts since the node was last reached.
     tries: u32,
-    /// Since when it is asked whether the node answers at its accepted address, where that is another.
+    /// When the accepted address was last probed, if it differs from `addr`.
     sounded: Option<Moment>,
-    /// The data directory that answered, where the catalog does not have it: there may be a newer catalog.
+    /// The incarnation that answered, if the catalog does not list it. A newer catalog might.
     doubted: Option<Incarnation>,
 }
 
 impl LinkAddress {
-    /// The next try is the first one.
+    /// Restarts the attempts from the accepted address.
     pub const fn reset(&mut self) {
         self.tries = 0;
     }
 }
 
 impl Frontend<RaftShards> {
-    /// The nodes of the proxy's own file: name, address, zone. Before a catalog is known, those to begin with.
+    /// Sets the nodes of the proxy's local file, as (name, address, zone). They are the seed nodes until a catalog is known.
     pub fn seed_nodes(&mut self, nodes: impl IntoIterator<Item = (NodeName, String, Option<String>)>) {
         let nodes: Vec<_> = nodes.into_iter().collect();
         self.backend.filed = nodes.iter().map(|(name, addr, _)| (name.clone(), addr.clone())).collect();
@@ -50,7 +50,7 @@ impl Frontend<RaftShards> {
         self.follow(changes);
     }
 
-    /// Where to connect to a node next.
+    /// The address for the next connection attempt.
     pub(super) fn next_addr(&mut self, node: NodeIndex) -> String {
         let (route, place) = (self.backend.routing.node(node), &mut self.backend.links[node.at()].place);
         let filed = self.backend.filed.get(&route.name).filter(|_| place.tries % 2 == 1);
@@ -60,22 +60,22 @@ impl Frontend<RaftShards> {
         place.addr.clone()
     }
 
-    /// Whether the node that has just said who it is is the one that is meant.
+    /// Checks that the node in a handshake is the expected incarnation.
     pub(super) fn recognize(&mut self, node: NodeIndex, welcome: &Welcome) -> Result<(), LinkError> {
         let known = self.incarnation(node);
         let is_known = known == Some(welcome.incarnation);
-        // One of this cluster may know more than this proxy does.
+        // A member of this cluster may have a newer catalog than this proxy.
         if known.is_some() && !is_known && welcome.cluster.is_none() {
             return Err(LinkError::Stranger("a data directory of no cluster answers at its address"));
         }
         let place = &mut self.backend.links[node.at()].place;
-        // A proxy that has just started may hear of the nodes' directories later than it finds somebody at their addresses.
+        // A newly started proxy may connect to a node before it learns the nodes' incarnations.
         place.doubted = Some(welcome.incarnation).filter(|_| !is_known);
         place.tries = 0;
         Ok(())
     }
 
-    /// The same, once it is known whether it has heard of a newer catalog.
+    /// Repeats that check once the node's status shows whether it has a newer catalog.
     pub(super) fn recognize_again(&mut self, node: NodeIndex, revision: Revision) -> Result<(), LinkError> {
         let (doubted, known) = (self.backend.links[node.at()].place.doubted, self.incarnation(node));
         if doubted.is_none() || known.is_none() || revision > self.backend.routing.revision() {
@@ -85,7 +85,7 @@ impl Frontend<RaftShards> {
             self.backend.links[node.at()].place.doubted = None;
             return Ok(());
         }
-        // Where the file has another address, that is next.
+        // Try the local file's address next, if it has one.
         self.backend.links[node.at()].place.tries = 1;
         Err(LinkError::Stranger("a data directory answers at its address that is not the node's"))
     }
@@ -95,7 +95,7 @@ impl Frontend<RaftShards> {
         catalog.nodes.get(&self.backend.routing.node(node).name)?.incarnation
     }
 
-    /// Has a node asked at its accepted address, if it is connected elsewhere.
+    /// Probes a node's accepted address if it is connected at another one.
     pub(super) fn sound_out(&mut self, node: NodeIndex) {
         let (route, link) = (self.backend.routing.node(node), &mut self.backend.links[node.at()]);
         let is_asked = link.place.sounded.is_some_and(|since| self.now.since(since) < SOUND_AGAIN);
@@ -108,14 +108,14 @@ impl Frontend<RaftShards> {
         self.actions.push(Action::SoundOut(node, Box::new(target), self.backend.routing.cluster()));
     }
 
-    /// Has a connection made anew, once what the node has is answered.
+    /// Reconnects to a node once its in-flight requests are answered.
     pub fn renew_link(&mut self, node: NodeIndex) {
         if self.backend.links[node.at()].stage == Stage::Open {
             self.part_with(node);
         }
     }
 
-    /// The node answers at this address: if it is still the accepted one, the connection goes there.
+    /// Handles a successful probe: moves the connection to `addr` if that is still the accepted address.
     pub fn node_answers(&mut self, node: NodeIndex, addr: &str) {
         let is_elsewhere = self.backend.links[node.at()].place.addr != addr;
         if is_elsewhere

@@ -1,9 +1,8 @@
-//! Which node is asked for the newest catalog, and which is given it.
+//! Catalog distribution: which node the proxy fetches the newest catalog from, and which nodes it pushes the catalog to.
 //!
-//! Each node says with its status which revision it has, and each knows the newest soon. A catalog of a large cluster is long, so a
-//! proxy has it from one node only: heartbeats say that nothing is wanted, until a status names a newer revision; then that node alone
-//! is asked, and for a while no other. Nodes ask the catalog's members by themselves: only one that has stood still for long is given
-//! what it lacks.
+//! Each node reports its catalog revision in its status, and all nodes learn of a new one quickly. A large cluster's catalog is big, so the
+//! proxy fetches it from only one node. Heartbeats request nothing until a status shows a newer revision. The proxy then asks that node, and
+//! no other for a while. Nodes fetch from the catalog's members themselves, so the proxy pushes only to a node that has lagged for long.
 
 use std::time::Duration;
 
@@ -14,24 +13,24 @@ use crate::protocol::internal::frame::{Kind, NodeStatus, put_numbered};
 use crate::proxy::raft::RaftShards;
 use crate::topology::Revision;
 
-/// Between two catalogs, at least: of slots that moved meanwhile refusals tell, of new shards nobody else.
+/// The minimum interval between fetches. Meanwhile refusals report moved slots, but only a catalog describes new shards.
 const ASK_AGAIN: Duration = Duration::from_millis(200);
-/// How long a node may stand at an older revision before it is given the newer; and how much longer by chance, so that not all give it.
+/// How long a node may stay at an old revision before it is sent the new one, and the jitter that keeps all proxies from sending it.
 const STANDS_STILL: Duration = Duration::from_secs(2);
 const CHANCE_MS: u64 = 4_000;
-/// A revision than which there is none newer: nothing is wanted.
+/// The highest possible revision. A heartbeat with it requests no catalog.
 const NOTHING_WANTED: Revision = Revision(u64::MAX);
 
-/// What is known of catalogs that are not here yet.
+/// The state of catalog fetching.
 #[derive(Debug, Default)]
 pub struct CatalogSync {
     asked: Option<Moment>,
-    /// Whose next heartbeat asks.
+    /// The node whose next heartbeat requests the catalog.
     asks: Option<NodeIndex>,
 }
 
 impl Frontend<RaftShards> {
-    /// What the heartbeat to a node says of the catalog here.
+    /// The catalog revision to put in the next heartbeat to a node.
     pub(super) fn revision_to_tell(&mut self, node: NodeIndex) -> Revision {
         match self.backend.catalog_sync.asks.take_if(|asks| *asks == node) {
             Some(_) => self.backend.routing.revision(),
@@ -39,7 +38,7 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// Sees which revision a node has.
+    /// Compares a node's catalog revision with ours, and fetches or pushes the catalog if needed.
     pub(in crate::proxy::raft) fn compare_revisions(&mut self, node: NodeIndex, status: &NodeStatus) {
         if status.revision > self.backend.routing.revision() {
             if self.backend.catalog_sync.asked.is_none_or(|asked| self.now.since(asked) >= ASK_AGAIN) {

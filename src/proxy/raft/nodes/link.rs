@@ -1,7 +1,7 @@
-//! One node connection: bytes in and out, frames put together.
+//! One node connection: its input and output buffers, and the reassembly of fragmented messages.
 //!
-//! Messages that come in pieces are gathered here (a reply goes to its client only when it is whole, so that a
-//! connection lost in its middle costs a retry and not the client's connection); memory follows the bytes received.
+//! A reply goes to its client only when it is complete, so losing the node connection in the middle costs a retry, not the client's
+//! connection. The reassembly buffer grows only with the bytes actually received.
 
 use bytes::Bytes;
 
@@ -18,12 +18,12 @@ use crate::proxy::raft::pacing::Flow;
 use crate::proxy::raft::pubsub::HubLink;
 use crate::topology::{Level, Revision};
 
-/// How far a connection has come.
+/// The state of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// There is none.
+    /// Not connected.
     Closed,
-    /// Who we are was put; the node has not said who it is.
+    /// Our `Hello` is queued or sent, and the node has not answered yet.
     Greeting,
     /// Requests may be sent.
     Open,
@@ -32,9 +32,9 @@ pub enum Stage {
 /// One node connection.
 #[derive(Debug)]
 pub struct Link {
-    /// How far it has come.
+    /// The state of the connection.
     pub stage: Stage,
-    /// Whether the node is there.
+    /// The failure detector for the node.
     pub health: Health,
     /// Bytes to send.
     pub outbox: Outbox,
@@ -42,38 +42,38 @@ pub struct Link {
     pub flow: Flow,
     /// Whether it is on the list of links with bytes to send.
     pub dirty: bool,
-    /// The revision of the catalog that was sent over it.
+    /// The revision of the catalog that was pushed over this connection.
     pub offered: Revision,
-    /// The older revision that the node has, and since when.
+    /// The outdated catalog revision that the node has, and since when.
     pub stands_at: Option<(Revision, Moment)>,
-    /// What the node told of its replicas.
+    /// The last reported status of the node's replicas.
     pub last_status: LastStatus,
-    /// The doubts of the routing table when all of that was merged into it.
+    /// The routing table's `doubts` counter when that status was last merged.
     pub merged_at: Option<u64>,
-    /// Whether it is closed as soon as what the node has is answered: the catalog knows another address, or none.
+    /// Whether it is draining: it closes once its in-flight requests are answered, because the node moved or was removed.
     pub leaving: bool,
-    /// Where it leads.
+    /// The address that it is connected to.
     pub place: LinkAddress,
-    /// What the node understands.
+    /// The feature level that the node supports.
     pub level: Level,
-    /// The revision of the catalog that the node last said it has.
+    /// The catalog revision that the node last reported.
     pub has: Revision,
-    /// The last question about memory that the node answered, and how.
+    /// The number of the last memory poll that the node answered, and its report.
     pub memory: (u64, MemoryReport),
-    /// The proxies that it hears.
+    /// The proxies that are connected to the node.
     pub roster: super::roster::ToldRoster,
-    /// Its part in messages.
+    /// Its pub/sub state.
     pub hub: HubLink,
     /// Whether a refused handshake was logged since the last success.
     pub complained: bool,
-    /// Whether it was sent the newest report of the load.
+    /// Whether it was sent the newest load report.
     pub knows_load: bool,
     input: Vec<u8>,
     cut: Option<(Kind, Vec<u8>)>,
 }
 
 impl Link {
-    /// A node that was never spoken to.
+    /// A link that has never connected.
     pub fn new(health: Health) -> Self {
         Self {
             stage: Stage::Closed,
@@ -99,7 +99,7 @@ impl Link {
         }
     }
 
-    /// Forgets the connection.
+    /// Clears the state of the current connection.
     pub fn reset(&mut self) {
         self.stage = Stage::Closed;
         self.leaving = false;
@@ -115,17 +115,17 @@ impl Link {
         self.cut = None;
     }
 
-    /// Bytes of a frame of which not all has come.
+    /// Takes the buffered bytes of an incomplete frame.
     pub fn take_input(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.input)
     }
 
-    /// Keeps the bytes of a frame of which not all has come.
+    /// Buffers the bytes of an incomplete frame.
     pub fn keep_input(&mut self, bytes: Vec<u8>) {
         self.input = bytes;
     }
 
-    /// Puts a request.
+    /// Appends a request to the output buffer.
     pub fn put_request(&mut self, head: &RequestHead, body: &[u8], large: Option<&Bytes>) {
         match large {
             Some(large) if large.len() > COPY_BYTES_MAX => self.put_large(head, large),
@@ -162,7 +162,7 @@ impl Link {
         }
     }
 
-    /// Takes a frame of a message that is cut into pieces; returns the message when it is whole.
+    /// Adds a frame to a fragmented message, and returns the message once it is complete.
     ///
     /// # Errors
     /// [`FrameError::Interleaved`] or [`FrameError::MessageTooLong`].
@@ -178,17 +178,17 @@ impl Link {
         if frame.more { Ok(None) } else { Ok(self.cut.take().map(|(_, pieces)| Bytes::from(pieces))) }
     }
 
-    /// The request whose reply is half received, and how much of it is there.
+    /// The ID of the request whose reply is partly received, and the bytes received so far.
     pub fn coming(&self) -> Option<(u64, usize)> {
         let (_, pieces) = self.cut.as_ref().filter(|(kind, _)| *kind == Kind::Reply)?;
         ReplyHead::decode(pieces).ok().map(|(head, body)| (head.id, body.len()))
     }
 
-    /// Whether a message is half received.
+    /// Whether a message is partly received.
     pub const fn is_cut(&self) -> bool {
         self.cut.is_some()
     }
 }
 
-/// A frame's header takes this much of a buffer.
+/// The maximum size of a frame, including its header.
 pub const FRAME_BYTES_MAX: usize = PIECE_BYTES_MAX + HEADER_BYTES;

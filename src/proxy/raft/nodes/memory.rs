@@ -1,7 +1,7 @@
-//! `INFO` and `CONFIG` about memory: the nodes are asked first, and their client waits.
+//! The memory parts of `INFO` and `CONFIG`. The client waits while the proxy polls the nodes.
 //!
-//! `CONFIG SET` is answered when all nodes that answer go by the new values, so the client's next write meets them wherever it goes. The
-//! command itself is then answered as any other: it sets what is there already.
+//! `CONFIG SET` returns once all responsive nodes use the new values, so they apply to the client's next write on any node. The command
+//! then runs like any other, and sets the values that are already in effect.
 
 use std::time::Duration;
 
@@ -18,12 +18,12 @@ use crate::proxy::raft::RaftShards;
 use crate::topology::MemoryChange;
 use crate::topology::config::MemoryConfig;
 
-/// How long a node that is connected and silent is waited for, plus a round trip for each exchange.
+/// How long to wait for a connected node that does not respond, plus a round trip for each exchange.
 const PATIENCE: Duration = Duration::from_millis(500);
-/// Between two questions whether a change has arrived.
+/// The interval between polls for whether a change has taken effect.
 const ASK_AGAIN: Duration = Duration::from_millis(10);
 
-/// The question that a client waits for.
+/// The poll that a client waits for.
 #[derive(Clone, Copy, Debug)]
 pub struct MemoryPoll {
     number: u64,
@@ -32,7 +32,7 @@ pub struct MemoryPoll {
 }
 
 impl RaftShards {
-    /// The memory of all nodes together, as they told it last.
+    /// The sum of the last memory reports of all nodes.
     pub(in crate::proxy::raft) fn memory(&self) -> MemoryReport {
         let record = self.catalog.as_ref().map(|(catalog, _)| catalog.memory).unwrap_or_default();
         let known = MemoryReport { config: record.config, changed: record.changed, ..MemoryReport::default() };
@@ -43,7 +43,7 @@ impl RaftShards {
         told.fold(known, MemoryReport::merge)
     }
 
-    /// What each connected node answered to this question or a later one.
+    /// Each connected node's response to this poll or a later one.
     fn answers(&self, number: u64) -> impl Iterator<Item = Option<&MemoryReport>> {
         let open = self.links.iter().filter(|link| link.stage == Stage::Open);
         open.map(move |link| (link.memory.0 >= number).then_some(&link.memory.1))
@@ -51,7 +51,7 @@ impl RaftShards {
 }
 
 impl Frontend<RaftShards> {
-    /// Lets a command of the connection wait for the nodes, if it is about memory. None: it may be answered now.
+    /// Makes a connection command wait for the nodes if it concerns memory. Returns `None` if it can be answered now.
     pub(in crate::proxy::raft) fn await_memory(
         &mut self,
         key: u32,
@@ -76,7 +76,7 @@ impl Frontend<RaftShards> {
         if request.sets() { self.change_memory(key, request, question) } else { None }
     }
 
-    /// Whether a client is to wait a little for a catalog that may have a higher level, as when the proxy has just started.
+    /// Whether a client should wait briefly for a catalog that may have a higher feature level, such as just after the proxy starts.
     fn awaits_catalog(&mut self, key: u32) -> bool {
         let revision = self.backend.routing.revision();
         let is_behind = self.backend.catalog.is_none() || self.backend.links.iter().any(|link| link.has > revision);
@@ -85,7 +85,7 @@ impl Frontend<RaftShards> {
                 < PATIENCE + self.backend.round_trip() * 2
     }
 
-    /// The next step of a change. None: it is done.
+    /// Runs the next step of a configuration change. Returns `None` when it is complete.
     fn change_memory(&mut self, key: u32, request: MemoryRequest, question: MemoryPoll) -> Option<Taken> {
         let present = self.backend.memory();
         let Some(config) = wanted(request, &present) else {
@@ -105,7 +105,7 @@ impl Frontend<RaftShards> {
     }
 
     fn ask_for_memory(&mut self, key: u32, change: Option<MemoryChange>, deadline: Moment) -> Taken {
-        // Questions of one turn leave together, so they may have one number.
+        // Polls from the same turn are sent together, so they can share a number.
         let number = self.now.since(Moment::default()).as_nanos() as u64 + 1;
         let json = serde_json::to_vec(&change).expect("a change is plain data");
         for node in (0..self.backend.links.len() as u32).map(NodeIndex) {
@@ -123,7 +123,7 @@ impl Frontend<RaftShards> {
         self.postpone(key)
     }
 
-    /// Takes a node's answer.
+    /// Handles a node's memory report.
     pub(super) fn take_memory(&mut self, node: NodeIndex, payload: &[u8]) -> Result<(), FrameError> {
         let (number, json) = split_numbered(payload)?;
         let report = serde_json::from_slice(json).map_err(|_| FrameError::Malformed("memory"))?;
@@ -135,12 +135,12 @@ impl Frontend<RaftShards> {
     }
 }
 
-/// What the cluster has to go by. None: a node's own limit is lower than what is asked for, which would have no effect.
+/// The configuration that the request asks for. `None` if it would have no effect because a node's own limit is lower.
 fn wanted(request: MemoryRequest, present: &MemoryReport) -> Option<MemoryConfig> {
     let limit_bytes = match request.limit_bytes {
         None => present.config.limit_bytes,
         Some(asked) if asked == present.limit_bytes() => present.config.limit_bytes,
-        // Who sets back what `CONFIG GET` said leaves the nodes with their own limits.
+        // Setting the value that `CONFIG GET` originally returned restores the nodes' own limits.
         Some(asked) if asked == present.own_limit_bytes => 0,
         Some(asked) => asked,
     };

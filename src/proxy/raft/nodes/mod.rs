@@ -1,4 +1,4 @@
-//! The node side: handshake, heartbeats, statuses, catalogs, and the frames that answer requests.
+//! Node connections: the handshake, heartbeats, statuses, catalogs, and the frames that answer requests.
 
 pub(super) mod addresses;
 pub(super) mod catalog_sync;
@@ -28,63 +28,63 @@ use crate::protocol::internal::frame::{
 use crate::topology::{Catalog, CatalogError, Level, NodeName, Release, Revision};
 use link::{FRAME_BYTES_MAX, Stage};
 
-/// What a node that is short of time at least gets done of a large request. It is silent meanwhile.
+/// The minimum rate at which an overloaded node processes a large request. It sends nothing meanwhile.
 const WORK_BYTES_PER_MS: usize = 16 * 1024;
 
-/// Why a node connection was given up.
+/// Why a node connection was closed.
 #[derive(Debug, thiserror::Error)]
 pub enum LinkError {
-    /// What it sent makes no sense.
+    /// The node sent an invalid frame.
     #[error(transparent)]
     Frame(#[from] FrameError),
-    /// It sent a catalog that cannot be read.
+    /// The node sent an unreadable catalog.
     #[error(transparent)]
     Catalog(#[from] CatalogError),
-    /// It said who it is in a way that cannot be read.
+    /// The node's handshake is malformed.
     #[error("malformed handshake: {0}")]
     Handshake(serde_json::Error),
-    /// It closed the connection and said why.
+    /// The node closed the connection with this reason.
     #[error("refused: {0}")]
     Goodbye(String),
-    /// It belongs to another cluster.
+    /// The node belongs to another cluster.
     #[error("it belongs to cluster {theirs}, this proxy to {ours}")]
     WrongCluster {
-        /// The node's.
+        /// The node's cluster ID.
         theirs: String,
-        /// The proxy's.
+        /// The proxy's cluster ID.
         ours: String,
     },
     /// Another node answered at the address.
     #[error("node {0} answered at its address")]
     WrongNode(NodeName),
-    /// It has the node's name and is not it.
+    /// The peer has the node's name, but another data directory.
     #[error("{0}")]
     Stranger(&'static str),
-    /// It does not understand the cluster's level.
+    /// The node does not support the cluster's feature level.
     #[error("{0}")]
     Older(String),
     /// A frame that a node may not send to a proxy, or not yet.
     #[error("unexpected {0:?} frame")]
     Unexpected(Kind),
-    /// It was silent for too long.
+    /// The node did not respond for too long.
     #[error("no sign of life")]
     Silent,
     /// The connection broke or could not be made.
     #[error("{0}")]
     Socket(String),
-    /// The catalog says that it is somewhere else, or no longer there.
+    /// The catalog has a new address for the node, or no longer lists it.
     #[error("its address changed or it was removed")]
     Moved,
 }
 
 impl RaftShards {
-    /// The cluster's level, as far as is known.
+    /// The cluster's feature level, as far as it is known.
     pub(super) fn level(&self) -> Level {
         self.catalog.as_ref().map_or(Level::FIRST, |(catalog, _)| catalog.level)
     }
 
-    /// Offers clients what came with the cluster's level, once all nodes that this proxy talks to know that: whoever leads then logs by it.
-    /// It is never taken back, since a node that connects has not said yet what it knows.
+    /// Offers the cluster's feature level to clients once all connected nodes know of it, so that any leader logs at that level.
+    /// The offer is never withdrawn, because a node that has just connected has not reported its revision yet.
     pub(super) fn offer_level(&mut self) {
         let Some((catalog, _)) = self.catalog.as_ref().filter(|(catalog, _)| catalog.level > self.offered) else {
             return;
@@ -95,7 +95,7 @@ impl RaftShards {
         }
     }
 
-    /// Whether clients may use what came with a level; none: that is not known yet, or is about to be so.
+    /// Whether clients may use a feature level. `None` if that is not known yet, or if the level is about to be offered.
     pub(super) fn offers(&self, level: Level) -> Option<bool> {
         let is_below = self.catalog.is_some() && self.level() < level;
         if self.offered >= level { Some(true) } else { is_below.then_some(false) }
@@ -103,7 +103,7 @@ impl RaftShards {
 }
 
 impl Frontend<RaftShards> {
-    /// Takes over a catalog that came some other way than from a node.
+    /// Adopts a catalog if it is newer. It need not come from a node.
     pub fn learn_catalog(&mut self, catalog: &Arc<Catalog>) {
         let known = self.backend.routing.cluster();
         if known.is_some_and(|c| c != catalog.cluster) || catalog.revision <= self.backend.routing.revision() {
@@ -121,7 +121,7 @@ impl Frontend<RaftShards> {
         self.actions.push(Action::CatalogLearned(catalog.clone()));
     }
 
-    /// Parts with nodes that do not understand a level: they must not be given the catalog.
+    /// Disconnects nodes that do not support a feature level, because they must not be sent the catalog.
     fn leave_older(&mut self, level: Level) {
         for index in 0..self.backend.links.len() as u32 {
             let link = &self.backend.links[index as usize];
@@ -132,7 +132,7 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// Has counters for every shard; those of which nothing but the id is known are not in the metrics.
+    /// Creates counters for new shards. A shard appears in the metrics only once more than its ID is known.
     pub(super) fn count_new_shards(&mut self) {
         for (at, shard) in self.backend.routing.shards().iter().enumerate() {
             if at == self.backend.shard_stats.len() {
@@ -157,11 +157,11 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// Leaves a connection, at once or as soon as may be.
+    /// Closes a connection, after draining its in-flight writes if there are any.
     pub(super) fn part_with(&mut self, node: NodeIndex) {
         if self.handed_to(node).iter().any(|key| self.requests[*key].write && !self.requests[*key].is_idle()) {
-            // An edit must cause no error (docs/internals/consistency.md: quiet edits, P5): what the node has is answered over the old
-            // connection. Reads and blocked clients alone are asked again.
+            // An edit must cause no errors (docs/internals/consistency.md: quiet edits, P5), so in-flight requests finish on the old
+            // connection. If there are only reads and blocked clients, they are retried instead.
             self.backend.links[node.at()].leaving = true;
             self.backend.routing.node_mut(node).up = false;
         } else {
@@ -175,7 +175,7 @@ impl Frontend<RaftShards> {
         self.backend.links[node.at()].place.reset();
     }
 
-    /// A connection to a node was made: says who we are.
+    /// Starts the handshake on a new node connection.
     pub fn node_connected(&mut self, node: NodeIndex) {
         let hello = Hello {
             role: PeerRole::Proxy,
@@ -194,7 +194,7 @@ impl Frontend<RaftShards> {
         self.mark_node(node);
     }
 
-    /// A connection to a node broke or could not be made.
+    /// Handles a node connection that broke or could not be established.
     pub fn node_lost(&mut self, node: NodeIndex, reason: &LinkError) {
         let jitter = self.backend.rng.next();
         let link = &mut self.backend.links[node.at()];
@@ -233,7 +233,7 @@ impl Frontend<RaftShards> {
         self.actions.push(Action::Disconnect(node));
     }
 
-    /// Bytes from a node. After an error the connection is closed; the engine counts it as lost already.
+    /// Handles bytes from a node. After an error the connection is closed, and the engine already treats it as lost.
     pub fn node_data(&mut self, node: NodeIndex, bytes: &[u8]) {
         if self.backend.links[node.at()].stage == Stage::Closed {
             return;
@@ -367,10 +367,10 @@ impl Frontend<RaftShards> {
         self.compare_revisions(node, status);
         let (link, doubts) = (&mut self.backend.links[node.at()], self.backend.routing.doubts());
         if !link.last_status.take(status) {
-            // The next heartbeat asks for everything.
+            // The next heartbeat requests a full status.
             return;
         }
-        // What is not told again is as it was told before, and the table may have come to believe something else.
+        // A status omits what is unchanged. If the routing table may have diverged since the last merge, merge all of it again.
         self.recheck |= if link.merged_at.replace(doubts) == Some(doubts) {
             self.backend.routing.merge_status(node, link.last_status.replicas_of(status))
         } else {
@@ -392,7 +392,7 @@ impl Frontend<RaftShards> {
         Ok(())
     }
 
-    /// Asks a node for news before it is due.
+    /// Sends a node its next heartbeat early.
     pub(super) fn ask_at_once(&mut self, node: NodeIndex) {
         self.backend.links[node.at()].health.hurry(self.now);
         self.tick_node(node);
@@ -437,7 +437,7 @@ impl Frontend<RaftShards> {
         self.requests.select(|f| f.state == State::Handed && f.backend.node == node)
     }
 
-    /// Whether a silent node may be busy with the large requests that it has.
+    /// Whether an unresponsive node may just be busy with large requests.
     fn is_at_work(&self, node: NodeIndex) -> bool {
         let bytes: usize = self.handed_to(node).into_iter().map(|key| self.requests[key].body().len()).sum();
         self.backend.links[node.at()].health.overdue(self.now)
@@ -452,12 +452,12 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// What is to be sent to a node.
+    /// The output buffer for a node.
     pub fn node_output(&self, node: NodeIndex) -> &Outbox {
         &self.backend.links[node.at()].outbox
     }
 
-    /// Notes that bytes were sent to a node.
+    /// Records that `count` bytes were sent to a node.
     pub fn node_sent(&mut self, node: NodeIndex, count: usize) {
         let link = &mut self.backend.links[node.at()];
         link.outbox.advance(count);

@@ -1,9 +1,9 @@
-//! What a proxy tells nodes about itself, for `pontoon status`: who it is, and why its file is not what is accepted.
+//! The proxy's report to the nodes, for `pontoon status`: its identity, and why its file differs from the accepted one.
 //!
-//! Told after each welcome and again when it changes, over every connection, so that a node that answers an operator knows it, whichever
-//! it is. A stricter `[access]` waits until the reports say that all can keep it.
+//! The report is sent on every connection after the handshake and after each change, so any node can answer an operator. A stricter
+//! `[access]` section takes effect only once the reports show that all can comply with it.
 //!
-//! One worker also passes on the reports of the process's load, to the nodes that keep the catalog.
+//! One worker also forwards the process's load reports to the nodes that hold the catalog.
 
 use std::time::Duration;
 
@@ -19,13 +19,13 @@ use crate::protocol::reports::users::UsersReport;
 use crate::proxy::raft::RaftShards;
 use crate::topology::{Level, Release};
 
-/// How often it is looked who uses the proxy.
+/// How often the proxy recounts its users.
 const RECOUNT: Duration = Duration::from_millis(500);
 
 /// The feature level from which a proxy reports the level that it offers.
 const OFFER_REPORTED_FROM: Level = Level(2);
 
-/// What nodes were told last, of all that changes.
+/// The variable fields of the last report.
 #[derive(Debug, Default)]
 pub struct LastReport {
     trouble: Option<String>,
@@ -33,14 +33,14 @@ pub struct LastReport {
     listeners: u64,
     is_ending: bool,
     offered: Level,
-    /// With when that was looked at.
+    /// The users, and when they were counted.
     users: (UsersReport, Moment),
-    /// The frame with the newest report of the load; empty but in the worker that tells it.
+    /// The frame with the newest load report. Empty except in the worker that forwards it.
     load: Vec<u8>,
 }
 
 impl Frontend<RaftShards> {
-    /// Says who this is to a node that has just said who it is.
+    /// Sends the report to a node.
     pub(super) fn introduce(&mut self, node: NodeIndex) {
         let server_stats = &self.process.constant;
         let report = ProxyReport {
@@ -66,7 +66,7 @@ impl Frontend<RaftShards> {
         self.mark_node(node);
     }
 
-    /// Looks who uses the proxy, if that is due; returns whether it has changed.
+    /// Recounts the proxy's users if that is due. Returns whether anything changed.
     fn recount_users(&mut self) -> bool {
         if self.backend.level().is_first() || self.now.since(self.backend.told.users.1) < RECOUNT {
             return false;
@@ -78,14 +78,14 @@ impl Frontend<RaftShards> {
             || before != self.backend.told.users.0
     }
 
-    /// Tells of the load by this frame from now on.
+    /// Replaces the load report with this frame, and sends it.
     pub fn offer_load(&mut self, frame: Vec<u8>) {
         self.backend.told.load = frame;
         self.backend.links.iter_mut().for_each(|link| link.knows_load = false);
         self.tell_load();
     }
 
-    /// Tells it to those of the catalog's nodes that have not heard it. While none of them is connected, to one that is.
+    /// Sends the load report to the catalog nodes that lack it. If none of them is connected, sends it to one other node.
     pub(in crate::proxy::raft) fn tell_load(&mut self) {
         let it = &self.backend;
         let Some((catalog, _)) = it.catalog.as_ref().filter(|_| !it.told.load.is_empty() && it.level() >= LOADS_FROM)
@@ -108,7 +108,7 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// Tells all nodes what has changed since.
+    /// Sends the report to all nodes if it has changed.
     pub(in crate::proxy::raft) fn tell_trouble(&mut self) {
         let mut trouble = self.process.file_trouble();
         if let Some(reason) = &mut trouble {
@@ -125,7 +125,7 @@ impl Frontend<RaftShards> {
         self.introduce_to_all();
     }
 
-    /// Tells all nodes that this proxy ends because it was told to.
+    /// Tells all nodes that this proxy is shutting down on request.
     pub(in crate::proxy::raft) fn tell_end(&mut self) {
         self.backend.told.is_ending = true;
         self.introduce_to_all();

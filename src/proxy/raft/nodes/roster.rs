@@ -1,7 +1,7 @@
-//! `CLUSTER SLOTS` and its like: a node is asked first which proxies it hears, and their client waits.
+//! `CLUSTER SLOTS` and related commands. The client waits while the proxy asks a node for the roster of connected proxies.
 //!
-//! All proxies ask the same node where they can, so that they tell the same. Without an answer a proxy names only itself, which is never
-//! wrong: it serves all keys.
+//! All proxies ask the same node if they can, so that their replies agree. Without a roster a proxy lists only itself, which is always
+//! correct because it serves all keys.
 
 use std::time::Duration;
 
@@ -14,16 +14,16 @@ use crate::protocol::internal::roster::RosterEntry;
 use crate::proxy::raft::RaftShards;
 use crate::topology::Level;
 
-/// The level from which on clients of Redis Cluster are served.
+/// The feature level from which Redis Cluster clients are supported.
 const ROSTER_FROM: Level = Level(1);
-/// How long an answer serves further clients, and how long until the node is asked again.
+/// How long a roster is cached, and the minimum interval between requests for it.
 const FRESH: Duration = Duration::from_millis(100);
-/// How long a client waits for an answer, plus a round trip.
+/// How long a client waits for the roster, plus a round trip.
 const PATIENCE: Duration = Duration::from_millis(500);
-/// An older answer may name proxies that have gone.
+/// A roster older than this may list proxies that are gone.
 const STALE: Duration = Duration::from_secs(2);
 
-/// What a node was asked, and told.
+/// When a node was last asked for its roster, and its last response.
 #[derive(Debug, Default)]
 pub struct ToldRoster {
     asked: Option<Moment>,
@@ -54,9 +54,9 @@ impl RaftShards {
 }
 
 impl Frontend<RaftShards> {
-    /// Lets a `CLUSTER` wait for the roster. None: it may be answered now.
+    /// Makes a `CLUSTER` command wait for the roster. Returns `None` if it can be answered now.
     pub(in crate::proxy::raft) fn await_roster(&mut self, key: u32) -> Option<Taken> {
-        // A client that is told no gives up.
+        // Wait until the feature level is known, because a client that is refused does not retry.
         let Some(is_offered) = self.backend.offers(ROSTER_FROM) else { return Some(self.refuse_without_owner(key)) };
         let shares = is_offered && self.server_state.cluster.shared_endpoint().is_some();
         if !shares || self.backend.roster_within(FRESH, self.now).is_some() {
@@ -75,7 +75,7 @@ impl Frontend<RaftShards> {
         (now.since(since) < PATIENCE + self.backend.round_trip()).then(|| self.postpone(key))
     }
 
-    /// Takes a node's answer.
+    /// Handles a node's roster.
     pub(super) fn take_roster(&mut self, node: NodeIndex, payload: &[u8]) -> Result<(), FrameError> {
         let roster = serde_json::from_slice(payload).map_err(|_| FrameError::Malformed("roster"))?;
         self.backend.links[node.at()].roster.told = Some((self.now, roster));

@@ -19,7 +19,7 @@ const SUBSCRIBES: [CommandId; 3] =
 pub(super) const UNSUBSCRIBES: [CommandId; 3] =
     [CommandId::named("unsubscribe"), CommandId::named("punsubscribe"), CommandId::named("sunsubscribe")];
 
-/// The clients that have sent a `Sync`, by their places: the client's ID, and whether all nodes have answered.
+/// The clients that have sent a `Sync`, by client key: the client's ID, and whether all nodes have answered.
 #[derive(Debug, Default)]
 pub struct Barriers(BTreeMap<u32, (u64, bool)>);
 
@@ -42,7 +42,7 @@ impl Frontend<RaftShards> {
         session.resp3() && RaftShards::is_subscriber(self, key)
     }
 
-    /// None: this command of the connection can be carried out now.
+    /// Makes a subscription change wait for earlier messages. Returns `None` if the command can run now.
     pub(in crate::proxy::raft) fn await_earlier_messages(&mut self, key: u32, spec: &CommandSpec) -> Option<Taken> {
         let ends_all = matches!(spec.id, CommandId::Reset | CommandId::Quit) && self.can_hear_itself(key);
         let unsubscribes = ends_all || UNSUBSCRIBES.contains(&spec.id);

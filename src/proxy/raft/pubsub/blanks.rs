@@ -1,7 +1,7 @@
-//! Replies that wait for nodes: the count of a `PUBLISH` in a transaction, or the word of all that they know of a subscription.
+//! Replies that wait for nodes, such as for the count of a `PUBLISH` in a transaction, or for all nodes to confirm a subscription.
 //!
-//! Commands of the connection write their replies at once, and leave a blank for what they cannot know. The client gets the reply when all
-//! its blanks are filled.
+//! Connection commands write their replies immediately, and leave a *blank* (a placeholder) for what they cannot know yet. The client gets
+//! the reply once all its blanks are filled.
 
 use std::collections::VecDeque;
 
@@ -17,22 +17,22 @@ use crate::topology::Slot;
 /// What fills a blank.
 #[derive(Debug)]
 pub enum Errand {
-    /// Nothing, once all nodes know what this worker listens to.
+    /// No bytes, once all nodes know this worker's subscriptions.
     Sync,
     /// A relay's reply to this request, which has a slot if its channel is sharded.
     Relay(Option<Slot>, Vec<u8>),
-    /// The reply to this change of subscriptions, which is carried out when all earlier blanks are filled.
+    /// The reply to this subscription change, which runs once all earlier blanks are filled.
     Change(Vec<u8>),
 }
 
-/// Who waits for a node's word.
+/// What waits for a node's response.
 #[derive(Clone, Copy, Debug)]
 pub enum Recipient {
-    /// The request of this id, whose whole reply it is.
+    /// The request with this ID. The response is its entire reply.
     Request(u64),
-    /// A held reply, and which of its blanks.
+    /// A held reply, and the index of the blank.
     Blank(usize, usize),
-    /// The client with this place and ID, whose next request [waits](super::barriers).
+    /// The client with this key and ID, whose next request [waits](super::barriers).
     Barrier(u32, u64),
 }
 
@@ -40,20 +40,20 @@ pub enum Recipient {
 struct HeldReply {
     request: u64,
     bytes: Vec<u8>,
-    /// Where in `bytes` each belongs, and what fills it.
+    /// Each blank's offset in `bytes`, and its contents.
     blanks: Vec<(usize, Vec<u8>)>,
-    /// The errands that have not begun, with the numbers of their blanks.
+    /// The errands that have not started, with the indexes of their blanks.
     errands: VecDeque<(usize, Errand)>,
-    /// How many have begun and are not answered.
+    /// The number of errands in flight.
     missing: usize,
-    /// An errand may be answered while it is begun.
+    /// Guards against reentry, because an errand may complete while it is being started.
     is_advancing: bool,
 }
 
 /// All replies with blanks.
 #[derive(Debug, Default)]
 pub struct Blanks {
-    /// Those of the reply that is being written.
+    /// The blanks of the reply that is being written.
     open: Vec<(usize, Errand)>,
     held: Slab<HeldReply>,
 }
@@ -74,7 +74,7 @@ impl Blanks {
 }
 
 impl Frontend<RaftShards> {
-    /// Keeps the reply that was just written, and asks for what it lacks.
+    /// Holds back the reply that was just written, and starts the errands that fill its blanks.
     pub(in crate::proxy::raft) fn hold_reply(&mut self, request: RequestKey, bytes: Vec<u8>) {
         self.requests[request].state = State::Scattered;
         let all = &mut self.backend.messages.blanks;
@@ -85,7 +85,7 @@ impl Frontend<RaftShards> {
         self.advance_reply(held);
     }
 
-    /// Gives a recipient what it waits for. Its client may be gone.
+    /// Delivers a response to its recipient, whose client may have disconnected.
     pub(super) fn fill(&mut self, recipient: Recipient, bytes: &[u8]) {
         let (held, number) = match recipient {
             Recipient::Request(id) => {
@@ -105,7 +105,7 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// Begins the errands whose turn it is, and answers the client if none is left.
+    /// Starts the errands that are ready, and answers the client if none remain.
     fn advance_reply(&mut self, held: usize) {
         loop {
             let reply = &mut self.backend.messages.blanks.held[held];
@@ -129,7 +129,7 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// Carries out a deferred change of subscriptions. None: the client is gone.
+    /// Runs a deferred subscription change. Returns `None` if the client has disconnected.
     fn change_for(&mut self, request: u64, command: &[u8]) -> Option<Vec<u8>> {
         let (key, mut spans, mut lines) = (self.requests[self.requests.find(request)?].client, Vec::new(), Vec::new());
         parse_array(command, &mut spans).ok()?;

@@ -1,6 +1,6 @@
 //! The feeds that a worker follows: each node's relay, and each shard's log at its leader.
 //!
-//! Invariants: a feed is taken up again where it was left; no notice is passed on twice, whichever nodes it comes from.
+//! Invariants: a feed resumes at the position where it stopped, and no notification is delivered twice, whichever nodes it comes from.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -15,22 +15,22 @@ use crate::proxy::raft::RaftShards;
 use crate::proxy::raft::nodes::link::{Link, Stage};
 use crate::topology::{SessionId, ShardId, Term};
 
-/// After so long all other workers have found a node that came or came back.
+/// The time within which all other workers connect to a new or restarted node.
 const SEASONING: Duration = Duration::from_secs(3);
-/// A publisher that was silent for so long sends nothing again.
+/// A publisher that was idle for this long no longer retries old messages.
 const PUBLISHER_KEPT: Duration = Duration::from_secs(600);
 
-/// Where a batch comes from: the node, its feed, and the position in that.
+/// The origin of a batch: the node, the feed, and the position in the feed.
 pub type BatchSource = (NodeIndex, ShardId, FeedPosition);
 
-/// What is kept of a node's hub. It outlives connections.
+/// The pub/sub state for one node. It survives reconnects.
 #[derive(Debug, Default)]
 pub struct HubLink {
-    /// Counts the connections.
+    /// The connection number, incremented on each connect.
     pub(super) number: u64,
-    /// From when on it is as good a relay as any.
+    /// The time from which the node is fully eligible as a relay.
     pub(super) seasoned_at: Moment,
-    /// How far its relay's feed was taken, and whether the node has to hear of that.
+    /// The position reached in the node's relay feed, and whether it still has to be confirmed.
     position: FeedPosition,
     owes_confirmation: bool,
     synced: u64,
@@ -39,26 +39,26 @@ pub struct HubLink {
 #[derive(Debug, Default)]
 struct ShardFeed {
     position: FeedPosition,
-    /// The node, the number of the connection, and the term in which it was asked for.
+    /// The node, connection number and term with which the feed was requested.
     followed: Option<(NodeIndex, u64, Term)>,
-    /// While it was never followed: a node of the shard that could not be reached, and may have led it.
+    /// Until the feed is first followed: an unreachable node of the shard, which may have been its leader.
     unreached: Option<NodeIndex>,
 }
 
-/// Where a worker stands in all feeds.
+/// A worker's positions in all feeds.
 #[derive(Debug, Default)]
 pub struct Feeds {
-    /// Whether a client has wanted messages.
+    /// Whether any client has used pub/sub.
     pub is_joined: bool,
     shards: BTreeMap<ShardId, ShardFeed>,
-    /// The last sequence of each publisher's lane, and when that came.
+    /// The last sequence number of each publisher's lane, and when it arrived.
     publishers: BTreeMap<(SessionId, u8), (u64, Moment)>,
     last_sync: u64,
     syncing: VecDeque<(u64, Recipient)>,
 }
 
 impl Feeds {
-    /// Whether a relayed message has not come before. All relays pass a lane's messages on in their order.
+    /// Deduplicates relayed messages. This works because all relays forward a lane's messages in order.
     fn is_new(&mut self, lane: (SessionId, u8), sequence: u64, now: Moment) -> bool {
         match self.publishers.get(&lane) {
             Some((last, _)) if *last >= sequence && !planted::is(Bug::RepeatsDelivered) => return false,
@@ -71,7 +71,7 @@ impl Feeds {
 }
 
 impl Frontend<RaftShards> {
-    /// Joins the hubs of all nodes, unless that is done.
+    /// Registers for pub/sub with all nodes, on first use.
     pub(super) fn join_hubs(&mut self) {
         if !std::mem::replace(&mut self.backend.messages.feeds.is_joined, true) {
             (0..self.backend.links.len() as u32).for_each(|node| self.join_hub(NodeIndex(node), None));
@@ -79,10 +79,10 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// A connection to a node is open.
+    /// Restores the pub/sub state on a new node connection.
     pub(in crate::proxy::raft) fn greet_hub(&mut self, node: NodeIndex) {
         let hub = &mut self.backend.links[node.at()].hub;
-        // A worker that starts finds the nodes that the others have.
+        // A starting worker connects to the nodes that the other workers already use.
         let is_starting = hub.number == 0 && self.now.since(self.backend.messages.started) < SEASONING;
         hub.seasoned_at = if is_starting { self.now } else { self.now + SEASONING };
         (hub.number, hub.synced, hub.owes_confirmation) = (hub.number + 1, 0, false);
@@ -107,7 +107,7 @@ impl Frontend<RaftShards> {
         self.tell_hub(node, ToHub::Follow { feed: RELAY, after });
     }
 
-    /// A node without a connection hears all it needs with the next one.
+    /// Sends a frame to a node if it is connected. Otherwise the node gets the full state when it reconnects.
     pub(super) fn tell_hub(&mut self, node: NodeIndex, frame: ToHub<'_>) {
         let link = &mut self.backend.links[node.at()];
         if link.stage == Stage::Open {
@@ -120,14 +120,14 @@ impl Frontend<RaftShards> {
         (0..self.backend.links.len() as u32).for_each(|node| self.tell_hub(NodeIndex(node), frame));
     }
 
-    /// Follows each shard where it is led now. `is_first`: nobody has listened yet, so the past is of no use.
+    /// Follows each shard's feed at its current leader. `is_first` means that there were no subscribers before, so no history is needed.
     pub(super) fn follow_shards(&mut self, is_first: bool) {
         for at in 0..self.backend.routing.shards().len() {
             let RaftShards { routing, links, messages, .. } = &mut self.backend;
             let (shard, feeds) = (&routing.shards()[at], &mut messages.feeds.shards);
             let is_open = |node: NodeIndex| links[node.at()].stage == Stage::Open;
             if shard.standing == Standing::Retired {
-                // What it had to tell in the end has gone with it, unless it was followed until then.
+                // A retired shard's last notifications are lost, unless its feed was followed to the end.
                 let Some(own) = feeds.get_mut(&shard.id) else { continue };
                 let broken = own.followed.take().filter(|(node, number, _)| {
                     !is_open(*node) && routing.node(*node).listed || links[node.at()].hub.number != *number
@@ -177,12 +177,12 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// When something of this age happened at the latest. Another machine's clock measured that, and may run faster.
+    /// The latest time at which an event of this age can have happened. The age comes from another machine's clock, which may run faster.
     pub(super) fn latest_moment_of(&self, age: Duration) -> Moment {
         self.now - (age - age / 512)
     }
 
-    /// Tells a node how far its relay's feed was taken: once for all that came together.
+    /// Confirms the position in a node's relay feed, once for all batches that arrived together.
     #[inline]
     pub(in crate::proxy::raft) fn confirm_to_hub(&mut self, node: NodeIndex) {
         let hub = &mut self.backend.links[node.at()].hub;
@@ -192,7 +192,7 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// Lets somebody wait until each node knows all topics, or is given up: with its next connection it replays what was missed.
+    /// Makes `recipient` wait until each node knows all topics or is disconnected. After a reconnect, a node replays what was missed.
     pub(super) fn sync_hubs(&mut self, recipient: Recipient) {
         let feeds = &mut self.backend.messages.feeds;
         feeds.last_sync += 1;
@@ -208,7 +208,7 @@ impl Frontend<RaftShards> {
     }
 
     pub(super) fn answer_synced(&mut self) {
-        // The first try of a worker that starts is waited for too: else `PUBLISH` would not count the subscriber.
+        // Also wait for a starting worker's first connection attempt, or `PUBLISH` would not count the subscriber.
         let counts = |link: &Link, is_listed| {
             link.stage == Stage::Open || is_listed && link.hub.number == 0 && link.health.failures() == 0
         };

@@ -1,9 +1,9 @@
-//! What clients publish, on its way to a relay.
+//! Sends published messages to a relay node.
 //!
-//! All workers choose the same node for a lane, so all subscribers see one order. `PUBLISH` has one lane, as one Redis has one order.
-//! Sharded channels are spread over the others.
+//! All workers choose the same relay for a lane, so all subscribers see the same order. `PUBLISH` uses a single lane, which matches the
+//! total order of one Redis server. Sharded channels are spread over the other lanes.
 //!
-//! Invariant: a relay is sent all of its lane that is not settled, in order.
+//! Invariant: a relay is sent all unsettled messages of its lane, in order.
 
 use std::collections::VecDeque;
 
@@ -23,7 +23,7 @@ use crate::topology::Slot;
 
 const NOT_RELAYED: &str = "UNAVAILABLE no node could be reached in time; nothing was published";
 const RELAY_SILENT: &str = "TIMEOUT no node answered in time; a message may or may not reach its subscribers";
-/// A longer message would fill the connections that requests need.
+/// A larger message would congest the connections that requests share.
 const MESSAGE_BYTES_MAX: usize = 32 << 20;
 
 #[derive(Debug)]
@@ -31,18 +31,18 @@ struct Outgoing {
     sequence: u64,
     born: Moment,
     request: Vec<u8>,
-    /// Until it is answered.
+    /// `None` once it is answered.
     recipient: Option<Recipient>,
 }
 
-/// Requests that keep their order.
+/// An ordered sequence of requests to a relay.
 #[derive(Debug, Default)]
 pub struct PublishLane {
-    /// The node, and the number of the connection.
+    /// The relay node and its connection number.
     relay: Option<(NodeIndex, u64)>,
     unsettled: VecDeque<Outgoing>,
     last_sequence: u64,
-    /// The last sequence that has left for any relay.
+    /// The highest sequence number sent to any relay.
     sent: u64,
 }
 
@@ -56,8 +56,8 @@ fn lane_of(slot: Option<Slot>) -> usize {
 }
 
 impl Frontend<RaftShards> {
-    /// Takes `PUBLISH` or `SPUBLISH`. It leaves when its client's earlier requests are answered, so that subscribers find what those
-    /// wrote, or right behind a message of the same lane.
+    /// Accepts `PUBLISH` or `SPUBLISH`. It is sent once the client's earlier requests are answered, so that subscribers see their writes.
+    /// It may also directly follow a message in the same lane.
     pub(in crate::proxy::raft) fn take_publish(&mut self, key: u32, spec: &CommandSpec, args: Args<'_>) -> Taken {
         if let Err(error) = check_channel(args.get(1)) {
             self.error_here(key, &error);
@@ -94,7 +94,7 @@ impl Frontend<RaftShards> {
         self.send_lane(number, at);
     }
 
-    /// Sends what a lane has from a place on, if its relay is there.
+    /// Sends a lane's messages from index `from` on, if its relay is connected.
     fn send_lane(&mut self, number: usize, from: usize) {
         let mut lane = std::mem::take(&mut self.backend.messages.lanes[number]);
         if let Some((node, _)) = lane.relay.filter(|(node, link)| self.backend.links[node.at()].hub.number == *link) {
@@ -118,7 +118,7 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// Goes to other relays where nodes have come or gone, and answers what is overdue.
+    /// Chooses new relays after nodes connect or disconnect, and fails overdue requests.
     pub(super) fn review_lanes(&mut self) {
         for number in 0..LANES {
             if self.backend.messages.lanes[number].last_sequence > 0 {
@@ -148,7 +148,7 @@ impl Frontend<RaftShards> {
         self.fill(recipient, format!("-{error}\r\n").as_bytes());
     }
 
-    /// A relay has answered a request, or settled it, or both.
+    /// Handles a relay's report that a request is answered, settled, or both.
     pub(super) fn take_relayed(
         &mut self,
         node: NodeIndex,
@@ -160,7 +160,7 @@ impl Frontend<RaftShards> {
         let lane = self.backend.messages.lanes.get_mut(usize::from(number)).filter(|lane| lane.relay == relay);
         let Some(PublishLane { unsettled, .. }) = lane else { return };
         let Ok(at) = unsettled.binary_search_by_key(&sequence, |it| it.sequence) else { return };
-        // A node that is the relay once more may go on in the middle. It has been sent all again, and will answer that too.
+        // A node that becomes the relay again may resume in the middle. It was resent everything, and will answer that too.
         if at > 0 && unsettled[at - 1].recipient.is_some() {
             return;
         }

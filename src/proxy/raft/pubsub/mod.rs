@@ -1,7 +1,7 @@
-//! Messages of one worker (docs/internals/messages.md): its clients' topics (`subscribers`), the feeds that it follows for them (`feeds`),
-//! what they publish (`lanes`), and the keys that they cache (`tracking`).
+//! One worker's pub/sub (docs/internals/messages.md): its clients' subscriptions (`subscribers`), the feeds that it follows for them
+//! (`feeds`), the messages that they publish (`lanes`), and the keys that they cache (`tracking`).
 //!
-//! A worker tells nodes nothing of all this before the first client wants it.
+//! A worker sends no pub/sub frames to nodes until a client first needs them.
 
 mod barriers;
 mod blanks;
@@ -23,10 +23,10 @@ use crate::protocol::internal::pubsub::{FromHub, LANES, TopicKind, Topics, check
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 
-/// All that a worker has for messages.
+/// A worker's pub/sub state.
 #[derive(Debug, Default)]
 pub struct Messages {
-    /// With since when each client listens.
+    /// The subscriptions, each with its start time.
     topics: Topics<Moment>,
     feeds: feeds::Feeds,
     lanes: [lanes::PublishLane; LANES],
@@ -36,7 +36,7 @@ pub struct Messages {
     tracked: tracking::TrackedKeys,
     /// The value of `notify-keyspace-events`.
     event_letters: String,
-    /// How many changes of parameters there had been when that was read.
+    /// The parameters' change count when that value was read.
     parameters_seen: Option<u64>,
     started: Moment,
 }
@@ -53,7 +53,7 @@ impl Messages {
 }
 
 impl Frontend<RaftShards> {
-    /// Does what a command of the connection means for messages. `out` is the reply so far.
+    /// Runs the pub/sub part of a connection command. `out` is the reply so far.
     pub(super) fn carry_out_messages(&mut self, key: u32, spec: &CommandSpec, args: Args<'_>, out: &mut Vec<u8>) {
         self.join_hubs();
         self.follow_parameters();
@@ -79,15 +79,15 @@ impl Frontend<RaftShards> {
         self.backend.messages.blanks.leave(out.len(), errand);
     }
 
-    /// Whether a change of subscriptions in a transaction has to wait for the messages of the commands before it.
+    /// Whether a subscription change in a transaction must wait for the messages of the commands before it.
     fn must_defer_change(&self, key: u32, spec: &CommandSpec, reply: &[u8]) -> bool {
-        // Only the reply to `EXEC` has begun before the command.
+        // Only inside `EXEC` is the reply non-empty before the command runs.
         let may_lose_messages =
             !reply.is_empty() && barriers::UNSUBSCRIBES.contains(&spec.id) && self.can_hear_itself(key);
         may_lose_messages || self.backend.messages.blanks.have_pending_effects()
     }
 
-    /// Takes a frame of a node's hub.
+    /// Handles a pub/sub frame from a node.
     pub(super) fn take_from_hub(&mut self, node: NodeIndex, payload: &[u8]) -> Result<(), FrameError> {
         match FromHub::decode(payload)? {
             FromHub::Batch { feed, position, age, notices } => self.take_batch((node, feed, position), age, notices),
@@ -102,7 +102,7 @@ impl Frontend<RaftShards> {
         Ok(())
     }
 
-    /// Catches up with nodes, leaders and parameters that have changed.
+    /// Reacts to changes of nodes, leaders and parameters.
     pub(super) fn review_messages(&mut self) {
         if self.backend.messages.feeds.is_joined {
             self.follow_parameters();
@@ -125,7 +125,7 @@ impl Frontend<RaftShards> {
         of_patterns.collect::<Vec<_>>().into_iter().for_each(|key| self.review_events(key));
     }
 
-    /// Writes down what `INFO` and the metrics tell.
+    /// Updates the counters for `INFO` and the metrics.
     fn count_listeners(&self) {
         let Messages { topics, tracked, .. } = &*self.backend.messages;
         let [channels, patterns, sharded, prefixes, ..] = TopicKind::ALL.map(|kind| topics.all(kind).len());

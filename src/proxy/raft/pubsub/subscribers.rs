@@ -1,7 +1,7 @@
-//! `SUBSCRIBE` and its relatives, and messages on their way to clients.
+//! `SUBSCRIBE` and related commands, and the delivery of messages to clients.
 //!
-//! A client listens from the moment at which its request is taken. Messages queue behind the replies that it is owed, so none comes before
-//! the confirmation.
+//! A subscription starts when its request is accepted. Messages queue behind the client's outstanding replies, so none arrives before the
+//! confirmation.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,24 +23,24 @@ use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 use crate::proxy::raft::RaftShards;
 
-/// How the channels of keyspace events begin. Who asks for them by name gets them without `notify-keyspace-events`.
+/// The prefix of keyspace event channels. Subscriptions that spell it out get events even without `notify-keyspace-events`.
 const EVENTS_START: &[u8] = b"__key";
 const ALL_EVENTS: &str = "AKE";
 
-/// A message, and who may get it.
+/// A message, and the conditions for receiving it.
 #[derive(Clone, Copy)]
 struct Delivery<'a> {
     is_sharded: bool,
     channel: &'a [u8],
     body: &'a [u8],
-    /// Those who subscribed later do not.
+    /// Clients that subscribed after this time do not receive it.
     published: Moment,
-    /// Only patterns that begin so do.
+    /// Only patterns with this prefix match it.
     patterns_start: &'a [u8],
 }
 
 impl Frontend<RaftShards> {
-    /// Begins or ends what a request names, or ends all of its kind, and writes a line for each.
+    /// Adds or removes the subscriptions that a request names, or removes all of its kind. Writes a confirmation for each.
     pub(super) fn change_subscriptions(&mut self, key: u32, spec: &CommandSpec, args: Args<'_>, out: &mut Vec<u8>) {
         let kind = match spec.name {
             "subscribe" | "unsubscribe" => TopicKind::Channel,
@@ -73,7 +73,7 @@ impl Frontend<RaftShards> {
         self.review_events(key);
     }
 
-    /// Lets a client listen to a topic or not, and tells all nodes if that is a change.
+    /// Subscribes a client to a topic or unsubscribes it, and tells all nodes if that is a change.
     pub(super) fn set_topic(&mut self, key: u32, kind: TopicKind, name: &[u8], listens: bool) {
         let topics = &mut self.backend.messages.topics;
         match (topics.has(kind, name, key), listens) {
@@ -94,7 +94,7 @@ impl Frontend<RaftShards> {
         self.backend.messages.topics.names_of(kind, key).iter().for_each(|name| self.set_topic(key, kind, name, false));
     }
 
-    /// Has nodes record keyspace events while this client may want some.
+    /// Makes nodes record keyspace events while this client may need them.
     pub(super) fn review_events(&mut self, key: u32) {
         let topics = &self.backend.messages.topics;
         let wants = topics.has_name_starting(TopicKind::Channel, EVENTS_START, key)
@@ -102,7 +102,7 @@ impl Frontend<RaftShards> {
         self.set_topic(key, TopicKind::Events, b"", wants);
     }
 
-    /// Which events are passed on, and how the patterns begin that get them.
+    /// The event classes to deliver, and the prefix that patterns need to receive them.
     fn event_filter(&self) -> (&str, &'static [u8]) {
         match self.backend.messages.event_letters.as_str() {
             "" => (ALL_EVENTS, EVENTS_START),
@@ -110,7 +110,7 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// A client listens to nothing any more.
+    /// Ends all of a client's subscriptions and tracking.
     pub(in crate::proxy::raft) fn stop_listening(&mut self, key: u32) {
         if self.clients[key as usize].session.listens() {
             self.backend.messages.barriers.remove(key);
@@ -127,7 +127,7 @@ impl Frontend<RaftShards> {
         })
     }
 
-    /// Passes on the messages and events of a batch.
+    /// Delivers the messages and events of a batch.
     pub(super) fn deliver_messages(&mut self, node: NodeIndex, batch: &[u8], age: Duration) {
         let (mut scratch, published) = (self.pooled_buffer(), self.latest_moment_of(age));
         for notice in notices(batch) {
@@ -180,7 +180,7 @@ impl Frontend<RaftShards> {
         self.backend.messages.topics = topics;
     }
 
-    /// Notices are missing. Subscribers who may have wanted them are disconnected, as by a Redis that went away, and caches are emptied.
+    /// Handles lost notifications. Affected subscribers are disconnected, as if a Redis server had gone down, and client caches are flushed.
     pub(super) fn take_gap(&mut self, node: NodeIndex, lost: NoticeKind, age: Duration) {
         let kinds: &[TopicKind] = match lost {
             NoticeKind::Messages => &TopicKind::SUBSCRIBED,

@@ -1,10 +1,10 @@
-//! Client-side caching: which client has read which key, and the invalidations.
+//! Client-side caching: tracks which client has read which key, and sends invalidations.
 //!
-//! A worker with such clients hears of all keys that change, and keeps the table itself. So the table outlives failovers and moves.
-//! Tracked reads are `strong` and go to the leader, whose replies and changes come over one connection.
+//! A worker with tracking clients is notified of every changed key, and keeps the tracking table itself, so the table survives failovers and
+//! slot moves. Tracked reads are `strong` and go to the leader, which sends replies and changes over the same connection.
 //!
-//! Invariant: a change that a read did not see is told behind the reply to that read. A key is noted when the reply comes; a change that
-//! has overtaken the reply is found among the recent ones.
+//! Invariant: if a read did not see a change, the invalidation follows the read's reply. A key is recorded when the reply arrives. A change
+//! that has overtaken the reply is found in the table of recent changes.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -26,12 +26,12 @@ use crate::protocol::script::listed_keys;
 use crate::proxy::raft::RaftShards;
 use crate::topology::{ShardId, WriteId};
 
-/// Places for recent changes. Two that meet in one during a read cost an invalidation too many.
+/// The number of hash buckets for recent changes. A collision during a read causes a spurious invalidation.
 const RECENT_CHANGES: usize = 4096;
-/// Where a client of RESP2 hears invalidations.
+/// The channel on which RESP2 clients receive invalidations.
 const CHANNEL: &[u8] = b"__redis__:invalidate";
 
-/// The last change among the keys that share a place.
+/// The last change among the keys in one bucket.
 #[derive(Clone, Copy, Debug, Default)]
 struct RecentChange {
     hash: u64,
@@ -39,7 +39,7 @@ struct RecentChange {
     origin: Option<(NodeIndex, ShardId)>,
     index: u64,
     came: Option<Moment>,
-    /// When the last one came that had to make room.
+    /// When the last change that was evicted from this bucket arrived.
     displaced: Option<Moment>,
 }
 
@@ -49,16 +49,16 @@ type ReadPosition = ((NodeIndex, ShardId), u64);
 /// The keys that clients of a worker have read.
 #[derive(Debug, Default)]
 pub struct TrackedKeys {
-    /// Place and id of each reader, in order. One that has gone stays until its place is another's.
+    /// The (client key, client ID) of each reader, sorted. A disconnected reader stays until its client key is reused.
     readers: HashMap<Box<[u8]>, Vec<(u32, u64)>>,
     items: usize,
     recent: Vec<RecentChange>,
     flushed: Option<Moment>,
-    /// The last answered write of a client that does not want to hear of its own, and that client's id.
+    /// The last answered write of a `NOLOOP` client, and that client's ID.
     own_write: Option<(WriteId, u64)>,
     /// The ID of the last tracked request that was answered.
     last_reply: Option<(u64, ReadPosition)>,
-    /// The places of clients that invalidations were redirected to, by id.
+    /// The client keys of redirect targets, by client ID.
     redirected: HashMap<u64, u32>,
     /// The script whose reply comes next, if it has read no key.
     pub read_nothing: Option<u64>,
@@ -67,7 +67,7 @@ pub struct TrackedKeys {
 }
 
 impl TrackedKeys {
-    /// Keys, and pairs of key and reader.
+    /// The number of keys, and of (key, reader) pairs.
     pub fn size(&self) -> (usize, usize) {
         (self.readers.len(), self.items)
     }
@@ -104,7 +104,7 @@ impl TrackedKeys {
         *place = RecentChange { hash, origin, index: position.index, came: Some(now), displaced };
     }
 
-    /// Whether a change may have come already that a read has not seen, which began at `born` and was answered at `position`.
+    /// Whether a change may already have arrived that a read did not see. The read started at `born` and was answered at `position`.
     fn is_overtaken(&self, key: &[u8], born: Moment, position: Option<ReadPosition>) -> bool {
         let hash = xxh3_64(key);
         let last = self.recent.get(hash as usize % RECENT_CHANGES).copied().unwrap_or_default();
@@ -116,7 +116,7 @@ impl TrackedKeys {
 }
 
 impl Frontend<RaftShards> {
-    /// Brings a client's topics in line with its options.
+    /// Updates a client's topics to match its tracking options.
     pub(super) fn follow_tracking(&mut self, key: u32) {
         let tracking = self.clients[key as usize].session.tracking();
         let tracks_reads = tracking.is_some_and(|it| it.mode != TrackingMode::Broadcast);
@@ -131,11 +131,11 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// A request of a client that listens is about to leave.
+    /// Marks a request as tracked before it is sent, if its client tracks it.
     #[cold]
     pub(in crate::proxy::raft) fn mark_tracked(&mut self, key: RequestKey) {
         let request = &mut self.requests[key];
-        // A queued `CLIENT CACHING` is carried out after the reads that it is about. Tracking too many keys does no harm.
+        // A queued `CLIENT CACHING` runs after the reads that it applies to. Tracking too many keys is harmless.
         let is_caching = |spec: &CommandSpec, _: Args<'_>| spec.name == "client|caching";
         let may_cache = matches!(&request.answer, Answer::Exec(plan) if plan.any_here(is_caching));
         if self.clients[request.client as usize].session.tracking().is_some_and(|it| it.tracks_next() || may_cache) {
@@ -143,7 +143,7 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// The reply to such a request has come, and is about to be passed on.
+    /// Tracks the keys that a request has read, just before its reply goes to the client.
     #[cold]
     pub(in crate::proxy::raft) fn track(&mut self, key: RequestKey, node: NodeIndex, head: ReplyHead) {
         let request = &self.requests[key];
@@ -157,7 +157,7 @@ impl Frontend<RaftShards> {
             return;
         }
         let (reader, origin) = ((request.client, client.id), (node, self.backend.routing.shard(request.shard).id));
-        // A write that was sent again may have a reply from an earlier index.
+        // A retried write may get a cached reply from an earlier index.
         let index = if request.backend.hands > 1 { 0 } else { head.index.0 };
         tracked.last_reply = Some((head.id, (origin, index)));
         let mut overtaken = Vec::new();
@@ -201,7 +201,7 @@ impl Frontend<RaftShards> {
         self.count_listeners();
     }
 
-    /// Tells clients of the changes in a batch.
+    /// Sends invalidations for the changes in a batch.
     pub(super) fn invalidate(&mut self, source: BatchSource, batch: &[u8]) {
         let has_prefixes = self.backend.messages.topics.listener_count(TopicKind::Prefix) > 0;
         let (mut writer, mut changes) = (None, Vec::new());
@@ -226,7 +226,7 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// `spared`: the id of a client that is not told. It goes on tracking the key, which it may have read in the same transaction.
+    /// Invalidates a key for all readers except client `spared`. That one keeps tracking it, as it may have read it in the same transaction.
     fn tell_readers(&mut self, key: &[u8], spared: Option<u64>) {
         for (place, id) in self.backend.messages.tracked.take(key) {
             if spared == Some(id) {
@@ -240,7 +240,7 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// One invalidation for each prefix and client.
+    /// Sends one invalidation per prefix and client.
     fn broadcast(&mut self, changes: &[(&[u8], Option<u64>)]) {
         let topics = std::mem::take(&mut self.backend.messages.topics);
         for (prefix, clients) in topics.all(TopicKind::Prefix) {
@@ -267,7 +267,7 @@ impl Frontend<RaftShards> {
         self.count_listeners();
     }
 
-    /// Invalidates keys while there are too many.
+    /// Invalidates keys until the table is within its limit.
     pub(super) fn evict_tracked(&mut self) {
         let TrackedKeys { readers, keys_max, .. } = &self.backend.messages.tracked;
         let excess = keys_max.map_or(0, |most| readers.len().saturating_sub(most));
@@ -285,7 +285,7 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// An invalidation comes for a client that would be this worker's.
+    /// Handles a redirected invalidation whose target client belongs to this worker.
     pub(in crate::proxy::raft) fn take_redirected(&mut self, Redirected { to, from, news }: Redirected) {
         let is_it = |place: &u32| self.clients.get(*place as usize).is_some_and(|it| it.id == to && !it.closing);
         let places = &mut self.backend.messages.tracked.redirected;
