@@ -1,8 +1,8 @@
-//! What a worker needs of a backend besides [`Frontend`]: its connections to shards.
+//! The interface between a worker and a backend's connections to shards. It complements [`Frontend`].
 //!
-//! The worker knows sockets and nothing of shards. A backend asks for a connection by [`Action::Connect`], and is told here what becomes of
-//! it. A connection is called by the place that the backend gave it: one leads to a Pontoon node, or to a Redis server, of which there may
-//! be several.
+//! The worker knows about sockets but not about shards. A backend requests a connection with [`Action::Connect`], and gets its events through
+//! this interface. A connection is identified by the index that the backend gave it. It goes to a Pontoon node or to a Redis server, and a
+//! Redis server may have several.
 //!
 //! [`Action::Connect`]: crate::frontend::Action::Connect
 
@@ -15,10 +15,10 @@ use crate::frontend::connection::outbox::Outbox;
 use crate::frontend::{Backend, Frontend};
 use crate::topology::{Catalog, NodeName, RedisConfig, ShardsConfig};
 
-/// Where a worker begins, and what it follows later.
+/// A worker's upstream configuration, at startup and after each edit.
 #[derive(Clone, Debug)]
 pub enum Upstreams {
-    /// The nodes of the file: name, address, zone. The catalog is learned from them, and they are sought there.
+    /// The file's nodes, as (name, address, zone). The proxy fetches the catalog from them, and uses the addresses as a fallback.
     Seeds(Vec<(NodeName, String, Option<String>)>),
     /// A file of Redis shards.
     Redis(Arc<RedisConfig>),
@@ -32,45 +32,45 @@ impl Upstreams {
     }
 }
 
-/// A backend that reaches its shards over connections which a worker opens for it.
+/// A backend that reaches its shards over connections that a worker opens for it.
 pub trait BackendLinks: Backend {
-    /// The file was read, or edited.
+    /// Applies the file after it was loaded or edited.
     fn follow(side: &mut Frontend<Self>, upstreams: Upstreams);
-    /// A connection stands.
+    /// Reports that a connection is established.
     fn connected(side: &mut Frontend<Self>, link: NodeIndex);
-    /// A connection broke, or could not be made.
+    /// Reports that a connection broke or could not be established.
     fn lost(side: &mut Frontend<Self>, link: NodeIndex, reason: &LinkError);
-    /// The node that was to be [sounded out](crate::frontend::Action::SoundOut) is at this address.
+    /// Reports that a [probe](crate::frontend::Action::SoundOut) found the node at this address.
     fn found_at(_side: &mut Frontend<Self>, _link: NodeIndex, _addr: &str) {}
-    /// A connection is to be made anew, without an error for any client.
+    /// Replaces a connection without causing errors for clients.
     fn renew(_side: &mut Frontend<Self>, _link: NodeIndex) {}
-    /// There is a new report of the process's load, for nodes where there are such.
+    /// Passes a new load report on to the nodes, if the backend has any.
     fn tell_load(_side: &mut Frontend<Self>, _frame: Vec<u8>) {}
-    /// The newest catalog, where there is one.
+    /// The newest catalog, if the backend has one.
     fn catalog(_side: &Frontend<Self>) -> Option<&Catalog> {
         None
     }
-    /// Bytes came.
+    /// Handles received bytes.
     fn received(side: &mut Frontend<Self>, link: NodeIndex, bytes: &[u8]);
-    /// Where more of a large message is to be read.
+    /// The buffer into which the rest of a large message can be read directly.
     fn room(_side: &mut Frontend<Self>, _link: NodeIndex) -> Option<&mut Vec<u8>> {
         None
     }
-    /// Bytes were read there.
+    /// Handles bytes that were read into that buffer.
     fn received_in_room(_side: &mut Frontend<Self>, _link: NodeIndex) {}
-    /// What is to be sent.
+    /// A connection's output buffer.
     fn output(side: &Frontend<Self>, link: NodeIndex) -> &Outbox;
-    /// So many bytes were sent.
+    /// Records that `count` bytes were sent.
     fn sent(side: &mut Frontend<Self>, link: NodeIndex, count: usize);
     /// Whether some connection has bytes to send.
     fn has_dirty(side: &Frontend<Self>) -> bool;
-    /// Connections with bytes to send, each once.
+    /// Takes the list of connections with bytes to send. Each appears once.
     fn dirty(side: &mut Frontend<Self>) -> Vec<NodeIndex>;
-    /// Gives that list back, for its memory.
+    /// Takes that list back to reuse its allocation.
     fn reuse_dirty(side: &mut Frontend<Self>, list: Vec<NodeIndex>);
 }
 
-/// What is large comes in frames that are not, so there is no room to read on in.
+/// Large messages arrive in small frames, so this backend needs no buffer for direct reads.
 impl BackendLinks for RaftShards {
     fn follow(side: &mut Frontend<Self>, upstreams: Upstreams) {
         if let Upstreams::Seeds(nodes) = upstreams {
@@ -130,7 +130,7 @@ impl BackendLinks for RaftShards {
     }
 }
 
-/// Servers are where the file has them, so none is sounded out.
+/// Servers are always at the file's addresses, so the worker never has to probe one.
 impl BackendLinks for RedisShards {
     fn follow(side: &mut Frontend<Self>, upstreams: Upstreams) {
         if let Upstreams::Redis(config) = upstreams {

@@ -1,4 +1,4 @@
-//! The load reports of a proxy are made beside its workers, once a second. The first worker sends them to nodes.
+//! Builds the proxy's load report once a second, outside the workers. The first worker sends it to the nodes.
 
 use tokio::time::sleep;
 
@@ -10,7 +10,7 @@ use crate::net::Clock;
 pub async fn run(mut meter: LoadMeter, clock: Clock, worker: Postbox) {
     loop {
         if let Some(frame) = meter.look(clock.now()).and_then(|report| report.frame()) {
-            // A worker that ended has no nodes to tell.
+            // If the worker has stopped, the report is not needed.
             worker.send(Mail::Load(frame));
         }
         sleep(LOOK_EVERY).await;

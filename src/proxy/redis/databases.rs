@@ -1,8 +1,8 @@
-//! Databases besides number 0, which clients select.
+//! `SELECT` of databases other than 0.
 //!
-//! Each that is in use has *twins* of the groups: the same servers, over connections on which it is selected. A client's requests go to the twins of its
-//! database (`launch`); all else is as for any group. So a client costs no connection, and a request cannot reach another database: a connection is
-//! used only when its server has selected the right one.
+//! Each database in use has a per-database pool (a *twin*) for every group: separate connections to the same servers, with that database
+//! selected. A client's requests go to the pools of its database (`launch`), which otherwise work like any group. So a client needs no
+//! connection of its own. A request cannot reach the wrong database, because a connection is used only after its `SELECT` has succeeded.
 
 use std::time::Duration;
 
@@ -16,9 +16,9 @@ use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 
-/// Databases that may be in use at a time, each with connections of its own.
+/// The maximum number of databases in use at once. Each has its own connections.
 const DATABASES_MAX: usize = 64;
-/// One that nobody uses is forgotten after so long, and so is a server's refusal.
+/// An unused database, or a server's refusal of one, is forgotten after this time.
 const UNUSED_MAX: Duration = Duration::from_secs(60);
 const TOO_MANY: &str = "ERR too many databases are in use through this proxy";
 
@@ -26,24 +26,24 @@ const TOO_MANY: &str = "ERR too many databases are in use through this proxy";
 #[derive(Debug)]
 pub struct UsedDatabase {
     number: u32,
-    /// The twin of each group, by the group's place.
+    /// The pool for each group, by group index.
     twins: Vec<usize>,
     clients: usize,
-    /// When it was last asked for.
+    /// When it was last used.
     used: Moment,
-    /// What a server said that does not have it.
+    /// The error from a server that does not have this database.
     refusal: Option<String>,
 }
 
 impl RedisShards {
-    /// The group that serves a client in the place of this one.
+    /// The pool that serves `shard` for this database.
     pub(super) fn of_database(&self, database: Option<usize>, shard: ShardIndex) -> ShardIndex {
         database.map_or(shard, |database| ShardIndex(self.databases[database].twins[shard.at()] as u32))
     }
 }
 
 impl Frontend<RedisShards> {
-    /// Notes whether a client's requests simply go to the groups, so that all others pay nothing for this.
+    /// Records whether a client's requests need special routing, so that other clients pay nothing for it.
     pub(super) fn mark_aside(&mut self, key: u32) {
         let has_database = self.clients[key as usize].backend.database.is_some();
         let is_aside = has_database || self.only_listens(key);
@@ -51,7 +51,7 @@ impl Frontend<RedisShards> {
         self.backend.had_asides |= is_aside;
     }
 
-    /// Sends a request on its way that does not simply go to its group.
+    /// Dispatches a request that needs special routing.
     #[cold]
     pub(super) fn launch_aside(&mut self, key: RequestKey) {
         let client = self.requests[key].client;
@@ -63,7 +63,7 @@ impl Frontend<RedisShards> {
         self.dispatch(key);
     }
 
-    /// Takes `SELECT`, which is answered as elsewhere (`None`) if it is wrong or about number 0.
+    /// Accepts `SELECT`. Returns `None`, leaving it to the frontend, if it is invalid or selects database 0.
     pub(super) fn take_select(&mut self, key: u32, args: Args<'_>) -> Option<Taken> {
         if self.must_drain(key) {
             return Some(Taken::Later);
@@ -113,7 +113,7 @@ impl Frontend<RedisShards> {
         database
     }
 
-    /// Whether all groups that can be reached have selected a database, or what one that refuses says; none while that is being found out.
+    /// Whether all reachable groups have selected a database, or the error of one that refused. `None` while that is still unknown.
     fn is_selected(&mut self, database: usize) -> Option<Result<(), String>> {
         if let Some(text) = &self.backend.databases[database].refusal {
             return Some(Err(text.clone()));
@@ -128,7 +128,7 @@ impl Frontend<RedisShards> {
         (!selected.is_empty() && selected.iter().all(|it| *it)).then_some(Ok(()))
     }
 
-    /// Gives a database its twins of the groups that the file has.
+    /// Creates or updates a database's pool for each group in the file.
     fn place_twins(&mut self, database: usize) {
         let number = self.backend.databases[database].number;
         let groups = self.backend.shards.iter().enumerate().filter(|(_, shard)| shard.listed && shard.database == 0);
@@ -142,7 +142,7 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// Follows a file with the databases that are in use.
+    /// Updates the pools of all databases in use after the file changes.
     pub(super) fn place_all_twins(&mut self) {
         let known = self.backend.databases.iter().filter(|(_, database)| database.refusal.is_none());
         for database in known.map(|(at, _)| at).collect::<Vec<_>>() {
@@ -150,14 +150,14 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// A server does not have the database of this twin.
+    /// Handles a server that does not have this pool's database.
     pub(super) fn refuse_database(&mut self, twin: usize, text: String) {
         let number = self.backend.shards[twin].database;
         let known = self.backend.databases.iter_mut().find(|(_, database)| database.number == number);
         if let Some((at, database)) = known.filter(|(_, database)| database.clients == 0) {
             database.refusal = Some(text);
             self.close_twins(at);
-            // Among them are those that wait for this.
+            // These include the clients that wait for this result.
             self.resumable.append(&mut self.postponed);
         }
     }
@@ -171,7 +171,7 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// A client uses number 0 again, or none.
+    /// Handles a client that returns to database 0 or disconnects.
     pub(super) fn leave_database(&mut self, key: u32) {
         if let Some(database) = self.clients[key as usize].backend.database.take() {
             let database = &mut self.backend.databases[database];
@@ -179,7 +179,7 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// Forgets databases that nobody uses any more.
+    /// Drops databases that are no longer in use.
     pub(super) fn forget_databases(&mut self) {
         let now = self.now;
         let is_unused = |database: &UsedDatabase| database.clients == 0 && now.since(database.used) >= UNUSED_MAX;

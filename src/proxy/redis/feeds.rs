@@ -1,10 +1,10 @@
-//! The connections on which groups send what clients listen to: one per worker and group, while somebody listens.
+//! Feeds: the connections that receive pub/sub messages. There is one per worker and group, while there are subscribers.
 //!
-//! They speak RESP2, which all servers do, and lead to the leader, since `PUBLISH` goes there. A message is copied to each client that listens, and
-//! is not made anew for RESP3.
+//! Feeds use RESP2, which all servers support, and connect to the leader, because `PUBLISH` goes there. Each message is copied to its
+//! subscribers without being re-encoded for RESP3.
 //!
-//! Nobody can ask again for a message that was missed. So when a group sends again after a break, those who listened meanwhile are disconnected, as a
-//! plain server's clients are when it fails: libraries subscribe again, and applications that have to know of the gap hear of it.
+//! Missed messages cannot be fetched again. So when a feed resumes after an outage, its existing subscribers are disconnected, as they would
+//! be if a plain server failed. Client libraries resubscribe, and applications that care about the gap find out about it.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -24,34 +24,34 @@ use crate::protocol::resp::reply_scan::is_error;
 use crate::protocol::resp::request::write_array;
 use crate::proxy::raft::LinkError;
 
-/// A feed that is quiet for so long is asked for a sign of life, and given up when none comes in as long again.
+/// A feed that is idle for this long is sent a `PING`, and is closed if no reply arrives within the same time.
 const QUIET_MAX: Duration = Duration::from_secs(10);
-/// A feed to which nobody listens is closed after so long.
+/// A feed without subscribers is closed after this time.
 const UNUSED_MAX: Duration = Duration::from_secs(60);
 
-/// One such connection.
+/// One feed connection.
 #[derive(Debug)]
 pub struct Feed {
     shard: usize,
     link: usize,
-    /// Whether its server was told what is listened to.
+    /// Whether the subscriptions have been sent to its server.
     is_open: bool,
-    /// What it was asked and has not answered, in order.
+    /// Its unanswered commands, in order.
     due: VecDeque<Asked>,
-    /// When it was last asked something, or used.
+    /// When it was last sent a command, or used.
     asked: Moment,
 }
 
-/// Something that a server was asked on a feed.
+/// A command that was sent on a feed.
 #[derive(Debug)]
 struct Asked {
     number: u64,
-    /// What is to be listened to, if that was asked for.
+    /// The topic, if it is a subscribe command.
     topic: Option<(SubscriptionKind, Arc<[u8]>)>,
 }
 
 impl Frontend<RedisShards> {
-    /// Begins the connections that are missing. Returns the groups that refuse one at the moment.
+    /// Opens the missing feeds. Returns the groups that currently refuse connections.
     pub(super) fn open_feeds(&mut self) -> Vec<usize> {
         let mut refused = Vec::new();
         for shard in self.backend.order.clone() {
@@ -79,8 +79,8 @@ impl Frontend<RedisShards> {
         self.backend.shards[shard].leader.filter(is_reachable)
     }
 
-    /// Whether one group, or each that can be published to, has answered what it was asked up to this number. One without a leader is waited for
-    /// for a moment.
+    /// Whether one group, or every group that can be published to, has answered its commands up to `number`. A group without a leader is
+    /// waited for only briefly.
     pub(super) fn is_heard(&self, shard: Option<usize>, number: u64, since: Moment) -> bool {
         let (mut is_heard, only) = (false, shard);
         for shard in self.backend.order.iter().filter(|shard| only.is_none_or(|only| only == **shard)) {
@@ -99,7 +99,7 @@ impl Frontend<RedisShards> {
         is_heard
     }
 
-    /// Tells the groups that have a topic that somebody listens to it, or nobody does any more.
+    /// Subscribes to or unsubscribes from a topic in the groups that have it.
     pub(super) fn tell_feeds(&mut self, place: u32, listen: bool) {
         self.backend.subscriptions.number += 1;
         let subscriptions = &mut self.backend.subscriptions;
@@ -125,7 +125,7 @@ impl Frontend<RedisShards> {
         number
     }
 
-    /// Whether the feeds that are still there have answered all up to this number.
+    /// Whether the remaining feeds have answered all commands up to `number`.
     pub(super) fn have_feeds_answered(&self, number: u64) -> bool {
         self.backend.subscriptions.feeds.iter().all(|feed| feed.due.front().is_none_or(|asked| asked.number > number))
     }
@@ -141,7 +141,7 @@ impl Frontend<RedisShards> {
         self.mark_link(link);
     }
 
-    /// A feed is there: its server is told what is listened to.
+    /// Sends all subscriptions on a newly opened feed.
     pub(super) fn begin_feed(&mut self, link: usize) {
         let Some(at) = self.backend.subscriptions.feeds.iter().position(|feed| feed.link == link) else { return };
         let shard = self.backend.subscriptions.feeds[at].shard;
@@ -151,14 +151,14 @@ impl Frontend<RedisShards> {
             self.backend.subscriptions.topics.iter().map(|(_, topic)| topic).filter(|topic| topic.is_of(shard));
         let wanted: Vec<(SubscriptionKind, Arc<[u8]>)> = topics.map(|topic| (topic.kind, topic.name.clone())).collect();
         for (kind, name) in wanted {
-            // Whoever waits, waits for this.
+            // Number 0 makes every pending subscribe request wait for this.
             let asked = Asked { number: 0, topic: Some((kind, name.clone())) };
             self.ask_feed(at, &[kind.words()[0].as_bytes(), &name], asked);
         }
         self.answer_subscribers();
     }
 
-    /// Disconnects those who listen to a group that did not send for a while: they may have missed something.
+    /// Disconnects the subscribers of a group whose feed was down, because they may have missed messages.
     fn end_gaps(&mut self, shard: usize) {
         let topics = self.backend.subscriptions.topics.iter().filter(|(_, topic)| topic.is_of(shard));
         let listeners: BTreeSet<u32> = topics.flat_map(|(_, topic)| &topic.clients).copied().collect();
@@ -170,15 +170,15 @@ impl Frontend<RedisShards> {
         listeners.into_iter().for_each(|client| self.close_client(client));
     }
 
-    /// A feed is gone.
+    /// Removes a feed whose connection was lost.
     pub(super) fn lose_feed(&mut self, link: usize) {
         self.backend.subscriptions.feeds.retain(|feed| feed.link != link);
     }
 
-    /// Something came that no request of a client is answered by.
+    /// Handles input that is not the reply to a request.
     pub(super) fn take_message(&mut self, link: usize, body: &[u8], shared: Option<&Bytes>) -> Result<(), LinkError> {
         if self.backend.links[link].usage != Use::Feed {
-            // What a server says by itself is why it closes the connection.
+            // An unsolicited error is the server's reason for closing the connection.
             let reason = if is_error(body) { first_line(body) } else { "it answered what nobody asked".to_owned() };
             return Err(LinkError::Socket(reason));
         }
@@ -189,7 +189,7 @@ impl Frontend<RedisShards> {
             b"smessage" => SubscriptionKind::Sharded,
             _ => return self.take_confirmation(link, body),
         };
-        // Who ended a subscription may get what was on its way.
+        // Messages may still be in flight after the last unsubscribe.
         let Some(topic) = self.backend.subscriptions.find(kind, name) else { return Ok(()) };
         let clients = std::mem::take(&mut self.backend.subscriptions.topics[topic as usize].clients);
         self.stats.messages.add(clients.len() as u64);
@@ -211,7 +211,7 @@ impl Frontend<RedisShards> {
         Ok(())
     }
 
-    /// A server answered what it was asked on a feed.
+    /// Handles the reply to a command on a feed.
     fn take_confirmation(&mut self, link: usize, body: &[u8]) -> Result<(), LinkError> {
         let subscriptions = &mut self.backend.subscriptions;
         let Some(feed) = subscriptions.feeds.iter_mut().find(|feed| feed.link == link) else { return Ok(()) };
@@ -227,7 +227,7 @@ impl Frontend<RedisShards> {
         Ok(())
     }
 
-    /// Whether a server that hangs lets clients wait who want to listen. Without its feed they go on, and are disconnected when it sends again.
+    /// Whether a hung server delays subscribe requests. They proceed once its feed is dropped, and are disconnected when the feed resumes.
     fn holds_up(&self, feed: &Feed, quiet: Duration) -> bool {
         quiet >= self.settings.health.connect_max && self.is_hung(feed)
     }
@@ -236,7 +236,7 @@ impl Frontend<RedisShards> {
         self.backend.servers[self.backend.links[feed.link].server].silent
     }
 
-    /// Does what is due by the clock.
+    /// Periodic work: opens, pings and closes feeds, and times out subscribe requests.
     pub(super) fn tend_feeds(&mut self) {
         let subscriptions = &self.backend.subscriptions;
         self.stats.subscriptions.set(subscriptions.topics.len() as u64);
@@ -271,7 +271,7 @@ impl Frontend<RedisShards> {
     }
 }
 
-/// The first two strings of an array: what kind of message it is, and the name to which it belongs.
+/// The first two strings of an array: the message type, and the channel or pattern.
 fn head(message: &[u8]) -> Option<(&[u8], &[u8])> {
     let mut rest = message.strip_prefix(b"*")?;
     rest = &rest[memchr::memchr(b'\n', rest)? + 1..];

@@ -1,7 +1,7 @@
-//! What a server says of a command (`COMMAND INFO`): whether it writes, and where its keys are. Pure.
+//! Parses the reply to `COMMAND INFO`: whether a command writes, and where its keys are. Does no I/O.
 //!
-//! Servers from 7.0 on describe keys exactly, older ones by a range; a command whose keys only its own code can find is marked
-//! as such. Invariant: [`Layout::keys`] is none unless what the server said tells every key of every request.
+//! Servers since 7.0 give exact key specifications, and older ones give a range. A command whose keys only its own code can find is flagged
+//! as such. Invariant: [`Layout::keys`] is `None` unless the description identifies every key of every request.
 
 use crate::protocol::command::{Category, Flag, KeyPlace};
 use crate::protocol::numbers::parse_i64;
@@ -11,23 +11,23 @@ use crate::protocol::resp::request::Span;
 /// A command as a server describes it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Layout {
-    /// What is said of it, as far as that counts here.
+    /// The flags that the proxy recognizes.
     pub flags: Vec<Flag>,
-    /// Its categories in access control, as far as they are known here.
+    /// The ACL categories that the proxy recognizes.
     pub categories: Vec<Category>,
-    /// Whether it is about subscriptions, which change what a connection is.
+    /// Whether it is a pub/sub command, which changes connection state.
     pub is_pubsub: bool,
-    /// Where its keys are, if that can be told.
+    /// Its key positions, if they can be determined.
     pub keys: Option<Vec<KeyPlace>>,
     /// Whether it has subcommands, each with a layout of its own.
     pub is_container: bool,
 }
 
 impl Layout {
-    /// Reads the reply to `COMMAND INFO` of one name: none if the server does not know it.
+    /// Parses the reply to `COMMAND INFO` for one name. Returns `None` if the server does not know the command.
     ///
     /// # Errors
-    /// The reply is of no such kind.
+    /// The reply is malformed.
     pub fn parse(reply: &[u8]) -> Result<Option<Self>, ()> {
         let [answer] = elements(reply).ok_or(())?[..] else { return Err(()) };
         match elements(answer) {
@@ -60,7 +60,7 @@ impl Layout {
     }
 }
 
-/// First key, last key and step, as all servers tell it.
+/// Parses the first key, last key and step, which all servers report.
 fn key_range(range: &[i64]) -> Option<Vec<KeyPlace>> {
     match *range {
         [0, ..] => Some(Vec::new()),
@@ -77,7 +77,7 @@ fn run(first: i64, last: i64, step: i64) -> Option<KeyPlace> {
     Some(KeyPlace::Run { first: first.try_into().ok().filter(|first| *first > 0)?, last: last.try_into().ok()?, step })
 }
 
-/// One run of keys, as servers describe it from 7.0 on.
+/// Parses one key specification, as reported since 7.0.
 fn key_spec(spec: &[u8]) -> Option<KeyPlace> {
     let spec = elements(spec)?;
     let incomplete = elements(value(&spec, b"flags")?)?.into_iter().any(|flag| text(flag) == Some(&b"incomplete"[..]));
@@ -103,7 +103,7 @@ fn key_spec(spec: &[u8]) -> Option<KeyPlace> {
     }
 }
 
-/// What stands behind a word in an array of pairs.
+/// Looks up a name in a flat array of name and value pairs.
 fn value<'a>(pairs: &[&'a [u8]], name: &[u8]) -> Option<&'a [u8]> {
     pairs.chunks_exact(2).find(|pair| text(pair[0]) == Some(name)).map(|pair| pair[1])
 }
@@ -114,7 +114,7 @@ fn elements(reply: &[u8]) -> Option<Vec<&[u8]>> {
     Some(spans.iter().map(|span| &reply[span.start as usize..span.end as usize]).collect())
 }
 
-/// The bytes of a string, simple or not.
+/// The bytes of a simple or bulk string.
 fn text(reply: &[u8]) -> Option<&[u8]> {
     let end = memchr::memchr(b'\r', reply)?;
     match reply.first()? {

@@ -1,9 +1,8 @@
-//! Commands that the table does not know, of modules and of newer servers: what a server says of them is asked once per name, and
-//! believed for a while.
+//! Commands that are not in the command table, from modules or newer servers. The proxy looks each name up with `COMMAND INFO`, and caches
+//! the result for a while.
 //!
-//! Invariants: a request whose keys are not all known never goes to one shard of several; nothing that changes what a connection
-//! is, or that is an operator's, goes onto a connection that serves many clients. A name costs memory only for a while, unless
-//! servers know it.
+//! Invariants: if there are several shards, a request is forwarded only if all its keys are known. Administrative commands, and commands
+//! that change connection state, are never sent on a shared connection. A name uses memory only temporarily, unless the servers know it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,23 +18,23 @@ use crate::protocol::resp::request::{Args, write_array};
 
 /// No command has a longer name.
 const NAME_BYTES_MAX: usize = 64;
-/// Names that are remembered.
+/// The maximum number of cached names.
 const NAMES_MAX: usize = 1024;
-/// How long a server's description is believed.
+/// How long a server's description is cached.
 const BELIEVED: Duration = Duration::from_secs(60);
-/// How long it is believed that servers do not know a name.
+/// How long a negative result is cached.
 const ABSENT: Duration = Duration::from_secs(2);
 
-/// What is known of the names that clients used.
+/// The cache of looked-up command names.
 #[derive(Debug, Default)]
 pub struct Learned {
     names: BTreeMap<Box<[u8]>, Entry>,
-    /// Rows that were made: they stay, since requests refer to them.
+    /// The generated command table rows. They are never freed, because requests refer to them.
     rows: BTreeMap<Box<[u8]>, &'static CommandSpec>,
-    /// Questions that are out, by their numbers.
+    /// The outstanding lookups, by number.
     asked: Vec<(u32, Box<[u8]>)>,
     next: u32,
-    /// Clients that wait for an answer: place and id.
+    /// The clients that wait for a lookup, as (client key, client ID).
     waiting: Vec<(u32, u64)>,
 }
 
@@ -45,22 +44,22 @@ struct Entry {
     until: Moment,
 }
 
-/// What is to be done with a request of such a name.
+/// How to handle a request with a given name.
 #[derive(Clone, Copy, Debug)]
 enum Lesson {
-    /// It waits: a server is asked.
+    /// Wait: a lookup is in flight.
     Asked,
-    /// It waits: nobody can be asked now.
+    /// Wait: no server is available for a lookup.
     Unasked,
-    /// Nobody could be asked in time.
+    /// No server became available in time.
     Unreachable,
     /// No server knows it.
     Absent,
-    /// Its subcommand counts.
+    /// It depends on the subcommand.
     Container,
-    /// It is for the shard of its keys, or for the one shard that there is if they cannot be told.
+    /// Send it to the shard of its keys. If those are unknown, it works only with a single shard.
     Row(&'static CommandSpec, Keys),
-    /// It is not for clients of a proxy.
+    /// It is not allowed through a proxy.
     Refused,
 }
 
@@ -73,7 +72,7 @@ enum Keys {
 }
 
 impl Frontend<RedisShards> {
-    /// Takes a request that the table does not resolve: its row, or what became of it.
+    /// Handles a command that is not in the table. Returns its row, unless the request was postponed or refused.
     #[cold]
     pub(super) fn take_unknown(
         &mut self,
@@ -105,7 +104,7 @@ impl Frontend<RedisShards> {
         Err(self.refuse_known(key, &refusal))
     }
 
-    /// The row of a request that was taken before, whether what was learned of its name is still believed or not.
+    /// The row of an already accepted request, even if its cache entry has expired.
     pub(super) fn known_spec(&self, args: Args<'_>) -> Option<&'static CommandSpec> {
         resolve_with_foreign(args).ok().or_else(|| {
             let name = args.name().to_ascii_lowercase();
@@ -132,7 +131,7 @@ impl Frontend<RedisShards> {
         let known = self.backend.learned.names.get(name).copied();
         match known.filter(|entry| !matches!(entry.lesson, Lesson::Unasked)) {
             Some(entry) if self.now < entry.until || matches!(entry.lesson, Lesson::Asked) => entry.lesson,
-            // It is believed until the answer is there.
+            // Keep using the expired entry while it is refreshed.
             Some(Entry { lesson: lesson @ (Lesson::Row(..) | Lesson::Container | Lesson::Refused), .. }) => {
                 self.ask_about(name);
                 self.remember(name, lesson);
@@ -146,7 +145,7 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// As any request for a shard, it waits for somebody to be there until its deadline.
+    /// Waits for a server to become available, until the usual request deadline.
     fn wait_to_ask(&mut self, name: &[u8]) -> Lesson {
         let fresh = Entry { lesson: Lesson::Unasked, until: self.now + self.settings.limits.request_deadline };
         let names = &mut self.backend.learned.names;
@@ -164,7 +163,7 @@ impl Frontend<RedisShards> {
         Lesson::Unreachable
     }
 
-    /// Asks any server, those that lead first.
+    /// Sends the lookup to any server, preferably a leader.
     fn ask_about(&mut self, name: &[u8]) -> bool {
         let leaders = self.backend.order.iter().filter_map(|shard| self.backend.shards[*shard].leader);
         let servers = (0..self.backend.servers.len()).filter(|server| !self.backend.servers[*server].sentinel);
@@ -191,14 +190,14 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// A server said what it knows of a name.
+    /// Handles the reply to a lookup.
     pub(super) fn take_layout(&mut self, number: u32, reply: &[u8]) {
         let Some(at) = self.backend.learned.asked.iter().position(|(other, _)| *other == number) else { return };
         let (_, name) = self.backend.learned.asked.swap_remove(at);
         let lesson = match Layout::parse(reply) {
             Ok(Some(layout)) => self.backend.learned.conclude(&name, &layout),
             Ok(None) => Lesson::Absent,
-            // Something that stands before a server, and does not know the question: modules' names have a dot.
+            // An intermediary may not support `COMMAND INFO`. Module commands have a dot in their name.
             Err(()) if name.contains(&b'.') => {
                 let layout = Layout { flags: vec![Flag::Write], ..Layout::default() };
                 self.backend.learned.conclude(&name, &layout)
@@ -209,7 +208,7 @@ impl Frontend<RedisShards> {
         self.resumable.append(&mut self.backend.learned.waiting);
     }
 
-    /// The connection broke on which a question was.
+    /// Drops a lookup whose connection broke.
     pub(super) fn forget_layout(&mut self, number: u32) {
         let Some(at) = self.backend.learned.asked.iter().position(|(other, _)| *other == number) else { return };
         let (_, name) = self.backend.learned.asked.swap_remove(at);
@@ -238,7 +237,7 @@ impl Learned {
         Lesson::Row(self.row(name, layout), keys)
     }
 
-    /// A row for the command. One that looks the same is used again, so rows are as many as servers' commands.
+    /// Returns a row for the command. An identical row is reused, so their number is bounded by the servers' commands.
     fn row(&mut self, name: &[u8], layout: &Layout) -> &'static CommandSpec {
         let places = layout.keys.clone().unwrap_or_else(|| vec![KeyPlace::Unknown]);
         let writes = layout.flags.contains(&Flag::Write) || !layout.flags.contains(&Flag::Read);

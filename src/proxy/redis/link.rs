@@ -1,6 +1,6 @@
-//! One connection to a server: bytes on their way, and the answers that are due, first in, first out.
+//! One connection to a Redis server: its buffers, and the FIFO queue of expected replies.
 //!
-//! Invariant: every reply that comes belongs to the front of `due`; after a break nothing is matched any more.
+//! Invariant: each incoming reply belongs to the front of `due`. Once the connection breaks, no more replies are matched.
 
 use std::collections::VecDeque;
 
@@ -9,38 +9,38 @@ use crate::frontend::routing::request::RequestKey;
 use crate::net::Moment;
 use crate::protocol::resp::reply_scan::ReplyScan;
 
-/// How far a connection has come.
+/// The state of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// It is being opened.
+    /// Connecting.
     Opening,
-    /// It is open, and we say who we are.
+    /// Connected, with the handshake in progress.
     Greeting,
     /// Requests may be sent.
     Open,
-    /// It is given up, and closed with the next actions.
+    /// Abandoned. The socket is closed with the next batch of actions.
     Closed,
 }
 
 /// What a connection is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Use {
-    /// The requests of all clients.
+    /// Shared by the requests of all clients.
     Shared,
-    /// Those of one client, or of none while it is idle.
+    /// Dedicated to one client, or idle if `None`.
     Own(Option<u32>),
-    /// What clients listen to: messages come on it, and requests of nobody go.
+    /// Subscriptions: it receives pub/sub messages, and carries no client requests.
     Feed,
-    /// Asking a sentinel.
+    /// Polling a sentinel.
     Sentinel,
-    /// Finding out who answers at the server's address now.
+    /// Probing which server currently answers at an address.
     Scout,
 }
 
 /// What a reply is the answer to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AnswerTo {
-    /// The request with this id, unless it was given up meanwhile.
+    /// The request with this ID, unless it has been abandoned.
     Request(u64),
     /// `AUTH`.
     Auth,
@@ -50,71 +50,71 @@ pub enum AnswerTo {
     Select,
     /// `CLIENT ID`.
     Id,
-    /// `ROLE`, or what a sentinel is asked; since when it is out.
+    /// `ROLE`, or the equivalent sentinel query, and when it was sent.
     Role(Moment),
-    /// Which run of which server it is.
+    /// `INFO`, which gives the server's run ID.
     Identity,
-    /// What a sentinel knows of the leader.
+    /// `SENTINEL MASTER`: what a sentinel knows about the leader.
     Watched,
-    /// What a server knows of a command; the number of the question.
+    /// `COMMAND INFO`, with the number of the lookup.
     Layout(u32),
-    /// A sign of life; since when it is out.
+    /// A liveness `PING`, and when it was sent.
     Alive(Moment),
-    /// Something whose answer does not matter.
+    /// A command whose reply is ignored.
     Nothing,
 }
 
-/// An answer that is due.
+/// An expected reply.
 #[derive(Clone, Copy, Debug)]
 pub struct Expected {
-    /// To what.
+    /// What it answers.
     pub due: AnswerTo,
-    /// Replies that it still takes.
+    /// The number of replies still to come.
     pub replies: u32,
-    /// Where its bytes end in the output.
+    /// Where its request ends in the output stream.
     pub end: u64,
 }
 
 /// One connection.
 #[derive(Debug)]
 pub struct Link {
-    /// The server that it leads to.
+    /// The index of its server.
     pub server: usize,
     /// What it is for.
     pub usage: Use,
     /// Whether it speaks RESP3.
     pub resp3: bool,
-    /// How far it has come.
+    /// The state of the connection.
     pub stage: Stage,
     /// Bytes to send.
     pub outbox: Outbox,
-    /// Answers that are due.
+    /// The expected replies, in order.
     pub due: VecDeque<Expected>,
-    /// Bytes of a reply of which not all has come.
+    /// The bytes of an incomplete reply.
     pub input: Vec<u8>,
-    /// How far that was looked through.
+    /// How far that reply has been scanned.
     pub scan: ReplyScan,
     /// Whether it is on the list of connections with bytes to send.
     pub dirty: bool,
-    /// Whether nothing more is put on it until all is answered: its server may lead no more.
+    /// Whether it accepts no new requests until all are answered, because its server may have lost leadership.
     pub draining: bool,
-    /// Whether it is closed when all is answered: the file has its server no more.
+    /// Whether it closes once all requests are answered, because its server was removed from the file.
     pub leaving: bool,
-    /// When it is closed although something is due.
+    /// When it is closed even if replies are outstanding.
     pub leaves_by: Option<Moment>,
-    /// The error by which a transaction on it could not be queued, if its code says that all may be repeated.
+    /// The error that stopped a transaction from being queued, if its code shows that a retry is safe.
     pub queue_error: Option<Vec<u8>>,
-    /// Whether the server said before a transaction that it leads no more.
+    /// Whether the `ROLE` check before a transaction showed that the server is no longer the leader.
     pub demoted: bool,
-    /// What the server calls it.
+    /// The server's `CLIENT ID` for this connection.
     pub remote_id: i64,
-    /// What the server calls its run, which is no other server's.
+    /// The server's unique run ID.
     pub run: Option<String>,
-    /// Requests that go on it when it is open.
+    /// Requests to send once it is open.
     pub pending: Vec<RequestKey>,
-    /// When it was begun.
+    /// When connecting started.
     pub began: Moment,
-    /// When something was last heard.
+    /// When data was last received.
     pub heard: Moment,
 }
 
@@ -144,14 +144,14 @@ impl Link {
         }
     }
 
-    /// Puts bytes whose answer is due.
+    /// Appends a request to the output, and expects its replies.
     #[inline]
     pub fn put(&mut self, bytes: &[u8], due: AnswerTo, replies: u32) {
         self.outbox.put(bytes);
         self.due.push_back(Expected { due, replies, end: self.outbox.position() });
     }
 
-    /// Whether requests may be put on it.
+    /// Whether it accepts new requests.
     pub fn is_usable(&self) -> bool {
         self.stage == Stage::Open && !self.draining && !self.leaving
     }

@@ -1,17 +1,18 @@
-//! Groups of Redis servers as shards, behind the side that faces clients: which server a request goes to, and what becomes of its reply.
+//! The backend for shards that are groups of Redis servers: decides which server gets a request, and handles the replies.
 //!
-//! It is beside [`raft`](super::raft), which speaks to Pontoon's own nodes. What makes that one large is not here: a write has no
-//! name under which it could be asked for again, slots do not move by themselves, and a request goes on with the bytes that its client sent.
+//! It is the alternative to [`raft`](super::raft), which talks to Pontoon's own nodes, and it is simpler: writes have no write ID to retry
+//! with, slots do not migrate, and a request is forwarded with the bytes that its client sent.
 //!
-//! A request is copied behind what its shard's connection has to send (`route`). Replies come back first in, first out (`link`, `replies`):
-//! the end of each is found in one pass, and it goes to the client as it is.
+//! A request is appended to the output buffer of its shard's connection (`route`). Replies come back in FIFO order (`link`, `replies`). One
+//! pass finds the end of each, and it goes to the client unchanged.
 //!
-//! A connection per worker and server serves all clients; one more for those that speak RESP3, opened when one comes: so nothing is
-//! translated, and each reads what its server says. Who watches or waits has a connection of its own (`own`).
+//! Each worker has one connection per server, shared by all clients, and opens a second when a RESP3 client needs it. So no reply has to be
+//! translated. A client that watches keys or blocks gets a dedicated connection (`own`).
 //!
-//! Who leads a group is what its servers and sentinels say (`group`, `roles`). Invariants: a write that a server may have is never sent
-//! again; what a server refused without carrying it out waits for a leader until its deadline, and never goes after a later request
-//! of its client.
+//! A group's leader is discovered from its servers and sentinels (`group`, `roles`).
+//!
+//! Invariants: a write that a server may have received is never retried. A request that a server refused without executing it waits for a
+//! leader until its deadline, and is never executed after a later request of its client.
 
 mod databases;
 mod feeds;
@@ -63,11 +64,11 @@ const NO_LINK: usize = usize::MAX;
 /// No shard.
 const NO_OWNER: u16 = u16::MAX;
 
-/// One worker's clients before groups of Redis servers.
+/// One worker's frontend, with groups of Redis servers as its backend.
 pub type RedisFrontend = Frontend<RedisShards>;
 type Request = crate::frontend::routing::request::Request<RedisShards>;
 
-/// What one worker knows of groups and servers, and its connections to them.
+/// One worker's view of the groups and servers, and its connections to them.
 #[derive(Debug)]
 pub struct RedisShards {
     rng: Random,
@@ -78,16 +79,16 @@ pub struct RedisShards {
     shards: Vec<Shard>,
     servers: Vec<Server>,
     links: Slab<Link>,
-    /// Connections whose places are free when the shell has closed them.
+    /// Connections whose slab entries are freed once the I/O shell has closed them.
     closed: Vec<usize>,
     learned: Learned,
-    /// Since when the file is followed as it is.
+    /// When the current version of the file was applied.
     followed: Moment,
-    /// Clients that speak RESP3 and need a server that does not: place and id.
+    /// RESP3 clients that need a server without RESP3 support, as (client key, client ID).
     misled: Vec<(u32, u64)>,
     subscriptions: Subscriptions,
     databases: Slab<UsedDatabase>,
-    /// Whether requests of any client ever went aside: most proxies need not look.
+    /// Whether any client ever had `is_aside` set. Most proxies can skip that check.
     had_asides: bool,
     /// Whether a read was ever meant for a replica. Until then no write has to wait for one.
     had_replica_reads: bool,
@@ -142,7 +143,7 @@ impl Backend for RedisShards {
         self.order.iter().map(|shard| ShardIndex(*shard as u32))
     }
 
-    /// A message is heard wherever it is published: so channels are spread over the groups.
+    /// Subscribers receive a message from any group, so `PUBLISH` is spread over the groups by channel.
     fn any_shard(&self, spec: &CommandSpec, args: Args<'_>) -> Option<ShardIndex> {
         if spec.name == "publish" { self.owner(Slot::of_key(args.get(1))) } else { self.shards().next() }
     }
@@ -194,7 +195,7 @@ impl Backend for RedisShards {
     }
 
     #[inline]
-    /// Functions and modules, and databases.
+    /// Commands about functions, modules and databases.
     fn is_of_servers(spec: &CommandSpec) -> bool {
         matches!(spec.id, CommandId::Function | CommandId::Module | CommandId::Select | CommandId::SwapDb)
     }
@@ -235,7 +236,7 @@ impl Backend for RedisShards {
         side.hurry_parts(whole);
     }
 
-    /// The one answer that is changed is a page of a scan.
+    /// Only scan replies are rewritten, to tag their cursor.
     fn answered(side: &mut RedisFrontend, page: RequestKey, body: &[u8], _: Option<Bytes>) {
         let group = side.backend.shards[side.requests[page].shard.at()].group;
         let reply = side.retag(group, body);
@@ -270,7 +271,7 @@ impl Backend for RedisShards {
     }
 
     fn settle(side: &mut RedisFrontend) {
-        // The shell closes them with the next actions, before it reads them again.
+        // The I/O shell closes them with the next batch of actions, before it reads from them again.
         for key in std::mem::take(&mut side.backend.closed) {
             side.backend.links.remove(key);
         }
@@ -281,7 +282,7 @@ impl Backend for RedisShards {
         side.close_misled();
     }
 
-    /// Questions to servers, reconnects.
+    /// Polls the servers and reconnects.
     fn tick(side: &mut RedisFrontend) {
         side.tick_servers();
         side.tend_feeds();
@@ -300,7 +301,7 @@ impl Backend for RedisShards {
 
     fn report(&self, _: &WorkerStats) {
         let requests = |link: &Link| link.due.iter().filter(|e| matches!(e.due, AnswerTo::Request(_))).count() as u64;
-        // For databases other than 0 a server is there once more.
+        // A server appears again for each database other than 0.
         self.servers.iter().for_each(|server| server.stats.in_flight.set(0));
         for server in &self.servers {
             let lanes = server.lanes.iter().filter_map(|lane| self.links.get(*lane));
@@ -311,12 +312,12 @@ impl Backend for RedisShards {
 }
 
 impl Frontend<RedisShards> {
-    /// Whether a server has bytes to be sent.
+    /// Whether any server connection has output to send.
     pub fn has_dirty_nodes(&self) -> bool {
         !self.backend.dirty_links.is_empty()
     }
 
-    /// Connections with bytes to be sent, each once.
+    /// Takes the list of connections with output to send. Each appears once.
     pub fn dirty_nodes(&mut self) -> Vec<NodeIndex> {
         let mut list = std::mem::take(&mut self.backend.dirty_links);
         let links = &mut self.backend.links;
@@ -324,7 +325,7 @@ impl Frontend<RedisShards> {
         list
     }
 
-    /// Gives the list back, for its memory.
+    /// Takes that list back to reuse its allocation.
     pub fn reuse_dirty_nodes(&mut self, mut list: Vec<NodeIndex>) {
         if self.backend.dirty_links.is_empty() {
             list.clear();

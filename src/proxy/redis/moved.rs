@@ -1,4 +1,4 @@
-//! Slots that an edit of the file gives to other groups, and the requests that wait for their keys.
+//! Handles waiting requests when an edit of the file assigns their slots to other groups.
 //!
 //! Invariant: a request goes to a group only if the group has all of its keys.
 
@@ -14,8 +14,7 @@ use crate::protocol::resp::request::Args;
 use crate::proxy::raft::LinkError;
 
 impl Frontend<RedisShards> {
-    /// Requests that wait for a shard go where the file wants them now. Those whose keys are of several shards by now are
-    /// given up: nobody has got them.
+    /// Reroutes the waiting requests according to the new file. Those whose keys now span several shards fail as not executed.
     pub(super) fn reroute_parked(&mut self) {
         let parked = self.backend.shards.iter_mut().flat_map(|shard| std::mem::take(&mut shard.parked)).flatten();
         let mut parted = Vec::new();
@@ -34,8 +33,8 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// Ends the waits of clients in groups that have not all of their keys any more: what they wait for comes to another one.
-    /// Their requests are not sent there: a server may have popped something for them already.
+    /// Ends blocking commands in groups that no longer have all their keys, because new elements go to another group. The commands are not
+    /// retried there, since a server may already have popped an element for them.
     pub(super) fn end_moved_waits(&mut self) {
         let waits = self.clients.iter().filter_map(|(_, client)| client.blocked.zip(client.backend.own));
         let moved = waits.filter(|(blocked, _)| self.place_again(*blocked) != Ok(self.requests[*blocked].shard));
@@ -44,7 +43,7 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// The shard of all keys of a request that was taken before. One without keys stays where it is, if it can.
+    /// The shard that now has all keys of an accepted request. A request without keys stays on its shard if possible.
     fn place_again(&self, key: RequestKey) -> Result<ShardIndex, Misplaced> {
         let request = &self.requests[key];
         let (mut rest, mut spans, mut found) = (request.body(), Vec::new(), None);

@@ -1,10 +1,9 @@
-//! Answers that are not simply passed on: cursors, and what goes on a connection of the client's own (`WATCH`, transactions
-//! that watch, blocking commands).
+//! Replies that need more than forwarding: scan cursors, and requests on a dedicated connection (`WATCH`, transactions with watched keys,
+//! blocking commands).
 //!
-//! A client that watches or waits has a connection of its own to the leader of the shard, since servers tell apart who watches and
-//! who waits by connections. It gets one when it needs it, from those that are idle if there is one, and gives it back as
-//! soon as nothing is watched. Requests on it and on the lane of all clients never overtake each other: the client's
-//! earlier requests are answered before one goes there, and it is answered before later ones are taken.
+//! Servers tie watches and blocking to a connection, so such a client gets a dedicated connection to the shard's leader. It is taken on
+//! demand, from the idle pool if possible, and returned as soon as nothing is watched. Requests on it and on the shared lane never overtake
+//! each other: a request is sent on it only after the client's earlier ones are answered, and is answered before later ones are accepted.
 
 use bytes::Bytes;
 
@@ -23,7 +22,7 @@ use crate::proxy::raft::LinkError;
 use crate::topology::Slot;
 
 impl Frontend<RedisShards> {
-    /// Gives an answer to whom it is for. The request is in no queue any more.
+    /// Delivers the reply to a request that has already left its queue.
     #[inline]
     pub(super) fn finish(&mut self, key: RequestKey, body: &[u8], large: Option<Bytes>) {
         if self.requests[key].backend.own {
@@ -33,14 +32,14 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// The same for what was asked on the client's own connection, which it may need no longer.
+    /// Delivers a reply from a dedicated connection, and releases the connection if it is no longer needed.
     fn finish_own(&mut self, key: RequestKey, body: &[u8], large: Option<Bytes>) {
         let request = &self.requests[key];
         let client = request.client;
         match &request.answer {
             Answer::Watch(keys) if !is_error(body) => {
                 let slots: Vec<Slot> = keys.iter().map(|key| Slot::of_key(key)).collect();
-                // The server knows what is watched, and since when: here they only have a place.
+                // The server tracks the watched keys, so the versions here are only placeholders.
                 let mut versions = Vec::new();
                 let mut writer = ReplyWriter::new(&mut versions, false);
                 writer.array(keys.len());
@@ -56,7 +55,7 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// A page of a scan, with a cursor that says which shard is next.
+    /// Rewrites a scan reply so that its cursor includes the shard to continue on.
     pub(super) fn retag(&self, shard: usize, body: &[u8]) -> Vec<u8> {
         let (mut spans, mut out) = (Vec::new(), Vec::new());
         let elements = array_elements(body, &mut spans).ok().flatten();
@@ -76,7 +75,7 @@ impl Frontend<RedisShards> {
         out
     }
 
-    /// Slots got other groups: of what is watched elsewhere nobody can say any more whether it changed.
+    /// After slots change groups, fails the watches on moved keys, because changes to them can no longer be detected.
     pub(super) fn review_watches(&mut self) {
         let watching = self.clients.iter().filter(|(_, client)| client.backend.watching);
         for key in watching.map(|(key, _)| key as u32).collect::<Vec<_>>() {
@@ -85,7 +84,7 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// Ends what a client watches if these slots are not of the group where its own connection leads.
+    /// Fails a client's watch if these slots do not all belong to the group of its dedicated connection.
     fn end_moved_watch(&mut self, key: u32, slots: &[Slot]) {
         let client = &mut self.clients[key as usize];
         let Some(own) = client.backend.own else { return };
@@ -100,7 +99,7 @@ impl Frontend<RedisShards> {
         self.give_up_link(own, &LinkError::Moved);
     }
 
-    /// Gives a client's own connection back if nothing is watched on it any more.
+    /// Releases a client's dedicated connection if it no longer watches anything.
     pub(super) fn settle_own(&mut self, key: u32) {
         let Some(client) = self.clients.get_mut(key as usize) else { return };
         if client.backend.watching && client.session.transaction().is_none() && client.awaited == 0 {
@@ -108,7 +107,7 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// The client goes away: its server is to notice that nobody waits or watches any more.
+    /// Closes a departing client's dedicated connection, so that the server drops its watches and waits.
     pub(super) fn leave_own(&mut self, key: u32) {
         if let Some(own) = self.clients[key as usize].backend.own.take() {
             self.give_up_link(own, &LinkError::Moved);
@@ -121,7 +120,7 @@ impl Frontend<RedisShards> {
         let (Some(awaited), own) = (client.blocked, client.backend.own) else { return };
         let request = &self.requests[awaited];
         match own.and_then(|own| self.backend.links.get(own)) {
-            // It cannot be told to end the wait, only that the client is gone.
+            // Without a client ID there is no `CLIENT UNBLOCK`. The server only notices a disconnect.
             Some(link) if request.state == State::Handed && link.stage == Stage::Open && link.remote_id == 0 => {
                 self.give_up(awaited, if request.write { Outcome::Unknown } else { Outcome::TimedOut });
             }
@@ -152,7 +151,7 @@ const fn unblock_word(how: CancelHow) -> &'static [u8] {
     }
 }
 
-/// What a client reads whose request no server has.
+/// The reply for a blocking command that ends while no server has it.
 pub fn unblocked_reply(request: &[u8], resp3: bool, how: CancelHow) -> Vec<u8> {
     let (mut reply, mut spans): (Vec<u8>, Vec<Span>) = (Vec::new(), Vec::new());
     let mut writer = ReplyWriter::new(&mut reply, resp3);

@@ -1,10 +1,10 @@
-//! What clients are promised of the servers: a version, what is kept when memory is full, RESP3.
+//! The server capabilities that the proxy advertises to clients: version, eviction policy and RESP3.
 //!
-//! Each server is asked for its `INFO` with its first connection, and once a minute. Clients are told the least that all have ([`Behind`]).
+//! Each server is sent `INFO` on its first connection, and then once a minute. Clients see what all servers have in common ([`Behind`]).
 //!
-//! Nothing is translated between versions of the protocol. So `HELLO 3` is answered when every leader that can be reached has been seen to speak RESP3,
-//! and refused in the words of a server that does not: libraries go on in RESP2 then. If such a server comes to lead later, the clients that need it are
-//! disconnected, and ask again.
+//! The proxy does not translate between protocol versions. `HELLO 3` therefore succeeds once every reachable leader is known to support
+//! RESP3. Otherwise it fails with that server's error, and client libraries fall back to RESP2. If such a server becomes a leader later, the
+//! RESP3 clients that need it are disconnected, and negotiate again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,21 +17,21 @@ use crate::net::Moment;
 use crate::protocol::errors;
 use crate::protocol::resp::request::{Args, write_array};
 
-/// How long is believed what a server says of itself.
+/// How long a server's `INFO` is cached.
 const BELIEVED: Duration = Duration::from_secs(60);
 
-/// Whether a server speaks RESP3.
+/// Whether a server supports RESP3.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Resp3 {
-    /// Nobody asked since its first connection stands.
+    /// Not checked since its primary connection was opened.
     Unknown,
-    /// It does.
+    /// It supports RESP3.
     Spoken,
-    /// It does not, and said this.
+    /// It rejected `HELLO 3` with this error.
     Refused(String),
 }
 
-/// What a server said of itself.
+/// A server's cached `INFO`.
 #[derive(Debug, Default)]
 pub struct Facts {
     ask_at: Moment,
@@ -39,14 +39,14 @@ pub struct Facts {
 }
 
 impl Server {
-    /// Whether it may speak RESP3.
+    /// Whether it may support RESP3.
     pub const fn speaks_resp3(&self) -> bool {
         !matches!(self.resp3, Resp3::Refused(_))
     }
 }
 
 impl Frontend<RedisShards> {
-    /// Asks a server again what it is like, if that is due.
+    /// Sends a server `INFO` again, if that is due.
     pub(super) fn ask_for_facts(&mut self, server: usize, link: usize) {
         let it = &mut self.backend.servers[server];
         if it.sentinel || self.now < it.facts.ask_at {
@@ -59,16 +59,16 @@ impl Frontend<RedisShards> {
         self.mark_link(link);
     }
 
-    /// A server said what it is like.
+    /// Handles a server's reply to `INFO`.
     pub(super) fn take_facts(&mut self, key: usize, reply: &[u8]) {
         let server = self.backend.links[key].server;
-        // Who may not ask learns nothing, and says nothing.
+        // If `INFO` is denied, the server is left out of what clients see.
         let said = (reply[0] != b'-').then(|| Behind::of_info(reply));
         self.backend.servers[server].facts = Facts { ask_at: self.now + BELIEVED, said };
         self.tell_facts();
     }
 
-    /// Publishes what all servers have, for the clients of all workers.
+    /// Publishes what all servers have in common, for the clients of all workers.
     pub(super) fn tell_facts(&self) {
         let said =
             self.backend.servers.iter().filter(|server| server.listed).filter_map(|server| server.facts.said.clone());
@@ -78,14 +78,14 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// A server answered `HELLO 3` on this connection.
+    /// Records a server's reply to `HELLO 3` on this connection.
     pub(super) fn learn_resp3(&mut self, key: usize, resp3: Resp3) {
         self.backend.servers[self.backend.links[key].server].resp3 = resp3;
-        // Among them are those that wait for this.
+        // These include the clients that wait for this result.
         self.resumable.append(&mut self.postponed);
     }
 
-    /// Takes `HELLO`, which is answered as elsewhere (`None`) if it promises nothing that servers do not keep.
+    /// Accepts `HELLO`. Returns `None`, leaving it to the frontend, if the servers support what it asks for.
     pub(super) fn take_hello(&mut self, key: u32, args: Args<'_>) -> Option<Taken> {
         let client = &self.clients[key as usize];
         if args.len() == 1 || args.get(1) != b"3" || client.session.resp3() {
@@ -109,12 +109,12 @@ impl Frontend<RedisShards> {
         })
     }
 
-    /// Whether leaders are still being found for the first time, so that a group without one is no reason to go on without it.
+    /// Whether initial leader discovery is still running, so that a group without a leader must not be skipped yet.
     pub(super) fn is_beginning(&self) -> bool {
         self.now.since(self.backend.followed) < self.settings.limits.request_deadline
     }
 
-    /// Whether all leaders that can be reached speak RESP3, or what one that does not says; none while that is being found out.
+    /// Whether all reachable leaders support RESP3, or the error of one that does not. `None` while that is still unknown.
     fn is_resp3_spoken(&mut self) -> Option<Result<(), String>> {
         let (mut is_spoken, mut is_asked) = (false, false);
         for shard in self.backend.order.clone() {
@@ -132,14 +132,14 @@ impl Frontend<RedisShards> {
                     self.open_lane(leader, true);
                     is_asked = true;
                 }
-                // It refused the connection, or something before it did: in RESP2 it works.
+                // The server or an intermediary refused the RESP3 connection, but RESP2 works.
                 Resp3::Unknown => return Some(Err(errors::NO_PROTOCOL.to_owned())),
             }
         }
         (is_spoken && !is_asked).then_some(Ok(()))
     }
 
-    /// Disconnects the clients that were promised RESP3 and need a server that does not speak it.
+    /// Disconnects the RESP3 clients that need a server without RESP3 support.
     pub(super) fn close_misled(&mut self) {
         for (key, id) in std::mem::take(&mut self.backend.misled) {
             if self.clients.get(key as usize).is_some_and(|client| client.id == id) {

@@ -1,30 +1,30 @@
-//! What an error reply of a server says about the server, and not about the request.
+//! Recognizes error replies that are about the server's state rather than the request.
 
-/// Why a server did not carry a request out. Nothing was changed.
+/// Why a server did not execute a request. Nothing was changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServerRefusal {
     /// It is a replica: the request is for the leader.
     NotLeader,
     /// It is loading its data.
     Loading,
-    /// It is a replica without its leader, and is told not to answer then.
+    /// It is a replica that has lost its leader, and is configured not to serve stale data.
     LeaderDown,
-    /// It is a node of a Redis Cluster, which no such file can name.
+    /// It is a Redis Cluster node, which a file of Redis shards cannot use.
     Cluster,
-    /// A script or a module keeps it busy: it leads still, and says the same to all.
+    /// A script or module keeps it busy. It is still the leader, and gives all clients the same error.
     Busy,
-    /// It became a replica while a client waited there, who got nothing.
+    /// It became a replica while a client was blocked on it. The client received nothing.
     WaitEnded,
 }
 
 const READ_ONLY: &[u8] = b"READONLY You can't write against a read only";
-/// Redis, Valkey and others say their names before it.
+/// Redis, Valkey and others put their own name before this text.
 const LOADING: &[u8] = b"is loading the dataset in memory";
 const LEADER_DOWN: &[u8] = b"MASTERDOWN Link with MASTER is down";
 const BUSY: &[u8] = b"is busy running a ";
-/// `CLIENT UNBLOCK` has other words behind the code.
+/// `CLIENT UNBLOCK` uses the same code with a different text.
 const WAIT_ENDED: &[u8] = b"UNBLOCKED force unblock from blocking operation";
-/// With the connections of a cluster, they are named in between.
+/// In cluster mode, the text mentions cluster connections between these two parts.
 const TOO_MANY: [&[u8]; 2] = [b"ERR max number of clients", b" reached"];
 
 fn find(text: &[u8], part: &[u8]) -> bool {
@@ -32,14 +32,14 @@ fn find(text: &[u8], part: &[u8]) -> bool {
 }
 
 impl ServerRefusal {
-    /// What a replica says to a write.
+    /// A replica's reply to a write.
     pub const READ_ONLY: &[u8] = b"-READONLY You can't write against a read only replica.\r\n";
 
-    /// What this error reply says, if it is one of a server that cannot answer.
+    /// Classifies an error reply, if it means that the server cannot serve the request.
     pub fn of(reply: &[u8]) -> Option<Self> {
         let text = reply.strip_prefix(b"-")?;
         let code = text.split(|byte| matches!(byte, b' ' | b'\r')).next()?;
-        // A script that did something may end with an error of the same code: the servers' own words count.
+        // A script with side effects may fail with the same code, so match the server's own text too.
         match code {
             b"READONLY" => text.starts_with(READ_ONLY).then_some(Self::NotLeader),
             b"LOADING" => find(text, LOADING).then_some(Self::Loading),
@@ -52,8 +52,8 @@ impl ServerRefusal {
     }
 }
 
-/// Whether an error reply to the first thing that is asked on a connection is about the connection: who asks may not, or there is no room for
-/// him. It is closed then, by the server or here.
+/// Whether an error in the handshake rejects the whole connection, because of authentication or the connection limit. The server or the
+/// proxy then closes it.
 pub fn refuses_connection(reply: &[u8]) -> bool {
     let Some(text) = reply.strip_prefix(b"-") else { return false };
     let code = text.split(|byte| matches!(byte, b' ' | b'\r')).next().unwrap_or_default();

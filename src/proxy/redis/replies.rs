@@ -1,4 +1,4 @@
-//! Bytes of servers: where each reply ends, whose it is, and what becomes of those that refuse.
+//! Parses server replies, matches them to requests, and handles refusals.
 
 use bytes::Bytes;
 
@@ -20,7 +20,7 @@ use crate::protocol::resp::reply_scan::{integer, is_error};
 use crate::proxy::raft::LinkError;
 
 impl Frontend<RedisShards> {
-    /// Bytes from a server.
+    /// Handles bytes from a server.
     pub fn node_data(&mut self, node: NodeIndex, bytes: &[u8]) {
         let key = node.at();
         let Some(link) = self.backend.links.get_mut(key) else { return };
@@ -39,14 +39,14 @@ impl Frontend<RedisShards> {
         self.take_kept_if_due(key);
     }
 
-    /// Where more of a large reply is to be read.
+    /// The buffer into which the rest of a large reply can be read directly.
     #[inline]
     pub fn node_room(&mut self, node: NodeIndex) -> Option<&mut Vec<u8>> {
         let link = self.backend.links.get_mut(node.at())?;
         room_behind(&mut link.input, link.scan.bytes_min())
     }
 
-    /// Bytes were read there.
+    /// Handles bytes that were read into that buffer.
     pub fn node_read_on(&mut self, node: NodeIndex) {
         if let Some(link) = self.backend.links.get_mut(node.at()) {
             link.heard = self.now;
@@ -66,7 +66,7 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// Replies of which the first was kept until it is whole.
+    /// Processes buffered input, which starts with a reply that was incomplete.
     fn take_kept(&mut self, key: usize, mut input: Vec<u8>) {
         if input.len() <= KEPT_BYTES_MAX {
             let taken = self.take_replies(key, &input, None);
@@ -82,10 +82,10 @@ impl Frontend<RedisShards> {
             }
             return;
         }
-        // Large replies go on as they are: their bytes are shared, not copied.
+        // Large replies are shared, not copied.
         let input = Bytes::from(input);
         match self.take_replies(key, &input, Some(&input)) {
-            // Nobody else has the bytes, so they are not copied.
+            // There is no other reference to the bytes, so this does not copy.
             Ok(0) => {
                 if let Some(link) = self.backend.links.get_mut(key) {
                     link.input = Vec::from(input);
@@ -106,7 +106,7 @@ impl Frontend<RedisShards> {
         }
         let mut buffer = self.pooled_buffer();
         if let Some(link) = self.backend.links.get_mut(key) {
-            // As much as is known to come, within reason: memory follows the bytes.
+            // Reserve the announced size, but only in proportion to the bytes actually received.
             let wanted = link.scan.bytes_min().min(rest.len().saturating_mul(16)).max(rest.len());
             buffer.reserve(wanted);
             buffer.extend_from_slice(rest);
@@ -123,7 +123,7 @@ impl Frontend<RedisShards> {
             let rest = &buffer[taken..];
             let end = link.scan.end(rest).map_err(|bad| LinkError::Socket(bad.to_string()))?;
             let Some(end) = end else { break };
-            // A push on a connection that asked for none concerns nobody.
+            // Ignore push messages, which this connection did not ask for.
             if rest[0] != b'>' {
                 let large = shared.filter(|_| end > COPY_BYTES_MAX).map(|shared| shared.slice(taken..taken + end));
                 self.take_reply(key, &rest[..end], large)?;
@@ -142,7 +142,7 @@ impl Frontend<RedisShards> {
             if link.queue_error.is_none() && ServerRefusal::of(body).is_some() {
                 link.queue_error = Some(body.to_vec());
             }
-            // Between `MULTI` and `EXEC` no array comes: it is the answer to `ROLE` before them.
+            // Queued commands never return an array, so this can only be the reply to the `ROLE` before `MULTI`.
             link.demoted |= matches!(ServerRole::parse(body), Some(ServerRole::Replica { .. }));
             return Ok(());
         }
@@ -174,14 +174,14 @@ impl Frontend<RedisShards> {
         Ok(())
     }
 
-    /// The answer to something that the proxy asked by itself.
+    /// Handles the reply to a command that the proxy itself sent.
     fn take_own_answer(&mut self, key: usize, due: AnswerTo, body: &[u8]) -> Result<(), LinkError> {
         match due {
             AnswerTo::Request(..) | AnswerTo::Alive(_) | AnswerTo::Nothing => return Ok(()),
             AnswerTo::Auth if is_error(body) => return Err(LinkError::Goodbye(first_line(body))),
             AnswerTo::Auth => return Ok(()),
             AnswerTo::Hello if is_error(body) => {
-                // Whoever does not know it says so in words of his own.
+                // Servers without `HELLO` each use their own error text.
                 if refuses_connection(body) || ServerRefusal::of(body).is_some() {
                     return Err(LinkError::Goodbye(first_line(body)));
                 }
@@ -198,7 +198,7 @@ impl Frontend<RedisShards> {
                 return Err(LinkError::Goodbye(first_line(body)));
             }
             AnswerTo::Select => return Ok(()),
-            // A server that is old or strict about it says nothing of itself; any other error is a refusal.
+            // An old or restrictive server may reject this command, which is fine unless it refuses the whole connection.
             AnswerTo::Id if refuses_connection(body) => {
                 return Err(LinkError::Goodbye(first_line(body)));
             }
@@ -218,7 +218,7 @@ impl Frontend<RedisShards> {
                 return Ok(());
             }
             AnswerTo::Layout(number) => {
-                // One that is busy knows the command, and does not say so now.
+                // A busy server may know the command, but cannot answer now.
                 if ServerRefusal::of(body).is_some() {
                     self.mark_unfit(self.backend.links[key].server);
                     self.forget_layout(number);
@@ -254,7 +254,7 @@ impl Frontend<RedisShards> {
         Ok(())
     }
 
-    /// An error reply: about the request, or about the server. `error` is what was refused, `body` what the client reads.
+    /// Handles an error reply about the request or the server. `error` is the error to classify, and `body` is the reply for the client.
     fn take_error(&mut self, key: RequestKey, link: usize, error: &[u8], body: &[u8], large: Option<Bytes>) {
         let Some(refusal) = ServerRefusal::of(error) else {
             if self.is_for_leader_after_all(key, link, error) {
@@ -286,7 +286,7 @@ impl Frontend<RedisShards> {
             self.give_up_link(link, &LinkError::Moved);
             return self.wait_elsewhere(key, body);
         }
-        // What is watched is known to the server alone, and it leads no more.
+        // Only this server has the `WATCH` state, and it is no longer the leader.
         if guarded {
             let error = format!("-{}\r\n", errors::EXEC_UNGUARDED);
             self.take_answer(key, link, error.as_bytes(), None);
@@ -298,7 +298,7 @@ impl Frontend<RedisShards> {
         self.park_refused(key);
     }
 
-    /// Whether a replica does not know a script or a function that its leader may know: replicas hear of those later, or never.
+    /// Whether a replica lacks a script or function that its leader may have. Replicas get those late, or never.
     fn is_for_leader_after_all(&mut self, key: RequestKey, link: usize, error: &[u8]) -> bool {
         let is_unknown = error.starts_with(b"-NOSCRIPT ") || error.starts_with(b"-ERR Function not found");
         let request = &mut self.requests[key];
@@ -323,7 +323,7 @@ impl Frontend<RedisShards> {
         format!("-{text}\r\n")
     }
 
-    /// A server answered a request.
+    /// Handles a server's reply to a request.
     #[inline]
     fn take_answer(&mut self, key: RequestKey, link: usize, body: &[u8], large: Option<Bytes>) {
         if self.clients[self.requests[key].client as usize].backend.refused > 0 && self.is_stale(key) {
@@ -350,12 +350,12 @@ impl Frontend<RedisShards> {
         self.note_if_slow(key, 0, |request| request.body().into());
     }
 
-    /// What is to be sent to a server.
+    /// The output buffer of a connection.
     pub fn node_output(&self, node: NodeIndex) -> &Outbox {
         self.backend.links.get(node.at()).map_or(&self.backend.no_output, |link| &link.outbox)
     }
 
-    /// Notes that bytes were sent to a server.
+    /// Records that `count` bytes were sent on a connection.
     pub fn node_sent(&mut self, node: NodeIndex, count: usize) {
         if let Some(link) = self.backend.links.get_mut(node.at()) {
             link.outbox.advance(count);
@@ -363,7 +363,7 @@ impl Frontend<RedisShards> {
     }
 }
 
-/// Whether the client for which a connection was opened has gone meanwhile.
+/// Whether the client for which a connection was opened no longer needs it.
 fn is_unwanted(link: &Link, side: &RedisFrontend) -> bool {
     matches!(link.usage, Use::Own(Some(client)) if side.clients.get(client as usize).is_none_or(|it| it.backend.own.is_none()))
 }

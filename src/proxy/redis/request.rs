@@ -1,48 +1,48 @@
-//! What is kept of clients and of their requests on the way to a group of servers.
+//! The Redis backend's state for clients and their requests.
 
 use super::Request;
 use super::subscriptions::OwnTopics;
 use crate::frontend::routing::request::Answer;
 use crate::protocol::internal::frame::ReadLevel;
 
-/// How many queues a shard has: by version of the protocol, and for requests that go on connections of clients' own.
+/// The number of queues per shard: one per protocol version, and one for requests on dedicated connections.
 pub const QUEUES: usize = 3;
-/// The queue of those.
+/// The index of the queue for dedicated connections.
 pub const OWN: usize = 2;
 
-/// A client as servers see it.
+/// The Redis backend's state for one client.
 #[derive(Debug, Default)]
 pub struct RedisClient {
-    /// Of its requests that wait for a leader, the ones that a server refused.
+    /// How many of its requests wait for a leader after a refusal.
     pub refused: u32,
-    /// The connection to a server that is its own, while it watches or waits.
+    /// Its dedicated server connection, while it watches keys or blocks.
     pub own: Option<usize>,
-    /// Whether keys are watched on that.
+    /// Whether keys are watched on that connection.
     pub watching: bool,
-    /// Whether its requests do not simply go to the groups: it selected a database, or listens in RESP2.
+    /// Whether its requests need special routing, because it selected a database or is a RESP2 subscriber.
     pub is_aside: bool,
-    /// The database that it selected; none: number 0.
+    /// The database that it selected, or `None` for database 0.
     pub database: Option<usize>,
-    /// The id of its last write.
+    /// The ID of its last write.
     pub last_write: u64,
-    /// The id of its last read that a replica may answer.
+    /// The ID of its last read that a replica may answer.
     pub last_replica_read: u64,
-    /// The channels and patterns to which it listens, if any.
+    /// Its subscriptions, if any.
     pub listening: Option<Box<OwnTopics>>,
 }
 
-/// A request as servers see it.
+/// The Redis backend's state for one request.
 #[derive(Debug)]
 pub struct RedisRequest {
-    /// The connection that it was put on.
+    /// The connection that it was sent on.
     pub link: usize,
-    /// Whether it goes on a connection of the client's own.
+    /// Whether it uses the client's dedicated connection.
     pub own: bool,
-    /// Whether a server refused it, so that later requests of its client may have been taken before it.
+    /// Whether a server refused it, so that later requests of its client may have overtaken it.
     pub refused: bool,
-    /// How many replies its bytes cause.
+    /// How many replies it produces.
     pub replies: u32,
-    /// Its place among all requests of the worker.
+    /// Its position in the order of all the worker's requests.
     pub sequence: u64,
 }
 
@@ -53,8 +53,8 @@ impl Default for RedisRequest {
 }
 
 impl Request {
-    /// Which of its shard's queues it waits in: what waits for one kind of connection holds up nothing else. The requests of a client
-    /// are of one kind as long as any of them is unanswered.
+    /// The shard queue that it waits in. Each kind of connection has its own, so that one kind cannot block another. All unanswered
+    /// requests of a client are of the same kind.
     pub fn queue(&self) -> usize {
         if self.backend.own { OWN } else { usize::from(self.resp3) }
     }
@@ -65,7 +65,7 @@ impl Request {
         self.level == ReadLevel::Any && !self.write
     }
 
-    /// Whether it relies on what its client's own connection knows, so that no other one will do.
+    /// Whether it depends on the `WATCH` state of its client's dedicated connection, and so cannot use another one.
     pub const fn is_guarded(&self) -> bool {
         self.backend.own && !matches!(self.answer, Answer::Block)
     }

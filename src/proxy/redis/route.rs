@@ -1,7 +1,7 @@
-//! Where a request goes: onto the lane of its shard, to a replica, onto its client's own connection, or to wait.
+//! Routes a request to its shard's lane, to a replica, to its client's dedicated connection, or into a wait queue.
 //!
-//! Invariant: requests of one client for the leader of one shard are put on its lanes in the order in which they came. What waits,
-//! waits in one queue per shard, and nothing is put on a lane while that queue has something.
+//! Invariant: a client's requests for a shard's leader are sent on its lanes in arrival order. Waiting (*parked*) requests are in one queue
+//! per shard, and nothing else is sent on a lane while that queue is non-empty.
 
 use std::borrow::Cow;
 
@@ -17,11 +17,11 @@ use crate::protocol::errors::{self, Cause};
 use crate::protocol::internal::frame::ReadLevel;
 use crate::proxy::raft::LinkError;
 
-/// Idle connections of clients' own that a server keeps, by version of the protocol.
+/// The maximum number of idle dedicated connections per server and protocol version.
 const IDLE_LINKS_MAX: usize = 16;
 
 impl Frontend<RedisShards> {
-    /// Sends a request on its way.
+    /// Sends a request, or parks it.
     #[inline]
     pub(super) fn dispatch(&mut self, key: RequestKey) {
         let request = &self.requests[key];
@@ -42,7 +42,7 @@ impl Frontend<RedisShards> {
         self.hand(lane, key);
     }
 
-    /// Puts a request on a connection.
+    /// Appends a request to a connection's output.
     #[inline]
     pub(super) fn hand(&mut self, lane: usize, key: RequestKey) {
         let request = &mut self.requests[key];
@@ -84,7 +84,7 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// Has a connection opened for this version of the protocol, if there is none.
+    /// Opens a connection for this protocol version, if there is none.
     fn want_lane(&mut self, server: usize, resp3: bool) {
         let it = &self.backend.servers[server];
         if !self.may_open(server, resp3) {
@@ -95,7 +95,7 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// Lets a request wait for its shard's leader.
+    /// Queues a request until its shard's leader is available.
     pub(super) fn park(&mut self, key: RequestKey) {
         let request = &mut self.requests[key];
         request.state = State::Waiting;
@@ -105,7 +105,7 @@ impl Frontend<RedisShards> {
         self.waiting += 1;
         self.waiting_bytes += cost;
         if let Some(leader) = self.backend.shards[shard].leader {
-            // One that only lacks room goes on with a tick.
+            // A request that only waits for buffer space is retried on the next tick.
             self.want_lane(leader, resp3);
             if resp3 && !self.backend.servers[leader].speaks_resp3() {
                 self.backend.misled.push((client, self.clients[client as usize].id));
@@ -113,7 +113,7 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// A request waits no longer, and is in no queue any more.
+    /// Updates the counters for a request that has left its wait queue.
     pub(super) fn unpark(&mut self, key: RequestKey) {
         let request = &mut self.requests[key];
         let (client, cost) = (request.client, request.body().len());
@@ -124,14 +124,14 @@ impl Frontend<RedisShards> {
         self.waiting_bytes -= cost;
     }
 
-    /// Takes a waiting request out of its queue.
+    /// Removes a parked request from its queue.
     pub(super) fn withdraw(&mut self, key: RequestKey) {
         let request = &self.requests[key];
         self.backend.shards[request.shard.at()].parked[request.queue()].retain(|other| *other != key);
         self.unpark(key);
     }
 
-    /// What waited goes on, in the order in which it came.
+    /// Dispatches a shard's parked requests in arrival order.
     pub(super) fn release_parked(&mut self, shard: usize) {
         for queue in 0..QUEUES {
             let mut parked = std::mem::take(&mut self.backend.shards[shard].parked[queue]);
@@ -140,17 +140,17 @@ impl Frontend<RedisShards> {
             for key in parked.by_ref() {
                 self.unpark(key);
                 self.dispatch(key);
-                // On connections of their own they do not wait for each other.
+                // Requests on dedicated connections do not wait for each other.
                 if queue != OWN && !self.backend.shards[shard].parked[queue].is_empty() {
                     break;
                 }
             }
-            // One that has to wait on stands before all others.
+            // If one was parked again, the rest queue behind it.
             self.backend.shards[shard].parked[queue].extend(parked);
         }
     }
 
-    /// What a connection that is gone had: reads are repeated, writes that a server may have are of unknown outcome.
+    /// Handles the requests of a lost connection. Reads are retried. Writes that the server may have received fail with an unknown outcome.
     pub(super) fn settle_lost(&mut self, key: usize) {
         let link = &mut self.backend.links[key];
         let (due, pending) = (std::mem::take(&mut link.due), std::mem::take(&mut link.pending));
@@ -183,7 +183,7 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// Sends a request on its way again that surely was not carried out, or is a read.
+    /// Retries a read, or a request that was certainly not executed.
     pub(super) fn repeat(&mut self, key: RequestKey, server: usize) {
         self.stats.repeats.add(1);
         if self.requests[key].is_for_any() {
@@ -197,7 +197,7 @@ impl Frontend<RedisShards> {
         self.recheck = true;
     }
 
-    /// A server refused a request, and may refuse what comes after it: it waits, before all that came later.
+    /// Parks a refused request ahead of all later ones, which the server may refuse too.
     pub(super) fn park_refused(&mut self, key: RequestKey) {
         let client = self.requests[key].client;
         self.park(key);
@@ -205,8 +205,7 @@ impl Frontend<RedisShards> {
         self.clients[client as usize].backend.refused += 1;
     }
 
-    /// Whether this is a read that was answered before a write that its client sent ahead of it, and that was refused: it is
-    /// read again behind that.
+    /// Whether this read overtook an earlier, refused write of its client. If so, it is retried behind that write.
     pub(super) fn is_stale(&self, key: RequestKey) -> bool {
         let request = &self.requests[key];
         let ahead = |other: &RequestKey| {
@@ -217,8 +216,7 @@ impl Frontend<RedisShards> {
         is_of_leader && self.backend.shards[request.shard.at()].parked.iter().flatten().any(ahead)
     }
 
-    /// A request of a client was carried out after another one of it had been refused. That one is not asked for again: it would be
-    /// carried out after what came later.
+    /// Fails a client's refused requests that came before an executed one, because a retry would execute them out of order.
     pub(super) fn forsake_refused(&mut self, client: u32, shard: usize, sequence: u64) {
         let parked = self.backend.shards[shard].parked.iter().flatten().copied();
         let overtaken = parked.filter(|key| {
@@ -231,7 +229,7 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// Ends a request without an answer. It is in no queue any more; what comes for it later is not its answer.
+    /// Fails a request that has left its queue. A reply that arrives later is ignored.
     pub(super) fn give_up(&mut self, key: RequestKey, outcome: Outcome) {
         let request = &self.requests[key];
         let handed = request.state == State::Handed;
@@ -244,14 +242,14 @@ impl Frontend<RedisShards> {
         self.fail(key, outcome, &text);
     }
 
-    /// The same with this error.
+    /// Fails a request with this error text.
     pub(super) fn fail(&mut self, key: RequestKey, outcome: Outcome, text: &str) {
         self.count_answer(key, outcome);
         let reply = format!("-{text}\r\n");
         self.finish(key, reply.as_bytes(), None);
     }
 
-    /// Gives up what waited for too long.
+    /// Fails the requests whose deadline has passed.
     pub(super) fn expire_requests(&mut self) {
         let overdue = self.requests.select(|request| {
             let waits = matches!(request.state, State::Waiting | State::Handed);
@@ -277,8 +275,8 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// Whether an overdue request only waits in line: its server answers in order, and is still answering earlier requests. Or whether its
-    /// own reply is arriving, no slower than large ones may.
+    /// Whether an overdue request is only queued behind earlier ones that its server is still answering, or its own reply is arriving at the
+    /// minimum rate for large replies.
     fn is_coming(&self, key: RequestKey) -> bool {
         let request = &self.requests[key];
         let link = match request.state {
@@ -293,7 +291,7 @@ impl Frontend<RedisShards> {
         })
     }
 
-    /// The leader's connection that a waiting request is for, if that has requests that it could not send yet.
+    /// The leader connection that a parked request waits for, if it has a backlog of unsent requests.
     fn backlogged_lane(&self, key: RequestKey) -> Option<&Link> {
         let request = &self.requests[key];
         let lane = self.backend.shards[request.shard.at()].lanes[usize::from(request.resp3)];
@@ -301,14 +299,14 @@ impl Frontend<RedisShards> {
         self.backend.links.get(lane).filter(|_| !request.backend.own).filter(is_backlogged)
     }
 
-    /// Nobody waits for a request any more.
+    /// Removes an abandoned request from its queue.
     pub(super) fn forget_place(&mut self, key: RequestKey) {
         if self.requests[key].state == State::Waiting {
             self.withdraw_anywhere(key);
         }
     }
 
-    /// Takes a request that waits out of whatever it waits in.
+    /// Removes a waiting request from its shard's queue, or from the pending list of its dedicated connection.
     pub(super) fn withdraw_anywhere(&mut self, key: RequestKey) {
         let request = &self.requests[key];
         let own = self.clients[request.client as usize].backend.own.filter(|_| request.backend.own);
@@ -318,7 +316,7 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// Puts a request on its client's own connection, which is opened if need be.
+    /// Sends a request on its client's dedicated connection, which is opened if needed.
     fn dispatch_own(&mut self, key: RequestKey) {
         let request = &self.requests[key];
         let (shard, client, resp3) = (request.shard.at(), request.client, request.resp3);
@@ -335,7 +333,7 @@ impl Frontend<RedisShards> {
         let own = match own {
             Some(own) => own,
             None => {
-                // What was watched on another connection is guarded no more.
+                // Keys that were watched on another connection are no longer guarded.
                 if let Some(other) = self.clients[client as usize].backend.own {
                     self.give_up_link(other, &LinkError::Moved);
                 }
@@ -356,7 +354,7 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// A transaction goes where its keys are watched, if that is where its group is led, or nowhere.
+    /// Sends a transaction on the connection that watches its keys. Fails it if that connection does not go to the current leader.
     fn dispatch_guarded(&mut self, key: RequestKey, leader: usize) {
         let own = self.clients[self.requests[key].client as usize].backend.own;
         match own.and_then(|own| self.backend.links.get(own)) {
@@ -371,7 +369,7 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// A client needs its own connection no longer.
+    /// Returns a client's dedicated connection to the idle pool, or closes it.
     pub(super) fn release_own(&mut self, client: u32) {
         let client = &mut self.clients[client as usize];
         let Some(own) = client.backend.own.take() else { return };
@@ -390,7 +388,7 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// The connection of a client's own is gone: nobody guards what it watches.
+    /// Handles the loss of a dedicated connection: the client's watched keys are no longer guarded.
     fn lose_own(&mut self, key: u32, link: usize) {
         let Some(client) = self.clients.get_mut(key as usize).filter(|client| client.backend.own == Some(link)) else {
             return;
@@ -401,7 +399,7 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// A server leads no more: clients' own connections to it are of no use.
+    /// Closes the dedicated connections and feeds of a server that lost leadership.
     pub(super) fn close_own_links(&mut self, server: Option<usize>) {
         let Some(server) = server else { return };
         let is_of_clients = |usage| matches!(usage, Use::Own(_) | Use::Feed);

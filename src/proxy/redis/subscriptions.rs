@@ -1,10 +1,10 @@
-//! Who listens to what: channels, patterns and sharded channels that clients of this worker subscribed to.
+//! The subscriptions of this worker's clients: channels, patterns and sharded channels.
 //!
-//! A subscriber costs two small entries here, and no connection: `feeds` has one connection for all of them to each group. `PUBLISH` reaches who listens
-//! wherever it is carried out, in a script or a transaction too, so channels and patterns are subscribed to in all groups. Sharded channels are in
-//! the group of their slot alone.
+//! A subscriber costs two small entries and no connection, because `feeds` shares one connection per group among all of them. `PUBLISH` can
+//! run on any group, including from a script or transaction, so channels and patterns are subscribed to in all groups. A sharded channel
+//! is subscribed to only in the group of its slot.
 //!
-//! Invariant: `SUBSCRIBE` is answered when every group that can be published to knows of it, so that nothing that is published afterwards is missed.
+//! Invariant: `SUBSCRIBE` is answered only when every group that can be published to has the subscription, so no later message is missed.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
@@ -25,50 +25,50 @@ use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 use crate::topology::Slot;
 
-/// Kinds of subscriptions. Each has names of its own.
+/// The kinds of subscription. Each has its own namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SubscriptionKind {
     /// One channel.
     Channel,
-    /// All channels whose names fit.
+    /// All channels that match a pattern.
     Pattern,
-    /// One channel that a single group has.
+    /// One channel, on a single group.
     Sharded,
 }
 
-/// What clients listen to, or want to.
+/// A channel or pattern with current or pending subscribers.
 #[derive(Debug)]
 pub struct Topic {
     /// Its kind.
     pub kind: SubscriptionKind,
     /// A channel or a pattern.
     pub name: Arc<[u8]>,
-    /// The group that has it; none: all have.
+    /// The group that has it, or `None` for all groups.
     pub shard: Option<usize>,
-    /// Who listens, by place.
+    /// The subscribers, by client key.
     pub clients: BTreeSet<u32>,
-    /// Requests to listen that are not answered.
+    /// The number of unanswered subscribe requests.
     wanted: u32,
-    /// What a server said that refused it.
+    /// The error from a server that refused it.
     pub refusal: Option<String>,
 }
 
-/// What one client listens to.
+/// One client's subscriptions.
 #[derive(Debug, Default)]
 pub struct OwnTopics {
     /// Channels and patterns.
     shared: BTreeSet<u32>,
-    /// Sharded channels, which are counted apart.
+    /// Sharded channels, which are counted separately.
     sharded: BTreeSet<u32>,
     /// The number of the `PING` on all feeds that its next request waits for.
     barrier: Option<u64>,
 }
 
-/// A request to listen that is not answered.
+/// An unanswered subscribe request.
 #[derive(Debug)]
 struct Waiting {
     request: u64,
-    /// What was asked of servers up to this number has to be answered first.
+    /// The feed commands up to this number must be answered first.
     number: u64,
     topics: Vec<u32>,
 }
@@ -77,11 +77,11 @@ struct Waiting {
 #[derive(Debug, Default)]
 pub struct Subscriptions {
     pub(super) topics: Slab<Topic>,
-    /// Their places, by kind and name.
+    /// The topic indexes, by kind and name.
     names: [HashMap<Arc<[u8]>, u32>; 3],
-    /// The connections on which messages come.
+    /// The connections that receive messages.
     pub(super) feeds: Vec<Feed>,
-    /// Counts what was asked of servers.
+    /// The number of the last command sent on the feeds.
     pub(super) number: u64,
     /// Requests that wait for one group, or for all of them, in order.
     waiting: BTreeMap<Option<usize>, VecDeque<Waiting>>,
@@ -89,7 +89,7 @@ pub struct Subscriptions {
 }
 
 impl SubscriptionKind {
-    /// The words to subscribe and to end that.
+    /// The subscribe and unsubscribe command names.
     pub const fn words(self) -> [&'static str; 2] {
         match self {
             Self::Channel => ["subscribe", "unsubscribe"],
@@ -100,7 +100,7 @@ impl SubscriptionKind {
 }
 
 impl Topic {
-    /// Whether a group has it.
+    /// Whether it is subscribed to in this group.
     pub fn is_of(&self, shard: usize) -> bool {
         self.shard.is_none_or(|only| only == shard)
     }
@@ -111,14 +111,14 @@ impl OwnTopics {
         if matches!(kind, SubscriptionKind::Sharded) { &mut self.sharded } else { &mut self.shared }
     }
 
-    /// Whether it listens to something.
+    /// Whether there are no subscriptions.
     pub fn is_empty(&self) -> bool {
         self.shared.is_empty() && self.sharded.is_empty()
     }
 }
 
 impl Subscriptions {
-    /// The place of a topic that somebody listens to.
+    /// The index of a topic, if it exists.
     pub(super) fn find(&self, kind: SubscriptionKind, name: &[u8]) -> Option<u32> {
         self.names[kind as usize].get(name).copied()
     }
@@ -144,7 +144,7 @@ impl Subscriptions {
 }
 
 impl Frontend<RedisShards> {
-    /// Takes `SUBSCRIBE` and its relatives. All before it is answered first, so that no message comes before the answer.
+    /// Accepts `SUBSCRIBE` and related commands. Earlier requests are answered first, so that no message precedes the confirmation.
     pub(super) fn take_subscription(&mut self, key: u32, spec: &'static CommandSpec, args: Args<'_>) -> Taken {
         if self.must_drain(key) {
             return Taken::Later;
@@ -164,8 +164,8 @@ impl Frontend<RedisShards> {
         Taken::Yes
     }
 
-    /// Delays a request that ends subscriptions until the messages that the client published have arrived. They come on the feeds, which
-    /// replies can overtake. None: the request can be carried out now.
+    /// Delays an unsubscribe until the messages that the client published have arrived. They come on the feeds, which replies can
+    /// overtake. Returns `None` if the request can run now.
     pub(super) fn await_earlier_messages(&mut self, key: u32) -> Option<Taken> {
         let client = &self.clients[key as usize];
         let barrier = client.backend.listening.as_ref().filter(|_| client.session.resp3())?.barrier;
@@ -193,7 +193,7 @@ impl Frontend<RedisShards> {
         let topics = args.from(1).map(|name| self.want_topic(kind, name, shard)).collect();
         let request = self.claim_whole(key, spec, args.bytes().len());
         (self.requests[request].state, self.requests[request].shard) = (State::Scattered, first);
-        // What comes next may mean something else to a client that listens.
+        // Later commands may behave differently once the client is a subscriber.
         self.await_answer(request);
         let waiting = Waiting { request: self.requests.id(request), number: self.backend.subscriptions.number, topics };
         self.backend.subscriptions.waiting.entry(shard).or_default().push_back(waiting);
@@ -215,14 +215,14 @@ impl Frontend<RedisShards> {
         let topic = &mut subscriptions.topics[place as usize];
         topic.wanted += 1;
         let is_asked = topic.wanted > 1 || !topic.clients.is_empty();
-        // Whoever asks again after a refusal may be allowed by now.
+        // Ask again after a refusal, because the subscription may be allowed by now.
         if topic.refusal.take().is_some() || !is_asked {
             self.tell_feeds(place, true);
         }
         place
     }
 
-    /// Answers the requests of which all groups know that can be published to.
+    /// Answers the subscribe requests that all reachable groups have confirmed.
     pub(super) fn answer_subscribers(&mut self) {
         for shard in self.backend.subscriptions.waiting.keys().copied().collect::<Vec<_>>() {
             while let Some(waiting) = self.next_subscriber(shard) {
@@ -241,7 +241,7 @@ impl Frontend<RedisShards> {
         if is_over { self.backend.subscriptions.waiting.get_mut(&shard)?.pop_front() } else { None }
     }
 
-    /// Lets a client listen to what it asked for, if no server refused it.
+    /// Completes a subscribe request, or fails it if a server refused it.
     fn confirm(&mut self, waiting: &Waiting) {
         let subscriptions = &mut self.backend.subscriptions;
         let refusal = waiting.topics.iter().find_map(|topic| subscriptions.topics[*topic as usize].refusal.clone());
@@ -267,7 +267,7 @@ impl Frontend<RedisShards> {
         self.release_topics(&waiting.topics);
     }
 
-    /// Requests to listen wait for these no longer.
+    /// Releases a subscribe request's references to its topics.
     fn release_topics(&mut self, places: &[u32]) {
         for place in places {
             self.backend.subscriptions.topics[*place as usize].wanted -= 1;
@@ -285,7 +285,7 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// Answers one line for each that the client named, or for all that it listens to.
+    /// Unsubscribes from the named topics, or from all of this kind, and writes a confirmation for each.
     fn unsubscribe(&mut self, key: u32, kind: SubscriptionKind, args: Args<'_>) {
         let client = &mut self.clients[key as usize];
         let (resp3, topics) = (client.session.resp3(), &self.backend.subscriptions.topics);
@@ -315,7 +315,7 @@ impl Frontend<RedisShards> {
         self.complain_here(key, |out| out.extend_from_slice(&reply));
     }
 
-    /// What a client listens to, or has asked to.
+    /// A client's current and pending subscriptions.
     pub(super) fn topics_of(&self, key: u32) -> impl Iterator<Item = &Topic> {
         let (subscriptions, listening) = (&self.backend.subscriptions, &self.clients[key as usize].backend.listening);
         let is_own = move |waiting: &&Waiting| {
@@ -326,7 +326,7 @@ impl Frontend<RedisShards> {
         heard.chain(asked).map(|place| &subscriptions.topics[*place as usize])
     }
 
-    /// A client listens to nothing any more.
+    /// Ends all of a client's subscriptions.
     pub(super) fn stop_listening(&mut self, key: u32) {
         let Some(listening) = self.clients[key as usize].backend.listening.take() else { return };
         for place in listening.shared.into_iter().chain(listening.sharded) {
@@ -335,7 +335,7 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// Answers those that waited for too long.
+    /// Fails the subscribe requests whose deadline has passed.
     pub(super) fn expire_subscribers(&mut self) {
         for shard in self.backend.subscriptions.waiting.keys().copied().collect::<Vec<_>>() {
             while let Some(first) = self.backend.subscriptions.waiting.get(&shard).and_then(VecDeque::front)
@@ -344,13 +344,13 @@ impl Frontend<RedisShards> {
             {
                 let error = format!("-{}\r\n", self.not_sent(request));
                 self.answer_with(request, error.into_bytes());
-                // It names no request any more.
+                // This removes the entry, whose request no longer exists.
                 self.answer_subscribers();
             }
         }
     }
 
-    /// Sharded channels whose slots another group has now: who listens to them, or wants to, is disconnected, and subscribes there.
+    /// Disconnects the current and pending subscribers of sharded channels that moved to another group, so that they resubscribe there.
     pub(super) fn end_moved_subscriptions(&mut self) {
         let is_moved = |topic: &Topic| {
             let owner = self.backend.owner(Slot::of_key(&topic.name));
@@ -367,13 +367,13 @@ impl Frontend<RedisShards> {
         clients.into_iter().for_each(|client| self.close_client(client));
     }
 
-    /// Whether a client reads messages, and no replies but to what is about those.
+    /// Whether a client is a RESP2 subscriber, which may send only pub/sub commands.
     pub(super) fn only_listens(&self, key: u32) -> bool {
         let client = &self.clients[key as usize];
         client.backend.listening.is_some() && !client.session.resp3()
     }
 
-    /// Answers a request for a shard of such a client.
+    /// Refuses a data command from a RESP2 subscriber.
     pub(super) fn refuse_listener(&mut self, key: RequestKey) {
         let (mut rest, mut spans) = (self.requests[key].body(), Vec::new());
         let name = next_request(&mut rest, &mut spans).map(|request| Args::new(request, &spans).name());
@@ -382,7 +382,7 @@ impl Frontend<RedisShards> {
         self.finish(key, error.as_bytes(), None);
     }
 
-    /// Answers `PING` of a client that reads nothing but messages in RESP2.
+    /// Answers `PING` from a RESP2 subscriber.
     pub(super) fn ping_listener(&mut self, key: u32, args: Args<'_>) -> Option<Taken> {
         if !self.only_listens(key) || args.len() > 2 {
             return None;

@@ -1,5 +1,5 @@
-//! Requests that groups of Redis servers are asked in a way of their own: those over all keys, cursors, those that block, transactions, and
-//! commands of the connection that servers carry out here.
+//! Requests that need special handling with Redis servers: commands over all keys, cursors, blocking commands, transactions, and
+//! connection commands that the servers execute.
 
 use super::link::AnswerTo;
 use super::{RedisShards, Request};
@@ -14,10 +14,10 @@ use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::internal::transaction::split;
 use crate::protocol::resp::request::{Args, write_array};
 
-/// Of a cursor, the bits that are the server's; above them is the shard. Below 2^53 with all shards that there may be: some clients
-/// read cursors as floating point numbers.
+/// The low bits of a cursor hold the server's cursor, and the bits above hold the shard. The result stays below 2^53 for any number of
+/// shards, because some clients parse cursors as floating-point numbers.
 const CURSOR_BITS: u32 = 40;
-/// Commands that would promise what these servers do not keep.
+/// The errors for commands whose guarantees the proxy cannot give with these servers.
 const WAIT_REFUSED: &str = "ERR WAIT is not for shards of Redis servers: their connections serve many clients";
 const SAVE_REFUSED: &str =
     "ERR SAVE is not for clients of a proxy: what is on the disks of these servers is theirs to say";
@@ -40,7 +40,7 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// A command of the connection that is not answered as elsewhere.
+    /// Accepts a connection command that this backend handles specially.
     pub(super) fn take_of_servers(&mut self, key: u32, spec: &'static CommandSpec, args: Args<'_>) -> Option<Taken> {
         let refusal = match spec.id {
             CommandId::Quit => return self.await_earlier_messages(key),
@@ -50,7 +50,7 @@ impl Frontend<RedisShards> {
             // The servers have functions and modules of their own.
             CommandId::Function => return Some(self.take_every_shard(key, spec, args, Merge::AllOk)),
             CommandId::Module => return Some(self.take_one_shard(key, spec, args, None)),
-            // What comes behind it goes on other connections: it must not overtake what came before.
+            // Later requests will use other connections, and must not overtake earlier ones.
             CommandId::Hello | CommandId::Reset if self.must_drain(key) => return Some(Taken::Later),
             CommandId::Hello => return self.take_hello(key, args),
             CommandId::Select => return self.take_select(key, args),
@@ -65,7 +65,7 @@ impl Frontend<RedisShards> {
             }
             CommandId::Ping => return self.ping_listener(key, args),
             CommandId::Wait => WAIT_REFUSED.to_owned(),
-            // Who the client is to the proxy, it knows; without users of its own it has no more to tell.
+            // The proxy can answer `ACL WHOAMI`, but has nothing else to report unless it has its own users.
             CommandId::Acl if spec.own_name() != "whoami" && !self.has_users() => errors::not_through_proxy("acl"),
             CommandId::Save => SAVE_REFUSED.to_owned(),
             CommandId::Foreign => return Some(self.take_subscription(key, spec, args)),
@@ -106,7 +106,7 @@ impl Frontend<RedisShards> {
         Taken::Yes
     }
 
-    /// Gives replicas a script, too: from Redis 7 on they do not get it from their leaders.
+    /// Loads a script on the replicas too, because scripts are not replicated since Redis 7.
     fn load_at_replicas(&mut self, command: &[u8]) {
         let replicas = self.backend.order.iter().flat_map(|shard| &self.backend.shards[*shard].replicas);
         for replica in replicas.copied().collect::<Vec<_>>() {
@@ -117,7 +117,7 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// Sends the same command to every shard that has slots, for a request whose parts those are.
+    /// Sends a command to every shard that has slots, as the parts of `whole`.
     pub(super) fn ask_shards(&mut self, whole: RequestKey, spec: &CommandSpec, command: &[u8]) {
         let (client, shards) = (self.requests[whole].client, self.backend.order.clone());
         let parts: Vec<RequestKey> = shards.iter().map(|_| self.claim_part(client, spec, whole)).collect();
@@ -127,7 +127,7 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// A cursor's upper bits are the shard at which the scan goes on. Only its leader knows the rest.
+    /// Accepts a scan. The cursor's upper bits select the shard, and the rest is valid only on that shard's leader.
     fn take_cursor(&mut self, key: u32, spec: &CommandSpec, args: Args<'_>) -> Taken {
         let cursor = std::str::from_utf8(args.get(1)).ok().and_then(|text| text.parse::<u64>().ok());
         let Some(cursor) = cursor else {
@@ -152,7 +152,7 @@ impl Frontend<RedisShards> {
         Taken::Yes
     }
 
-    /// The cursor that follows one of a shard's own: none, if that was the end of the last shard.
+    /// Converts a server's cursor to the client's next cursor, which is 0 after the last shard. `None` if the server's cursor is too large.
     pub(super) fn next_cursor(&self, shard: usize, servers_own: u64) -> Option<u64> {
         if servers_own >> CURSOR_BITS != 0 {
             return None;
@@ -167,17 +167,17 @@ impl Frontend<RedisShards> {
     }
 }
 
-/// Whatever has no keys.
+/// The destination of a request without keys.
 const fn place_of(shard: usize) -> Place {
     Place { shard: ShardIndex(shard as u32), slot: None, many: false }
 }
 
-/// All of a transaction is put on a connection at once, so that nothing of other clients gets between `MULTI` and `EXEC`.
+/// Builds a transaction as one request, so that no other client's commands come between `MULTI` and `EXEC`.
 pub fn fill_transaction(request: &mut Request, transaction: &[u8]) {
     let mut spans = Vec::new();
     let sent = split(transaction, &mut spans).expect("it was just put together");
     let is_guarded = sent.watched().next().is_some();
-    // Of a leader that was demoted a moment ago, the proxy may not have heard: it is asked in the same breath.
+    // The leader may just have been demoted without the proxy knowing, so pipeline a `ROLE` check with the transaction.
     let question = if is_guarded { ROLE } else { &[] };
     request.backend.own = is_guarded;
     request.backend.replies = sent.count() as u32 + 2 + u32::from(is_guarded);

@@ -1,7 +1,7 @@
-//! Requests that may read keys which they do not name: `SORT` by patterns, and scripts.
+//! Requests that may read undeclared keys: `SORT` with patterns, and scripts.
 //!
-//! A server takes the keys that it has and no others for all that there are. So where several groups have the slots, such an answer would be wrong
-//! without an error. Invariant: a request goes to one group of several only if its keys, as far as it says, are all there.
+//! A server assumes that it has all keys. With several groups, such a request could silently return a wrong result.
+//! Invariant: with several groups, a request is forwarded only if one group has all the keys that can be derived from it.
 
 use super::RedisShards;
 use crate::frontend::Backend;
@@ -12,10 +12,10 @@ use crate::protocol::resp::request::Args;
 use crate::topology::{Slot, hash_tag};
 
 impl RedisShards {
-    /// The command of a request whose keys may be elsewhere than among its first arguments, if one group has all of them.
+    /// Checks that one group has all keys of a command with movable keys, and returns the command.
     ///
     /// # Errors
-    /// It may need several groups.
+    /// The request may need several groups.
     #[cold]
     pub(super) fn with_keys_here(
         &self,
@@ -33,11 +33,11 @@ impl RedisShards {
         reads_others.map_or(Ok(spec), |error| Err(CommandError::OtherKeys(error)))
     }
 
-    /// The error for a `SORT` whose patterns may name keys of other groups than that of the sorted key.
+    /// The error for a `SORT` whose patterns may refer to keys outside the sorted key's group.
     fn sorts_by_others(&self, args: Args<'_>) -> Option<&'static str> {
         let owner = self.owner(Slot::of_key(args.get(1)));
         let is_elsewhere = |pattern: &[u8]| {
-            // Without a place for the element it names no key.
+            // A pattern without `*` refers to no key.
             let Some(star) = memchr::memchr(b'*', pattern) else { return false };
             let before = &pattern[..star];
             let has_tag = hash_tag(before).len() < before.len();

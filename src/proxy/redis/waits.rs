@@ -1,5 +1,5 @@
-//! Clients that wait at a server which becomes a replica. It ends their waits and says so, and nothing was given to them: they wait on at the next
-//! leader, for what is left of their time.
+//! Blocked clients during a failover. A server that becomes a replica unblocks them with an error, without giving them anything. The proxy
+//! retries their commands on the next leader, with the remaining timeout.
 
 use std::time::Duration;
 
@@ -11,21 +11,21 @@ use crate::protocol::command::{CommandGroup, CommandSpec, blocking_timeout, time
 use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::resp::request::{Args, parse_array, write_array};
 
-/// What becomes of a wait.
+/// How an interrupted wait continues.
 #[derive(Debug, PartialEq, Eq)]
 enum Rest {
-    /// It goes on as it was asked for.
+    /// Retry the request unchanged.
     Same,
-    /// It goes on by this request.
+    /// Retry with this request, which has a shorter timeout.
     Shorter(Vec<u8>),
-    /// It is over.
+    /// It has timed out.
     Over,
-    /// Nobody here can tell.
+    /// The proxy cannot tell how to continue.
     Unknown,
 }
 
 impl Frontend<RedisShards> {
-    /// Lets a request go to the next leader whose client waited until now, and got nothing; `told` is what the server said.
+    /// Retries an interrupted blocking command on the next leader. `told` is the server's error.
     pub(super) fn wait_elsewhere(&mut self, key: RequestKey, told: &[u8]) {
         let request = &mut self.requests[key];
         match rest(request.body(), self.now.since(request.born)) {
@@ -37,7 +37,7 @@ impl Frontend<RedisShards> {
             Rest::Shorter(shorter) => request.fill_with(shorter),
             Rest::Same => {}
         }
-        // It has a leader to wait for again.
+        // Restart the deadline, because it waits for a leader again.
         (request.born, request.deadline) = (self.now, self.now + self.settings.limits.request_deadline);
         self.park_refused(key);
     }
@@ -47,7 +47,7 @@ fn rest(request: &[u8], waited: Duration) -> Rest {
     let mut spans = Vec::new();
     let Ok(()) = parse_array(request, &mut spans) else { return Rest::Unknown };
     let args = Args::new(request, &spans);
-    // What `$` stood for at the last leader is not known here.
+    // The proxy does not know what `$` resolved to on the previous leader.
     let can_go_on = |spec: &&CommandSpec| spec.is_blocking() && spec.group != CommandGroup::Stream;
     let Some(spec) = crate::protocol::command::resolve(args).ok().filter(can_go_on) else {
         return Rest::Unknown;
@@ -61,7 +61,7 @@ fn rest(request: &[u8], waited: Duration) -> Rest {
         return Rest::Over;
     }
     let at = timeout_position(spec, args);
-    // Old servers know whole seconds alone.
+    // Old servers accept only whole seconds.
     let is_whole = args.get(at).iter().all(u8::is_ascii_digit);
     let left = left.as_secs_f64();
     let left = if is_whole { format!("{}", left.ceil()) } else { format!("{left:.3}") };

@@ -1,13 +1,13 @@
-//! Who answers at a server's address now, where that may be another one than before: a virtual IP, or a name that leads to whoever leads.
+//! Probes an address whose server may have changed, such as a virtual IP or a DNS name that follows the leader.
 //!
-//! A connection stays with the server that took it, and one that was demoted lives on. So while a group has no leader, and while the leader
-//! does not answer, further connections are made to the address, one at a time and with growing pauses. One on which a leader answers takes
-//! the place of the server's connections. Where a name has several addresses, each is tried in its turn.
+//! A connection stays with the server that accepted it, even after that server is demoted. So while a group has no leader, or the leader is
+//! silent, the proxy opens probe connections to the address, one at a time and with backoff. A probe that reaches a leader replaces the
+//! server's connections. If a name resolves to several addresses, they are tried in rotation.
 //!
-//! A server that was only slow answers everywhere at once. So where the same one may answer on a new connection, the old one gets a moment, and
-//! if it stays silent it alone is replaced: clients' own go on.
+//! A server that was only slow resumes on all connections at once. So if the probe may have reached the same server, the old connection gets
+//! a grace period. If it stays silent, only that connection is replaced, and dedicated connections continue.
 //!
-//! Invariant: a connection that takes requests for a leader has said itself that a leader is at its other end.
+//! Invariant: a connection carries requests for the leader only after a leader has answered on that same connection.
 
 use std::time::Duration;
 
@@ -22,40 +22,40 @@ use crate::proxy::redis::link::{AnswerTo, Use};
 use crate::proxy::redis::promises::Resp3;
 use crate::proxy::redis::{NO_LINK, RedisShards};
 
-/// How long a connection to a server that leads no more may still bring answers, among them that a client waits there in vain.
+/// The grace period for a former leader's last replies, including the errors that unblock its clients.
 const LAST_WORDS: Duration = Duration::from_millis(200);
 
-/// How the address of a server is tried.
+/// The state of probing a server's address.
 #[derive(Debug, Default)]
 pub struct Address {
-    /// The connection that finds out who answers, if one is out.
+    /// The current probe connection, if any.
     scout: Option<usize>,
-    /// When the next one may be.
+    /// When the next probe may start.
     next: Moment,
-    /// The pause before that.
+    /// The current backoff between probes.
     pause: Duration,
-    /// Which of a name's addresses was tried last.
+    /// Which of the resolved addresses was probed last.
     tried: usize,
-    /// The one to which the connections lead that take requests.
+    /// Which of the resolved addresses is used for requests.
     turn: usize,
     /// Whether a leader has answered while the old connection is silent.
     has_answered: bool,
 }
 
 impl Address {
-    /// The address to begin with for a connection of this kind.
+    /// The resolved address to try first for a connection of this kind.
     pub const fn turn(&self, usage: Use) -> usize {
         if matches!(usage, Use::Scout) { self.tried } else { self.turn }
     }
 
-    /// A connection is gone.
+    /// Records that a connection was closed.
     pub fn lost(&mut self, key: usize) {
         self.scout = self.scout.filter(|scout| *scout != key);
     }
 }
 
 impl Frontend<RedisShards> {
-    /// Tries the address of a server, if that may bring a leader.
+    /// Probes a server's address, if that might find a leader.
     pub(super) fn scout(&mut self, at: usize) {
         let server = &self.backend.servers[at];
         let follows = matches!(server.role, Some((ServerRole::Replica { .. }, _)));
@@ -78,7 +78,7 @@ impl Frontend<RedisShards> {
         self.backend.servers[at].address.scout = Some(scout);
     }
 
-    /// Somebody said what it is on a connection that is not the server's first one. Returns whether it is that from now on.
+    /// Handles a role reported on a secondary connection. Returns whether that connection becomes the primary one.
     pub(super) fn take_role_beside(&mut self, key: usize, role: Option<ServerRole>) -> Result<bool, LinkError> {
         let (at, usage) = (self.backend.links[key].server, self.backend.links[key].usage);
         let is_elsewhere = usage == Use::Scout && self.is_elsewhere(key);
@@ -94,7 +94,7 @@ impl Frontend<RedisShards> {
             }
             (Use::Scout, _) => Err(LinkError::Moved),
             (_, Some(ServerRole::Replica { .. })) if matches!(server.role, Some((ServerRole::Leader { .. }, _))) => {
-                // It may have been demoted a moment ago; else its name leads to several servers.
+                // Either it was just demoted, or its name resolves to several servers.
                 server.ask_at = self.now;
                 server.address.turn = server.address.turn.wrapping_add(1);
                 Err(LinkError::Socket("a replica answers at the address of the leader".to_owned()))
@@ -103,15 +103,15 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// Whether a leader that answers here is surely not the server to which the old connection leads.
+    /// Whether the leader on this connection is certainly not the server on the old connection.
     fn is_elsewhere(&self, key: usize) -> bool {
         let server = &self.backend.servers[self.backend.links[key].server];
         let [old, new] = [server.lanes[0], key].map(|link| self.backend.links.get(link)?.run.as_ref());
-        // That one has said itself that it is a replica, or belongs to another run.
+        // The old server has reported that it is a replica, or has another run ID.
         !server.silent || old.is_some() && new.is_some() && old != new
     }
 
-    /// The connection to a leader takes the place of the server's first one, and of all others if they lead elsewhere.
+    /// Makes a probe the server's primary connection, and closes all others if they go to a different server.
     fn lead_through(&mut self, at: usize, key: usize, is_elsewhere: bool) {
         let shard = self.backend.servers[at].shard;
         if self.backend.shards[shard].leader == Some(at) {
@@ -122,7 +122,7 @@ impl Frontend<RedisShards> {
         }
         self.backend.links[key].usage = Use::Shared;
         let server = &mut self.backend.servers[at];
-        // One that has been silent may only have to catch its breath: then it answers as soon as the new connection does.
+        // A silent server may only have stalled, in which case it answers as soon as the new connection does.
         let patience = if server.silent { LAST_WORDS } else { self.settings.health.silence_max };
         info!(shard = %self.backend.shards[shard].config.name, server = server.addr, "a leader answers at this address on a new connection");
         (server.address.scout, server.address.turn) = (None, server.address.tried);
@@ -136,7 +136,7 @@ impl Frontend<RedisShards> {
         self.recheck = true;
     }
 
-    /// Puts nothing more on a connection, and closes it when all that it has is answered, or after this time.
+    /// Drains a connection: closes it once its requests are answered, or after `patience`.
     fn leave(&mut self, key: usize, patience: Duration) {
         let Some(link) = self.backend.links.get_mut(key) else { return };
         (link.leaving, link.leaves_by) = (true, Some(self.now + patience));
@@ -145,7 +145,7 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// The same for the own connection of a client, whose server leads no more.
+    /// Drains a dedicated connection whose server lost leadership.
     pub(in crate::proxy::redis) fn leave_own_link(&mut self, key: usize) {
         self.leave(key, LAST_WORDS);
     }

@@ -1,10 +1,10 @@
-//! The groups of servers that are the shards: who is in them, who leads, when they are asked.
+//! The server groups that act as shards: their members, leaders, connections and health checks.
 //!
-//! Each worker asks each server for its `ROLE` on the connection that its requests take, once a second, and ten times as often while
-//! nobody leads; sentinels are asked beside. What follows is in `roles`.
+//! Each worker sends each server `ROLE` on the connection that carries its requests: once a second, or ten times as often while there is no
+//! leader. It polls the sentinels too. `roles` derives the leader from the replies.
 //!
-//! Invariant: a shard's lanes lead to a leader that was confirmed since the last doubt, and are shut while something that was put
-//! on an earlier lane is unanswered: so no request overtakes another one of its client.
+//! Invariant: a shard's lanes go to a leader that was confirmed since it was last doubted. They stay closed while a request on an earlier
+//! lane is unanswered, so no request overtakes another from the same client.
 
 mod address_probe;
 mod pause;
@@ -34,47 +34,47 @@ use address_probe::Address;
 use pause::RetryPause;
 use roles::{Choice, NamedServer, ServerRole, choose};
 
-/// Between two questions for the role of a server.
+/// The interval between `ROLE` polls.
 const ASK: Duration = Duration::from_secs(1);
-/// The same while the group has no leader.
+/// The poll interval while the group has no leader.
 pub const ASK_SOON: Duration = Duration::from_millis(100);
-/// After a refusal, the leader is not believed before so long.
+/// After a refusal, the leader is not confirmed again before this time.
 const DOUBT: Duration = Duration::from_millis(20);
-/// How long a replica that refused to answer is not read.
+/// How long a replica gets no reads after it refused one.
 const UNFIT: Duration = Duration::from_secs(1);
 
 /// A group of servers.
 #[derive(Debug)]
 pub struct Shard {
-    /// Its part of the file.
+    /// Its section of the file.
     pub config: RedisShard,
-    /// Whether the file has it.
+    /// Whether the file lists it.
     pub listed: bool,
     /// The database that is selected on its connections.
     pub database: u32,
-    /// The group whose twin it is for that database; itself for number 0.
+    /// The group for which this is a per-database pool, or its own index for database 0.
     pub group: usize,
-    /// Its servers, those that only sentinels name included.
+    /// Its servers, including those that only sentinels report.
     pub servers: Vec<usize>,
     /// Its sentinels.
     pub sentinels: Vec<usize>,
-    /// Who leads.
+    /// The current leader.
     pub leader: Option<usize>,
-    /// Who led last, also while nobody does.
+    /// The most recent leader, kept while there is none.
     pub last_leader: Option<usize>,
-    /// Where requests for the leader go, by version of the protocol; [`NO_LINK`] while they wait.
+    /// The connections to the leader, by protocol version. [`NO_LINK`] while requests must wait.
     pub lanes: [usize; 2],
-    /// Servers whose replicas may be read now.
+    /// The replicas that may currently serve reads.
     pub replicas: Vec<usize>,
     /// Requests that wait for the leader, by [`Request::queue`](super::Request::queue).
     pub parked: [Vec<RequestKey>; QUEUES],
-    /// What servers said before this does not count.
+    /// Roles that were reported before this time are ignored.
     pub doubted: Moment,
-    /// What was told last of who leads.
+    /// The last logged result of leader discovery.
     pub told: Choice,
-    /// What is counted.
+    /// Its metrics.
     pub stats: Arc<ShardStats>,
-    /// Reads by the server that answered.
+    /// Read counters, by the server that answered.
     pub reads: Vec<(usize, Arc<ReadStats>)>,
 }
 
@@ -87,39 +87,39 @@ pub struct Server {
     pub shard: usize,
     /// Whether it is a sentinel.
     pub sentinel: bool,
-    /// Whether it is to be used.
+    /// Whether it is in use.
     pub listed: bool,
-    /// Its connections for all clients, by version of the protocol.
+    /// Its shared connections, by protocol version. The RESP2 one is the primary connection.
     pub lanes: [usize; 2],
-    /// Whether it speaks RESP3.
+    /// Whether it supports RESP3.
     pub resp3: Resp3,
-    /// What it says of itself.
+    /// Its cached `INFO`.
     pub facts: Facts,
-    /// Its connections for single clients that none has now, by version of the protocol.
+    /// Its idle dedicated connections, by protocol version.
     pub idle: [Vec<usize>; 2],
-    /// What it last said that it is, and when.
+    /// Its last reported role, and when it reported it.
     pub role: Option<(ServerRole, Moment)>,
-    /// The server that it names, if it is a sentinel, and when it did.
+    /// For a sentinel: the leader that it last reported, and when.
     pub named: Option<(NamedServer, Moment)>,
-    /// What it said last of the leader that it watches, if it is a sentinel.
+    /// For a sentinel: its last reply to `SENTINEL MASTER`.
     pub watched: Vec<u8>,
-    /// When it is asked again.
+    /// When it is polled next.
     pub ask_at: Moment,
-    /// Whether an answer is due for too long.
+    /// Whether a reply is overdue.
     pub silent: bool,
-    /// When a connection is tried again, and after how long a pause it was.
+    /// When the primary connection is next attempted.
     pub retry_at: Moment,
-    /// The pause before that.
+    /// The current reconnect backoff.
     pub backoff: Duration,
-    /// When connections beside the first are tried again, by version of the protocol.
+    /// The backoff for secondary connections, by protocol version.
     pub pauses: [RetryPause; 2],
-    /// How its address is tried.
+    /// The state of probing its address.
     pub address: Address,
-    /// Not read as a replica before this.
+    /// It gets no replica reads before this time.
     pub unfit_until: Moment,
-    /// Why it cannot be used, as it was told last.
+    /// The last logged reason why it cannot be used.
     pub trouble: Option<String>,
-    /// What is counted.
+    /// Its metrics.
     pub stats: Arc<NodeStats>,
 }
 
@@ -131,7 +131,7 @@ impl RedisShards {
 }
 
 impl Frontend<RedisShards> {
-    /// Follows a file.
+    /// Applies a new version of the file.
     pub fn follow(&mut self, config: &Arc<RedisConfig>) {
         for shard in &mut self.backend.shards {
             shard.listed = false;
@@ -161,7 +161,7 @@ impl Frontend<RedisShards> {
         self.resumable.append(&mut self.postponed);
     }
 
-    /// A group is not used any more.
+    /// Closes a group that is no longer used.
     pub(super) fn close_shard(&mut self, at: usize) {
         self.shut(at);
         let shard = &mut self.backend.shards[at];
@@ -169,7 +169,7 @@ impl Frontend<RedisShards> {
         members.into_iter().flatten().for_each(|server| self.unlist(server));
     }
 
-    /// The place of a shard of the file for a database, with its servers as the file has them.
+    /// Creates or updates a shard's entry for a database, with the servers that the file lists. Returns its index.
     pub(super) fn place_shard(&mut self, config: &RedisShard, database: u32) -> usize {
         let named = |shard: &Shard| shard.config.name == config.name;
         let is_free = |shard: &Shard| shard.database != 0 && database != 0 && !shard.listed;
@@ -231,7 +231,7 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// A server that is to be used from now on.
+    /// Adds a server, and returns its index.
     pub(super) fn list(&mut self, shard: usize, addr: String, sentinel: bool) -> usize {
         let stats = match self.backend.servers.iter().find(|server| server.addr == addr) {
             Some(server) => server.stats.clone(),
@@ -262,7 +262,7 @@ impl Frontend<RedisShards> {
         let free = self.backend.servers.iter().position(|s| !s.listed && s.lanes == [NO_LINK; 2] && !self.has_links(s));
         match free.filter(|free| self.backend.links.iter().all(|(_, link)| link.server != *free)) {
             Some(free) => {
-                // What is known of the server that had this place is not about this one.
+                // Drop references to the server that had this index before.
                 for shard in &mut self.backend.shards {
                     shard.reads.retain(|(known, _)| *known != free);
                     shard.replicas.retain(|known| *known != free);
@@ -282,7 +282,7 @@ impl Frontend<RedisShards> {
         !server.idle[0].is_empty() || !server.idle[1].is_empty()
     }
 
-    /// A server that is not to be used any more: what it has is answered, then its connections are closed.
+    /// Removes a server. Its connections are closed once their requests are answered.
     pub(super) fn unlist(&mut self, server: usize) {
         self.backend.servers[server].listed = false;
         self.backend.servers[server].role = None;
@@ -302,7 +302,7 @@ impl Frontend<RedisShards> {
         self.recheck = true;
     }
 
-    /// What is due for servers at this moment.
+    /// Runs the periodic work for all servers.
     pub(super) fn tick_servers(&mut self) {
         for server in 0..self.backend.servers.len() {
             if self.backend.servers[server].listed {
@@ -334,7 +334,7 @@ impl Frontend<RedisShards> {
             Some(asked) if !self.backend.servers[at].silent && self.is_silent(link, asked) => {
                 self.backend.servers[at].silent = true;
                 self.ask_others(lane);
-                // What a replica does not answer, another server does.
+                // Another server can answer a silent replica's requests.
                 if matches!(self.backend.servers[at].role, Some((ServerRole::Replica { .. }, _))) {
                     return self.give_up_link(lane, &LinkError::Silent);
                 }
@@ -348,27 +348,27 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// What a server was asked about commands, which does not answer, others are asked.
+    /// Drops a silent server's command lookups, so that they are retried on other servers.
     fn ask_others(&mut self, lane: usize) {
         let due = self.backend.links[lane].due.iter();
         let asked = due.filter_map(|e| if let AnswerTo::Layout(number) = e.due { Some(number) } else { None });
         asked.collect::<Vec<_>>().into_iter().for_each(|number| self.forget_layout(number));
     }
 
-    /// The connection on which a server can be asked about commands, if it answers now.
+    /// The connection for command lookups, if the server is responsive.
     pub(super) fn lane_to_ask(&self, server: usize) -> Option<usize> {
         let it = &self.backend.servers[server];
         self.lane_of(server, false).filter(|_| !it.silent && self.now >= it.unfit_until)
     }
 
-    /// Opens a connection for the requests of all clients.
+    /// Opens a shared connection.
     pub(super) fn open_lane(&mut self, server: usize, resp3: bool) {
         let usage = if self.backend.servers[server].sentinel { Use::Sentinel } else { Use::Shared };
         let key = self.open_link(server, usage, resp3);
         self.backend.servers[server].lanes[usize::from(resp3)] = key;
     }
 
-    /// Begins a connection.
+    /// Starts connecting to a server.
     pub(super) fn open_link(&mut self, server: usize, usage: Use, resp3: bool) -> usize {
         let key = self.backend.links.insert(Link::new(server, usage, resp3, self.now));
         if resp3 || matches!(usage, Use::Own(_) | Use::Feed) {
@@ -379,7 +379,7 @@ impl Frontend<RedisShards> {
         key
     }
 
-    /// A connection was made: says who we are, and asks who answers.
+    /// Starts the handshake on a new connection: authenticates, and asks for the server's identity and role.
     pub fn node_connected(&mut self, node: NodeIndex) {
         let Some(link) = self.backend.links.get_mut(node.at()) else { return };
         if link.stage != Stage::Opening {
@@ -408,7 +408,7 @@ impl Frontend<RedisShards> {
         self.ask(self.backend.links[node.at()].server, node.at());
     }
 
-    /// Asks a server what it is.
+    /// Polls a server for its role, or a sentinel for the leader.
     fn ask(&mut self, server: usize, key: usize) {
         let (now, link, server) = (self.now, &mut self.backend.links[key], &self.backend.servers[server]);
         let sentinels = self.backend.shards[server.shard].config.sentinels.as_ref();
@@ -422,7 +422,7 @@ impl Frontend<RedisShards> {
         self.mark_link(key);
     }
 
-    /// A server said what it is, or a sentinel who leads.
+    /// Handles a server's role, or the leader that a sentinel reports.
     pub(super) fn take_role(&mut self, key: usize, asked: Moment, reply: &[u8]) -> Result<(), LinkError> {
         if refuses_connection(reply) || reply.starts_with(b"-NOPERM") {
             return Err(LinkError::Goodbye(first_line(reply)));
@@ -432,11 +432,11 @@ impl Frontend<RedisShards> {
         let before = self.backend.servers[at].role.map(|(role, _)| role);
         let (mut role, mut trouble) = (ServerRole::parse(reply), None);
         if role.is_none() && self.backend.shards[shard].servers.len() == 1 && reply.starts_with(b"-ERR") {
-            // Something that stands before a server, and does not know the question.
+            // An intermediary that does not support `ROLE`.
             role = Some(ServerRole::Leader { replicas: 0 });
         } else if role.is_none() {
             trouble = Some(first_line(reply));
-            // While it is busy it is what it was.
+            // A busy server keeps its previous role.
             role = before.filter(|_| ServerRefusal::of(reply) == Some(ServerRefusal::Busy));
         }
         if self.backend.servers[at].lanes[0] != key && !self.take_role_beside(key, role)? {
@@ -457,7 +457,7 @@ impl Frontend<RedisShards> {
             let told = trouble.as_deref().unwrap_or_default();
             warn!(shard = %self.backend.shards[shard].config.name, server = server.addr, "it does not say what it is: {told}");
         }
-        // What happens with each new connection is told once.
+        // Keep the last error until the connection has lasted, so that one that recurs on each reconnect is logged once.
         if trouble.is_some() || self.now.since(self.backend.links[key].began) >= self.settings.health.backoff_max {
             server.trouble = trouble;
         }
@@ -466,7 +466,7 @@ impl Frontend<RedisShards> {
         Ok(())
     }
 
-    /// Asks all servers of a group at once, and often from now on.
+    /// Polls all servers of a group right away, and frequently from then on.
     pub(super) fn seek(&mut self, shard: usize) {
         let members = self.backend.shards[shard].servers.iter().chain(&self.backend.shards[shard].sentinels);
         for server in members.copied().collect::<Vec<_>>() {
@@ -476,7 +476,7 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// What the leader of a shard was known to be does not count any more.
+    /// Stops trusting a shard's leader until it is confirmed again.
     pub(super) fn doubt(&mut self, shard: usize) {
         if self.backend.shards[shard].lanes != [NO_LINK; 2] || self.backend.shards[shard].leader.is_some() {
             self.backend.shards[shard].doubted = self.now;
@@ -489,7 +489,7 @@ impl Frontend<RedisShards> {
         self.recheck = true;
     }
 
-    /// Nothing more is put on the lanes of a shard before all that is on them is answered.
+    /// Closes a shard's lanes to new requests until all in-flight ones are answered.
     pub(super) fn shut(&mut self, shard: usize) {
         self.backend.shards[shard].leader = None;
         for lane in std::mem::replace(&mut self.backend.shards[shard].lanes, [NO_LINK; 2]) {
@@ -499,7 +499,7 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// Draws what follows from what is known of a group by now.
+    /// Reevaluates a group's leader, replicas and lanes, and releases its parked requests if possible.
     pub(super) fn review(&mut self, at: usize) {
         if !self.backend.shards[at].listed {
             return;
@@ -516,7 +516,7 @@ impl Frontend<RedisShards> {
             self.close_own_links(before);
             self.backend.shards[at].leader = leader;
         }
-        // One that was only doubted keeps the clients that wait there, until another leads.
+        // A leader that was only doubted keeps its blocked clients until another server takes over.
         if let Some(leader) = leader
             && let Some(last) = self.backend.shards[at].last_leader.replace(leader).filter(|last| *last != leader)
         {
@@ -534,7 +534,7 @@ impl Frontend<RedisShards> {
         self.release_parked(at);
     }
 
-    /// A server that does not answer and leads no more may never do so: what it has does not wait for it.
+    /// Closes the draining connections of a silent former leader. It may never answer, so its requests do not wait for it.
     fn close_silent(&mut self, shard: usize) {
         let is_hung = |link: &Link| {
             let server = &self.backend.servers[link.server];
@@ -545,7 +545,7 @@ impl Frontend<RedisShards> {
         hung.into_iter().for_each(|key| self.give_up_link(key, &LinkError::Silent));
     }
 
-    /// The connection to a server for this version of the protocol, if requests may be put on it.
+    /// The shared connection to a server for this protocol version, if it accepts requests.
     pub(super) fn lane_of(&self, server: usize, resp3: bool) -> Option<usize> {
         let server = &self.backend.servers[server];
         let lane = server.lanes[usize::from(resp3)];
@@ -561,7 +561,7 @@ impl Frontend<RedisShards> {
         self.backend.shards[at].servers.iter().filter(fit).copied().collect()
     }
 
-    /// A replica did not answer a read.
+    /// Temporarily stops reading from a replica that failed a read.
     pub(super) fn mark_unfit(&mut self, server: usize) {
         self.backend.servers[server].unfit_until = self.now + UNFIT;
         self.recheck = true;
@@ -596,7 +596,7 @@ impl Frontend<RedisShards> {
         self.backend.is_ready()
     }
 
-    /// A connection broke or could not be made.
+    /// Handles a connection that broke or could not be established.
     pub fn node_lost(&mut self, node: NodeIndex, reason: &LinkError) {
         if self.backend.links.get(node.at()).is_some_and(|link| link.stage != Stage::Closed) {
             self.lose_link(node.at(), reason);
@@ -609,7 +609,7 @@ impl Frontend<RedisShards> {
         if self.backend.links.get(key).is_some_and(|link| link.stage != Stage::Closed) {
             self.actions.push(Action::Disconnect(NodeIndex(key as u32)));
             self.lose_link(key, reason);
-            // Its place is free when the action is carried out.
+            // Its slab entry is freed once the action has run.
             self.backend.closed.push(key);
         }
     }
@@ -617,14 +617,14 @@ impl Frontend<RedisShards> {
     fn lose_link(&mut self, key: usize, reason: &LinkError) {
         let link = &mut self.backend.links[key];
         let (at, is_scout) = (link.server, link.usage == Use::Scout);
-        // One that is closed as soon as it stands is no better than one that is refused.
+        // A connection that closes right after opening counts as a failed attempt.
         let lasted = link.stage == Stage::Open && self.now.since(link.began) >= self.settings.health.backoff_max;
         link.stage = Stage::Closed;
         link.draining = false;
         let left = link.leaving;
         let server = &mut self.backend.servers[at];
         let shard = &mut self.backend.shards[server.shard];
-        // The one on which the server is asked for its role: it speaks for the server. The other is opened when it is needed.
+        // The primary connection carries the `ROLE` polls and determines the server's health. The other is opened on demand.
         let (is_first, other) = (server.lanes[0] == key, server.lanes[1]);
         shard.lanes.iter_mut().filter(|lane| **lane == key).for_each(|lane| *lane = NO_LINK);
         server.lanes.iter_mut().filter(|lane| **lane == key).for_each(|lane| *lane = NO_LINK);

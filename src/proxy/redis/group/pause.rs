@@ -1,9 +1,10 @@
-//! Pauses before a connection beside a server's first one is tried again, and what requests that wait for one are told.
+//! Reconnect backoff for a server's secondary connections, and the errors for requests that wait for one.
 //!
-//! The first connection speaks for the server, and has its own times (`group`). The others may be refused while that one stands: by a
-//! limit on connections, by an old server, by something before it that closes what it does not understand. Invariant: after
-//! a connection that was never open, none of its kind is begun before the pause is over, which grows with every further one. Then
-//! one is begun, however many clients wait, and the others when it is open.
+//! The primary connection determines the server's health, and has its own backoff (`group`). Secondary connections can fail while it is up:
+//! because of a connection limit, an old server, or an intermediary that closes what it does not understand.
+//!
+//! Invariant: after a connection fails to open, no other of its kind is attempted until the backoff ends, and the backoff grows with each
+//! failure. Then a single trial connection is attempted, however many clients wait. The others follow once it is open.
 
 use std::time::Duration;
 
@@ -14,39 +15,39 @@ use crate::protocol::errors;
 use crate::proxy::raft::LinkError;
 use crate::proxy::redis::RedisShards;
 
-/// When a kind of connection is tried again.
+/// The reconnect backoff for one kind of connection.
 #[derive(Debug, Default)]
 pub struct RetryPause {
     until: Moment,
     length: Duration,
-    /// Why it is not there.
+    /// Why the last attempt failed.
     reason: Option<String>,
-    /// The connection that finds out whether that is so still.
+    /// The trial connection that checks whether it still fails.
     trial: Option<usize>,
 }
 
 impl RetryPause {
-    /// A connection is begun. If the last one was refused, the others wait for what becomes of this.
+    /// Records a connection attempt. After a failure it becomes the trial, and other attempts wait for its outcome.
     pub const fn begun(&mut self, key: usize) {
         if self.reason.is_some() {
             self.trial = Some(key);
         }
     }
 
-    /// A connection is gone.
+    /// Records that a connection was closed.
     pub fn lost(&mut self, key: usize) {
         self.trial = self.trial.filter(|trial| *trial != key);
     }
 }
 
 impl Frontend<RedisShards> {
-    /// Whether a connection that is not a server's first one may be begun now.
+    /// Whether a secondary connection may be opened now.
     pub(in crate::proxy::redis) fn may_open(&self, server: usize, resp3: bool) -> bool {
         let pause = &self.backend.servers[server].pauses[usize::from(resp3)];
         self.now >= pause.until && pause.trial.is_none()
     }
 
-    /// A connection that is not the server's first one was given up.
+    /// Updates the backoff after a secondary connection was lost.
     pub(super) fn pause_after(&mut self, server: usize, resp3: bool, lasted: bool, reason: &LinkError) {
         if matches!(reason, LinkError::Moved) {
             return;
@@ -68,13 +69,13 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// One is open: the next may be begun at once. Only one that lasts ends the growth of the pauses.
+    /// Allows new attempts once a connection is open. The backoff length is reset only by a connection that lasts.
     pub(in crate::proxy::redis) fn end_pause(&mut self, server: usize, resp3: bool) {
         let pause = &mut self.backend.servers[server].pauses[usize::from(resp3)];
         (pause.until, pause.reason, pause.trial) = (Moment::default(), None, None);
     }
 
-    /// What a client reads whose request waited until its deadline.
+    /// The error text for a request that waited until its deadline.
     pub(in crate::proxy::redis) fn not_sent(&self, key: RequestKey) -> String {
         let request = &self.requests[key];
         let Some(leader) = self.backend.shards[request.shard.at()].leader else {

@@ -1,8 +1,8 @@
-//! Connections on which nothing comes any more, though nobody has closed them.
+//! Detects dead connections: those that receive nothing although neither side has closed them.
 //!
-//! A server's first connection is asked for its role all the time (`group`). The one that speaks RESP3 is asked for a sign of life when
-//! it is quiet: it is given up when its server answers on the first and not here, since then it is the connection that is dead. Those of
-//! clients' own cannot be asked while their clients wait: the sockets have keepalive for them.
+//! A server's primary connection is polled with `ROLE` continuously (`group`). The RESP3 connection is sent a `PING` when idle. If the server
+//! answers on the primary connection but not on this one, this one is dead and is closed. Dedicated connections cannot be polled while
+//! their clients are blocked, so they rely on TCP keepalive.
 
 use std::time::Duration;
 
@@ -15,15 +15,15 @@ use crate::proxy::raft::LinkError;
 use crate::proxy::redis::RedisShards;
 use crate::proxy::redis::link::{AnswerTo, Link, Stage, Use};
 
-/// A connection on which nothing was heard for so long, though something is due, is given up.
+/// A connection is closed if it receives nothing for this long while a reply is outstanding.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
-/// A connection that is quiet for so long is asked for a sign of life.
+/// A connection that is idle for this long is sent a `PING`.
 const QUIET: Duration = Duration::from_secs(1);
-/// How long `INFO` waits for servers to count their keys: many clients begin with it.
+/// How long `INFO` waits for servers to count their keys. It is short because many clients send `INFO` on connect.
 const COUNTED_WITHIN: Duration = Duration::from_millis(200);
 
 impl Frontend<RedisShards> {
-    /// Gives up connections of which nothing is to be hoped.
+    /// Closes connections that are stuck.
     pub(super) fn give_up_stuck(&mut self) {
         let stuck = self.backend.links.iter().filter(|(_, link)| self.is_stuck(link)).map(|(key, _)| key);
         for key in stuck.collect::<Vec<_>>() {
@@ -37,13 +37,13 @@ impl Frontend<RedisShards> {
             Stage::Closed => false,
             _ if link.leaves_by.is_some_and(|by| self.now >= by) => true,
             Stage::Opening | Stage::Greeting => self.now.since(link.began) >= connect_max,
-            // A client of its own may wait for days.
+            // A client may block on a dedicated connection for days.
             Stage::Open if matches!(link.usage, Use::Own(_)) => false,
             Stage::Open => !link.due.is_empty() && self.now.since(link.heard) >= SILENCE_MAX && self.is_overdue(link),
         }
     }
 
-    /// Whether a connection brought nothing since this question, for longer than what it has to carry may take.
+    /// Whether a connection has received nothing since `asked`, for longer than its outstanding bytes can explain.
     pub(super) fn is_silent(&self, link: &Link, asked: Moment) -> bool {
         let (quiet, silence_max) = (self.now.since(asked.max(link.heard)), self.settings.health.silence_max);
         quiet >= silence_max && quiet >= silence_max + deadlines::for_bytes(self.unanswered_bytes(link))
@@ -61,7 +61,7 @@ impl Frontend<RedisShards> {
         link.due.iter().any(|e| matches!(e.due, AnswerTo::Role(asked) if self.now.since(asked) >= SILENCE_MAX))
     }
 
-    /// Lets the request with these parts wait for servers that answer now, and go on without the others.
+    /// Gives a request's parts a short deadline, and does not wait for unresponsive servers at all.
     pub(in crate::proxy::redis) fn hurry_parts(&mut self, whole: RequestKey) {
         let Answer::Scatter(scatter) = &self.requests[whole].answer else { return };
         for part in scatter.parts.clone() {
@@ -71,7 +71,7 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// Looks after the connection of a server that speaks RESP3.
+    /// Checks that a server's RESP3 connection is alive.
     pub(super) fn probe_second(&mut self, server: usize) {
         let [first, second] = self.backend.servers[server].lanes;
         let (Some(first), Some(link)) = (self.backend.links.get(first), self.backend.links.get(second)) else { return };

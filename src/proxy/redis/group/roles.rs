@@ -1,29 +1,29 @@
-//! Which server of a group leads: what servers and sentinels say, and what follows from it. Pure.
+//! Leader discovery: determines a group's leader from what its servers and sentinels report. Does no I/O.
 //!
-//! Nobody but the servers decides who leads; this only has to recognise it, and to choose nobody rather than a wrong one.
-//! A leader that was recognised stays one until it says otherwise, is unreachable, or is silent while another one
-//! claims to lead: so a restarted old leader that knows nothing yet does not take the place of the new one.
+//! The proxy never elects a leader. It only recognizes one, and prefers no leader to a wrong one. A recognized leader is kept until it
+//! reports another role, becomes unreachable, or is silent while another server claims leadership. So a restarted old leader with an
+//! outdated view cannot displace the new one.
 
 use crate::protocol::resp::reply_scan::{array_elements, bulk, integer};
 use crate::protocol::resp::request::Span;
 
-/// What a server says that it is.
+/// The role that a server reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServerRole {
-    /// A leader of so many replicas.
+    /// A leader.
     Leader {
-        /// Replicas that are connected to it.
+        /// The number of connected replicas.
         replicas: usize,
     },
     /// A replica.
     Replica {
-        /// Whether it follows its leader's changes now.
+        /// Whether it is currently replicating from its leader.
         connected: bool,
     },
 }
 
 impl ServerRole {
-    /// Reads the reply to `ROLE`.
+    /// Parses the reply to `ROLE`.
     pub fn parse(reply: &[u8]) -> Option<Self> {
         let mut spans = Vec::new();
         array_elements(reply, &mut spans).ok()??;
@@ -41,42 +41,42 @@ impl ServerRole {
     }
 }
 
-/// The server that a sentinel names.
+/// The server that a sentinel reports as the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NamedServer {
     /// `host:port`, as the sentinel reaches it.
     pub addr: String,
-    /// The server's run, if the sentinel knows it.
+    /// The server's run ID, if the sentinel knows it.
     pub run: Option<String>,
 }
 
 impl NamedServer {
-    /// Reads what a sentinel says to which server leads, and to what it knows of the group's leader.
+    /// Parses a sentinel's replies to `SENTINEL GET-MASTER-ADDR-BY-NAME` (`leads`) and `SENTINEL MASTER` (`known`).
     pub fn parse(leads: &[u8], known: &[u8]) -> Option<Self> {
         let [host, port] = &texts(leads)?[..] else { return None };
         let known = texts(known).unwrap_or_default();
         let value = |name: &str| known.chunks_exact(2).find(|pair| pair[0] == name).map(|pair| pair[1]);
-        // In a failover the one may be about the new leader already, and the other about the old one still.
+        // During a failover, one reply may describe the new leader and the other the old one.
         let is_same = value("ip") == Some(host) && value("port") == Some(port);
         let run = value("runid").filter(|run| is_same && !run.is_empty());
         let addr = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
         Some(Self { addr, run: run.map(str::to_owned) })
     }
 
-    /// Whether a server is meant: by its address, or by its run where others call it by another address.
+    /// Whether this is the given server. The run ID identifies a server that is known under different addresses.
     pub fn means(&self, addr: &str, run: Option<&str>) -> bool {
         self.addr == addr || run.is_some() && self.run.as_deref() == run
     }
 }
 
-/// What a server calls its run, which no two servers share: from the reply to `INFO server`.
+/// Extracts a server's unique run ID from the reply to `INFO server`.
 pub fn run_of_info(reply: &[u8]) -> Option<String> {
     let text = std::str::from_utf8(bulk(reply)?).ok()?;
     let run = text.lines().find_map(|line| line.trim_end().strip_prefix("run_id:"))?;
     Some(run.to_owned()).filter(|run| !run.is_empty())
 }
 
-/// The strings of an array; nothing, if it has anything else.
+/// The strings of an array, or `None` if it contains anything else.
 fn texts(reply: &[u8]) -> Option<Vec<&str>> {
     let mut spans = Vec::new();
     array_elements(reply, &mut spans).ok()??;
@@ -84,27 +84,27 @@ fn texts(reply: &[u8]) -> Option<Vec<&str>> {
     spans.iter().map(text).collect()
 }
 
-/// A server as its group's choice sees it.
+/// What leader discovery knows about one server.
 #[derive(Clone, Debug)]
 pub struct Seen {
-    /// Which server.
+    /// The index of the server.
     pub server: usize,
-    /// What it last said, as far as that still counts.
+    /// Its last reported role, if that is still valid.
     pub role: Option<ServerRole>,
-    /// Whether it does not answer now, though its connection stands.
+    /// Whether it is connected but not responding.
     pub silent: bool,
-    /// How many sentinels name it; none where there are no sentinels, or none has been heard lately.
+    /// How many sentinels report it as the leader. `None` if there are no sentinels, or none has responded recently.
     pub votes: Option<usize>,
 }
 
-/// What follows from what servers say.
+/// The result of leader discovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Choice {
-    /// This server leads.
+    /// This server is the leader.
     Leader(usize),
-    /// None is known to.
+    /// No leader is known.
     None,
-    /// Several claim to, and nothing says which of them does.
+    /// Several servers claim leadership, and nothing breaks the tie.
     Several(Vec<usize>),
 }
 

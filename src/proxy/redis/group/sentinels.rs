@@ -1,7 +1,7 @@
-//! What sentinels say of a group, and whom they mean: they name servers by addresses of their own, whatever the file calls them.
+//! Matches the leaders that sentinels report to a group's servers. Sentinels may use other addresses than the file does.
 //!
-//! A server is known by its run, which it tells itself, and sentinels tell of the leader. So it is found though the file has a name for it, or
-//! an address that only works from here. One that nobody knows is one of the group as long as a sentinel names it.
+//! A server is identified by its run ID, which both the server and the sentinels report. So it is recognized even if the file has a host
+//! name for it, or an address that works only from this proxy. An unknown server belongs to the group for as long as a sentinel reports it.
 
 use std::time::Duration;
 
@@ -12,11 +12,11 @@ use crate::frontend::Frontend;
 use crate::proxy::redis::RedisShards;
 use crate::proxy::redis::link::Stage;
 
-/// What a sentinel said counts for so long.
+/// How long a sentinel's report stays valid.
 const NAMED_MAX: Duration = Duration::from_secs(5);
 
 impl Frontend<RedisShards> {
-    /// A sentinel said who leads.
+    /// Handles a sentinel's report of the leader.
     pub(super) fn take_named(&mut self, sentinel: usize, reply: &[u8]) {
         let it = &mut self.backend.servers[sentinel];
         let shard = it.shard;
@@ -26,7 +26,7 @@ impl Frontend<RedisShards> {
         self.recheck = true;
     }
 
-    /// A server that sentinels name is one of the group, whether the file has it or not.
+    /// Adds the server that a sentinel reports to the group, even if the file does not list it.
     fn learn_named(&mut self, sentinel: usize) {
         let Some((named, _)) = self.backend.servers[sentinel].named.clone() else { return };
         let shard = self.backend.servers[sentinel].shard;
@@ -37,9 +37,9 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// A server that only sentinels named leaves the group when none needs it any more: its address may be another group's.
+    /// Removes servers that only sentinels reported, once none does any more. Another group may reuse the address.
     fn forget_unnamed(&mut self, at: usize) {
-        // An old leader answers what it has first: whether it ever does is noticed only while it is listed.
+        // Let an old leader drain first. A hang is detected only while the server is listed.
         if self.is_draining(at) {
             return;
         }
@@ -60,7 +60,7 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// What sentinels said lately.
+    /// The leaders that sentinels reported recently.
     fn named(&self, at: usize) -> Vec<&NamedServer> {
         let sentinels = self.backend.shards[at].sentinels.iter();
         let heard = sentinels.filter_map(|sentinel| self.backend.servers[*sentinel].named.as_ref());
@@ -71,12 +71,12 @@ impl Frontend<RedisShards> {
         named.means(&self.backend.servers[server].addr, self.run(server))
     }
 
-    /// What a server that can be reached calls its run.
+    /// The run ID of a reachable server.
     fn run(&self, server: usize) -> Option<&str> {
         self.backend.links.get(self.backend.servers[server].lanes[0])?.run.as_deref()
     }
 
-    /// A group as its choice of a leader sees it: each server once, though it may be there under several addresses.
+    /// The input for leader discovery. Each server appears once, even if it is listed under several addresses.
     pub(super) fn seen(&self, at: usize) -> Vec<Seen> {
         let (shard, named, servers) = (&self.backend.shards[at], self.named(at), &self.backend.servers);
         let is_same = |one, other| one == other || self.run(one).is_some() && self.run(one) == self.run(other);
