@@ -1,8 +1,8 @@
 //! The interface between a worker and a backend's connections to shards. It complements [`Frontend`].
 //!
-//! The worker knows about sockets but not about shards. A backend requests a connection with [`Action::Connect`], and gets its events through
-//! this interface. A connection is identified by the index that the backend gave it. It goes to a Pontoon node or to a Redis server, and a
-//! Redis server may have several.
+//! The worker knows about sockets but not about shards. A backend requests a connection with [`Action::Connect`], and gets its events
+//! through this interface. A connection is identified by the index that the backend gave it. It goes to a Pontoon node or to a Redis
+//! server, and a Redis server may have several.
 //!
 //! [`Action::Connect`]: crate::frontend::Action::Connect
 

@@ -1,5 +1,5 @@
-//! The proxy's metrics as Prometheus text, made when somebody asks. What is one number is a row in `frontend/metrics/rows.rs`; here is how it
-//! is written, and what is told by shard, node, command or reason.
+//! Renders the proxy's metrics in the Prometheus text format on each scrape. Unlabelled metrics are rows in
+//! `frontend/stats/metrics/rows.rs`. This module encodes those, and builds the metrics with labels for shard, node, command or reason.
 
 use std::collections::BTreeMap;
 use std::fmt::Error;
@@ -20,7 +20,7 @@ use crate::frontend::stats::process::Process;
 use crate::protocol::internal::frame::RefusalReason;
 use crate::protocol::reports::users::UserUsage;
 
-/// A process as machines see it; shared with the collector that is made for each look.
+/// The source of a proxy's metrics and readiness. It shares the process state with the collector of each scrape.
 #[derive(Debug)]
 pub struct ProxyMetrics(pub Arc<Process>);
 
@@ -44,7 +44,7 @@ fn text(process: &Arc<Process>) -> String {
     upgrade::register_metrics(&mut registry);
     registry.register_collector(Box::new(ProxyCollector(process.clone())));
     let mut text = String::new();
-    // Only a writer that fails makes an error, and a String does not.
+    // Encoding fails only if the writer does, and a `String` never does.
     encode(&mut text, &registry).expect("a String takes all text");
     text
 }
@@ -157,12 +157,12 @@ impl ProxyCollector {
     }
 }
 
-/// Subcommands count for their container.
+/// A subcommand is counted under its parent command.
 fn command_label(name: &str) -> Labels {
     vec![("command", name.split_once('|').map_or(name, |(container, _)| container).to_owned())]
 }
 
-/// The counts of each, and its sum in microseconds.
+/// For each label set, the bucket counts and the sum in microseconds.
 type Histograms = BTreeMap<Labels, (BucketCounts, u64)>;
 
 fn add_latencies(histograms: &mut Histograms, labels: Labels, buckets: BucketCounts, sum_us: u64) {

@@ -1,4 +1,4 @@
-//! A proxy as a whole: its port, its workers, the thread that watches the file and serves metrics, its end.
+//! Starts and stops a proxy: its listeners, its workers, and the background thread that watches the file and serves metrics.
 
 use std::future::Future;
 use std::net::{SocketAddr, TcpListener};
@@ -38,93 +38,93 @@ use crate::protocol::internal::roster::ProxyEndpoint;
 use crate::protocol::resp::request::Limits;
 use crate::topology::{Catalog, HostPort, SessionId, ShardsFile};
 
-/// How long clients get for what they asked, once the proxy is told to end.
+/// How long a graceful shutdown waits for outstanding requests.
 const DRAIN_MAX: Duration = Duration::from_secs(5);
-/// How often it is looked whether the workers ended.
+/// How often a shutdown checks whether the workers have stopped.
 const DRAIN_LOOK: Duration = Duration::from_millis(5);
 
-/// Descriptors that are not for clients, or one in four of fewer: connections to servers, the file and metrics need some, and a client
-/// that waits or watches takes a second one.
+/// File descriptors that are reserved from clients, up to a quarter of the limit. Server connections, the file and metrics need some,
+/// and a client that blocks or watches keys needs a second one.
 const RESERVED_MAX: usize = 512;
 
-/// The ports of a proxy beside that for clients of Redis.
+/// A proxy's ports for protocols other than Redis.
 #[derive(Clone, Debug, Default)]
 pub struct OtherPorts {
-    /// Whether it serves clients of memcached.
+    /// The memcached port, if enabled.
     pub memcached: Option<MemcachedOptions>,
-    /// Whether it serves clients of beanstalkd.
+    /// The beanstalkd port, if enabled.
     pub beanstalk: Option<BeanstalkOptions>,
 }
 
-/// How a proxy serves clients of beanstalkd.
+/// The options of the beanstalkd port.
 #[derive(Clone, Debug)]
 pub struct BeanstalkOptions {
-    /// Where they connect; port 0 takes a free one.
+    /// The listen address. Port 0 picks a free port.
     pub listen: SocketAddr,
-    /// The name of the space that their tubes are in.
+    /// The name of the space that holds the tubes.
     pub space: String,
-    /// The longest job that they may put.
+    /// The maximum job size.
     pub job_bytes_max: usize,
 }
 
-/// How a proxy serves clients of memcached.
+/// The options of the memcached port.
 #[derive(Clone, Copy, Debug)]
 pub struct MemcachedOptions {
-    /// Where they connect; port 0 takes a free one.
+    /// The listen address. Port 0 picks a free port.
     pub listen: SocketAddr,
     /// Whether `flush_all` is allowed.
     pub may_flush: bool,
-    /// The longest value that they may store.
+    /// The maximum value size.
     pub data_bytes_max: usize,
 }
 
-/// What a proxy is started with.
+/// A proxy's startup options.
 #[derive(Clone, Debug)]
 pub struct ProxyOptions {
     /// A label for the nodes' logs.
     pub name: String,
     /// The path of `shards.toml`.
     pub config: PathBuf,
-    /// The file as it was read, or what is to be followed instead.
+    /// The file's contents, or the configuration to use instead.
     pub file: ShardsFile,
-    /// Where a file of Redis shards is kept that was accepted.
+    /// Where the last accepted file of Redis shards is stored.
     pub accepted: AcceptedFile,
-    /// Where clients connect; port 0 takes a free one.
+    /// The listen address for clients. Port 0 picks a free port.
     pub listen: SocketAddr,
-    /// Which other protocols it speaks.
+    /// The ports for other protocols.
     pub ports: OtherPorts,
-    /// Where clients of Redis Cluster reach it, if not there.
+    /// The address announced to Redis Cluster clients, if it is not the listen address.
     pub announce: Option<HostPort>,
-    /// Which proxies those are told of.
+    /// Which proxies are announced to Redis Cluster clients.
     pub cluster_clients: ClusterClients,
-    /// Whether `INFO` and `HELLO` say that this is a cluster.
+    /// Whether `INFO` and `HELLO` report cluster mode.
     pub cluster_enabled: bool,
     /// Where metrics are served.
     pub admin_listen: Option<SocketAddr>,
-    /// How many threads serve clients; at least one.
+    /// The number of worker threads, at least one.
     pub workers: usize,
-    /// How connections read until they choose.
+    /// The default read level of a connection.
     pub reads: ReadLevel,
     /// Reads prefer replicas in this zone.
     pub zone: Option<String>,
-    /// What `INFO` calls the process: `proxy` or `dev`.
+    /// The process type that `INFO` reports: `proxy` or `dev`.
     pub process: String,
-    /// Bounds on each worker.
+    /// Per-worker limits.
     pub limits: WorkerLimits,
-    /// How nodes are judged.
+    /// The timeouts for detecting node failures.
     pub health: HealthTimes,
     /// How many lines the process could not write to its log.
     pub lost_lines: LostLines,
-    /// Its secrets and its certificate, and what it demands of connections at first.
+    /// Its secrets, its certificate, and its initial access policy.
     pub keyring: Keyring,
     /// The clock.
     pub clock: Clock,
-    /// Where seeds come from.
+    /// The source of random seeds.
     pub entropy: Entropy,
 }
 
 impl ProxyOptions {
-    /// The defaults for a file: one worker per processor, reads at `strong`.
+    /// The default options for a file: one worker per CPU, and `strong` reads.
     pub fn new(config: PathBuf, file: impl Into<ShardsFile>, listen: SocketAddr) -> Self {
         Self {
             name: "proxy".to_owned(),
@@ -151,15 +151,15 @@ impl ProxyOptions {
     }
 }
 
-/// Why a proxy does not start.
+/// Why a proxy cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum ProxyError {
-    /// Its port cannot be had.
+    /// A port cannot be bound.
     #[error("cannot listen on {address}: {reason}")]
     Listen {
         /// The address.
         address: SocketAddr,
-        /// Why.
+        /// The operating system's error.
         reason: String,
     },
     /// The file cannot be watched.
@@ -167,25 +167,25 @@ pub enum ProxyError {
     Watch {
         /// The file.
         file: String,
-        /// Why.
+        /// The operating system's error.
         reason: String,
     },
-    /// It lacks what `[access]` demands.
+    /// The proxy lacks the credentials that `[access]` requires.
     #[error("{0}")]
     Access(String),
-    /// It is to serve clients of memcached from Redis servers.
+    /// The memcached port is enabled, but the shards are Redis servers.
     #[error("--memcached-listen needs Pontoon's own shards: Redis servers keep neither flags nor tokens for cas")]
     MemcachedOverRedis,
-    /// The same of clients of beanstalkd.
+    /// The beanstalkd port is enabled, but the shards are Redis servers.
     #[error("--beanstalk-listen needs Pontoon's own shards: Redis servers have no queues")]
     BeanstalkOverRedis,
-    /// A thread or a signal handler cannot be had.
+    /// A thread or signal handler cannot be created.
     #[error("the operating system refuses: {0}")]
     System(#[from] std::io::Error),
 }
 
-/// A running proxy. Dropped, it stops following its file and serving metrics, while its workers go on until the process ends:
-/// [`Proxy::drain`] ends them.
+/// A running proxy. Dropping it stops the file watcher and the metrics. Its workers keep running until the process exits, unless
+/// [`Proxy::drain`] stops them.
 #[derive(Debug)]
 pub struct Proxy {
     address: SocketAddr,
@@ -195,7 +195,7 @@ pub struct Proxy {
     process: Arc<Process>,
     mail: Vec<Postbox>,
     workers: Vec<JoinHandle<()>>,
-    /// Ends the thread beside the workers when it is dropped.
+    /// Stops the background thread when dropped.
     _supervised: DropGuard,
 }
 
@@ -205,17 +205,17 @@ impl Proxy {
         self.address
     }
 
-    /// Where clients of memcached do.
+    /// Where memcached clients connect.
     pub const fn memcached_address(&self) -> Option<SocketAddr> {
         self.memcached_address
     }
 
-    /// Where clients of beanstalkd do.
+    /// Where beanstalkd clients connect.
     pub const fn beanstalk_address(&self) -> Option<SocketAddr> {
         self.beanstalk_address
     }
 
-    /// What makes it take no more jobs of those.
+    /// Returns a function that stops the proxy from accepting new beanstalkd jobs.
     pub fn job_drain(&self) -> impl FnOnce() + use<> {
         let process = Arc::clone(&self.process);
         move || process.beanstalk.drain()
@@ -231,17 +231,18 @@ impl Proxy {
         self.process.is_ready()
     }
 
-    /// Waits until the cluster turns out to demand what this proxy lacks. It can serve nobody then.
+    /// Waits until the cluster requires credentials that this proxy lacks. It cannot serve any client then.
     pub async fn shut_out(&self) -> ProxyError {
         self.process.keyring.until(lack).await
     }
 
-    /// Tells load balancers to send nobody here any more. It goes on serving.
+    /// Fails the readiness check, so that load balancers stop sending new clients. The proxy keeps serving.
     pub fn announce_end(&self) {
         self.process.is_ending.store(true, Ordering::Relaxed);
     }
 
-    /// Stops accepting, answers what was asked, closes. Takes 5 s at most; returns whether all was answered.
+    /// Shuts down gracefully: stops accepting, answers outstanding requests, and closes. Takes at most 5 s. Returns whether all were
+    /// answered.
     pub async fn drain(self) -> bool {
         self.tell_all(|| Mail::Drain);
         let began = self.process.clock().now();
@@ -257,14 +258,14 @@ impl Proxy {
     }
 
     fn tell_all(&self, letter: impl Fn() -> Mail) {
-        // A worker that ended already needs not be told.
+        // A worker that has already stopped can be ignored.
         for mail in &self.mail {
             mail.send(letter());
         }
     }
 }
 
-/// Starts a proxy on threads of its own and returns when it listens.
+/// Starts a proxy on its own threads, and returns once it is listening.
 ///
 /// # Errors
 /// [`ProxyError`].
@@ -362,7 +363,7 @@ pub fn start(mut options: ProxyOptions) -> Result<Proxy, ProxyError> {
     Ok(proxy)
 }
 
-/// The port for clients of another protocol, and a socket for each worker, if there is to be one.
+/// Binds the port for another protocol, if it is enabled, with one socket per worker.
 fn listen_beside(
     options: &ProxyOptions,
     wanted: Option<SocketAddr>,
@@ -389,10 +390,10 @@ fn spawn_worker<B: BackendLinks>(options: WorkerOptions) -> std::io::Result<Join
     })
 }
 
-/// What follows the file for as long as the proxy runs.
+/// The task that watches the file while the proxy runs.
 type Follower = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// Edits of a cluster's file are proposed to its catalog; those of a file of Redis shards are told to the workers.
+/// Edits of a cluster's file are proposed to its catalog. Edits of a file of Redis shards go straight to the workers.
 fn follower(
     options: &ProxyOptions,
     process: &Arc<Process>,
@@ -412,7 +413,7 @@ fn follower(
             let tell = async move {
                 while file.changed().await.is_ok() {
                     let config = file.borrow_and_update().clone();
-                    // A worker that ended needs no file.
+                    // A worker that has stopped can be ignored.
                     for worker in &workers {
                         worker.send(Mail::Upstreams(Upstreams::of_nodes(&config)));
                     }
@@ -427,7 +428,7 @@ fn follower(
             let (config, accepted) = (Arc::new(config.clone()), options.accepted.clone());
             let follow = Follow::start(&options.config, config, accepted, options.keyring.clone(), move |followed| {
                 process.set_followed(followed.clone());
-                // A worker that ended needs no file.
+                // A worker that has stopped can be ignored.
                 for worker in &workers {
                     worker.send(Mail::Upstreams(Upstreams::Redis(followed.config.clone())));
                 }
@@ -437,7 +438,7 @@ fn follower(
     }
 }
 
-/// One thread for what is neither hot nor urgent: the file, the metrics, the load reports.
+/// Starts the background thread for work off the request path: the file watcher, metrics and load reports.
 fn supervise(
     admin: Option<TcpListener>,
     process: Arc<Process>,
@@ -514,13 +515,12 @@ fn refused(address: SocketAddr, error: &std::io::Error) -> ProxyError {
     ProxyError::Listen { address, reason: os_reason(error) }
 }
 
-/// How many descriptors the process may have.
+/// The process's file descriptor limit.
 fn descriptors_max() -> usize {
     descriptors::limit().and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX)
 }
 
-/// How many clients a worker may have, of as many as are wanted: some descriptors are left for connections to servers,
-/// without which clients are of no use.
+/// Caps a worker's connection limit so that some file descriptors remain for server connections, without which no client can be served.
 fn connections_max(wanted: usize, descriptors: usize, workers: usize) -> usize {
     let reserve = RESERVED_MAX.min(descriptors / 4);
     wanted.min((descriptors - reserve) / workers).max(1)

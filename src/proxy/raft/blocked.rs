@@ -194,8 +194,8 @@ impl Frontend<RaftShards> {
         let client = &mut self.clients[key as usize].backend;
         let at = client.queue_at(shard);
         if self.backend.routing.owner(slot) != Some(shard) || client.queues[at].has_misplaced {
-            // The cancel is stuck behind the misplaced request, so recall that. The old owner would refuse it, unless it is unhealthy or has
-            // regained the slot. The new owner has all of the old owner's state for the wait.
+            // The cancel is stuck behind the misplaced request, so recall that. The old owner would refuse it, unless it is unhealthy or
+            // has regained the slot. The new owner has all of the old owner's state for the wait.
             self.recall_those(
                 |f| f.backend.kind == PendingKind::Block && f.backend.identity == Some(identity),
                 |_| true,

@@ -5,7 +5,8 @@
 //! abandoned at any time.
 //!
 //! Invariants:
-//! - A timeout ends looking and listening, but never a take that was sent. Otherwise the client would get nil and the element would be lost.
+//! - A timeout ends looking and listening, but never a take that was sent. Otherwise the client would get nil and the element would be
+//!   lost.
 //! - A wait has requests of only one stage at a time.
 
 use std::time::Duration;

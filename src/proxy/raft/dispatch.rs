@@ -296,8 +296,8 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// Recalls the dispatched requests that match `which`; `taken` tells which may have been executed. Those behind them in their queues are
-    /// recalled too, or a later read could return older data than an earlier one (docs/internals/consistency.md: in order, R1).
+    /// Recalls the dispatched requests that match `which`; `taken` tells which may have been executed. Those behind them in their queues
+    /// are recalled too, or a later read could return older data than an earlier one (docs/internals/consistency.md: in order, R1).
     pub(super) fn recall_those(&mut self, which: impl Fn(&Request) -> bool, taken: impl Fn(&Request) -> bool) {
         let mut queues: Vec<(u32, ShardIndex)> = Vec::new();
         let (mut recalled, mut known) = (Vec::new(), HashSet::new());

@@ -210,9 +210,9 @@ impl Frontend<RaftShards> {
         queues
     }
 
-    /// Serializes a queue if one of its requests now spans shards, or must first be checked for an earlier execution. The requests then run one
-    /// at a time from the first, and nothing else of the client is dispatched, rerouted or accepted. Later requests may touch any of their
-    /// slots, and those slots now have different owners.
+    /// Serializes a queue if one of its requests now spans shards, or must first be checked for an earlier execution. The requests then run
+    /// one at a time from the first, and nothing else of the client is dispatched, rerouted or accepted. Later requests may touch any of
+    /// their slots, and those slots now have different owners.
     fn hold_if_unsure(&mut self, client_key: u32, shard: ShardIndex) {
         let client = &mut self.clients[client_key as usize];
         let at = client.backend.queue_at(shard);

@@ -1,8 +1,8 @@
 //! Write IDs for exactly-once writes. Each worker is a session, and each write gets the session's next sequence number.
 //!
 //! A write keeps its ID across retries, so its shard executes it only once. The ID is released when the write is answered or has finally
-//! failed. [`WriteIds::low`] is the lowest ID still in use. It is sent with every write, so that shards can drop the cached replies below it
-//! (docs/internals/consistency.md: named writes, R9).
+//! failed. [`WriteIds::low`] is the lowest ID still in use. It is sent with every write, so that shards can drop the cached replies below
+//! it (docs/internals/consistency.md: named writes, R9).
 //!
 //! Invariant: `open` is empty or starts with an ID that is in use.
 

@@ -3,8 +3,8 @@
 //! Feeds use RESP2, which all servers support, and connect to the leader, because `PUBLISH` goes there. Each message is copied to its
 //! subscribers without being re-encoded for RESP3.
 //!
-//! Missed messages cannot be fetched again. So when a feed resumes after an outage, its existing subscribers are disconnected, as they would
-//! be if a plain server failed. Client libraries resubscribe, and applications that care about the gap find out about it.
+//! Missed messages cannot be fetched again. So when a feed resumes after an outage, its existing subscribers are disconnected, as they
+//! would be if a plain server failed. Client libraries resubscribe, and applications that care about the gap find out about it.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;

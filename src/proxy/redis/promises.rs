@@ -3,8 +3,8 @@
 //! Each server is sent `INFO` on its first connection, and then once a minute. Clients see what all servers have in common ([`Behind`]).
 //!
 //! The proxy does not translate between protocol versions. `HELLO 3` therefore succeeds once every reachable leader is known to support
-//! RESP3. Otherwise it fails with that server's error, and client libraries fall back to RESP2. If such a server becomes a leader later, the
-//! RESP3 clients that need it are disconnected, and negotiate again.
+//! RESP3. Otherwise it fails with that server's error, and client libraries fall back to RESP2. If such a server becomes a leader later,
+//! the RESP3 clients that need it are disconnected, and negotiate again.
 
 use std::sync::Arc;
 use std::time::Duration;

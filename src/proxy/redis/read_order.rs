@@ -30,8 +30,8 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// Handles a connection that broke after `sent` bytes with the replies in `due` outstanding. Fails the requests whose retry would follow
-    /// a later write of their client that may have been executed.
+    /// Handles a connection that broke after `sent` bytes with the replies in `due` outstanding. Fails the requests whose retry would
+    /// follow a later write of their client that may have been executed.
     pub(super) fn give_up_overtaken<'a>(&mut self, due: impl DoubleEndedIterator<Item = &'a Expected>, sent: u64) {
         let mut written: BTreeMap<u32, KeySet> = BTreeMap::new();
         for expected in due.rev() {

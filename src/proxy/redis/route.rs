@@ -275,8 +275,8 @@ impl Frontend<RedisShards> {
         }
     }
 
-    /// Whether an overdue request is only queued behind earlier ones that its server is still answering, or its own reply is arriving at the
-    /// minimum rate for large replies.
+    /// Whether an overdue request is only queued behind earlier ones that its server is still answering, or its own reply is arriving at
+    /// the minimum rate for large replies.
     fn is_coming(&self, key: RequestKey) -> bool {
         let request = &self.requests[key];
         let link = match request.state {

@@ -1,7 +1,7 @@
-//! Clients that are not known to be plain: their first bytes, their handshakes, and reading and writing with TLS.
+//! TLS for clients: detection from the first byte, handshakes, and encrypted reads and writes.
 //!
-//! Handshakes wait in a queue, and a turn computes only a few: a crowd that connects must not hold up those that are there. Invariant: the
-//! engine gets no byte of a client before that has done what `[access]` demands.
+//! Handshakes are queued, and each turn runs only a few, so that a burst of new connections cannot stall existing ones.
+//! Invariant: the engine gets no bytes from a client until the client has satisfied `[access]`.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
@@ -18,29 +18,29 @@ use crate::protocol::errors;
 use crate::proxy::links::BackendLinks;
 use crate::topology::config::ClientPolicy;
 
-/// Between two notes of the plain clients that are connected.
+/// How often the connected plaintext clients are recorded.
 const NOTE_INTERVAL: Duration = Duration::from_secs(50);
-/// Steps of handshakes in one turn.
+/// The maximum number of handshake steps per turn.
 const HANDSHAKES_PER_TURN_MAX: usize = 8;
 
-/// What is between a client's socket and its requests.
+/// A client's transport.
 pub enum Transport {
-    /// Nothing.
+    /// Plaintext.
     Plain,
-    /// Its first byte will tell.
+    /// Unknown until the first byte arrives.
     Unknown,
-    /// A handshake, and whether it is in the queue.
+    /// A TLS handshake in progress, and whether it is queued.
     Handshake(Box<TlsSession>, bool),
-    /// TLS.
+    /// An established TLS session.
     Tls(Box<TlsSession>),
 }
 
-/// The handshakes of a worker's clients, by their places and ids.
+/// The pending handshakes of a worker's clients, by client key and ID.
 #[derive(Default)]
 pub struct Handshakes {
-    /// Those that can go on.
+    /// The handshakes that can make progress.
     queue: VecDeque<(u32, u64)>,
-    /// When each has to be done, in order.
+    /// Their deadlines, in order.
     deadlines: VecDeque<(Moment, u32, u64)>,
 }
 
@@ -53,7 +53,7 @@ impl Drop for ClientSocket {
 }
 
 impl<B: BackendLinks> Worker<B> {
-    /// Gives a new client a deadline, unless it may be plain: such a one may be silent for as long as it likes.
+    /// Sets a new client's handshake deadline, unless plaintext is allowed. A plaintext client may stay silent indefinitely.
     pub(super) fn expect_handshake(&mut self, key: u32, id: u64) {
         if self.shared.process.keyring.load().access.clients != ClientPolicy::Any {
             self.tls.handshakes.deadlines.push_back((self.now + HANDSHAKE_MAX, key, id));
@@ -91,7 +91,7 @@ impl<B: BackendLinks> Worker<B> {
         self.again.push(Socket::Client(key));
     }
 
-    /// Takes a client's first bytes. Whether they are requests; else a handshake begins, or it is refused.
+    /// Inspects a client's first bytes. Returns whether they are plaintext requests. If not, starts a handshake or rejects the client.
     fn admit_plain(&mut self, key: u32, count: usize) -> bool {
         let Some(socket) = &mut self.clients[key as usize] else { return false };
         let credentials = self.shared.process.keyring.load();
@@ -118,7 +118,7 @@ impl<B: BackendLinks> Worker<B> {
         } else {
             let reply = refusal(errors::TLS_REQUIRED, self.engine.clients[key as usize].session.protocol());
             self.shared.process.keyring.plain_refused(socket.stream.peer_addr().ok());
-            // An empty send buffer takes it, unless the connection is broken.
+            // The send buffer is empty, so this succeeds unless the connection is broken.
             let _ = send(&socket.stream, &reply);
             self.turn_away(key);
         }
@@ -135,7 +135,7 @@ impl<B: BackendLinks> Worker<B> {
         }
     }
 
-    /// Brings the handshakes on whose turn it is.
+    /// Advances the next queued handshakes.
     pub(super) fn continue_handshakes(&mut self) {
         for _ in 0..HANDSHAKES_PER_TURN_MAX {
             let Some((key, id)) = self.tls.handshakes.queue.pop_front() else { return };
@@ -161,7 +161,7 @@ impl<B: BackendLinks> Worker<B> {
         self.again.push(Socket::Handshakes);
     }
 
-    /// Closes those whose time is over.
+    /// Closes the clients whose handshake has timed out.
     pub(super) fn end_late_handshakes(&mut self) {
         while let Some(&(_, key, id)) = self.tls.handshakes.deadlines.front().filter(|(at, ..)| *at <= self.now) {
             self.tls.handshakes.deadlines.pop_front();
@@ -172,7 +172,7 @@ impl<B: BackendLinks> Worker<B> {
         }
     }
 
-    /// Notes that plain clients are still here: a pool connects once, and is shut out only when it does again.
+    /// Records the plaintext clients that are still connected. A pool connects once, and would be locked out only when it reconnects.
     pub(super) fn note_plain_clients(&mut self) {
         if self.now.since(self.tls.plain_noted) < NOTE_INTERVAL {
             return;
@@ -190,7 +190,7 @@ impl<B: BackendLinks> Worker<B> {
         self.turn_away(key);
     }
 
-    /// Closes the clients that were let in with less than this.
+    /// Closes the clients that were admitted under a weaker policy than this.
     pub(super) fn close_clients_below(&mut self, policy: ClientPolicy) {
         for key in 0..self.clients.len() {
             let is_below =
@@ -206,7 +206,7 @@ impl<B: BackendLinks> Worker<B> {
         let Some(ClientSocket { transport: Transport::Tls(session), stream, blocked, .. }) =
             &mut self.clients[key as usize]
         else {
-            // A handshake may have waited for room.
+            // A handshake may have been waiting for the socket to become writable.
             self.queue_handshake(key);
             self.engine.client_sent(key, 0);
             return Ok(());

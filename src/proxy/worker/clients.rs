@@ -1,6 +1,6 @@
-//! Clients' sockets: accepted, read, closed.
+//! Accepts, reads and closes client sockets.
 //!
-//! What a client sent is read into the one buffer that all share, and an idle one without TLS is a descriptor and a few flags.
+//! All clients are read into one shared buffer, so an idle client without TLS costs only a file descriptor and a few flags.
 
 use std::io::{ErrorKind, Read};
 use std::net::{IpAddr, SocketAddr, TcpStream};
@@ -18,31 +18,31 @@ use crate::protocol::{beanstalk, errors};
 use crate::proxy::links::BackendLinks;
 use crate::topology::config::ClientPolicy;
 
-/// How long a client may be silent before it is asked whether it is there: the dead would take elements that others wait for.
+/// The time within which TCP keepalive detects a dead client, which would otherwise pop elements that others wait for.
 const CLIENT_SILENT_MAX: Duration = Duration::from_secs(300);
 /// How long no connection is accepted after the process ran out of file descriptors.
 const EXHAUSTED_PAUSE: Duration = Duration::from_millis(100);
-/// Connections that are accepted in one turn, so that a crowd that arrives does not hold up those that are there.
+/// The maximum number of accepts per turn, so that a burst of new connections cannot stall existing ones.
 const ACCEPTED_PER_TURN_MAX: u32 = 64;
-/// Reads of one client in one turn, so that a fast sender cannot hold the others up.
+/// The maximum number of reads per client and turn, so that a fast sender cannot stall the others.
 pub(super) const READS_PER_TURN_MAX: u32 = 4;
 
 /// A client's socket.
 pub struct ClientSocket {
-    /// Never used again by this worker.
+    /// The client ID, which this worker never reuses.
     pub(super) id: u64,
     pub(super) stream: TcpStream,
     pub(super) from: IpAddr,
     pub(super) inflow: Inflow,
     pub(super) transport: Transport,
-    /// The strictest policy that it is held to, once its transport is known.
+    /// The strictest policy that it is known to satisfy, once its transport is known.
     pub(super) policy: ClientPolicy,
     /// Whether its send buffer is full.
     pub(super) blocked: bool,
 }
 
 impl<B: BackendLinks> Worker<B> {
-    /// Takes the connections that wait.
+    /// Accepts pending connections.
     pub(super) fn accept(&mut self, port: Port) {
         for _ in 0..ACCEPTED_PER_TURN_MAX {
             let Some(accepted) = self.listeners[port as usize].as_ref().map(std::net::TcpListener::accept) else {
@@ -54,7 +54,7 @@ impl<B: BackendLinks> Worker<B> {
                     self.take_client(stream, address, port);
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                    // Whoever waited for a descriptor has gone.
+                    // The connections that waited for a descriptor are gone.
                     self.end_exhaustion();
                     return;
                 }
@@ -77,14 +77,14 @@ impl<B: BackendLinks> Worker<B> {
         self.again.push(Socket::Listener(port));
     }
 
-    /// Connections may be waiting at the other ports too, of which nobody tells again.
+    /// Retries all ports, because connections pending on the others will get no new event.
     fn end_exhaustion(&mut self) {
         if self.exhausted_until.take().is_some() {
             self.again.extend(Port::ALL.map(Socket::Listener));
         }
     }
 
-    /// Tries again what failed for want of descriptors: nobody tells when there are some.
+    /// Retries accepting after descriptors ran out, because no event signals that some are free again.
     pub(super) fn accept_after_exhaustion(&mut self) {
         if self.exhausted_until.is_some_and(|until| self.now >= until) {
             self.accept(Port::Redis);
@@ -105,7 +105,7 @@ impl<B: BackendLinks> Worker<B> {
         if self.engine.client_count() >= connections_max || self.shared.process.clients() >= clients_max {
             self.stats.connections_rejected.add(1);
             let reply = refusal(errors::TOO_MANY_CLIENTS, port);
-            // An empty send buffer takes it, unless the connection is broken.
+            // The send buffer is empty, so this succeeds unless the connection is broken.
             let _ = crate::net::readiness::send(&stream, &reply);
             return self.linger(stream);
         }
@@ -120,11 +120,11 @@ impl<B: BackendLinks> Worker<B> {
         if self.clients.len() <= key as usize {
             self.clients.resize_with(key as usize + 1, || None);
         }
-        // The one whose place this was may not have been closed yet.
+        // The previous client with this key may not have been closed yet.
         if let Some(before) = self.clients[key as usize].take() {
             self.close_socket(before);
         }
-        // What it sent already is told now.
+        // Registering also reports any input that has already arrived.
         if let Err(error) = self.readiness.watch(&stream, Socket::Client(key).token()) {
             tracing::error!(%error, "a connection cannot be waited for");
             return self.engine.client_broke(key);
@@ -135,7 +135,7 @@ impl<B: BackendLinks> Worker<B> {
         self.expect_handshake(key, id);
     }
 
-    /// Closes a client's socket, unless its place is another's by now; the engine has forgotten the client.
+    /// Closes the socket of a client that the engine has dropped, unless its key has been reused.
     pub(super) fn close_client(&mut self, key: u32, id: u64) {
         if let Some(socket) = self.clients[key as usize].take_if(|socket| socket.id == id) {
             self.close_socket(socket);
@@ -156,7 +156,7 @@ impl<B: BackendLinks> Worker<B> {
         }
     }
 
-    /// Closes a client that was sent the reason outside of the order of replies.
+    /// Closes a client that was sent an error directly, outside the reply order.
     pub(super) fn turn_away(&mut self, key: u32) {
         self.engine.client_broke(key);
         if let Some(socket) = self.clients[key as usize].take() {
@@ -182,7 +182,7 @@ impl<B: BackendLinks> Worker<B> {
 
     #[inline]
     pub(super) fn client_ready(&mut self, key: u32, ready: Ready) {
-        // What happened to a socket that was closed meanwhile may be told of the next one in its place: that finds nothing then.
+        // A stale event for a closed socket may reach the next one with the same key. The read then finds nothing.
         let Some(socket) = self.clients.get_mut(key as usize).and_then(Option::as_mut) else { return };
         if ready.writable && socket.blocked {
             socket.blocked = false;
@@ -230,14 +230,14 @@ impl<B: BackendLinks> Worker<B> {
         }
     }
 
-    /// A client's socket failed by itself.
+    /// Handles a socket error.
     pub(super) fn client_broke(&mut self, key: u32) {
         self.engine.client_broke(key);
         self.clients[key as usize] = None;
     }
 }
 
-/// What a client is told whose connection is not taken.
+/// The error reply for a rejected connection, in its port's protocol.
 pub(super) fn refusal(error: &str, port: Port) -> Vec<u8> {
     let mut reply = Vec::new();
     match port {

@@ -1,7 +1,8 @@
-//! A worker's end: no new clients, the others are let go (`frontend/parting.rs`), and no reply is lost on its way.
+//! A worker's graceful shutdown: it stops accepting, closes its clients (`frontend/connection/drain.rs`), and loses no reply.
 //!
-//! A socket that is closed with unread bytes is reset, and the kernel forgets what it has not sent. So a socket is only shut for writing at
-//! first, and closed when all has arrived. No later: a client that asks for no replies learns of the end only by that.
+//! Closing a socket with unread input resets the connection, and the kernel drops unsent data. So a socket is first only shut down for
+//! writing, and is closed once everything is delivered. It must not stay open longer: a client that asks for no replies notices only the
+//! close.
 
 use std::collections::VecDeque;
 use std::io::Read;
@@ -13,26 +14,26 @@ use super::{Port, Worker};
 use crate::net::{Moment, descriptors};
 use crate::proxy::links::BackendLinks;
 
-/// How long clients have to come to a good moment. With a request's default deadline it is less than a proxy has to end.
+/// How long clients have to reach a point between requests. This plus the default request deadline fits in the shutdown timeout.
 const GOOD_MOMENT_MAX: Duration = Duration::from_secs(2);
-/// Between two looks whether all has arrived.
+/// The interval between checks of whether a socket's output is delivered.
 const LINGER: Duration = Duration::from_millis(50);
-/// From then on no socket lingers. Its client reads nothing, and the proxy has to end.
+/// After this time no socket lingers. Its client is not reading, and the proxy must exit.
 const LINGERING_MAX: Duration = Duration::from_millis(4500);
-/// Reads of what is thrown away, of one socket at one look.
+/// The maximum number of reads that discard input, per socket and check.
 const READS_MAX: usize = 256;
 
-/// What a worker keeps while it ends.
+/// A worker's state during shutdown.
 pub(super) struct Drain {
     began: Moment,
-    /// Sockets that are shut for writing, and when they were looked at last.
+    /// Sockets that are shut down for writing, each with the time of its last check.
     lingering: VecDeque<(Moment, TcpStream)>,
 }
 
 impl Drain {
     pub(super) fn linger(&mut self, socket: ClientSocket, now: Moment) {
         let stream = socket.stream.try_clone();
-        // TLS has a last word.
+        // This sends the TLS `close_notify`.
         drop(socket);
         if let Ok(stream) = stream
             && stream.shutdown(Shutdown::Write).is_ok()
@@ -60,7 +61,7 @@ impl Drain {
 impl<B: BackendLinks> Worker<B> {
     pub(super) fn begin_drain(&mut self) {
         if self.drain.is_none() {
-            // Who waits to be accepted believes that he is connected.
+            // Clients in the accept backlog already consider themselves connected.
             Port::ALL.into_iter().for_each(|port| self.accept(port));
             self.listeners = Default::default();
             B::say_farewell(&mut self.engine);
@@ -68,12 +69,12 @@ impl<B: BackendLinks> Worker<B> {
         }
     }
 
-    /// Whether the engine has forgotten all clients, and their sockets are taken away too.
+    /// Whether the engine has dropped all clients, and the actions that close their sockets have run.
     pub(super) fn is_rid_of_clients(&self) -> bool {
         self.engine.is_drained() && !self.engine.has_actions()
     }
 
-    /// Comes before replies are sent.
+    /// Closes the clients that are between requests. Runs before replies are flushed.
     #[cold]
     pub(super) fn let_clients_go(&mut self) {
         let Some(drain) = &mut self.drain else { return };

@@ -1,7 +1,7 @@
-//! The last step of a turn: one write per socket that has something to send.
+//! The last step of a turn: one write per socket that has output.
 //!
-//! A short write is not tried again in the turn: the socket is blocked until it has room. Clients are answered at once;
-//! before bytes go to nodes the thread may pause for more of them (`write_coalescing`), with one more look at the sockets.
+//! A short write is not retried in the same turn: the socket counts as blocked until it is writable again. Replies to clients are sent
+//! immediately. Before writing to nodes, the thread may pause and poll once more to batch more requests (`write_coalescing`).
 
 use std::io::{ErrorKind, IoSlice, Write};
 use std::net::TcpStream;
@@ -15,7 +15,7 @@ use crate::net::readiness::send;
 use crate::proxy::links::BackendLinks;
 use crate::proxy::raft::LinkError;
 
-/// Sockets whose send buffers were full and have room again.
+/// Sockets whose send buffers were full and are writable again.
 #[derive(Debug, Default)]
 pub struct Unblocked {
     pub(super) clients: Vec<u32>,
@@ -78,7 +78,7 @@ impl<B: BackendLinks> Worker<B> {
         while !socket.blocked {
             let Some(output) = self.engine.client_output(key) else { return Ok(()) };
             if output.is_empty() {
-                // It may only have waited for this to be closed.
+                // The client may only be waiting for this call to be closed.
                 if !sent_any {
                     self.engine.client_sent(key, 0);
                 }
@@ -86,7 +86,7 @@ impl<B: BackendLinks> Worker<B> {
             }
             let (sent, is_full) = write_once(&mut socket.stream, output)?;
             (socket.blocked, sent_any) = (is_full, true);
-            // A socket that took nothing is no sign that its client reads.
+            // A write of zero bytes is no evidence that the client is reading.
             if sent > 0 {
                 self.engine.client_sent(key, sent);
             }
@@ -95,7 +95,7 @@ impl<B: BackendLinks> Worker<B> {
     }
 }
 
-/// A socket as TLS writes to it: one record by `send`, which costs less than `writev`.
+/// The socket writer for TLS. It writes a single record with `send`, which is cheaper than `writev`.
 pub struct Sender<'a>(pub &'a TcpStream);
 
 impl Write for Sender<'_> {
@@ -112,7 +112,7 @@ impl Write for Sender<'_> {
     }
 }
 
-/// Lends what is to be sent next.
+/// Calls `write` with the next slices to send.
 pub fn with_slices<T>(outbox: &Outbox, write: impl FnOnce(&[IoSlice<'_>]) -> T) -> T {
     if let Some(bytes) = outbox.contiguous() {
         return write(&[IoSlice::new(bytes)]);
@@ -122,7 +122,7 @@ pub fn with_slices<T>(outbox: &Outbox, write: impl FnOnce(&[IoSlice<'_>]) -> T) 
     write(&slices[..count])
 }
 
-/// Whether something has to wait for its socket; an error only where it failed.
+/// Converts `WouldBlock` to `Ok(true)` and success to `Ok(false)`, and passes other errors on.
 pub fn is_blocked(outcome: std::io::Result<()>) -> std::io::Result<bool> {
     match outcome {
         Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(true),
@@ -130,7 +130,7 @@ pub fn is_blocked(outcome: std::io::Result<()>) -> std::io::Result<bool> {
     }
 }
 
-/// Writes once: how many bytes were sent, and whether the socket is full now and will be told when it is not.
+/// Writes once. Returns the bytes sent, and whether the socket is now full, in which case an event follows when it is writable.
 #[inline]
 fn write_once(stream: &mut TcpStream, outbox: &Outbox) -> std::io::Result<(usize, bool)> {
     loop {

@@ -1,8 +1,8 @@
-//! What is known of a socket's readable side, and one read of it: the same for clients and nodes.
+//! The read side of a socket, for both clients and nodes: its readiness state, and single reads.
 //!
-//! Sockets are told once when they become readable, so it is remembered until a read found nothing more. A read that brought less than
-//! there was room for brought all there was, unless the end is behind it. Invariant: who found nothing knows of nothing, the
-//! end included; what was told of a socket that is closed by now would else stick to the next one in its place.
+//! Events are edge-triggered, so readability is remembered until a read finds nothing more. A short read has drained the socket, unless
+//! end of file (EOF) follows. Invariant: a read that finds nothing clears all state, including EOF. Otherwise a stale event for a closed
+//! socket would stick to the next socket with the same key.
 
 use std::io::{Error, ErrorKind};
 use std::os::fd::AsRawFd;
@@ -10,41 +10,41 @@ use std::os::fd::AsRawFd;
 use crate::net::readiness::{Ready, receive, receive_behind};
 use crate::net::tls::TlsSession;
 
-/// So much is read at first of who sent a large message before: the rest of the next goes where it is kept.
+/// The size of the first read after a large message. It is small, so that most of the next one is read directly into its own buffer.
 const FIRST_OF_LARGE_BYTES: usize = 4096;
-/// And so much at once of the rest, so that others need not wait for long.
+/// The maximum size of one such direct read, so that other sockets do not wait long.
 const READ_ON_BYTES_MAX: usize = 256 * 1024;
 
-/// Whether there is something to read.
+/// A socket's readability.
 #[derive(Debug, Default)]
 pub struct Inflow {
-    /// There may be bytes, or the end.
+    /// There may be bytes or EOF to read.
     readable: bool,
-    /// The end is there to be read.
+    /// EOF is pending.
     ended: bool,
-    /// A read has returned the end.
+    /// A read has returned EOF.
     is_exhausted: bool,
-    /// The last read went on with a large message.
+    /// The last read continued a large message.
     was_large: bool,
 }
 
-/// What a read found.
+/// The result of a read.
 #[derive(Debug)]
 pub enum Inflowing {
-    /// So many bytes.
+    /// This many bytes.
     Bytes(usize),
-    /// So many bytes of a large message, behind what is kept of it.
+    /// This many bytes of a large message, appended to its buffer.
     More(usize),
-    /// Nothing now.
+    /// No data for now.
     Nothing,
-    /// Nothing ever again.
+    /// EOF.
     End,
     /// The connection broke.
     Broken(Error),
 }
 
 impl Inflow {
-    /// Notes what was told of the socket, that it is readable among it.
+    /// Records a readable event.
     #[inline]
     pub const fn told(&mut self, ready: Ready) {
         self.readable = true;
@@ -67,7 +67,7 @@ impl Inflow {
         self.is_exhausted
     }
 
-    /// Reads once: into the room behind what is kept of a large message, where there is one, else into the buffer.
+    /// Reads once: into a large message's `room` if there is one, and otherwise into `buffer`.
     #[inline]
     pub fn read_to(&mut self, socket: &impl AsRawFd, room: Option<&mut Vec<u8>>, buffer: &mut [u8]) -> Inflowing {
         match room {
@@ -76,12 +76,13 @@ impl Inflow {
         }
     }
 
-    /// Somebody else has read the socket, and may have left something.
+    /// Marks the socket readable after other code has read from it, and may have left data.
     pub const fn look_again(&mut self) {
         self.readable = true;
     }
 
-    /// Reads once, and decrypts into the buffer. After [`Inflowing::Nothing`] it may be readable still: half a record gives no bytes.
+    /// Reads once, and decrypts into the buffer. It may still be readable after [`Inflowing::Nothing`], as a partial record yields no
+    /// bytes.
     pub fn read_tls(&mut self, socket: &impl AsRawFd, session: &mut TlsSession, buffer: &mut [u8]) -> Inflowing {
         let read = session.read(|records| receive(socket, records).inspect_err(|_| self.ended = false), buffer);
         self.readable = !session.is_drained() || self.ended;

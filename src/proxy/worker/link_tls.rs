@@ -1,8 +1,8 @@
-//! A worker's links with the cluster's secret: their handshakes, and how they follow the secret while they serve.
+//! TLS on a worker's node links, authenticated with the cluster's secret: handshakes, and secret rotation while serving.
 //!
-//! The engine hears of a link when its handshake is done. While plain links are allowed, the attempt after a failed handshake is plain. A
-//! link that is plain, or has an older secret, stays until a probe has shown that its node takes the present one. Then the engine leaves it as
-//! it leaves an old address, which no client notices.
+//! The engine learns of a link once its handshake is complete. While plaintext links are allowed, the attempt after a failed handshake is
+//! plaintext. A link that is plaintext or uses an older secret is kept until a probe shows that its node accepts the current secret. The
+//! engine then drains and replaces it as it does after an address change, which clients do not notice.
 
 use std::io;
 use std::net::{SocketAddr, TcpStream};
@@ -18,18 +18,18 @@ use crate::net::tls::{LinkKey, TlsSession};
 use crate::proxy::links::BackendLinks;
 use crate::proxy::raft::LinkError;
 
-/// Between two looks at the links, each of which renews one at most.
+/// The interval between reviews of the links. Each review renews at most one.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
-/// How long a probe waits for each of its steps.
+/// The timeout for each step of a probe.
 const PROBE_PATIENCE: Duration = Duration::from_secs(1);
 
-/// What a worker keeps for TLS, beside its sockets.
+/// A worker's TLS state, apart from that of its sockets.
 #[derive(Default)]
 pub struct WorkerTls {
     pub(super) handshakes: Handshakes,
-    /// Whether the engine has heard what the cluster demands.
+    /// Whether the engine has a catalog, and so knows the cluster's access policy.
     pub(super) knows_catalog: bool,
-    /// Nodes whose last handshake did not come to its end.
+    /// Nodes whose last handshake did not complete.
     unproven: Vec<NodeIndex>,
     reviewed: Moment,
     pub(super) plain_noted: Moment,
@@ -38,7 +38,7 @@ pub struct WorkerTls {
 }
 
 impl<B: BackendLinks> Worker<B> {
-    /// Brings a link on whose socket is connected. Whether it can be used.
+    /// Advances the handshake on a connected socket. Returns whether the link is ready for use.
     pub(super) fn secure_link(&mut self, node: NodeIndex) -> bool {
         match is_blocked(self.link_handshake(node)) {
             Ok(is_blocked) => !is_blocked,
@@ -71,7 +71,7 @@ impl<B: BackendLinks> Worker<B> {
         Ok(())
     }
 
-    /// Bytes count as sent once they are encrypted: until then the engine may put a heartbeat before them.
+    /// Bytes count as sent once they are encrypted. Until then the engine may insert a heartbeat ahead of them.
     #[inline(never)]
     pub(super) fn flush_tls_link(&mut self, node: NodeIndex) -> io::Result<()> {
         let link = &mut self.links[node.at()];
@@ -87,7 +87,7 @@ impl<B: BackendLinks> Worker<B> {
         }
     }
 
-    /// The proxy's own file may demand less than the cluster does. Who was let in by it goes, before the engine sends his requests on.
+    /// The local file may be less strict than the cluster. Closes the clients that only it admitted, before their requests are forwarded.
     pub(super) fn take_first_catalog(&mut self) {
         if let Some(catalog) = B::catalog(&self.engine) {
             self.tls.knows_catalog = true;
@@ -96,7 +96,7 @@ impl<B: BackendLinks> Worker<B> {
         }
     }
 
-    /// Ends the links that would not be opened now, and has one probed that could have a better secret.
+    /// Closes the links that the policy no longer admits, and probes one that could use a newer secret.
     pub(super) fn review_links(&mut self) {
         if self.now.since(self.tls.reviewed) < REVIEW_INTERVAL {
             return;
@@ -119,7 +119,7 @@ impl<B: BackendLinks> Worker<B> {
         }
     }
 
-    /// Where no thread can be had, a later review tries again.
+    /// If no thread can be spawned, a later review tries again.
     fn start_probe(&self, addr: SocketAddr, key: LinkKey, success: Mail) {
         let (home, keyring) = (self.peers[self.number].clone(), self.shared.process.keyring.clone());
         let ask = move || match probe(addr, &key) {

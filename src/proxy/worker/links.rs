@@ -1,4 +1,4 @@
-//! Connections to nodes: opened when the engine asks, read, closed.
+//! Opens, reads and closes the sockets to nodes, as the engine requests.
 
 use std::io::{Error, ErrorKind, Result};
 use std::net::{SocketAddr, TcpStream};
@@ -20,31 +20,31 @@ use crate::proxy::links::BackendLinks;
 use crate::proxy::raft::LinkError;
 use crate::topology::ClusterId;
 
-/// Reads of one node in one turn, so that it cannot hold the others up.
+/// The maximum number of reads per node and turn, so that one node cannot stall the others.
 const READS_PER_TURN_MAX: u32 = 16;
 
-/// A connection that is quiet for so long is probed, and then in this interval.
+/// TCP keepalive: the idle time before the first probe, and the interval between probes.
 const KEEPALIVE: Duration = Duration::from_secs(5);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
-/// A connection whose other end acknowledges nothing for so long is closed.
+/// A connection is closed if its peer acknowledges nothing for this long.
 const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(10);
 
 /// The socket to a node.
 #[derive(Default)]
 pub struct LinkSocket {
-    /// The connection, once it stands.
+    /// The connection, once established.
     pub(super) stream: Option<TcpStream>,
-    /// Its TLS, from the beginning of the handshake on.
+    /// Its TLS session, from the start of the handshake.
     pub(super) tls: Option<Box<TlsSession>>,
-    /// Whether the engine was told that it stands.
+    /// Whether the engine was told that it is connected.
     pub(super) is_open: bool,
-    /// Which attempt to connect it is about.
+    /// The number of the connection attempt.
     pub(super) attempt: u64,
-    /// Connections that are being made: each address is tried beside those before it that are silent.
+    /// Connects in progress. Each address is tried in parallel with earlier ones that have not responded (Happy Eyeballs).
     tries: Vec<TcpStream>,
-    /// When the last of them was begun.
+    /// When the last of them started.
     tried: Moment,
-    /// With which of the addresses that are found it begins.
+    /// Which of the resolved addresses is tried first.
     turn: usize,
     /// Addresses that were not tried yet, the next one last.
     untried: Vec<SocketAddr>,
@@ -54,10 +54,10 @@ pub struct LinkSocket {
 }
 
 impl LinkSocket {
-    /// Takes the first connection that stands, if one does.
+    /// Keeps the first connection that is established. Returns whether there is one.
     ///
     /// # Errors
-    /// One of them failed.
+    /// One of the connects failed.
     fn first_connected(&mut self) -> Result<bool> {
         for at in 0..self.tries.len() {
             match connected(&self.tries[at]) {
@@ -78,7 +78,7 @@ impl LinkSocket {
 }
 
 impl<B: BackendLinks> Worker<B> {
-    /// Begins to open a connection. Whether that failed at once tells [`Self::report_failed_links`].
+    /// Starts connecting. An immediate failure is reported later, by [`Self::report_failed_links`].
     pub(super) fn connect(&mut self, node: NodeIndex, addr: String, turn: usize) {
         if self.links.len() <= node.at() {
             self.links.resize_with(node.at() + 1, LinkSocket::default);
@@ -93,7 +93,7 @@ impl<B: BackendLinks> Worker<B> {
         self.look_up_names();
     }
 
-    /// Has names looked up, as many as may be now.
+    /// Starts as many pending DNS lookups as the limits allow.
     pub(super) fn look_up_names(&mut self) {
         while let Some(name) = self.names.next(self.now) {
             if let Err(error) = lookups::look_up(name.clone(), self.peers[self.number].clone()) {
@@ -102,7 +102,7 @@ impl<B: BackendLinks> Worker<B> {
         }
     }
 
-    /// A name was looked up.
+    /// Handles the result of a DNS lookup.
     pub(super) fn looked_up(&mut self, name: &str, found: Result<Vec<SocketAddr>>) {
         self.answer_names(name, found);
         self.look_up_names();
@@ -117,14 +117,14 @@ impl<B: BackendLinks> Worker<B> {
         }
     }
 
-    /// Where a name server is late, its last answers count.
+    /// Falls back to cached addresses for lookups that are slow.
     pub(super) fn use_last_answers(&mut self) {
         for (WantedName { node, attempt, .. }, found) in self.names.late(self.now) {
             self.resolved(node, attempt, Ok(found));
         }
     }
 
-    /// Has a node asked whether it is at an address. Where that cannot be, the engine wants it again.
+    /// Probes whether a node is at an address, on a separate thread. If the probe fails, the engine requests it again.
     pub(super) fn sound_out(&self, node: NodeIndex, target: Target, cluster: Option<ClusterId>) {
         let home = self.peers[self.number].clone();
         let keyring = self.shared.process.keyring.clone();
@@ -141,7 +141,7 @@ impl<B: BackendLinks> Worker<B> {
         drop(std::thread::Builder::new().name("pontoon-sounds".to_owned()).spawn(ask));
     }
 
-    /// Closes a connection, or stops opening it.
+    /// Closes a connection, or aborts connecting.
     pub(super) fn disconnect(&mut self, node: NodeIndex) {
         self.names.forget(node);
         if let Some(link) = self.links.get_mut(node.at()) {
@@ -149,7 +149,7 @@ impl<B: BackendLinks> Worker<B> {
         }
     }
 
-    /// It is known where to connect to.
+    /// Continues a connection attempt with the resolved addresses.
     pub(super) fn resolved(&mut self, node: NodeIndex, attempt: u64, found: Result<Vec<SocketAddr>>) {
         let link = &mut self.links[node.at()];
         if link.attempt != attempt {
@@ -167,7 +167,7 @@ impl<B: BackendLinks> Worker<B> {
         }
     }
 
-    /// Tries the addresses that are left, the last of which failed so.
+    /// Tries the remaining addresses. `failed` is the error from the previous one.
     fn try_next(&mut self, node: NodeIndex, mut failed: Error) {
         let link = &mut self.links[node.at()];
         link.tried = self.now;
@@ -186,7 +186,7 @@ impl<B: BackendLinks> Worker<B> {
         }
     }
 
-    /// Tries the next addresses of those whose last one is silent.
+    /// Starts on the next address for connects whose latest address has not responded.
     pub(super) fn pass_over_silent(&mut self) {
         for at in 0..self.links.len() {
             let link = &self.links[at];
@@ -197,8 +197,8 @@ impl<B: BackendLinks> Worker<B> {
         self.report_failed_links();
     }
 
-    /// Tells the engine of attempts that failed at once. Not where they fail: that may be amid actions, and what the engine makes of a
-    /// loss must not come between them. An action that was still to come may have taken the place from such an attempt.
+    /// Reports immediate connection failures to the engine. This is deferred because they occur within a batch of actions, which the
+    /// engine's reaction must not interleave with. A later action in the batch may have superseded the attempt.
     pub(super) fn report_failed_links(&mut self) {
         for (node, attempt, reason) in std::mem::take(&mut self.failed_links) {
             if self.links[node.at()].attempt == attempt {
@@ -254,14 +254,14 @@ impl<B: BackendLinks> Worker<B> {
         }
     }
 
-    /// The socket of a link failed by itself.
+    /// Handles a socket error on a link.
     pub(super) fn link_broke(&mut self, node: NodeIndex, reason: &LinkError) {
         self.disconnect(node);
         B::lost(&mut self.engine, node, reason);
     }
 }
 
-/// Begins to connect; the socket is told writable when that is decided.
+/// Starts a non-blocking connect. The socket becomes writable when that succeeds or fails.
 fn begin(addr: SocketAddr) -> Result<TcpStream> {
     let socket = socket2::Socket::new(Domain::for_address(addr), Type::STREAM, Some(Protocol::TCP))?;
     socket.set_nonblocking(true)?;
@@ -272,14 +272,14 @@ fn begin(addr: SocketAddr) -> Result<TcpStream> {
     }
 }
 
-/// Has the other end's death noticed, also where nothing is sent for days.
+/// Enables dead peer detection, which also works on connections that are idle for days.
 fn watch_over(stream: &TcpStream) -> Result<()> {
     let socket = SockRef::from(stream);
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE_INTERVAL))?;
     crate::net::descriptors::limit_silence(stream, UNACKNOWLEDGED_MAX)
 }
 
-/// Whether a connection stands, or is still being made.
+/// Whether a connection is established, as opposed to still connecting.
 fn connected(stream: &TcpStream) -> Result<bool> {
     if let Some(error) = stream.take_error()? {
         return Err(error);

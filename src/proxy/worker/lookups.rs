@@ -1,9 +1,9 @@
-//! Looking up names: by the C library, which keeps its thread waiting, so on threads of their own, a few at once.
+//! DNS lookups. The C library's resolver blocks, so lookups run on separate threads, a few at a time.
 //!
-//! A name server that does not answer holds a thread for many seconds while its node is tried again and again. So a name has one
-//! thread at most, whose answer is for all who want the name by then, and what is asked for a node takes the place of what was asked for it
-//! before. A thread that is held for long counts to the few no more: names that hang delay themselves, not those of other nodes. Where an
-//! answer is late or fails, the last one counts.
+//! An unresponsive name server blocks a thread for many seconds, while the engine keeps retrying the node. So each name has at most one
+//! thread, whose result goes to all attempts that wait by then, and a node's new request replaces its previous one. A thread that is stuck
+//! no longer counts against the limit, so a hanging name does not delay other nodes. If a lookup is slow or fails, the cached result is
+//! used.
 
 use std::collections::{HashMap, VecDeque};
 use std::io::Result;
@@ -15,30 +15,30 @@ use crate::cluster_view::routing::NodeIndex;
 use crate::net::Moment;
 use crate::net::resolver::LATE;
 
-/// Threads of one worker that look up names, without those that are held.
+/// The maximum number of lookup threads per worker, not counting stuck ones.
 const THREADS_MAX: usize = 8;
-/// A thread that has been at it for so long is held: name servers that are well answer sooner.
+/// A lookup that takes this long counts as stuck. Healthy name servers answer sooner.
 const HELD_AFTER: Duration = Duration::from_secs(1);
-/// Threads with those that are held: names that hang are as many as there are nodes, at most; this is for when they change all the time.
+/// The limit including stuck threads. Normally there is at most one per node, so this matters only if the names keep changing.
 const THREADS_IN_ALL_MAX: usize = 256;
 
-/// A name that somebody wants to connect to.
+/// A connection attempt that waits for a lookup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WantedName {
-    /// For which node.
+    /// The node to connect to.
     pub node: NodeIndex,
-    /// For which attempt to connect to it.
+    /// The number of the connection attempt.
     pub attempt: u64,
     /// The name, with a port.
     pub name: String,
-    /// Since when.
+    /// When it started waiting.
     pub since: Moment,
 }
 
-/// Has a thread look a name up, which posts [`Mail::Resolved`].
+/// Looks up a name on a new thread, which sends [`Mail::Resolved`].
 ///
 /// # Errors
-/// The system has no thread to give.
+/// No thread can be spawned.
 pub fn look_up(name: String, home: Postbox) -> Result<()> {
     let look_up = move || {
         let found: Result<Vec<SocketAddr>> = name.to_socket_addrs().map(Iterator::collect);
@@ -47,7 +47,7 @@ pub fn look_up(name: String, home: Postbox) -> Result<()> {
     std::thread::Builder::new().name("pontoon-names".to_owned()).spawn(look_up).map(drop)
 }
 
-/// Which names are wanted, which are being looked up, and what was found last.
+/// The waiting attempts, the running lookups, and the cached results.
 #[derive(Debug, Default)]
 pub struct Lookups {
     running: Vec<Running>,
@@ -62,18 +62,18 @@ struct Running {
 }
 
 impl Lookups {
-    /// Wants a name, whatever was wanted for its node before.
+    /// Requests a lookup, replacing any earlier request for the same node.
     pub fn want(&mut self, wanted: WantedName) {
         self.forget(wanted.node);
         self.waiting.push_back(wanted);
     }
 
-    /// Nothing is wanted for this node any more.
+    /// Cancels a node's request.
     pub fn forget(&mut self, node: NodeIndex) {
         self.waiting.retain(|waiting| waiting.node != node);
     }
 
-    /// The name that is to be looked up now; it counts as running until [`Self::ended`]. To be asked again while some
+    /// The next name to look up, which counts as running until [`Self::ended`]. Call it again while any attempts
     /// [wait](Self::is_waiting).
     pub fn next(&mut self, now: Moment) -> Option<String> {
         let not_held = self.running.iter().filter(|running| now.since(running.since) < HELD_AFTER).count();
@@ -86,12 +86,12 @@ impl Lookups {
         Some(name)
     }
 
-    /// Whether somebody waits for a name.
+    /// Whether any attempt waits for a lookup.
     pub fn is_waiting(&self) -> bool {
         !self.waiting.is_empty()
     }
 
-    /// A name was looked up, or could not be. Returns who waits for it, and what it is to them.
+    /// Records the result of a lookup. Returns the attempts that waited for it, and the result that they should use.
     pub fn ended(&mut self, name: &str, found: Result<Vec<SocketAddr>>) -> (Vec<WantedName>, Result<Vec<SocketAddr>>) {
         self.running.retain(|running| running.name != name);
         let (ended, waiting) = std::mem::take(&mut self.waiting).into_iter().partition(|waiting| waiting.name == name);
@@ -107,7 +107,7 @@ impl Lookups {
         (ended.into(), found)
     }
 
-    /// Those for whom the answer is late, and the last one, where there is one.
+    /// Removes and returns the attempts whose lookup is slow and has a cached result, each with that result.
     pub fn late(&mut self, now: Moment) -> Vec<(WantedName, Vec<SocketAddr>)> {
         let mut late = Vec::new();
         self.waiting.retain(|waiting| match self.last.get(&waiting.name) {

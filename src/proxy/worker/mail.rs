@@ -1,4 +1,4 @@
-//! What a worker is told by the rest of its process, and how it hears of it while it waits for sockets.
+//! The channel for messages to a worker from the rest of its process. Sending wakes the worker's event loop.
 
 use std::sync::{Arc, mpsc};
 
@@ -10,59 +10,59 @@ use crate::net::readiness::Bell;
 use crate::protocol::internal::identity::CancelHow;
 use crate::proxy::links::Upstreams;
 
-/// What a worker is told.
+/// A message to a worker.
 #[derive(Debug)]
 pub enum Mail {
-    /// Where to begin, or what to follow now.
+    /// The initial or updated upstream configuration.
     Upstreams(Upstreams),
-    /// Tell the worker with this number your connections, for its client (place and id).
+    /// Send your connection list to the worker with this number, for its client (key and ID).
     ListViews(usize, u32, u64),
-    /// The connections of another worker, for a client (place and id).
+    /// Another worker's connection list, for a client (key and ID).
     Views(u32, u64, Vec<ClientView>),
-    /// Where a name leads to.
+    /// The result of a DNS lookup.
     Resolved(String, std::io::Result<Vec<std::net::SocketAddr>>),
     /// This node answers at this address.
     Answers(NodeIndex, String),
-    /// This node takes a better secret than the link of this attempt has.
+    /// This node accepts a newer secret than the link from this attempt uses.
     Renew(NodeIndex, u64),
-    /// Close the clients with these ids.
+    /// Close the clients with these IDs.
     Kill(Vec<u64>),
-    /// Take no requests until then, or only reads.
+    /// Pause all requests, or only writes, until this time.
     Pause(Moment, bool),
-    /// End the wait of the client with this id.
+    /// Unblock the client with this ID.
     Unblock(u64, CancelHow),
-    /// Pass this on to a client.
+    /// Deliver this redirected invalidation to a client.
     Redirected(Redirected),
-    /// Give these lines to the clients that said `MONITOR`.
+    /// Send these lines to the clients that run `MONITOR`.
     ShowMonitors(bytes::Bytes),
-    /// Pass this on to a client that said `SYNC`.
+    /// Forward this to a client that runs `SYNC`.
     Sync(super::sync::SyncRoute, crate::frontend::connection::sync::SyncNews),
-    /// Tell nodes of the load of the process, by this frame.
+    /// Send this load report frame to the nodes.
     Load(Vec<u8>),
-    /// Stop accepting, answer what was asked, close.
+    /// Shut down gracefully: stop accepting, answer outstanding requests, and close.
     Drain,
-    /// End now.
+    /// Stop immediately.
     Stop,
 }
 
-/// Where letters to one worker are posted.
+/// The sending end of a worker's channel.
 #[derive(Clone, Debug)]
 pub struct Postbox {
     letters: mpsc::Sender<Mail>,
     bell: Arc<Bell>,
 }
 
-/// Where they arrive.
+/// The receiving end of a worker's channel.
 #[derive(Debug)]
 pub struct Inbox {
     pub(super) letters: mpsc::Receiver<Mail>,
     pub(super) bell: Arc<Bell>,
 }
 
-/// A worker that can be written to.
+/// Creates the channel for a worker.
 ///
 /// # Errors
-/// The system has no descriptor to give.
+/// No file descriptor is available.
 pub fn postbox() -> std::io::Result<(Postbox, Inbox)> {
     let (sender, receiver) = mpsc::channel();
     let bell = Arc::new(Bell::new()?);
@@ -70,7 +70,7 @@ pub fn postbox() -> std::io::Result<(Postbox, Inbox)> {
 }
 
 impl Postbox {
-    /// Posts a letter; returns whether there still is a worker to read it.
+    /// Sends a message. Returns whether the worker is still running.
     pub fn send(&self, letter: Mail) -> bool {
         let posted = self.letters.send(letter).is_ok();
         self.bell.ring();

@@ -1,8 +1,8 @@
-//! One worker: a thread with its own listener, its own connections to every node, and a [`Frontend`] that decides.
+//! A worker: a thread with its own listener, its own connections to every node, and a [`Frontend`] that makes the decisions.
 //!
-//! Shared nothing: one loop over all sockets of the thread, so nothing is locked and no request crosses a channel. A turn is:
-//! sockets that became readable are drained into the engine (`clients`, `links`), then one flush (`flush`) sends what all of them
-//! produced with one write per socket. There is no runtime here: a task per connection cost more than the engine does.
+//! Workers share nothing. One event loop serves all of the thread's sockets, so there are no locks and no request crosses a channel. Each
+//! turn reads the ready sockets into the engine (`clients`, `links`), and then sends all output with one write per socket (`flush`).
+//! There is no async runtime, because a task per connection cost more than the engine itself.
 
 mod client_tls;
 mod clients;
@@ -40,27 +40,27 @@ use lookups::Lookups;
 pub use mail::{Inbox, Mail, Postbox, postbox};
 use write_coalescing::{Came, WriteCoalescing};
 
-/// Bytes that one read takes at most.
+/// The maximum size of one read.
 const READ_BYTES_MAX: usize = 64 * 1024;
-/// Between two ticks while something waits for a moment.
+/// The tick interval while a short timeout or backoff is pending.
 const TICK_SOON: Duration = Duration::from_millis(2);
-/// Between two ticks otherwise.
+/// The normal tick interval.
 const TICK: Duration = Duration::from_millis(20);
-/// Between two ticks while nobody has asked anything for a while.
+/// The tick interval when there have been no requests for a while.
 const TICK_AT_REST: Duration = Duration::from_millis(250);
 
-/// What a worker is made with.
+/// A worker's startup options.
 #[derive(Debug)]
 pub struct WorkerOptions {
     /// Its number, from 0.
     pub number: usize,
-    /// What its engine is made with.
+    /// The settings for its engine.
     pub settings: Settings,
-    /// Where its clients come in; one of several sockets of one port. It does not block.
+    /// Its non-blocking listener, one of several on the same port.
     pub listener: TcpListener,
-    /// The same for clients of memcached, if it serves those.
+    /// Its listener for memcached clients, if enabled.
     pub memcached_listener: Option<TcpListener>,
-    /// And for clients of beanstalkd.
+    /// Its listener for beanstalkd clients, if enabled.
     pub beanstalk_listener: Option<TcpListener>,
     /// The clock.
     pub clock: Clock,
@@ -68,24 +68,24 @@ pub struct WorkerOptions {
     pub shared: Shared,
     /// Where the newest catalog is published.
     pub catalog: Arc<ArcSwapOption<Catalog>>,
-    /// What it is told.
+    /// Its incoming messages.
     pub mail: Inbox,
-    /// How to tell the workers, itself included, in the order of their numbers.
+    /// The senders for all workers, including this one, by worker number.
     pub peers: Vec<Postbox>,
-    /// How clients' connections start out.
+    /// The default read level of a connection.
     pub reads: ReadLevel,
 }
 
-/// What a socket is called where it is waited for.
+/// Identifies a socket in readiness events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Socket {
     Client(u32),
     Link(NodeIndex),
     Listener(Port),
     Bell,
-    /// That of a former client, by its number among the [`LingeringSockets`].
+    /// A closed client's socket, by its number in [`LingeringSockets`].
     Lingering(u32),
-    /// No socket: the queue of clients' handshakes, which takes its turns like one.
+    /// Not a socket, but the queue of client handshakes, which is scheduled like one.
     Handshakes,
 }
 
@@ -120,27 +120,27 @@ struct Worker<B: BackendLinks> {
     readiness: Readiness,
     clients: Vec<Option<ClientSocket>>,
     links: Vec<LinkSocket>,
-    /// Attempts to connect that failed at once, until the engine is told: the node, the attempt, why.
+    /// Connection attempts that failed immediately and are not reported to the engine yet, as (node, attempt, reason).
     failed_links: Vec<(NodeIndex, u64, LinkError)>,
     names: Lookups,
-    /// Sockets that are read in the next turn, whatever becomes ready.
+    /// Sockets to read in the next turn, even without a readiness event.
     again: Vec<Socket>,
-    /// Sockets that take bytes again.
+    /// Sockets that have become writable again.
     unblocked: flush::Unblocked,
     scratch: Box<[u8]>,
     clock: Clock,
-    /// The clock, since sockets were looked at last.
+    /// The time of the last poll.
     now: Moment,
     ticked: Moment,
     stats: Arc<WorkerStats>,
     shared: Shared,
     catalog: Arc<ArcSwapOption<Catalog>>,
     write_coalescing: WriteCoalescing,
-    /// Reads of clients that brought something.
+    /// The number of client reads that returned data.
     client_reads: u64,
-    /// By their ports.
+    /// The listeners, indexed by port.
     listeners: [Option<TcpListener>; Port::ALL.len()],
-    /// Whether the process ran out of descriptors, and when it is tried again.
+    /// When to try accepting again, if the process ran out of file descriptors.
     exhausted_until: Option<Moment>,
     mail: Inbox,
     next_client: u64,
@@ -150,9 +150,9 @@ struct Worker<B: BackendLinks> {
     reads: ReadLevel,
     number: usize,
     peers: Vec<Postbox>,
-    /// Clients that wait for other workers' connections: id, how many are missing, what came.
+    /// Clients that wait for the other workers' connection lists, as (client ID, missing responses, connections so far).
     collections: Vec<(u64, usize, Vec<ClientView>)>,
-    /// Once it was told to end.
+    /// Set once a graceful shutdown has begun.
     drain: Option<drain::Drain>,
     done: bool,
 }
@@ -160,7 +160,7 @@ struct Worker<B: BackendLinks> {
 /// Runs a worker on this thread until it is drained.
 ///
 /// # Errors
-/// When its sockets cannot be waited for.
+/// Polling the sockets failed.
 pub fn run<B: BackendLinks>(options: WorkerOptions) -> std::io::Result<()> {
     write_coalescing::sharpen_timers();
     let mut worker = Worker::<B>::new(options)?;
@@ -236,7 +236,7 @@ impl<B: BackendLinks> Worker<B> {
         Came { requests: self.stats.requests.get(), reads: self.client_reads, clients }
     }
 
-    /// How long nothing is to be done.
+    /// How long the next poll may block.
     fn patience(&self) -> Duration {
         if self.engine.is_unsettled() || B::has_dirty(&self.engine) || !self.again.is_empty() {
             return Duration::ZERO;
@@ -253,10 +253,10 @@ impl<B: BackendLinks> Worker<B> {
         self.ticked + pause
     }
 
-    /// Waits for sockets, so long at most, and takes in what came.
+    /// Polls the sockets for up to `at_most`, and processes their input.
     fn look(&mut self, at_most: Duration) -> std::io::Result<()> {
         let mut again = std::mem::take(&mut self.again);
-        // Once each: what is told of a socket while it is due again would else give it one turn more every time.
+        // Deduplicate, or a requeued socket that also gets an event would gain one more read in every turn.
         again.sort_unstable();
         again.dedup();
         let count = self.readiness.wait(at_most)?;
@@ -312,7 +312,7 @@ impl<B: BackendLinks> Worker<B> {
         }
     }
 
-    /// Catches the engine up and does what it asks for.
+    /// Runs the engine's deferred work, and executes its actions.
     fn settle(&mut self) {
         self.engine.settle();
         if self.engine.has_actions() {
@@ -331,7 +331,7 @@ impl<B: BackendLinks> Worker<B> {
                 Action::ResumeClient(key) => self.again.push(Socket::Client(key)),
                 Action::CatalogLearned(catalog) => self.publish(&catalog),
                 Action::CollectViews(key, id) => self.ask_for_views(key, id),
-                // Workers give out ids in turn, from 1 on.
+                // Client IDs are interleaved across the workers, starting at 1.
                 Action::Redirect(it) => match (it.to as usize - 1) % self.peers.len() {
                     own if own == self.number => B::take_redirected(&mut self.engine, it),
                     other => _ = self.peers[other].send(Mail::Redirected(it)),
@@ -354,7 +354,7 @@ impl<B: BackendLinks> Worker<B> {
             match letter {
                 Mail::Upstreams(upstreams) => B::follow(&mut self.engine, upstreams),
                 Mail::ListViews(to, key, id) => {
-                    // A worker that ended has no client that waits.
+                    // A worker that has stopped has no waiting client.
                     self.peers[to].send(Mail::Views(key, id, self.engine.views()));
                 }
                 Mail::Views(key, id, views) => self.collect(key, id, views),
@@ -382,14 +382,14 @@ impl<B: BackendLinks> Worker<B> {
     }
 
     fn tell_all(&self, letter: impl Fn() -> Mail) {
-        // A worker that ended has nothing to do with it any more.
+        // A worker that has stopped can be ignored.
         for peer in &self.peers {
             peer.send(letter());
         }
     }
 
     fn ask_for_views(&mut self, key: u32, id: u64) {
-        // A client that was looked at again meanwhile asks twice: what comes for one would be counted for the other.
+        // A resumed client may ask twice, and the responses to the two requests would be mixed up.
         if self.collections.iter().any(|(client, ..)| *client == id) {
             return;
         }

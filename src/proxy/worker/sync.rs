@@ -1,6 +1,7 @@
-//! The file for a client that said `SYNC`: a thread reads it from the nodes, and posts it to the client's worker.
+//! Streams an RDB file to a client that runs `SYNC`. A separate thread reads it from the nodes, and sends it to the client's worker.
 //!
-//! Invariant: at most `PIECES_MAX` pieces are in the proxy. The next is read when the client's socket has taken one.
+//! Invariant (backpressure): the proxy holds at most `PIECES_MAX` pieces. The next is read once one has been written to the client's
+//! socket.
 
 use std::io::{Error, ErrorKind};
 use std::sync::Arc;
@@ -20,14 +21,14 @@ use crate::protocol::internal::export::{ExportCounts, ExportDialect};
 use crate::proxy::links::BackendLinks;
 
 const PIECES_MAX: usize = 4;
-/// Files that a process makes at one time. Each makes the nodes keep a state.
+/// The maximum number of concurrent exports per process. Each makes the nodes retain a snapshot.
 const EXPORTS_MAX: usize = 2;
-/// How long elections are waited for.
+/// How long to wait for leader elections.
 const CUT_PATIENCE: Duration = Duration::from_secs(10);
-/// How long a client may read nothing. Nodes keep their states for longer.
+/// How long a client may go without reading. Nodes retain their snapshots for longer.
 const UNREAD_MAX: Duration = Duration::from_secs(30);
 
-/// The way of a file to a client (place and id). The worker closes `room` when the client is gone.
+/// The route of an export to a client (key and ID). The worker closes `room` when the client disconnects.
 #[derive(Clone, Debug)]
 pub struct SyncRoute {
     pub(super) client: (u32, u64),
@@ -35,7 +36,7 @@ pub struct SyncRoute {
     home: Postbox,
 }
 
-/// Its room is free again when the bytes are sent.
+/// A piece of the file. Its permit is released once the bytes are sent.
 struct HeldPiece {
     bytes: Vec<u8>,
     _room: OwnedSemaphorePermit,
@@ -83,7 +84,7 @@ impl<B: BackendLinks> Worker<B> {
 }
 
 impl SyncRoute {
-    /// Sends all but the last news, which it returns.
+    /// Sends the file, and returns the final status message without sending it.
     async fn send(&self, exporter: &Exporter, wish: SyncWish) -> SyncNews {
         let mut frozen = match exporter.freeze(CUT_PATIENCE).await {
             Ok(frozen) => frozen,
@@ -105,7 +106,7 @@ impl SyncRoute {
         SyncNews::Done
     }
 
-    /// Without a mark to end with, the file is read twice: first for its length.
+    /// Without an end-of-file marker, the file is read twice, first to find its length.
     async fn send_file(&self, frozen: &mut FrozenCluster, mark: Option<String>) -> Result<ExportCounts, ExportError> {
         let mut length = 0;
         if mark.is_none() {
@@ -118,7 +119,7 @@ impl SyncRoute {
         let head = mark.as_ref().map_or_else(|| format!("${length}\r\n"), |mark| format!("$EOF:{mark}\r\n"));
         self.send_piece(head.into_bytes()).await?;
         let counts = frozen.write(false, async |piece| self.send_piece(piece).await).await?;
-        // With the end of a line it is a string to any client.
+        // A trailing CRLF makes it a valid bulk string for any client.
         self.send_piece(mark.unwrap_or_else(|| "\r\n".to_owned()).into_bytes()).await?;
         Ok(counts)
     }

@@ -1,58 +1,58 @@
-//! Waiting a moment before bytes go to nodes, as network cards coalesce interrupts.
+//! Write coalescing: a short pause before writing to nodes, similar to interrupt coalescing in network cards.
 //!
-//! An almost idle proxy wakes a sleeping peer for every two or three requests; under load it is cheaper for both to
-//! gather a few more first. Only while the load is high: below it, waiting would cost latency and gain nothing. And only
-//! while others have work: clients that wait for answers send nothing. So the sleep is as long as some of them take to speak,
-//! and there is none once half of them have.
+//! Without it, the proxy wakes a sleeping peer for every two or three requests. Under load, it is cheaper for both to batch a few more. The
+//! worker pauses only under high load, because otherwise the pause adds latency and gains nothing. It also pauses only while other clients
+//! may still send, because clients that wait for replies do not. So a pause lasts as long as a fraction of the clients needs to send, and
+//! there is none once half of them have sent.
 
 use std::time::Duration;
 
 use crate::net::Moment;
 
-/// What the promise is counted in: so long at most the whole thread sleeps.
+/// The longest pause of the thread, and the period for which the expected number of requests is computed.
 pub const PAUSE_MAX: Duration = Duration::from_micros(100);
-/// So long at least: falling asleep and waking up has its price.
+/// The shortest pause, because sleeping and waking have a cost.
 const PAUSE_MIN: Duration = Duration::from_micros(25);
-/// How many more requests the longest pause must promise.
+/// The worker pauses only if it expects at least this many requests during the longest pause.
 const PROMISED_MIN: u64 = 4;
-/// A pause lasts as long as this part of the clients takes to speak. All that are connected count: who has many that are idle pauses
-/// for longer, within the bounds.
+/// A pause lasts as long as one in this many clients needs to send. Idle connections count too, so they lengthen the pause, within its
+/// bounds.
 const CLIENTS_PER_READ_OF_PAUSE: u64 = 10;
-/// So much of the clients is enough to be sent on at once.
+/// There is no pause once one in this many clients has sent.
 const CLIENTS_PER_READ_ENOUGH: u64 = 2;
-/// What the promise is drawn from.
+/// The window over which the load is measured.
 const WINDOW: Duration = Duration::from_millis(1);
 
-/// What clients sent up to now.
+/// A sample of the client traffic counters.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Came {
-    /// Requests.
+    /// The number of requests so far.
     pub requests: u64,
-    /// Reads that brought something.
+    /// The number of reads that returned data so far.
     pub reads: u64,
-    /// Clients that are connected.
+    /// The number of connected clients.
     pub clients: u64,
 }
 
-/// Knows how much came lately.
+/// Decides on pauses from the recent load.
 #[derive(Debug)]
 pub struct WriteCoalescing {
     window_began: Moment,
     then: Came,
     promised: u64,
     length: Duration,
-    /// Reads when nodes were written to last.
+    /// The read count at the last write to nodes.
     reads_sent_on: u64,
 }
 
 impl WriteCoalescing {
-    /// No load yet.
+    /// Starts with no measured load.
     pub const fn new(now: Moment) -> Self {
         let then = Came { requests: 0, reads: 0, clients: 0 };
         Self { window_began: now, then, promised: 0, length: PAUSE_MAX, reads_sent_on: 0 }
     }
 
-    /// How long to pause, if that is worth it.
+    /// How long to pause, if a pause is worthwhile.
     pub fn pause(&mut self, now: Moment, came: Came) -> Option<Duration> {
         let span = now.since(self.window_began);
         if span >= WINDOW {
@@ -67,18 +67,18 @@ impl WriteCoalescing {
         (self.promised >= PROMISED_MIN && gathered * CLIENTS_PER_READ_ENOUGH < came.clients).then_some(self.length)
     }
 
-    /// Nodes are written to.
+    /// Records a write to the nodes.
     pub const fn sent_on(&mut self, came: Came) {
         self.reads_sent_on = came.reads;
     }
 }
 
-/// Sleeps; the runtime's own timers have steps of a millisecond.
+/// Sleeps the thread, because the event loop's timeouts have only millisecond resolution.
 pub fn sleep(pause: Duration) {
     std::thread::sleep(pause);
 }
 
-/// Lets this thread sleep as short as it asks to: by default the kernel adds 50 us.
+/// Minimizes this thread's timer slack. By default the kernel adds 50 us to a sleep.
 pub fn sharpen_timers() {
     if !crate::net::scheduling::sharpen_timers() {
         tracing::debug!("the timer slack cannot be set: pauses are a little longer");

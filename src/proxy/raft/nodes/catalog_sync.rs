@@ -1,8 +1,9 @@
 //! Catalog distribution: which node the proxy fetches the newest catalog from, and which nodes it pushes the catalog to.
 //!
 //! Each node reports its catalog revision in its status, and all nodes learn of a new one quickly. A large cluster's catalog is big, so the
-//! proxy fetches it from only one node. Heartbeats request nothing until a status shows a newer revision. The proxy then asks that node, and
-//! no other for a while. Nodes fetch from the catalog's members themselves, so the proxy pushes only to a node that has lagged for long.
+//! proxy fetches it from only one node. Heartbeats request nothing until a status shows a newer revision. The proxy then asks that node,
+//! and no other for a while. Nodes fetch from the catalog's members themselves, so the proxy pushes only to a node that has lagged for
+//! long.
 
 use std::time::Duration;
 

@@ -180,7 +180,8 @@ impl Frontend<RaftShards> {
         self.backend.messages.topics = topics;
     }
 
-    /// Handles lost notifications. Affected subscribers are disconnected, as if a Redis server had gone down, and client caches are flushed.
+    /// Handles lost notifications. Affected subscribers are disconnected, as if a Redis server had gone down, and client caches are
+    /// flushed.
     pub(super) fn take_gap(&mut self, node: NodeIndex, lost: NoticeKind, age: Duration) {
         let kinds: &[TopicKind] = match lost {
             NoticeKind::Messages => &TopicKind::SUBSCRIBED,

@@ -1,7 +1,7 @@
 //! Client-side caching: tracks which client has read which key, and sends invalidations.
 //!
-//! A worker with tracking clients is notified of every changed key, and keeps the tracking table itself, so the table survives failovers and
-//! slot moves. Tracked reads are `strong` and go to the leader, which sends replies and changes over the same connection.
+//! A worker with tracking clients is notified of every changed key, and keeps the tracking table itself, so the table survives failovers
+//! and slot moves. Tracked reads are `strong` and go to the leader, which sends replies and changes over the same connection.
 //!
 //! Invariant: if a read did not see a change, the invalidation follows the read's reply. A key is recorded when the reply arrives. A change
 //! that has overtaken the reply is found in the table of recent changes.
@@ -226,7 +226,8 @@ impl Frontend<RaftShards> {
         }
     }
 
-    /// Invalidates a key for all readers except client `spared`. That one keeps tracking it, as it may have read it in the same transaction.
+    /// Invalidates a key for all readers except client `spared`. That one keeps tracking it, as it may have read it in the same
+    /// transaction.
     fn tell_readers(&mut self, key: &[u8], spared: Option<u64>) {
         for (place, id) in self.backend.messages.tracked.take(key) {
             if spared == Some(id) {

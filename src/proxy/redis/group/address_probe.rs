@@ -4,8 +4,8 @@
 //! silent, the proxy opens probe connections to the address, one at a time and with backoff. A probe that reaches a leader replaces the
 //! server's connections. If a name resolves to several addresses, they are tried in rotation.
 //!
-//! A server that was only slow resumes on all connections at once. So if the probe may have reached the same server, the old connection gets
-//! a grace period. If it stays silent, only that connection is replaced, and dedicated connections continue.
+//! A server that was only slow resumes on all connections at once. So if the probe may have reached the same server, the old connection
+//! gets a grace period. If it stays silent, only that connection is replaced, and dedicated connections continue.
 //!
 //! Invariant: a connection carries requests for the leader only after a leader has answered on that same connection.
 

@@ -1,8 +1,8 @@
 //! Detects dead connections: those that receive nothing although neither side has closed them.
 //!
-//! A server's primary connection is polled with `ROLE` continuously (`group`). The RESP3 connection is sent a `PING` when idle. If the server
-//! answers on the primary connection but not on this one, this one is dead and is closed. Dedicated connections cannot be polled while
-//! their clients are blocked, so they rely on TCP keepalive.
+//! A server's primary connection is polled with `ROLE` continuously (`group`). The RESP3 connection is sent a `PING` when idle. If the
+//! server answers on the primary connection but not on this one, this one is dead and is closed. Dedicated connections cannot be polled
+//! while their clients are blocked, so they rely on TCP keepalive.
 
 use std::time::Duration;
 
