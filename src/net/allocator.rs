@@ -1,7 +1,7 @@
-//! Memory as all parts of Pontoon get it: from jemalloc, and what is large in huge pages.
+//! The global allocator: jemalloc, with transparent huge pages for large allocations.
 //!
-//! jemalloc gives large memory back to the operating system at once, so each copy of a value of 64 MiB would be 16,384 page faults anew: half of
-//! the time for which it holds up a node. Small memory stays as it is: huge pages there would take more than is used.
+//! jemalloc returns large allocations to the operating system immediately. Each copy of a 64 MiB value would therefore cause 16,384 page
+//! faults, half of the time for which it stalls a node. Small allocations use normal pages, because huge pages would waste memory.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::ptr::null_mut;
@@ -9,43 +9,43 @@ use std::ptr::null_mut;
 use tikv_jemalloc_sys::mallctl;
 use tikv_jemallocator::Jemalloc;
 
-/// From this size on jemalloc keeps memory apart (its `oversize_threshold`), so that nothing small comes to lie there later.
+/// From this size on, jemalloc uses a separate arena (its `oversize_threshold`), so small allocations never reuse the memory.
 const LARGE_BYTES: usize = 8 << 20;
 
-/// See the module.
+/// jemalloc, with a huge page hint for large allocations.
 pub struct Allocator;
 
 impl Allocator {
-    /// Lets threads of jemalloc give back memory that has been free for ten seconds. Without them that is done on the way of later
-    /// allocations: at the cost of requests, and hardly at all in an idle process. `false`: this system has no such threads.
+    /// Enables jemalloc's background threads, which release memory that has been free for ten seconds. Without them, later allocations do
+    /// that work, which slows requests and rarely happens in an idle process. Returns `false` if this system has no such threads.
     pub fn purge_in_background() -> bool {
-        // Large memory is given back at once only if its arena was made before there were such threads.
+        // Large allocations are released immediately only if their arena was created before the background threads.
         drop(std::hint::black_box(Vec::<u8>::with_capacity(LARGE_BYTES)));
         let (name, mut on) = (c"background_thread".as_ptr(), true);
-        // SAFETY: the setting is a `bool`, and its old value is not asked for.
+        // SAFETY: the setting is a `bool`, and its old value is not requested.
         unsafe { mallctl(name, null_mut(), null_mut(), (&raw mut on).cast(), size_of::<bool>()) == 0 }
     }
 }
 
-// SAFETY: all of it is jemalloc's; the advice changes nothing that can be read.
+// SAFETY: every call is forwarded to jemalloc, and the huge page hint does not change the memory's contents.
 unsafe impl GlobalAlloc for Allocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: as the caller's.
+        // SAFETY: the caller upholds the same contract.
         advised(unsafe { Jemalloc.alloc(layout) }, layout.size())
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: as the caller's.
+        // SAFETY: the caller upholds the same contract.
         unsafe { Jemalloc.alloc_zeroed(layout) }
     }
 
     unsafe fn dealloc(&self, memory: *mut u8, layout: Layout) {
-        // SAFETY: as the caller's.
+        // SAFETY: the caller upholds the same contract.
         unsafe { Jemalloc.dealloc(memory, layout) }
     }
 
     unsafe fn realloc(&self, memory: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        // SAFETY: as the caller's.
+        // SAFETY: the caller upholds the same contract.
         advised(unsafe { Jemalloc.realloc(memory, layout, size) }, size)
     }
 }
@@ -64,12 +64,12 @@ fn advise(memory: *mut u8, bytes: usize) {
     const HUGE_PAGE_BYTES: usize = 2 << 20;
     let start = memory.addr().next_multiple_of(HUGE_PAGE_BYTES) - memory.addr();
     let length = (bytes - start) / HUGE_PAGE_BYTES * HUGE_PAGE_BYTES;
-    // Where there are none, memory is what it was.
-    // SAFETY: the range lies within what was just allocated, and its content stays.
+    // If huge pages are unavailable, the call has no effect.
+    // SAFETY: the range lies within the new allocation, and its contents do not change.
     unsafe { libc::madvise(memory.wrapping_add(start).cast(), length, libc::MADV_HUGEPAGE) };
 }
 
-/// Other systems take no advice: they choose the size of pages by themselves, and copies of large values may cost more.
+/// Other systems have no such hint. They choose the page size themselves, so copying large values may cost more.
 #[cfg(not(target_os = "linux"))]
 const fn advise(_: *mut u8, _: usize) {}
 

@@ -1,7 +1,7 @@
-//! The time seam: everything that needs a clock is handed one, so that a simulation can own time.
+//! Injectable time: all code that needs a clock is given one, so that a simulation can control time.
 //!
-//! Pure code takes `now` as an argument instead. Two readings that are never mixed: a [`Moment`] of a clock that only
-//! moves forward (time-outs, intervals), and the wall clock, which may jump (a proposal for log time, never a decision).
+//! Pure code takes `now` as an argument instead. The two kinds of time are never mixed. A [`Moment`] comes from the monotonic clock, and is
+//! for timeouts and intervals. The wall clock may jump, so it is only used to propose log time, never for a decision.
 
 use std::fmt;
 use std::ops::{Add, Sub};
@@ -10,17 +10,17 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use crate::topology::LogTime;
 
-/// A reading of the monotonic clock: time since the clock was made.
+/// A reading of the monotonic clock: the time since the clock was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Moment(Duration);
 
 impl Moment {
-    /// The moment this long after the clock was made.
+    /// The instant this long after the clock was created.
     pub const fn at(since_start: Duration) -> Self {
         Self(since_start)
     }
 
-    /// How long ago `earlier` was; zero if it was not.
+    /// The time elapsed since `earlier`, or zero if that is later.
     #[inline]
     pub fn since(self, earlier: Self) -> Duration {
         self.0.saturating_sub(earlier.0)
@@ -61,7 +61,7 @@ impl Clock {
         Self(Arc::new(System { start: Instant::now() }))
     }
 
-    /// A clock of another making.
+    /// A clock with a custom time source.
     pub fn of(source: Arc<dyn TimeSource>) -> Self {
         Self(source)
     }

@@ -1,4 +1,4 @@
-//! A connection to a name that has several addresses: to whichever accepts first.
+//! Connects to a name with several addresses, and uses whichever accepts first (Happy Eyeballs).
 
 use std::io;
 use std::net::SocketAddr;
@@ -8,14 +8,14 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-/// How long an address is waited for before the next one is tried beside it: the least that RFC 8305 recommends, so that ten are tried in
-/// the second that a connection may take.
+/// How long to wait for one address before also trying the next. This is the minimum that RFC 8305 recommends, so ten addresses fit in
+/// the one-second connect timeout.
 pub const HEAD_START: Duration = Duration::from_millis(100);
 
 /// Connects to the first of these addresses that accepts.
 ///
 /// # Errors
-/// None does; why the last one did not.
+/// No address accepts. The error is that of the last attempt.
 pub async fn connect(addrs: &[SocketAddr]) -> io::Result<TcpStream> {
     if let [only] = addrs {
         return TcpStream::connect(only).await;
@@ -26,7 +26,7 @@ pub async fn connect(addrs: &[SocketAddr]) -> io::Result<TcpStream> {
         let ended = match untried.next() {
             Some(addr) => {
                 tries.spawn(TcpStream::connect(addr));
-                // One that fails makes room for the next one at once.
+                // After a failure, the next address is tried immediately.
                 timeout(HEAD_START, tries.join_next()).await.unwrap_or(None)
             }
             None if tries.is_empty() => return Err(failed),
@@ -49,7 +49,7 @@ pub mod tests {
 
     use super::*;
 
-    /// An address that does not answer: its listener is full. Whoever holds these keeps it so.
+    /// An address that does not respond, because its listen backlog is full. It stays full while the returned sockets are held.
     pub fn silent() -> (SocketAddr, Vec<Socket>) {
         let listener = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         listener.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
@@ -58,7 +58,7 @@ pub mod tests {
         let fill = || {
             let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
             socket.set_nonblocking(true).unwrap();
-            // That it is under way is an error here.
+            // A non-blocking connect reports "in progress" as an error.
             let _ = socket.connect(&addr);
             socket
         };

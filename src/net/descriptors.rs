@@ -1,18 +1,18 @@
-//! What a process may have open, and sockets whose other end died without a word.
+//! File descriptor limits, and socket options for detecting dead peers and closing cleanly.
 
 use std::os::fd::{AsFd, AsRawFd};
 use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
 
-/// Descriptors that are kept from those who connect: files and connections to other nodes need some.
+/// Descriptors that incoming connections may not use, because files and connections to other nodes need some.
 const RESERVED: u64 = 64;
 
-/// What macOS lets a process have, whatever limit it names (setrlimit(2)).
+/// The real limit on macOS, whatever hard limit it reports (setrlimit(2)).
 #[cfg(target_os = "macos")]
 const MOST: libc::rlim_t = 10_240;
 
-/// Lets the process have as many descriptors as it may: each client is one.
+/// Raises the soft descriptor limit to the hard limit, because each client needs a descriptor.
 pub fn raise_limit() {
     let Some(mut limit) = limits() else { return };
     limit.rlim_cur = limit.rlim_max;
@@ -26,9 +26,9 @@ pub fn raise_limit() {
     }
 }
 
-/// How many descriptors the process may have; none where the system does not tell.
+/// The process's descriptor limit, if the system reports it.
 pub fn limit() -> Option<u64> {
-    // The type of the number is another one on other systems.
+    // The integer type differs between systems.
     #[allow(clippy::unnecessary_cast, reason = "not on all of them")]
     limits().map(|limit| limit.rlim_cur as u64)
 }
@@ -39,28 +39,29 @@ fn limits() -> Option<libc::rlimit> {
     (unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) } == 0).then_some(limit)
 }
 
-/// Whether a connection that was just accepted has one of the last descriptors, `most` being the limit: the lowest free one is given first.
+/// Whether a newly accepted connection got one of the last descriptors below the limit `most`. The lowest free one is always assigned
+/// first.
 pub fn is_among_last(stream: &impl AsRawFd, most: u64) -> bool {
     u64::try_from(stream.as_raw_fd()).is_ok_and(|number| number + RESERVED.min(most / 4) >= most)
 }
 
-/// Has a connection end whose other end died without a word, within this time: nothing came from it, although it was asked whether it is
-/// there, or it did not take what was sent.
+/// Configures TCP keepalive so that the connection fails within this time if its peer dies silently: either keepalive probes or sent data
+/// go unacknowledged.
 ///
 /// # Errors
 /// The connection is gone.
 pub fn notice_death(stream: &impl AsFd, within: Duration) -> std::io::Result<()> {
     let interval = within / 20;
     let questions = TcpKeepalive::new().with_time(within / 2).with_interval(interval);
-    // Linux goes by the limit below instead, and looks when one is due.
+    // Linux uses the user timeout below instead of a retry count, and checks it when a probe is due.
     #[cfg(not(target_os = "linux"))]
     let questions = questions.with_retries(9);
     SockRef::from(stream).set_tcp_keepalive(&questions)?;
     limit_silence(stream, within - interval)
 }
 
-/// Has a connection end whose other end does not acknowledge for so long what was sent. Elsewhere than on Linux the system's own patience
-/// holds, which is minutes.
+/// Makes a connection fail if sent data stays unacknowledged for this long (`TCP_USER_TIMEOUT`). Outside Linux the system's default
+/// applies, which is minutes.
 ///
 /// # Errors
 /// The connection is gone.
@@ -71,18 +72,18 @@ pub fn limit_silence(stream: &impl AsFd, at_most: Duration) -> std::io::Result<(
     Ok(())
 }
 
-/// What is written to a socket from now on leaves together with its end, so that who has read the one sees the other.
+/// Corks a socket, so that its remaining output is sent together with the FIN. A peer that has read the output then also sees the close.
 #[cfg(target_os = "linux")]
 pub fn send_rest_with_end(stream: &std::net::TcpStream) {
-    // A socket that refuses is broken.
+    // This fails only on a broken socket.
     let _ = socket2::SockRef::from(stream).set_tcp_cork(true);
 }
 
-/// Elsewhere the end comes a moment later.
+/// On other systems the FIN arrives slightly later.
 #[cfg(not(target_os = "linux"))]
 pub fn send_rest_with_end(_: &std::net::TcpStream) {}
 
-/// Whether the other end is still there, and has not acknowledged all that was written.
+/// Whether the peer is still connected and has not acknowledged all output.
 #[cfg(target_os = "linux")]
 pub fn is_sending(stream: &impl AsFd) -> bool {
     let mut bytes: libc::c_int = 0;
@@ -91,7 +92,7 @@ pub fn is_sending(stream: &impl AsFd) -> bool {
     is_told && bytes > 0 && SockRef::from(stream).peer_addr().is_ok()
 }
 
-/// Elsewhere it is not known. A client that reads slowly, and sends again after a pause, may lose its last replies.
+/// Other systems do not report this. A client that reads slowly, and sends again after a pause, may lose its last replies.
 #[cfg(not(target_os = "linux"))]
 pub fn is_sending(_: &impl AsFd) -> bool {
     false

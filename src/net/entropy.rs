@@ -1,4 +1,4 @@
-//! The randomness seam: ids and seeds come from a handle, so that a simulation can replay them.
+//! Injectable randomness: IDs and seeds come from a handle, so that a simulation can replay them.
 
 use std::sync::{Arc, Mutex};
 
@@ -19,7 +19,7 @@ impl Entropy {
         Self(Arc::new(Mutex::new(State::System)))
     }
 
-    /// A sequence that is the same for the same seed.
+    /// A deterministic sequence for this seed.
     pub fn seeded(seed: u64) -> Self {
         Self(Arc::new(Mutex::new(State::Seeded(Random::new(seed)))))
     }
@@ -37,7 +37,7 @@ impl Entropy {
         }
     }
 
-    /// At least so many random bits, as hexadecimal digits.
+    /// At least `bits` random bits, as hexadecimal digits.
     pub fn hex(&self, bits: usize) -> String {
         let words: Vec<String> = (0..bits.div_ceil(64)).map(|_| format!("{:016x}", self.next())).collect();
         words.concat()[..bits.div_ceil(4)].to_owned()

@@ -1,4 +1,4 @@
-//! Events of one file, wherever its path leads: that something happened to it, and whether its writer is done.
+//! File system events for one file, following symlinks: whether it changed, and whether its writer has finished.
 //!
 //! `notify` watches three things: the directory that names the file, the directory that holds it behind symlinks, and the file itself, which
 //! is all that works for a file that is mounted alone. A file is complete when its writer has closed it, or when it arrived by a rename or
@@ -15,7 +15,7 @@ use notify::{Config, Event, EventKind, EventKindMask, RecommendedWatcher, Recurs
 /// The state of the file's writer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Writer {
-    /// No event tells.
+    /// The events do not show it.
     #[default]
     Unknown,
     /// It has modified the file and still has it open.
@@ -34,7 +34,7 @@ pub struct FileEvents {
     seen: Arc<(Mutex<Seen>, Condvar)>,
 }
 
-/// What the events so far amount to.
+/// The state accumulated from the events so far.
 #[derive(Default)]
 struct Seen {
     /// The path with its directory's symlinks resolved.
@@ -58,7 +58,7 @@ impl FileEvents {
                 shared.1.notify_one();
             }
         };
-        // Without opens and reads, of which each look at the file makes some.
+        // Exclude opens and reads, which every check of the file would trigger.
         let config = Config::default().with_event_kinds(EventKindMask::CORE | EventKindMask::ACCESS_CLOSE);
         let watcher = RecommendedWatcher::new(handler, config).inspect_err(|error| {
             tracing::info!(file = %path.display(), "file events are unavailable, so the file is polled: {error}");
@@ -114,7 +114,7 @@ impl FileEvents {
 }
 
 impl Seen {
-    /// Takes an event, or none if some were lost. Returns whether the file may have changed.
+    /// Processes an event, or `None` if events were lost. Returns whether the file may have changed.
     fn note(&mut self, event: Option<&Event>) -> bool {
         let Some(event) = event.filter(|event| !event.need_rescan()) else {
             self.writer = Writer::Unknown;
@@ -158,7 +158,7 @@ fn reports_closes(path: &Path) -> bool {
         [0xef53, 0x5846_5342, 0x9123_683e, 0xf2f5_2010, 0x2fc1_2fc1, 0x0102_1994, 0x8584_58f6, 0x794c_7630];
     let Ok(path) = std::ffi::CString::new(path.as_os_str().as_bytes()) else { return false };
     let mut system = std::mem::MaybeUninit::<libc::statfs>::zeroed();
-    // SAFETY: the path ends with a zero, and the call only writes the struct that it is given; zeroes are a valid one.
+    // SAFETY: the path is NUL-terminated, the call writes only the given struct, and all zeroes is a valid value of it.
     let (result, system) = unsafe { (libc::statfs(path.as_ptr(), system.as_mut_ptr()), system.assume_init()) };
     #[allow(clippy::unnecessary_cast, reason = "the field's type depends on the architecture")]
     let kind = system.f_type as i64 & 0xffff_ffff;

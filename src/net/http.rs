@@ -1,4 +1,4 @@
-//! Serving HTTP/1.1, for the admin port and the page: hyper speaks it, and here are the limits. One request a connection.
+//! The HTTP/1.1 server for the admin port and the dashboard: hyper, with limits. Each connection serves one request.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -16,27 +16,27 @@ use tokio::net::TcpListener;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
-/// The longest head of a request. Browsers send all cookies of a host, whatever its port.
+/// The maximum size of a request head. Browsers send all of a host's cookies to every port.
 const HEAD_BYTES_MAX: usize = 64 * 1024;
-/// How long no connection is accepted after accepting one failed.
+/// How long to pause after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// The type of plain text.
+/// The content type of plain text.
 pub const TEXT: &str = "text/plain; charset=utf-8";
 
-/// An answer with all its body.
+/// A response with a complete body.
 pub type HttpAnswer = Response<Full<Bytes>>;
 
-/// What a server spends on those who come.
+/// A server's resource limits.
 #[derive(Clone, Copy, Debug)]
 pub struct HttpLimits {
-    /// Connections that are open at a time. One more ends the oldest, most likely one that asks nothing: who asks is answered at once.
+    /// The maximum number of open connections. A new one evicts the oldest, which is probably idle, since requests are answered at once.
     pub connections_max: usize,
-    /// How long one connection may take.
+    /// The maximum lifetime of a connection.
     pub exchange_max: Duration,
 }
 
-/// An answer of this type.
+/// Builds a response with this content type.
 pub fn answer(status: StatusCode, kind: &'static str, body: impl Into<Bytes>) -> HttpAnswer {
     let mut answer = Response::new(Full::new(body.into()));
     *answer.status_mut() = status;
@@ -51,7 +51,7 @@ where
     A: Future<Output = HttpAnswer> + Send + 'static,
 {
     let mut http = http1::Builder::new();
-    // As `nc` and health checks need it: they shut their half before the answer, and read to the end.
+    // `nc` and health checks half-close the connection before the response, and read until it closes.
     http.keep_alive(false).half_close(true).title_case_headers(true).max_buf_size(HEAD_BYTES_MAX);
     let mut open: VecDeque<AbortOnDropHandle<_>> = VecDeque::new();
     loop {
@@ -68,7 +68,7 @@ where
             let answered = answer(request);
             async { Ok::<_, Infallible>(answered.await) }
         });
-        // Whether the other end waited for the answer is its own affair.
+        // It does not matter whether the peer waited for the response.
         let exchange = timeout(limits.exchange_max, http.serve_connection(TokioIo::new(stream), service));
         open.push_back(AbortOnDropHandle::new(tokio::spawn(exchange)));
     }

@@ -1,4 +1,4 @@
-//! Closes a client's connection without losing the last reply.
+//! Lingering close: closes a client's connection without losing the last reply.
 //!
 //! The kernel resets a connection that is closed with unread input, or gets input afterwards. It then drops what it has not sent, and a
 //! client that is still writing fails before it reads the reply. So the socket is only shut down for writing at first, and its input is
@@ -11,18 +11,18 @@ use std::time::Duration;
 
 use super::{Moment, descriptors};
 
-/// How long a client may go on sending. A client that never reads learns of the end only after this.
+/// How long a client may keep sending. A client that never reads notices the close only after this time.
 pub const INPUT_MAX: Duration = Duration::from_secs(3);
 /// How long a client may take to receive what was written to it.
 pub const OUTPUT_MAX: Duration = Duration::from_secs(30);
 /// A client that has received everything and sent nothing for this long is not in the middle of a request.
 const QUIET: Duration = Duration::from_millis(500);
-/// Of one thread. Beyond that the oldest is closed.
+/// The limit per thread. Beyond it, the oldest socket is closed.
 const SOCKETS_MAX: usize = 1024;
-/// Reads of one socket in one turn.
+/// The maximum number of reads per socket and turn.
 const READS_MAX: usize = 16;
 
-/// The sockets of one thread that are being closed, by numbers that are never used again soon.
+/// One thread's sockets that are being closed. Their numbers are not reused until the counter wraps.
 #[derive(Debug, Default)]
 pub struct LingeringSockets {
     sockets: BTreeMap<u32, LingeringSocket>,
@@ -37,8 +37,8 @@ struct LingeringSocket {
 }
 
 impl LingeringSockets {
-    /// Takes a socket that does not block. `watch` registers it under a number, for which [`Self::discard_input`] is then to be called
-    /// whenever it is readable.
+    /// Adds a non-blocking socket. `watch` registers it under a number. Call [`Self::discard_input`] with that number whenever the socket
+    /// is readable.
     pub fn add(&mut self, stream: TcpStream, now: Moment, watch: impl FnOnce(&TcpStream, u32) -> std::io::Result<()>) {
         self.last_number = self.last_number.wrapping_add(1);
         if stream.shutdown(Shutdown::Write).and_then(|()| watch(&stream, self.last_number)).is_ok() {
@@ -66,7 +66,7 @@ impl LingeringSockets {
         true
     }
 
-    /// Closes the sockets whose time is over.
+    /// Closes the sockets that have timed out.
     pub fn expire(&mut self, now: Moment) {
         self.sockets.retain(|_, socket| {
             let age = now.since(socket.since);

@@ -1,24 +1,24 @@
-//! One port at which several threads accept connections, each from a socket of its own.
+//! Lets several threads accept connections on one port, each with its own socket (`SO_REUSEPORT`).
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 
 use socket2::{Domain, Protocol, Socket, Type};
 
-/// Connections that wait to be accepted.
+/// The listen backlog.
 const BACKLOG: i32 = 4096;
 
-/// Listens with so many sockets. Port 0 takes a free one; returns which.
+/// Opens `count` listeners on one address. Port 0 picks a free port. Also returns the bound address.
 ///
 /// # Errors
-/// The address cannot be had.
+/// The address cannot be bound.
 pub fn listen(address: SocketAddr, count: usize) -> io::Result<(SocketAddr, Vec<TcpListener>)> {
-    // Sockets that share a port share it with another process too; a first one that does not share finds that out.
+    // `SO_REUSEPORT` would also share the port with another process. Binding without it first detects that.
     let first = bind(address, false)?;
     Ok((first.local_addr()?, several(first, count)?))
 }
 
-/// Linux spreads connections over all sockets of a port, and wakes one thread for each.
+/// Linux balances connections over all sockets of a port, and wakes one thread for each.
 #[cfg(target_os = "linux")]
 fn several(first: TcpListener, count: usize) -> io::Result<Vec<TcpListener>> {
     let address = first.local_addr()?;
@@ -26,8 +26,8 @@ fn several(first: TcpListener, count: usize) -> io::Result<Vec<TcpListener>> {
     (0..count).map(|_| bind(address, true)).collect()
 }
 
-/// Elsewhere one of the sockets may get all connections. So there is one, which all threads have: each connection wakes them all, and the
-/// quickest takes it.
+/// On other systems one socket may get all connections. So all threads share a single socket: each connection wakes them all, and the
+/// fastest accepts it.
 #[cfg(not(target_os = "linux"))]
 fn several(first: TcpListener, count: usize) -> io::Result<Vec<TcpListener>> {
     (0..count).map(|_| first.try_clone()).collect()

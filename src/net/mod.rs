@@ -1,6 +1,6 @@
-//! Sockets, time, randomness, threads and memory without meaning: the seam between Pontoon and the machine.
+//! Operating system access without application logic: sockets, time, randomness, threads and memory.
 //!
-//! What only Linux has stands here, and for files in `storage/disk`, each with what other systems do instead, and what that gives up.
+//! Linux-specific code lives here, and in `storage/disk` for files. Each use has a fallback for other systems, and says what that gives up.
 
 mod allocator;
 pub mod clock;

@@ -1,11 +1,11 @@
-//! Which sockets are ready, for a thread that is one loop over many sockets, and the two calls such a loop makes for every request.
+//! Socket readiness polling for a single-threaded event loop, and the two system calls that such a loop makes for every request.
 //!
-//! With `mio` a wake takes 147 instructions, and 65 with the epoll code that Linux therefore has (`linux`). All other systems use `mio`
-//! (`elsewhere`).
+//! A wakeup takes 147 instructions with `mio`, and 65 with direct epoll calls. Linux therefore uses epoll (`linux`), and all other systems
+//! use `mio` (`elsewhere`).
 //!
-//! A runtime with a task per connection costs more than what is done between reading and writing: a third more time outside of the
-//! kernel, and three times the memory for an idle connection. Events are edge-triggered: there is one when a
-//! socket becomes ready. So the caller treats a socket as readable until a read has found nothing more, and as blocked until the next event.
+//! An async runtime with a task per connection costs more than the work between read and write: a third more user CPU time, and three times
+//! the memory per idle connection. Events are edge-triggered, so there is one only when a socket becomes ready. The caller treats a socket
+//! as readable until a read finds nothing more, and as blocked until the next event.
 
 // Tests on Linux run both.
 #[cfg(any(test, not(target_os = "linux")))]
@@ -23,39 +23,39 @@ use linux as system;
 
 pub use system::{Bell, Readiness, send};
 
-/// As many sockets are told at once.
+/// The maximum number of events per poll.
 const EVENTS_MAX: usize = 1024;
 
-/// What happened to a socket.
+/// A readiness event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ready {
-    /// What the socket is called.
+    /// The token that the socket was registered with.
     pub token: u64,
-    /// There may be something to read, or its end.
+    /// There may be data or end of file to read.
     pub readable: bool,
-    /// It takes bytes again, or for the first time.
+    /// The socket has become writable.
     pub writable: bool,
-    /// The other side sends nothing more, or the connection broke: there is an end to be read.
+    /// The peer has stopped sending, or the connection broke, so reading will reach the end.
     pub ended: bool,
 }
 
-/// Reads what a socket has.
+/// Reads the available bytes from a socket.
 ///
 /// # Errors
 /// Those of `recv(2)`.
 #[inline]
 pub fn receive(socket: &impl AsRawFd, buffer: &mut [u8]) -> io::Result<usize> {
-    // SAFETY: the buffer is as long as that.
+    // SAFETY: the pointer and length come from the same slice.
     unsafe { system::receive_at(socket, buffer.as_mut_ptr(), buffer.len()) }
 }
 
-/// Reads what a socket has, so much at most, into the room behind what a buffer holds. As [`receive`].
+/// Like [`receive`], but appends up to `at_most` bytes to a buffer's spare capacity.
 ///
 /// # Errors
 /// Those of `recv(2)`.
 pub fn receive_behind(socket: &impl AsRawFd, buffer: &mut Vec<u8>, at_most: usize) -> io::Result<usize> {
     let (held, room) = (buffer.len(), buffer.spare_capacity_mut());
-    // SAFETY: there is as much room as that, and as many bytes as are returned were written there.
+    // SAFETY: the length is within the spare capacity, and the call has initialized as many bytes as it returns.
     unsafe {
         let count = system::receive_at(socket, room.as_mut_ptr().cast(), room.len().min(at_most))?;
         buffer.set_len(held + count);

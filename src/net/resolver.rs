@@ -1,8 +1,8 @@
-//! Looks up host names. It asks the system for each connection, since a machine that comes back may have another address.
+//! DNS resolution. Every connection triggers a new lookup, because a restarted machine may have a new address.
 //!
-//! A lookup blocks its thread, for many seconds if a name server does not answer. So there is one thread at most for each name, and all
-//! connections to that name wait for the same answer. If that is late or fails, the last answer counts: the handshake shows whether the
-//! right process is there.
+//! A lookup blocks its thread, for many seconds if a name server does not respond. So each name has at most one thread, and all connections
+//! to that name share its result. If the lookup is slow or fails, the cached result is used, and the handshake verifies that the right
+//! process is at that address.
 
 use std::collections::HashMap;
 use std::io;
@@ -13,24 +13,24 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// How long a first answer is waited for.
+/// How long to wait for a lookup if there is no cached result.
 pub const PATIENCE: Duration = Duration::from_secs(5);
-/// How long a newer answer is waited for, where there is one already.
+/// How long to wait for a lookup if there is a cached result.
 pub const LATE: Duration = Duration::from_millis(200);
 
-/// What is known of names; clones know the same.
+/// A resolver with a cache that its clones share.
 #[derive(Clone, Debug, Default)]
 pub struct Resolver(Arc<Mutex<HashMap<String, Known>>>);
 
 type Found = Result<Vec<SocketAddr>, String>;
-/// Where an answer comes.
+/// The channel on which a lookup's result arrives.
 type Awaited = watch::Receiver<Option<Found>>;
 
 #[derive(Debug, Default)]
 struct Known {
-    /// The last answer.
+    /// The cached result.
     last: Option<Vec<SocketAddr>>,
-    /// The answer that a thread waits for.
+    /// The lookup in progress.
     awaited: Option<Awaited>,
 }
 
@@ -38,7 +38,7 @@ impl Resolver {
     /// The addresses of a `host:port`, at least one.
     ///
     /// # Errors
-    /// There is no such name, or no answer in time.
+    /// The name does not exist, or the lookup timed out.
     pub async fn look_up(&self, addr: &str) -> io::Result<Vec<SocketAddr>> {
         match addr.parse() {
             Ok(number) => Ok(vec![number]),
@@ -66,7 +66,7 @@ impl Resolver {
         }
     }
 
-    /// Has a thread ask, unless one does. Returns the last answer, and where the next one comes.
+    /// Starts a lookup thread, unless one is running. Returns the cached result, and the channel for the new one.
     fn begin(
         &self,
         name: &str,

@@ -1,24 +1,23 @@
-//! What a thread may ask of the system's scheduler, and what that tells it. Linux does all of this for single threads. Elsewhere each
-//! function says what is given up.
+//! Per-thread scheduler settings and statistics. Linux supports all of them. Each function says what other systems give up.
 
 use std::time::Duration;
 
-/// What background threads yield to others: at this niceness a thread gets about a tenth of a core that is wanted by one of normal
-/// priority, and all of one that is not.
+/// The nice value of background threads. Such a thread gets about a tenth of a core that a normal thread also wants, and all of an
+/// idle one.
 #[cfg(target_os = "linux")]
 const NICENESS: i32 = 10;
 
-/// Has the other threads of the machine go before the calling one. Other systems than Linux would hold back the whole process: there
-/// background work takes as much of the processors as requests do.
+/// Lowers the calling thread's priority. On systems other than Linux that would affect the whole process, so background work there gets
+/// the same CPU share as requests.
 pub fn yield_to_others() {
     #[cfg(target_os = "linux")]
-    // SAFETY: the call takes numbers alone; 0 is the calling thread.
+    // SAFETY: the call takes only integers. 0 means the calling thread.
     if unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, NICENESS) } != 0 {
         tracing::warn!("background work runs with the priority of requests: {}", std::io::Error::last_os_error());
     }
 }
 
-/// Lets the calling thread sleep as short as it asks to, where Linux would add 50 us. `false`: it may sleep longer, as on other systems.
+/// Minimizes the calling thread's timer slack, which is 50 us by default on Linux. Returns `false` if it cannot, as on other systems.
 pub fn sharpen_timers() -> bool {
     #[cfg(target_os = "linux")]
     {
@@ -31,7 +30,7 @@ pub fn sharpen_timers() -> bool {
     }
 }
 
-/// How long the calling thread has waited for a processor since its start; none where the system does not tell, as only Linux does.
+/// The total time that the calling thread has waited for a CPU (run queue delay). Only Linux reports it.
 pub fn waited_for_processor() -> Option<Duration> {
     let told = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
     told.split(' ').nth(1)?.parse().ok().map(Duration::from_nanos)

@@ -1,8 +1,8 @@
-//! Time zones by their names: the system's, and those that the program brings where the system has none.
+//! Looks up time zones by name: in the system's database, or in the bundled one if the system has none.
 
 use jiff::tz::TimeZone;
 
-/// The zone of this name, such as `Europe/Berlin`. Without a name it is UTC.
+/// The time zone with this name, such as `Europe/Berlin`. An empty name means UTC.
 pub fn time_zone(name: &[u8]) -> Option<TimeZone> {
     if name.is_empty() {
         return Some(TimeZone::UTC);

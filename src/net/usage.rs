@@ -1,6 +1,6 @@
-//! What the process takes: memory, and time of processors.
+//! The process's resource usage: memory and CPU time.
 
-/// Resident memory now and at its peak, in bytes; zero where the kernel does not say.
+/// Current and peak resident memory in bytes, or zero if the kernel does not report it.
 #[cfg(target_os = "linux")]
 pub fn resident_bytes() -> (u64, u64) {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
@@ -11,16 +11,16 @@ pub fn resident_bytes() -> (u64, u64) {
     (kib("VmRSS:").unwrap_or(0) * 1024, kib("VmHWM:").unwrap_or(0) * 1024)
 }
 
-/// Resident memory in bytes. Other systems than Linux have a common way to ask for its peak alone: that is told for both.
+/// Resident memory in bytes. Outside Linux only the peak is portably available, so it is returned for both values.
 #[cfg(not(target_os = "linux"))]
 pub fn resident_bytes() -> (u64, u64) {
-    // macOS counts bytes here, all others KiB.
+    // macOS reports bytes, and all other systems KiB.
     let unit = if cfg!(target_os = "macos") { 1 } else { 1024 };
     let peak = u64::try_from(usage().ru_maxrss).unwrap_or(0) * unit;
     (peak, peak)
 }
 
-/// Seconds of processor time outside of the kernel and in it.
+/// User and system CPU time, in seconds.
 pub fn processor_seconds() -> (f64, f64) {
     let seconds = |time: libc::timeval| time.tv_sec as f64 + time.tv_usec as f64 / 1e6;
     (seconds(usage().ru_utime), seconds(usage().ru_stime))
@@ -28,7 +28,7 @@ pub fn processor_seconds() -> (f64, f64) {
 
 fn usage() -> libc::rusage {
     let mut usage = std::mem::MaybeUninit::<libc::rusage>::zeroed();
-    // SAFETY: getrusage writes one rusage into the memory that it is given; zeroes are a valid one.
+    // SAFETY: `getrusage` writes one `rusage` to the given memory, and all zeroes is a valid value.
     unsafe {
         libc::getrusage(libc::RUSAGE_SELF, usage.as_mut_ptr());
         usage.assume_init()

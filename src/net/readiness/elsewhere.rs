@@ -1,4 +1,4 @@
-//! Readiness as `mio` tells it: the same of any system, for twice the instructions.
+//! Readiness polling with `mio`: portable, but about twice the instructions.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::fd::AsRawFd;
@@ -11,7 +11,7 @@ use mio::{Events, Interest, Poll, Token};
 
 use super::{EVENTS_MAX, Ready, counted};
 
-/// The sockets that one thread waits for.
+/// The set of sockets that one thread polls.
 pub struct Readiness {
     poll: Poll,
     events: Events,
@@ -19,33 +19,33 @@ pub struct Readiness {
 }
 
 impl Readiness {
-    /// Waits for nothing yet.
+    /// Creates an empty set.
     ///
     /// # Errors
-    /// The system has no descriptor to give.
+    /// No file descriptor is available.
     pub fn new() -> io::Result<Self> {
         Ok(Self { poll: Poll::new()?, events: Events::with_capacity(EVENTS_MAX), ready: Vec::new() })
     }
 
-    /// Waits for this socket too, until it is closed.
+    /// Registers a socket until it is closed.
     ///
     /// # Errors
-    /// The system refuses.
+    /// The system refuses the registration.
     pub fn watch(&self, socket: &impl AsRawFd, token: u64) -> io::Result<()> {
         let interest = Interest::READABLE | Interest::WRITABLE;
         self.poll.registry().register(&mut SourceFd(&socket.as_raw_fd()), Token(token as usize), interest)
     }
 
-    /// Stops waiting for a socket.
+    /// Deregisters a socket.
     pub fn unwatch(&self, socket: &impl AsRawFd) {
-        // It fails only for a socket that is not watched.
+        // This fails only for a socket that is not registered.
         let _ = self.poll.registry().deregister(&mut SourceFd(&socket.as_raw_fd()));
     }
 
-    /// Waits until something is ready, so long at most; returns how many [`Self::ready`] there are.
+    /// Waits for events for up to `at_most`. Returns how many are available through [`Self::ready`].
     ///
     /// # Errors
-    /// Only if the descriptor is none of ours.
+    /// Only if the poll descriptor is invalid.
     pub fn wait(&mut self, at_most: Duration) -> io::Result<usize> {
         self.ready.clear();
         match self.poll.poll(&mut self.events, Some(at_most)) {
@@ -56,7 +56,7 @@ impl Readiness {
         Ok(self.ready.len())
     }
 
-    /// One of those that the last wait found.
+    /// An event from the last wait, by index.
     #[inline]
     pub fn ready(&self, at: usize) -> Ready {
         self.ready[at]
@@ -69,7 +69,7 @@ fn ready(event: &Event) -> Ready {
     Ready { token: event.token().0 as u64, readable, writable, ended }
 }
 
-/// Ends the wait of another thread. Bytes are its rings, and nobody but the one who rings reads them.
+/// Wakes another thread's event loop by writing a byte to a socket pair. Only the waking side ever reads those bytes.
 #[derive(Debug)]
 pub struct Bell {
     rope: UnixStream,
@@ -77,10 +77,10 @@ pub struct Bell {
 }
 
 impl Bell {
-    /// A bell that has not been rung.
+    /// Creates a waker with no pending wakeup.
     ///
     /// # Errors
-    /// The system has no descriptor to give.
+    /// No file descriptor is available.
     pub fn new() -> io::Result<Self> {
         let (rope, bell) = UnixStream::pair()?;
         rope.set_nonblocking(true)?;
@@ -88,10 +88,10 @@ impl Bell {
         Ok(Self { rope, bell })
     }
 
-    /// Rings. Each ring is told, so nothing has to be read until there is no room for another.
+    /// Wakes the thread. Each call produces an event, so the bytes need to be read only when the buffer is full.
     pub fn ring(&self) {
         while (&self.rope).write(&[1]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
-            // Those are told already. Another who rings may have been quicker to take them.
+            // These bytes have already produced their events. Another caller may have drained them first.
             let _ = (&self.bell).read(&mut [0; 4096]);
         }
     }
@@ -103,17 +103,17 @@ impl AsRawFd for Bell {
     }
 }
 
-/// Reads what a socket has.
+/// Reads the available bytes from a socket.
 ///
 /// # Safety
-/// So many bytes may be written there.
+/// `at` must be valid for writing `at_most` bytes.
 #[inline]
 pub unsafe fn receive_at(socket: &impl AsRawFd, at: *mut u8, at_most: usize) -> io::Result<usize> {
-    // SAFETY: the system writes at most as many bytes.
+    // SAFETY: the system writes at most `at_most` bytes.
     counted(unsafe { libc::recv(socket.as_raw_fd(), at.cast(), at_most, 0) })
 }
 
-/// Sends what a socket takes, without a signal if the other side is gone.
+/// Sends as much as the socket accepts, without `SIGPIPE` if the peer has closed.
 ///
 /// # Errors
 /// Those of `send(2)`.

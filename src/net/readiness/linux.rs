@@ -1,4 +1,4 @@
-//! Readiness as epoll tells it.
+//! Readiness polling with epoll.
 
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
@@ -6,19 +6,19 @@ use std::time::Duration;
 
 use super::{EVENTS_MAX, Ready, counted};
 
-/// The sockets that one thread waits for.
+/// The set of sockets that one thread polls.
 pub struct Readiness {
     epoll: OwnedFd,
     events: Vec<libc::epoll_event>,
 }
 
 impl Readiness {
-    /// Waits for nothing yet.
+    /// Creates an empty set.
     ///
     /// # Errors
-    /// The system has no descriptor to give.
+    /// No file descriptor is available.
     pub fn new() -> io::Result<Self> {
-        // SAFETY: takes no memory; the descriptor is nobody else's.
+        // SAFETY: the call takes no pointers, and nothing else owns the new descriptor.
         let epoll = unsafe {
             match libc::epoll_create1(libc::EPOLL_CLOEXEC) {
                 -1 => return Err(io::Error::last_os_error()),
@@ -28,35 +28,35 @@ impl Readiness {
         Ok(Self { epoll, events: Vec::with_capacity(EVENTS_MAX) })
     }
 
-    /// Waits for this socket too, until it is closed.
+    /// Registers a socket until it is closed.
     ///
     /// # Errors
-    /// The system refuses.
+    /// The system refuses the registration.
     pub fn watch(&self, socket: &impl AsRawFd, token: u64) -> io::Result<()> {
         let interest = libc::EPOLLIN | libc::EPOLLOUT | libc::EPOLLRDHUP | libc::EPOLLET;
         let mut event = libc::epoll_event { events: interest as u32, u64: token };
-        // SAFETY: the event lives through the call, and the kernel checks the descriptors.
+        // SAFETY: the event outlives the call, and the kernel validates the descriptors.
         let result =
             unsafe { libc::epoll_ctl(self.epoll.as_raw_fd(), libc::EPOLL_CTL_ADD, socket.as_raw_fd(), &raw mut event) };
         if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
     }
 
-    /// Stops waiting for a socket. Closing it is not enough while a duplicate of it is open.
+    /// Deregisters a socket. Closing it is not enough while a duplicate of its descriptor is open.
     pub fn unwatch(&self, socket: &impl AsRawFd) {
-        // SAFETY: takes no memory. It fails only for a socket that is not watched.
+        // SAFETY: the call accesses no memory. It fails only for a socket that is not registered.
         unsafe {
             libc::epoll_ctl(self.epoll.as_raw_fd(), libc::EPOLL_CTL_DEL, socket.as_raw_fd(), std::ptr::null_mut())
         };
     }
 
-    /// Waits until something is ready, so long at most, in steps of a millisecond; returns how many [`Self::ready`] there are.
+    /// Waits for events for up to `at_most`, rounded up to milliseconds. Returns how many are available through [`Self::ready`].
     ///
     /// # Errors
-    /// Only if the descriptor is none of ours.
+    /// Only if the epoll descriptor is invalid.
     pub fn wait(&mut self, at_most: Duration) -> io::Result<usize> {
         let milliseconds = at_most.as_micros().div_ceil(1000).min(i32::MAX as u128) as i32;
         self.events.clear();
-        // SAFETY: the vector has room for as many events as it says, and as many as are returned were written.
+        // SAFETY: the kernel writes at most `capacity` events, and has initialized as many as it returns.
         unsafe {
             let (epoll, room) = (self.epoll.as_raw_fd(), self.events.capacity() as i32);
             let count = libc::epoll_wait(epoll, self.events.as_mut_ptr(), room, milliseconds);
@@ -69,7 +69,7 @@ impl Readiness {
         Ok(self.events.len())
     }
 
-    /// One of those that the last wait found.
+    /// An event from the last wait, by index.
     #[inline]
     pub fn ready(&self, at: usize) -> Ready {
         let libc::epoll_event { events, u64: token } = self.events[at];
@@ -80,17 +80,17 @@ impl Readiness {
     }
 }
 
-/// Ends the wait of another thread.
+/// Wakes another thread's event loop, with an `eventfd`.
 #[derive(Debug)]
 pub struct Bell(OwnedFd);
 
 impl Bell {
-    /// A bell that has not been rung.
+    /// Creates a waker with no pending wakeup.
     ///
     /// # Errors
-    /// The system has no descriptor to give.
+    /// No file descriptor is available.
     pub fn new() -> io::Result<Self> {
-        // SAFETY: takes no memory; the descriptor is nobody else's.
+        // SAFETY: the call takes no pointers, and nothing else owns the new descriptor.
         unsafe {
             match libc::eventfd(0, libc::EFD_CLOEXEC | libc::EFD_NONBLOCK) {
                 -1 => Err(io::Error::last_os_error()),
@@ -99,10 +99,10 @@ impl Bell {
         }
     }
 
-    /// Rings. Each ring is told, so nothing has to be read.
+    /// Wakes the thread. Each call produces an event, so the counter never has to be read.
     pub fn ring(&self) {
         let once = 1_u64;
-        // SAFETY: eight bytes are read from a number that lives through the call. It fails after 2^64 rings.
+        // SAFETY: the call reads eight bytes from an integer that outlives it. It fails only after 2^64 wakeups.
         unsafe { libc::write(self.0.as_raw_fd(), (&raw const once).cast(), size_of::<u64>()) };
     }
 }
@@ -113,18 +113,18 @@ impl AsRawFd for Bell {
     }
 }
 
-/// Reads by the kernel's own number, without what the C library does at each call so that a thread could be cancelled in it.
+/// Reads with a raw system call, which avoids the C library's overhead for thread cancellation.
 ///
 /// # Safety
-/// So many bytes may be written there.
+/// `at` must be valid for writing `at_most` bytes.
 #[inline]
 pub unsafe fn receive_at(socket: &impl AsRawFd, at: *mut u8, at_most: usize) -> io::Result<usize> {
     let nobody = std::ptr::null::<libc::c_void>();
-    // SAFETY: the kernel writes at most as many bytes.
+    // SAFETY: the kernel writes at most `at_most` bytes.
     counted(unsafe { libc::syscall(libc::SYS_recvfrom, socket.as_raw_fd(), at, at_most, 0, nobody, nobody) })
 }
 
-/// Sends what a socket takes, without a signal if the other side is gone. As `receive_at`.
+/// Sends as much as the socket accepts, without `SIGPIPE` if the peer has closed. Uses a raw system call, like `receive_at`.
 ///
 /// # Errors
 /// Those of `send(2)`.

@@ -1,7 +1,7 @@
-//! The certificate that a process shows to clients, and the authorities by which it checks theirs.
+//! The certificate that a process presents to clients, and the certificate authorities (CAs) that verify client certificates.
 //!
-//! Its dates are reported and not enforced: clients decide whether they take one that has expired. Errors quote nothing of a file, since a
-//! key may stand in any of them.
+//! The certificate's expiry is reported but not enforced: clients decide whether to accept an expired one. Errors never quote a file,
+//! because any of them may contain a private key.
 
 use std::fmt;
 use std::sync::Arc;
@@ -22,22 +22,22 @@ use crate::topology::config::ClientPolicy;
 const CHAIN: &str = "tls.crt";
 const KEY: &str = "tls.key";
 const AUTHORITIES: &str = "ca.crt";
-/// The files of a directory, by the names that cert-manager writes: chain, key and authorities. The last may be missing.
+/// The files in a certificate directory, with cert-manager's names: chain, key and CA bundle. The last is optional.
 pub const CERTIFICATE_FILES: [&str; 3] = [CHAIN, KEY, AUTHORITIES];
 
-/// Why the files of a directory are not used.
+/// Why a certificate directory cannot be used.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CertificateError {
     /// This file has no certificates, or a broken one.
     #[error("{0} is cut off, or has no certificates in PEM form")]
     Malformed(&'static str),
-    /// There is no key.
+    /// There is no readable private key.
     #[error("{KEY} is cut off, has a passphrase, or has no private key in PEM form")]
     NoKey,
-    /// The key cannot sign.
+    /// The key's type or size is not supported.
     #[error("{KEY} is not a key of RSA (2048 to 4096 bits), ECDSA (P-256, P-384) or Ed25519")]
     UnsupportedKey,
-    /// They are no pair.
+    /// The key does not match the certificate.
     #[error("{KEY} is not the key of the first certificate in {CHAIN}")]
     Mismatch,
 }
@@ -45,11 +45,11 @@ pub enum CertificateError {
 /// A certificate with its key.
 #[derive(Clone)]
 pub struct Certificate {
-    /// What operators are told of it.
+    /// The summary for operators.
     pub report: CertificateReport,
-    /// Asks clients for no certificate.
+    /// The configuration without client certificates.
     anonymous: Arc<ServerConfig>,
-    /// Demands one; none without authorities.
+    /// The configuration for mutual TLS, if there are CAs.
     mutual: Option<Arc<ServerConfig>>,
 }
 
@@ -60,7 +60,7 @@ impl fmt::Debug for Certificate {
 }
 
 impl Certificate {
-    /// Reads the bytes of [`CERTIFICATE_FILES`]. No bytes are no authorities.
+    /// Parses the contents of [`CERTIFICATE_FILES`]. Empty `authorities` means no CAs.
     ///
     /// # Errors
     /// [`CertificateError`].
@@ -68,7 +68,7 @@ impl Certificate {
         let provider = super::provider();
         let chain = certificates(chain, CHAIN)?;
         let key = signing_key(key, &provider)?;
-        // Not by rustls's own check: that refuses certificates of version 1, which `openssl x509 -req` makes and clients take.
+        // Avoid rustls's own check. It rejects X.509 version 1 certificates, which `openssl x509 -req` creates and clients accept.
         let leaf = CertificateInner::<Raw>::from_der(&chain[0]).map_err(|_| CertificateError::Malformed(CHAIN))?;
         let public = leaf.tbs_certificate().subject_public_key_info().to_der();
         if public.ok().as_deref() != key.public_key().as_deref() {
@@ -95,7 +95,7 @@ impl Certificate {
         Ok(Self { report, anonymous: Arc::new(config(WebPkiClientVerifier::no_client_auth())), mutual })
     }
 
-    /// How clients are met under a policy; none where it cannot be kept.
+    /// The server configuration for a policy, or `None` if the policy cannot be enforced.
     pub(super) fn config(&self, policy: ClientPolicy) -> Option<Arc<ServerConfig>> {
         match policy {
             ClientPolicy::Any | ClientPolicy::Tls => Some(self.anonymous.clone()),
@@ -104,7 +104,7 @@ impl Certificate {
     }
 }
 
-/// How a client meets servers that these authorities vouch for. It shows a certificate of its own, unless `chain` is empty.
+/// The configuration of a client that trusts these CAs. It presents its own certificate unless `chain` is empty.
 ///
 /// # Errors
 /// [`CertificateError`].
@@ -114,7 +114,7 @@ pub fn client_config(
     authorities: &[u8],
 ) -> Result<Arc<rustls::ClientConfig>, CertificateError> {
     let (provider, mut roots) = (super::provider(), RootCertStore::empty());
-    // A system's list may have some that rustls does not read.
+    // A system's CA bundle may contain certificates that rustls cannot parse.
     if roots.add_parsable_certificates(certificates(authorities, AUTHORITIES)?).0 == 0 {
         return Err(CertificateError::Malformed(AUTHORITIES));
     }
@@ -147,7 +147,7 @@ fn verifier(
     built.map(Some).map_err(|_| CertificateError::Malformed(AUTHORITIES))
 }
 
-/// At least one.
+/// Parses the certificates in a PEM file, which must have at least one.
 fn certificates(pem: &[u8], file: &'static str) -> Result<Vec<CertificateDer<'static>>, CertificateError> {
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(without_mark(pem)).collect();
     all.ok().filter(|all| !all.is_empty()).ok_or(CertificateError::Malformed(file))

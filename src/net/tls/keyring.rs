@@ -1,7 +1,7 @@
-//! What a process proves itself with and demands of others, as one value that all its threads share.
+//! A process's TLS credentials and access policy, as one value that all its threads share.
 //!
-//! It is looked at when a connection begins and at ticks, never for a request. Until a process knows what the cluster has accepted, it
-//! demands what its own file does.
+//! It is read when a connection starts and on ticks, never per request. Until a process knows the policy that the cluster has accepted, it
+//! enforces the one in its local file.
 
 use std::io;
 use std::net::SocketAddr;
@@ -16,34 +16,34 @@ use crate::protocol::reports::tls::TlsReport;
 use crate::topology::config::{AccessConfig, LinkPolicy};
 use crate::topology::{Catalog, Level};
 
-/// Different complaints that are logged between two calls of [`Keyring::forget_complaints`]: strangers must not fill the log.
+/// The maximum number of distinct warnings between two calls of [`Keyring::forget_complaints`], so that peers cannot flood the log.
 const COMPLAINTS_MAX: usize = 32;
 
-/// The keys and demands of a process at one moment.
+/// A snapshot of a process's keys and access policy.
 #[derive(Clone, Debug, Default)]
 pub struct TlsCredentials {
     /// The first is used for links that this process opens. All are accepted.
     pub keys: Vec<LinkKey>,
-    /// What is shown to clients.
+    /// The certificate presented to clients.
     pub certificate: Option<Certificate>,
-    /// Why the file of secrets is not what is used.
+    /// Why the current secrets file is not in use, if it is not.
     pub secret_trouble: Option<String>,
-    /// Why the files of the certificate are not what is used.
+    /// Why the current certificate files are not in use, if they are not.
     pub certificate_trouble: Option<String>,
-    /// What is demanded.
+    /// The access policy.
     pub access: AccessConfig,
-    /// The accepted version that demands it, and the cluster's level.
+    /// The accepted file version that the policy comes from, and the cluster's feature level.
     accepted: Option<(u64, Level)>,
 }
 
 impl TlsCredentials {
-    /// The key with which links are opened. The first release leaves a TLS greeting without an answer, so it is not sent one.
+    /// The key for outgoing links. The first release does not answer a TLS `ClientHello`, so there is no key while a peer may run it.
     pub fn link_key(&self) -> Option<&LinkKey> {
         let may_be_older = self.accepted.is_some_and(|(_, level)| level.is_first()) && self.admits_link(None);
         self.keys.first().filter(|_| !may_be_older)
     }
 
-    /// Whether there may be a link that was proven by this key, or by none.
+    /// Whether a link is allowed that authenticated with this key, or is plaintext if `proven` is `None`.
     pub fn admits_link(&self, proven: Option<Fingerprint>) -> bool {
         match proven {
             Some(proven) => self.keys.iter().any(|key| key.fingerprint == proven),
@@ -51,7 +51,7 @@ impl TlsCredentials {
         }
     }
 
-    /// The key with which such a link is to be made anew, if it is.
+    /// The key with which such a link should be reopened, if it does not use the current one.
     pub fn renewal(&self, proven: Option<Fingerprint>) -> Option<&LinkKey> {
         self.link_key().filter(|key| Some(key.fingerprint) != proven)
     }
@@ -63,7 +63,7 @@ impl TlsCredentials {
             .ok_or_else(|| io::Error::other("this process has no ca.crt to check clients by"))
     }
 
-    /// What operators are told.
+    /// The status report for operators.
     pub fn report(&self) -> TlsReport {
         TlsReport {
             secrets: self.keys.iter().map(|key| key.fingerprint.to_string()).collect(),
@@ -74,20 +74,20 @@ impl TlsCredentials {
     }
 }
 
-/// What is counted of connections.
+/// Connection counters.
 #[derive(Debug, Default)]
 pub struct TlsCounts {
-    /// Handshakes of clients that succeeded.
+    /// Client handshakes that succeeded.
     pub handshakes: AtomicU64,
-    /// Handshakes of clients that failed or took too long.
+    /// Client handshakes that failed or timed out.
     pub handshakes_failed: AtomicU64,
-    /// Clients that were refused for coming without TLS.
+    /// Clients that were refused for not using TLS.
     pub plain_refused: AtomicU64,
-    /// Links on which the secret was not proven.
+    /// Links that failed to authenticate with the secret.
     pub links_failed: AtomicU64,
 }
 
-/// The handle to a process's [`TlsCredentials`]. The default has none and demands nothing.
+/// The handle to a process's [`TlsCredentials`]. The default has no credentials and requires none.
 #[derive(Clone, Debug, Default)]
 pub struct Keyring(Arc<Inner>);
 
@@ -99,7 +99,7 @@ struct Inner {
 }
 
 impl Keyring {
-    /// What holds now.
+    /// The current credentials.
     pub fn load(&self) -> Arc<TlsCredentials> {
         self.0.credentials.borrow().clone()
     }
@@ -120,12 +120,12 @@ impl Keyring {
         }
     }
 
-    /// Demands what a catalog does.
+    /// Adopts a catalog's access policy.
     pub fn follow(&self, catalog: &Catalog) {
         self.demand(catalog.access, catalog.version, catalog.level);
     }
 
-    /// Demands what a version of the file does, unless a newer one is known.
+    /// Adopts the access policy of a file version, unless a newer one is known.
     pub fn demand(&self, access: AccessConfig, version: u64, level: Level) {
         self.0.credentials.send_if_modified(|credentials| {
             let is_newer = credentials.accepted < Some((version, level));
@@ -137,17 +137,17 @@ impl Keyring {
         });
     }
 
-    /// What was counted.
+    /// The connection counters.
     pub fn counts(&self) -> &TlsCounts {
         &self.0.counts
     }
 
-    /// Counts a client's handshake.
+    /// Counts a successful client handshake.
     pub fn handshake_done(&self) {
         self.counts().handshakes.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Counts and logs one that failed.
+    /// Counts and logs a failed client handshake.
     pub fn handshake_failed(&self, peer: Option<SocketAddr>, error: &io::Error) {
         self.complain(&self.counts().handshakes_failed, peer, format!("a client's TLS handshake failed: {error}"));
     }
@@ -157,12 +157,12 @@ impl Keyring {
         self.complain(&self.counts().plain_refused, peer, "a client without TLS was refused".to_owned());
     }
 
-    /// Counts and logs a link on which the secret was not proven.
+    /// Counts and logs a link that failed to authenticate with the secret.
     pub fn link_failed(&self, peer: Option<SocketAddr>, reason: &dyn std::fmt::Display) {
         self.complain(&self.counts().links_failed, peer, format!("a link is not secured: {reason}"));
     }
 
-    /// Lets the same be logged again.
+    /// Allows the same warnings to be logged again.
     pub fn forget_complaints(&self) {
         self.0.complaints.lock().unwrap_or_else(PoisonError::into_inner).clear();
     }

@@ -1,10 +1,10 @@
-//! TLS, by rustls: with certificates for clients, and with the cluster's secret for links.
+//! TLS with rustls: certificates for clients, and the cluster's secret for links.
 //!
-//! A **link** is a connection to a node from a proxy, another node or an operator. Plain and encrypted connections share a port, and the
-//! first byte tells them apart.
+//! A **link** is a connection to a node from a proxy, another node or an operator. Plaintext and encrypted connections share a port, and
+//! the first byte distinguishes them.
 //!
-//! `secret` and `certificate` make rustls's configurations from the bytes of files. The `keyring` publishes them to all threads of a
-//! process, with what `[access]` demands. `session` is one connection without its socket, and `stream` one with a tokio socket.
+//! `secret` and `certificate` build rustls configurations from file contents. The `keyring` publishes them to all threads of a process,
+//! together with the `[access]` policy. `session` is one connection without its socket, and `stream` is one with a tokio socket.
 
 mod certificate;
 mod keyring;
@@ -25,16 +25,16 @@ pub use secret::{Fingerprint, LinkKey, SECRET_PREFIX, SecretError, new_secret, r
 pub use session::{FIRST_READ_BYTES, TlsSession};
 pub use stream::{Stream, TlsGreeting};
 
-/// The first byte of a TLS connection. No RESP client and no plain link begins with it.
+/// The first byte of a TLS connection. No RESP client or plaintext link starts with it.
 pub const FIRST_BYTE: u8 = 0x16;
-/// How long the connecting end may take for a handshake.
+/// The time limit for a connecting peer's handshake.
 pub const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
-/// A record with the fatal alert `handshake_failure`: the answer of a process that has no key to go on with.
+/// A record with the fatal alert `handshake_failure`, sent by a process that has no key for the handshake.
 pub const REFUSAL: [u8; 7] = [21, 3, 3, 0, 2, 2, 40];
-/// Why such a process refuses a client.
+/// The reason why such a process refuses a client.
 pub const NO_CERTIFICATE: &str = "this process has no certificate: start it with --tls DIR";
 
-/// Who does the cryptography.
+/// The cryptography provider.
 #[allow(
     deprecated,
     reason = "ring has no post-quantum key exchange, which docs/operations/security.md says; see Cargo.toml"

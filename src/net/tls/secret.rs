@@ -1,9 +1,10 @@
-//! The cluster's secret: its text in `shards.secret`, and the key by which both ends of a link prove that they know it.
+//! The cluster's shared secret: its text in `shards.secret`, and the key with which both ends of a link prove that they know it.
 //!
-//! HKDF makes an Ed25519 key of a secret. Both ends show it as a raw public key (RFC 7250) in a TLS 1.3 handshake, and accept only that
-//! very key. So there is no authority, no name and no date. The connecting end names its key by ALPN, and a node that has several picks it.
+//! HKDF derives an Ed25519 key from a secret. Both ends present it as a raw public key (RFC 7250) in a TLS 1.3 handshake, and accept only
+//! that same key, so there is no CA, host name or expiry. The connecting end identifies its key through ALPN, so a node with several can
+//! pick it.
 //!
-//! Invariant: no error and no `Debug` output has any part of the file. Sessions are never resumed: each link proves the key.
+//! Invariants: no error or `Debug` output contains any part of the file. Sessions are never resumed, so each link proves the key.
 
 use std::fmt;
 use std::sync::Arc;
@@ -23,35 +24,35 @@ use rustls::{
 
 use crate::net::Entropy;
 
-/// How the text of a secret begins, so that people and scanners of repositories know one.
+/// The prefix of every secret, so that people and secret scanners can recognize one.
 pub const SECRET_PREFIX: &str = "pontoon-secret-";
-/// Hexadecimal digits of a secret, before its checksum.
+/// The number of hexadecimal digits in a secret, before its checksum.
 const SECRET_DIGITS: usize = 64;
-/// The most secrets of a file.
+/// The maximum number of secrets in a file.
 const SECRETS_MAX: usize = 8;
 /// The ALPN name of links. The connecting end offers it twice: alone, and followed by `/` and its fingerprint.
 const PROTOCOL: &str = "pontoon-link";
-/// What stands before the seed of an Ed25519 key in PKCS #8 (RFC 8410).
+/// The bytes that precede the seed of an Ed25519 key in PKCS #8 (RFC 8410).
 const PKCS8_HEAD: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
 
-/// Why a file of secrets is not used.
+/// Why a secrets file cannot be used.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SecretError {
-    /// It has none.
+    /// It contains no secret.
     #[error("there is no secret in it")]
     Empty,
-    /// This line has something else.
+    /// This line is not a secret.
     #[error("line {0} is no secret: secrets are made by `pontoon secret`, not chosen")]
     Foreign(usize),
     /// The checksum of this line is wrong.
     #[error("the secret in line {0} is cut off or mistyped: copy the file again")]
     Damaged(usize),
-    /// It has too many.
+    /// It contains too many secrets.
     #[error("it has more than {SECRETS_MAX} secrets")]
     TooMany,
 }
 
-/// Six digits that name a secret to people. They come from the public key, which every handshake shows.
+/// Six hexadecimal digits that identify a secret. They are derived from the public key, which every handshake presents anyway.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Fingerprint(u32);
 
@@ -61,7 +62,7 @@ impl Fingerprint {
         Self(hash.as_ref()[..3].iter().fold(0, |number, byte| number << 8 | u32::from(*byte)))
     }
 
-    /// The one that an ALPN name carries.
+    /// Parses the fingerprint in an ALPN protocol name.
     pub(super) fn named_by(protocol: &[u8]) -> Option<Self> {
         let digits = str::from_utf8(protocol).ok()?.strip_prefix(PROTOCOL)?.strip_prefix('/')?;
         u32::from_str_radix(digits, 16).ok().map(Self)
@@ -74,10 +75,10 @@ impl fmt::Display for Fingerprint {
     }
 }
 
-/// What both ends of a link make of one secret.
+/// The TLS configurations for both ends of a link, derived from one secret.
 #[derive(Clone)]
 pub struct LinkKey {
-    /// Its name.
+    /// Identifies the secret.
     pub fingerprint: Fingerprint,
     pub(super) connecting: Arc<ClientConfig>,
     pub(super) accepting: Arc<ServerConfig>,
@@ -89,7 +90,7 @@ impl fmt::Debug for LinkKey {
     }
 }
 
-/// The line of a new secret.
+/// Generates a new secret, as a line for the file.
 pub fn new_secret(entropy: &Entropy) -> String {
     line_of(&format!("{:032x}{:032x}", entropy.next_u128(), entropy.next_u128()))
 }
@@ -104,7 +105,7 @@ pub fn secret_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
     lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
 }
 
-/// The keys of a file's secrets, in its order; at least one.
+/// Derives the keys for a file's secrets, in file order. There is at least one.
 ///
 /// # Errors
 /// [`SecretError`].
@@ -123,7 +124,7 @@ pub fn read_secrets(text: &str) -> Result<Vec<LinkKey>, SecretError> {
 }
 
 impl LinkKey {
-    /// All releases have to derive the same key: salt and label never change.
+    /// All releases must derive the same key, so the salt and label must never change.
     fn of(digits: &str) -> Result<Self, Error> {
         let mut seed = [0; 32];
         let extracted = hkdf::Salt::new(hkdf::HKDF_SHA256, b"pontoon").extract(digits.as_bytes());
@@ -183,7 +184,7 @@ impl SameKey {
     }
 }
 
-/// The methods that rustls asks of the verifiers of both ends.
+/// The methods that rustls requires of both the client and the server verifier.
 macro_rules! verify_signatures {
     () => {
         fn verify_tls12_signature(&self, _: &[u8], _: &CertificateDer<'_>, _: &DigitallySignedStruct) -> Signed {

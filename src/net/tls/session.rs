@@ -1,7 +1,7 @@
-//! One TLS connection without its socket, which each call is lent. `WouldBlock` means what it means of a socket.
+//! One TLS connection without its socket, which the caller passes to each call. `WouldBlock` has its usual meaning.
 //!
-//! Invariants: a read asks the socket once at most, so no sender holds a thread. At most [`SEALED_BYTES_MAX`] wait here to be sent, so
-//! the limits on what waits for a connection stay with its owner.
+//! Invariants: a read makes at most one socket call, so no sender can monopolize a thread. At most [`SEALED_BYTES_MAX`] bytes are buffered
+//! here for sending, so the connection's owner stays in control of backpressure.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -12,27 +12,27 @@ use rustls::{AlertDescription, CertificateError, ClientConnection, Connection, E
 
 use super::{Fingerprint, LinkKey, TlsCredentials};
 
-/// So many bytes may be read of a connection before it is known to be TLS: rustls takes them at once.
+/// The most that may be read from a connection before it is known to be TLS. rustls accepts this much in one call.
 pub const FIRST_READ_BYTES: usize = 4096;
-/// Bytes that the other end may send for a handshake. A chain of four large certificates has 8 KiB.
+/// The most that a peer may send during a handshake. A chain of four large certificates is 8 KiB.
 pub(super) const HANDSHAKE_BYTES_MAX: usize = 32 * 1024;
-/// Bytes that are encrypted ahead of the socket.
+/// The maximum number of encrypted bytes buffered for sending.
 const SEALED_BYTES_MAX: usize = 64 * 1024;
-/// Bytes that one read takes off the socket. rustls by itself would ask for 4 KiB at a time.
+/// The maximum size of one socket read. rustls alone would read only 4 KiB at a time.
 const READ_BYTES_MAX: usize = 256 * 1024;
 
-/// See the module.
+/// The state of one TLS connection.
 pub struct TlsSession {
     connection: Connection,
     key: Option<Fingerprint>,
     handshake_bytes: usize,
-    /// Decrypted bytes for which a read had no room.
+    /// Decrypted bytes that did not fit in the caller's buffer.
     surplus: VecDeque<u8>,
-    /// Whether the other end has said that it sends no more.
+    /// Whether the peer has finished sending.
     is_ended: bool,
     /// Whether the last read left nothing in the socket.
     is_drained: bool,
-    /// Bytes of a [write](Self::write) that are encrypted and not reported yet.
+    /// The bytes of a [write](Self::write) that are encrypted, but not yet reported as written.
     sealed_bytes: usize,
 }
 
@@ -57,17 +57,17 @@ impl TlsSession {
         })
     }
 
-    /// The connecting end of a link.
+    /// Creates the connecting end of a link.
     ///
     /// # Errors
-    /// The system gives no random bytes.
+    /// The system cannot provide random bytes.
     pub fn connect(key: &LinkKey) -> io::Result<Box<Self>> {
-        // Names mean nothing to links, and an address is not sent.
+        // Links do not use server names, and an IP address is not sent as SNI.
         let connection = ClientConnection::new(key.connecting.clone(), Ipv4Addr::UNSPECIFIED.into());
         Ok(Self::new(connection.map_err(|error| explained(&error))?, Some(key.fingerprint)))
     }
 
-    /// The end that meets a client, of which [`FIRST_READ_BYTES`] at most were read. Nothing is computed yet.
+    /// Creates the server end for a client. `first` is what was already read, at most [`FIRST_READ_BYTES`]. No cryptography runs yet.
     ///
     /// # Errors
     /// The process has no certificate.
@@ -77,19 +77,19 @@ impl TlsSession {
         Ok(Self::new(connection, None))
     }
 
-    /// The secret that the handshake of a link proves.
+    /// The fingerprint of the secret that a link's handshake authenticates with.
     pub const fn key(&self) -> Option<Fingerprint> {
         self.key
     }
 
-    /// Takes the handshake as far as the socket allows. `Ok`: it is done, and nothing of it is left to send.
+    /// Advances the handshake as far as the socket allows. `Ok` means that it is complete and fully sent.
     ///
     /// # Errors
-    /// `WouldBlock`, or why it failed, in words for operators.
+    /// `WouldBlock`, or the failure, worded for operators.
     pub fn handshake(&mut self, mut socket: impl Read + Write) -> io::Result<()> {
         loop {
             if let Err(error) = self.connection.process_new_packets() {
-                // An alert tells the other end why, if it still listens.
+                // Send the alert, in case the peer is still connected.
                 let _ = self.send(&mut socket);
                 return Err(match (&self.connection, &error) {
                     (Connection::Client(_), Error::AlertReceived(AlertDescription::HandshakeFailure)) => {
@@ -107,10 +107,10 @@ impl TlsSession {
         }
     }
 
-    /// Decrypts what has come. Zero is the end, whether the other side announced it or not: RESP and frames say their own lengths.
+    /// Reads and decrypts. Returns zero at end of file, even without `close_notify`, because RESP and frames carry their own lengths.
     ///
     /// # Errors
-    /// `WouldBlock` where no record is whole yet, though the socket may [have more](Self::is_drained). Else the connection is broken.
+    /// `WouldBlock` if no record is complete yet, though the socket may [have more](Self::is_drained). Any other error is fatal.
     pub fn read(&mut self, receive: impl FnOnce(&mut [u8]) -> io::Result<usize>, out: &mut [u8]) -> io::Result<usize> {
         thread_local! {
             static RECORDS: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES_MAX]);
@@ -120,7 +120,7 @@ impl TlsSession {
             if self.surplus.is_empty() {
                 self.surplus = VecDeque::new();
             }
-            // More may have come since the socket was asked.
+            // More may have arrived since the last socket read.
             self.is_drained = false;
             return Ok(count);
         }
@@ -155,17 +155,18 @@ impl TlsSession {
         count
     }
 
-    /// Whether a read finds something without the socket.
+    /// Whether a read can return without reading the socket.
     pub fn has_input(&self) -> bool {
         !self.surplus.is_empty() || self.is_ended
     }
 
-    /// Whether the last read took all there was, here and in the socket.
+    /// Whether the last read consumed all input, both buffered and in the socket.
     pub fn is_drained(&self) -> bool {
         self.is_drained && !self.has_input()
     }
 
-    /// Writes as to a socket: bytes count when they have left. After `WouldBlock` the next write has to begin with the same bytes.
+    /// Encrypts and sends. Bytes count as written once the socket has them. After `WouldBlock`, the next write must start with the same
+    /// bytes.
     ///
     /// # Errors
     /// Those of the socket.
@@ -178,7 +179,7 @@ impl TlsSession {
         Ok(std::mem::take(&mut self.sealed_bytes))
     }
 
-    /// Encrypts as much as may wait here; returns how much. It has to be [sent](Self::send).
+    /// Encrypts as much as the buffer allows, and returns how much. The result must then be [sent](Self::send).
     ///
     /// # Errors
     /// The connection is broken.
@@ -186,7 +187,7 @@ impl TlsSession {
         self.connection.writer().write_vectored(slices)
     }
 
-    /// Sends all that is encrypted.
+    /// Sends all buffered ciphertext.
     ///
     /// # Errors
     /// Those of the socket.
@@ -204,14 +205,14 @@ impl TlsSession {
         self.connection.wants_write()
     }
 
-    /// Announces the end, if the socket takes that. OpenSSL 3 calls an end without it an error.
+    /// Sends `close_notify`, if the socket accepts it. OpenSSL 3 treats a close without it as an error.
     pub fn close(&mut self, socket: impl Write) {
         self.connection.send_close_notify();
         let _ = self.send(socket);
     }
 }
 
-/// Adds a read to the bytes of a handshake.
+/// Adds a read to a handshake's byte count. Fails at end of file, or if the handshake is too large.
 pub(super) fn count_handshake(sum: &mut usize, count: usize) -> io::Result<()> {
     *sum += count;
     match count {
@@ -221,7 +222,7 @@ pub(super) fn count_handshake(sum: &mut usize, count: usize) -> io::Result<()> {
     }
 }
 
-/// The usual mistakes in words that say what to mend.
+/// Rewords common TLS errors so that they say what to fix.
 pub(super) fn explained(error: &Error) -> io::Error {
     use AlertDescription::{BadCertificate, CertificateExpired, CertificateUnknown, UnknownCA};
     io::Error::other(match error {

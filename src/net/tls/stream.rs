@@ -1,6 +1,7 @@
-//! A tokio socket, plain or with TLS, that is read and written in the same way.
+//! A tokio socket with the same read and write interface for plaintext and TLS.
 //!
-//! Unlike `tokio-rustls` it works through a shared reference and without a task: one task reads a node's socket, and the node's turn writes it.
+//! Unlike `tokio-rustls`, it works through a shared reference and outside a task: one task reads a node's socket, and the node's turn
+//! writes it.
 
 use std::cell::RefCell;
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
@@ -16,10 +17,10 @@ use tokio::net::TcpStream;
 use super::session::{count_handshake, explained};
 use super::{Fingerprint, LinkKey, REFUSAL, TlsCredentials, TlsSession};
 
-/// Bytes that are decrypted behind what a buffer holds, at most.
+/// The maximum number of decrypted bytes that one read appends to a buffer.
 const APPENDED_BYTES_MAX: usize = 64 * 1024;
 
-/// See the module. Methods that a [`TcpStream`] has too do the same.
+/// A plaintext or TLS connection. Its methods behave like those of [`TcpStream`] with the same names.
 #[derive(Debug)]
 pub struct Stream {
     socket: TcpStream,
@@ -33,10 +34,10 @@ impl From<TcpStream> for Stream {
 }
 
 impl Stream {
-    /// The connecting end of a link: proven by this key, or plain.
+    /// Sets up the connecting end of a link: authenticated with `key`, or plaintext without one.
     ///
     /// # Errors
-    /// Why the handshake failed.
+    /// The handshake failed.
     pub async fn connect(socket: TcpStream, key: Option<&LinkKey>) -> io::Result<Self> {
         socket.set_nodelay(true)?;
         match key {
@@ -45,10 +46,10 @@ impl Stream {
         }
     }
 
-    /// Takes a handshake to its end.
+    /// Runs a handshake to completion.
     ///
     /// # Errors
-    /// Why it failed.
+    /// The handshake failed.
     pub async fn handshake(socket: TcpStream, mut session: Box<TlsSession>) -> io::Result<Self> {
         loop {
             match session.handshake(Lent(&socket)) {
@@ -65,12 +66,12 @@ impl Stream {
         &self.socket
     }
 
-    /// The secret that the other end has proven.
+    /// The fingerprint of the secret that the peer authenticated with.
     pub fn key(&self) -> Option<Fingerprint> {
         self.tls.as_ref()?.borrow().key()
     }
 
-    /// Waits until a read may find something. The future holds the socket alone, so it can be sent to another thread.
+    /// Waits until a read may succeed. The future borrows only the socket, so it can be sent to another thread.
     pub fn readable(&self) -> impl Future<Output = io::Result<()>> + Send {
         let (has_input, socket) = (self.tls.as_ref().is_some_and(|tls| tls.borrow().has_input()), &self.socket);
         async move { if has_input { Ok(()) } else { socket.readable().await } }
@@ -81,7 +82,7 @@ impl Stream {
         self.socket.writable()
     }
 
-    /// Reads what has come.
+    /// Reads the available bytes.
     ///
     /// # Errors
     /// `WouldBlock`, or the connection is broken.
@@ -95,13 +96,13 @@ impl Stream {
     fn receive(&self, out: &mut [u8]) -> io::Result<usize> {
         let count = self.socket.try_read(out)?;
         if count < out.len() {
-            // All there was. To be told so by another look costs as much as to read.
+            // A short read drained the socket. Clear its readiness now, which saves a system call that would return `WouldBlock`.
             let _ = self.socket.try_io(Interest::READABLE, || io::Result::<()>::Err(ErrorKind::WouldBlock.into()));
         }
         Ok(count)
     }
 
-    /// Reads behind what a buffer holds. It grows only when it is full.
+    /// Appends the available bytes to a buffer, which grows only if it is full.
     ///
     /// # Errors
     /// As [`try_read`](Self::try_read).
@@ -117,7 +118,7 @@ impl Stream {
         read
     }
 
-    /// Writes what the socket takes. After `WouldBlock` the next write has to begin with the same bytes.
+    /// Writes as much as the socket accepts. After `WouldBlock`, the next write must start with the same bytes.
     ///
     /// # Errors
     /// As [`try_read`](Self::try_read).
@@ -128,7 +129,7 @@ impl Stream {
         }
     }
 
-    /// The same of several buffers.
+    /// Writes several buffers, with the same rule after `WouldBlock`.
     ///
     /// # Errors
     /// As [`try_read`](Self::try_read).
@@ -139,24 +140,24 @@ impl Stream {
         }
     }
 
-    /// Ends the sending direction, or both. The other end sees what was sent and then the end.
+    /// Shuts down the write direction, or both. The peer receives what was sent, followed by end of file.
     pub fn shut_down(&self, how: Shutdown) {
         if let Some(tls) = &self.tls {
             tls.borrow_mut().close(Lent(&self.socket));
         }
-        // It may have ended already.
+        // The connection may already be closed.
         let _ = SockRef::from(&self.socket).shutdown(how);
     }
 }
 
-/// The first message of a TLS connection to a node, which says whether it is a link or a client.
+/// The `ClientHello` of a TLS connection to a node, which shows whether it is a link or a client.
 pub struct TlsGreeting(Box<Accepted>);
 
 impl TlsGreeting {
-    /// Waits for all of it.
+    /// Reads the complete `ClientHello`.
     ///
     /// # Errors
-    /// Something else came.
+    /// The peer sent something else.
     pub async fn read(socket: &TcpStream) -> io::Result<Self> {
         let (mut acceptor, mut bytes) = (Box::<Acceptor>::default(), 0);
         loop {
@@ -171,15 +172,15 @@ impl TlsGreeting {
         }
     }
 
-    /// The secret that a link is about to prove; none of a client.
+    /// The fingerprint of the secret that a link claims to have. `None` for a client.
     pub fn claimed_key(&self) -> Option<Fingerprint> {
         self.0.client_hello().alpn()?.find_map(Fingerprint::named_by)
     }
 
-    /// Computes the answer, which is most of a handshake's work.
+    /// Computes the server's response, which is most of a handshake's work.
     ///
     /// # Errors
-    /// There is no key for it, or no cipher in common.
+    /// There is no suitable key, or no common cipher suite.
     pub fn answer(self, socket: &TcpStream, credentials: &TlsCredentials) -> io::Result<Box<TlsSession>> {
         let (config, key) = self.config(credentials).inspect_err(|_| drop(socket.try_write(&REFUSAL)))?;
         Ok(TlsSession::new(self.0.into_connection(config).map_err(|failed| alert(socket, failed))?, key))
@@ -187,20 +188,20 @@ impl TlsGreeting {
 
     fn config(&self, credentials: &TlsCredentials) -> io::Result<(Arc<ServerConfig>, Option<Fingerprint>)> {
         let Some(claimed) = self.claimed_key() else { return Ok((credentials.client_config()?, None)) };
-        // With another key the handshake fails, and the other end can say which one it met.
+        // With another key the handshake fails, but the peer can then report which key this node has.
         let key = credentials.keys.iter().find(|key| key.fingerprint == claimed).or(credentials.keys.first());
         let key = key.ok_or_else(|| io::Error::other("this node has no secret"))?;
         Ok((key.accepting.clone(), Some(key.fingerprint)))
     }
 }
 
-/// Tells the other end why, if it still listens.
+/// Sends the alert to the peer, if it is still connected, and returns the error.
 fn alert(socket: &TcpStream, (error, mut alert): (rustls::Error, AcceptedAlert)) -> io::Error {
     let _ = alert.write_all(&mut Lent(socket));
     explained(&error)
 }
 
-/// A socket as rustls wants it.
+/// Adapts a tokio socket to the `Read` and `Write` traits that rustls needs.
 struct Lent<'a>(&'a TcpStream);
 
 impl Read for Lent<'_> {
