@@ -42,7 +42,7 @@ pub fn restore(store: &Store, manifest: &Manifest, at_ms: Option<u64>) -> Result
             }
         }
     }
-    Err(failed.unwrap_or_else(|| BackupError::Refused("the backup does not have that moment".to_owned())))
+    Err(failed.unwrap_or_else(|| BackupError::Refused("the backup does not cover that point in time".to_owned())))
 }
 
 /// A shard being replayed.

@@ -72,7 +72,9 @@ impl LogTail {
             }
             tries += u32::from(forgotten > 0);
             if forgotten > 0 && (forgotten == targets.len() || tries >= TRIES_MAX) {
-                return self.tell(TailNews::Gap("no replica has the entries any more that follow the backup's")).await;
+                return self
+                    .tell(TailNews::Gap("no replica still has the log entries that the backup needs next"))
+                    .await;
             }
             sleep(RETRY).await;
         }
@@ -99,7 +101,7 @@ impl LogTail {
                     if is_drained {
                         return Ok(Left::Drained);
                     } else if asked.since(heard) > STALE {
-                        return Err(format!("node `{}`: its replica hears no leader", target.node));
+                        return Err(format!("node `{}`: its replica has no contact with a leader", target.node));
                     } else if is_little {
                         sleep(PAUSE).await;
                     }

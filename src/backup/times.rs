@@ -19,7 +19,9 @@ pub fn duration(text: &str) -> Result<Duration, String> {
 /// Parses RFC 3339, or `@` followed by Unix seconds. A time zone is required, because a wrong guess would restore the wrong hour.
 pub fn moment(text: &str) -> Result<u64, String> {
     let ms = text.strip_prefix('@').map_or_else(|| dated(text), seconds);
-    ms.ok_or_else(|| "a moment is like 2026-03-01T14:30:00Z, 2026-03-01T15:30:00+01:00 or @1772375400".to_owned())
+    ms.ok_or_else(|| {
+        "a point in time looks like 2026-03-01T14:30:00Z, 2026-03-01T15:30:00+01:00 or @1772375400".to_owned()
+    })
 }
 
 /// Formats a timestamp in UTC, in a form that [`moment`] parses.
@@ -34,7 +36,7 @@ pub fn date(ms: u64) -> String {
 pub fn span_lines(spans: &[TimeSpan]) -> String {
     let line = |span: &TimeSpan| format!("can be restored: {} to {}", date(span.from_ms), date(span.until_ms));
     let lines: Vec<String> = spans.iter().map(line).collect();
-    if lines.is_empty() { "no moment can be restored".to_owned() } else { lines.join("\n(a gap)\n") }
+    if lines.is_empty() { "no point in time can be restored".to_owned() } else { lines.join("\n(a gap)\n") }
 }
 
 fn dated(text: &str) -> Option<u64> {

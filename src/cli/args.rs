@@ -29,7 +29,8 @@ use crate::topology::{HostPort, NodeName, ShardName};
 const SHORT_MS: u64 = deadlines::SHORT.as_millis() as u64;
 const LONGEST_MS: u64 = deadlines::LONGEST.as_millis() as u64;
 
-const EXIT_CODES: &str = "Exit codes: 0 done; 1 refused, invalid or not possible now (the reason is on standard error); 2 wrong command line";
+const EXIT_CODES: &str =
+    "Exit codes: 0 success; 1 refused, invalid or not possible now (the reason is on standard error); 2 usage error";
 
 const VERIFY_EXIT_CODES: &str =
     "Exit codes: 0 all replicas are identical; 1 there are differences; 2 not all replicas could be compared";
@@ -552,11 +553,11 @@ fn bytes_within(range: RangeInclusive<u64>) -> impl Fn(&str) -> Result<u64, Stri
 
 fn weigh(text: &str) -> Result<Weigh, String> {
     let found = [Weigh::Leaders, Weigh::Writes].into_iter().find(|weigh| weigh.name() == text);
-    found.ok_or_else(|| "it is leaders or writes".to_owned())
+    found.ok_or_else(|| "expected leaders or writes".to_owned())
 }
 
 fn read_level(text: &str) -> Result<ReadLevel, String> {
-    ReadLevel::from_name(text.as_bytes()).ok_or_else(|| "a level is strong, session or any".to_owned())
+    ReadLevel::from_name(text.as_bytes()).ok_or_else(|| "a read level is strong, session or any".to_owned())
 }
 
 #[cfg(test)]

@@ -94,7 +94,7 @@ fn block_on<T>(command: impl Future<Output = anyhow::Result<T>>) -> anyhow::Resu
 fn announce(text: String) {
     let said = std::thread::Builder::new().name("pontoon-hello".to_owned()).spawn(move || print(&text));
     if let Err(error) = said {
-        tracing::warn!("the process serves, and cannot say so: {error}");
+        tracing::warn!("the process is serving, but cannot report it: {error}");
     }
 }
 

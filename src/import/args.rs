@@ -10,7 +10,8 @@ use crate::protocol::deadlines;
 use crate::topology::flag_values::{host_port, rate};
 use crate::topology::{DATABASE_NUMBERS, HostPort};
 
-const EXIT_CODES: &str = "Exit codes: 0 done, or stopped by a signal while it followed its source; 1 failed, not finished, or --compare found differences; 2 wrong command line; 3 done, but something was left out";
+const EXIT_CODES: &str = "Exit codes: 0 success, or stopped by a signal while following its source; 1 failed, not \
+    finished, or --compare found differences; 2 usage error; 3 finished, but something was left out";
 
 /// `pontoon import`.
 #[derive(Clone, Debug, Args)]

@@ -291,7 +291,8 @@ fn tls_config(directory: Option<&Path>) -> Result<Arc<ClientConfig>> {
     let [chain, key, mut authorities] = files;
     if authorities.is_empty() {
         let found = SYSTEM_AUTHORITIES.iter().map(Path::new).find(|path| path.exists());
-        authorities = read(found.context("this system has no authorities for TLS: name a directory with a ca.crt")?)?;
+        authorities =
+            read(found.context("this system has no CA certificates for TLS: name a directory with a ca.crt")?)?;
     }
     let place = directory.map_or("the system's authorities".to_owned(), |directory| directory.display().to_string());
     client_config(&chain, &key, &authorities).context(place)

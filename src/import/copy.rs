@@ -52,7 +52,7 @@ pub fn run(job: &ImportJob, source: &mut dyn KeySource) -> Result<()> {
             checkpoint =
                 Checkpoint { items: if identity.is_some() { before.items } else { 0 }, is_final: false, ..before };
         } else {
-            tracing::warn!("the import begins anew: its source has changed");
+            tracing::warn!("the import starts over: its source has changed");
             job.state().save(CHECKPOINT_FILE, &Checkpoint { is_final: false, items: 0, mark: None, ..before })?;
             writer.flush(None)?;
         }

@@ -125,12 +125,13 @@ impl ImportJob {
             (true, _) => is_same && has_keys && (before.is_switched || !self.args.switch),
             (false, true) if is_same || before.claimed.is_empty() => is_same,
             (false, true) => bail!(
-                "{place} has an import of {} that is not finished: go on with that, or name another directory with --state",
+                "{place} has an import of {} that is not finished: resume that import, or name another directory \
+                 with --state",
                 before.what
             ),
             (false, false) if is_same && has_keys => bail!(
-                "the import of {place} cannot go on: {} does not hold expiry for it any more, so its keys may be in use. \
-                 Empty its databases to begin anew",
+                "the import of {place} cannot resume: {} does not hold expiry for it any more, so its keys may be in \
+                 use. Empty its databases to start over",
                 self.args.to
             ),
             (false, false) => false,
@@ -170,7 +171,7 @@ impl ImportJob {
             let to = &self.args.to;
             ensure!(
                 self.holder(database)? == number,
-                "the import cannot go on: its hold on database {database} of {to} was ended"
+                "the import cannot resume: its hold on database {database} of {to} was ended"
             );
         }
         Ok(())

@@ -151,7 +151,7 @@ impl MeterReading {
         let mut parts = vec![match self.phase {
             ImportPhase::Connecting => "connecting".to_owned(),
             ImportPhase::Checking => format!("checking{percent}"),
-            ImportPhase::Settling => "waiting until no earlier write is on its way".to_owned(),
+            ImportPhase::Settling => "waiting until no earlier write is in flight".to_owned(),
             ImportPhase::Receiving => format!("receiving a snapshot{percent}"),
             ImportPhase::Copying => format!("copying{percent}: {keys} keys, {keys_per_second} keys/s, {speed}/s"),
             ImportPhase::Following => {

@@ -115,7 +115,8 @@ pub fn work(job: &ImportJob) -> Result<(Ending, Option<ImportComparison>)> {
     };
     ensure!(
         is_current,
-        "an import from there is complete, and the source has changed since, or may have: empty its databases to import it anew, or add to them with --merge"
+        "an import from there is complete, and the source has changed since, or may have: empty its databases to \
+         import it again, or add to them with --merge"
     );
     Ok((if args.switch { Ending::Switched } else { Ending::Imported }, comparison))
 }

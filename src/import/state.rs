@@ -31,7 +31,7 @@ impl StateDirectory {
             Ok(()) => Ok(Self { path: path.to_owned(), _lock: lock }),
             Err(TryLockError::WouldBlock) => {
                 bail!(
-                    "another import is running with {}: stop it (Ctrl-C), and this one goes on where it was",
+                    "another import is running with {}: stop it (Ctrl-C), and this one resumes where it stopped",
                     path.display()
                 )
             }

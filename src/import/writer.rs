@@ -361,7 +361,8 @@ impl<'a> ClusterWriter<'a> {
             let now = self.job.clock.now();
             ensure!(
                 now.since(*self.full_since.get_or_insert(now)) < FULL_AFTER,
-                "the memory of the cluster is full, after {} keys of this run. Give it more, or add shards, and say the same again",
+                "the memory of the cluster is full, after {} keys of this run. Add memory or shards, then run the \
+                 same command again",
                 self.job.meter.keys.load(Relaxed)
             );
         }

@@ -107,7 +107,7 @@ impl BalanceView {
             lines.push(format!("shard {} keeps its leader for now: {}", held.shard, held.reason));
         }
         match self.transfers.len() {
-            0 => lines.push("no transfer would spread the leaders better".to_owned()),
+            0 => lines.push("no transfer would spread the leaders more evenly".to_owned()),
             count => {
                 lines.push(format!("{}:", count_of(count, "transfer")));
                 lines.extend(self.transfers.iter().map(|transfer| format!("  {}", transfer.text())));
@@ -158,11 +158,9 @@ impl HostLeaders {
         let mut lines = rows_aligned(&rows);
         if self.transfers > 0 {
             let how =
-                if self.auto { "the cluster makes them once it has been calm" } else { "`pontoon balance` makes them" };
+                if self.auto { "the cluster makes them once it is stable" } else { "`pontoon balance` makes them" };
             let (imbalance, transfers) = (self.imbalance, self.transfers);
-            lines.push(format!(
-                "leaders beyond the shares of their hosts: {imbalance}; transfers that end that: {transfers}; {how}"
-            ));
+            lines.push(format!("excess leaders on hosts: {imbalance}; transfers needed: {transfers}; {how}"));
         }
         lines
     }

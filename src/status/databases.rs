@@ -70,7 +70,8 @@ impl DatabaseStatus {
         }
         if self.expiry_held {
             return Some(format!(
-                "database {number}: nothing expires until its import ends; `pontoon import --release --db {number} --to PROXY` gives that up"
+                "database {number}: nothing expires until its import ends; `pontoon import --release --db {number} \
+                 --to PROXY` abandons the import"
             ));
         }
         let (shard, bytes) = (self.shard.as_ref()?, self.bytes?);

@@ -213,13 +213,13 @@ async fn ask_node(
     let mut connection = target.within(NODE_TIMEOUT, operator.connect(target)).await?;
     let ControlReply::Status(report) = target.within(NODE_TIMEOUT, connection.ask(&ControlRequest::Status)).await?
     else {
-        return Err(target.refused("an answer to another question"));
+        return Err(target.refused("unexpected response"));
     };
     if known.is_some_and(|(cluster, revision)| report.cluster == Some(cluster) && report.revision <= revision) {
         return Ok((connection, *report, None));
     }
     let ControlReply::Catalog(catalog) = connection.ask(&ControlRequest::Catalog).await? else {
-        return Err(target.refused("an answer to another question"));
+        return Err(target.refused("unexpected response"));
     };
     Ok((connection, *report, catalog.map(|catalog| *catalog)))
 }

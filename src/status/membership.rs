@@ -71,10 +71,10 @@ impl MemberInTransit {
         let Self { shard, replica, node, committed, .. } = self;
         let node = node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
         let what = match (self.direction, self.applied) {
-            (Direction::Leaves, _) if node.is_empty() => "leaves when its successor votes".to_owned(),
+            (Direction::Leaves, _) if node.is_empty() => "leaves once its replacement is a voter".to_owned(),
             (Direction::Leaves, _) => "leaves".to_owned(),
-            (Direction::Joins, None) => "joins when its node is there".to_owned(),
-            (Direction::Joins, Some(0)) => "joins, and waits for the state".to_owned(),
+            (Direction::Joins, None) => "joins once its node is up".to_owned(),
+            (Direction::Joins, Some(0)) => "joining, waiting for a snapshot".to_owned(),
             (Direction::Joins, Some(applied)) => format!("joins: has {applied} of {committed} entries"),
         };
         format!("shard {shard}: replica {replica}{node} {what}")

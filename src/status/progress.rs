@@ -132,11 +132,11 @@ impl ClusterProgress {
         let closing = self.closing.iter().map(ClosingShard::text);
         let leaving = self.leaving.iter().map(|node| match &node.shards[..] {
             [] => format!("node {} goes", node.name),
-            shards => format!("node {} goes when its replicas have left: {}", node.name, names(shards)),
+            shards => format!("node {} will be removed once its replicas have left: {}", node.name, names(shards)),
         });
         let evicted = self.evicted.iter().map(|node| match &node.leads[..] {
             [] => format!("leaders are evicted from node {}", node.name),
-            shards => format!("leaders are evicted from node {}, which leads still: {}", node.name, names(shards)),
+            shards => format!("leaders are evicted from node {}, which still leads: {}", node.name, names(shards)),
         });
         moves.map(MoveStatus::text).chain(closing).chain(leaving).chain(evicted).collect()
     }
@@ -165,9 +165,12 @@ impl MoveStatus {
 impl ClosingShard {
     fn text(&self) -> String {
         let what = match (self.slots_left, self.slots_coming) {
-            (0, 0) => "is about to be removed: its replicas go when the catalog knows all that it gave away".to_owned(),
+            (0, 0) => {
+                "is about to be removed: its replicas are deleted once the catalog has recorded all its slot moves"
+                    .to_owned()
+            }
             (left, 0) => format!("is removed when its {left} slots have moved"),
-            (left, coming) => format!("is removed when its {left} slots, and {coming} that come still, have moved"),
+            (left, coming) => format!("is removed when its {left} slots, and {coming} still incoming, have moved"),
         };
         format!("shard {} (id {}) {what}", self.name, self.id)
     }

@@ -153,7 +153,7 @@ impl RedisPlan {
             (None, _) => "nothing to compare it with: name the file that proxies follow now by --config".to_owned(),
             (Some(_), []) => "no slot gets other servers".to_owned(),
             (Some(_), remapped) => {
-                format!("re-maps {}: their keys are not found any more unless somebody moved them", listed(remapped))
+                format!("re-maps {}: their keys will no longer be found unless you have moved them", listed(remapped))
             }
         };
         let mut lines = vec![format!("version {}: slots {}", file.version, shares.join(", ")), effect];

@@ -18,7 +18,11 @@ pub struct Unheard {
 
 impl fmt::Display for Unheard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} does not reach node {}: its listeners lack the messages that go by it", self.proxy, self.node)
+        write!(
+            f,
+            "{} does not reach node {}: its subscribers miss the messages routed through that node",
+            self.proxy, self.node
+        )
     }
 }
 

@@ -76,7 +76,7 @@ fn needed_by(gathered: &Gathered, shard: &ShardRecord, node: &NodeName) -> Optio
         voters if in_step * 2 > voters => None,
         1 | 2 => Some(Needed::Alone(format!("{what} has too few replicas to be served without it"))),
         voters => Some(Needed::Lagging(format!(
-            "of the {voters} replicas of {what} only {in_step} others are in step and have room"
+            "of the {voters} replicas of {what} only {in_step} others are caught up and have free space"
         ))),
     }
 }
@@ -96,7 +96,7 @@ pub fn next_step(gathered: &Gathered, catalog: &Catalog) -> Option<String> {
     let (free, needed): (Vec<_>, Vec<_>) =
         older.iter().map(|report| (*report, needed(gathered, catalog, &report.node))).partition(|(_, n)| n.is_none());
     if let Some((report, _)) = free.first() {
-        return Some(format!("{}: all shards are in step without it", replace(&report.node, &report.release, &own)));
+        return Some(format!("{}: all shards are caught up without it", replace(&report.node, &report.release, &own)));
     }
     if let Some((_, Some(Needed::Lagging(reason)))) = needed.iter().find(|(_, n)| matches!(n, Some(Needed::Lagging(_))))
     {
@@ -107,7 +107,7 @@ pub fn next_step(gathered: &Gathered, catalog: &Catalog) -> Option<String> {
     }
     Some(match lagging(gathered, newest) {
         Some(proxies) => format!("start the proxies with release {own}: {proxies}"),
-        None => "`pontoon upgrade --finish`; until then each process can go back to the release before".to_owned(),
+        None => "`pontoon upgrade --finish`; until then each process can roll back to the previous release".to_owned(),
     })
 }
 

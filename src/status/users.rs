@@ -173,9 +173,12 @@ impl UsersPlan {
         lines.extend(self.opens.then(|| "warning: clients need no login any more".to_owned()));
         lines.extend(self.closes.then(|| match &self.shut_out {
             None => "warning: shuts out clients without a login; `INFO pontoon` of each proxy names them".to_owned(),
-            Some(seen) if seen.is_empty() => "clients need a login; nobody came without one in the last hour".to_owned(),
+            Some(seen) if seen.is_empty() => {
+                "clients need a login; none connected without one in the last hour".to_owned()
+            }
             Some(seen) => format!(
-                "warning: shuts out who came without a login in the last hour: {}; a load balancer that checks by PING has to ask /readyz",
+                "warning: shuts out clients that connected without a login in the last hour: {}; a load balancer \
+                     that checks by PING has to ask /readyz",
                 listed(seen)
             ),
         }));

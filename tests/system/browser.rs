@@ -143,7 +143,7 @@ fn the_page_lives_in_a_browser() {
     without_scripts(&browser, &page, &mut cluster);
 
     page.process.kill();
-    browser.await_in("#stale", &["This is how it was at", "does not answer"]);
+    browser.await_in("#stale", &["Last updated at", "does not answer"]);
     browser.picture("stale");
     cluster.abandon();
 }

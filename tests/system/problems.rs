@@ -52,7 +52,7 @@ fn memory_and_disks_that_are_full_or_slow_are_told_with_what_clients_feel() {
         let free: usize = String::from_utf8(free.stdout).unwrap().lines().last().unwrap().trim().parse().unwrap();
         fs::write(&filler, vec![0; free - (20 << 20)]).unwrap();
     };
-    scene.provoke(&[("disk-fills", "the disk of n1 is nearly full", "make room")], fill, |_, ()| {
+    scene.provoke(&[("disk-fills", "the disk of n1 is nearly full", "free up disk space")], fill, |_, ()| {
         fs::remove_file(&filler).unwrap()
     });
     scene.cluster.end();

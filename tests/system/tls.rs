@@ -109,7 +109,7 @@ fn tls_and_then_certificates_are_demanded_when_all_proxies_can() {
     demand(&cluster, 2, "clients = \"tls\"");
     await_status(&cluster, "`clients = \"tls\"` needs a certificate, and proxy proxy-");
     let plan = || says(&cluster, &["plan", cluster.config().to_str().unwrap()]);
-    await_text(&["shuts out who came without TLS in the last hour: 127.0.0.1"], plan);
+    await_text(&["shuts out clients that connected without TLS in the last hour: 127.0.0.1"], plan);
     cluster.proxies[0].kill();
     await_status(&cluster, "clients: TLS only");
     for address in &addresses {

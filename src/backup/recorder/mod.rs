@@ -124,7 +124,7 @@ impl Recorder {
             match SpanRecording::new(self, manifest, found).run().await {
                 Ok(SpanEnd::Done) => return Ok(()),
                 Ok(SpanEnd::Gap(reason)) if follows => {
-                    tracing::warn!("a gap: no moment can be restored until a new full copy is stored: {reason}");
+                    tracing::warn!("a gap: no point in time can be restored until a new full copy is stored: {reason}");
                 }
                 Ok(SpanEnd::Gap(reason)) if gaps == GAPS_MAX => {
                     return Err(BackupError::Unavailable(format!("the backup does not keep up: {reason}")));
@@ -139,7 +139,7 @@ impl Recorder {
     /// Retries the takeover until the store is writable again.
     async fn outlast(&mut self, mut trouble: String) -> Result<Manifest, BackupError> {
         while !self.stop.is_cancelled() {
-            tracing::error!("the backup stands still, and tries again: {trouble}");
+            tracing::error!("the backup is stalled, and is retrying: {trouble}");
             self.stop.run_until_cancelled(sleep(TROUBLE_PAUSE)).await;
             match self.take_over().await {
                 Err(BackupError::Unavailable(again)) => trouble = again,
@@ -174,7 +174,7 @@ impl Recorder {
         });
         if manifest.cluster != catalog.cluster {
             return Err(BackupError::Refused(format!(
-                "it has a backup of cluster {}, and this is cluster {}: use another place",
+                "it has a backup of cluster {}, and this is cluster {}: use another destination",
                 manifest.cluster, catalog.cluster
             )));
         }
@@ -182,7 +182,8 @@ impl Recorder {
             manifest.spans.last().map_or(0, |span| span.until_ms.saturating_sub(self.cluster.clock.wall().get()));
         if Duration::from_millis(ahead_ms) > CLOCK_DISTANCE_MAX {
             return Err(BackupError::Refused(format!(
-                "its last moment is {} s in the future, so it was made while the clocks were wrong: use another place",
+                "its latest restore point is {} s in the future, so it was made while the clocks were wrong: use \
+                 another destination",
                 ahead_ms / 1000
             )));
         }

@@ -42,7 +42,7 @@ impl Store {
                 let bucket = S3Bucket::open(place, AwsSettings::of_process());
                 Ok(Self(Arc::new(bucket.map_err(|reason| BackupError::Refused(format!("{url}: {reason}")))?)))
             }
-            _ => Err(BackupError::Refused("a backup lies in a directory, or at s3://BUCKET/PREFIX".to_owned())),
+            _ => Err(BackupError::Refused("a backup location is a directory or s3://BUCKET/PREFIX".to_owned())),
         }
     }
 

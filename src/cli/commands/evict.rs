@@ -48,7 +48,7 @@ pub async fn run(args: &EvictArgs) -> anyhow::Result<()> {
         ControlReply::Decided(CatalogOutcome::Refused { reason, .. } | CatalogOutcome::Unready { reason, .. }) => {
             bail!("refused: {reason}")
         }
-        other => bail!("an answer to another question: {other:?}"),
+        other => bail!("unexpected response: {other:?}"),
     }
     let left = if evicted { wait(args, &operator, catalog.clone(), gathered).await } else { Vec::new() };
     let result = Evicted { node: node.clone(), evicted, left };
@@ -101,7 +101,7 @@ fn reason(catalog: &Catalog, gathered: &Gathered, shard: &ShardRecord, node: &No
         return "it has no other replica".to_owned();
     }
     if others.iter().all(|replica| evicted(&replica.node)) {
-        return "leaders are to leave all nodes of its replicas".to_owned();
+        return "leaders are being evicted from all of its nodes".to_owned();
     }
     if gathered.leader(shard.id).is_none() {
         return "no leader of it answers".to_owned();
@@ -111,7 +111,7 @@ fn reason(catalog: &Catalog, gathered: &Gathered, shard: &ShardRecord, node: &No
     let able = others.iter().filter(|replica| !evicted(&replica.node)).filter_map(|replica| report_of(replica.id));
     match able.map(|replica| committed.get() - replica.applied.get().min(committed.get())).min() {
         None => "no other replica of it is alive".to_owned(),
-        Some(0) => "its leader has not handed over yet".to_owned(),
+        Some(0) => "its leader has not transferred leadership yet".to_owned(),
         Some(lag) => format!("its other replicas are {lag} entries behind, or more"),
     }
 }

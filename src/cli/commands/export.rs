@@ -66,13 +66,13 @@ struct Exported {
 pub async fn run(args: &ExportArgs) -> anyhow::Result<()> {
     let (to_stdout, name) = (args.file == Path::new("-"), args.file.display());
     if to_stdout && std::io::stdout().is_terminal() {
-        bail!("an RDB file is not for a terminal: name a file, or a pipe");
+        bail!("cannot write an RDB file to a terminal: name a file, or a pipe");
     }
     let config = config_file::load_cluster(&args.config)?;
     let operator = args.secret.operator("export", &args.config)?;
     let gathered = gather(&operator, &config).await;
     if catalog_of(&gathered)?.level.is_first() {
-        bail!("exports come with level 1: `pontoon upgrade` says how to get there");
+        bail!("exports require feature level 1: `pontoon upgrade` says how to get there");
     }
     let whole = (!to_stdout).then(|| WholeFile::create(&args.file)).transpose();
     let whole = whole.map_err(ExportError::from).with_context(|| format!("cannot write {name}"))?;

@@ -57,7 +57,8 @@ pub async fn run(args: ImportArgs) -> Result<ExitCode> {
         tokio::select! {
             ended = &mut told => break ended?,
             () = &mut signal => {
-                ensure!(!std::mem::replace(&mut is_stopping, true), "stopped at once. Said again, the import goes on");
+                ensure!(!std::mem::replace(&mut is_stopping, true), "stopped immediately. To resume the import, run \
+                    the same command again");
                 job.stop();
                 signal = Box::pin(signals::stop());
             }
@@ -125,11 +126,14 @@ impl Outcome {
         lines.extend(match self.result {
             Ending::Compared => None,
             Ending::Imported => Some(format!("imported {written}")),
-            Ending::Switched => Some(format!("the source refuses writes, and all of them have arrived: point clients at {to} now")),
+            Ending::Switched => {
+                Some(format!("the source refuses writes, and all of them have arrived: point clients at {to} now"))
+            }
             Ending::Released => Some("keys expire again".to_owned()),
             Ending::Stopped if job.claimed().is_empty() => Some("stopped".to_owned()),
             Ending::Stopped => Some(format!(
-                "stopped after {written}. Said again, the import goes on; until it ends nothing expires in its databases"
+                "stopped after {written}. To resume the import, run the same command again; until it ends nothing \
+                 expires in its databases"
             )),
         });
         lines.join("\n")

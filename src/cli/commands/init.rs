@@ -136,7 +136,7 @@ pub async fn identify(operator: &Operator, config: &ShardsConfig) -> anyhow::Res
     for answer in operator.ask_all(&targets, &ControlRequest::Identify).await {
         let ControlReply::Identity(identity) = answer.context("all nodes must run before the cluster is created")?
         else {
-            bail!("a node answered another question");
+            bail!("a node sent an unexpected response");
         };
         if let Some(cluster) = identity.cluster {
             bail!("node `{}` belongs to cluster {cluster} already: a cluster is created only once", identity.node);
@@ -162,7 +162,7 @@ pub async fn create(operator: &Operator, config: &ShardsConfig, catalog: &Catalo
     let request = ControlRequest::Init { catalog: Box::new(catalog.clone()) };
     match operator.ask(target, &request).await? {
         ControlReply::Initialized => Ok(()),
-        other => bail!("node `{first}` answered another question: {other:?}"),
+        other => bail!("node `{first}` sent an unexpected response: {other:?}"),
     }
 }
 
@@ -179,7 +179,7 @@ pub async fn await_leaders(
     match timeout(LEADERS_TIMEOUT, watch_leaders(operator, config, and_voters, &mut missing, quiet, log)).await {
         Ok(()) => Ok(()),
         Err(_) => bail!(
-            "cluster {cluster} is there, but after {} s it lacks: {}; `pontoon status` shows more",
+            "cluster {cluster} exists, but after {} s it lacks: {}; `pontoon status` shows more",
             LEADERS_TIMEOUT.as_secs(),
             missing.join(", ")
         ),

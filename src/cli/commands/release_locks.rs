@@ -32,7 +32,7 @@ pub async fn release(args: &ReleaseLocksArgs) -> anyhow::Result<()> {
     let (catalog, name) = (catalog_of(&gathered)?, &args.shard);
     let coordinator = catalog.shard_named(name).with_context(|| format!("there is no shard `{name}`"))?.id;
     if let Some((node, _)) = gathered.leader(coordinator) {
-        bail!("refused: node {node} leads shard {name}, and ends its locks by itself");
+        bail!("refused: node {node} leads shard {name}, and releases its locks automatically");
     }
     let (targets, mut released) = (gathered.targets(), Vec::new());
     for shard in catalog.data_shards().iter().filter(|shard| has_locks(&gathered, shard.id, coordinator)) {
@@ -40,7 +40,7 @@ pub async fn release(args: &ReleaseLocksArgs) -> anyhow::Result<()> {
         let Some(target) = targets.iter().find(|target| Some(&target.node) == leader) else { continue };
         match operator.ask(target, &ControlRequest::ReleaseLocks { shard: shard.id, coordinator }).await? {
             ControlReply::Released(slots) => released.push(ReleasedLocks { shard: shard.name.clone(), slots }),
-            other => bail!("shard {}: an answer to another question: {other:?}", shard.name),
+            other => bail!("shard {}: unexpected response: {other:?}", shard.name),
         }
     }
     if args.json { print_json(&released) } else { print(text_of(&released, name).trim_end()) }?;

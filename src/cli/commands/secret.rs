@@ -108,7 +108,7 @@ async fn check(args: &SecretArgs, hindrance: impl FnOnce(&TlsSurvey) -> Option<S
     let config = config_file::load_cluster(&args.config)?;
     let gathered = gather(&args.secret.operator("secret", &args.config)?, &config).await;
     match hindrance(&gathered.tls_survey()) {
-        Some(reason) => bail!("not yet: {reason}. Copy the file and try again; --force goes on without them"),
+        Some(reason) => bail!("not yet: {reason}. Copy the file and try again; --force continues without them"),
         None => Ok(()),
     }
 }

@@ -84,7 +84,7 @@ async fn finish(operator: &Operator, targets: &[Target]) -> anyhow::Result<()> {
         ControlReply::Decided(CatalogOutcome::Unready { reason, .. } | CatalogOutcome::Refused { reason, .. }) => {
             bail!("nothing was changed: {reason}")
         }
-        other => bail!("an answer to another question: {other:?}"),
+        other => bail!("unexpected response: {other:?}"),
     }
 }
 
@@ -138,7 +138,7 @@ fn may_stop(gathered: &Gathered, catalog: &Catalog, node: &NodeName, json: bool)
     match needed {
         Some(reason) => bail!("node {node} is needed now: {reason}"),
         None if json => Ok(()),
-        None => print(&format!("node {node} may be stopped: all shards are in step without it")),
+        None => print(&format!("node {node} may be stopped: all shards are caught up without it")),
     }
 }
 

@@ -53,5 +53,5 @@ fn space(text: &str) -> Result<String, String> {
 
 fn job_bytes(text: &str) -> Result<usize, String> {
     let bytes = usize::try_from(bytes(text)?).ok().filter(|bytes| *bytes <= JOB_BYTES_MAX);
-    bytes.ok_or_else(|| "it is 64mb at most".to_owned())
+    bytes.ok_or_else(|| "the maximum is 64mb".to_owned())
 }

@@ -39,6 +39,6 @@ fn which(text: &str) -> Result<ClusterClients, &'static str> {
         "shared" => Ok(ClusterClients::Shared),
         "alone" => Ok(ClusterClients::Alone),
         "off" => Ok(ClusterClients::Off),
-        _ => Err("it is shared, alone or off"),
+        _ => Err("expected shared, alone or off"),
     }
 }

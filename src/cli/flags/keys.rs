@@ -27,7 +27,7 @@ impl KeyFlags {
     pub fn watch(&self, config: &Path, file: &ShardsFile) -> Result<Keyring> {
         let secret = Some(self.secret.path(config)?).filter(|_| matches!(file, ShardsFile::Cluster(_)));
         if let Some(path) = secret.as_ref().filter(|path| self.secret.is_set() && !path.exists()) {
-            tracing::warn!("{} is not there; it is used as soon as it is", path.display());
+            tracing::warn!("{} does not exist; it will be used as soon as it does", path.display());
         }
         Ok(KeyFiles { secret, certificate: self.tls.clone() }.watch(file.access(), Clock::system())?)
     }

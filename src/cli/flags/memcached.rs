@@ -34,5 +34,5 @@ impl MemcachedFlags {
 
 fn value_bytes(text: &str) -> Result<usize, String> {
     let bytes = usize::try_from(bytes(text)?).ok().filter(|bytes| (1024..=DATA_BYTES_MAX).contains(bytes));
-    bytes.ok_or_else(|| "it is from 1kb to 64mb".to_owned())
+    bytes.ok_or_else(|| "expected 1kb to 64mb".to_owned())
 }

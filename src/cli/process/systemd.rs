@@ -19,6 +19,6 @@ pub fn stopping() {
 
 fn tell(news: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(news) {
-        tracing::warn!("systemd cannot be told how this process is: {error}");
+        tracing::warn!("cannot notify systemd: {error}");
     }
 }

@@ -71,7 +71,7 @@ fn full(facts: &ClusterFacts<'_>) -> Option<Finding> {
     Some(Finding::new(
         Severity::Critical,
         "FULL",
-        format!("writes that add are refused on {}: the {what} full", subject(&shards)),
+        format!("writes that add data are refused on {}: the {what} full", subject(&shards)),
     ))
 }
 
@@ -80,8 +80,9 @@ fn without_proxies(facts: &ClusterFacts<'_>) -> Option<Finding> {
     let has_proxy = facts.status.proxies.iter().any(|proxy| !connectivity.misses(&proxy.run_id));
     let hit =
         connectivity.missed_proxies.iter().map(|(sign, _)| &*sign.name).chain(connectivity.cut_proxies.keys().copied());
-    let none =
-        |severity| Finding::new(severity, "NO PROXY", "each shard has a leader, but no proxy speaks to the nodes");
+    let none = |severity| {
+        Finding::new(severity, "NO PROXY", "each shard has a leader, but no proxy is connected to the nodes")
+    };
     match (named(hit), has_proxy) {
         (Some(names), true) => Some(Finding::new(
             Severity::Warning,
@@ -113,7 +114,7 @@ fn served(facts: &ClusterFacts<'_>) -> String {
 /// The most severe risk to the data.
 pub fn data(facts: &ClusterFacts<'_>, troubles: &[Trouble]) -> Finding {
     if facts.gathered.is_silent() {
-        return Finding::new(Severity::Warning, "UNKNOWN", "nodes that only stop lose nothing");
+        return Finding::new(Severity::Warning, "UNKNOWN", "stopping a node loses no data");
     } else if facts.gathered.catalog.is_none() {
         return Finding::new(Severity::Warning, "NONE", "the nodes that answer have no data");
     }
@@ -127,7 +128,7 @@ fn thinned(facts: &ClusterFacts<'_>) -> Option<Finding> {
     let stopped = data_shards(facts, |shard| facts.is_leaderless(shard)).map(|shards| {
         match named(shards.iter().flat_map(|shard| &shard.away).collect::<BTreeSet<_>>()) {
             Some(nodes) => format!("keep the disks of {nodes}, which may have the last writes of {}", subject(&shards)),
-            None => format!("the disks of {} are all there", subject(&shards)),
+            None => format!("the disks of {} are all intact", subject(&shards)),
         }
     });
     let full =

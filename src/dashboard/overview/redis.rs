@@ -17,7 +17,7 @@ impl RedisStatus {
         let mut all: Vec<Trouble> = self.shards.iter().flat_map(troubles_of).collect();
         all.extend(self.refused.iter().map(|reason| {
             let says = format!("the file is refused, and version {} is followed: {reason}", self.version);
-            Trouble::new(TroubleKind::FileRefused, "this file", says, "clients notice nothing. Correct the file")
+            Trouble::new(TroubleKind::FileRefused, "this file", says, "clients are not affected. Correct the file")
         }));
         all.sort_by_key(Trouble::rank);
         all
@@ -30,12 +30,12 @@ fn troubles_of(group: &GroupStatus) -> Vec<Trouble> {
     let sentinels = group.sentinels.iter().map(|it| ("sentinel", &it.addr, &it.problem));
     let gone = servers.chain(sentinels).filter_map(|(part, addr, problem)| {
         let says = format!("{part} {addr} of shard {name} cannot be asked: {}", problem.as_ref()?);
-        let advice = "start it again; a server that led comes back as a replica of who leads now";
+        let advice = "restart it; a former leader rejoins as a replica of the current leader";
         Some(Trouble::new(TroubleKind::ProcessGone, addr, says, advice))
     });
     let leaderless = group.problem.as_ref().map(|problem| {
         let advice =
-            "wait for the sentinels, if there are any; else see to it that just one server leads, by REPLICAOF";
+            "wait for the sentinels, if there are any; otherwise use REPLICAOF to make exactly one server the leader";
         Trouble::new(TroubleKind::ShardWithoutLeader, name, format!("shard {name}: {problem}"), advice)
     });
     let alone = is_alone(group).then(|| {
@@ -85,9 +85,7 @@ impl Overview {
                 Some(names) => {
                     Finding::new(Severity::Warning, "IN DANGER", format!("nothing is replicated in shard {names}"))
                 }
-                None => {
-                    Finding::new(Severity::Fine, "AS USUAL", "a leader that fails may take its last writes with it")
-                }
+                None => Finding::new(Severity::Fine, "AS USUAL", "a leader that fails may lose its latest writes"),
             },
             events: Vec::new(),
             slots: SlotMap::of_redis(config, |shard| groups[shard].leader.is_none()),

@@ -62,7 +62,7 @@ impl TextTable {
             (0, find) => format!("none has \"{find}\" in its name"),
             (found, _) if found > self.rows.len() => {
                 format!(
-                    "the {} that are worst off, of {}; the others are found by name",
+                    "the {} least healthy of {}; search for the others by name",
                     self.rows.len(),
                     grouped(found as u64)
                 )
@@ -91,7 +91,7 @@ impl Overview {
     /// Short descriptions of the top sources of load.
     pub fn load_makers(&self) -> Vec<String> {
         let Some(load) = &self.load else {
-            return vec!["proxies in front of Redis servers tell it in their metrics and in INFO".to_owned()];
+            return vec!["proxies in front of Redis servers report this in their metrics and in INFO".to_owned()];
         };
         let part = |rate| share(rate, load.all.requests_per_second);
         let key = load.hot_keys.first().map(|it| {
@@ -190,7 +190,7 @@ fn processes(lines: &[ProcessLine], find: &str) -> TextTable {
         let ProcessLine { name, part, severity, address, state, work, memory, disk_free, release } = line;
         (*severity, [name, *part, address, state, work, memory, disk_free, release].map(str::to_owned))
     };
-    let columns = ["process", "is a", "address", "state", "work", "#memory", "#disk free", "release"];
+    let columns = ["process", "role", "address", "state", "work", "#memory", "#disk free", "release"];
     TextTable::new(("processes", "Processes"), columns, found.iter().take(SHARDS_SHOWN).map(row))
         .of_all(found.len(), find)
 }
@@ -216,7 +216,7 @@ fn hot_keys(load: &ClusterLoad) -> TextTable {
         [key_name(&key.key), database(key.database), or_empty(shard.as_ref()), grouped(reads), grouped(writes), part]
     };
     let columns = ["key", "#database", "shard", "#reads/s", "#writes/s", "#share"];
-    TextTable::new(("hot", "Hot keys"), columns, first(load.hot_keys.iter().map(row))).or_else("none stands out")
+    TextTable::new(("hot", "Hot keys"), columns, first(load.hot_keys.iter().map(row))).or_else("no hot keys")
 }
 
 fn big_keys(load: &ClusterLoad) -> TextTable {
@@ -225,7 +225,7 @@ fn big_keys(load: &ClusterLoad) -> TextTable {
         [key_name(&it.key), database(it.database), or_empty(it.shard.as_ref()), it.kind.clone(), size(it.bytes)]
     });
     let columns = ["key", "#database", "shard", "type", "#size"];
-    TextTable::new(("big", "Big keys"), columns, first(rows)).or_else("none has 1 MiB")
+    TextTable::new(("big", "Big keys"), columns, first(rows)).or_else("no key is 1 MiB or larger")
 }
 
 fn commands(load: &ClusterLoad) -> TextTable {
@@ -262,7 +262,7 @@ fn slow(load: &ClusterLoad, now_ms: u64) -> TextTable {
         let (command, waited_for) = (command_name(&request.command), request.waited_for.clone());
         [at, took, command, key, shard, waited_for, request.client.clone(), proxy.clone(), or_empty(more)]
     };
-    let columns = ["at", "#took", "command", "key", "shard", "waited for", "client", "proxy", "#more like it"];
+    let columns = ["at", "#took", "command", "key", "shard", "waited for", "client", "proxy", "#similar"];
     TextTable::new(("slow", "Slow requests"), columns, first(load.slow.chunk_by(are_alike).map(row))).or_else("none")
 }
 
@@ -273,7 +273,7 @@ pub fn history(events: &[ClusterEvent], now_ms: u64) -> TextTable {
         (Severity::Fine, [time(event.at_ms, now_ms), ago, event.says.clone(), event.node.to_string()])
     };
     TextTable::new(("events", "Events"), ["at", "#age", "event", "seen by"], events.iter().map(row))
-        .or_else("no node tells of any")
+        .or_else("no node reports any events")
 }
 
 /// The note for problems that are not shown.

@@ -94,14 +94,14 @@ CLIENTS  WAIT: no leader of shard a for 41 s, 100% of all slots; requests: 1,204
          fail
 DATA     NOTHING LOST: keep the disks of n2, n3, which may have the last writes of shard a
 TROUBLE  shard a and the catalog have no leader: requests for 16384 of 16384 slots wait (for 41 s)
-  DO     start n2 or n3, with the old disk: it heals by itself then > alerts/shard-without-leader
+  DO     start n2 or n3, with the old disk: recovery is automatic > alerts/shard-without-leader
 TROUBLE  node n2 at h2:1 does not answer: connection refused (for 46 s)
-  DO     start n2, with its disk mounted: it catches up by itself. If it ends again, its log says
-         why > alerts/process-gone
+  DO     start n2, with its disk mounted: it catches up automatically. If it exits again, check its
+         log > alerts/process-gone
 TROUBLE  node n3 at h3:1 does not answer: connection refused
-  DO     start n3, with its disk mounted: it catches up by itself. If it ends again, its log says
-         why > alerts/process-gone
-BEFORE   03:11:58 n2 gone
+  DO     start n3, with its disk mounted: it catches up automatically. If it exits again, check its
+         log > alerts/process-gone
+EVENTS   03:11:58 n2 gone
 SLOTS    {}
          ! wait
 LOAD     key k?[2J 31%
@@ -211,7 +211,7 @@ fn a_node_that_is_cut_off_is_named_and_what_it_alone_misses_dates_nothing() {
     replica_of_a(&mut gathered, 2).leader = None;
     let parts = [
         "node n3 runs, and is cut off from n1, n2 (for 60 s)",
-        "mend the network between n3 and n1, n2, and stop no",
+        "fix the network between n3 and n1, n2, and stop no",
         "n2 gone, as n3 sees it",
     ];
     assert_has(&lines(&gathered, &insights(&["n1", "n2", "n3"], cut)), &parts);
@@ -232,7 +232,7 @@ fn a_node_that_is_cut_off_is_named_and_what_it_alone_misses_dates_nothing() {
         "no leader of shard a for 2 s",
         "NOTHING LOST: keep the disks of n2",
         "refused (for 2 s)",
-        "start n2, with the old disk, or mend the network",
+        "start n2, with the old disk, or fix the network",
     ];
     assert_has(&lines(&gathered, &later), &parts);
 }
@@ -253,7 +253,7 @@ fn a_replica_on_a_full_disk_counts_for_nothing() {
     (disk.is_full, disk.free_bytes) = (true, Some(0));
     assert_has(
         &lines(&gathered, &Insights::new()),
-        &["one more failure stops shard a", "make room on the disk of n3, and stop no"],
+        &["one more failure stops shard a", "free up space on the disk of n3, and stop no"],
     );
     let may_stop = |node| {
         crate::status::upgrade::needed(&gathered, gathered.catalog.as_ref().unwrap(), &NodeName::new(node)).is_none()
@@ -262,7 +262,7 @@ fn a_replica_on_a_full_disk_counts_for_nothing() {
     gathered.answers[1] = dead("n2");
     assert_has(
         &lines(&gathered, &Insights::new()),
-        &["CLIENTS  FULL: writes that add are refused on shard a: the disks"],
+        &["CLIENTS  FULL: writes that add data are refused on shard a: the disks"],
     );
 }
 

@@ -80,7 +80,7 @@ pub fn key_of(path: &Path) -> anyhow::Result<String> {
     }
     let bytes = match look(path) {
         Sight::Bytes(bytes) => bytes,
-        Sight::Missing => bail!("{file}: it is a link to no file"),
+        Sight::Missing => bail!("{file}: it is a dangling symlink"),
         Sight::Unreadable(reason) => return Err(anyhow!("{file}: {reason}")),
     };
     let text = String::from_utf8_lossy(&bytes);
@@ -88,12 +88,13 @@ pub fn key_of(path: &Path) -> anyhow::Result<String> {
     let is_plain = key.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.~+/=".contains(&byte));
     ensure!(
         is_plain && KEY_CHARS.contains(&key.len()),
-        "{file}: a key is one line of {} to {} letters, digits and -_.~+/=; name a file that is not there, and one is made",
+        "{file}: a key is one line of {} to {} letters, digits and -_.~+/=; to generate one, name a file that \
+         does not exist",
         KEY_CHARS.start(),
         KEY_CHARS.end()
     );
     if all_may_read(path) == Some(true) {
-        tracing::warn!("everybody can read {file}, which has the key of the page: chmod o= {file}");
+        tracing::warn!("everybody can read {file}, which holds the dashboard's key: chmod o= {file}");
     }
     Ok(key.to_owned())
 }

@@ -70,7 +70,7 @@ pub fn now(overview: &Overview, find: &str, is_still: bool) -> Markup {
                 h1 { (overview.heading) }
                 p.quiet {
                     time { (time(overview.at_ms, overview.at_ms)) " UTC" } " "
-                    @if is_still { a href=(address) { "go on" } } @else { a href={ (address) "&still" } { "hold still" } }
+                    @if is_still { a href=(address) { "resume" } } @else { a href={ (address) "&still" } { "pause" } }
                 }
             }
             (answers(overview))
@@ -189,12 +189,12 @@ pub fn edit(ground: &SeenCluster, edit: Option<&TriedEdit>, tried: Option<&anyho
         main {
             @match tried {
                 Some(Ok(trial)) => (outcome(trial)),
-                Some(Err(error)) => section #trial { h2 { "That is no edit" } pre.critical { (format!("{error:#}")) } },
+                Some(Err(error)) => section #trial { h2 { "Invalid edit" } pre.critical { (format!("{error:#}")) } },
                 None => {}
             }
             section {
                 h2 { "Try an edit" }
-                p.quiet { "It is shown as a picture. Nothing is changed from here." }
+                p.quiet { "This is only a preview. The dashboard changes nothing." }
                 @if matches!(ground, SeenCluster::Nodes(..)) {
                     form action="edit" {
                         label for="command" { code { "pontoon reshard" } }
@@ -234,7 +234,7 @@ fn outcome(trial: &EditTrial) -> Markup {
                 Ok(plan) => {
                     h2 { "Before" } (map::picture("map-before", &trial.before))
                     h2 { "After" } (map::picture("map-after", &trial.after))
-                    h2 { "What it takes" } pre { (plan) }
+                    h2 { "What the change involves" } pre { (plan) }
                     h2 { "To do it" }
                     @match &trial.command {
                         Some((command, changes)) => { pre #type { (command) } p.quiet { "That changes these lines:" } pre { (changes) } }

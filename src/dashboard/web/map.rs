@@ -42,7 +42,7 @@ pub fn picture(id: &str, map: &SlotMap) -> Markup {
     });
     let hatching = format!("{id}-hatching");
     html! {
-        svg.map id=(id) role="img" aria-label=(format!("who owns each of the {SLOT_COUNT} slots")) {
+        svg.map id=(id) role="img" aria-label=(format!("which shard owns each of the {SLOT_COUNT} slots")) {
             pattern id=(hatching) width="8" height="8" patternUnits="userSpaceOnUse" patternTransform="rotate(45)" {
                 rect.hatching width="4" height="8" {}
             }

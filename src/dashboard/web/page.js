@@ -1,17 +1,17 @@
-// Keeps the page up to date without loading it anew. It works without this, too.
+// Keeps the page up to date without reloading it. The page also works without JavaScript.
 "use strict";
 
 const PAUSE_MS = 1000;
 const PATIENCE_MS = 5000;
 
-// The key is a cookie by now. It need not stay in the address, where others see it.
+// The key is now stored in a cookie. Remove it from the URL, where others could see it.
 const address = new URL(location.href);
 if (address.searchParams.has("key")) {
   address.searchParams.delete("key");
   history.replaceState(null, "", address);
 }
 
-// Changes only what differs, so that what is selected, typed or about to be clicked stays.
+// Patches only the nodes that differ, which preserves selections, typed text and click targets.
 function follow(shown, fresh) {
   if (shown.nodeName !== fresh.nodeName) return shown.replaceWith(fresh);
   if (shown.nodeName === "FORM" || shown.isEqualNode(fresh)) return;
@@ -33,9 +33,9 @@ async function renew(main) {
     document.title = fresh.title;
     stale.hidden = true;
   } catch (failure) {
-    // An old picture must not pass for a cluster that is well.
-    const why = failure.status === 403 ? "has another key now: open its address again" : "does not answer";
-    stale.textContent = `This is how it was at ${main.querySelector("time").textContent}. The server of this page ${why}.`;
+    // Stale data must not be mistaken for a healthy cluster.
+    const why = failure.status === 403 ? "has a new key: open its URL again" : "does not answer";
+    stale.textContent = `Last updated at ${main.querySelector("time").textContent}. The dashboard server ${why}.`;
     stale.hidden = false;
     document.title = "Out of date \u00b7 Pontoon";
   }
@@ -44,7 +44,7 @@ async function renew(main) {
 async function live(main) {
   for (;;) {
     await new Promise((wake) => setTimeout(wake, PAUSE_MS));
-    // The cluster is asked only while somebody looks.
+    // Poll the cluster only while the tab is visible.
     while (document.hidden) await new Promise((wake) => document.addEventListener("visibilitychange", wake, { once: true }));
     await renew(main);
   }

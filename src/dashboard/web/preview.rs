@@ -149,7 +149,7 @@ async fn of_nodes(
 fn redis_file(text: &str) -> anyhow::Result<RedisConfig> {
     match ShardsFile::parse(text, TRIED_FILE)? {
         ShardsFile::Redis(config) => Ok(config),
-        ShardsFile::Cluster(_) => bail!("it is no file of Redis servers"),
+        ShardsFile::Cluster(_) => bail!("the file does not describe Redis servers"),
     }
 }
 

@@ -163,14 +163,14 @@ impl Site {
 
 /// Reads a whole request body. One whose declared length is too large is rejected without being read.
 async fn read(body: Incoming, bytes_max: usize) -> Result<Bytes, (StatusCode, &'static str)> {
-    const TOO_LARGE: (StatusCode, &str) = (StatusCode::PAYLOAD_TOO_LARGE, "a shards.toml has 1 MiB at most");
+    const TOO_LARGE: (StatusCode, &str) = (StatusCode::PAYLOAD_TOO_LARGE, "a shards.toml must not exceed 1 MiB");
     if body.size_hint().lower() > bytes_max as u64 {
         return Err(TOO_LARGE);
     }
     match Limited::new(body, bytes_max).collect().await {
         Ok(whole) => Ok(whole.to_bytes()),
         Err(error) if error.is::<LengthLimitError>() => Err(TOO_LARGE),
-        Err(_) => Err((StatusCode::BAD_REQUEST, "the body did not arrive whole")),
+        Err(_) => Err((StatusCode::BAD_REQUEST, "the request body is incomplete")),
     }
 }
 

@@ -127,7 +127,7 @@ impl KeySource for RedisFiles<'_> {
         replay.libraries().iter().try_for_each(|code| to.library(code))?;
         replay.notes().try_for_each(|note| to.left_out(0, None, note))?;
         if expired > 0 {
-            tracing::warn!("the time of {expired} keys has passed since they were saved: they do not stay");
+            tracing::warn!("{expired} keys have expired since they were saved: they are not kept");
         }
         Ok(())
     }
@@ -144,7 +144,7 @@ fn open(job: &ImportJob, path: &Path) -> Result<Vec<StoredFile>> {
         let file = StoredFile::open(job, path)?;
         ensure!(!file.read(&StoredTally::default())?.head.is_empty(), "{} is empty", file.name);
         if [".base.rdb", ".base.aof", ".incr.aof"].iter().any(|part| name.contains(part)) {
-            tracing::warn!("{} is one part of an AOF: its directory has the whole", file.name);
+            tracing::warn!("{} is one part of an AOF: its directory holds the complete AOF", file.name);
         }
         return Ok(vec![file]);
     }

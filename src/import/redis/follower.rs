@@ -162,7 +162,10 @@ impl Follower<'_> {
     /// Fails because the spool is unreadable, and discards it so that the next run requests a snapshot.
     fn damaged<T>(&self, what: &str) -> Result<T> {
         self.spool.void()?;
-        bail!("{what} of {} cannot be read. Said again, the import begins anew", self.spool.master.endpoint().address)
+        bail!(
+            "{what} of {} cannot be read. Run the same command again to restart the import from the beginning",
+            self.spool.master.endpoint().address
+        )
     }
 
     fn copy_snapshot(&mut self, items_done: u64) -> Result<()> {
@@ -258,7 +261,7 @@ impl Follower<'_> {
     fn await_commands(&mut self, sent: &mut Vec<Vec<NamedKey>>) -> Result<()> {
         self.writer.drain()?;
         if let Some(first) = self.writer.take_failed().first() {
-            tracing::debug!("keys are taken anew, since a command failed: {}", first.error);
+            tracing::debug!("keys are copied again, because a command failed: {}", first.error);
             sent.drain(first.number.min(sent.len())..).flatten().for_each(|key| self.ledger.spoil(key));
         }
         sent.clear();

@@ -169,7 +169,7 @@ impl Receiver<'_> {
         }
         ensure!(
             job.clock.now().since(self.heard_at) < SILENCE_MAX,
-            LinkLost("it has said nothing for a minute".to_owned())
+            LinkLost("it has sent nothing for a minute".to_owned())
         );
         result
     }

@@ -96,7 +96,7 @@ impl RedisMaster {
 
 /// The error for a Redis Cluster that was resharded during the import.
 pub const SLOTS_MOVED: &str = "slots of the Redis Cluster have moved, and its masters' streams do not say in which order. \
-    When they rest: end the hold with --release, empty the database, and import again";
+    Once they stop moving, end the hold with --release, empty the database, and import again";
 
 impl ServerInfo {
     pub fn ask(connection: &mut RespConnection, section: &str) -> Result<Self> {
@@ -137,7 +137,7 @@ impl ServerInfo {
     /// The replication offset.
     pub fn offset(&self) -> Result<u64> {
         let name = if self.text("role") == "master" { "master_repl_offset" } else { "slave_repl_offset" };
-        self.text(name).parse().ok().context("INFO tells no offset of replication")
+        self.text(name).parse().ok().context("INFO reports no replication offset")
     }
 
     /// The addresses of its replicas that announce a port.

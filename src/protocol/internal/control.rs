@@ -108,9 +108,7 @@ pub enum ControlRequest {
         disk_lost: bool,
     },
     /// Checks whether the data directory with this incarnation is connected to the node. Answered with [`ControlReply::Hears`].
-    Hears {
-        incarnation: Incarnation,
-    },
+    Hears { incarnation: Incarnation },
     /// Moves all leaders off a node, or allows them back. Answered with [`ControlReply::Decided`].
     EvictLeaders {
         node: NodeName,
@@ -119,9 +117,7 @@ pub enum ControlRequest {
     },
     /// Permanently raises the feature level, if all nodes and connected proxies support it. The catalog's leader checks that.
     /// Answered with [`ControlReply::Decided`].
-    Raise {
-        level: Level,
-    },
+    Raise { level: Level },
     /// Requests recent events and how long each problem has lasted. Answered with [`ControlReply::Vitals`].
     Vitals {
         /// The maximum number of events.
@@ -142,9 +138,7 @@ pub enum ControlRequest {
     },
     /// Forwards reports from a node's shard leaders to the catalog. Only slot owners, members and retired shards may be reported.
     /// Answered with [`ControlReply::Decided`] for the last command.
-    Report {
-        commands: Vec<CatalogCommand>,
-    },
+    Report { commands: Vec<CatalogCommand> },
     /// Log a mark, at which the replicas of a shard can be compared. Answered by the shard's leader with
     /// [`ControlReply::Marked`], by others with [`ControlReply::NotLeader`].
     Mark {
@@ -182,9 +176,7 @@ pub enum ControlRequest {
         results: Vec<super::orphan::OrphanResult>,
     },
     /// Requests the key count and size of each slot of a shard. Any replica answers with [`ControlReply::SlotUsage`].
-    SlotUsage {
-        shard: ShardId,
-    },
+    SlotUsage { shard: ShardId },
     /// Releases the locks of a lost coordinator without applying their write sets. The leader answers with [`ControlReply::Released`].
     ReleaseLocks {
         /// The participant that holds the locks.

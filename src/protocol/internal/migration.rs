@@ -74,13 +74,9 @@ pub struct MoveMessage<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MoveBody<'a> {
     /// To any replica of the target: report the state of this attempt.
-    Ask {
-        slots: Vec<SlotEpoch>,
-    },
+    Ask { slots: Vec<SlotEpoch> },
     /// To the target's leader: log the start of the attempt.
-    Start {
-        slots: Vec<SlotEpoch>,
-    },
+    Start { slots: Vec<SlotEpoch> },
     /// To the target's leader: log this piece.
     Piece {
         /// Whether requests wait for it.
@@ -102,9 +98,7 @@ pub enum MoveBody<'a> {
         body: &'a [u8],
     },
     /// To the target's leader: log that the move of these slots is aborted.
-    Refuse {
-        slots: Vec<SlotEpoch>,
-    },
+    Refuse { slots: Vec<SlotEpoch> },
     /// To the source's leader: the state of the attempt at the target.
     State {
         /// Whether the sender is the leader, so that anything it does not know of did not happen.

@@ -34,12 +34,18 @@ impl AccessPlan {
         if before.clients == ClientPolicy::Any && after.clients != before.clients {
             lines.push(match without_tls {
                 None => "warning: shuts out clients without TLS; `INFO pontoon` of each proxy names them".to_owned(),
-                Some(seen) if seen.is_empty() => "nobody came to a proxy without TLS in the last hour".to_owned(),
-                Some(seen) => format!("warning: shuts out who came without TLS in the last hour: {}", listed(seen)),
+                Some(seen) if seen.is_empty() => {
+                    "no client connected to a proxy without TLS in the last hour".to_owned()
+                }
+                Some(seen) => {
+                    format!("warning: shuts out clients that connected without TLS in the last hour: {}", listed(seen))
+                }
             });
         }
         if after.clients == ClientPolicy::Certificate && after.clients != before.clients {
-            lines.push("warning: shuts out clients without a certificate; nobody was asked for one so far".to_owned());
+            lines.push(
+                "warning: shuts out clients without a certificate; no client has been asked for one yet".to_owned(),
+            );
         }
         lines
     }

@@ -123,7 +123,7 @@ impl PlanEstimate {
                 Some(format!("the accepted file has version {version}, too, and another meaning: {reason}"))
             }
             CatalogOutcome::Refused { reason, .. } => Some(reason.clone()),
-            CatalogOutcome::Unready { reason, .. } => Some(format!("not as things are now: {reason}")),
+            CatalogOutcome::Unready { reason, .. } => Some(format!("not possible right now: {reason}")),
         }
     }
 
@@ -142,15 +142,15 @@ impl PlanEstimate {
                 line(format!("version {} would be refused: {reason}", plan.version));
                 return out;
             }
-            None if plan.version == plan.accepted => line(format!("version {} is what is accepted", plan.accepted)),
+            None if plan.version == plan.accepted => line(format!("version {} is already accepted", plan.accepted)),
             None => line(format!("version {} -> {}", plan.accepted, plan.version)),
         }
         if !self.waits().is_empty() {
-            line("not as things are now: nothing of it would begin before all of this is otherwise:".to_owned());
+            line("not possible right now: the change would not start until all of these are resolved:".to_owned());
         }
         self.waits().iter().for_each(|hindrance| line(format!("waits: {hindrance}")));
         if let Some(reason) = &self.unforeseen {
-            line(format!("nobody could say whether it would wait for nodes that are down: {reason}"));
+            line(format!("could not determine whether it would wait for nodes that are down: {reason}"));
         }
         if plan.is_empty() {
             line("nothing moves".to_owned());
@@ -176,7 +176,7 @@ impl PlanEstimate {
             line(format!("{} of 16384 slots move, {about}{}{least}", plan.slots(), self.total.text()));
         }
         plan.memory.iter().for_each(|config| line(format!("memory changes: {config}")));
-        self.stalls.iter().for_each(|hindrance| line(format!("stands still: {hindrance}")));
+        self.stalls.iter().for_each(|hindrance| line(format!("stalled: {hindrance}")));
         self.databases.iter().chain(&self.crowded_hosts).for_each(|warning| line(format!("warning: {warning}")));
         for parting in plan.parting.iter().filter(|_| self.parting_breaks) {
             let parts = parting.parts.iter().map(|(shard, slots)| format!("{slots} in {shard}"));
@@ -206,7 +206,7 @@ fn node_text(node: &PlannedNode) -> String {
     match node.fate {
         Fate::Comes => format!("node {name}: new, at {addr}, with {replicas_added} replicas"),
         Fate::Changes => format!("node {name}: at {addr} from then on, or with another zone, host or weight"),
-        Fate::Goes => format!("node {name}: goes, once its {replicas_removed} replicas have left"),
+        Fate::Goes => format!("node {name}: removed once its {replicas_removed} replicas have left"),
     }
 }
 
@@ -217,7 +217,7 @@ fn shard_text(shard: &PlannedShard) -> String {
     match shard.fate {
         Fate::Comes => parts.push(format!("new, on {}", names(&shard.nodes))),
         Fate::Goes => {
-            parts.push("gives its slots away and closes".to_owned());
+            parts.push("gives up its slots and is removed".to_owned());
             return format!("{what}: {}", parts.join("; "));
         }
         Fate::Changes => {
@@ -255,7 +255,7 @@ fn stalls(plan: &Plan, gathered: &Gathered) -> Vec<Hindrance> {
     let ends = plan.moves.iter().flat_map(|m| [(m.from_id, &m.from), (m.to_id, &m.to)]);
     let stuck: BTreeMap<ShardId, &ShardName> =
         ends.filter(|(id, _)| !is_new(*id) && gathered.leader(*id).is_none()).collect();
-    let reason = "no node that answers leads it, so its slots neither leave nor come until one does";
+    let reason = "it has no reachable leader, so no slots can move in or out until it has one";
     stuck.into_values().map(|shard| Hindrance { shard: shard.clone(), node: None, reason: reason.to_owned() }).collect()
 }
 
@@ -324,7 +324,7 @@ shard a: slots 16384 -> 8193
 shard b: new, on n1; slots 0 -> 8191
 slots a -> b: 8191 with 30 keys, 30.0 KiB
 8191 of 16384 slots move, 30 keys, 30.0 KiB
-stands still: shard `a`: no node that answers leads it, so its slots neither leave nor come until one does
+stalled: shard `a`: it has no reachable leader, so no slots can move in or out until it has one
 ";
         assert_eq!(text, expected);
         let at_first_level = PlanEstimate { parting_breaks: true, ..estimate.clone() }.text();
@@ -351,13 +351,15 @@ stands still: shard `a`: no node that answers leads it, so its slots neither lea
         let waiting = estimate(Ok(vec![hindrance]));
         let begin = "\
 version 1 -> 2
-not as things are now: nothing of it would begin before all of this is otherwise:
+not possible right now: the change would not start until all of these are resolved:
 waits: shard `b`: node `n1` is gone
 shard a: slots";
         assert!(waiting.text().starts_with(begin), "{}", waiting.text());
         assert_eq!((waiting.refusal(), waiting.waits().len()), (None, 1));
         let unknown = estimate(Err("no leader".to_owned()));
-        assert!(unknown.text().contains("nobody could say whether it would wait for nodes that are down: no leader"));
+        assert!(
+            unknown.text().contains("could not determine whether it would wait for nodes that are down: no leader")
+        );
         assert_eq!(serde_json::to_value(&unknown).unwrap()["waits"], serde_json::Value::Null);
     }
 }

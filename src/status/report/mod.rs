@@ -489,14 +489,14 @@ fn trouble(standing: &FileStanding, version: u64) -> Option<String> {
 /// A warning for a node whose data directory is not the one that the catalog has under its name.
 fn stranger(gathered: &Gathered, report: &NodeReport) -> Option<String> {
     let is_other = is_stranger(gathered.catalog.as_ref()?, report);
-    is_other.then(|| "its data directory is another one than the cluster knows: it asks for its place".to_owned())
+    is_other.then(|| "its data directory is not the one the cluster knows: it is asking to rejoin".to_owned())
 }
 
 /// A warning for a node whose disk is nearly full.
 fn full_disk(report: &NodeReport) -> Option<String> {
     let (free, wanted) =
         (report.disk.free_bytes.filter(|_| report.disk.is_full)? >> 20, report.disk.wanted_bytes >> 20);
-    Some(format!("its disk is nearly full ({free} MiB are free, {wanted} are needed): it takes no writes that add"))
+    Some(format!("its disk is nearly full ({free} MiB are free, {wanted} are needed): it refuses writes that add data"))
 }
 
 /// A warning for a node with clock skew.

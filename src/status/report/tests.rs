@@ -164,15 +164,15 @@ fn a_node_that_lost_its_disk_is_followed_until_it_votes() {
     let mut gathered = Gathered { answers: answers(&catalog, 5), catalog: Some(catalog.clone()) };
     gathered.answers[1].report.as_mut().unwrap().replicas.clear();
     let text = StatusReport::of(&gathered).table();
-    assert!(text.contains("yes, but its data directory is another one than the cluster knows"), "{text}");
+    assert!(text.contains("yes, but its data directory is not the one the cluster knows"), "{text}");
     let voters: Vec<_> = catalog.data_shards()[0].replicas.iter().map(|r| r.id).collect();
     catalog.apply(&CatalogCommand::ReplaceNode { name: n3, old, new });
-    for (applied, what) in [(0, "joins, and waits for the state"), (40, "joins: has 40 of 90 entries")] {
+    for (applied, what) in [(0, "joining, waiting for a snapshot"), (40, "joins: has 40 of 90 entries")] {
         let mut gathered = Gathered { answers: answers(&catalog, applied), catalog: Some(catalog.clone()) };
         gathered.answers[0].report.as_mut().unwrap().replicas[0].voters = voters.clone();
         let text = StatusReport::of(&gathered).table();
         let expected =
-            format!("\nshard a: replica 8 on n3 {what}\nshard a: replica 6 leaves when its successor votes\n");
+            format!("\nshard a: replica 8 on n3 {what}\nshard a: replica 6 leaves once its replacement is a voter\n");
         assert!(text.ends_with(&expected), "{text}");
     }
     let gathered = Gathered { answers: answers(&catalog, 90), catalog: Some(catalog) };
@@ -282,10 +282,10 @@ fn what_leaves_or_is_kept_away_is_told() {
     let table = StatusReport::of(&gathered).table();
     for line in [
         "3 of 2  n1 leader (11), n2 leader (1), n3 down leaving",
-        "\nnode n3 goes when its replicas have left: catalog, a\n",
-        "\nleaders are evicted from node n2, which leads still: a\n",
+        "\nnode n3 will be removed once its replicas have left: catalog, a\n",
+        "\nleaders are evicted from node n2, which still leads: a\n",
         "\nshard a: replica 6 on n3 leaves\n",
-        "\nproxy at 10.0.0.9:6379 does not reach node n2: its listeners lack the messages that go by it\n",
+        "\nproxy at 10.0.0.9:6379 does not reach node n2: its subscribers miss the messages routed through that node\n",
         "\nthe file of node n1: version 5 is refused: so it is\nthe file of proxy at 10.0.0.9, port 6379: so it is too\n",
     ] {
         assert!(table.contains(line), "{line} is not in {table}");

@@ -45,10 +45,7 @@ pub enum CatalogCommand {
         new: Incarnation,
     },
     /// Records that a shard owns these slots under these epochs. Existing records with the same or a higher epoch are kept.
-    RecordOwners {
-        shard: ShardId,
-        owned: Vec<SlotRange>,
-    },
+    RecordOwners { shard: ShardId, owned: Vec<SlotRange> },
     /// Records the members of a shard's Raft group, with no membership change in progress.
     RecordMembers {
         shard: ShardId,
@@ -60,9 +57,7 @@ pub enum CatalogCommand {
         members: Vec<ReplicaId>,
     },
     /// Removes a closing shard and its replicas, once it will never own slots again and the catalog has recorded all that it gave away.
-    RetireShard {
-        shard: ShardId,
-    },
+    RetireShard { shard: ShardId },
     /// Moves all leaders off a node, or allows them back.
     EvictLeaders {
         node: NodeName,
@@ -70,9 +65,7 @@ pub enum CatalogCommand {
         evicted: bool,
     },
     /// Sets the memory limit or eviction policy for a client. Requires feature level 1.
-    SetMemory {
-        change: MemoryChange,
-    },
+    SetMemory { change: MemoryChange },
     /// Raises the cluster's feature level. The proposer must verify that all processes support it. The first release does not know this
     /// command and stops when it reaches it.
     Raise {
@@ -87,17 +80,11 @@ pub enum CatalogCommand {
 #[serde(tag = "outcome", rename_all = "snake_case")]
 pub enum CatalogOutcome {
     /// The catalog changed.
-    Accepted {
-        version: u64,
-    },
+    Accepted { version: u64 },
     /// The catalog already matches the command.
-    Same {
-        version: u64,
-    },
+    Same { version: u64 },
     /// The file's version is lower than the accepted one.
-    Stale {
-        version: u64,
-    },
+    Stale { version: u64 },
     /// The file has the accepted version number but different content.
     Conflict {
         version: u64,
@@ -105,16 +92,10 @@ pub enum CatalogOutcome {
         reason: String,
     },
     /// The command was rejected and changed nothing.
-    Refused {
-        version: u64,
-        reason: String,
-    },
+    Refused { version: u64, reason: String },
     /// The command must be retried later, because a node does not respond. The catalog's leader usually returns this without proposing.
     /// From feature level 1, apply also returns it if the leader's checks have become outdated in the meantime.
-    Unready {
-        version: u64,
-        reason: String,
-    },
+    Unready { version: u64, reason: String },
 }
 
 impl CatalogOutcome {

@@ -98,7 +98,7 @@ fn a_bucket_does_what_a_directory_does() {
     follower.catch_up(&old);
     bucket.lock().unwrap().is_down = true;
     let () = client.set("key", "while the store was down").unwrap();
-    until("a complaint", || if follower.log().contains("stands still") { Ok(()) } else { Err(follower.log()) });
+    until("a complaint", || if follower.log().contains("is stalled") { Ok(()) } else { Err(follower.log()) });
     bucket.lock().unwrap().is_down = false;
     follower.catch_up(&old);
     done(&command(&new, &["restore", URL]).output().unwrap());
@@ -115,7 +115,7 @@ fn a_bucket_does_what_a_directory_does() {
     }
     drop(follower);
     done(&run(&["backup", URL, "--keep", "1ms"]));
-    assert!(done(&run(&["backup", URL, "--check"])).contains("1 keys at its last moment"));
+    assert!(done(&run(&["backup", URL, "--check"])).contains("1 keys at its latest restore point"));
     let states = Vec::from_iter(bucket.lock().unwrap().objects.keys().filter(|key| key.contains("/state-")).cloned());
     assert!(states.len() == 3 && states[0].starts_with("some/where/state-"), "{states:?}");
     bucket.lock().unwrap().objects.remove(&states[0]);

@@ -59,7 +59,10 @@ fn all_that_a_cluster_has_comes_back_in_another_shape() {
     std::fs::write(&file, format!("{text}[databases]\nspread = [0, 3]\n")).unwrap();
     refused(&new.run(&["restore", url]), "database 3 has keys and was not spread");
     std::fs::write(&file, text).unwrap();
-    refused(&new.run(&["restore", url, "--at", "2001-01-01T00:00:00Z"]), "does not have that moment\ncan be restored");
+    refused(
+        &new.run(&["restore", url, "--at", "2001-01-01T00:00:00Z"]),
+        "does not cover that point in time\ncan be restored",
+    );
     refused(&new.run(&["restore", "/no/such/place"]), "there is no backup");
     assert!(done(&new.run(&["restore", url])).contains("3 shards"));
     new.start_proxy(&[]);
@@ -105,7 +108,7 @@ fn a_gap_is_told_and_old_copies_go() {
     let () = client.set("other", &long).unwrap();
     let () = client.set("key", "after").unwrap();
     let follower = Follower::start(&old, &dir, &[]);
-    assert!(follower.log().contains("a gap: no moment can be restored until"), "{}", follower.log());
+    assert!(follower.log().contains("a gap: no point in time can be restored until"), "{}", follower.log());
     follower.stop();
     let [(_, before), (after, _)] = spans(url)[..] else { panic!("{:?}", spans(url)) };
     assert!(before < in_gap && in_gap < after);

@@ -212,7 +212,7 @@ fn reshard_without_a_cluster_edits_only_when_told_to() {
     let edit = ["reshard", "set-weight", "a", "3", "--yes", "--config", &config];
     let silent = run(&edit);
     assert_eq!(silent.status.code(), Some(1));
-    assert!(err(&silent).ends_with("`--offline` edits the file all the same"), "{silent:?}");
+    assert!(err(&silent).ends_with("`--offline` edits the file anyway"), "{silent:?}");
     let made = run(&[&edit[..], &["--offline", "--json"]].concat());
     assert_eq!(json_of(&made)["version"], 6, "{made:?}");
     assert!(std::fs::read_to_string(&config).unwrap().contains("weight = 3"));

@@ -22,13 +22,13 @@ fn nodes_and_proxies_that_die_or_hang_are_missed_and_those_that_are_stopped_are_
     assert_eq!((&seen["clients"]["word"], &seen["slots"][0]["waits"]), (&"WAIT".into(), &true.into()), "{seen}");
     await_text(&["n2 started", "n3 started", " leads "], || scene.page.ask("GET", "/history", "").1);
 
-    let hung = [("process-gone", "says nothing", "restart it")];
+    let hung = [("process-gone", "is not responding", "restart it")];
     scene.provoke(&hung, |it| it.proxies[0].signal("STOP"), |it, ()| it.proxies[0].signal("CONT"));
     let await_proxy = |it: &Cluster| {
         let name = format!("proxy-{}", it.proxies.last().unwrap().id());
         await_text(&[&name], || it.status()["proxies"].to_string());
     };
-    let dead = [("process-gone", "went without being stopped", "start it again")];
+    let dead = [("process-gone", "disappeared without a clean shutdown", "restart or replace it")];
     let die = |it: &mut Cluster| {
         await_proxy(it);
         it.proxies.last_mut().unwrap().kill();

@@ -41,7 +41,7 @@ fn a_redis_is_followed_over_a_stop_and_switched() {
     Importer::start(&cluster, &url).ends(1, "another import is running");
     say(&mut theirs, "INCR n; SET late 1");
     await_answer(&mut ours, "GET late", "1", &importer);
-    importer.terminate().ends(0, "Said again, the import goes on");
+    importer.terminate().ends(0, "To resume the import, run the same command again");
 
     // These come when their first time has passed.
     say(
@@ -152,7 +152,7 @@ fn a_hold_moves_with_its_slots_until_it_is_given_up() {
     assert_eq!(ask(&mut ours, "PEXPIRETIME renamed0").unwrap(), Value::Int(1));
     Importer::start(&cluster, "--release").ends(0, "keys expire again");
     assert_eq!(contents(&mut ours, 0..1).len(), 1);
-    Importer::start(&cluster, &source.url()).ends(1, "cannot go on");
+    Importer::start(&cluster, &source.url()).ends(1, "cannot resume");
     cluster.end();
 }
 

@@ -63,7 +63,7 @@ fn check(store: &Store, args: &BackupArgs) -> anyhow::Result<()> {
     if args.json {
         print_json(&found)?;
     } else {
-        let keys = found.keys.map_or_else(String::new, |keys| format!(": {keys} keys at its last moment"));
+        let keys = found.keys.map_or_else(String::new, |keys| format!(": {keys} keys at its latest restore point"));
         let damaged: String = found.damaged.iter().map(|(object, what)| format!("\n{object}: {what}")).collect();
         print(&format!(
             "backup of cluster {}{keys}\n{}{damaged}",

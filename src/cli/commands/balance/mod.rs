@@ -155,7 +155,7 @@ impl Transfers {
         let request = ControlRequest::GiveLeadership { shard, to, term: leader.term, reason };
         match self.operator.ask(target, &request).await {
             Ok(ControlReply::Done) => Ok(()),
-            Ok(other) => Err(format!("an answer to another question: {other:?}")),
+            Ok(other) => Err(format!("unexpected response: {other:?}")),
             Err(error) => Err(error.to_string()),
         }
     }

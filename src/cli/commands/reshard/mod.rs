@@ -74,7 +74,7 @@ fn save(text: &str, path: &Path) -> anyhow::Result<()> {
     if !path.exists() {
         Disk::system().create(path)?;
     }
-    ensure!(path.is_file(), "{}: it is no regular file", unwritable());
+    ensure!(path.is_file(), "{}: it is not a regular file", unwritable());
     config_file::hide(path).with_context(unwritable)?;
     Ok(Replacement::prepare(path, &config_file::read_whole(path)?, text)?.finish()?)
 }
@@ -112,7 +112,7 @@ async fn make(
     if let Some(hindrance) = estimate.as_ref().and_then(|estimate| estimate.waits().first())
         && !options.dry_run
     {
-        bail!("it cannot be done as things are now, and nothing is changed: {hindrance}");
+        bail!("it is not possible right now, so nothing was changed: {hindrance}");
     }
     let mut outcome = None;
     let go_on = !options.dry_run && handout.is_none() && agreed(options)?;
@@ -129,7 +129,7 @@ async fn make(
         print(&text)?;
     } else if go_on {
         print(&match outcome {
-            Some(_) => format!("accepted as version {version}; `pontoon status --watch` shows how far it is"),
+            Some(_) => format!("accepted as version {version}; `pontoon status --watch` shows the progress"),
             None => format!("{} has version {version}", options.config.display()),
         })?;
     }
@@ -151,20 +151,23 @@ fn without_cluster(file: &ShardsConfig) -> String {
 pub fn base(gathered: &Gathered, file: &ShardsConfig, offline: bool) -> anyhow::Result<u64> {
     if !offline && gathered.is_silent() {
         let problem = gathered.first_problem().unwrap_or("the file has no node");
-        bail!("no node answered: {problem}; `--offline` edits the file all the same");
+        bail!("no node answered: {problem}; `--offline` edits the file anyway");
     }
     let Some(catalog) = &gathered.catalog else { return Ok(file.version) };
     let version = file.version;
     match standing(catalog, file) {
         FileStanding::Propose => bail!(
-            "the file has version {version}, and the cluster has accepted {} so far: look with `pontoon plan` why, first",
+            "the file has version {version}, and the cluster has accepted {} so far: run `pontoon plan` first \
+             to see why",
             catalog.version
         ),
         FileStanding::Decided(CatalogOutcome::Stale { version: accepted }) => bail!(
-            "the file has version {version}, and the cluster has accepted {accepted}: get that by `pontoon reshard show`"
+            "the file has version {version}, and the cluster has accepted {accepted}: fetch it with `pontoon \
+             reshard show`"
         ),
         FileStanding::Decided(CatalogOutcome::Conflict { reason, .. }) => bail!(
-            "the file and the accepted one both have version {version}, and differ: {reason}; get that by `pontoon reshard show`"
+            "the file and the accepted one both have version {version}, and differ: {reason}; fetch it with `pontoon \
+             reshard show`"
         ),
         FileStanding::Decided(_) => Ok(catalog.version),
     }
@@ -202,7 +205,7 @@ async fn propose(
         CatalogOutcome::Accepted { .. } | CatalogOutcome::Same { .. } => Ok(Some(outcome)),
         CatalogOutcome::Refused { reason, .. } | CatalogOutcome::Unready { reason, .. } => bail!("refused: {reason}"),
         CatalogOutcome::Stale { version } | CatalogOutcome::Conflict { version, .. } => {
-            bail!("somebody else was faster: version {version} is accepted by now")
+            bail!("another change was accepted first: the cluster is now at version {version}")
         }
     }
 }
@@ -213,7 +216,7 @@ fn agreed(options: &ReshardOptions) -> anyhow::Result<bool> {
         return Ok(true);
     }
     if !std::io::stdin().is_terminal() {
-        bail!("nobody is there to ask: `--yes` makes the edit, `--dry-run` only shows it");
+        bail!("cannot ask for confirmation: `--yes` makes the edit, `--dry-run` only shows it");
     }
     let mut out = std::io::stdout();
     write!(out, "Go on? [y/N] ")?;

@@ -54,7 +54,7 @@ pub async fn run(name: &str, args: &DashboardArgs) -> anyhow::Result<()> {
         }
     };
     if !address.ip().is_loopback() {
-        tracing::warn!(%address, "the page and its key travel in plain text: put a proxy with TLS in front of it");
+        tracing::warn!(%address, "the dashboard and its key travel in plain text: put a proxy with TLS in front of it");
     }
     let local = if address.ip().is_unspecified() { (Ipv4Addr::LOCALHOST, address.port()).into() } else { address };
     announce(format!("{name} listens on {address}\nopen http://{local}/?key={shown}"));

@@ -16,7 +16,8 @@ pub async fn run(args: ProxyArgs, log: &Log) -> anyhow::Result<()> {
     config_file::warn_if_exposed(&file, &args.config);
     if let Some(reason) = refused {
         tracing::warn!(
-            "{} is not followed, but {accepted}, which was accepted before: {reason}. To begin anew, delete that",
+            "{} is not followed, but {accepted}, which was accepted before: {reason}. To start over, delete the \
+             accepted copy",
             args.config.display()
         );
     }

@@ -90,7 +90,7 @@ impl Asker {
             let request = ControlRequest::Mark { shard: subject.shard, id };
             match timeout(self.left(), self.operator.ask_leader(&subject.targets, &request)).await {
                 Ok(Ok(ControlReply::Marked(place))) => return Ok((id, place)),
-                Ok(Ok(_)) => last = "the leader answered another question".to_owned(),
+                Ok(Ok(_)) => last = "the leader sent an unexpected response".to_owned(),
                 Ok(Err(OperatorError::NoLeader(reason))) => last = reason,
                 Ok(Err(error)) => last = error.to_string(),
                 Err(_) => break,
@@ -151,7 +151,7 @@ impl Asker {
                     *heard = self.clock.now();
                     *problem = format!("it was not done in time; it had applied index {applied}");
                 }
-                _ => return Err(target.refused("an answer to another question")),
+                _ => return Err(target.refused("unexpected response")),
             }
             sleep(ASK_INTERVAL).await;
         }
@@ -232,7 +232,7 @@ impl Asker {
         while let Some(from) = next {
             let request = ControlRequest::SlotKeys { shard, id, slot, from };
             let ControlReply::SlotKeys(page) = connection.ask(&request).await? else {
-                return Err(target.refused("an answer to another question"));
+                return Err(target.refused("unexpected response"));
             };
             let Some(page) = page else { return Ok(None) };
             next = page.next;

@@ -43,17 +43,20 @@ fn links(facts: &ClusterFacts<'_>) -> impl Iterator<Item = Trouble> {
             format!("{part} {name} runs, and is cut off from {others}"),
             format!("check the network between {name} and {others}"),
         );
-        Trouble::new(TroubleKind::ProcessGone, name, says, advice + "; it needs no restart")
+        Trouble::new(TroubleKind::ProcessGone, name, says, advice + "; no restart is needed")
     })
 }
 
 fn proxy_gone((sign, heard_ms): (&ProxySign, u64)) -> Trouble {
     let name = &sign.name;
     let (says, advice) = match sign.state {
-        ProxyState::Silent => ("says nothing to any node", "see whether it hangs or its network is down; restart it"),
-        _ => {
-            ("went without being stopped", "start it again, or another: it has no data. If it runs, check its network")
+        ProxyState::Silent => {
+            ("is not responding to any node", "see whether it hangs or its network is down; restart it")
         }
+        _ => (
+            "disappeared without a clean shutdown",
+            "restart or replace it: it holds no data. If it is running, check its network",
+        ),
     };
     Trouble::new(TroubleKind::ProcessGone, name, format!("proxy {name} {says}"), advice).since(Some(heard_ms))
 }
@@ -66,19 +69,24 @@ fn node_gone(facts: &ClusterFacts<'_>, node: &NodeName, addr: &str, reason: &str
         catalog.nodes.get(node).is_some_and(|it| it.incarnation.is_none()) && catalog.replicas_on(node).next().is_none()
     };
     if let Some(hearers) = facts.connectivity.unseen.get(node).and_then(named) {
-        let advice = format!("{node} runs: check the way there from this machine, and the file and the secret here");
-        warning(format!("{says}. But it is heard by {hearers}"), advice)
+        let advice = format!("{node} is running: check this machine's route to it, config file and secret");
+        warning(format!("{says}. But it is reachable from {hearers}"), advice)
     } else if facts.gathered.is_silent() {
         trouble(
             says,
-            format!("start {node}. If it runs, this machine has a wrong file or secret, or no way to the nodes"),
+            format!(
+                "start {node}. If it is running, this machine has the wrong config file or secret, or cannot \
+                 reach the nodes"
+            ),
         )
     } else if facts.gathered.catalog.as_ref().is_some_and(is_unused) {
         warning(says, format!("start {node}: it is new, and no shard needs it yet"))
     } else {
         trouble(
             says,
-            format!("start {node}, with its disk mounted: it catches up by itself. If it ends again, its log says why"),
+            format!(
+                "start {node}, with its disk mounted: it catches up automatically. If it exits again, check its log"
+            ),
         )
     }
 }
@@ -87,7 +95,7 @@ fn stranger(facts: &ClusterFacts<'_>, report: &NodeReport) -> Option<Trouble> {
     let node = &report.node;
     is_stranger(facts.gathered.catalog.as_ref()?, report).then(|| {
         let says =
-            format!("node {node} answers from another data directory than the cluster knows, and asks for its place");
+            format!("node {node} has a data directory that the cluster does not recognize, and is asking to rejoin");
         let advice =
             format!("if its disk is not mounted, stop {node} now. If the disk is lost, wait, and read its log");
         Trouble::new(TroubleKind::ProcessGone, node, says, advice)
@@ -102,7 +110,7 @@ fn disk(report: &NodeReport, insight: Option<&Insight>) -> Option<Trouble> {
         format!("the disk of {node} will be full in {}: {free} are free", age(insight?.vitals.disk_full_in_ms?))
     };
     let advice =
-        "make room on the disk or enlarge it, but delete nothing in the data directory; it heals by itself then";
+        "free up disk space or enlarge the disk, but delete nothing in the data directory; recovery is automatic";
     Some(Trouble::new(TroubleKind::DiskFills, node, says, advice))
 }
 
@@ -112,11 +120,11 @@ fn memory(facts: &ClusterFacts<'_>, report: &NodeReport, insight: Option<&Insigh
     // A large write is refused before the limit is reached.
     let refuses = facts.load.errors.contains_key("OOM") && report.memory_bytes >= limit - limit / 10;
     let says = if refuses || insight.map_or(report.memory_bytes > limit, |it| it.vitals.is_memory_full) {
-        format!("the memory of {node} is full, {used}: writes that add are refused")
+        format!("the memory of {node} is full, {used}: writes that add data are refused")
     } else {
         format!("the memory of {node} will be full in {}: {used}", age(insight?.vitals.memory_full_in_ms?))
     };
-    let advice = "delete keys, raise `maxmemory` if the machine has room, or add nodes; it heals by itself then";
+    let advice = "delete keys, raise `maxmemory` if the machine has spare memory, or add nodes; recovery is automatic";
     Some(Trouble::new(TroubleKind::MemoryFills, node, says, advice))
 }
 
@@ -144,13 +152,13 @@ fn clock(report: &NodeReport, seen: Option<(&Insight, i64)>) -> Option<Trouble> 
     });
     let (node, off_ms) = (&report.node, seen_ms.or(report.clock.is_far.then_some(report.clock.off_ms))?);
     let way = if off_ms > 0 { "ahead of" } else { "behind" };
-    let effect = if report.clock.is_far { "it leads no shard" } else { "keys with a date may expire wrongly" };
+    let effect = if report.clock.is_far { "it leads no shard" } else { "keys with a TTL may expire at the wrong time" };
     let says =
         format!("the clock of {node} is {} {way} the others: {effect}", age(off_ms.unsigned_abs().saturating_add(500)));
     Some(Trouble::new(
         TroubleKind::ClockOff,
         node,
         says,
-        format!("run NTP on the machine of {node}; it needs no restart"),
+        format!("run NTP on the machine of {node}; no restart is needed"),
     ))
 }

@@ -26,8 +26,8 @@ fn failing(facts: &ClusterFacts<'_>) -> Option<Trouble> {
         format!("{part} of all requests fail, {rate} a second, most with {code}{}", place(facts, Rates::is_failing));
     let advice = match code {
         "OOM" => "the memory is full: delete keys, raise `maxmemory`, or add nodes",
-        "MISCONF" => "the disks are full: make room on them",
-        _ if facts.shards.iter().any(|shard| shard.is_beyond_cure) => "those for a shard that is lost fail for ever",
+        "MISCONF" => "the disks are full: free up disk space",
+        _ if facts.shards.iter().any(|shard| shard.is_beyond_cure) => "requests for a lost shard fail permanently",
         _ if facts.shards.iter().any(|shard| !shard.is_catalog() && facts.is_leaderless(shard)) => {
             "they wait for a leader: this ends when each shard has one"
         }
@@ -39,8 +39,7 @@ fn failing(facts: &ClusterFacts<'_>) -> Option<Trouble> {
 
 fn slow(facts: &ClusterFacts<'_>) -> Option<Trouble> {
     let all = Some(facts.load.all).filter(Rates::is_slow)?;
-    let says =
-        format!("one request in a hundred takes {} or longer{}", latency(all.p99_us?), place(facts, Rates::is_slow));
+    let says = format!("1% of requests take {} or longer{}", latency(all.p99_us?), place(facts, Rates::is_slow));
     let look = "look at the slow requests, and at the hot and big keys";
     let advice = match facts.load.slow.first().map(|it| &it.request) {
         Some(last) => {

@@ -11,7 +11,7 @@ use crate::protocol::reports::vitals::TroubleKind;
 use crate::topology::config::LinkPolicy;
 
 /// The advice for a `shards.toml` that differs from the accepted one.
-const FILE_ADVICE: &str = "clients notice nothing. Correct the file, or put back the accepted one: \
+const FILE_ADVICE: &str = "clients are not affected. Correct the file, or put back the accepted one: \
     `pontoon reshard show --config ANY-VALID-COPY --output FILE`";
 
 pub fn all(facts: &ClusterFacts<'_>) -> Vec<Trouble> {
@@ -44,7 +44,7 @@ impl Trouble {
         Self::new(
             TroubleKind::FileRefused,
             "this file",
-            format!("the file of this command is not what is used: {reason}"),
+            format!("this command's config file is not the one in use: {reason}"),
             FILE_ADVICE,
         )
     }
@@ -54,7 +54,7 @@ fn files(facts: &ClusterFacts<'_>) -> impl Iterator<Item = Trouble> {
     let of_nodes = reports(facts).filter_map(|node| Some((node.node.as_str(), node.file_trouble.clone()?)));
     let of_proxies = facts.status.proxies.iter().filter_map(|proxy| Some((&*proxy.name, proxy.file_trouble.clone()?)));
     alike(of_nodes.chain(of_proxies)).map(|(names, first, reason)| {
-        let says = format!("the shards.toml of {names} is not what is accepted: {reason}");
+        let says = format!("the shards.toml of {names} is not the accepted file: {reason}");
         Trouble::new(TroubleKind::FileRefused, names, says, FILE_ADVICE)
             .since(facts.onset(TroubleKind::FileRefused, first))
     })
@@ -80,7 +80,7 @@ fn certificates<'a>(
     let told = reports.filter_map(move |(name, tls)| Some((name, tls.certificate.as_ref()?.warning(now_ms / 1000)?)));
     alike(told).map(|(names, _, warning)| {
         let says = format!("the certificate of {names} {warning}");
-        let advice = "replace tls.crt and tls.key in the directory of --tls; it needs no restart";
+        let advice = "replace tls.crt and tls.key in the directory of --tls; no restart is needed";
         Trouble::new(TroubleKind::CertificateEnds, names, says, advice)
     })
 }
@@ -96,8 +96,8 @@ fn upgrade(facts: &ClusterFacts<'_>) -> Option<Trouble> {
             "`pontoon upgrade` says which to replace next",
         )
     } else if level < newest {
-        let says = format!("the cluster is at level {level}, and its processes could do {newest}");
-        (says, "when you will not go back, run `pontoon upgrade --finish`")
+        let says = format!("the cluster is at level {level}, and its processes support {newest}");
+        (says, "once you are sure you will not roll back, run `pontoon upgrade --finish`")
     } else {
         return None;
     };

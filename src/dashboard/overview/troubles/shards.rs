@@ -91,10 +91,11 @@ fn lost(facts: &ClusterFacts<'_>) -> Option<Trouble> {
     let why = match shards.iter().all(|shard| shard.status.lost) {
         _ if shards.is_empty() => return None,
         true => "no disk is left that had the data",
-        false => "most disks were given up, and the rest is no majority",
+        false => "most disks were replaced, and the remaining ones are not a majority",
     };
     let says = format!("{} {} lost: {why}", subject(&shards), by_count(&shards, "is", "are"));
-    let advice = "it does not heal: keep all old disks, and restore a backup into a new cluster by `pontoon restore`";
+    let advice = "it cannot recover automatically: keep all old disks, and restore a backup into a new cluster by \
+        `pontoon restore`";
     Some(Trouble::new(TroubleKind::ShardLost, about(&shards), says, advice).since(facts.leaderless_since(&shards)))
 }
 
@@ -102,8 +103,8 @@ fn lost(facts: &ClusterFacts<'_>) -> Option<Trouble> {
 fn hindrance(facts: &ClusterFacts<'_>, shard: &ShardHealth<'_>) -> Option<String> {
     let mut cuts = facts.connectivity.cut_off.iter();
     let cut = cuts.find(|(node, peers)| shard.idle.iter().any(|idle| idle == *node || peers.contains(idle)));
-    let network = cut.and_then(|(node, peers)| Some(format!("mend the network between {node} and {}", named(peers)?)));
-    network.or_else(|| Some(format!("make room on the disk of {}", named(&shard.full)?)))
+    let network = cut.and_then(|(node, peers)| Some(format!("fix the network between {node} and {}", named(peers)?)));
+    network.or_else(|| Some(format!("free up space on the disk of {}", named(&shard.full)?)))
 }
 
 fn leaderless(facts: &ClusterFacts<'_>) -> impl Iterator<Item = Trouble> {
@@ -113,14 +114,16 @@ fn leaderless(facts: &ClusterFacts<'_>) -> impl Iterator<Item = Trouble> {
             _ if !facts.is_leaderless(shard) || shard.is_beyond_cure => return None,
             0 => {
                 let cures = (!shard.away.is_empty()).then(|| start(1)).into_iter().chain(hindrance(facts, shard));
-                let wait =
-                    || "wait for the election; if that lasts, check the network and the disks of the nodes".to_owned();
+                let wait = || {
+                    "wait for the election; if it takes too long, check the network and the disks of the nodes"
+                        .to_owned()
+                };
                 cures.reduce(|one, other| one + ", or " + &other).unwrap_or_else(wait)
             }
             lacking if lacking <= shard.away.len() => start(lacking),
-            _ => return Some("most of the voters have stopped: see what their nodes say of it".to_owned()),
+            _ => return Some("most of the voters have stopped: check what their nodes report".to_owned()),
         };
-        Some(cure + ": it heals by itself then")
+        Some(cure + ": recovery is automatic")
     };
     by_advice(facts, advice).map(|(advice, shards)| {
         let since = facts.leaderless_since(&shards);
@@ -162,7 +165,7 @@ fn differing(facts: &ClusterFacts<'_>) -> impl Iterator<Item = Trouble> {
     let kind = TroubleKind::ReplicasDiffer;
     let stopped = facts.status.stopped.iter().map(move |replica| {
         let advice =
-            format!("stop no other node, and read the log of {}: the page has a cure for each reason", replica.node);
+            format!("stop no other node, and read the log of {}: the runbook has a fix for each cause", replica.node);
         Trouble::new(kind, &replica.shard, replica.text(), advice)
     });
     let is_stopped = |shard: &ShardHealth<'_>| facts.status.stopped.iter().any(|it| it.shard == shard.record.name);
@@ -186,13 +189,13 @@ fn standing(facts: &ClusterFacts<'_>) -> impl Iterator<Item = Trouble> {
             (Some(shard), _) => {
                 let cause = (
                     "they wait for a leader".to_owned(),
-                    "start the nodes of both shards: the move goes on by itself then",
+                    "start the nodes of both shards: the move then resumes automatically",
                 );
                 (cause, facts.leaderless_since(&[shard]))
             }
             (None, Some(stall)) => {
-                let advice =
-                    "no data is in danger, and the move goes on when that is over; `pontoon status --watch` follows it";
+                let advice = "no data is in danger, and the move resumes once the cause is gone; `pontoon status \
+                    --watch` follows it";
                 ((stall.reason.clone(), advice), Some(facts.now_ms.saturating_sub(stall.for_ms)))
             }
             (None, None) => continue,

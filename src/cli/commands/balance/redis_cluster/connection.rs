@@ -81,7 +81,7 @@ impl InstanceConnection {
                 return Ok(self.unread.drain(..end).collect());
             }
             if self.unread.len() > ANSWER_BYTES_MAX {
-                return Err("its answer has no end".to_owned());
+                return Err("its reply is unterminated".to_owned());
             }
             match self.stream.read_buf(&mut self.unread).await {
                 Ok(0) => return Err("it closed the connection".to_owned()),

@@ -21,7 +21,7 @@ pub fn moving(info: &[u8], lists: &[&[u8]]) -> Option<String> {
     }
     let refused = lists.iter().find(|list| list.starts_with(b"-NOPERM")).filter(|_| tasks.is_none())?;
     let reason = String::from_utf8_lossy(&refused[1..]);
-    Some(format!("whether slots are moving cannot be told: {}", reason.trim_end()))
+    Some(format!("cannot determine whether slots are moving: {}", reason.trim_end()))
 }
 
 /// Whether any migration in the list is in progress.
@@ -75,7 +75,7 @@ mod tests {
                 UNKNOWN.to_vec(),
                 b"-NOPERM no\r\n".to_vec(),
                 UNKNOWN.to_vec(),
-                Some("whether slots are moving cannot be told: NOPERM no"),
+                Some("cannot determine whether slots are moving: NOPERM no"),
             ),
         ] {
             assert_eq!(moving(&info, &[&valkey, &redis]).as_deref(), expected);

@@ -98,7 +98,7 @@ impl Failovers {
         while let Some(transfer) = plan.placement.transfers.first().copied() {
             // Needing more transfers than planned means that something else is undoing them.
             if done.len() >= planned {
-                return Ok(Some("masters change hands that nobody asked for: is somebody else at it?".to_owned()));
+                return Ok(Some("masters are changing unexpectedly: is another tool running failovers?".to_owned()));
             }
             let began = self.clock.now();
             let mut shown = TransferView::planned(&plan.situation, transfer);

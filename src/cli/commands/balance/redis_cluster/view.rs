@@ -214,7 +214,7 @@ impl ClusterView {
         if let Some((other, _)) = sees_otherwise {
             return Some(format!("{} has not heard of it", name(other)));
         }
-        (!self.is_in_step(old, new)).then(|| format!("{}, which was the master, is not in step yet", name(old)))
+        (!self.is_in_step(old, new)).then(|| format!("{}, which was the master, has not caught up yet", name(old)))
     }
 }
 
@@ -309,7 +309,7 @@ ffff 127.0.0.9:7009@17009 handshake - 0 0 0 connected
         assert!(missing(mixed([1, 1, 0])).unwrap().contains("127.0.0.3:7000 has not heard of it"));
         let mut syncing = after.clone();
         syncing[0].replication.follows = false;
-        assert!(missing(syncing).unwrap().contains("is not in step yet"));
+        assert!(missing(syncing).unwrap().contains("has not caught up yet"));
         assert!(missing(after[1..].to_vec()).unwrap().contains("does not answer"));
     }
 }
