@@ -79,8 +79,8 @@ impl AcceptedFile {
         };
         match parsed {
             Ok(ShardsFile::Redis(config)) => return Some(config),
-            Ok(ShardsFile::Cluster(_)) => tracing::warn!("{name} is no file of Redis shards, and has no effect"),
-            Err(error) => tracing::warn!("what was accepted last is not known: {error}"),
+            Ok(ShardsFile::Cluster(_)) => tracing::warn!("{name} does not describe Redis shards, and has no effect"),
+            Err(error) => tracing::warn!("cannot read the last accepted configuration: {error}"),
         }
         None
     }
@@ -102,7 +102,7 @@ impl AcceptedFile {
         if self.read().is_some()
             && let Err(error) = std::fs::remove_file(&self.0)
         {
-            tracing::warn!("{self} is of no use any more, and cannot be removed: {}", os_reason(&error));
+            tracing::warn!("{self} is obsolete but cannot be removed: {}", os_reason(&error));
         }
     }
 

@@ -91,7 +91,7 @@ pub fn hide(path: &Path) -> std::io::Result<bool> {
 /// Warns if a file with password hashes is world-readable.
 pub fn warn_if_exposed(file: &ShardsFile, path: &Path) {
     if file.users().iter().any(|user| !user.rules.passwords.is_empty()) && all_may_read(path) == Some(true) {
-        tracing::warn!("everybody can read {0}, which has hashes of passwords: chmod o= {0}", path.display());
+        tracing::warn!("{0} contains password hashes and is world-readable: chmod o= {0}", path.display());
     }
 }
 
@@ -107,7 +107,7 @@ pub fn load_known(path: &Path) -> Result<ShardsFile, ConfigError> {
         check_names(&file, &path.display().to_string())?;
     }
     if let ShardsFile::Cluster(ShardsConfig { beyond: Some(error), .. }) = &file {
-        tracing::warn!("only the addresses are used of a file that this release does not know: {error}");
+        tracing::warn!("this release cannot fully parse the file, so only its addresses are used: {error}");
     }
     Ok(file)
 }

@@ -74,7 +74,7 @@ impl<F: Fn(&Followed)> Follow<F> {
                 ),
             },
             WatchEvent::Rejected(error) => self.refuse(&error.to_string()),
-            WatchEvent::Gone => tracing::warn!("{file} is gone; what is followed stays"),
+            WatchEvent::Gone => tracing::warn!("{file} is gone; keeping the current configuration"),
             WatchEvent::Back => tracing::info!("{file} is back"),
         }
         (self.report)(&self.followed);
@@ -88,12 +88,12 @@ impl<F: Fn(&Followed)> Follow<F> {
             Ok(remapped) => {
                 self.keyring.update(|credentials| credentials.access = config.access);
                 if remapped.is_empty() {
-                    tracing::info!(version, "{} is followed", self.file);
+                    tracing::info!(version, "{} is applied", self.file);
                 } else {
                     let what = listed(&remapped);
                     tracing::warn!(
                         version,
-                        "{} is followed, and re-maps {what}: their keys are not found any more unless somebody moved them",
+                        "{} is applied, and re-maps {what}: their keys are unreachable unless they have been moved",
                         self.file
                     );
                     self.followed.remapped = Some(format!("version {version}: {what}"));
@@ -107,7 +107,7 @@ impl<F: Fn(&Followed)> Follow<F> {
     }
 
     fn refuse(&mut self, reason: &str) {
-        tracing::warn!("{} is not followed, what was before stays: {reason}", self.file);
+        tracing::warn!("{} is not applied, keeping the previous configuration: {reason}", self.file);
         self.followed.trouble = Some(reason.to_owned());
     }
 }

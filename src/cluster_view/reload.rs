@@ -162,7 +162,7 @@ impl<C: Fn() -> Option<Arc<Catalog>>> Reload<C> {
                 self.trouble.set(Some((u64::MAX, error.to_string())));
                 rejected(&error);
             }
-            WatchEvent::Gone => tracing::warn!("{file} is gone; what the cluster accepted stays"),
+            WatchEvent::Gone => tracing::warn!("{file} is gone; keeping the accepted configuration"),
             WatchEvent::Back => tracing::info!("{file} is back"),
         }
     }
@@ -210,7 +210,7 @@ impl<C: Fn() -> Option<Arc<Catalog>>> Reload<C> {
         let file = &self.path;
         match outcome {
             CatalogOutcome::Accepted { .. } => tracing::info!(version, "{file} is accepted"),
-            CatalogOutcome::Same { .. } => tracing::debug!(version, "{file} is what is accepted"),
+            CatalogOutcome::Same { .. } => tracing::debug!(version, "{file} matches the accepted configuration"),
             CatalogOutcome::Stale { version: accepted } => {
                 tracing::warn!(version, accepted, "{file} is older than what is accepted, and has no effect");
             }
@@ -247,7 +247,7 @@ fn trouble_of(version: u64, outcome: &CatalogOutcome, is_edit: bool) -> Option<(
 }
 
 fn rejected(error: &ConfigError) {
-    tracing::warn!("rejected, what the cluster accepted stays: {error}");
+    tracing::warn!("rejected, keeping the accepted configuration: {error}");
 }
 
 #[cfg(test)]

@@ -184,7 +184,7 @@ fn watch(path: &Path, mut judge: Judge, mut file: FileEvents, events: &mpsc::Sen
             Judgement::LookAgain => std::thread::sleep(QUIET),
             Judgement::Wait { is_long } => {
                 if is_long {
-                    tracing::info!(file = %path.display(), "it is open for writing, and counts once it is closed");
+                    tracing::info!(file = %path.display(), "the file is open for writing, and will be read once it is closed");
                 }
                 file.wait(POLL);
             }

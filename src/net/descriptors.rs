@@ -22,7 +22,7 @@ pub fn raise_limit() {
     }
     // SAFETY: the call only reads the struct that it is given.
     if unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &raw const limit) } != 0 {
-        tracing::debug!("the limit of file descriptors stays as it is");
+        tracing::debug!("cannot raise the file descriptor limit");
     }
 }
 

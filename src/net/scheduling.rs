@@ -13,7 +13,7 @@ pub fn yield_to_others() {
     #[cfg(target_os = "linux")]
     // SAFETY: the call takes only integers. 0 means the calling thread.
     if unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, NICENESS) } != 0 {
-        tracing::warn!("background work runs with the priority of requests: {}", std::io::Error::last_os_error());
+        tracing::warn!("cannot lower the priority of background work: {}", std::io::Error::last_os_error());
     }
 }
 

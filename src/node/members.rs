@@ -35,7 +35,7 @@ impl Replica {
             Some(MembershipStep::Change(MemberChange::AddVoter(add) | MemberChange::Exchange { add, .. }))
                 if self.group.lags().any(|lag| lag.replica == add && lag.stage != LagStage::CaughtUp) => {}
             Some(MembershipStep::Transfer(to)) => {
-                tracing::info!(shard = %record.name, replica = %to, "gets the leadership, as this replica is to leave");
+                tracing::info!(shard = %record.name, replica = %to, "replica gets the leadership because the current leader is being removed");
                 self.group.transfer(to);
             }
             Some(MembershipStep::Change(change)) => match self.group.propose_members(change, catalog.revision) {

@@ -88,9 +88,9 @@ impl ProxyCollector {
         for counted in totals.commands() {
             *commands.entry(command_label(counted.name)).or_default() += counted.calls;
         }
-        family(encoder, "commands", "Requests by their command", commands)?;
+        family(encoder, "commands", "Requests by command", commands)?;
         let errors = totals.errors().map(|(code, count)| (vec![("code", code.to_owned())], count));
-        family(encoder, "error_replies", "Errors that clients were answered, by their code", errors.collect())?;
+        family(encoder, "error_replies", "Error replies to clients, by code", errors.collect())?;
         let mut reads: BTreeMap<Labels, u64> = BTreeMap::new();
         for stats in self.0.workers.iter().flat_map(|w| w.reads()) {
             let labels = vec![("shard", stats.shard.to_string()), ("node", stats.node.to_string())];
@@ -110,7 +110,7 @@ impl ProxyCollector {
             let slowest = round_trips.entry(labels).or_default();
             *slowest = slowest.max(stats.round_trip_us.get() as f64 / 1e6);
         }
-        family(encoder, "node_connection_failures", "Connections to nodes lost or not made", failures)?;
+        family(encoder, "node_connection_failures", "Lost or failed connections to nodes", failures)?;
         gauge_family(encoder, "node_connections", "Usable connections to nodes", &up)?;
         gauge_family(encoder, "node_requests_in_flight", "Requests that a node has not answered", &in_flight)?;
         gauge_family(encoder, "node_heartbeat_seconds", "Last round trip of a heartbeat", &round_trips)
@@ -122,11 +122,11 @@ impl ProxyCollector {
             users.iter().map(|user| (vec![("user", user.config.name.clone())], count(user.usage()))).collect()
         };
         gauge_family(encoder, "user_connections", "Connections of a user", &by_user(|it| it.connections))?;
-        let help = "Connections that came by another password than the user's newest";
+        let help = "Connections authenticated with a password other than the user's newest";
         gauge_family(encoder, "user_old_password_connections", help, &by_user(|it| it.old_password))?;
-        family(encoder, "user_rejected", "Logins beyond a user's connections", by_user(|it| it.rejected))?;
-        family(encoder, "user_throttled", "Requests that waited for a user's rate", by_user(|it| it.throttled))?;
-        family(encoder, "user_denied", "Requests that a user's rules do not allow", by_user(|it| it.denied))
+        family(encoder, "user_rejected", "Logins refused at a user's connection limit", by_user(|it| it.rejected))?;
+        family(encoder, "user_throttled", "Requests delayed by a user's rate limit", by_user(|it| it.throttled))?;
+        family(encoder, "user_denied", "Requests denied by a user's ACL rules", by_user(|it| it.denied))
     }
 
     fn latencies(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), Error> {
@@ -145,7 +145,7 @@ impl ProxyCollector {
                 add_latencies(&mut sums, labels, buckets, sum_us);
             }
         }
-        histogram_family(encoder, "request_duration_seconds", "From a request's arrival to its answer", &sums)
+        histogram_family(encoder, "request_duration_seconds", "Time from a request's arrival to its reply", &sums)
     }
 
     fn command_latencies(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), Error> {
@@ -153,7 +153,7 @@ impl ProxyCollector {
         for counted in self.0.command_totals().commands().into_iter().filter(|it| it.timed != BucketCounts::default()) {
             add_latencies(&mut sums, command_label(counted.name), counted.timed, counted.microseconds);
         }
-        histogram_family(encoder, "command_duration_seconds", "The same by command, of those that do not block", &sums)
+        histogram_family(encoder, "command_duration_seconds", "Latency of non-blocking requests, by command", &sums)
     }
 }
 

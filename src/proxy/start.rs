@@ -278,7 +278,7 @@ pub fn start(mut options: ProxyOptions) -> Result<Proxy, ProxyError> {
     options.limits.connections_max = connections_max(wanted, descriptors_max(), options.workers.max(1));
     if options.limits.connections_max < wanted {
         let clients_max = options.limits.connections_max * options.workers.max(1);
-        tracing::info!(clients_max, "the limit of file descriptors bounds how many clients there may be");
+        tracing::info!(clients_max, "the file descriptor limit caps the number of clients");
     }
     let listening = listen(options.listen, options.workers.max(1));
     let (address, listeners) = listening.map_err(|error| refused(options.listen, &error))?;

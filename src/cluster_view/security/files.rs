@@ -111,7 +111,7 @@ impl KeyFiles {
                 keyring.update(|credentials| credentials.secret_trouble = None);
             }
             Err(reason) => {
-                tracing::warn!("the secrets stay as they were: {reason}");
+                tracing::warn!("keeping the previous secrets: {reason}");
                 keyring.update(|credentials| credentials.secret_trouble = Some(reason));
             }
         }
@@ -133,7 +133,7 @@ impl KeyFiles {
             }
             Err(reason) => reason,
         };
-        tracing::warn!("the certificate stays as it was: {reason}");
+        tracing::warn!("keeping the previous certificate: {reason}");
         keyring.update(|credentials| credentials.certificate_trouble = Some(reason));
     }
 }

@@ -12,10 +12,10 @@ use crate::net::tls::Keyring;
 pub fn register_metrics(registry: &mut Registry, keyring: &Keyring) {
     let (counts, report) = (keyring.counts(), keyring.load().report());
     for (name, meaning, count) in [
-        ("tls_handshakes", "TLS handshakes of clients that succeeded", &counts.handshakes),
-        ("tls_handshake_failures", "TLS handshakes of clients that failed or took too long", &counts.handshakes_failed),
-        ("plain_clients_refused", "Clients that were refused for coming without TLS", &counts.plain_refused),
-        ("link_handshake_failures", "Links on which the secret was not proven", &counts.links_failed),
+        ("tls_handshakes", "Successful client TLS handshakes", &counts.handshakes),
+        ("tls_handshake_failures", "Client TLS handshakes that failed or timed out", &counts.handshakes_failed),
+        ("plain_clients_refused", "Clients refused for connecting without TLS", &counts.plain_refused),
+        ("link_handshake_failures", "Link handshakes in which the peer did not prove the secret", &counts.links_failed),
     ] {
         registry.register(name, meaning, ConstCounter::new(count.load(Ordering::Relaxed)));
     }
@@ -24,7 +24,7 @@ pub fn register_metrics(registry: &mut Registry, keyring: &Keyring) {
     gauge("link_secrets", "Secrets that are accepted on links", report.secrets.len() as u64);
     gauge(
         "key_files_refused",
-        "Whether the files of the secret or the certificate are not what is used",
+        "Whether the secret or certificate files differ from those in use",
         u64::from(!report.troubles.is_empty()),
     );
     // Omit the gauge if there is no certificate: an alert would read zero as expired.

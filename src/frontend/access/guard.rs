@@ -230,7 +230,7 @@ impl<B: Backend> Frontend<B> {
         let keys: Vec<u32> = self.real_clients().map(|(key, _)| key).collect();
         let ousted: Vec<u32> = keys.into_iter().filter(|key| !self.reseat(*key)).collect();
         if !ousted.is_empty() {
-            tracing::info!(target: AUDIT, version, connections = ousted.len(), "connections closed that the users do not allow any more");
+            tracing::info!(target: AUDIT, version, connections = ousted.len(), "connections closed because the user configuration no longer allows them");
         }
         ousted.into_iter().for_each(|key| self.client_ended(key));
     }

@@ -101,7 +101,7 @@ impl Users {
             return Some(same.clone());
         }
         let Some(rights) = Rights::new(&config.name, &config.rules) else {
-            tracing::error!(user = config.name, "this release cannot read the rules of a user, who cannot log in");
+            tracing::error!(user = config.name, "this release cannot read a user's rules, so that user cannot log in");
             return None;
         };
         Some(Arc::new(User {

@@ -6,17 +6,17 @@ type Help = &'static [(&'static str, &'static str)];
 
 pub(super) const ACL: Help = &[
     ("CAT [<category>]", "Return the categories, or the commands of one."),
-    ("DRYRUN <username> <command> [<arg> ...]", "Say whether a user may make a request."),
+    ("DRYRUN <username> <command> [<arg> ...]", "Check whether a user may run a command."),
     ("GENPASS [<bits>]", "Return a random password (default 256 bits)."),
     ("GETUSER <username>", "Describe a user."),
     ("LIST", "Return the rules of all users. They are changed in shards.toml."),
-    ("LOG [<count> | RESET]", "Return the latest failed logins and denied requests, or forget them."),
+    ("LOG [<count> | RESET]", "Return the latest failed logins and denied requests, or clear them."),
     ("USERS", "Return the names of all users."),
     ("WHOAMI", "Return the user of this connection."),
 ];
 
 pub(super) const CLIENT: Help = &[
-    ("CACHING (YES|NO)", "Follow the keys of the next command, when tracking is on."),
+    ("CACHING (YES|NO)", "Enable or disable tracking of the keys of the next command."),
     ("GETNAME", "Return the name of this connection."),
     ("GETREDIR", "Return the client that gets the invalidations of this one."),
     ("ID", "Return the id of this connection."),
@@ -29,14 +29,14 @@ pub(super) const CLIENT: Help = &[
     ("LIST [TYPE (NORMAL|MASTER|REPLICA|PUBSUB)|ID <id> [...]]", "Describe connections."),
     ("NO-EVICT (ON|OFF)", "Keep this connection when clients use too much memory."),
     ("NO-TOUCH (ON|OFF)", "Do not mark keys as used."),
-    ("PAUSE <timeout> [WRITE|ALL]", "Hold back all commands, or only writes, for milliseconds."),
-    ("READS [STRONG|SESSION|ANY]", "Return or choose what the reads of this connection promise."),
+    ("PAUSE <timeout> [WRITE|ALL]", "Suspend all commands, or only writes, for <timeout> ms."),
+    ("READS [STRONG|SESSION|ANY]", "Return or set the read level of this connection."),
     ("REPLY (ON|OFF|SKIP)", "Choose which replies this connection gets."),
-    ("SETINFO (LIB-NAME|LIB-VER) <value>", "Say which library the client uses."),
+    ("SETINFO (LIB-NAME|LIB-VER) <value>", "Set the client's library name or version."),
     ("SETNAME <name>", "Name this connection."),
     (
         "TRACKING (ON|OFF) [REDIRECT <id>] [BCAST] [PREFIX <prefix> ...] [OPTIN] [OPTOUT] [NOLOOP]",
-        "Switch client-side caching.",
+        "Enable or disable client-side caching.",
     ),
     ("TRACKINGINFO", "Describe the state of client-side caching."),
     ("UNBLOCK <id> [TIMEOUT|ERROR]", "Unblock a client that waits in a blocking command."),
@@ -44,12 +44,12 @@ pub(super) const CLIENT: Help = &[
 ];
 
 pub(super) const CLUSTER: Help = &[
-    ("INFO", "Sum up the proxies that share the slots."),
+    ("INFO", "Summarize the proxies that share the slots."),
     ("KEYSLOT <key>", "Return the slot that clients compute for a key."),
     ("MYID", "Return the id of this proxy."),
     ("NODES", "Describe the proxies that share the slots. Each serves all keys."),
     ("SHARDS", "Return the slots of each proxy."),
-    ("SLOTS", "Return the proxy of each run of slots."),
+    ("SLOTS", "Return the proxy of each slot range."),
 ];
 
 pub(super) const COMMAND: Help = &[
@@ -57,14 +57,14 @@ pub(super) const COMMAND: Help = &[
     ("COUNT", "Return the number of commands."),
     ("DOCS [<command> ...]", "Return the documentation of commands; of all, if none is named."),
     ("GETKEYS <full command>", "Return the keys of a request."),
-    ("GETKEYSANDFLAGS <full command>", "Return the keys of a request, and what is done to them."),
+    ("GETKEYSANDFLAGS <full command>", "Return the keys of a command and their access flags."),
     ("INFO [<command> ...]", "Describe commands; all, if none is named."),
     ("LIST [FILTERBY (MODULE <name>|ACLCAT <category>|PATTERN <pattern>)]", "Return the names of commands."),
 ];
 
 pub(super) const CONFIG: Help = &[
     ("GET <pattern> [<pattern> ...]", "Return the parameters that match, with their values."),
-    ("RESETSTAT", "Set the statistics of INFO back to zero."),
+    ("RESETSTAT", "Reset the statistics reported by INFO."),
     ("REWRITE", "Rewrite the configuration file; there is none."),
     ("SET <parameter> <value> [<parameter> <value> ...]", "Change parameters of this process."),
 ];
@@ -86,13 +86,13 @@ pub(super) const LATENCY: Help = &[
     ("HISTOGRAM [<command> ...]", "Return how long commands took."),
     ("HISTORY <event>", "Return the latency spikes of an event."),
     ("LATEST", "Return the latest latency spike of every event."),
-    ("RESET [<event> ...]", "Forget latency spikes."),
+    ("RESET [<event> ...]", "Clear the recorded latency spikes."),
 ];
 
 pub(super) const MEMORY: Help = &[
     ("DOCTOR", "Explain memory problems."),
     ("MALLOC-STATS", "Return the statistics of the allocator."),
-    ("PURGE", "Give unused memory back."),
+    ("PURGE", "Release unused memory."),
     ("STATS", "Return what memory is used for."),
     ("USAGE <key> [SAMPLES <count>]", "Estimate the memory of a key and its value."),
 ];
@@ -115,9 +115,9 @@ pub(super) const PUBSUB: Help = &[
 ];
 
 pub(super) const SCRIPT: Help = &[
-    ("DEBUG NO", "Switch the debugger; it can only be off."),
-    ("EXISTS <sha1> [<sha1> ...]", "Say which scripts are known."),
-    ("FLUSH [ASYNC|SYNC]", "Forget all scripts."),
+    ("DEBUG NO", "Set the debug mode; only NO is supported."),
+    ("EXISTS <sha1> [<sha1> ...]", "Check which scripts are in the script cache."),
+    ("FLUSH [ASYNC|SYNC]", "Clear the script cache."),
     ("KILL", "Stop the running script; none runs for long enough."),
     ("LOAD <script>", "Store a script, and return its SHA-1."),
 ];
@@ -125,7 +125,7 @@ pub(super) const SCRIPT: Help = &[
 pub(super) const SLOW_LOG: Help = &[
     ("GET [<count>]", "Return the latest slow requests (default 10, -1 for all)."),
     ("LEN", "Return how many slow requests are kept."),
-    ("RESET", "Forget the slow requests."),
+    ("RESET", "Clear the slow log."),
 ];
 
 pub(super) const XGROUP: Help = &[
@@ -134,9 +134,9 @@ pub(super) const XGROUP: Help = &[
         "Create a group that reads what follows the id.",
     ),
     ("CREATECONSUMER <key> <group> <consumer>", "Create a consumer."),
-    ("DELCONSUMER <key> <group> <consumer>", "Delete a consumer, and what is pending for it."),
+    ("DELCONSUMER <key> <group> <consumer>", "Delete a consumer and its pending entries."),
     ("DESTROY <key> <group>", "Delete a group."),
-    ("SETID <key> <group> (<id>|$) [ENTRIESREAD <count>]", "Let a group go on after the id."),
+    ("SETID <key> <group> (<id>|$) [ENTRIESREAD <count>]", "Set the last delivered id of a group."),
 ];
 
 pub(super) const XINFO: Help = &[

@@ -56,7 +56,7 @@ pub async fn follow(shared: SharedNode) {
             }
             Err(Hindrance::Refused(reason)) => {
                 if told.as_ref() != Some(&reason) {
-                    tracing::error!("the cluster refuses this node, which asks again: {reason}");
+                    tracing::error!("the cluster refuses this node, retrying: {reason}");
                 }
                 told = Some(reason);
                 Some(REFUSED_RETRY)
@@ -131,7 +131,7 @@ async fn act(shared: &SharedNode, catalog: &Catalog) -> Result<(), Hindrance> {
         }
         Some(_) if !is_kept => Err(Hindrance::NoRoom),
         Some(Some(known)) => {
-            tracing::debug!(%known, %mine, "an empty data directory asks for the place of the one that was lost");
+            tracing::debug!(%known, %mine, "requesting to replace the lost data directory with this empty one");
             register(shared, name, mine).await
         }
         Some(None) => register(shared, name, mine).await,
@@ -195,7 +195,7 @@ fn take_replicas(node: &mut Node, catalog: &Catalog) -> (Vec<(ShardId, ReplicaId
         }
     }
     if all_came && let Err(error) = node.data.forget_births() {
-        tracing::warn!("the states that a restore sent are not removed: {error}");
+        tracing::warn!("cannot remove the snapshots sent by a restore: {error}");
     }
     (first_of, all_came)
 }
@@ -233,7 +233,7 @@ pub async fn hear(shared: SharedNode) {
         if !others.is_empty() {
             let target = &others[turn % others.len()];
             if let Err(error) = hear_from(&shared, target).await {
-                tracing::debug!(node = %target.node, "the catalog is not heard: {error}");
+                tracing::debug!(node = %target.node, "cannot fetch the catalog: {error}");
             }
             turn += 1;
             // No idle sleep here, because nothing else would wake this node.

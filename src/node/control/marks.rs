@@ -241,7 +241,7 @@ pub fn work(node: &mut Node, shared: &SharedNode) {
             let node = &mut *shared.borrow_mut();
             match done {
                 Some(done) => node.marks.done(done, &mut node.connections),
-                None => tracing::error!("a marked state was not read: its thread did not start, or ended"),
+                None => tracing::error!("cannot read a marked snapshot: its thread failed to start or exited"),
             }
             node.wake.notify_one();
             match node.marks.next() {

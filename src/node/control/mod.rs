@@ -203,7 +203,7 @@ fn release_locks(node: &mut Node, shard: ShardId, coordinator: ShardId) -> Contr
     else {
         return ControlReply::Error("it does not lead the shard now".to_owned());
     };
-    tracing::warn!(%shard, %coordinator, slots = slots.len(), "an operator ends locks without their work");
+    tracing::warn!(%shard, %coordinator, slots = slots.len(), "an operator is releasing locks without applying their writes");
     let with_keys = |slot| {
         let SlotKeys { keys, next, .. } = state.slot_keys(slot, 0, KEYS_MAX)?;
         Some(ReleasedSlot { slot, keys: keys.into_iter().map(|it| it.key).collect(), has_more: next.is_some() })

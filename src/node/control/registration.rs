@@ -130,13 +130,13 @@ fn decide(node: &mut Node, claim: Claim, judgement: Result<(), String>) {
         Ok(()) => {
             tracing::warn!(
                 node = %name, old = %claim.old, new = %claim.new,
-                "the node came back with another data directory: its replicas are made anew"
+                "the node came back with a different data directory: rebuilding its replicas"
             );
             let Claim { ticket, old, new, .. } = claim;
             propose(node, ticket, &CatalogCommand::ReplaceNode { name, old, new });
         }
         Err(reason) => {
-            tracing::debug!(node = %name, "another data directory is not taken for the node's: {reason}");
+            tracing::debug!(node = %name, "replacement data directory refused: {reason}");
             let version = node.engine.catalog().map_or(0, |catalog| catalog.version);
             let reply = ControlReply::Decided(CatalogOutcome::Refused { version, reason });
             let json = serde_json::to_vec(&reply).expect("an answer is plain data");

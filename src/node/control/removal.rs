@@ -49,7 +49,7 @@ pub fn destroy_unlisted(node: &mut Node, catalog: &Catalog) -> bool {
             all_go = false;
             continue;
         }
-        tracing::info!(%shard, replica = %id, "the replica is no member of its shard any more: its data is destroyed");
+        tracing::info!(%shard, replica = %id, "the replica is no longer a member of its shard: deleting its data");
         node.removals.under_way.insert(shard);
     }
     node.wake.notify_one();
@@ -61,7 +61,7 @@ pub fn destroy_leftovers(node: &mut Node, shards: &[ShardId]) {
     let here = |shard: &ShardId| node.engine.replica(*shard).is_some();
     let gone: Vec<ShardId> = shards.iter().copied().filter(|shard| !here(shard)).collect();
     for shard in gone {
-        tracing::info!(%shard, "what is left of a replica that is gone is destroyed");
+        tracing::info!(%shard, "deleting the leftover data of a removed replica");
         node.removals.under_way.insert(shard);
         node.engine.forget_log(shard);
     }
@@ -100,7 +100,7 @@ impl Node {
                 self.catalog_changed.notify_one();
             }
             Err(NodeDataError::Storage(error)) if error.is_out_of_space() => {
-                tracing::warn!(%shard, "what is left of a replica is not destroyed yet, make room on the disk: {error}");
+                tracing::warn!(%shard, "cannot delete the leftover data of a replica yet, free some disk space: {error}");
                 return false;
             }
             Err(error) => self.fail(format!("{error}{}", error.advice())),

@@ -30,7 +30,7 @@ pub async fn report(shared: SharedNode) {
         }
         let request = ControlRequest::Report { commands };
         if let Err(error) = operator.ask_leader(&targets, &request).await {
-            tracing::debug!("the catalog did not take a report: {error}");
+            tracing::debug!("cannot submit a report to the catalog: {error}");
         }
     }
 }

@@ -138,10 +138,10 @@ impl Clocks {
             let off_ms = self.off_ms();
             tracing::error!(
                 off_ms,
-                "this node's clock is far off the median: it leads no shard until that is put right"
+                "this node's clock is far off the median: it will lead no shard until the clock is fixed"
             );
         } else if was_far && !self.is_far {
-            tracing::info!("this node's clock is right again");
+            tracing::info!("this node's clock is back in sync");
         }
     }
 
@@ -214,7 +214,7 @@ fn hand_over(replica: &mut Replica, is_right: impl Fn(&ReplicaId) -> bool) {
     let able: Vec<ReplicaId> = replica.group.members().voters.iter().copied().filter(is_right).collect();
     if let Some(to) = replica.group.hand_over(&able) {
         replica.count_hand_over(HandOver::Clock);
-        tracing::warn!(shard = %replica.shard, replica = %to, "gets the leadership, as this node's clock is far off");
+        tracing::warn!(shard = %replica.shard, replica = %to, "replica gets the leadership because this node's clock is far off");
     }
 }
 

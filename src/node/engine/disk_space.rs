@@ -121,9 +121,11 @@ impl Disks {
             let mib = |bytes| bytes >> 20;
             let (free_mib, wanted_mib) = (mib(left), mib(self.wanted_bytes));
             match room {
-                Room::Enough => tracing::info!(free_mib, "the disk has room again: all writes go on"),
-                Room::Little => tracing::error!(free_mib, wanted_mib, "the disk is nearly full: make room"),
-                Room::Nothing => tracing::error!(free_mib, "the disk is full, and its replicas fall behind: make room"),
+                Room::Enough => tracing::info!(free_mib, "the disk has enough free space again: accepting all writes"),
+                Room::Little => tracing::error!(free_mib, wanted_mib, "the disk is nearly full: free some space"),
+                Room::Nothing => {
+                    tracing::error!(free_mib, "the disk is full, and its replicas fall behind: free some space")
+                }
             }
         }
         self.room = room;

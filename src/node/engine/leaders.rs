@@ -107,7 +107,7 @@ impl Engine {
                     (HandOver::Eviction, "leaders are to leave this node")
                 };
                 replica.count_hand_over(why);
-                tracing::info!(shard = %replica.shard, replica = %to, "gets the leadership, as {reason}");
+                tracing::info!(shard = %replica.shard, replica = %to, "replica gets the leadership because {reason}");
             }
         }
     }
@@ -177,7 +177,7 @@ impl Engine {
         }
         replica.count_hand_over(HandOver::Balance);
         let to_node = node.map_or_else(|| "?".to_owned(), |node| node.to_string());
-        tracing::info!(%shard, replica = %to, node = to_node, "gets the leadership: {why}");
+        tracing::info!(%shard, replica = %to, node = to_node, "replica gets the leadership: {why}");
         self.mark(shard);
         Ok(())
     }

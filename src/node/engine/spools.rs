@@ -59,9 +59,11 @@ impl Engine {
         let (is_removal, failures) = (matches!(outcome, SpoolOutcome::Removed), replica.group.spool_usage().failures);
         replica.group.spool_task_done(outcome);
         match error {
-            Some(error) if is_removal => tracing::warn!(%shard, "a spool file stays until the next start: {error}"),
+            Some(error) if is_removal => {
+                tracing::warn!(%shard, "cannot remove a spool file until the next start: {error}")
+            }
             Some(error) if replica.group.spool_usage().failures > failures => {
-                tracing::warn!(%shard, "the spool is dropped, and a replica that needs it is sent a snapshot: {error}");
+                tracing::warn!(%shard, "spool dropped, so replicas that need it will receive a snapshot: {error}");
             }
             // The block was not needed any more.
             _ => {}

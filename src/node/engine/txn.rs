@@ -15,7 +15,7 @@ impl Engine {
     pub fn peer_cross_shard(&mut self, payload: &[u8], now: Moment, wall: LogTime, answers: &mut dyn Answers) {
         self.activity.note();
         let Some(message) = TxnMessage::decoded(payload) else {
-            return tracing::warn!("message dropped: it is none about a transaction");
+            return tracing::warn!("message dropped: not a transaction message");
         };
         let Some((catalog, replica)) = self.catalog.as_ref().zip(self.replicas.get_mut(&message.to)) else { return };
         if replica.failed.is_none() {

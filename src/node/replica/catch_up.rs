@@ -27,8 +27,8 @@ impl Replica {
         };
         self.throttle.update(group.lags(), |after, last| group.log_bytes(after, last), sizes, now);
         match (was_slowing, self.throttle.is_slowing()) {
-            (false, true) => tracing::info!(shard = %self.shard, "writers are slowed until a replica has caught up"),
-            (true, false) => tracing::info!(shard = %self.shard, "writers are no longer slowed"),
+            (false, true) => tracing::info!(shard = %self.shard, "throttling writers until a replica catches up"),
+            (true, false) => tracing::info!(shard = %self.shard, "no longer throttling writers"),
             _ => {}
         }
     }

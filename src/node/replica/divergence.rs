@@ -49,7 +49,7 @@ impl Replica {
         if it.own.0 == index && it.own.1 != sum && it.found.is_none() {
             tracing::error!(
                 shard = %self.shard, replica = %self.id, %index,
-                "scripts ran differently here than on the leader: this replica is given the leader's state; check this machine's memory"
+                "scripts ran differently here than on the leader: restoring this replica from the leader's snapshot; check this machine's memory"
             );
             it.found = Some(now);
             self.counts.divergences += 1;

@@ -46,7 +46,7 @@ impl Node {
             && accepted != listens
         {
             tracing::error!(
-                "the cluster has this node at {accepted}, and it listens at {listens}: start it anew, or mend the file"
+                "the cluster expects this node at {accepted}, but it listens at {listens}: restart it, or fix the file"
             );
             self.listens = Some(accepted.to_owned());
         }

@@ -308,7 +308,7 @@ impl Node {
         if level == self.engine.level() {
             return;
         }
-        tracing::info!(%level, "the cluster's level was raised");
+        tracing::info!(%level, "the cluster's feature level was raised");
         self.engine.take_on(level);
         self.links.leave_older(level);
         self.connections.older_than(level).into_iter().for_each(|key| self.part_with_older(key));
@@ -365,7 +365,7 @@ impl Node {
             Kind::Control => control::handle(self, key, message.payload)?,
             // A proxy may have reached this node by a wrong address. The first catalog must come from a node in the local `shards.toml`.
             Kind::Catalog if self.data.cluster().is_none() => {
-                tracing::debug!("a first catalog was offered and not taken")
+                tracing::debug!("ignored an offered initial catalog")
             }
             Kind::Catalog => self.handle_catalog(split_numbered(message.payload)?.1),
             _ => return Err(FrameError::Malformed("out-of-place")),
@@ -378,14 +378,14 @@ impl Node {
         let heard = self.engine.catalog().map(|catalog| catalog.cluster);
         match Catalog::decode(json) {
             Ok(catalog) if self.data.cluster().or(heard).is_some_and(|mine| mine != catalog.cluster) => {
-                tracing::error!(other = %catalog.cluster, "a catalog of another cluster was offered and refused");
+                tracing::error!(other = %catalog.cluster, "refused a catalog from another cluster");
             }
             // A node without a cluster joins only a cluster that lists it, not whichever contacts it first.
             Ok(catalog) if self.data.cluster().is_none() && !catalog.nodes.contains_key(&self.name) => {
-                tracing::warn!(cluster = %catalog.cluster, "a catalog that does not name this node was offered and refused");
+                tracing::warn!(cluster = %catalog.cluster, "refused a catalog that does not list this node");
             }
             Ok(catalog) => self.engine.adopt_catalog(catalog.into()),
-            Err(error) => tracing::warn!("a catalog was offered that cannot be read: {error}"),
+            Err(error) => tracing::warn!("cannot decode an offered catalog: {error}"),
         }
         self.wake.notify_one();
     }
@@ -458,7 +458,7 @@ pub async fn accept(shared: SharedNode, listener: TcpListener) {
         match listener.accept().await {
             // Keep the last descriptors for files, without which the node would stop.
             Ok((stream, _)) if descriptors::is_among_last(&stream, most) => {
-                tracing::warn!("a connection is closed at once: the last file descriptors are the node's own");
+                tracing::warn!("closing a new connection: the remaining file descriptors are reserved for the node");
                 drop(stream);
                 tokio::time::sleep(std::time::Duration::from_millis(100)).await;
             }
@@ -468,7 +468,7 @@ pub async fn accept(shared: SharedNode, listener: TcpListener) {
                 spawn_local(serve(Rc::clone(&shared), Rc::clone(&entrance), stream));
             }
             Err(error) => {
-                tracing::warn!("a connection cannot be accepted: {error}");
+                tracing::warn!("cannot accept a connection: {error}");
                 tokio::time::sleep(std::time::Duration::from_millis(100)).await;
             }
         }
@@ -641,7 +641,7 @@ async fn await_room(shared: &SharedNode, key: usize) -> io::Result<()> {
 /// Waits until the peer reads some output. The timeout is needed because its buffered output holds memory.
 async fn await_reader(stream: &Stream, patience: std::time::Duration) -> io::Result<()> {
     tokio::time::timeout(patience, stream.writable()).await.unwrap_or_else(|_| {
-        tracing::warn!("connection closed: the other end reads nothing of what it asked for");
+        tracing::warn!("connection closed: the peer is not reading its replies");
         // This wakes any task that is waiting to write.
         handshake::shut_down(stream);
         Err(io::ErrorKind::TimedOut.into())

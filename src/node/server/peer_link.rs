@@ -185,7 +185,7 @@ async fn moves(shared: &SharedNode, node: &NodeName, addr: &str, moved: &Notify)
         match dial::connect_at(shared, &target, &target.addr, PeerRole::Node).await {
             Ok(reached) => return reached,
             Err(error) => {
-                tracing::debug!(%node, addr = target.addr, "it does not answer at its accepted address: {error}")
+                tracing::debug!(%node, addr = target.addr, "the node does not respond at its accepted address: {error}")
             }
         }
         tokio::time::sleep(MOVED_RETRY).await;

@@ -204,7 +204,7 @@ async fn run(
     let ended = Rc::clone(&shared.borrow().ended);
     let address = listener.local_addr().unwrap_or(SocketAddr::from(([0, 0, 0, 0], 0)));
     if !address.ip().is_loopback() && options.keyring.load().admits_link(None) {
-        tracing::warn!(%address, "open: whoever reaches this node is believed to be a proxy, until `links = \"secret\"` is set");
+        tracing::warn!(%address, "open: anyone who can reach this node is trusted as a proxy until `links = \"secret\"` is set");
     }
     spawn_local(server::run_turns(Rc::clone(&shared)));
     let admin_address = admin.as_ref().and_then(|a| a.local_addr().ok());
@@ -266,7 +266,7 @@ async fn hand_over(shared: &SharedNode) {
         }
     };
     if tokio::time::timeout(HAND_OVER_MAX, handed_over).await.is_err() {
-        tracing::warn!("the node ends though it leads still: nobody took over in {} s", HAND_OVER_MAX.as_secs());
+        tracing::warn!("shutting down while still a leader: no replica took over within {} s", HAND_OVER_MAX.as_secs());
     }
 }
 
@@ -377,7 +377,7 @@ async fn listen_at_addr(
                 tracing::warn!(
                     addr,
                     filed,
-                    "the file is older than what is accepted, and has another address of this node"
+                    "the file is older than what is accepted, and has a different address for this node"
                 );
                 return Ok((listener, addr.to_owned()));
             }
@@ -406,7 +406,7 @@ async fn forget_leases(shared: SharedNode) {
     }
     tokio::time::sleep(LEASES_OVER).await;
     if let Err(error) = shared.borrow().data.forget_leases() {
-        tracing::warn!("the next start will wait for leases that nobody holds: {error}");
+        tracing::warn!("the next start will wait needlessly for leases to expire: {error}");
     }
 }
 

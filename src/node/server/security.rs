@@ -144,7 +144,7 @@ impl LinkTable {
                     peer = peer.map(tracing::field::display),
                     from,
                     secret,
-                    "a link is closed: it has proven no secret that is accepted now"
+                    "closing a link: its secret is no longer accepted"
                 );
                 stream.shut_down(Shutdown::Both);
             }

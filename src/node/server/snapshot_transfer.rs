@@ -57,7 +57,7 @@ pub fn write(node: &Node, shared: &SharedNode, shard: ShardId, point: SnapshotPo
             }
             // The log continues in its preallocated space. When that is used up too, the node stops.
             Ok(Err(error)) if error.is_out_of_space() => {
-                tracing::error!(%shard, "a snapshot cannot be written until there is room: {error}");
+                tracing::error!(%shard, "a snapshot cannot be written until disk space is freed: {error}");
                 node.engine.snapshot_failed(shard);
             }
             Ok(Err(error)) => node.fail(format!("{error}{}", error.advice())),
@@ -184,7 +184,7 @@ async fn remove(shared: SharedNode, shard: ShardId, replaced: Replaced) {
     match background::spawn("removal", || replaced.remove()).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) if error.is_out_of_space() => {
-            tracing::warn!(%shard, "a state that is needed no more stays until the next is written: {error}");
+            tracing::warn!(%shard, "an obsolete snapshot stays on disk until the next one is written: {error}");
         }
         Ok(Err(error)) => shared.borrow_mut().fail(format!("{error}{}", error.advice())),
         Err(error) => shared.borrow_mut().fail(format!("the thread that removes a state ended: {error}")),
@@ -216,7 +216,7 @@ async fn stream_in(
         }
         // The replica continues with its current state, and the node with its other shards.
         Err(NotKept::Disk(error)) if error.is_out_of_space() => {
-            tracing::error!(%shard, "a state cannot be kept until there is room: {error}");
+            tracing::error!(%shard, "a state cannot be kept until disk space is freed: {error}");
             node.engine.no_room_to_receive(shard);
             return Err(io::Error::other("its disk is full"));
         }

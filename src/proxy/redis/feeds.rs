@@ -164,7 +164,7 @@ impl Frontend<RedisShards> {
         let listeners: BTreeSet<u32> = topics.flat_map(|(_, topic)| &topic.clients).copied().collect();
         if !listeners.is_empty() {
             let (shard, clients) = (&self.backend.shards[shard].config.name, listeners.len());
-            tracing::warn!(%shard, clients, "messages may have been missed: who listened is disconnected, to subscribe again");
+            tracing::warn!(%shard, clients, "messages may have been missed: disconnecting subscribers so that they resubscribe");
         }
         self.stats.listeners_dismissed.add(listeners.len() as u64);
         listeners.into_iter().for_each(|client| self.close_client(client));

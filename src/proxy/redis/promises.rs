@@ -143,10 +143,7 @@ impl Frontend<RedisShards> {
     pub(super) fn close_misled(&mut self) {
         for (key, id) in std::mem::take(&mut self.backend.misled) {
             if self.clients.get(key as usize).is_some_and(|client| client.id == id) {
-                tracing::warn!(
-                    client = id,
-                    "client disconnected: it speaks RESP3, and a server that leads now does not"
-                );
+                tracing::warn!(client = id, "client disconnected: it uses RESP3, which a new leader does not support");
                 self.close_client(key);
             }
         }

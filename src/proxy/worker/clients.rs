@@ -98,7 +98,7 @@ impl<B: BackendLinks> Worker<B> {
             descriptors::notice_death(&stream, CLIENT_SILENT_MAX)
         };
         if let Err(error) = set_up() {
-            return tracing::debug!(%error, "a connection broke while it was accepted");
+            return tracing::debug!(%error, "a connection failed while being accepted");
         }
         let connections_max = self.engine.settings.limits.connections_max;
         let clients_max = self.shared.server_state.parameters.clients_max();
@@ -126,7 +126,7 @@ impl<B: BackendLinks> Worker<B> {
         }
         // Registering also reports any input that has already arrived.
         if let Err(error) = self.readiness.watch(&stream, Socket::Client(key).token()) {
-            tracing::error!(%error, "a connection cannot be waited for");
+            tracing::error!(%error, "cannot register a connection for polling");
             return self.engine.client_broke(key);
         }
         let (inflow, transport, policy) = (Inflow::default(), Transport::Unknown, ClientPolicy::Any);

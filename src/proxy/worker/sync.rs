@@ -97,9 +97,9 @@ impl SyncRoute {
             Ok(ExportCounts { keys, without_field_expiries: 0, without_flags: 0, queues_left_out: 0, .. }) => {
                 tracing::info!(client = self.client.1, keys, "an RDB file was sent");
             }
-            Ok(counts) => tracing::warn!(client = self.client.1, ?counts, "an RDB file was sent that lacks something"),
+            Ok(counts) => tracing::warn!(client = self.client.1, ?counts, "sent an RDB file that omits some data"),
             Err(error) => {
-                tracing::warn!(client = self.client.1, "an RDB file was not sent whole: {error}");
+                tracing::warn!(client = self.client.1, "RDB file transfer did not complete: {error}");
                 return SyncNews::Broken;
             }
         }

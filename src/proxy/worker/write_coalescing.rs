@@ -81,7 +81,7 @@ pub fn sleep(pause: Duration) {
 /// Minimizes this thread's timer slack. By default the kernel adds 50 us to a sleep.
 pub fn sharpen_timers() {
     if !crate::net::scheduling::sharpen_timers() {
-        tracing::debug!("the timer slack cannot be set: pauses are a little longer");
+        tracing::debug!("cannot set the timer slack: pauses will be slightly longer");
     }
 }
 

@@ -37,43 +37,45 @@ macro_rules! worker_stats {
 worker_stats! {
     gauges {
         connections: "connections", "Open client connections";
-        in_flight: "requests_in_flight", "Requests that are not answered yet";
+        in_flight: "requests_in_flight", "Requests not yet answered";
         waiting: "requests_parked", "Requests that wait for a node";
-        clients_blocked: "clients_blocked", "Clients that wait for an answer to a blocking command";
-        stalled: "clients_stalled", "Clients that are not read because of a limit";
-        names_open: "write_names_open", "Writes from the oldest unanswered one on";
-        transaction_bytes: "transaction_bytes", "Bytes that clients watch and queued";
-        subscriptions: "subscriptions", "Channels and patterns that clients listen to, by worker";
-        tracked_keys: "tracked_keys", "Keys that clients cache, by worker";
+        clients_blocked: "clients_blocked", "Clients waiting in a blocking command";
+        stalled: "clients_stalled", "Clients from which reading is paused because of a limit";
+        names_open: "write_names_open", "Write IDs in use, from the oldest unanswered write to the newest";
+        transaction_bytes: "transaction_bytes", "Size of clients' watched keys and queued commands";
+        subscriptions: "subscriptions", "Channels and patterns with subscribers, counted once per worker";
+        tracked_keys: "tracked_keys", "Keys tracked for client-side caching, counted once per worker";
     }
     counters {
         connections_taken: "connections_taken", "Client connections accepted";
         connections_rejected: "connections_rejected", "Client connections refused because of a limit";
-        requests: "client_requests", "Requests of clients";
+        requests: "client_requests", "Client requests";
         answered_here: "answered_here", "Requests that needed no shard";
-        cross_slot: "cross_slot", "Requests refused because their keys are of several shards";
-        straying_calls: "straying_calls", "Calls of scripts that were stopped for keys that they had not declared";
-        reroutes: "rerouted_requests", "Requests that followed their slots to another shard";
+        cross_slot: "cross_slot", "Requests refused because their keys span shards";
+        straying_calls: "straying_calls", "Script calls stopped for accessing undeclared keys";
+        reroutes: "rerouted_requests", "Requests rerouted because their slots moved to another shard";
         logged_reads: "logged_reads", "Reads sent through the log because a write to their key was pipelined behind them";
-        moves_learned: "slot_moves_learned", "Refusals that told first where a slot had moved to";
-        transactions: "transactions", "Transactions that were to be carried out";
+        moves_learned: "slot_moves_learned", "Refusals that first revealed a slot's new owner";
+        transactions: "transactions", "Transactions submitted for execution";
         transactions_aborted: "transactions_aborted",
-            "Transactions that did nothing: a watched key changed, or a request could not be queued";
-        leader_changes: "leader_changes", "Servers of groups of Redis servers found to lead that did not before";
+            "Transactions aborted because a watched key changed or a command could not be queued";
+        leader_changes: "leader_changes", "Leader changes detected in groups of Redis servers";
         repeats: "repeated_requests",
-            "Requests sent to a Redis server again that surely were not carried out, or were reads";
-        messages: "messages", "Messages of channels passed on to clients";
-        relayed: "relayed_requests", "PUBLISH, SPUBLISH and PUBSUB requests for nodes";
+            "Requests resent to a Redis server: reads, and writes that were definitely not executed";
+        messages: "messages", "Pub/sub messages delivered to clients";
+        relayed: "relayed_requests", "PUBLISH, SPUBLISH and PUBSUB requests relayed to nodes";
         invalidations: "invalidations", "Invalidations for clients that track keys";
-        message_gaps: "message_gaps", "Times that listeners missed more than nodes keep";
-        listeners_dismissed: "listeners_dismissed", "Listeners disconnected after a gap, or because they did not read";
-        memcached_requests: "memcached_requests", "Requests of clients of memcached";
-        memcached_bad_requests: "memcached_bad_requests", "Those of them that were malformed, too large or not allowed";
-        memcached_hits: "memcached_hits", "Keys that those clients asked for and got";
-        memcached_misses: "memcached_misses", "Keys that they asked for in vain";
-        beanstalk_requests: "beanstalk_requests", "Requests of clients of beanstalkd";
-        beanstalk_bad_requests: "beanstalk_bad_requests", "Those of them that were malformed or too large";
-        beanstalk_timeouts: "beanstalk_timeouts", "Jobs that those clients kept for longer than their time to run";
+        message_gaps: "message_gaps", "Times that subscribers missed more messages than nodes retain";
+        listeners_dismissed: "listeners_dismissed",
+            "Subscribers disconnected after a gap, or because they stopped reading";
+        memcached_requests: "memcached_requests", "Requests from memcached clients";
+        memcached_bad_requests: "memcached_bad_requests",
+            "Memcached requests that were malformed, too large or not allowed";
+        memcached_hits: "memcached_hits", "Keys that memcached clients requested and found";
+        memcached_misses: "memcached_misses", "Keys that memcached clients requested and did not find";
+        beanstalk_requests: "beanstalk_requests", "Requests from beanstalkd clients";
+        beanstalk_bad_requests: "beanstalk_bad_requests", "Beanstalkd requests that were malformed or too large";
+        beanstalk_timeouts: "beanstalk_timeouts", "Jobs that beanstalkd clients held beyond their time to run";
         bytes_in: "received_bytes", "Bytes from clients";
         bytes_out: "sent_bytes", "Bytes to clients";
     }
@@ -101,15 +103,17 @@ worker_stats! {
 /// The process-wide gauges.
 #[rustfmt::skip]
 pub const PROCESS_GAUGES: &[Row] = &[
-    ("catalog_revision", "Revision of the catalog; version of the file where shards are groups of Redis servers",
+    ("catalog_revision", "Catalog revision; with Redis shards, the version of the configuration file",
         |process| process.highest(|worker| &worker.revision)),
     ("config_refused",
-        "Whether the file is another one than what is accepted, or followed where shards are groups of Redis servers",
+        "Whether the configuration file differs from the accepted one or, with Redis shards, from the one in use",
         |process| u64::from(process.is_file_refused())),
-    ("open", "Whether somebody gets in without a password, or without the secret", |process| u64::from(process.is_open())),
-    ("exposed", "Whether other machines get in without a password", |process| u64::from(process.access.admits_strangers())),
+    ("open", "Whether connections are accepted without a password or without the secret",
+        |process| u64::from(process.is_open())),
+    ("exposed", "Whether remote hosts can connect without a password",
+        |process| u64::from(process.access.admits_strangers())),
     ("workers", "Threads that serve clients", |process| process.workers.len() as u64),
-    ("ready", "Whether every shard has a leader that can be reached", |process| u64::from(process.is_ready())),
+    ("ready", "Whether every shard has a reachable leader", |process| u64::from(process.is_ready())),
 ];
 
 /// The process-wide monotonic counters.

@@ -57,7 +57,7 @@ pub async fn serve(shared: &SharedNode, stream: &Stream, first: Vec<u8>, mut unr
         }
     };
     if let Err(error) = talk.await {
-        tracing::debug!("the connection of a backup has ended: {error}");
+        tracing::debug!("backup connection closed: {error}");
     }
 }
 

@@ -52,9 +52,9 @@ pub async fn spread(shared: SharedNode) {
         for action in spreader.look(&catalog, &leaders, now) {
             let name = catalog.label_of(action.shard);
             let (shard, from, to) = (name.as_str(), &action.from, &action.to);
-            tracing::info!(shard, %from, %to, "the leadership is to change hands: {}", action.reason);
+            tracing::info!(shard, %from, %to, "requesting a leadership transfer: {}", action.reason);
             if let Err(reason) = lines.give(&operator, &targets, &action).await {
-                tracing::info!(shard, %from, %to, "it does not: {reason}");
+                tracing::info!(shard, %from, %to, "leadership transfer failed: {reason}");
                 let now = shared.borrow().clock.now();
                 spreader.refused(action.shard, now);
             }

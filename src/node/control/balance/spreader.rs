@@ -173,7 +173,7 @@ impl Spreader {
         let place = (action.shard, action.to);
         let times = self.shunned.get(&place).map_or(0, |shunned| shunned.times);
         let pause = (SHUNNED * 2_u32.saturating_pow(times)).min(SHUNNED_MAX);
-        tracing::warn!(shard = %place.0, node = %place.1, "does not take the leadership: it is left alone for {} s", pause.as_secs());
+        tracing::warn!(shard = %place.0, node = %place.1, "replica did not take over as leader: no transfers to it for {} s", pause.as_secs());
         self.shunned.insert(place, Shunned { until: now + pause, times: (times + 1).min(16) });
     }
 

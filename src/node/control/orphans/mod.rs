@@ -171,7 +171,7 @@ pub fn write(node: &mut Node, shared: &SharedNode) {
                     send(node, ticket, b":1\r\n");
                 }
                 Err(error) => {
-                    tracing::warn!("the result of a task was not kept: {error}");
+                    tracing::warn!("cannot save a task result: {error}");
                     send(node, ticket, &[]);
                 }
             }
@@ -202,7 +202,7 @@ pub async fn offer(shared: SharedNode) {
             done.iter().for_each(|result| shared.borrow_mut().data.orphans.results.forget(result));
             let removed = spawn_blocking(move || done.iter().try_for_each(|result| files.remove(result))).await;
             if let Ok(Err(error)) = removed {
-                tracing::warn!("the result of a task that was merged stays on disk: {error}");
+                tracing::warn!("cannot remove a merged task result from disk: {error}");
             }
         }
     }

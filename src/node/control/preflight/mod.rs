@@ -220,7 +220,7 @@ fn decide(node: &mut Node, inquiry: Inquiry, hindrances: &[Hindrance]) {
     let (text, since) = (inquiry.text, node.clock.now());
     let before = node.preflight.waits.replace(Waits { text, since, outcome: outcome.clone() });
     if before.is_none_or(|before| before.outcome != outcome) {
-        tracing::warn!("a change of shards.toml waits: {reason}");
+        tracing::warn!("a change to shards.toml is on hold: {reason}");
     }
 }
 

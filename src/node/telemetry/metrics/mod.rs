@@ -138,7 +138,7 @@ impl MetricsSource for NodeMetrics {
         upgrade::register_metrics(registry);
         // Not every file system reports free space.
         if let Some(free) = published.disk_free_bytes {
-            gauge(registry, "disk_free_bytes", "Bytes that are free on the node's disk", free);
+            gauge(registry, "disk_free_bytes", "Free space on the node's disk", free);
         }
         let balance = self.balance.load();
         for (name, help, value) in BALANCE_GAUGES {
@@ -146,7 +146,7 @@ impl MetricsSource for NodeMetrics {
         }
         let mut gauges = Vec::new();
         let mut counters = Vec::new();
-        let given = ("leaderships_given", "Leaderships that a leader here gave away", 0);
+        let given = ("leaderships_given", "Leadership transfers away from this replica", 0);
         for replica in &published.replicas {
             counters.extend(replica.handed_over.iter().map(|(why, count)| {
                 let labels: Labels = vec![("shard", replica.shard.clone()), ("reason", why.name().to_owned())];
@@ -183,18 +183,15 @@ fn holdings(registry: &mut Registry, replicas: &[PublishedReplica]) {
     for replica in replicas {
         for (kind, held) in replica.held.iter() {
             let labels: Labels = vec![("shard", replica.shard.clone()), ("type", kind.name().to_owned())];
-            gauges.push((("keys", "Keys by type, as this node's replica has them", held.keys), labels.clone()));
-            gauges.push((
-                ("bytes", "Bytes of keys and values by type, as this node's replica has them", held.bytes),
-                labels,
-            ));
+            gauges.push((("keys", "Keys by type in this node's replica", held.keys), labels.clone()));
+            gauges.push((("bytes", "Bytes of keys and values by type in this node's replica", held.bytes), labels));
         }
         for held in &replica.databases {
             let labels: Labels =
                 vec![("shard", replica.shard.clone()), ("database", held.database.number().to_string())];
             let help = "1 while an import holds the expiry of this database";
             gauges.push((("database_expiry_held", help, u64::from(held.is_held)), labels.clone()));
-            gauges.push((("database_keys", "Keys by database, as this node's replica has them", held.keys), labels));
+            gauges.push((("database_keys", "Keys by database in this node's replica", held.keys), labels));
         }
     }
     // A database number whose `spread` changed may have keys from before and after, so sum them.
@@ -238,7 +235,7 @@ struct SyncHistogram((Vec<u64>, f64));
 impl Collector for SyncHistogram {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), Error> {
         let (buckets, sum) = &self.0;
-        let help = "From a batch's arrival at the log's thread to its being on disk";
+        let help = "Time from a batch reaching the log thread until it is on disk";
         let mut metric = encoder.encode_descriptor("log_sync_seconds", help, None, MetricType::Histogram)?;
         let bounds = SYNC_BUCKETS.iter().map(std::time::Duration::as_secs_f64).chain([f64::INFINITY]);
         let pairs: Vec<_> = bounds.zip(buckets.iter().copied()).collect();

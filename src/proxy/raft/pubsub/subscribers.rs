@@ -196,7 +196,7 @@ impl Frontend<RaftShards> {
             return;
         }
         let node = &self.backend.routing.node(node).name;
-        tracing::warn!(%node, ?lost, clients = keys.len(), "listeners have missed more than nodes keep");
+        tracing::warn!(%node, ?lost, clients = keys.len(), "subscribers missed more messages than nodes retain");
         self.stats.message_gaps.add(1);
         match lost {
             NoticeKind::Changes => self.invalidate_all(),

@@ -455,7 +455,7 @@ impl Frontend<RedisShards> {
         }
         if trouble.is_some() && server.trouble != trouble {
             let told = trouble.as_deref().unwrap_or_default();
-            warn!(shard = %self.backend.shards[shard].config.name, server = server.addr, "it does not say what it is: {told}");
+            warn!(shard = %self.backend.shards[shard].config.name, server = server.addr, "the server did not report its role: {told}");
         }
         // Keep the last error until the connection has lasted, so that one that recurs on each reconnect is logged once.
         if trouble.is_some() || self.now.since(self.backend.links[key].began) >= self.settings.health.backoff_max {
@@ -581,7 +581,7 @@ impl Frontend<RedisShards> {
                 info!(%shard, server = self.backend.servers[*leader].addr, "leads");
                 self.stats.leader_changes.add(1);
             }
-            Choice::None => info!(%shard, "no server is known to lead: requests wait"),
+            Choice::None => info!(%shard, "no known leader: requests are waiting"),
             Choice::Several(servers) => {
                 let names: Vec<&str> =
                     servers.iter().map(|server| self.backend.servers[*server].addr.as_str()).collect();

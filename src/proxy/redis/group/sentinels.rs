@@ -31,7 +31,7 @@ impl Frontend<RedisShards> {
         let Some((named, _)) = self.backend.servers[sentinel].named.clone() else { return };
         let shard = self.backend.servers[sentinel].shard;
         if !self.backend.shards[shard].servers.iter().any(|server| self.is_named(*server, &named)) {
-            info!(shard = %self.backend.shards[shard].config.name, server = named.addr, "a sentinel names a server that the file does not have");
+            info!(shard = %self.backend.shards[shard].config.name, server = named.addr, "a sentinel reports a server that is not in the file");
             let server = self.list(shard, named.addr, false);
             self.backend.shards[shard].servers.push(server);
         }
@@ -55,7 +55,7 @@ impl Frontend<RedisShards> {
         self.backend.shards[at].servers = stay;
         for server in go {
             let (shard, addr) = (&self.backend.shards[at].config.name, &self.backend.servers[server].addr);
-            info!(%shard, server = addr, "no sentinel names this server any more, or the file has it under another name");
+            info!(%shard, server = addr, "no sentinel reports this server any more, or the file lists it under another name");
             self.unlist(server);
         }
     }
