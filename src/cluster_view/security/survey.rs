@@ -145,7 +145,7 @@ impl TlsSurvey {
     fn link_lines(&self) -> Vec<String> {
         let kinds: BTreeSet<&Vec<String>> = self.processes.iter().map(|one| &one.report.secrets).collect();
         if kinds.iter().all(|secrets| secrets.is_empty()) {
-            let notice = "open: nodes believe whoever says that he is a proxy; `pontoon secret` begins to end that";
+            let notice = "open: nodes do not authenticate proxies; `pontoon secret` is the first step to change that";
             return kinds.first().map(|_| notice.to_owned()).into_iter().collect();
         }
         let policy = match self.access.links {

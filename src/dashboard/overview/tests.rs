@@ -243,7 +243,7 @@ fn nodes_that_only_this_machine_cannot_reach_are_no_outage() {
     gathered.answers[1] = dead("n2");
     let heard = insights(&["n3"], |_, insight| insight.vitals.heard = ["n1", "n2"].map(NodeName::new).into());
     assert_eq!(kinds(&gathered, &heard), ["process-gone n1", "process-gone n2"]);
-    assert_has(&lines(&gathered, &heard), &["DATA     SAFE", "WARNING  node n1", "heard by n3", "SLOTS    aaa"]);
+    assert_has(&lines(&gathered, &heard), &["DATA     SAFE", "WARNING  node n1", "reachable from n3", "SLOTS    aaa"]);
 }
 
 #[test]

@@ -73,7 +73,7 @@ fn the_secret_is_turned_on_and_replaced_under_load() {
             let (connection, stop) = (cluster.connect_to(proxy), &stop);
             scope.spawn(move || load(connection, proxy, stop));
         }
-        await_status(&cluster, "open: nodes believe whoever");
+        await_status(&cluster, "open: nodes do not authenticate");
         // One machine gets a wrong copy.
         save(&copy, &secret(1));
         let mut said = says(&cluster, &["secret"]);

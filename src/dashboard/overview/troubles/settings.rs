@@ -114,8 +114,7 @@ fn open(facts: &ClusterFacts<'_>) -> Option<Trouble> {
     let needs_secret = has_open_node && catalog.access.links != LinkPolicy::Secret;
     let users =
         ("clients need no login", "`pontoon user add` for each application, then `pontoon user set default off`");
-    let secret =
-        ("nodes believe whoever says that it is a proxy", "`pontoon secret`, then `links = \"secret\"` under [access]");
+    let secret = ("nodes do not authenticate proxies", "`pontoon secret`, then `links = \"secret\"` under [access]");
     let doors = [needs_users.then_some(users), needs_secret.then_some(secret)];
     let (says, advice): (Vec<&str>, Vec<&str>) = doors.into_iter().flatten().unzip();
     let says = format!("other machines can reach the cluster, and {}", says.join(", and "));
