@@ -101,7 +101,7 @@ TROUBLE  node n2 at h2:1 does not answer: connection refused (for 46 s)
 TROUBLE  node n3 at h3:1 does not answer: connection refused
   DO     start n3, with its disk mounted: it catches up automatically. If it exits again, check its
          log > alerts/process-gone
-EVENTS   03:11:58 n2 gone
+RECENT   03:11:58 n2 gone
 SLOTS    {}
          ! wait
 LOAD     key k?[2J 31%

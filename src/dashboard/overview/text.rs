@@ -57,7 +57,7 @@ impl TextSheet {
         }
         self = self.troubles(&overview.troubles, now_ms);
         let events = overview.events.iter().take(EVENTS_FIRST);
-        self.pieces("EVENTS", events.map(|event| format!("{} {}", time(event.at_ms, now_ms), event.says)));
+        self.pieces("RECENT", events.map(|event| format!("{} {}", time(event.at_ms, now_ms), event.says)));
         self.map(overview);
         self.pieces("LOAD", overview.load_makers().into_iter());
         for table in overview.tables(find) {

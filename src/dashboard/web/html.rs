@@ -109,7 +109,7 @@ fn answers(overview: &Overview) -> Markup {
                 @if overview.troubles.len() > TROUBLES_SHOWN { p { (more_troubles(overview.troubles.len() - TROUBLES_SHOWN)) } }
             }
             @if !overview.events.is_empty() {
-                dt { "Before" }
+                dt { "Recent" }
                 dd #before { ul.pieces {
                     @for event in overview.events.iter().take(EVENTS_FIRST) {
                         li { time.quiet { (time(event.at_ms, now_ms)) } " " (event.says) }
