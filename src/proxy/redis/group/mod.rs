@@ -62,7 +62,7 @@ pub struct Shard {
     pub leader: Option<usize>,
     /// The most recent leader, kept while there is none.
     pub last_leader: Option<usize>,
-    /// The connections to the leader, by protocol version. [`NO_LINK`] while requests must wait.
+    /// The connections to the leader, by protocol version. `NO_LINK` while requests must wait.
     pub lanes: [usize; 2],
     /// The replicas that may currently serve reads.
     pub replicas: Vec<usize>,
