@@ -2,13 +2,12 @@
 
 use std::fs::File;
 use std::io::Write;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::answers::{Answer, Connection};
+use crate::support::free_ports;
 
 /// How long a cluster may take from power to its first answer: the machine may be emulated, on a loaded host.
 const PATIENCE: Duration = Duration::from_secs(180);
@@ -31,15 +30,6 @@ pub struct Setting {
     pub ports: [u16; 3],
     pub segment_bytes: u64,
     pub lie: Option<Lie>,
-}
-
-/// Free ports of this machine, below those that outgoing connections get.
-pub fn free_ports<const COUNT: usize>() -> [u16; COUNT] {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    let spread = (std::process::id() % 64) as u16 * 100;
-    let mut free = std::iter::repeat_with(|| 15_000 + (spread + NEXT.fetch_add(1, Ordering::Relaxed)) % 5_000)
-        .filter(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok());
-    std::array::from_fn(|_| free.next().expect("the ports go round"))
 }
 
 /// Waits until a cluster answers; `state` says why it never will.
@@ -82,7 +72,7 @@ impl Machine {
     pub fn boot(setting: &Setting, disk: &Path, log: &Path, is_new: bool) -> Self {
         let console = disk.with_extension("console");
         File::create(log).unwrap();
-        let [proxy] = free_ports();
+        let proxy = free_ports(1)[0];
         let ports = setting.ports.map(|port| port.to_string()).join(",");
         let mut wishes =
             format!("console=ttyS0 loglevel=4 power.ports={ports} power.segment={}", setting.segment_bytes);

@@ -29,6 +29,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use crate::answers::Connection;
+use crate::support::free_ports;
 use crate::support::program;
 use machine::{Lie, Machine, Setting};
 use replay::{Loss, WriteLog};
@@ -99,7 +100,8 @@ struct Run {
 
 impl Run {
     fn new(ground: &Path, seed: u64, lie: Option<Lie>) -> Self {
-        let setting = Setting { ground: ground.to_owned(), ports: machine::free_ports(), segment_bytes: 0, lie };
+        let setting =
+            Setting { ground: ground.to_owned(), ports: free_ports(3).try_into().unwrap(), segment_bytes: 0, lie };
         let random = StdRng::seed_from_u64(seed);
         let dir = tempfile::tempdir_in(ground).unwrap();
         Self { dir, setting, clients: Vec::new(), log_length: 0, random, tally: Tally::default() }

@@ -7,6 +7,7 @@ use std::process::{Child, Command, Stdio};
 
 use super::machine::{self, Setting};
 use crate::answers::Connection;
+use crate::support::free_ports;
 use crate::support::{pontoon, program};
 
 /// A cluster in a directory.
@@ -58,7 +59,7 @@ impl Revival {
         }
         let config = dir.join("shards.toml");
         fs::write(&config, config_text(setting.ports)).unwrap();
-        let [proxy] = machine::free_ports();
+        let proxy = free_ports(1)[0];
         let address = format!("127.0.0.1:{proxy}");
         let mut revival = Self { dir: dir.to_owned(), children: Vec::new(), address };
         let segment = setting.segment_bytes.to_string();
