@@ -6,7 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// A storage failure. It must not simply be retried, unless the variant says so.
+/// A storage failure. Retry it only if the variant documents that as safe.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum StorageError {
     /// An operating system error. Stop the replica: a failed write or sync of the log is fatal.

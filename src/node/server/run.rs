@@ -349,7 +349,7 @@ fn check_access(options: &NodeOptions, catalog: Option<&Catalog>) -> Result<(), 
     let NodeOptions { keyring, config, .. } = options;
     let lack = |links| keyring.load().report().lack_for_links(links, "this node");
     match catalog {
-        // The secret may have been turned off while the node was down, in which case only its file says so.
+        // The secret may have been turned off while the node was down, and only its file records that.
         Some(old) if old.version < config.version && lack(old.access.links).is_some() => {
             keyring.demand(config.access, old.version, old.level)
         }

@@ -181,7 +181,7 @@ fn sentinels_name_addresses_where_the_file_has_names() {
     assert_eq!(client.ask("SET k 1"), "+OK");
     leader.kill();
     until_true("writes go on", || client.ask("SET k 2") == "+OK");
-    until_true("status says so", || led_by(&replica));
+    until_true("status reports the new leader", || led_by(&replica));
 }
 
 #[test]
